@@ -37,12 +37,14 @@ pub struct SendError {
     why: String,
     /// Whether the server may have received and executed the request.
     pub sent: bool,
+    /// Whether no connection was established.
+    pub is_dial_failure: bool,
 }
 
 impl SendError {
     /// Returns the error for a request whose caller stopped waiting for the response.
     pub fn timed_out() -> Self {
-        Self { why: "timed out waiting for a response".to_owned(), sent: true }
+        sent("timed out waiting for a response")
     }
 }
 
@@ -53,7 +55,15 @@ impl From<SendError> for String {
 }
 
 fn unsent(why: impl ToString) -> SendError {
-    SendError { why: why.to_string(), sent: false }
+    SendError { why: why.to_string(), sent: false, is_dial_failure: false }
+}
+
+fn sent(why: impl ToString) -> SendError {
+    SendError { sent: true, ..unsent(why) }
+}
+
+fn dial_failure(host: &str, why: impl std::fmt::Display) -> SendError {
+    SendError { is_dial_failure: true, ..unsent(format!("dial tcp {host}: {why}")) }
 }
 
 /// An HTTP request.
@@ -251,23 +261,17 @@ pub fn send_once<'a>(dialer: &'a Dialer, request: &'a Request) -> BoxFuture<'a, 
             }
         };
         let connected = match request.connect_timeout {
-            Some(limit) => timeout(limit, connected)
-                .await
-                .map_err(|_| unsent(format!("dial tcp {host}: i/o timeout")))?,
+            Some(limit) => timeout(limit, connected).await.map_err(|_| dial_failure(&host, "i/o timeout"))?,
             None => connected.await,
         };
         let stream = connected.map_err(|error| match error.kind() {
-            std::io::ErrorKind::ConnectionRefused => {
-                unsent(format!("dial tcp {host}: connect: connection refused"))
-            }
-            _ => unsent(format!("dial tcp {host}: {error}")),
+            std::io::ErrorKind::ConnectionRefused => dial_failure(&host, "connect: connection refused"),
+            _ => dial_failure(&host, error),
         })?;
         let (mut client, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(unsent)?;
         // The connection task ends when the request is finished.
         tokio::spawn(connection);
         let response = client.send_request(message).await;
-        response
-            .map(|response| Reply { response })
-            .map_err(|error| SendError { why: error.to_string(), sent: true })
+        response.map(|response| Reply { response }).map_err(sent)
     })
 }

@@ -21,8 +21,6 @@ pub(crate) const QUERY_PATH: &str = "/leases/internal";
 pub(crate) const PROMOTE_PATH: &str = "/members/promote/";
 
 const PROTOBUF: HeaderValue = HeaderValue::from_static("application/protobuf");
-/// etcd recognizes these refusals of a promotion by their text.
-const NOT_READY: &str = "etcdserver: can only promote a learner member which is in sync with leader";
 const NOT_LEARNER: &str = "membership: can only promote a learner member";
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -79,7 +77,9 @@ pub(crate) fn read_reply(request: &Request, status: u16, body: Bytes) -> Option<
             Ok(ResponseBody::Members { members: members.into_iter().map(Into::into).collect() })
         }
         (Request::MemberPromote { .. }, 404) => Err(Error::MemberNotFound),
-        (Request::MemberPromote { .. }, 412) if body.starts_with(NOT_READY.as_bytes()) => {
+        (Request::MemberPromote { .. }, 412)
+            if body.starts_with(Error::LearnerNotReady.to_string().as_bytes()) =>
+        {
             Err(Error::LearnerNotReady)
         }
         (Request::MemberPromote { .. }, 412) => Err(Error::MemberNotLearner),
@@ -142,7 +142,9 @@ async fn serve(handle: &Handle, request: Option<Request>) -> Response {
             return respond(StatusCode::OK, JSON, serde_json::json!(members).to_string());
         }
         Err(Error::MemberNotFound) => return error(StatusCode::NOT_FOUND, "membership: ID not found"),
-        Err(Error::LearnerNotReady) => return error(StatusCode::PRECONDITION_FAILED, NOT_READY),
+        Err(cause @ Error::LearnerNotReady) => {
+            return error(StatusCode::PRECONDITION_FAILED, &cause.to_string());
+        }
         Err(Error::MemberNotLearner) => return error(StatusCode::PRECONDITION_FAILED, NOT_LEARNER),
         Err(other) => return error(StatusCode::INTERNAL_SERVER_ERROR, &other.to_string()),
         Ok(_) => return error(StatusCode::INTERNAL_SERVER_ERROR, "unexpected response"),

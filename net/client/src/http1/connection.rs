@@ -47,9 +47,7 @@ where
         request.headers_mut().insert(header::HOST, self.host.clone());
         self.sender.ready().await.map_err(unsent)?;
         let response = self.sender.send_request(request).await;
-        response
-            .map(|response| Reply { response })
-            .map_err(|error| SendError { why: error.to_string(), sent: true })
+        response.map(|response| Reply { response }).map_err(super::sent)
     }
 }
 

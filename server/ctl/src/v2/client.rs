@@ -12,7 +12,7 @@ use cairn_client::http1::{self, Reply};
 use serde::Deserialize;
 use tokio::time::timeout;
 
-use super::error::Failure;
+use super::error::{EndpointFailure, Failure};
 
 /// The limit on a response body. It is generous, because a listing can contain the whole v2 tree.
 const BODY_BYTES_MAX: usize = 512 << 20;
@@ -113,13 +113,17 @@ impl Client {
                 eprintln!("{}", self.curl(endpoint, request));
             }
             match self.send_to(endpoint, request).await {
-                Ok(response) if response.status / 100 == 5 => reasons.push(match response.status {
-                    503 => format!("client: etcd member {endpoint} has no leader"),
-                    500 => {
-                        format!("client: etcd member {endpoint} returns server error [Internal Server Error]")
-                    }
-                    status => format!("client: etcd member {endpoint} returns server error [{status}]"),
-                }),
+                Ok(response) if response.status / 100 == 5 => {
+                    reasons.push(EndpointFailure::Response(match response.status {
+                        503 => format!("client: etcd member {endpoint} has no leader"),
+                        500 => {
+                            format!(
+                                "client: etcd member {endpoint} returns server error [Internal Server Error]"
+                            )
+                        }
+                        status => format!("client: etcd member {endpoint} returns server error [{status}]"),
+                    }))
+                }
                 Ok(response) => return Ok(response),
                 Err(reason) => reasons.push(reason),
             }
@@ -133,10 +137,10 @@ impl Client {
     /// No response arrived.
     pub(crate) async fn any(&self, request: &Request<'_>) -> Result<Response, String> {
         let endpoint = self.endpoints.first().ok_or("client: no endpoints available")?;
-        self.send_to(endpoint, request).await
+        self.send_to(endpoint, request).await.map_err(|reason| reason.to_string())
     }
 
-    async fn send_to(&self, endpoint: &str, request: &Request<'_>) -> Result<Response, String> {
+    async fn send_to(&self, endpoint: &str, request: &Request<'_>) -> Result<Response, EndpointFailure> {
         let url = format!("{}{}", endpoint.trim_end_matches('/'), request.path);
         let mut message = http1::Request::new(request.method, &url);
         if let Some((kind, body)) = &request.body {
@@ -147,14 +151,14 @@ impl Client {
         }
         let response = async {
             let reply = http1::send(&self.dialer, message).await?;
-            read(reply).await
+            read(reply).await.map_err(EndpointFailure::Response)
         };
         if request.is_long_poll {
             return response.await;
         }
-        timeout(self.timeout, response)
-            .await
-            .unwrap_or_else(|_| Err(format!("client: endpoint {endpoint} exceeded header timeout")))
+        timeout(self.timeout, response).await.unwrap_or_else(|_| {
+            Err(EndpointFailure::Response(format!("client: endpoint {endpoint} exceeded header timeout")))
+        })
     }
 
     /// Sends a request to the keys API, and converts an error response to a failure.

@@ -1,5 +1,7 @@
 //! The errors and exit codes of v2 commands, which match etcdctl's.
 
+use cairn_client::http1::SendError;
+
 use crate::compat::Compat;
 use crate::error::{CtlError, EXIT_BAD_ARGS};
 
@@ -19,11 +21,22 @@ pub(crate) fn required(what: &str) -> CtlError {
     CtlError::new(if Compat::V3_5.applies() { EXIT_BAD_ARGS } else { EXIT_ARGS }, format!(" {what} required"))
 }
 
+/// Why one endpoint gave no usable response.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum EndpointFailure {
+    /// No response arrived.
+    #[error(transparent)]
+    Send(#[from] SendError),
+    /// The response was late, incomplete or a server error.
+    #[error("{0}")]
+    Response(String),
+}
+
 /// A failed v2 request.
 #[derive(Debug)]
 pub(crate) enum Failure {
     /// All endpoints failed; there is one reason per endpoint.
-    Cluster(Vec<String>),
+    Cluster(Vec<EndpointFailure>),
     /// An error from the keys API: `CODE: MESSAGE (CAUSE) [INDEX]`.
     Keys {
         /// etcd's error code.
@@ -45,7 +58,9 @@ impl Failure {
 
     /// Returns whether no endpoint accepted a connection.
     pub(crate) fn is_connection_failure(&self) -> bool {
-        matches!(self, Self::Cluster(reasons) if reasons.iter().all(|reason| reason.starts_with("dial ")))
+        let is_dial_failure =
+            |reason: &_| matches!(reason, EndpointFailure::Send(error) if error.is_dial_failure);
+        matches!(self, Self::Cluster(reasons) if reasons.iter().all(is_dial_failure))
     }
 }
 

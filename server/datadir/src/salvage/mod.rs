@@ -116,6 +116,7 @@ impl Salvage {
             self.remains = self.remains.clone().without_heads("the database is empty");
         }
         let is_damaged = self.note_gaps()?;
+        let unreadable_count = self.findings.len();
         let mut meta = MetaRows::find(&self.remains)?;
         if is_damaged {
             if let Some(view) =
@@ -146,7 +147,7 @@ impl Salvage {
         let backend = TreeBackend::open(scratch()?, backend_file::options(false))?;
         self.copy(&keys, meta.as_ref(), (&backend, scratch()?), discard_auth)?;
 
-        let is_exact = self.findings.iter().all(|line| line.starts_with(UNREADABLE));
+        let is_exact = self.findings.len() == unreadable_count;
         let (applied, revision) = meta.map(|meta| (meta.applied, meta.revision)).unzip();
         let entries = self.log.after(applied, revision.unwrap_or(1), &mut self.findings);
         if !is_exact && !entries.is_empty() {

@@ -108,6 +108,7 @@ impl<D: Disk> Wal<D> {
         for append in appends {
             self.write_append(append)?;
         }
+        // Each append above was synced, so the name never refers to a partial log.
         self.name_segment(&self.active.segment.name, &name)?;
         self.active.segment.name = name;
         self.seal()
@@ -165,6 +166,7 @@ impl<D: Disk> Wal<D> {
                 wal.cut()?;
             }
             let stats = wal.write_append(append)?;
+            // The end record follows the batch's sync, because it must never be ahead of the durable log.
             wal.write_end()?;
             Ok(stats)
         })
@@ -429,6 +431,7 @@ impl<D: Disk> Wal<D> {
         let bytes = self.buf.len() as u64;
         let next = active.offset + bytes;
         let name = &active.segment.name;
+        // The new length is durable before the write, so a file that ends at or inside a batch is proof of damage.
         room::grow(&active.file, &mut active.len, next + if end { 0 } else { SECTOR }, self.options)
             .map_err(WalError::io(name, "extend"))?;
         active.file.write_all_at(active.offset, &self.buf).map_err(WalError::io(name, "write"))?;
@@ -455,6 +458,7 @@ impl<D: Disk> Wal<D> {
         let mut next = start_segment(spare, &header, self.promised, self.options)?;
         room::grow(&next.file, &mut next.len, next.offset + SECTOR, self.options)
             .map_err(WalError::io(&next.segment.name, "extend"))?;
+        // The header is durable before the file gets a segment's name, because replay treats a bad header as damage.
         self.sync(&next.file, &next.segment.name)?;
         let name = segment_name(seq, self.extent.last.index + 1);
         self.name_segment(&next.segment.name, &name)?;
@@ -484,6 +488,7 @@ impl<D: Disk> Wal<D> {
 
     fn name_segment(&self, temporary: &str, name: &str) -> Result<(), WalError> {
         self.disk.rename(temporary, name).map_err(WalError::io(temporary, "rename"))?;
+        // A batch is durable only if the name of its file is, so this sync precedes the next append.
         self.sync_dir()
     }
 

@@ -243,6 +243,7 @@ impl State {
         }
         if let Some(start) = unproven {
             let bytes = opened.read(start, (offset - start) as usize)?;
+            // After a failed sync, the cache may call these pages clean. Only a new write makes the next sync store them.
             opened.file.write_all_at(start, &bytes).map_err(WalError::io(&opened.name, "write"))?;
             if options.fsync {
                 opened.file.sync_data().map_err(WalError::io(&opened.name, "sync"))?;

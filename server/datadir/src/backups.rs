@@ -154,6 +154,7 @@ pub fn protect(directory: &Path, newest: &str) -> Result<Vec<String>, Fatal> {
             _ => continue,
         }
         let marker = backup.marker();
+        // The marker is durable before `prune` runs, because a later backup may no longer show the loss.
         let written = private_file(&marker).and_then(|_| sync_parent(&marker));
         written.map_err(|error| Fatal::io(format!("cannot write {}", marker.display()), &error))?;
     }

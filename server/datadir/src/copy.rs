@@ -56,6 +56,7 @@ pub(crate) fn replace_database(
         fill(&file, &copy)?;
         let old = fs::metadata(&path)?;
         let _ = fchown(&file, Some(old.uid()), Some(old.gid()));
+        // The copy is durable before the rename, or a crash could leave a partial file in place of the database.
         file.sync_all()?;
         fs::rename(&copy, &path)?;
         Ok(sync_dir(&dir.snap())?)

@@ -52,8 +52,10 @@ fn write_snapshot(view: StoreView, path: &Path, position: &[u8]) -> Result<Snaps
     let failed = |error: std::io::Error| Fatal::io(format!("cannot write {}", unfinished.display()), &error);
     let mut file = new_private_file(&unfinished).map_err(failed)?;
     let written = write_pages(&file, &unfinished, (&rows.buckets(), &rows), position).and_then(|digest| {
+        // The file is durable and verified before the rename, which may replace an older snapshot.
         file.write_all(&digest).and_then(|()| file.sync_all()).map_err(failed)?;
         let status = crate::backups::verify(&unfinished)?;
+        // The name is durable before the caller deletes older backups.
         fs::rename(&unfinished, path).and_then(|()| sync_parent(path)).map_err(failed)?;
         Ok(status)
     });

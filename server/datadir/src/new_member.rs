@@ -51,6 +51,7 @@ impl NewMember {
             .and_then(|file| file.set_len(0))
             .and_then(|()| BackendFile::open(&path))
             .map_err(failed(&path))?;
+        // This name marks the directory as unfinished, so it is durable before the log exists.
         sync_dir(&dir.snap()).map_err(failed(&path))?;
         Ok((member, file))
     }
@@ -61,6 +62,7 @@ impl NewMember {
         File::open(&database).and_then(|file| file.sync_all()).map_err(failed(&database))?;
         let disk = FsDisk::open(dir.wal()).map_err(failed(dir.wal()))?;
         Wal::create(disk, ids, first, WalOptions::default())?;
+        // The rename allows a member to start, so the database and the log are durable before it.
         fs::rename(&database, dir.backend()).map_err(failed(&database))?;
         self.finished = true;
         // Root may restore into a directory that was prepared for the service user. Other users cannot change owners.

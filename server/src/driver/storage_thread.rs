@@ -286,6 +286,7 @@ impl Worker {
             // Dropping this sender wakes the `select!` below, however the copy ends.
             let _done = done;
             drop(backend.copy_to(file, backend_file::options(false))?);
+            // The copy is durable before `swap` gives it the database's name.
             reopen_durable(path, fsync)
         };
         let mut too_much = false;
@@ -329,7 +330,10 @@ impl Storage {
             |error: std::io::Error| Fatal::io(format!("{}: cannot be replaced", place.display()), &error);
         fs::rename(path, &place).map_err(failed)?;
         let renamed = Instant::now();
+        // The name is durable before the new file takes a commit. A crash could otherwise bring the old file back
+        // after the log has released the entries that it lacks.
         data_dir::sync_dir(&self.dir.snap()).map_err(failed)?;
+        // Only from here on may the old file be truncated, because no crash can bring its name back.
         self.file.replaced();
         self.backend.replace(database);
         self.file = file;

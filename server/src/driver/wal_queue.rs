@@ -180,14 +180,17 @@ impl WalQueue {
     fn run_next(&self, mut slot: MutexGuard<'_, Option<Writer>>) {
         let Some(writer) = slot.as_mut() else { return };
         let started = Instant::now();
+        // The job leaves the queue only while the writer is held, so that two threads cannot reorder jobs.
         let done = match self.pop() {
             None => return,
             Some(job) => writer.work(job, &self.0.events),
         };
         self.0.slow.store(started.elapsed() > self.0.inline_max, Ordering::Relaxed);
         if done.is_err() {
+            // The writer is closed before its lock is released, so that no later job is reported as durable.
             *slot = None;
         }
+        // The report may run the node on this thread, and the next write must not wait for that.
         drop(slot);
         let sent = match done {
             // Queued writes take priority. If there are none, this thread applies the entries that it has

@@ -102,6 +102,7 @@ impl Writer {
                 }
             }
             WalJob::Yield(yields) => (self.yields, self.unprepared) = (yields, u64::MAX),
+            // A write queues behind those that wait for space, because `Appended` covers all earlier numbers.
             job => self.waiting.push_back(job),
         }
         if self.yields {
@@ -121,6 +122,7 @@ impl Writer {
         let mut done = None;
         while let Some(job) = self.waiting.pop_front() {
             match &job {
+                // The space is allocated first, because a failed allocation can be repeated and a failed append cannot.
                 WalJob::Append { seq, append } => match self.wal.make_room(append) {
                     Err(WalError::Io { kind: ErrorKind::StorageFull, .. }) => {
                         self.unprepared = u64::MAX;

@@ -174,6 +174,7 @@ impl Database {
     pub(super) fn mend_heads(&self) -> io::Result<()> {
         let mut writer = lock(&self.writer);
         if writer.sealed && !writer.in_doubt && !Head::are_intact(&*self.pages.file) {
+            // Each call syncs one head, so a crash cannot tear both.
             self.write_second_head(&mut writer)?;
             self.write_second_head(&mut writer)?;
         }
@@ -197,6 +198,7 @@ impl Database {
             ));
         }
         if !writer.sealed {
+            // The other head may reference blocks that this commit reuses, so it is overwritten first.
             self.write_second_head(&mut writer)?;
         }
         if batch.changes.iter().any(|(table, ..)| table.requires_new_format())
@@ -223,6 +225,7 @@ impl Database {
         };
         freed.extend(released.into_iter().map(|extent| (head.number, extent)));
         self.write_head(&mut writer, &head)?;
+        // The commit becomes visible only after its head is durable, so that no view shows what a crash can undo.
         let mut committed = lock(&self.committed);
         (committed.head, committed.needs) = (head, Arc::new(needs));
         drop(committed);
@@ -284,6 +287,7 @@ impl Database {
         edit.write_out()?;
         let freed = edit.freed;
         head.blocks = space.blocks();
+        // The disk may reorder writes, so the nodes must be durable before a head points to them.
         self.sync()?;
         Ok((head, freed, needs))
     }

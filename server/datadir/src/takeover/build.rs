@@ -55,6 +55,7 @@ pub(super) fn build(
     let member = to.root().join("member");
     // Only this process has used the lock file.
     let _ = std::fs::remove_file(member.join("lock"));
+    // The files and their names are durable before the exchange makes them the live ones.
     for directory in [to.snap(), to.wal().to_owned(), member, to.root().to_owned()] {
         sync_dir(&directory).map_err(|error| failed(&directory, error.to_string()))?;
     }

@@ -102,6 +102,7 @@ impl StagingDir {
 
     fn complete(&self, old: &Path) -> io::Result<PathBuf> {
         let (base, live) = (&self.layout.base, self.layout.live());
+        // The commit's rename is durable before the steps that depend on it. It may come from a process that crashed.
         [old, &self.path, base].into_iter().try_for_each(sync_dir)?;
         if old == self.aside_path() && self.built_path().exists() {
             if live.exists() {
@@ -118,6 +119,7 @@ impl StagingDir {
             exchange_log(log, &name)?;
         }
         let kept = unused_path(&self.layout.beside(&name));
+        // This rename comes last, because `find_displaced` resumes the steps above only while `old` exists.
         rename(old, &kept)?;
         Ok(kept)
     }
@@ -131,6 +133,7 @@ fn exchange_log(log: &Path, kept: &str) -> io::Result<()> {
     }
     let is_prepared = |path: &Path| path.extension().is_some_and(|extension| extension == "tmp");
     move_files(log, &log.join(kept), |path| Ok(is_prepared(path) || is_segment(path)?))?;
+    // The old segments have left first, because the new ones may have the same names.
     move_files(&new, log, |_| Ok(true))?;
     fs::remove_dir(&new)
 }

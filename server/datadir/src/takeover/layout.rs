@@ -117,6 +117,7 @@ pub(super) fn move_files(
 /// Renames durably, so that the steps of an exchange reach the disk in order.
 pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
+    // The new name is synced first, so that a crash cannot leave the entry without a name.
     [to, from].into_iter().filter_map(Path::parent).try_for_each(sync_dir)
 }
 

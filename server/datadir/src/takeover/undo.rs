@@ -110,6 +110,7 @@ impl Undo {
         if let Some(loss) = self.loss.as_ref().filter(|loss| loss.participated) {
             let mut record = new_private_file(&layout.beside(UNDONE))?;
             writeln!(record, "{:x} {}", loss.cluster_id, unix_millis(SystemTime::now()))?;
+            // The record precedes the first rename, because an undo that resumes cannot compute the loss again.
             record.sync_all()?;
         }
         rename(&self.kept, &undo)?;

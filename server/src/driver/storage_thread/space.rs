@@ -31,6 +31,7 @@ impl Worker {
                 return Err(fatal.into());
             }
             if waits == 0 {
+                // The node learns of the shortage before the reserve is released, so that new data does not use it up.
                 self.report_shortage()?;
             }
             if self.storage.reserve.release() {

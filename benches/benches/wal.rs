@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use cairn_core::disk::{Disk, MemDisk};
+use cairn_core::types::{Index, MemberId, Term};
 use cairn_core::wal::{Append, HardState, LogEntry, Metadata, Wal, WalOptions};
 use cairn_datadir::wal_disk::FsDisk;
 use criterion::measurement::WallTime;
@@ -19,9 +20,14 @@ const GROUPS: [u64; 3] = [1, 16, 256];
 
 fn append(first: u64, count: u64) -> Append {
     let entries = (first..first + count)
-        .map(|index| LogEntry { term: 1, index, data: vec![7; 256].into(), ..LogEntry::default() })
+        .map(|index| LogEntry {
+            term: Term(1),
+            index: Index(index),
+            data: vec![7; 256].into(),
+            ..LogEntry::default()
+        })
         .collect();
-    let hard_state = Some(HardState { term: 1, vote: 1, commit: first - 1 });
+    let hard_state = Some(HardState { term: Term(1), vote: MemberId(1), commit: Index(first - 1) });
     Append { entries, hard_state, ..Append::default() }
 }
 
@@ -29,7 +35,7 @@ fn group<D: Disk>(group: &mut BenchmarkGroup<'_, WallTime>, disk: impl Fn() -> D
     group.sample_size(10).warm_up_time(Duration::from_millis(500));
     group.measurement_time(Duration::from_secs(3));
     for count in GROUPS {
-        let metadata = Metadata { cluster_id: 1, member_id: 1 };
+        let metadata = Metadata { cluster_id: 1, member_id: MemberId(1) };
         let options = WalOptions { fsync, ..WalOptions::default() };
         let mut wal = Wal::create(disk(), metadata, &append(1, 1), options).expect("the disk works");
         let mut next = 2;
@@ -39,7 +45,7 @@ fn group<D: Disk>(group: &mut BenchmarkGroup<'_, WallTime>, disk: impl Fn() -> D
                 wal.append(&append(next, count)).expect("the disk works");
                 next += count;
                 if next / KEPT != (next - count) / KEPT {
-                    wal.release(next.saturating_sub(KEPT)).expect("the disk works");
+                    wal.release(Index(next.saturating_sub(KEPT))).expect("the disk works");
                 }
                 wal.prepare_next().expect("the disk works");
             });

@@ -7,6 +7,7 @@ use std::time::Duration;
 use cairn_core::api::Request;
 use cairn_core::caller::Caller;
 use cairn_core::testing::{NoLog, TestCluster};
+use cairn_core::types::{Index, MemberId};
 
 /// How far the clock advances in each round.
 const ROUND: Duration = Duration::from_micros(100);
@@ -17,7 +18,7 @@ const ROUNDS_MAX: usize = 1_000_000;
 #[derive(Debug)]
 pub struct World {
     cluster: TestCluster<NoLog>,
-    leader: u64,
+    leader: MemberId,
 }
 
 impl World {
@@ -73,7 +74,7 @@ mod tests {
             let put = |i: u64| PutRequest { key: i.to_string().into(), ..PutRequest::default() };
             world.call((0..500).map(|i| Request::Put(put(i))));
             world.call([Request::Range(RangeRequest { key: "7".into(), ..RangeRequest::default() })]);
-            assert!(world.cluster.members.values().all(|member| member.node.status().applied >= 500));
+            assert!(world.cluster.members.values().all(|member| member.node.status().applied >= Index(500)));
         }
     }
 }

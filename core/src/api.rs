@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::feature::Feature;
 pub use crate::types::Member;
-use crate::types::{ClusterId, KeyRange, KeyValue, LeaseId, MemberId, Term};
+use crate::types::{ClusterId, Index, KeyRange, KeyValue, LeaseId, MemberId, Term};
 pub use attempt::Attempt;
 pub use auth::{AuthOp, AuthRequest, AuthResponse, Permission, PermissionKind, Role, Secret, User};
 pub use migration::{MigrationOp, MigrationRequest, MigrationStatus, SourceAuth, SourceChange, SwitchOp};
@@ -438,9 +438,9 @@ pub struct StatusResponse {
     pub db_size_in_use: i64,
     pub db_size_quota: i64,
     pub leader: MemberId,
-    pub raft_index: u64,
+    pub raft_index: Index,
     pub raft_term: Term,
-    pub raft_applied_index: u64,
+    pub raft_applied_index: Index,
     pub errors: Vec<String>,
     pub is_learner: bool,
     /// The target version of the downgrade in progress.

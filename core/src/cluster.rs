@@ -46,14 +46,14 @@ pub fn member_id(peer_urls: &[String], token: &str, unix_seconds: Option<u64>) -
     if let Some(seconds) = unix_seconds {
         hash.update(seconds.to_string());
     }
-    first_eight(&hash.finalize())
+    MemberId(first_eight(&hash.finalize()))
 }
 
 /// Computes a cluster ID by hashing the IDs of the initial members.
 pub fn cluster_id(ids: impl Iterator<Item = MemberId>) -> ClusterId {
     let sorted: BTreeSet<MemberId> = ids.collect();
     let mut hash = Sha1::new();
-    sorted.iter().for_each(|id| hash.update(id.to_be_bytes()));
+    sorted.iter().for_each(|id| hash.update(id.0.to_be_bytes()));
     first_eight(&hash.finalize())
 }
 
@@ -229,7 +229,7 @@ impl Cluster {
                 Table::Removed => {
                     let id = <[u8; 8]>::try_from(key.as_ref())
                         .map_err(|_| format!("a removed member's ID has {} bytes", key.len()))?;
-                    cluster.removed.insert(u64::from_be_bytes(id));
+                    cluster.removed.insert(MemberId(u64::from_be_bytes(id)));
                 }
                 Table::Meta if key == VERSION_KEY => {
                     let version = String::from_utf8(value.to_vec()).map_err(|error| error.to_string())?;
@@ -246,7 +246,7 @@ impl Cluster {
         match change {
             MemberChange::Add(member) => {
                 check_urls(&member.peer_urls)?;
-                if member.id == 0 {
+                if member.id.is_none() {
                     return Err(Error::Other("cannot use 0 as member id".to_owned()));
                 }
                 if self.is_removed(member.id) {
@@ -357,7 +357,7 @@ fn is_started(member: &Member) -> bool {
 }
 
 fn id_key(id: MemberId) -> Bytes {
-    Bytes::copy_from_slice(&id.to_be_bytes())
+    Bytes::copy_from_slice(&id.0.to_be_bytes())
 }
 
 fn version_row(version: &str) -> RowChange {

@@ -52,11 +52,11 @@ impl CommandId {
     pub const INTERNAL: u64 = 1 << 63;
 
     /// The ID of every command that a takeover translated from etcd's log.
-    pub const ETCD: Self = Self { origin: 0, boot: 0, seq: 1 };
+    pub const ETCD: Self = Self { origin: MemberId::NONE, boot: 0, seq: 1 };
 
     /// Returns the ID of the command that stands for an entry in etcd's format, during a transition.
     pub fn of_etcd(request_id: u64) -> Self {
-        Self { origin: 0, boot: request_id, seq: 2 }
+        Self { origin: MemberId::NONE, boot: request_id, seq: 2 }
     }
 
     /// Returns the argument of [`CommandId::of_etcd`].
@@ -66,7 +66,7 @@ impl CommandId {
 
     /// Returns the caller implied by this ID, for format 1 entries.
     pub(crate) fn caller(self) -> Caller {
-        if self.seq >= Self::INTERNAL || self.origin == 0 { Caller::Internal } else { Caller::Anonymous }
+        if self.seq >= Self::INTERNAL || self.origin.is_none() { Caller::Internal } else { Caller::Anonymous }
     }
 }
 

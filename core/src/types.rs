@@ -5,16 +5,14 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// A member's identifier; never zero (zero means "none" wherever an etcd message carries one).
-pub type MemberId = u64;
+mod ids;
+
+pub use ids::{Index, MemberId, Term};
+
 /// A cluster's identifier.
 pub type ClusterId = u64;
 /// A lease's identifier; zero means "no lease".
 pub type LeaseId = i64;
-/// A Raft term.
-pub type Term = u64;
-/// A Raft log index.
-pub type Index = u64;
 
 /// A cluster member. A member that has never started has no name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

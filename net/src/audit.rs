@@ -15,7 +15,7 @@ use cairn_core::api::{
 };
 use cairn_core::caller::Caller;
 use cairn_core::error::{Code, Error};
-use cairn_core::types::KeyRange;
+use cairn_core::types::{KeyRange, MemberId};
 use cairn_core::v2::Command;
 
 /// The maximum number of key ranges that a record lists. Further ranges are only counted.
@@ -162,7 +162,7 @@ pub(crate) fn is_auth_error(error: &Error) -> bool {
 /// Returns the method, the subject, and whether the request changes anything.
 fn describe(request: &Request) -> (&'static str, Option<String>, bool) {
     let lease = |id: &i64| Some(format!("lease {id:x}"));
-    let member = |id: &u64| Some(format!("member {id:x}"));
+    let member = |id: &MemberId| Some(format!("member {id:x}"));
     match request {
         Request::Range(_) => ("etcdserverpb.KV/Range", None, false),
         Request::Put(_) => ("etcdserverpb.KV/Put", None, true),

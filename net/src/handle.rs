@@ -10,6 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 use cairn_core::api::{Request, WatchBatch, WatchCreateRequest};
 use cairn_core::caller::Caller;
 use cairn_core::error::Error;
+use cairn_core::types::{MemberId, Term};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::audit::Entry;
@@ -148,11 +149,11 @@ pub struct MemberStatus {
     /// The cluster ID.
     pub cluster_id: u64,
     /// This member's ID.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// The leader's ID, or 0.
-    pub leader: u64,
+    pub leader: MemberId,
     /// The Raft term.
-    pub term: u64,
+    pub term: Term,
     /// Whether this member is a learner.
     pub is_learner: bool,
     /// Whether this member refuses clients until its database is repaired.
@@ -172,7 +173,7 @@ pub struct MemberStatus {
     /// The members of the cluster.
     pub members: Vec<cairn_core::api::Member>,
     /// The IDs of removed members.
-    pub removed_members: Vec<u64>,
+    pub removed_members: Vec<MemberId>,
     /// The wall-clock time of the last leader change.
     pub leader_since: Option<SystemTime>,
     /// Whether the member is starting or stopping.

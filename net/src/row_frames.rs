@@ -22,6 +22,7 @@ use cairn_core::api::Header;
 use cairn_core::bolt::message::put_varint;
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::{Selected, SelectedRow};
+use cairn_core::types::{MemberId, Term};
 use prost::Message;
 use prost::encoding::encoded_len_varint;
 use tokio::sync::mpsc;
@@ -313,7 +314,8 @@ mod tests {
 
     use super::*;
 
-    const HEADER: Header = Header { cluster_id: 1, member_id: u64::MAX, revision: 3, raft_term: 0 };
+    const HEADER: Header =
+        Header { cluster_id: 1, member_id: MemberId(u64::MAX), revision: 3, raft_term: Term::ZERO };
 
     /// Returns a store whose keys were written in random order, with values from empty to several frames
     /// long.

@@ -58,7 +58,7 @@ impl Backups {
             let is_leader = {
                 let status = self.handle.status();
                 let status = status.borrow();
-                status.leader != 0 && status.leader == status.member_id
+                !status.leader.is_none() && status.leader == status.member_id
             };
             let due = backups::name(self.options.schedule.last_due(SystemTime::now()));
             // The upper bound matters when the clock was set back.

@@ -228,7 +228,7 @@ fn suspect(local: MemberId, before: Hash, after: Hash, hashes: &PeerHashes) -> O
         let theirs = result.as_ref().ok()?;
         let why = contradicts(theirs)?;
         tracing::warn!(
-            "remote-peer-id" = hex(*id),
+            "remote-peer-id" = hex(id),
             "revision" = before.hash_revision,
             "leader-hash" = before.hash,
             "follower-hash" = theirs.hash,
@@ -247,7 +247,7 @@ fn minority(hashes: &[(MemberId, u32)], quorum: usize) -> Vec<MemberId> {
     }
     tracing::error!("hashes" = format!("{hashes:x?}"), "Detected compaction hash mismatch");
     if votes(*common) < quorum {
-        return vec![0];
+        return vec![MemberId::NONE];
     }
     hashes.iter().filter(|(_, hash)| hash != common).map(|(id, _)| *id).collect()
 }
@@ -261,7 +261,7 @@ mod tests {
     fn suspect_given(theirs: Result<Hash, String>) -> Option<MemberId> {
         // The leader has applied more writes in the meantime.
         let after = Hash { hash: 6, hash_revision: 12, revision: 12, ..OWN };
-        suspect(1, OWN, after, &vec![(2, Ok(OWN)), (3, theirs)])
+        suspect(MemberId(1), OWN, after, &vec![(MemberId(2), Ok(OWN)), (MemberId(3), theirs)])
     }
 
     #[test]
@@ -273,21 +273,29 @@ mod tests {
             None,
             "after another compaction"
         );
-        assert_eq!(suspect_given(Ok(Hash { hash: 9, ..OWN })), Some(3));
+        assert_eq!(suspect_given(Ok(Hash { hash: 9, ..OWN })), Some(MemberId(3)));
         assert_eq!(suspect_given(Ok(Hash { revision: 12, ..OWN })), None);
-        assert_eq!(suspect_given(Ok(Hash { revision: 13, ..OWN })), Some(3));
-        assert_eq!(suspect_given(Ok(Hash { compact_revision: 4, ..OWN })), Some(3));
+        assert_eq!(suspect_given(Ok(Hash { revision: 13, ..OWN })), Some(MemberId(3)));
+        assert_eq!(suspect_given(Ok(Hash { compact_revision: 4, ..OWN })), Some(MemberId(3)));
         let none = Vec::new();
-        assert_eq!(suspect(1, OWN, Hash { hash: 9, ..OWN }, &none), Some(1));
-        assert_eq!(suspect(1, OWN, Hash { hash: 9, compact_revision: 4, ..OWN }, &none), None);
+        assert_eq!(suspect(MemberId(1), OWN, Hash { hash: 9, ..OWN }, &none), Some(MemberId(1)));
+        assert_eq!(suspect(MemberId(1), OWN, Hash { hash: 9, compact_revision: 4, ..OWN }, &none), None);
     }
 
     #[test]
     fn the_quorum_identifies_the_corrupt_member() {
-        assert_eq!(minority(&[(1, 5), (2, 5), (3, 5)], 2), [0; 0]);
-        assert_eq!(minority(&[(1, 5), (2, 5), (3, 9)], 2), [3]);
-        assert_eq!(minority(&[(1, 9), (2, 5), (3, 5)], 2), [1], "the leader too");
-        assert_eq!(minority(&[(1, 5), (3, 9)], 2), [0], "one member did not respond");
-        assert_eq!(minority(&[(1, 5)], 2), [0; 0]);
+        assert_eq!(minority(&[(MemberId(1), 5), (MemberId(2), 5), (MemberId(3), 5)], 2), []);
+        assert_eq!(minority(&[(MemberId(1), 5), (MemberId(2), 5), (MemberId(3), 9)], 2), [MemberId(3)]);
+        assert_eq!(
+            minority(&[(MemberId(1), 9), (MemberId(2), 5), (MemberId(3), 5)], 2),
+            [MemberId(1)],
+            "the leader too"
+        );
+        assert_eq!(
+            minority(&[(MemberId(1), 5), (MemberId(3), 9)], 2),
+            [MemberId::NONE],
+            "one member did not respond"
+        );
+        assert_eq!(minority(&[(MemberId(1), 5)], 2), []);
     }
 }

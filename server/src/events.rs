@@ -1,29 +1,30 @@
 //! Logs the node's events, with etcd's messages where etcd has them.
 
 use cairn_core::node::NodeEvent;
+use cairn_core::types::MemberId;
 
 use crate::log::hex;
 
 /// Writes one event to the log.
-pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
+pub(crate) fn log(event: &NodeEvent, member_id: MemberId, cluster_id: u64) {
     let local = hex(member_id);
     let cluster = hex(cluster_id);
     match event {
         NodeEvent::BecameFollower { term } => tracing::info!("{local} became follower at term {term}"),
         NodeEvent::BecameCandidate { term } => {
-            tracing::info!("{local} is starting a new election at term {}", term.saturating_sub(1));
+            tracing::info!("{local} is starting a new election at term {}", term.0.saturating_sub(1));
             tracing::info!("{local} became candidate at term {term}");
         }
         NodeEvent::BecameLeader { term } => tracing::info!("{local} became leader at term {term}"),
         NodeEvent::LeaderElected { leader, term } => {
-            tracing::info!("raft.node: {local} elected leader {} at term {term}", hex(*leader));
+            tracing::info!("raft.node: {local} elected leader {} at term {term}", hex(leader));
         }
         NodeEvent::LeaderLost { leader, term } => {
-            tracing::info!("raft.node: {local} lost leader {} at term {term}", hex(*leader));
+            tracing::info!("raft.node: {local} lost leader {} at term {term}", hex(leader));
         }
         NodeEvent::LeaderStalled { reason, target } => tracing::warn!(
             "local-member-id" = local,
-            "transferee-member-id" = hex(*target),
+            "transferee-member-id" = hex(target),
             reason = %reason,
             "the leader's storage does not keep up; transferring leadership"
         ),
@@ -35,13 +36,13 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
         NodeEvent::SpaceRecovered => tracing::info!("every member is below the quota; disarming NOSPACE"),
         NodeEvent::RelayStarted { peer, via } => tracing::warn!(
             "local-member-id" = local,
-            "remote-peer-id" = hex(*peer),
-            "relay-member-id" = hex(*via),
+            "remote-peer-id" = hex(peer),
+            "relay-member-id" = hex(via),
             "the direct link to the peer is down; started relaying through another member"
         ),
         NodeEvent::RelayEnded { peer } => tracing::info!(
             "local-member-id" = local,
-            "remote-peer-id" = hex(*peer),
+            "remote-peer-id" = hex(peer),
             "stopped relaying; sending to the peer directly"
         ),
         NodeEvent::Published { name, client_urls } => tracing::info!(
@@ -81,7 +82,7 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
         NodeEvent::MemberAdded { id, peer_urls, is_learner } => tracing::info!(
             "cluster-id" = cluster,
             "local-member-id" = local,
-            "added-peer-id" = hex(*id),
+            "added-peer-id" = hex(id),
             "added-peer-peer-urls" = ?peer_urls,
             "added-peer-is-learner" = is_learner,
             "added member"
@@ -89,20 +90,20 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
         NodeEvent::MemberRemoved { id } => tracing::info!(
             "cluster-id" = cluster,
             "local-member-id" = local,
-            "removed-remote-peer-id" = hex(*id),
+            "removed-remote-peer-id" = hex(id),
             "removed member"
         ),
         NodeEvent::MemberUpdated { id, peer_urls } => tracing::info!(
             "cluster-id" = cluster,
             "local-member-id" = local,
-            "updated-remote-peer-id" = hex(*id),
+            "updated-remote-peer-id" = hex(id),
             "updated-remote-peer-urls" = ?peer_urls,
             "updated member"
         ),
         NodeEvent::MemberPromoted { id } => tracing::info!(
             "cluster-id" = cluster,
             "local-member-id" = local,
-            "promoted-member-id" = hex(*id),
+            "promoted-member-id" = hex(id),
             "promote member"
         ),
         NodeEvent::RemovedSelf => {
@@ -116,15 +117,15 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
         NodeEvent::AlreadyBootstrapped => {}
         NodeEvent::StrangerIgnored { peer } => tracing::warn!(
             "local-member-id" = local,
-            "remote-peer-id" = hex(*peer),
+            "remote-peer-id" = hex(peer),
             "ignoring a peer that has this cluster's ID but is not a member; stop it if this member was restored or \
              forced, and otherwise replace this member"
         ),
         NodeEvent::AlarmRaised { member_id, alarm } => {
-            tracing::warn!(alarm = alarm.name(), from = hex(*member_id), "alarm raised");
+            tracing::warn!(alarm = alarm.name(), from = hex(member_id), "alarm raised");
         }
         NodeEvent::AlarmCleared { member_id, alarm } => {
-            tracing::info!(alarm = alarm.name(), from = hex(*member_id), "alarm disarmed");
+            tracing::info!(alarm = alarm.name(), from = hex(member_id), "alarm disarmed");
         }
         NodeEvent::CompactionScheduled { revision } => {
             tracing::info!("compact-revision" = revision, "store.index: compact");
@@ -133,15 +134,15 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
             tracing::info!("compact-revision" = revision, "finished scheduled compaction");
         }
         NodeEvent::SnapshotInstalled { index } => {
-            tracing::info!("snapshot-index" = index, "applied snapshot");
+            tracing::info!("snapshot-index" = index.0, "applied snapshot");
         }
         NodeEvent::SnapshotSending { to, index } => {
-            tracing::info!(to = hex(*to), "snapshot-index" = index, "sending database snapshot");
+            tracing::info!(to = hex(to), "snapshot-index" = index.0, "sending database snapshot");
         }
         NodeEvent::LogCompacted { index } => {
             // The database takes the place of etcd's snapshot: only flushed entries are compacted.
-            tracing::info!("snapshot-index" = index, "saved snapshot to disk");
-            tracing::info!("compact-index" = index, "compacted Raft logs");
+            tracing::info!("snapshot-index" = index.0, "saved snapshot to disk");
+            tracing::info!("compact-index" = index.0, "compacted Raft logs");
         }
         NodeEvent::ReadIndexSlow => {
             tracing::warn!("waiting for ReadIndex response took too long, retrying");
@@ -150,8 +151,8 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
             tracing::error!(
                 file = damaged.file,
                 offset = damaged.offset,
-                index = damaged.id.index,
-                term = damaged.id.term,
+                index = damaged.id.index.0,
+                term = damaged.id.term.0,
                 bytes = damaged.data_len,
                 "an entry of the log is damaged; fetching it from other members before rejoining"
             );
@@ -160,33 +161,39 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
             tracing::error!(
                 file = damaged.file,
                 offset = damaged.offset,
-                index = damaged.id.index,
-                term = damaged.id.term,
+                index = damaged.id.index.0,
+                term = damaged.id.term.0,
                 "no reachable member has a copy of the damaged log entry; waiting for the others. If they \
                  are lost, remove this member and add it again with an empty data directory"
             );
         }
         NodeEvent::LogIncomplete { index } => {
             tracing::warn!(
-                "last-index" = index,
+                "last-index" = index.0,
                 "the log lacks entries that this member may have acknowledged; waiting for a leader to send them. \
                  If the other members cannot elect one, stop all members and use \"cairnctl recover\""
             );
         }
-        NodeEvent::LogCaughtUp { index } => tracing::info!("last-index" = index, "the log is complete again"),
+        NodeEvent::LogCaughtUp { index } => {
+            tracing::info!("last-index" = index.0, "the log is complete again")
+        }
         NodeEvent::LogEntryDiscarded { index, term } => {
-            tracing::warn!(index, term, "a damaged log entry was never committed; discarding it");
+            tracing::warn!(
+                index = index.0,
+                term = term.0,
+                "a damaged log entry was never committed; discarding it"
+            );
         }
         NodeEvent::LogRepaired { entries, bytes } => {
             tracing::info!(entries, bytes, "repaired the log from other members");
         }
         NodeEvent::StateUnavailable { index } => tracing::error!(
-            "required-index" = index,
+            "required-index" = index.0,
             "no reachable member can replace the damaged database; waiting for one. Check whether this \
              member was removed. If there is no other member, restore a snapshot or run cairnctl salvage"
         ),
         NodeEvent::DatabaseRepaired { index } => {
-            tracing::info!("applied-index" = index, "the database is intact again and has caught up");
+            tracing::info!("applied-index" = index.0, "the database is intact again and has caught up");
         }
         NodeEvent::MigrationStarted { source } => tracing::info!(
             "cluster-id" = cluster,

@@ -369,7 +369,7 @@ impl Metrics {
         let status = self.status();
         let v2_changes = status.as_ref().map(|status| status.v2_changes).unwrap_or_default();
         self.keys.encode(&mut page, &v2_changes);
-        let local = status.as_ref().map_or(0, |status| status.member_id);
+        let local = status.as_ref().map_or(MemberId::NONE, |status| status.member_id);
         if let Some(status) = &status {
             state::encode(&mut page, status);
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cairn_core::api::Request;
 use cairn_core::error::Error;
+use cairn_core::types::MemberId;
 use cairn_net::handle::Handle;
 use tokio::time::sleep;
 
@@ -16,10 +17,10 @@ pub(crate) async fn run(handle: Handle) {
     let mut refused = BTreeSet::new();
     loop {
         sleep(PERIOD).await;
-        let learners: Vec<u64> = {
+        let learners: Vec<MemberId> = {
             let status = handle.status();
             let status = status.borrow();
-            let leads = status.leader != 0 && status.leader == status.member_id;
+            let leads = !status.leader.is_none() && status.leader == status.member_id;
             // A shadow must be verified first.
             let leads = leads && !status.is_in_transition;
             let learners = status.members.iter().filter(|member| leads && member.is_learner);

@@ -20,6 +20,7 @@ use cairn_core::command::{Command, CommandId, Op};
 use cairn_core::disk::MemDisk;
 use cairn_core::node::bootstrap_batch;
 use cairn_core::testing::{TestCluster, bootstrap, membership};
+use cairn_core::types::{MemberId, Term};
 use cairn_core::wal::{Append, EntryKind, HardState, LogEntry, LogStart, Metadata, Wal, WalOptions};
 
 /// The number of members.
@@ -74,15 +75,15 @@ fn value(entry: usize) -> String {
 type Cluster = TestCluster<Wal<MemDisk>>;
 
 /// Returns each member's disk after all entries have been committed.
-fn intact_disks() -> BTreeMap<u64, MemDisk> {
+fn intact_disks() -> BTreeMap<MemberId, MemDisk> {
     let membership = membership(MEMBERS);
     let (_, start) = bootstrap_batch(&membership);
-    let ids: Vec<u64> = membership.members().map(|member| member.id).collect();
+    let ids: Vec<MemberId> = membership.members().map(|member| member.id).collect();
     ids.iter().map(|id| (*id, write_log(*id, membership.id(), ids[0], start))).collect()
 }
 
 /// Starts the members from copies of `disks`, with the corruptions that `case` selects.
-fn start(disks: &BTreeMap<u64, MemDisk>, case: u32) -> Cluster {
+fn start(disks: &BTreeMap<MemberId, MemDisk>, case: u32) -> Cluster {
     // The logged commands have boot number 1, and a member must never reuse a command ID.
     let mut cluster = Cluster::stopped(MEMBERS, |config| config.boot = 2);
     cluster.faults.allow_fatal_errors = true;
@@ -107,10 +108,10 @@ fn is_corrupt(case: u32, member: usize, entry: usize) -> bool {
 }
 
 /// Writes a log in which each entry is committed and has its own batch.
-fn write_log(id: u64, cluster: u64, leader: u64, start: LogStart) -> MemDisk {
+fn write_log(id: MemberId, cluster: u64, leader: MemberId, start: LogStart) -> MemDisk {
     let disk = MemDisk::new();
     let metadata = Metadata { cluster_id: cluster, member_id: id };
-    let state = |commit| HardState { term: 2, vote: leader, commit };
+    let state = |commit| HardState { term: Term(2), vote: leader, commit };
     let first = Append { log_start: Some(start), hard_state: Some(state(start.index)), ..Append::default() };
     let mut wal = Wal::create(disk.clone(), metadata, &first, OPTIONS).expect("the disk is empty");
     for entry in 0..ENTRIES {
@@ -122,7 +123,7 @@ fn write_log(id: u64, cluster: u64, leader: u64, start: LogStart) -> MemDisk {
         let command = CommandId { origin: leader, boot: 1, seq: entry as u64 + 1 };
         let data = Command { id: command, caller: Caller::Anonymous, op: Op::Put(put) }.encode().into();
         let index = start.index + 1 + entry as u64;
-        let entries = vec![LogEntry { term: 2, index, kind: EntryKind::Normal, data }];
+        let entries = vec![LogEntry { term: Term(2), index, kind: EntryKind::Normal, data }];
         let append = Append { entries, hard_state: Some(state(index)), ..Append::default() };
         wal.append(&append).expect("the in-memory disk does not fail");
     }

@@ -6,6 +6,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::types::MemberId;
+
 const PREFIX: u64 = 0xca12;
 const PREFIX_SHIFT: u32 = 48;
 const COUNTER_BITS: u32 = 20;
@@ -37,10 +39,10 @@ impl Attempt {
     ///
     /// # Errors
     /// An alarm is not a fence of this attempt's target.
-    pub fn check_alarms(self, alarms: &[u64]) -> Result<(), String> {
-        match alarms.iter().find(|id| !Self(**id).has_target_of(self)) {
+    pub fn check_alarms(self, alarms: &[MemberId]) -> Result<(), String> {
+        match alarms.iter().find(|id| !Self(id.0).has_target_of(self)) {
             None => Ok(()),
-            Some(id) if Self(*id).is_fence() => Err(format!(
+            Some(id) if Self(id.0).is_fence() => Err(format!(
                 "a switch to another target has blocked the source (CORRUPT alarm {id:x}): run `cairnctl migrate \
                  --abort` with that target, or stop that target and run `etcdctl alarm disarm` at the source"
             )),

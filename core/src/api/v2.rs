@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::types::Index;
 use crate::v2::{Command, Event, Path, Stats, UnixNanos, V2Error, Watch};
 
 /// A request to the v2 store.
@@ -36,7 +37,7 @@ pub struct V2Response {
     /// The index of the v2 store's last change.
     pub index: u64,
     /// This member's commit index.
-    pub raft_index: u64,
+    pub raft_index: Index,
 }
 
 /// The result of a [`V2Request`].

@@ -44,7 +44,7 @@ impl Snapshot {
             small.entry(bucket).or_default().insert(key.to_vec(), value.to_vec());
         };
         let position = applied_position(&view)?;
-        put("meta", rows::CONSISTENT_INDEX, &position.index.to_be_bytes());
+        put("meta", rows::CONSISTENT_INDEX, &position.index.0.to_be_bytes());
         // Write what etcd 3.4 writes. There is no term, because 3.4 counts every row that it finds. The
         // cluster version is 3.4, because etcd refuses to start with a version newer than its own; later
         // releases raise it.
@@ -62,7 +62,7 @@ impl Snapshot {
                     put("members", rows::member_key(member.id).as_bytes(), &rows::encode_member(&member));
                 }
                 Table::Removed => {
-                    let id = key.as_ref().try_into().map(MemberId::from_be_bytes);
+                    let id = key.as_ref().try_into().map(u64::from_be_bytes).map(MemberId);
                     let id = id.map_err(|_| damaged(table, &key, "invalid member ID"))?;
                     put("members_removed", rows::member_key(id).as_bytes(), rows::REMOVED);
                 }
@@ -115,7 +115,7 @@ impl Snapshot {
             let configuration =
                 serde_json::json!({ "voters": voters, "learners": learners, "auto_leave": false });
             self.small.entry("meta").or_default().extend([
-                (rows::TERM.to_vec(), applied_position(&self.view)?.term.to_be_bytes().to_vec()),
+                (rows::TERM.to_vec(), applied_position(&self.view)?.term.0.to_be_bytes().to_vec()),
                 (rows::CONFIGURATION.to_vec(), configuration.to_string().into()),
             ]);
         }

@@ -165,7 +165,7 @@ pub fn decode_lease(bytes: &[u8]) -> Result<LeaseRow, String> {
 /// Encodes a key of the `alarm` bucket, whose values are empty.
 pub fn alarm_key(member: MemberId, alarm: AlarmKind) -> Vec<u8> {
     let mut out = Vec::new();
-    put_int(&mut out, 1, member.cast_signed());
+    put_int(&mut out, 1, member.0.cast_signed());
     put_int(&mut out, 2, if alarm == AlarmKind::NoSpace { 1 } else { 2 });
     out
 }
@@ -182,8 +182,8 @@ pub fn parse_alarm_key(key: &[u8]) -> Result<(MemberId, AlarmKind), String> {
         _ => {}
     })?;
     match alarm {
-        1 => Ok((member, AlarmKind::NoSpace)),
-        2 => Ok((member, AlarmKind::Corrupt)),
+        1 => Ok((MemberId(member), AlarmKind::NoSpace)),
+        2 => Ok((MemberId(member), AlarmKind::Corrupt)),
         other => Err(format!("unknown alarm {other}")),
     }
 }
@@ -196,7 +196,7 @@ pub fn member_key(id: MemberId) -> String {
 
 /// Decodes the output of [`member_key`].
 pub fn parse_member_key(key: &[u8]) -> Option<MemberId> {
-    MemberId::from_str_radix(std::str::from_utf8(key).ok()?, 16).ok()
+    u64::from_str_radix(std::str::from_utf8(key).ok()?, 16).ok().map(MemberId)
 }
 
 /// A member as JSON, with etcd's field names and field order.

@@ -11,7 +11,7 @@ use super::write::{EachRow, Plan, Rows, WriteError};
 use super::*;
 use crate::api::{AlarmKind, Member};
 use crate::error::Fatal;
-use crate::types::{KeyValue, Revision};
+use crate::types::{KeyValue, MemberId, Revision};
 
 type Bucket = Vec<(Vec<u8>, Vec<u8>)>;
 
@@ -246,7 +246,7 @@ fn rows_have_the_bytes_that_etcd_stored() {
     assert_eq!(rows::lease_key(lease.id), [0x53, 0x15, 0xa1, 0xfb, 0x63, 0xd1, 0xb9, 0x09]);
 
     let member = Member {
-        id: 13_049_071_153_751_544_597,
+        id: MemberId(13_049_071_153_751_544_597),
         name: "a".to_owned(),
         peer_urls: vec!["http://127.0.0.1:24380".to_owned()],
         client_urls: vec!["http://127.0.0.1:24379".to_owned()],
@@ -274,7 +274,10 @@ fn keys_of_rows_round_trip() {
         assert_eq!(rows::parse_revision_key(bad), None);
     }
     for alarm in [AlarmKind::NoSpace, AlarmKind::Corrupt] {
-        assert_eq!(rows::parse_alarm_key(&rows::alarm_key(u64::MAX - 5, alarm)), Ok((u64::MAX - 5, alarm)));
+        assert_eq!(
+            rows::parse_alarm_key(&rows::alarm_key(MemberId(u64::MAX - 5), alarm)),
+            Ok((MemberId(u64::MAX - 5), alarm))
+        );
     }
     assert!(rows::parse_alarm_key(b"").is_err());
 }

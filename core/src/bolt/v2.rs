@@ -17,6 +17,7 @@ use super::write::{EachRow, TRANSACTION, WriteError};
 use crate::backend::Table;
 use crate::error::Fatal;
 use crate::mvcc::StoreView;
+use crate::types::Index;
 use crate::v2::import::AUTH_DIRECTORY;
 use crate::v2::{Path, get_key};
 
@@ -28,7 +29,7 @@ const FORMAT: u64 = 1;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Header {
     /// The consistent index of the file when the bucket was written.
-    pub applied: u64,
+    pub applied: Index,
     /// The index of the v2 store.
     pub index: u64,
     /// Whether the rows were left out, because the snapshot's caller was not authenticated.
@@ -46,7 +47,7 @@ impl Header {
         let (mut format, mut header) = (0, Self::default());
         fields(&row?.1, |field, value| match (field, value) {
             (1, Field::Int(number)) => format = number.cast_unsigned(),
-            (2, Field::Int(number)) => header.applied = number.cast_unsigned(),
+            (2, Field::Int(number)) => header.applied = Index(number.cast_unsigned()),
             (3, Field::Int(number)) => header.index = number.cast_unsigned(),
             (4, Field::Int(number)) => header.withheld = number != 0,
             _ => {}
@@ -60,7 +61,7 @@ impl Header {
         // A defragmentation resets the transaction ID, so the ID alone does not prove that the file is unchanged.
         for row in reader.bucket("meta")?.into_iter().flatten() {
             let (key, value) = row?;
-            if key == CONSISTENT_INDEX && value[..] == header.applied.to_be_bytes() {
+            if key == CONSISTENT_INDEX && value[..] == header.applied.0.to_be_bytes() {
                 return Ok(Some(header));
             }
         }
@@ -84,7 +85,7 @@ pub fn decode_row(row: &Bytes) -> Result<(Bytes, Bytes), String> {
 
 pub(super) fn export(view: &StoreView, header: Header, each: &mut EachRow<'_>) -> Result<(), WriteError> {
     let (mut sequence, mut row) = (0u64, Vec::new());
-    for (field, number) in (1..).zip([FORMAT, header.applied, header.index, header.withheld.into()]) {
+    for (field, number) in (1..).zip([FORMAT, header.applied.0, header.index, header.withheld.into()]) {
         put_int(&mut row, field, number.cast_signed());
     }
     each(&sequence.to_be_bytes(), &row)?;

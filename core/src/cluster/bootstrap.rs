@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Cluster, cluster_id, member_id};
 use crate::api::Member;
+use crate::types::{ClusterId, MemberId};
 use crate::url::{UrlError, parse_urls};
 
 /// The reason why a member cannot start, in etcd's wording. Only operators see these errors.
@@ -18,13 +19,13 @@ pub enum BootstrapError {
     #[error("initial cluster {0} has duplicate url")]
     DuplicateUrl(String),
     #[error("member exists with identical ID {0:x}")]
-    SameId(u64),
+    SameId(MemberId),
     #[error("member count is unequal")]
     CountUnequal,
     #[error(
         "PeerURLs: no match found for existing member ({id:x}, [{urls}]), last resolver error ({resolver})"
     )]
-    NoMatch { id: u64, urls: String, resolver: String },
+    NoMatch { id: MemberId, urls: String, resolver: String },
     #[error(transparent)]
     Url(#[from] UrlError),
 }
@@ -77,7 +78,7 @@ impl Cluster {
     /// The two lists do not describe the same members.
     pub fn join(
         &self,
-        id: u64,
+        id: ClusterId,
         existing: &[Member],
         mut same: impl FnMut(&[String], &[String]) -> Result<(), String>,
     ) -> Result<Self, BootstrapError> {

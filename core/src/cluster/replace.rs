@@ -56,9 +56,9 @@ mod tests {
 
     #[test]
     fn a_voter_of_an_odd_cluster_is_not_taken_for_the_new_member() {
-        let shrinks = |size: MemberId, learner: MemberId| {
-            let members: Vec<Member> = (1..=size).map(|id| member(id, id == learner)).collect();
-            only_shrinks(&members, 1, &["http://2:1".to_owned()])
+        let shrinks = |size: u64, learner: u64| {
+            let members: Vec<Member> = (1..=size).map(|id| member(MemberId(id), id == learner)).collect();
+            only_shrinks(&members, MemberId(1), &["http://2:1".to_owned()])
         };
         assert_eq!([2, 3, 4, 5].map(|size| shrinks(size, 0)), [false, true, false, true]);
         assert_eq!([1, 2, 4].map(|learner| shrinks(4, learner)), [false, false, true]);
@@ -67,17 +67,18 @@ mod tests {
     #[test]
     fn the_old_member_is_removed_once_the_new_one_votes_or_cannot_be_added() {
         let urls = ["http://4:1".to_owned()];
-        let next = |members: &[(MemberId, bool)], refused| {
-            let members: Vec<Member> = members.iter().map(|(id, learner)| member(*id, *learner)).collect();
-            next_step(&members, 3, &urls, refused)
+        let next = |members: &[(u64, bool)], refused| {
+            let members: Vec<Member> =
+                members.iter().map(|(id, learner)| member(MemberId(*id), *learner)).collect();
+            next_step(&members, MemberId(3), &urls, refused)
         };
         let (one, two, old) = ((1, false), (2, false), (3, false));
         assert_eq!(next(&[one, two, old], false), Step::Add);
-        assert_eq!(next(&[one, two, old, (4, true)], false), Step::Promote(4));
+        assert_eq!(next(&[one, two, old, (4, true)], false), Step::Promote(MemberId(4)));
         assert_eq!(next(&[one, two, old, (4, false)], false), Step::Remove);
         assert_eq!(next(&[one, two, (4, false)], false), Step::Done);
         assert_eq!(next(&[one, two, old], true), Step::Remove);
         assert_eq!(next(&[one, two], true), Step::Add);
-        assert_eq!(next(&[one, two, (4, true)], true), Step::Promote(4));
+        assert_eq!(next(&[one, two, (4, true)], true), Step::Promote(MemberId(4)));
     }
 }

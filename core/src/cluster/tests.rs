@@ -6,25 +6,25 @@ fn strings(urls: &[&str]) -> Vec<String> {
     urls.iter().map(|&url| url.to_owned()).collect()
 }
 
-fn urls_of(id: MemberId) -> Vec<String> {
+fn urls_of(id: u64) -> Vec<String> {
     vec![format!("http://h{id}:1")]
 }
 
 /// Returns a member whose only URL contains its ID.
-fn member(id: MemberId, started: bool, is_learner: bool) -> Member {
+fn member(id: u64, started: bool, is_learner: bool) -> Member {
     let name = if started { format!("n{id}") } else { String::new() };
-    Member { id, name, peer_urls: urls_of(id), client_urls: Vec::new(), is_learner }
+    Member { id: MemberId(id), name, peer_urls: urls_of(id), client_urls: Vec::new(), is_learner }
 }
 
-fn cluster(members: &[(MemberId, bool, bool)]) -> Cluster {
+fn cluster(members: &[(u64, bool, bool)]) -> Cluster {
     let mut cluster = Cluster { id: 9, ..Cluster::default() };
     for &(id, started, learner) in members {
-        cluster.members.insert(id, member(id, started, learner));
+        cluster.members.insert(MemberId(id), member(id, started, learner));
     }
     cluster
 }
 
-const STARTED: [(MemberId, bool, bool); 3] = [(1, true, false), (2, true, false), (3, true, false)];
+const STARTED: [(u64, bool, bool); 3] = [(1, true, false), (2, true, false), (3, true, false)];
 
 #[test]
 fn ids_match_etcd() {
@@ -47,18 +47,21 @@ fn ids_match_etcd() {
         (&["http://127.0.0.2:2380", "http://127.0.0.1:2380"], 0x0092_5858_5264_9dcf, 0xc9f4_281d_7028_f4e0),
     ] {
         let made = Cluster::from_initial("etcd-cluster", &[("d".to_owned(), strings(urls))]).unwrap();
-        assert_eq!((made.members().next().unwrap().id, made.id()), (member, cluster), "{urls:?}");
+        assert_eq!((made.members().next().unwrap().id, made.id()), (MemberId(member), cluster), "{urls:?}");
     }
     // A member that was added to a running etcd cluster: its ID depends on the time in seconds, not on the
     // token.
     let added = member_id(&strings(&["http://y:2", "http://x:9"]), "", Some(1_795_218_494));
-    assert_eq!(added, 0x0f50_31f9_a26f_3c56);
+    assert_eq!(added, MemberId(0x0f50_31f9_a26f_3c56));
 }
 
 #[test]
 fn cluster_id_ignores_the_order_of_members() {
-    assert_eq!(cluster_id([3, 1, 2].into_iter()), cluster_id([1, 2, 3].into_iter()));
-    assert_ne!(cluster_id([1, 2].into_iter()), cluster_id([1, 2, 3].into_iter()));
+    assert_eq!(
+        cluster_id([3, 1, 2].into_iter().map(MemberId)),
+        cluster_id([1, 2, 3].into_iter().map(MemberId))
+    );
+    assert_ne!(cluster_id([1, 2].into_iter().map(MemberId)), cluster_id([1, 2, 3].into_iter().map(MemberId)));
 }
 
 #[test]
@@ -100,22 +103,25 @@ fn strict_removal_leaves_a_started_quorum() {
     let refused = Err(Error::MemberNotEnoughStarted);
     let partial = [(1, true, false), (2, true, false), (3, false, false), (4, false, true)];
     let partial = cluster(&partial);
-    assert_eq!(partial.validate(&MemberChange::Remove(1), true, 1), refused);
-    assert_eq!(partial.validate(&MemberChange::Remove(1), false, 1), Ok(()));
-    assert_eq!(partial.validate(&MemberChange::Remove(3), true, 1), Ok(()));
-    assert_eq!(partial.validate(&MemberChange::Remove(4), true, 1), Ok(()));
-    assert_eq!(partial.validate(&MemberChange::Remove(77), false, 1), Err(Error::MemberNotFound));
-    assert_eq!(cluster(&STARTED).validate(&MemberChange::Remove(77), true, 1), Err(Error::MemberNotFound));
+    assert_eq!(partial.validate(&MemberChange::Remove(MemberId(1)), true, 1), refused);
+    assert_eq!(partial.validate(&MemberChange::Remove(MemberId(1)), false, 1), Ok(()));
+    assert_eq!(partial.validate(&MemberChange::Remove(MemberId(3)), true, 1), Ok(()));
+    assert_eq!(partial.validate(&MemberChange::Remove(MemberId(4)), true, 1), Ok(()));
+    assert_eq!(partial.validate(&MemberChange::Remove(MemberId(77)), false, 1), Err(Error::MemberNotFound));
+    assert_eq!(
+        cluster(&STARTED).validate(&MemberChange::Remove(MemberId(77)), true, 1),
+        Err(Error::MemberNotFound)
+    );
 }
 
 #[test]
 fn the_last_voter_cannot_be_removed() {
     let mut cluster = cluster(&[(1, true, false), (2, true, true)]);
     for strict in [false, true] {
-        let result = cluster.validate(&MemberChange::Remove(1), strict, 1);
+        let result = cluster.validate(&MemberChange::Remove(MemberId(1)), strict, 1);
         assert_eq!(result, Err(Error::MemberNotEnoughStarted));
     }
-    assert_eq!(cluster.apply(&MemberChange::Remove(1)), Err(Error::MemberNotEnoughStarted));
+    assert_eq!(cluster.apply(&MemberChange::Remove(MemberId(1))), Err(Error::MemberNotEnoughStarted));
     assert_eq!(cluster.members().len(), 2);
 }
 
@@ -126,41 +132,47 @@ fn an_addition_is_refused_for_its_urls_its_id_or_too_many_learners() {
         MemberChange::Add(Member { id, peer_urls: strings(urls), is_learner, ..Member::default() })
     };
     for (change, error) in [
-        (add(7, &["foo"], false), Error::MemberBadUrls),
-        (add(7, &[], true), Error::MemberBadUrls),
-        (add(7, &["http://new:1", "http://h2:1"], false), Error::PeerUrlExists),
-        (add(7, &["HTTP://h2:1"], false), Error::PeerUrlExists),
-        (add(2, &["http://new:1"], false), Error::MemberExists),
+        (add(MemberId(7), &["foo"], false), Error::MemberBadUrls),
+        (add(MemberId(7), &[], true), Error::MemberBadUrls),
+        (add(MemberId(7), &["http://new:1", "http://h2:1"], false), Error::PeerUrlExists),
+        (add(MemberId(7), &["HTTP://h2:1"], false), Error::PeerUrlExists),
+        (add(MemberId(2), &["http://new:1"], false), Error::MemberExists),
     ] {
         assert_eq!(cluster.validate(&change, true, 1), Err(error.clone()), "{change:?}");
         assert_eq!(cluster.apply(&change), Err(error), "{change:?}");
     }
-    let learner = add(7, &["http://new:1"], true);
+    let learner = add(MemberId(7), &["http://new:1"], true);
     assert_eq!(cluster.validate(&learner, true, 0), Err(Error::TooManyLearners));
     assert_eq!(cluster.validate(&learner, true, 1), Ok(()));
     cluster.apply(&learner).unwrap();
-    assert_eq!(cluster.validate(&add(8, &["http://newer:1"], true), true, 1), Err(Error::TooManyLearners));
-    assert_eq!(cluster.validate(&add(8, &["http://new:1"], true), true, 1), Err(Error::PeerUrlExists));
+    assert_eq!(
+        cluster.validate(&add(MemberId(8), &["http://newer:1"], true), true, 1),
+        Err(Error::TooManyLearners)
+    );
+    assert_eq!(
+        cluster.validate(&add(MemberId(8), &["http://new:1"], true), true, 1),
+        Err(Error::PeerUrlExists)
+    );
 }
 
 #[test]
 fn a_removed_id_cannot_be_used_again() {
     let mut cluster = cluster(&STARTED);
-    let rows = cluster.apply(&MemberChange::Remove(3)).unwrap();
+    let rows = cluster.apply(&MemberChange::Remove(MemberId(3))).unwrap();
     let key = Bytes::copy_from_slice(&3u64.to_be_bytes());
     assert_eq!(rows, vec![(Table::Members, key.clone(), None), (Table::Removed, key, Some(Bytes::new()))]);
-    assert!(cluster.is_removed(3));
+    assert!(cluster.is_removed(MemberId(3)));
     for change in [
         MemberChange::Add(member(3, false, false)),
-        MemberChange::Update(3, urls_of(4)),
-        MemberChange::Promote(3),
-        MemberChange::Remove(3),
+        MemberChange::Update(MemberId(3), urls_of(4)),
+        MemberChange::Promote(MemberId(3)),
+        MemberChange::Remove(MemberId(3)),
     ] {
         assert_eq!(cluster.validate(&change, false, 1), Err(Error::MemberNotFound), "{change:?}");
         assert_eq!(cluster.apply(&change), Err(Error::MemberNotFound), "{change:?}");
     }
-    assert_eq!(cluster.publish(3, "ghost", &[]), vec![]);
-    assert_eq!(cluster.member(3), None);
+    assert_eq!(cluster.publish(MemberId(3), "ghost", &[]), vec![]);
+    assert_eq!(cluster.member(MemberId(3)), None);
 }
 
 #[test]
@@ -172,14 +184,15 @@ fn an_update_changes_peer_urls_and_nothing_else() {
         (2, vec!["http://h1:1"], Error::PeerUrlExists),
         (77, vec!["http://h1:1"], Error::MemberNotFound),
     ] {
-        let change = MemberChange::Update(id, strings(&urls));
+        let change = MemberChange::Update(MemberId(id), strings(&urls));
         assert_eq!(cluster.validate(&change, true, 1), Err(error.clone()));
         assert_eq!(cluster.apply(&change), Err(error));
     }
-    let before = cluster.member(2).unwrap().clone();
-    let rows = cluster.apply(&MemberChange::Update(2, strings(&["http://z:1", "http://h2:1"]))).unwrap();
+    let before = cluster.member(MemberId(2)).unwrap().clone();
+    let rows =
+        cluster.apply(&MemberChange::Update(MemberId(2), strings(&["http://z:1", "http://h2:1"]))).unwrap();
     let after = Member { peer_urls: strings(&["http://z:1", "http://h2:1"]), ..before };
-    assert_eq!(cluster.member(2), Some(&after));
+    assert_eq!(cluster.member(MemberId(2)), Some(&after));
     assert!(after.is_learner);
     let stored = rows[0].2.as_ref().unwrap();
     assert_eq!(decode_member(stored), Ok(after));
@@ -188,15 +201,15 @@ fn an_update_changes_peer_urls_and_nothing_else() {
 #[test]
 fn only_a_started_learner_is_promoted() {
     let mut cluster = cluster(&[(1, true, false), (2, false, true)]);
-    assert_eq!(cluster.validate(&MemberChange::Promote(1), true, 1), Err(Error::MemberNotLearner));
-    assert_eq!(cluster.validate(&MemberChange::Promote(77), true, 1), Err(Error::MemberNotFound));
-    assert_eq!(cluster.validate(&MemberChange::Promote(2), true, 1), Err(Error::LearnerNotReady));
-    cluster.publish(2, "b", &strings(&["http://c:1"]));
-    assert_eq!(cluster.validate(&MemberChange::Promote(2), true, 1), Ok(()));
-    cluster.apply(&MemberChange::Promote(2)).unwrap();
-    assert_eq!(cluster.voters().map(|member| member.id).collect::<Vec<_>>(), [1, 2]);
+    assert_eq!(cluster.validate(&MemberChange::Promote(MemberId(1)), true, 1), Err(Error::MemberNotLearner));
+    assert_eq!(cluster.validate(&MemberChange::Promote(MemberId(77)), true, 1), Err(Error::MemberNotFound));
+    assert_eq!(cluster.validate(&MemberChange::Promote(MemberId(2)), true, 1), Err(Error::LearnerNotReady));
+    cluster.publish(MemberId(2), "b", &strings(&["http://c:1"]));
+    assert_eq!(cluster.validate(&MemberChange::Promote(MemberId(2)), true, 1), Ok(()));
+    cluster.apply(&MemberChange::Promote(MemberId(2))).unwrap();
+    assert_eq!(cluster.voters().map(|member| member.id).collect::<Vec<_>>(), [MemberId(1), MemberId(2)]);
     assert_eq!(cluster.learners().count(), 0);
-    assert_eq!(cluster.member(2).unwrap().client_urls, ["http://c:1"]);
+    assert_eq!(cluster.member(MemberId(2)).unwrap().client_urls, ["http://c:1"]);
 }
 
 #[test]
@@ -207,7 +220,7 @@ fn strict_promotion_counts_the_learner_as_started() {
         (vec![(1, true, false), (2, false, false), (9, true, true)], Ok(())),
         (vec![(1, true, false), (2, false, false), (3, false, false), (9, true, true)], refused),
     ] {
-        assert_eq!(cluster(&members).validate(&MemberChange::Promote(9), true, 1), expected);
+        assert_eq!(cluster(&members).validate(&MemberChange::Promote(MemberId(9)), true, 1), expected);
     }
 }
 
@@ -225,9 +238,9 @@ fn stored_rows_rebuild_the_same_state() {
     };
     store(cluster.rows());
     store(cluster.apply(&MemberChange::Add(member(7, false, true))).unwrap());
-    store(cluster.apply(&MemberChange::Remove(2)).unwrap());
-    store(cluster.publish(7, "seven", &strings(&["http://c:7"])));
-    store(cluster.apply(&MemberChange::Promote(7)).unwrap());
+    store(cluster.apply(&MemberChange::Remove(MemberId(2))).unwrap());
+    store(cluster.publish(MemberId(7), "seven", &strings(&["http://c:7"])));
+    store(cluster.apply(&MemberChange::Promote(MemberId(7))).unwrap());
     store(cluster.set_version("3.4.0"));
     stored.insert((Table::Meta, Bytes::from_static(b"other")), Bytes::from_static(b"\xff"));
     let rows = stored.into_iter().map(|((table, key), value)| (table, key, value));
@@ -239,7 +252,7 @@ fn stored_rows_rebuild_the_same_state() {
 #[test]
 fn damaged_rows_are_refused() {
     let good = encode_member(&member(7, true, false));
-    let key = id_key(7);
+    let key = id_key(MemberId(7));
     let load = |table, key: &Bytes, value: &[u8]| {
         Cluster::load(9, [(table, key.clone(), Bytes::copy_from_slice(value))]).map(|_| ())
     };
@@ -248,7 +261,7 @@ fn damaged_rows_are_refused() {
     assert!(load(Table::Members, &key, &[&good[..], &[0]].concat()).is_err());
     assert!(load(Table::Members, &key, &[]).is_err());
     assert_eq!(load(Table::Members, &key, &[2]), Err("unsupported member format 2 (expected 1)".to_owned()));
-    assert!(load(Table::Members, &id_key(8), &good).is_err());
+    assert!(load(Table::Members, &id_key(MemberId(8)), &good).is_err());
     assert!(load(Table::Removed, &Bytes::from_static(b"short"), &[]).is_err());
 }
 
@@ -289,6 +302,6 @@ fn joining_adopts_the_ids_of_the_running_cluster() {
 fn urls_are_validated_before_the_member_is_looked_up() {
     let cluster = cluster(&STARTED);
     let update = |id, url| cluster.check(&MemberChange::Update(id, strings(&[url])));
-    assert_eq!(update(9, "http://h9:1"), Err(Error::MemberNotFound));
-    assert_eq!(update(9, "nonsense"), update(1, "nonsense"));
+    assert_eq!(update(MemberId(9), "http://h9:1"), Err(Error::MemberNotFound));
+    assert_eq!(update(MemberId(9), "nonsense"), update(MemberId(1), "nonsense"));
 }

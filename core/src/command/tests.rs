@@ -3,7 +3,7 @@
 use super::*;
 use crate::api::{Compare, CompareResult, CompareTarget, RangeRequest, RequestOp};
 
-const ID: CommandId = CommandId { origin: 1, boot: 2, seq: 3 };
+const ID: CommandId = CommandId { origin: MemberId(1), boot: 2, seq: 3 };
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -33,7 +33,7 @@ fn released() -> Vec<(Op, &'static str)> {
         failure: vec![RequestOp::Range(range), RequestOp::Txn(TxnRequest::default())],
     };
     let member = Member {
-        id: 6,
+        id: MemberId(6),
         name: "n".into(),
         peer_urls: vec!["p".into()],
         client_urls: vec![],
@@ -50,12 +50,18 @@ fn released() -> Vec<(Op, &'static str)> {
         (Op::LeaseGrant { id: 5, ttl: 60 }, "040a78"),
         (Op::LeaseRevoke { id: 5 }, "050a"),
         (Op::LeaseCheckpoint(vec![(5, 30)]), "06010a3c"),
-        (Op::Alarm { action: AlarmAction::Activate, member_id: 6, alarm: AlarmKind::Corrupt }, "07010601"),
+        (
+            Op::Alarm { action: AlarmAction::Activate, member_id: MemberId(6), alarm: AlarmKind::Corrupt },
+            "07010601",
+        ),
         (Op::Member(MemberChange::Add(member)), "080006016e0101700001"),
-        (Op::Member(MemberChange::Remove(6)), "080106"),
-        (Op::Member(MemberChange::Update(6, vec!["p".into()])), "080206010170"),
-        (Op::Member(MemberChange::Promote(6)), "080306"),
-        (Op::Publish { member: 6, name: "n".into(), client_urls: vec!["c".into()] }, "0906016e010163"),
+        (Op::Member(MemberChange::Remove(MemberId(6))), "080106"),
+        (Op::Member(MemberChange::Update(MemberId(6), vec!["p".into()])), "080206010170"),
+        (Op::Member(MemberChange::Promote(MemberId(6))), "080306"),
+        (
+            Op::Publish { member: MemberId(6), name: "n".into(), client_urls: vec!["c".into()] },
+            "0906016e010163",
+        ),
         (Op::ClusterVersion("3.7.0".into()), "0a05332e372e30"),
     ]
 }
@@ -78,9 +84,9 @@ fn an_entry_without_a_caller_is_internal_or_anonymous() {
         assert_eq!(command.encode()[0], FORMAT_BASE);
         Command::decode(&command.encode()).unwrap().caller
     };
-    assert_eq!(caller(1, 3), Caller::Anonymous);
-    assert_eq!(caller(1, CommandId::INTERNAL), Caller::Internal);
-    assert_eq!(caller(0, 0), Caller::Internal, "made by --force-new-cluster");
+    assert_eq!(caller(MemberId(1), 3), Caller::Anonymous);
+    assert_eq!(caller(MemberId(1), CommandId::INTERNAL), Caller::Internal);
+    assert_eq!(caller(MemberId::NONE, 0), Caller::Internal, "made by --force-new-cluster");
     // With authentication enabled, a member may propose under a client's sequence number, for example to
     // raise an alarm.
     let command = Command { id: ID, caller: Caller::Internal, op: Op::LeaseRevoke { id: 5 } };

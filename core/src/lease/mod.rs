@@ -602,14 +602,14 @@ impl Entry {
     fn new(lease: Lease) -> Self {
         Self {
             lease,
-            checkpoint_term: 0,
+            checkpoint_term: Term::ZERO,
             started_in: 0,
             expiry: Time(0),
             deadline: Time(0),
             inherited: false,
             due_at: Time(0),
             checkpoint_at: None,
-            checkpoint_index: 0,
+            checkpoint_index: Index::ZERO,
         }
     }
 }

@@ -48,7 +48,7 @@ fn rows_survive_a_restart_with_negative_ids() {
     ];
     let mut l = primary();
     l.grant(5, 10, at(0)).unwrap();
-    l.load(rows(&leases), 1).unwrap();
+    l.load(rows(&leases), Term(1)).unwrap();
     assert!(!l.is_primary() && !l.contains(5));
     for lease in leases {
         assert_eq!(l.lease(lease.id), Some(lease));
@@ -80,20 +80,20 @@ fn an_expired_lease_is_reported_until_it_is_revoked_and_cannot_be_renewed() {
     assert_eq!(l.leases(), [2, 1]);
     assert_eq!(l.next_deadline(), Some(at(5)));
     assert!(l.due(at(4)).is_empty());
-    assert_eq!(l.renew(1, at(4), at(4), 1), Some(Renewal { ttl: 10, reset_checkpoint: false }));
+    assert_eq!(l.renew(1, at(4), at(4), Index(1)), Some(Renewal { ttl: 10, reset_checkpoint: false }));
     assert_eq!(l.time_to_live(1, at(4)), Some((10, 10)));
     assert_eq!(l.time_to_live(1, at(6)), Some((10, 8)));
     assert_eq!(l.time_to_live(3, at(6)), None);
     assert_eq!(l.due(at(5)), [2]);
     assert!(l.due(at(5)).is_empty());
-    assert_eq!(l.renew(2, at(5), at(5), 1), None, "expired, though not revoked yet");
+    assert_eq!(l.renew(2, at(5), at(5), Index(1)), None, "expired, though not revoked yet");
     assert_eq!(l.time_to_live(2, at(6)), Some((5, 0)));
     assert_eq!(l.next_deadline(), Some(at(8)));
     assert_eq!(l.due(at(8)), [2]);
     l.revoke(2).unwrap();
     assert!(l.due(at(11)).is_empty());
     assert_eq!(l.due(at(20)), [1]);
-    assert_eq!(l.renew(3, at(1), at(1), 1), None, "unknown");
+    assert_eq!(l.renew(3, at(1), at(1), Index(1)), None, "unknown");
     l.invariants();
 }
 
@@ -105,15 +105,15 @@ fn a_deposed_leader_neither_revokes_nor_renews() {
     l.demote();
     assert_eq!(l.next_deadline(), None);
     assert!(l.due(at(1000)).is_empty());
-    assert!(l.checkpoints_due(at(1000), 1).is_empty());
-    assert_eq!(l.renew(1, at(1), at(1), 1), None);
+    assert!(l.checkpoints_due(at(1000), Index(1)).is_empty());
+    assert_eq!(l.renew(1, at(1), at(1), Index(1)), None);
     l.grant(3, 10, at(1)).unwrap();
     assert_eq!(l.leases(), [1, 2, 3]);
     assert!(l.due(at(1000)).is_empty());
     l.invariants();
     l.promote(at(1000), &[]);
     l.invariants();
-    assert_eq!(l.renew(1, at(1001), at(1001), 1), Some(Renewal { ttl: 10, reset_checkpoint: false }));
+    assert_eq!(l.renew(1, at(1001), at(1001), Index(1)), Some(Renewal { ttl: 10, reset_checkpoint: false }));
     assert_eq!(l.due(at(1010)), [3]);
 }
 
@@ -159,25 +159,25 @@ fn checkpoints_survive_a_leader_change() {
     l.grant(1, 1000, at(0)).unwrap();
     l.grant(2, 300, at(0)).unwrap();
     assert_eq!(l.next_deadline(), Some(at(300)));
-    assert!(l.checkpoints_due(at(299), 1).is_empty());
-    assert_eq!(l.checkpoints_due(at(300), 1), [(1, 700)], "only leases longer than the interval");
-    assert_eq!(l.checkpoint(1, 700, 1), Some(Lease { id: 1, ttl: 1000, remaining_ttl: 700 }));
-    assert_eq!(l.checkpoint(9, 700, 1), None);
+    assert!(l.checkpoints_due(at(299), Index(1)).is_empty());
+    assert_eq!(l.checkpoints_due(at(300), Index(1)), [(1, 700)], "only leases longer than the interval");
+    assert_eq!(l.checkpoint(1, 700, Term(1)), Some(Lease { id: 1, ttl: 1000, remaining_ttl: 700 }));
+    assert_eq!(l.checkpoint(9, 700, Term(1)), None);
     assert_eq!(l.time_to_live(1, at(310)), Some((1000, 690)), "the leader's own timer keeps running");
-    assert_eq!(l.checkpoints_due(at(605), 1), [(1, 395)]);
+    assert_eq!(l.checkpoints_due(at(605), Index(1)), [(1, 395)]);
     l.demote();
     assert_eq!(l.time_to_live(1, at(700)), Some((1000, 700)));
     l.promote(at(700), &[]);
     assert_eq!(l.time_to_live(1, at(700)), Some((1000, 700)), "not the full TTL again");
     // A renewal restores the full TTL. It requests a reset of the checkpoint until that reset is applied.
-    assert_eq!(l.renew(1, at(800), at(800), 1), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
-    assert_eq!(l.renew(1, at(801), at(801), 1), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
-    l.checkpoint(1, 0, 1);
-    assert_eq!(l.renew(1, at(802), at(802), 1), Some(Renewal { ttl: 1000, reset_checkpoint: false }));
+    assert_eq!(l.renew(1, at(800), at(800), Index(1)), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
+    assert_eq!(l.renew(1, at(801), at(801), Index(1)), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
+    l.checkpoint(1, 0, Term(1));
+    assert_eq!(l.renew(1, at(802), at(802), Index(1)), Some(Renewal { ttl: 1000, reset_checkpoint: false }));
     l.demote();
     l.promote(at(900), &[]);
     assert_eq!(l.time_to_live(1, at(900)), Some((1000, 1000)));
-    assert_eq!(l.checkpoint(1, 5000, 1).unwrap().remaining_ttl, 1000, "never above the TTL");
+    assert_eq!(l.checkpoint(1, 5000, Term(1)).unwrap().remaining_ttl, 1000, "never above the TTL");
     l.invariants();
 }
 
@@ -185,17 +185,20 @@ fn checkpoints_survive_a_leader_change() {
 fn a_renewal_resets_a_checkpoint_that_is_still_in_flight() {
     let mut l = primary();
     l.grant(1, 1000, at(0)).unwrap();
-    assert_eq!(l.checkpoints_due(at(300), 1), [(1, 700)]);
+    assert_eq!(l.checkpoints_due(at(300), Index(1)), [(1, 700)]);
     for _ in 0..2 {
-        assert_eq!(l.renew(1, at(301), at(301), 0), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
+        assert_eq!(
+            l.renew(1, at(301), at(301), Index::ZERO),
+            Some(Renewal { ttl: 1000, reset_checkpoint: true })
+        );
     }
-    l.checkpoint(1, 700, 1);
-    assert_eq!(l.renew(1, at(301), at(301), 1), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
-    l.checkpoint(1, 0, 1);
-    assert_eq!(l.renew(1, at(301), at(301), 2), Some(Renewal { ttl: 1000, reset_checkpoint: false }));
+    l.checkpoint(1, 700, Term(1));
+    assert_eq!(l.renew(1, at(301), at(301), Index(1)), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
+    l.checkpoint(1, 0, Term(1));
+    assert_eq!(l.renew(1, at(301), at(301), Index(2)), Some(Renewal { ttl: 1000, reset_checkpoint: false }));
     l.invariants();
-    assert_eq!(l.checkpoints_due(at(800), 3), []);
-    assert_eq!(l.checkpoints_due(at(801), 3), [(1, 500)]);
+    assert_eq!(l.checkpoints_due(at(800), Index(3)), []);
+    assert_eq!(l.checkpoints_due(at(801), Index(3)), [(1, 500)]);
 }
 
 #[test]
@@ -211,7 +214,7 @@ fn a_new_leader_starts_the_timers_of_many_leases_in_slices() {
     // Responses are the same whether or not a lease's timer has been started yet.
     assert_eq!(l.time_to_live(30, at(101)), Some((40, 39)));
     assert_eq!(l.leases(), (1..=35).collect::<Vec<_>>());
-    assert_eq!(l.renew(30, at(101), at(101), 1), Some(Renewal { ttl: 40, reset_checkpoint: false }));
+    assert_eq!(l.renew(30, at(101), at(101), Index(1)), Some(Renewal { ttl: 40, reset_checkpoint: false }));
     l.revoke(29).unwrap();
     l.grant(-5, 60, at(101)).unwrap();
     for started in [22, 31, 35, 35] {
@@ -240,14 +243,14 @@ fn short_leases_are_checkpointed_unless_they_are_renewed() {
         let now = at(0) + Duration::from_millis(100 * tenth);
         if tenth % 80 == 5 {
             assert_eq!(
-                l.renew(2, now, now, 1),
+                l.renew(2, now, now, Index(1)),
                 Some(Renewal { ttl: 25, reset_checkpoint: false }),
                 "{tenth}"
             );
         }
-        for (id, seconds) in l.checkpoints_due(now, 1) {
+        for (id, seconds) in l.checkpoints_due(now, Index(1)) {
             assert_eq!((id, seconds), (1, left - 1), "only the abandoned lease is checkpointed");
-            left = l.checkpoint(id, seconds, 1).unwrap().remaining_ttl;
+            left = l.checkpoint(id, seconds, Term(1)).unwrap().remaining_ttl;
         }
         let exact = l.time_to_live(1, now).unwrap().1;
         assert!((exact..=exact + 1).contains(&left), "{left} s are checkpointed, {exact} s are left");
@@ -261,7 +264,7 @@ fn checkpoints_are_bounded() {
     for id in 1..=2500 {
         l.grant(id, 1000, at(0)).unwrap();
     }
-    let sizes: Vec<usize> = (0..4).map(|_| l.checkpoints_due(at(300), 1).len()).collect();
+    let sizes: Vec<usize> = (0..4).map(|_| l.checkpoints_due(at(300), Index(1)).len()).collect();
     assert_eq!(sizes, [1000, 1000, 500, 0]);
 }
 
@@ -269,12 +272,12 @@ fn checkpoints_are_bounded() {
 fn a_lease_stays_renewable_for_a_grace_period_after_an_outage() {
     for (ttl, after_outage, deadline) in [(60, false, 3), (60, true, 10), (6, true, 6)] {
         let mut l = lessor();
-        l.load(rows(&[1, 2].map(|id| Lease { id, ttl, remaining_ttl: 3 })), 1).unwrap();
-        l.promote(at(0), after_outage.then(|| Grace::starting(2, at(0))).as_slice());
+        l.load(rows(&[1, 2].map(|id| Lease { id, ttl, remaining_ttl: 3 })), Term(1)).unwrap();
+        l.promote(at(0), after_outage.then(|| Grace::starting(Term(2), at(0))).as_slice());
         assert_eq!(l.time_to_live(1, at(0)), Some((ttl, 3)), "the grace period is not reported");
         let last = at(deadline - 1);
         assert!(l.due(last).is_empty());
-        assert!(l.renew(1, last, last, 1).is_some());
+        assert!(l.renew(1, last, last, Index(1)).is_some());
         assert_eq!(l.due(at(deadline)), [2]);
         l.invariants();
     }
@@ -288,12 +291,12 @@ fn lifetime_between_outages(ttl: i64, term: u64) -> Option<u64> {
     let mut graces = Vec::new();
     (0..10 * ttl.unsigned_abs()).find(|second| {
         let now = at(*second);
-        for (id, left) in l.checkpoints_due(now, 1) {
-            l.checkpoint(id, left, graces.len() as Term);
+        for (id, left) in l.checkpoints_due(now, Index(1)) {
+            l.checkpoint(id, left, Term(graces.len() as u64));
         }
         let expired = !l.due(now).is_empty();
         if second % term == 0 {
-            graces.push(Grace::starting(graces.len() as Term + 1, now));
+            graces.push(Grace::starting(Term(graces.len() as u64 + 1), now));
             l.promote(now, &graces[graces.len().saturating_sub(10)..]);
         }
         l.invariants();

@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     fn id(seq: u64) -> CommandId {
-        CommandId { origin: 1, boot: 2, seq }
+        CommandId { origin: MemberId(1), boot: 2, seq }
     }
 
     #[test]

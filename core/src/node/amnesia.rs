@@ -28,7 +28,7 @@ use crate::wal::EntryKind;
 use crate::work;
 
 /// The term of a new cluster's initial state. The first election is for the next term.
-pub(super) const BOOTSTRAP_TERM: Term = 1;
+pub(super) const BOOTSTRAP_TERM: Term = Term(1);
 /// The maximum number of strangers that are reported in one run.
 const STRANGERS_MAX: usize = 64;
 
@@ -54,7 +54,7 @@ impl Node {
 
     /// Returns whether this member has a leader and may publish its attributes. Applied entries are durable.
     pub(super) fn may_publish(&self) -> bool {
-        self.leader != 0 && self.state.applied().term > BOOTSTRAP_TERM
+        !self.leader.is_none() && self.state.applied().term > BOOTSTRAP_TERM
     }
 
     /// Wraps a Raft message for sending, with the mark if this member is blank.
@@ -84,7 +84,7 @@ impl Node {
             })
         };
         self.state.cluster().member(id).is_some_and(|member| !member.client_urls.is_empty())
-            || (self.state.applied().index + 1..=self.consensus.last()).any(publishes)
+            || self.state.applied().index.next().through(self.consensus.last()).any(publishes)
     }
 
     /// Handles a peer's evidence that this member has run before. If this member is no longer blank, the peer has only
@@ -113,7 +113,7 @@ impl Node {
         if !self.is_stranger(peer)
             || self.is_removed(peer)
             || self.strangers.reported.contains(&peer)
-            || (self.state.applied().index + 1..=self.consensus.last()).any(may_add)
+            || self.state.applied().index.next().through(self.consensus.last()).any(may_add)
         {
             return;
         }

@@ -67,10 +67,10 @@ impl Consensus {
     /// Starts Raft from a log that is applied up to `applied`.
     pub(super) fn new(config: &Config, log: RaftLog, applied: Index) -> Result<Self, Fatal> {
         let raft_config = raft::Config {
-            id: config.member_id,
+            id: config.member_id.0,
             election_tick: config.election_ticks,
             heartbeat_tick: 1,
-            applied,
+            applied: applied.0,
             // With one entry per message, old entries reach a quorum before the entry of the leader's own
             // term.
             max_size_per_msg: if planted::on(Bug::CommitOldTerm) { 1 } else { 1 << 20 },
@@ -85,7 +85,7 @@ impl Consensus {
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raw = RawNode::new(&raft_config, log, &logger)
             .map_err(|error| Fatal::corrupt(format!("the Raft state cannot be loaded: {error}")))?;
-        let mut consensus = Self { raw, seed: config.seed, acknowledged: (0, 0) };
+        let mut consensus = Self { raw, seed: config.seed, acknowledged: (Term::ZERO, Index::ZERO) };
         consensus.set_election_timeout();
         Ok(consensus)
     }
@@ -123,7 +123,7 @@ impl Consensus {
     }
 
     pub(super) fn term(&self) -> Term {
-        self.raw.raft.term
+        Term(self.raw.raft.term)
     }
 
     /// Returns the current role. A learner is reported as a follower.
@@ -133,26 +133,26 @@ impl Consensus {
 
     /// Returns the leader's ID, or 0 if there is none.
     pub(super) fn leader(&self) -> MemberId {
-        self.raw.raft.leader_id
+        MemberId(self.raw.raft.leader_id)
     }
 
     pub(super) fn committed(&self) -> Index {
-        self.raw.raft.raft_log.committed
+        Index(self.raw.raft.raft_log.committed)
     }
 
     /// Returns the index of the last entry, which may not be durable yet.
     pub(super) fn last(&self) -> Index {
-        self.raw.raft.raft_log.last_index()
+        Index(self.raw.raft.raft_log.last_index())
     }
 
     /// Returns the term of the last entry.
     pub(super) fn last_term(&self) -> Term {
-        self.raw.raft.raft_log.last_term()
+        Term(self.raw.raft.raft_log.last_term())
     }
 
     /// Returns the index of the last durable entry.
     pub(super) fn last_persisted(&self) -> Index {
-        self.raw.raft.raft_log.persisted
+        Index(self.raw.raft.raft_log.persisted)
     }
 
     /// Returns the in-memory log.
@@ -162,17 +162,17 @@ impl Consensus {
 
     /// Returns whether the entry at `index` has this term.
     pub(super) fn has_entry(&self, index: Index, term: Term) -> bool {
-        self.raw.raft.raft_log.term(index) == Ok(term)
+        self.raw.raft.raft_log.term(index.0) == Ok(term.0)
     }
 
     /// Returns the index up to which a member's log is known to match this leader's log.
     pub(super) fn matched(&self, member: MemberId) -> Index {
-        self.raw.raft.prs().get(member).map_or(0, |progress| progress.matched)
+        self.raw.raft.prs().get(member.0).map_or(Index::ZERO, |progress| Index(progress.matched))
     }
 
     /// Returns the last index that this leader knows every member to have.
     pub(super) fn matched_by_all(&self) -> Index {
-        self.raw.raft.prs().iter().map(|(_, progress)| progress.matched).min().unwrap_or(0)
+        Index(self.raw.raft.prs().iter().map(|(_, progress)| progress.matched).min().unwrap_or(0))
     }
 
     /// Returns whether the cluster has exactly one voter, which need not be this member.
@@ -239,7 +239,11 @@ impl Consensus {
 
     pub(super) fn hard_state(&self) -> HardState {
         let hard_state = self.raw.raft.hard_state();
-        HardState { term: hard_state.term, vote: hard_state.vote, commit: hard_state.commit }
+        HardState {
+            term: Term(hard_state.term),
+            vote: MemberId(hard_state.vote),
+            commit: Index(hard_state.commit),
+        }
     }
 
     pub(super) fn tick(&mut self) {
@@ -291,7 +295,7 @@ impl Consensus {
     }
 
     pub(super) fn transfer_leader(&mut self, to: MemberId) {
-        self.change(|raw| raw.transfer_leader(to));
+        self.change(|raw| raw.transfer_leader(to.0));
     }
 
     /// Asks a quorum to confirm this member's leadership. The result arrives in [`Ready::reads`].
@@ -310,7 +314,7 @@ impl Consensus {
     pub(super) fn step(&mut self, message: RaftMessage) {
         if let Some(last) = message.hinted_commit()
             && self.raw.raft.state != StateRole::Leader
-            && self.raw.raft.raft_log.maybe_commit(last.index, last.term)
+            && self.raw.raft.raft_log.maybe_commit(last.index.0, last.term.0)
         {
             // The voters may change with this commit, which must not happen during a campaign.
             self.step_down();
@@ -339,9 +343,9 @@ impl Consensus {
             && response.get_msg_type() == MessageType::MsgAppendResponse
             && !response.reject
         {
-            let acknowledged = (response.term, response.index);
+            let acknowledged = (Term(response.term), Index(response.index));
             let repeats = std::mem::replace(&mut self.acknowledged, acknowledged) == acknowledged;
-            if repeats && raft.raft_log.committed > committed_before {
+            if repeats && raft.raft_log.committed > committed_before.0 {
                 raft.msgs.pop();
             }
         }
@@ -368,12 +372,12 @@ impl Consensus {
     }
 
     pub(super) fn report_unreachable(&mut self, member: MemberId) {
-        self.change(|raw| raw.report_unreachable(member));
+        self.change(|raw| raw.report_unreachable(member.0));
     }
 
     pub(super) fn report_snapshot(&mut self, to: MemberId, arrived: bool) {
         let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
-        self.change(|raw| raw.report_snapshot(to, status));
+        self.change(|raw| raw.report_snapshot(to.0, status));
     }
 
     pub(super) fn has_ready(&self) -> bool {
@@ -396,8 +400,8 @@ impl Consensus {
         held.append(&mut ready.take_persisted_messages());
         let held = join_appends(held);
         let reads = ready.take_read_states().into_iter();
-        let reads =
-            reads.filter_map(|state| Some((ReadContext::from_bytes(&state.request_ctx)?, state.index)));
+        let reads = reads
+            .filter_map(|state| Some((ReadContext::from_bytes(&state.request_ctx)?, Index(state.index))));
         let reads = reads.collect();
         let committed = ready.take_committed_entries();
         let changes = committed.iter().any(|entry| entry.get_entry_type() != EntryType::EntryNormal);
@@ -406,7 +410,7 @@ impl Consensus {
         let snapshot = ready.snapshot();
         let log_start = (!snapshot.is_empty()).then(|| {
             let metadata = snapshot.get_metadata();
-            let start = LogStart { index: metadata.index, term: metadata.term };
+            let start = LogStart { index: Index(metadata.index), term: Term(metadata.term) };
             self.raw.mut_store().reset(start, from_conf_state(metadata.get_conf_state()));
             start
         });
@@ -436,7 +440,7 @@ impl Consensus {
         let must_sync = ready.must_sync() && !(planted::on(Bug::TermNotPersisted) && entries.is_empty());
         let mut hard_state = must_sync.then(|| self.hard_state())?;
         if planted::on(Bug::VoteNotPersisted) {
-            hard_state.vote = 0;
+            hard_state.vote = MemberId::NONE;
         }
         Some(hard_state)
     }
@@ -449,7 +453,7 @@ impl Consensus {
     /// Records that everything up to this entry is applied.
     pub(super) fn applied(&mut self, last: LogStart) {
         self.raw.mut_store().applied(last);
-        self.raw.advance_apply_to(last.index);
+        self.raw.advance_apply_to(last.index.0);
     }
 
     /// Applies a committed membership change and returns the new configuration, or `None` if the change does
@@ -469,8 +473,8 @@ impl Consensus {
         let configuration = self.raw.raft.prs().conf();
         let (voters, learners) = (configuration.voters(), configuration.learners());
         self.raw.raft.prs().iter().len() == expected.voters.len() + expected.learners.len()
-            && expected.voters.iter().all(|id| voters.contains(*id))
-            && expected.learners.iter().all(|id| learners.contains(id))
+            && expected.voters.iter().all(|id| voters.contains(id.0))
+            && expected.learners.iter().all(|id| learners.contains(&id.0))
     }
 
     /// Replaces the voters and learners of this follower.

@@ -29,7 +29,7 @@ use crate::error::{Error, Fatal};
 use crate::mvcc;
 use crate::planted::{self, Bug};
 use crate::state::{stored_cluster, stored_position};
-use crate::types::MemberId;
+use crate::types::{Index, MemberId};
 use crate::wal::{EntryKind, LogStart, Metadata};
 
 /// Examines a member's whole database. `opened` is the result of opening it for reading, and `log` is the
@@ -43,7 +43,7 @@ pub fn diagnose(
     let verified = opened.clone().and_then(|backend| backend.verify());
     let Some(error) = verified.and(applied.clone()).err() else { return (Damage::Gone, None) };
     let stored = opened.as_ref().ok().and_then(|backend| stored_cluster(&**backend, ids.cluster_id));
-    let after = applied.clone().map_or(0, |applied| applied.index);
+    let after = applied.clone().map_or(Index::ZERO, |applied| applied.index);
     let (members, removed) = members_after(stored.unwrap_or_default(), log, after);
     let is_alone = matches!(&members[..], [only] if only.id == ids.member_id);
     // A member that cannot apply its log would serve data that lacks acknowledged writes.
@@ -68,7 +68,7 @@ pub fn check_continuity(backend: Arc<dyn Backend>, log: &Recovered) -> Result<Lo
 pub(super) fn members_after(
     mut cluster: Cluster,
     log: &Recovered,
-    applied: u64,
+    applied: Index,
 ) -> (Vec<Member>, BTreeSet<MemberId>) {
     let mut removed: BTreeSet<MemberId> = cluster.removed().collect();
     for entry in

@@ -11,7 +11,7 @@ use super::raft_types::{RaftMessage, is_conf_change};
 use crate::api::{Request, ResponseBody};
 use crate::command::{Command, CommandId};
 use crate::error::Error;
-use crate::types::{Index, MemberId};
+use crate::types::{Index, MemberId, Term};
 
 /// A message from or to a member of etcd.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ impl EtcdMessage {
             Self::Raft(message) => PeerMessage::Raft(message),
             Self::Propose(data) => {
                 let kind = if is_conf_change(&data) { ProposalKind::Member } else { ProposalKind::Normal };
-                PeerMessage::Propose { term: 0, id: Command::decode(&data).ok()?.id, kind, data }
+                PeerMessage::Propose { term: Term::ZERO, id: Command::decode(&data).ok()?.id, kind, data }
             }
             Self::ReadIndex(context) => {
                 // etcd's own contexts have eight bytes. It also passes on the requests of Cairn's members.
@@ -65,9 +65,12 @@ impl EtcdMessage {
         Some(match PeerMessage::decode(message)? {
             PeerMessage::Raft(message) if message.known_kind().is_none() => return None,
             // etcd's Raft library lacks these fields.
-            PeerMessage::Raft(message) => {
-                Self::Raft(RaftMessage { commit_term: 0, request_snapshot: 0, priority: 0, ..message })
-            }
+            PeerMessage::Raft(message) => Self::Raft(RaftMessage {
+                commit_term: Term::ZERO,
+                request_snapshot: Index::ZERO,
+                priority: 0,
+                ..message
+            }),
             PeerMessage::Propose { data, .. } => Self::Propose(data),
             PeerMessage::ReadIndex { context } => Self::ReadIndex(bytes(context)),
             PeerMessage::ReadIndexReply { context, index } => Self::ReadIndexReply(bytes(context), index),

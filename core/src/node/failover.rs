@@ -54,7 +54,7 @@ impl Node {
 
     /// Returns this member's position in the campaign order of the remaining voters.
     fn campaign_position(&self, leader: MemberId, term: Term) -> u32 {
-        let order = |id: MemberId| Rng::derive(self.config.cluster_id, &[term, id]).next_u64();
+        let order = |id: MemberId| Rng::derive(self.config.cluster_id, &[term.0, id.0]).next_u64();
         let own = order(self.config.member_id);
         let before = self.voters().into_iter().filter(|id| *id != leader && order(*id) < own).count();
         u32::try_from(before).unwrap_or(u32::MAX)
@@ -66,8 +66,8 @@ impl Node {
         let (role, term, leader) = (self.consensus.role(), self.consensus.term(), self.consensus.leader());
         // The election timer measures the leader's silence, and restarts when a message from the leader
         // arrives.
-        let silent = leader == 0 || leader == failover.leader && self.consensus.leader_timed_out();
-        if role == Role::Candidate && term == failover.term + 1 {
+        let silent = leader.is_none() || leader == failover.leader && self.consensus.leader_timed_out();
+        if role == Role::Candidate && term == failover.term.next() {
             // The vote responses are still in flight.
             return;
         }
@@ -90,7 +90,7 @@ impl Node {
     fn check_split_vote(&mut self) {
         let Some(failover) = self.failover else { return };
         let term = self.consensus.term();
-        if term == failover.term + 1 && self.consensus.lost_election(self.voters().len()) {
+        if term == failover.term.next() && self.consensus.lost_election(self.voters().len()) {
             let turns = self.campaign_position(failover.leader, term) + 1;
             let at = self.now + self.config.heartbeat / 2 * turns;
             self.failover = Some(Failover { term, at, ..failover });

@@ -19,7 +19,7 @@ use crate::caller::Caller;
 use crate::cluster::Cluster;
 use crate::command::{Command, CommandId, MemberChange, Op};
 use crate::state::Replicated;
-use crate::types::MemberId;
+use crate::types::{Index, MemberId, Term};
 use crate::wal::{Append, EntryKind, HardState, LogEntry, Metadata};
 
 /// Rewrites `recovered` so that the member starts as the only member. Returns the append that must be durable
@@ -54,10 +54,13 @@ pub fn force_new_cluster(
         changes.push(MemberChange::Promote(own.id));
     }
     changes.extend(cluster.members().filter(|m| m.id != own.id).map(|m| MemberChange::Remove(m.id)));
-    let term = log.hard_state.term.max(log.promised.map_or(0, |promised| promised.term)) + 1;
+    let term = log.hard_state.term.max(log.promised.map_or(Term::ZERO, |promised| promised.term)).next();
     let first_index = log.log_start.index + 1 + kept as u64;
-    let entries: Vec<LogEntry> =
-        (first_index..).zip(changes).map(|(index, change)| entry(term, index, change)).collect();
+    let entries: Vec<LogEntry> = first_index
+        .through(Index::MAX)
+        .zip(changes)
+        .map(|(index, change)| entry(term, index, change))
+        .collect();
 
     if !entries.is_empty() {
         log.hard_state.term = term;
@@ -79,7 +82,7 @@ pub fn force_new_cluster(
 
 /// Returns the number of entries to keep: all of them, or those before a possibly uncommitted removal of this
 /// member. Advances `cluster` from index `applied` to the last kept entry.
-fn entries_to_keep(log: &Recovered, applied: u64, cluster: &mut Cluster, own: MemberId) -> usize {
+fn entries_to_keep(log: &Recovered, applied: Index, cluster: &mut Cluster, own: MemberId) -> usize {
     let HardState { commit, .. } = log.hard_state;
     for (position, entry) in log.entries.iter().enumerate() {
         if entry.index <= applied {
@@ -95,7 +98,7 @@ fn entries_to_keep(log: &Recovered, applied: u64, cluster: &mut Cluster, own: Me
     log.entries.len()
 }
 
-fn entry(term: u64, index: u64, change: MemberChange) -> LogEntry {
+fn entry(term: Term, index: Index, change: MemberChange) -> LogEntry {
     // No client waits for this command, so it has the zero ID.
     let command = Command { id: CommandId::default(), caller: Caller::Internal, op: Op::Member(change) };
     LogEntry { term, index, kind: EntryKind::ConfChange, data: command.encode().into() }

@@ -60,7 +60,7 @@ impl Node {
     /// After a leader change, sends the forwarded requests to the new leader, or serves them here if this
     /// member leads.
     pub(super) fn forward_again(&mut self) {
-        if self.leader == 0 {
+        if self.leader.is_none() {
             return;
         }
         for id in self.requests.waiting(|wait| *wait == Wait::Forwarded) {

@@ -95,7 +95,8 @@ impl Node {
                 return Health::Silent;
             }
             // Each term starts with no entry matched.
-            let due = self.evidence.commits.front().map_or(0, |(_, committed)| *committed).max(1);
+            let due =
+                self.evidence.commits.front().map_or(Index::ZERO, |(_, committed)| *committed).max(Index(1));
             self.consensus.matched(member) >= due && !self.reports_lag(member)
         };
         match (keeps_up, self.has_full_disk(member)) {

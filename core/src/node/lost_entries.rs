@@ -23,6 +23,7 @@ use crate::disk::Disk;
 use crate::planted::{self, Bug};
 use crate::state::{stored_cluster, stored_position};
 use crate::time::Time;
+use crate::types::{Index, MemberId};
 use crate::wal::{self, HardState, LogStart, Metadata, Remains, Run, Wal, WalError, WalOptions};
 
 /// The interval at which a member reports that it still lacks entries.
@@ -50,13 +51,13 @@ pub fn open_log<D: Disk>(
         let node_log = Recovered::from(log.clone());
         let Some(lacking) = lacking(node_log.clone(), applied)? else { return Some(log) };
         let stored = database.and_then(|backend| stored_cluster(&*backend, ids.cluster_id));
-        let after = applied.map_or(0, |applied| applied.index);
+        let after = applied.map_or(Index::ZERO, |applied| applied.index);
         let (members, _) = members_after(stored.unwrap_or_default(), &node_log, after);
         let mut voters = members.iter().filter(|member| !member.is_learner).map(|member| member.id);
         let is_only_voter = voters.next() == Some(ids.member_id) && voters.next().is_none();
         if !planted::on(Bug::LostEntriesKeepTerm) {
-            let term = log.hard_state.term.max(lacking.term) + 1;
-            log.hard_state = HardState { term, vote: 0, ..log.hard_state };
+            let term = log.hard_state.term.max(lacking.term).next();
+            log.hard_state = HardState { term, vote: MemberId::NONE, ..log.hard_state };
         }
         (may_fetch && !is_only_voter).then_some(log)
     })?;
@@ -130,7 +131,7 @@ impl Node {
     /// Runs once per tick.
     pub(super) fn report_promise(&mut self) {
         let (last, is_pending, has_leader) =
-            (self.last_position(), self.promised().is_some(), self.leader != 0);
+            (self.last_position(), self.promised().is_some(), !self.leader.is_none());
         let Some(promise) = self.promise.as_mut().filter(|_| self.repair.is_none()) else { return };
         if !is_pending {
             self.promise = None;

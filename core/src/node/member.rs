@@ -15,7 +15,7 @@ use crate::command::{Command, MemberChange, Op};
 use crate::error::{Error, Fatal};
 use crate::planted::{self, Bug};
 use crate::time::Time;
-use crate::types::MemberId;
+use crate::types::{Index, MemberId};
 
 /// The interval at which unpublished attributes are proposed again.
 const PUBLISH_RETRY: Duration = Duration::from_millis(500);
@@ -101,7 +101,7 @@ impl Node {
     fn check_health(&self, change: &MemberChange) -> Result<(), Error> {
         if let MemberChange::Promote(id) = change {
             let learner = self.consensus.matched(*id);
-            if learner == 0 || learner * 10 < self.consensus.last() * 9 {
+            if learner == Index::ZERO || learner.0 * 10 < self.consensus.last().0 * 9 {
                 return Err(Error::LearnerNotReady);
             }
         }
@@ -240,7 +240,7 @@ impl Node {
     /// Returns whether another member leads and has committed everything that this member has applied. A leader may
     /// not know yet that the entries of earlier terms are committed.
     fn leader_knows_applied(&self) -> bool {
-        ![0, self.config.member_id].contains(&self.consensus.leader())
+        ![MemberId::NONE, self.config.member_id].contains(&self.consensus.leader())
             && self.state.applied().term == self.consensus.term()
     }
 

@@ -33,7 +33,7 @@ pub(super) struct ReadContext {
 impl ReadContext {
     pub(super) fn to_bytes(self) -> Vec<u8> {
         let mut out = Vec::with_capacity(24);
-        out.extend_from_slice(&self.member.to_be_bytes());
+        out.extend_from_slice(&self.member.0.to_be_bytes());
         out.extend_from_slice(&self.boot.to_be_bytes());
         out.extend_from_slice(&self.attempt.to_be_bytes());
         out
@@ -41,7 +41,7 @@ impl ReadContext {
 
     pub(super) fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let word = |at: usize| Some(u64::from_be_bytes(bytes.get(at..at + 8)?.try_into().ok()?));
-        Some(Self { member: word(0)?, boot: word(8)?, attempt: word(16)? })
+        Some(Self { member: MemberId(word(0)?), boot: word(8)?, attempt: word(16)? })
     }
 }
 

@@ -138,7 +138,7 @@ impl ProposalRouter {
     /// certain about terms that an earlier run of the process may have led.
     fn never_accepted(&self, term: Term, id: CommandId) -> bool {
         self.accepted.never_accepted(id)
-            && (term == self.led || self.led == 0 && planted::on(Bug::RefusesForEarlierBoot))
+            && (term == self.led || self.led == Term::ZERO && planted::on(Bug::RefusesForEarlierBoot))
     }
 }
 
@@ -164,7 +164,7 @@ impl Node {
     pub(super) fn propose_internal(&mut self, op: Op) {
         let seq = self.routing.next_internal();
         let command = self.command(seq, Caller::Internal, op);
-        if self.leader != 0
+        if !self.leader.is_none()
             && let Ok(data) = self.encode(&command)
         {
             let _ = self.route(&Proposal { id: command.id, kind: ProposalKind::Normal, data });
@@ -191,7 +191,7 @@ impl Node {
         if self.role == Role::Leader {
             return self.propose_here(proposal).is_ok();
         }
-        if self.leader == 0 || self.leader == self.config.member_id {
+        if self.leader.is_none() || self.leader == self.config.member_id {
             return false;
         }
         let Proposal { id, kind, data } = proposal.clone();
@@ -270,7 +270,7 @@ impl Node {
 
     /// Routes the waiting proposals once there is a leader, and appends the next queued membership change.
     pub(super) fn route_waiting(&mut self) {
-        if self.leader == 0 {
+        if self.leader.is_none() {
             return;
         }
         if self.is_leader() && !self.consensus.has_pending_change() {
@@ -390,7 +390,7 @@ impl Node {
     /// turn every duplicate of a refusal into another proposal.
     pub(super) fn retry_proposals(&mut self) {
         self.routing.waiting.append(&mut self.routing.refused);
-        if self.leader == 0 || self.leader == self.config.member_id {
+        if self.leader.is_none() || self.leader == self.config.member_id {
             return;
         }
         let term = self.term;

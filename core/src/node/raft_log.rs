@@ -99,7 +99,7 @@ impl RaftLog {
 
     /// Drops old applied entries in batches, and returns whether any were dropped.
     pub(super) fn compact(&mut self, keep: &Retention) -> bool {
-        let held = |log: &Self| log.applied.index.saturating_sub(log.start.index);
+        let held = |log: &Self| log.applied.index.saturating_since(log.start.index);
         let over = |log: &Self, share: usize| {
             let bound =
                 if log.start.index < keep.replicated_index { keep.replicated_bytes } else { keep.bytes };
@@ -107,7 +107,7 @@ impl RaftLog {
         };
         let by_count =
             self.applied.index.saturating_sub(keep.entries).min(keep.needed_after.unwrap_or(Index::MAX));
-        let many = by_count.saturating_sub(self.start.index) > keep.slack;
+        let many = by_count.saturating_since(self.start.index) > keep.slack;
         if !many && !over(self, 4) {
             return false;
         }
@@ -134,16 +134,16 @@ impl RaftLog {
     }
 
     fn at(&self, index: Index) -> Option<&LogEntry> {
-        self.entries.get(usize::try_from(index.checked_sub(self.start.index + 1)?).ok()?)
+        self.entries.get(usize::try_from(index.checked_since(self.start.index + 1)?).ok()?)
     }
 }
 
 impl Storage for RaftLog {
     fn initial_state(&self) -> raft::Result<RaftState> {
         let mut hard_state = RaftHardState::default();
-        hard_state.term = self.hard_state.term;
-        hard_state.vote = self.hard_state.vote;
-        hard_state.commit = self.hard_state.commit;
+        hard_state.term = self.hard_state.term.0;
+        hard_state.vote = self.hard_state.vote.0;
+        hard_state.commit = self.hard_state.commit.0;
         Ok(RaftState::new(hard_state, to_conf_state(&self.voters)))
     }
 
@@ -154,11 +154,11 @@ impl Storage for RaftLog {
         max_size: impl Into<Option<u64>>,
         _context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
-        if low < self.first() {
+        if low < self.first().0 {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
         assert!(
-            high <= self.last() + 1,
+            high <= self.last().next().0,
             "entries up to {high} requested from a log that ends at {}",
             self.last()
         );
@@ -166,7 +166,7 @@ impl Storage for RaftLog {
         let mut size = 0;
         let mut out = Vec::new();
         for index in low..high {
-            let entry = self.at(index).expect("the range was checked");
+            let entry = self.at(Index(index)).expect("the range was checked");
             size += entry.size() as u64;
             if size > max_size && !out.is_empty() {
                 break;
@@ -177,31 +177,32 @@ impl Storage for RaftLog {
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
+        let index = Index(index);
         if index == self.start.index {
-            return Ok(self.start.term);
+            return Ok(self.start.term.0);
         }
         if index < self.start.index {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
-        self.at(index).map(|entry| entry.term).ok_or(raft::Error::Store(StorageError::Unavailable))
+        self.at(index).map(|entry| entry.term.0).ok_or(raft::Error::Store(StorageError::Unavailable))
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.first())
+        Ok(self.first().0)
     }
 
     fn last_index(&self) -> raft::Result<u64> {
-        Ok(self.last())
+        Ok(self.last().0)
     }
 
     fn snapshot(&self, request_index: u64, _to: u64) -> raft::Result<Snapshot> {
-        if self.applied.index < request_index || self.applied.index == 0 {
+        if self.applied.index < Index(request_index) || self.applied.index == Index::ZERO {
             return Err(raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
         let mut snapshot = Snapshot::default();
         let metadata = snapshot.mut_metadata();
-        metadata.index = self.applied.index;
-        metadata.term = self.applied.term;
+        metadata.index = self.applied.index.0;
+        metadata.term = self.applied.term.0;
         *metadata.mut_conf_state() = to_conf_state(&self.voters);
         Ok(snapshot)
     }
@@ -210,12 +211,18 @@ impl Storage for RaftLog {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::Term;
     use crate::wal::EntryKind;
 
     #[test]
     fn compaction_keeps_the_configured_number_of_entries() {
-        let entry = |index| LogEntry { term: 1, index, kind: EntryKind::Normal, data: Default::default() };
-        let applied = LogStart { index: 30, term: 1 };
+        let entry = |index| LogEntry {
+            term: Term(1),
+            index: Index(index),
+            kind: EntryKind::Normal,
+            data: Default::default(),
+        };
+        let applied = LogStart { index: Index(30), term: Term(1) };
         let entries = (1..=30).map(entry).collect();
         let mut log =
             RaftLog::new(LogStart::default(), entries, HardState::default(), Voters::default(), applied);
@@ -225,11 +232,11 @@ mod tests {
             slack: 5,
             bytes,
             replicated_bytes: bytes,
-            replicated_index: 0,
+            replicated_index: Index::ZERO,
             needed_after: None,
         };
         assert!(log.compact(&keep));
-        assert_eq!(log.first(), 21);
+        assert_eq!(log.first(), Index(21));
         assert!(!log.compact(&keep), "too few entries for another batch");
     }
 }

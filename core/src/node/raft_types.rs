@@ -23,8 +23,8 @@ use crate::wal::{EntryKind, LogEntry, LogStart};
 /// Converts an entry to the crate's form.
 pub(super) fn to_raft(entry: &LogEntry) -> Entry {
     let mut out = Entry::default();
-    out.term = entry.term;
-    out.index = entry.index;
+    out.term = entry.term.0;
+    out.index = entry.index.0;
     match entry.kind {
         EntryKind::Normal => out.data = entry.data.clone(),
         EntryKind::ConfChange => {
@@ -43,7 +43,7 @@ pub(super) fn from_raft(entry: Entry) -> LogEntry {
         EntryType::EntryNormal => (EntryKind::Normal, entry.data),
         EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => (EntryKind::ConfChange, entry.context),
     };
-    LogEntry { term: entry.term, index: entry.index, kind, data }
+    LogEntry { term: Term(entry.term), index: Index(entry.index), kind, data }
 }
 
 /// Converts a membership change to the crate's form. Returns `None` if it does not affect Raft.
@@ -58,7 +58,7 @@ pub(super) fn conf_change(change: &MemberChange) -> Option<ConfChangeV2> {
     };
     let mut single = ConfChangeSingle::default();
     single.set_change_type(kind);
-    single.node_id = node_id;
+    single.node_id = node_id.0;
     let mut out = ConfChangeV2::default();
     out.set_changes(vec![single].into());
     Some(out)
@@ -85,13 +85,14 @@ pub(super) fn role(role: StateRole) -> Role {
 }
 
 pub(super) fn from_conf_state(state: &ConfState) -> Voters {
-    Voters { voters: state.voters.clone(), learners: state.learners.clone() }
+    let ids = |ids: &[u64]| ids.iter().copied().map(MemberId).collect();
+    Voters { voters: ids(&state.voters), learners: ids(&state.learners) }
 }
 
 pub(super) fn to_conf_state(voters: &Voters) -> ConfState {
     let mut out = ConfState::default();
-    out.voters = voters.voters.clone();
-    out.learners = voters.learners.clone();
+    out.voters = voters.voters.iter().map(|id| id.0).collect();
+    out.learners = voters.learners.iter().map(|id| id.0).collect();
     out
 }
 
@@ -131,25 +132,25 @@ impl RaftMessage {
         let snapshot = (message.get_msg_type() == MessageType::MsgSnapshot).then(|| {
             let metadata = message.get_snapshot().get_metadata();
             SnapshotPosition {
-                index: metadata.index,
-                term: metadata.term,
+                index: Index(metadata.index),
+                term: Term(metadata.term),
                 voters: from_conf_state(metadata.get_conf_state()),
             }
         });
         Self {
             kind: message.get_msg_type() as i32,
-            from: message.from,
-            to: message.to,
-            term: message.term,
-            log_term: message.log_term,
-            index: message.index,
+            from: MemberId(message.from),
+            to: MemberId(message.to),
+            term: Term(message.term),
+            log_term: Term(message.log_term),
+            index: Index(message.index),
             entries: message.take_entries().into_iter().map(from_raft).collect(),
-            commit: message.commit,
-            commit_term: message.commit_term,
+            commit: Index(message.commit),
+            commit_term: Term(message.commit_term),
             snapshot,
-            request_snapshot: message.request_snapshot,
+            request_snapshot: Index(message.request_snapshot),
             reject: message.reject,
-            reject_hint: message.reject_hint,
+            reject_hint: Index(message.reject_hint),
             context: message.context,
             priority: message.priority,
         }
@@ -161,24 +162,24 @@ impl RaftMessage {
         let kind = self.known_kind()?;
         let mut out = Message::default();
         out.set_msg_type(kind);
-        out.from = self.from;
-        out.to = self.to;
-        out.term = self.term;
-        out.log_term = self.log_term;
-        out.index = self.index;
+        out.from = self.from.0;
+        out.to = self.to.0;
+        out.term = self.term.0;
+        out.log_term = self.log_term.0;
+        out.index = self.index.0;
         out.set_entries(self.entries.iter().map(to_raft).collect::<Vec<_>>().into());
-        out.commit = self.commit;
-        out.commit_term = self.commit_term;
+        out.commit = self.commit.0;
+        out.commit_term = self.commit_term.0;
         if let Some(position) = self.snapshot {
             let mut metadata = SnapshotMetadata::default();
-            metadata.index = position.index;
-            metadata.term = position.term;
+            metadata.index = position.index.0;
+            metadata.term = position.term.0;
             *metadata.mut_conf_state() = to_conf_state(&position.voters);
             out.mut_snapshot().set_metadata(metadata);
         }
-        out.request_snapshot = self.request_snapshot;
+        out.request_snapshot = self.request_snapshot.0;
         out.reject = self.reject;
-        out.reject_hint = self.reject_hint;
+        out.reject_hint = self.reject_hint.0;
         out.context = self.context;
         out.priority = self.priority;
         Some(out)

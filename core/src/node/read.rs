@@ -166,7 +166,7 @@ impl Node {
             // The followers asked a member that does not lead, and will retry.
             reads.remote.clear();
         }
-        if reads.local.is_empty() && reads.remote.is_empty() || self.leader == 0 {
+        if reads.local.is_empty() && reads.remote.is_empty() || self.leader.is_none() {
             return;
         }
         let early = planted::on(Bug::ReadBeforeOwnTerm) && !self.consensus.has_committed_in_term();
@@ -318,7 +318,7 @@ impl Node {
             Request::Alarm(alarm) => {
                 assert_eq!(alarm.action, AlarmAction::Get, "other actions are proposed");
                 let wanted = |found: &AlarmMember| {
-                    (alarm.member_id == 0 || alarm.member_id == found.member_id)
+                    (alarm.member_id.is_none() || alarm.member_id == found.member_id)
                         && alarm.alarm.is_none_or(|kind| kind == found.alarm)
                 };
                 Ok(ResponseBody::Alarm { alarms: self.state.alarms().filter(wanted).collect() })

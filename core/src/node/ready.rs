@@ -12,6 +12,7 @@ use super::consensus::Ready;
 use super::raft_types::RaftMessage;
 use super::{Node, NodeEvent, Output, Role};
 use crate::planted::{self, Bug};
+use crate::types::MemberId;
 use crate::wal::{Append, LogEntry};
 
 /// The work that waits for appends to become durable.
@@ -178,12 +179,12 @@ impl Node {
             }
         }
         if leader != before.2 {
-            self.lost_leader =
-                Some((before.2, self.now)).filter(|_| ![0, self.config.member_id].contains(&before.2));
-            if before.2 != 0 {
+            self.lost_leader = Some((before.2, self.now))
+                .filter(|_| ![MemberId::NONE, self.config.member_id].contains(&before.2));
+            if !before.2.is_none() {
                 self.event(NodeEvent::LeaderLost { leader: before.2, term });
             }
-            if leader != 0 {
+            if !leader.is_none() {
                 self.event(NodeEvent::LeaderElected { leader, term });
             }
         }

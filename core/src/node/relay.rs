@@ -49,7 +49,7 @@ impl Node {
     }
 
     fn send_directly(&mut self, to: MemberId, message: &PeerMessage) {
-        if to == self.config.member_id || to == 0 {
+        if to == self.config.member_id || to.is_none() {
             return;
         }
         if let Some(link) = self.links.links.get_mut(&to) {
@@ -68,7 +68,7 @@ impl Node {
             return true;
         };
         match message {
-            _ if [0, via, self.config.member_id].contains(&from) => false,
+            _ if [MemberId::NONE, via, self.config.member_id].contains(&from) => false,
             PeerMessage::Relay { .. } | PeerMessage::Relayed { .. } | PeerMessage::RelayLost { .. } => false,
             // The transport rejects a peer that missed the undo of a takeover. The relay may accept both histories.
             PeerMessage::Probe(probe) => probe.introduction.as_ref().is_some_and(|sender| {

@@ -93,7 +93,7 @@ impl Repair {
             entries: 0,
             bytes: 0,
             due: now,
-            last_peer: 0,
+            last_peer: MemberId::NONE,
             empty_replies: 0,
             sources: Sources::default(),
             next_report: now,
@@ -147,10 +147,10 @@ impl Repair {
     /// Returns the lowest applied index of a state that the log continues.
     fn state_index_min(&self) -> Index {
         if planted::on(Bug::RepairAcceptsOldState) {
-            return 1;
+            return Index(1);
         }
         let Recovered { log_start, hard_state, entries, .. } = &self.recovered;
-        (log_start.index + applied_from_etcd(entries, hard_state.commit) as u64).max(1)
+        (log_start.index + applied_from_etcd(entries, hard_state.commit) as u64).max(Index(1))
     }
 
     /// Returns the applied index that a member without a state asks for.
@@ -158,7 +158,7 @@ impl Repair {
         let is_patient = now.since(self.lost_since?) < election_timeout * PATIENCE_TIMEOUTS;
         let last =
             self.recovered.entries.last().filter(|_| is_patient && !planted::on(Bug::RepairAcceptsOldState));
-        Some(self.state_index_min().max(last.map_or(0, |entry| entry.index)))
+        Some(self.state_index_min().max(last.map_or(Index::ZERO, |entry| entry.index)))
     }
 
     /// Returns whether the state at `position` supplies something that is missing, and agrees with the entries
@@ -177,7 +177,7 @@ impl Repair {
     }
 
     fn term(&self, index: Index) -> Option<Term> {
-        let position = index.checked_sub(self.recovered.log_start.index + 1)?;
+        let position = index.checked_since(self.recovered.log_start.index + 1)?;
         self.recovered.entries.get(usize::try_from(position).ok()?).map(|entry| entry.term)
     }
 
@@ -190,7 +190,7 @@ impl Repair {
     }
 
     fn entry_mut(&mut self, index: Index) -> Option<&mut LogEntry> {
-        let position = index.checked_sub(self.recovered.log_start.index + 1)?;
+        let position = index.checked_since(self.recovered.log_start.index + 1)?;
         self.recovered.entries.get_mut(usize::try_from(position).ok()?)
     }
 
@@ -215,7 +215,7 @@ impl Repair {
     /// Returns the response for a requested entry while this member's own log is under repair.
     fn response(&self, id: EntryId) -> Option<RepairResponse> {
         let Recovered { log_start, entries, .. } = &self.recovered;
-        let position = usize::try_from(id.index.checked_sub(log_start.index + 1)?).ok()?;
+        let position = usize::try_from(id.index.checked_since(log_start.index + 1)?).ok()?;
         match entries.get(position) {
             Some(entry) if entry.term == id.term => {
                 (!self.missing.contains_key(&id.index)).then(|| RepairResponse::Have(entry.clone()))
@@ -274,7 +274,7 @@ impl Node {
             peers.retain(|id| self.connected.contains_key(id));
         }
         let next = peers.iter().find(|id| **id > repair.last_peer).or(peers.first());
-        repair.last_peer = next.copied().unwrap_or(0);
+        repair.last_peer = next.copied().unwrap_or(MemberId::NONE);
         let (next, mut unavailable) = (repair.last_peer, None);
         let entries = if let Some(index) = wanted {
             let waits =
@@ -440,7 +440,7 @@ impl Node {
         if repair.lost_since.take().is_some() {
             self.publish_auth(self.state.auth_state());
             if planted::on(Bug::RepairForgetsVote) {
-                log.hard_state.vote = 0;
+                log.hard_state.vote = MemberId::NONE;
             }
             if planted::on(Bug::RepairDropsLog) {
                 log = Recovered { hard_state: log.hard_state, ..Recovered::default() };

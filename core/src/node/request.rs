@@ -20,6 +20,7 @@ use crate::mvcc;
 use crate::planted::{self, Bug};
 use crate::state::downgrade_command;
 use crate::time::Time;
+use crate::types::MemberId;
 
 /// The maximum number of committed but unapplied entries. Above it, this member rejects writes, as etcd does
 /// (`maxGapBetweenApplyAndCommitIndex`).
@@ -45,7 +46,7 @@ pub(super) enum Wait {
     /// The defragmentation finishes.
     Defragment,
     /// This member ID becomes the leader.
-    Transfer(u64),
+    Transfer(MemberId),
     /// The v2 store has a matching event.
     V2Event,
     /// Every member announces support for a feature that is not in use yet, so that the command can be
@@ -61,7 +62,7 @@ pub(super) struct Pending {
     pub(super) wait: Wait,
     pub(super) deadline: Time,
     /// The leader when the request was routed. It determines which timeout error the client gets.
-    pub(super) leader: u64,
+    pub(super) leader: MemberId,
 }
 
 /// All pending requests, by ID and by deadline.
@@ -373,7 +374,7 @@ impl Node {
     fn next_lease_id(&mut self) -> i64 {
         self.lease_ids += 1;
         let start = (self.config.boot / 1_000_000) & 0xff_ffff_ffff;
-        let first = (self.config.member_id << 48) | ((start << 8) + self.lease_ids);
+        let first = (self.config.member_id.0 << 48) | ((start << 8) + self.lease_ids);
         self.state.lessor().choose_id(first << 1)
     }
 

@@ -58,7 +58,7 @@ pub(super) fn recover_log(
     hard_state.commit = hard_state.commit.max(applied.index);
     if applied.term > hard_state.term {
         // A vote belongs to its term.
-        (hard_state.term, hard_state.vote) = (applied.term, 0);
+        (hard_state.term, hard_state.vote) = (applied.term, MemberId::NONE);
     }
     let last = log_start.index + entries.len() as u64;
     if hard_state.commit > last {
@@ -134,7 +134,7 @@ impl Snapshots {
 
 #[derive(Debug)]
 pub(super) struct SnapshotInstall {
-    index: u64,
+    index: Index,
     /// The append that must be durable before the swap, until it is.
     promise: Option<u64>,
     /// Raft's pending work, unless the snapshot is for a repair.
@@ -277,7 +277,7 @@ impl Node {
         self.event(NodeEvent::SnapshotInstalled { index });
     }
 
-    fn adopt_backend(&mut self, index: u64) -> Result<(), Fatal> {
+    fn adopt_backend(&mut self, index: Index) -> Result<(), Fatal> {
         let auth_changed = self.state.reopen(index)?;
         let applied = self.state.applied();
         if self.repair.is_none() {

@@ -96,7 +96,7 @@ impl Node {
     pub(super) fn measure_latencies(&mut self) {
         let now = self.now;
         if self.is_leader() {
-            self.stalls.commit_latency.update(now, self.consensus.committed(), self.consensus.last());
+            self.stalls.commit_latency.update(now, self.consensus.committed().0, self.consensus.last().0);
         } else {
             self.stalls.commit_latency = Latency::default();
         }
@@ -136,7 +136,7 @@ impl Node {
         self.stalls.log_wait.tick(self.append.durable, self.append.emitted);
         let sample = self.stalls.log_latency.pending.map(|(seq, _)| seq);
         self.stalls.sample_wait.tick(sample.unwrap_or(0), sample.map_or(0, |_| u64::MAX));
-        self.stalls.apply_wait.tick(self.state.applied().index, applicable);
+        self.stalls.apply_wait.tick(self.state.applied().index.0, applicable.0);
         // The `space` module decides who leads while disks are full.
         let may_resign = self.is_leader()
             && self.now >= self.stalls.next_transfer

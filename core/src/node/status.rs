@@ -198,7 +198,7 @@ impl Node {
     /// milliseconds, and a client that requires a leader would otherwise abandon its watch.
     fn leader_for_clients(&self) -> MemberId {
         let lost = self.lost_leader.filter(|(_, at)| self.now.since(*at) < self.config.election_timeout());
-        if self.leader == 0 { lost.map_or(0, |(leader, _)| leader) } else { self.leader }
+        if self.leader.is_none() { lost.map_or(MemberId::NONE, |(leader, _)| leader) } else { self.leader }
     }
 
     /// Returns the number of commands applied since startup.
@@ -220,7 +220,7 @@ impl Node {
     pub(super) fn status_response(&self) -> StatusResponse {
         let mut errors = Vec::new();
         let leader = self.leader_for_clients();
-        if leader == 0 {
+        if leader.is_none() {
             errors.push(Error::NoLeader.to_string());
         }
         errors.extend(

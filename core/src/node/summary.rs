@@ -27,7 +27,7 @@ impl Node {
         let [waiting_proposals, unknown_proposals, queued_changes] = self.routing.unfinished();
         Summary {
             progress: self.progress(),
-            has_leader: self.leader != 0,
+            has_leader: !self.leader.is_none(),
             last: self.consensus.last(),
             last_term: self.consensus.last_term(),
             voters: self.state.cluster().voters().count(),

@@ -19,7 +19,7 @@ use crate::cluster::Cluster;
 use crate::error::{Error, Fatal};
 use crate::feature::Feature;
 use crate::testing::{Driver, Log, MemLog, Task, TestCluster, bootstrap};
-use crate::types::Revision;
+use crate::types::{Index, MemberId, Revision, Term};
 use crate::wal::{HardState, LogEntry, LogStart, Metadata};
 
 mod amnesia;
@@ -55,7 +55,7 @@ mod voters;
 impl TestCluster {
     /// Returns a cluster that has committed a write and is old enough for membership changes, its leader and a
     /// follower.
-    fn settled(size: usize, configure: fn(&mut Config)) -> (Self, u64, u64) {
+    fn settled(size: usize, configure: fn(&mut Config)) -> (Self, MemberId, MemberId) {
         let mut cluster = Self::new(size, configure);
         cluster.run(Duration::from_secs(6));
         let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
@@ -64,7 +64,7 @@ impl TestCluster {
     }
 
     /// Returns a single-member cluster that has just elected its leader, and that member.
-    fn single(configure: fn(&mut Config)) -> (Self, u64) {
+    fn single(configure: fn(&mut Config)) -> (Self, MemberId) {
         let mut cluster = Self::new(1, configure);
         cluster.run(Duration::from_millis(50));
         let id = cluster.leader().expect("a single member elects itself immediately");
@@ -72,7 +72,7 @@ impl TestCluster {
     }
 
     /// Adds a learner and starts it with empty storage. Returns its ID.
-    fn add_learner(&mut self, leader: u64) -> u64 {
+    fn add_learner(&mut self, leader: MemberId) -> MemberId {
         let peer_urls = vec!["http://127.0.0.1:9999".to_owned()];
         let add = Request::MemberAdd { peer_urls, is_learner: true, unix_seconds: 1 };
         let ResponseBody::MemberAdd { member, members } = self.call(leader, add).unwrap() else { panic!() };
@@ -89,7 +89,7 @@ impl TestCluster {
     }
 
     /// Returns all running members except `id`.
-    fn others(&self, id: u64) -> Vec<u64> {
+    fn others(&self, id: MemberId) -> Vec<MemberId> {
         self.ids().into_iter().filter(|other| *other != id).collect()
     }
 
@@ -102,17 +102,17 @@ impl TestCluster {
         }
     }
 
-    fn installed_snapshot(&self, id: u64) -> bool {
+    fn installed_snapshot(&self, id: MemberId) -> bool {
         self.events
             .iter()
             .any(|(at, event)| *at == id && matches!(event, NodeEvent::SnapshotInstalled { .. }))
     }
 
-    fn put(&mut self, at: u64, key: &str, value: &str) -> Result<ResponseBody, Error> {
+    fn put(&mut self, at: MemberId, key: &str, value: &str) -> Result<ResponseBody, Error> {
         self.call(at, put(key, value))
     }
 
-    fn value(&mut self, at: u64, key: &str) -> Option<String> {
+    fn value(&mut self, at: MemberId, key: &str) -> Option<String> {
         match self.call(at, get(key)) {
             Ok(ResponseBody::Range(range)) => {
                 range.kvs.first().map(|kv| String::from_utf8(kv.value.to_vec()).unwrap())
@@ -144,7 +144,10 @@ fn a_new_single_member_reports_the_same_status_as_etcd() {
     let (mut cluster, id) = TestCluster::single(|_| {});
     let ResponseBody::Status(status) = cluster.call(id, Request::Status).unwrap() else { panic!() };
     // etcd 3.4.23 shows term 2, index 4, applied index 4 for a fresh member.
-    assert_eq!((status.raft_term, status.raft_index, status.raft_applied_index), (2, 4, 4));
+    assert_eq!(
+        (status.raft_term, status.raft_index, status.raft_applied_index),
+        (Term(2), Index(4), Index(4))
+    );
     cluster.put(id, "a", "1").unwrap();
     assert_eq!(cluster.value(id, "a").as_deref(), Some("1"));
 }
@@ -373,7 +376,7 @@ fn a_full_store_rejects_writes_until_the_alarm_is_cleared() {
         (0..100).find_map(|i| cluster.put(id, &format!("k{i}"), &big).err()).expect("the store fills up");
     assert_eq!(error, Error::NoSpace);
     assert_eq!(cluster.put(id, "small", ""), Err(Error::NoSpace));
-    let alarm = |action, alarm| Request::Alarm(AlarmRequest { action, member_id: 0, alarm });
+    let alarm = |action, alarm| Request::Alarm(AlarmRequest { action, member_id: MemberId::NONE, alarm });
     let ResponseBody::Alarm { alarms } = cluster.call(id, alarm(AlarmAction::Get, None)).unwrap() else {
         panic!()
     };
@@ -401,7 +404,10 @@ fn move_leader_transfers_leadership() {
     cluster.run(Duration::from_secs(4));
     let (old, target) = (cluster.leader().unwrap(), cluster.follower());
     assert_eq!(cluster.call(target, Request::MoveLeader { target }), Err(Error::NotLeader));
-    assert_eq!(cluster.call(old, Request::MoveLeader { target: 5 }), Err(Error::BadLeaderTransferee));
+    assert_eq!(
+        cluster.call(old, Request::MoveLeader { target: MemberId(5) }),
+        Err(Error::BadLeaderTransferee)
+    );
     assert_eq!(cluster.call(old, Request::MoveLeader { target }), Ok(ResponseBody::MoveLeader));
     assert_eq!(cluster.leader(), Some(target));
 }

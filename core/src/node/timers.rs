@@ -13,6 +13,7 @@ use crate::backend::Size;
 use crate::command::Op;
 use crate::planted::{self, Bug};
 use crate::time::Time;
+use crate::types::Index;
 
 const REVISION_COMPACTION_INTERVAL: Duration = Duration::from_secs(300);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -52,15 +53,15 @@ pub(super) struct FlushState {
     pub(super) wanted: bool,
     defragment_wanted: bool,
     /// The applied index that the flush in flight covers.
-    covers: u64,
-    flushed: u64,
+    covers: Index,
+    flushed: Index,
     /// The applied index of the second-to-last flush. The engine has two heads, and each commit replaces the
     /// older head. If the newer head is lost, the other still covers this index.
-    flushed_before: u64,
+    flushed_before: Index,
     /// The index up to which the log may drop its entries.
-    released: u64,
+    released: Index,
     /// The index that must be flushed without delay, because the process is stopping.
-    final_index: u64,
+    final_index: Index,
     oldest: Option<Time>,
     newest: Time,
     entries_seen: usize,
@@ -92,7 +93,7 @@ impl FlushState {
         self.defragment_wanted || self.defragmenting
     }
 
-    pub(super) fn reset(&mut self, flushed: u64) {
+    pub(super) fn reset(&mut self, flushed: Index) {
         *self = Self {
             flushed,
             flushed_before: flushed,
@@ -102,11 +103,11 @@ impl FlushState {
         };
     }
 
-    pub(super) fn flushed(&self) -> u64 {
+    pub(super) fn flushed(&self) -> Index {
         self.flushed
     }
 
-    pub(super) fn released(&self) -> u64 {
+    pub(super) fn released(&self) -> Index {
         self.released
     }
 }
@@ -300,7 +301,7 @@ impl Node {
         // By default etcd never resets a checkpoint, so its next leader would expire a renewed lease. The due
         // checkpoints are discarded.
         if self.state.is_in_transition() {
-            self.state.lease_checkpoints(self.expiry_time(), 0);
+            self.state.lease_checkpoints(self.expiry_time(), Index::ZERO);
             return;
         }
         let mut checkpoints = self.state.lease_checkpoints(self.expiry_time(), self.consensus.last() + 1);
@@ -541,7 +542,7 @@ mod tests {
 
     #[test]
     fn revision_compaction_keeps_the_configured_number_of_revisions() {
-        let mut config = Config::new(1, 1, 1, 1);
+        let mut config = Config::new(crate::types::MemberId(1), 1, 1, 1);
         config.auto_compaction = Some(AutoCompaction::Revision(100));
         let mut compactor = Timers::new(&config, Time(0)).compaction.unwrap();
         assert_eq!(compactor.due(Time(0), 1000), None);

@@ -105,7 +105,7 @@ impl Node {
                     seq ^ CommandId::INTERNAL | COUNTER_INTERNAL
                 };
                 let counter = self.first_counter().wrapping_add(counter) & COUNTER_MASK;
-                (self.config.etcd_encoder)(command, self.config.member_id << COUNTER_BITS | counter, minor)
+                (self.config.etcd_encoder)(command, self.config.member_id.0 << COUNTER_BITS | counter, minor)
             }
         }
     }
@@ -113,7 +113,7 @@ impl Node {
     /// Returns the ID under which this process would have proposed a command that has etcd's format. No request waits
     /// under that ID if an earlier process proposed the command.
     pub(super) fn local_id(&self, id: CommandId) -> CommandId {
-        let is_own = |request_id: &u64| request_id & !COUNTER_MASK == self.config.member_id << COUNTER_BITS;
+        let is_own = |request_id: &u64| request_id & !COUNTER_MASK == self.config.member_id.0 << COUNTER_BITS;
         let Some(request_id) = id.etcd_request().filter(is_own) else { return id };
         let counter = request_id.wrapping_sub(self.first_counter()) & COUNTER_MASK;
         self.command_id(if counter < COUNTER_INTERNAL {
@@ -125,7 +125,7 @@ impl Node {
 
     /// The start is random, so that the request IDs of two processes do not overlap.
     fn first_counter(&self) -> u64 {
-        Rng::derive(self.config.member_id, &[self.config.boot]).next_u64()
+        Rng::derive(self.config.member_id.0, &[self.config.boot]).next_u64()
     }
 
     /// Authorizes a write before it is proposed, because etcd authorizes only a part of it when it applies the entry.

@@ -9,6 +9,7 @@ use crate::backend::{RowChange, Table};
 use crate::command::Op;
 use crate::error::{Error, Fatal};
 use crate::mvcc;
+use crate::types::MemberId;
 
 /// The active alarms.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -77,7 +78,7 @@ impl Op {
 
 /// Returns the key of an active alarm's row in [`Table::Alarms`]. The row's value is empty.
 pub fn alarm_key(alarm: AlarmMember) -> Bytes {
-    let mut key = alarm.member_id.to_be_bytes().to_vec();
+    let mut key = alarm.member_id.0.to_be_bytes().to_vec();
     key.push(match alarm.alarm {
         AlarmKind::NoSpace => 1,
         AlarmKind::Corrupt => 2,
@@ -99,7 +100,7 @@ pub fn decode_alarms(rows: &[(Bytes, Bytes)]) -> Result<BTreeSet<AlarmMember>, F
                 _ => None,
             };
             match (member_id, alarm) {
-                (Some(member_id), Some(alarm)) => Ok(AlarmMember { member_id, alarm }),
+                (Some(member_id), Some(alarm)) => Ok(AlarmMember { member_id: MemberId(member_id), alarm }),
                 _ => Err(Fatal::corrupt(format!("the backend's alarm row {key:?} is damaged"))),
             }
         })

@@ -309,6 +309,6 @@ impl Replicated {
             Err(error) => V2Result::Error(error),
         };
         // The responding member fills in its commit index.
-        Ok(ResponseBody::V2(V2Response { result, index: self.v2.index(), raft_index: 0 }))
+        Ok(ResponseBody::V2(V2Response { result, index: self.v2.index(), raft_index: Index::ZERO }))
     }
 }

@@ -54,7 +54,7 @@ use crate::feature::Feature;
 use crate::lease::{Lessor, LessorOptions};
 use crate::mvcc::Store;
 use crate::planted::{self, Bug};
-use crate::types::{ClusterId, Index};
+use crate::types::{ClusterId, Index, Term};
 use crate::v2::V2Store;
 use crate::wal::LogStart;
 
@@ -169,7 +169,7 @@ impl Replicated {
             next.applied.index = self.applied.index;
         }
         if planted::on(Bug::SnapshotForgetsLeases) {
-            next.lessor.load([], 0)?;
+            next.lessor.load([], Term::ZERO)?;
         }
         let auth_changed = next.auth != self.auth;
         *self = next;

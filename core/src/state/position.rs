@@ -13,7 +13,7 @@ use crate::backend::{Backend, Batch, Table};
 use crate::cluster::Cluster;
 use crate::error::Fatal;
 use crate::mvcc::{Store, StoreView};
-use crate::types::{ClusterId, MemberId};
+use crate::types::{ClusterId, Index, MemberId, Term};
 use crate::wal::LogStart;
 
 const META_APPLIED: &[u8] = b"applied";
@@ -52,8 +52,8 @@ impl Voters {
 
 #[derive(Serialize, Deserialize)]
 struct AppliedRow {
-    index: u64,
-    term: u64,
+    index: Index,
+    term: Term,
 }
 
 fn encode(value: &impl Serialize) -> Bytes {
@@ -79,9 +79,9 @@ pub(super) fn load(store: &Store) -> Result<(LogStart, Voters), Fatal> {
         None => Voters::default(),
     };
     // The raft crate panics on such a position.
-    let mut ids = BTreeSet::from([0]);
+    let mut ids = BTreeSet::from([MemberId::NONE]);
     let distinct = voters.voters.iter().chain(&voters.learners).all(|id| ids.insert(*id));
-    if !distinct || applied.index.max(applied.term) > u64::MAX / 2 {
+    if !distinct || applied.index.0.max(applied.term.0) > u64::MAX / 2 {
         return Err(Fatal::corrupt(format!(
             "the backend's Raft position is damaged: {applied:?}, {voters:?}"
         )));
@@ -129,7 +129,7 @@ pub fn stored_cluster(backend: &dyn Backend, id: ClusterId) -> Option<Cluster> {
 /// Returns the initial backend contents for a member of a new cluster. They contain the configured members,
 /// as if one log entry had added each. Every member derives the same batch.
 pub fn bootstrap_batch(cluster: &Cluster) -> (Batch, LogStart) {
-    let start = LogStart { index: cluster.members().len() as u64, term: 1 };
+    let start = LogStart { index: Index(cluster.members().len() as u64), term: Term(1) };
     (cluster_batch(cluster, start), start)
 }
 

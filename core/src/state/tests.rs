@@ -22,7 +22,7 @@ use crate::error::Error;
 use crate::feature::Feature;
 use crate::lease::LessorOptions;
 use crate::time::Time;
-use crate::types::{KeyRange, KeyValue};
+use crate::types::{Index, KeyRange, KeyValue, MemberId, Term};
 use crate::v2;
 use crate::wal::LogStart;
 
@@ -94,16 +94,21 @@ fn everything() -> Op {
 
 /// Returns at least one command of each kind, including some that are rejected.
 fn commands() -> Vec<(Caller, Op)> {
-    let learner =
-        Member { id: 9, peer_urls: vec!["http://c:1".to_owned()], is_learner: true, ..Member::default() };
-    let alarm = |action| Op::Alarm { action, member_id: 7, alarm: AlarmKind::NoSpace };
+    let learner = Member {
+        id: MemberId(9),
+        peer_urls: vec!["http://c:1".to_owned()],
+        is_learner: true,
+        ..Member::default()
+    };
+    let alarm = |action| Op::Alarm { action, member_id: MemberId(7), alarm: AlarmKind::NoSpace };
     let version = |action, to| Op::ClusterVersion(super::downgrade_command(action, to).unwrap());
     let v2 = |path: &[u8], ttl| {
         let path = v2::Path::new(path).unwrap();
         let command = v2::Command::Set { path, dir: false, value: "v".into(), ttl, refresh: false };
         Op::V2(V2Op { command, now: 1_000_000_000 })
     };
-    let publish = |name: &str| Op::Publish { member: 9, name: name.to_owned(), client_urls: Vec::new() };
+    let publish =
+        |name: &str| Op::Publish { member: MemberId(9), name: name.to_owned(), client_urls: Vec::new() };
     let range = KeyRange::new("a".into(), "b".into());
     let permission = Permission { kind: PermissionKind::ReadWrite, range: range.clone() };
     let (user, role) = ("ann".to_owned(), "r".to_owned());
@@ -134,9 +139,9 @@ fn commands() -> Vec<(Caller, Op)> {
         Op::Member(MemberChange::Add(learner.clone())),
         Op::Member(MemberChange::Add(learner)),
         publish("c"),
-        Op::Member(MemberChange::Promote(9)),
-        Op::Member(MemberChange::Update(9, vec!["http://c:2".to_owned()])),
-        Op::Member(MemberChange::Remove(9)),
+        Op::Member(MemberChange::Promote(MemberId(9))),
+        Op::Member(MemberChange::Update(MemberId(9), vec!["http://c:2".to_owned()])),
+        Op::Member(MemberChange::Remove(MemberId(9))),
         publish("gone"),
         Op::ClusterVersion("3.7.0".to_owned()),
         version(DowngradeAction::Enable, "3.6"),
@@ -196,20 +201,21 @@ fn a_put_returns_its_response_and_its_change() {
     let Changes::Listed(changes) = changes else { panic!("{changes:?}") };
     assert_eq!(changes.iter().map(|change| change.kv.key.as_ref()).collect::<Vec<_>>(), [b"a"]);
     assert!(events.is_empty() && effects.is_empty(), "a put has no other effects");
-    assert_eq!((state.applied().index, state.store().revision()), (3, 2));
+    assert_eq!((state.applied().index, state.store().revision()), (Index(3), 2));
 }
 
 #[test]
 fn a_refused_command_is_applied_and_changes_nothing() {
     let (mut state, _) = bootstrapped();
-    let alarm = AlarmMember { member_id: 7, alarm: AlarmKind::NoSpace };
-    let raise = Op::Alarm { action: AlarmAction::Activate, member_id: 7, alarm: AlarmKind::NoSpace };
+    let alarm = AlarmMember { member_id: MemberId(7), alarm: AlarmKind::NoSpace };
+    let raise =
+        Op::Alarm { action: AlarmAction::Activate, member_id: MemberId(7), alarm: AlarmKind::NoSpace };
     assert_eq!(apply(&mut state, raise.clone()).effects, [Effect::Alarm { alarm, active: true }]);
     let again = apply(&mut state, raise);
     assert_eq!((again.result, again.effects), (Ok(ResponseBody::Alarm { alarms: vec![alarm] }), vec![]));
     let before = state.store().revision();
     assert_eq!(apply(&mut state, put("a", 0)).result, Err(Error::NoSpace));
-    assert_eq!((state.applied().index, state.store().revision()), (5, before));
+    assert_eq!((state.applied().index, state.store().revision()), (Index(5), before));
     assert!(apply(&mut state, everything()).result.is_ok(), "a deletion is allowed");
 }
 
@@ -280,7 +286,7 @@ fn the_first_command_of_a_feature_enables_the_feature() {
     let mut older = bootstrapped().0;
     older.options.features = BTreeSet::new();
     let command = Command { id: CommandId::default(), caller: Caller::Internal, op: add("r") };
-    let at = LogStart { index: 3, term: 1 };
+    let at = LogStart { index: Index(3), term: Term(1) };
     assert!(older.apply(at, command, Time(0)).unwrap_err().to_string().contains("\"auth\""));
 }
 

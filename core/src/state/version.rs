@@ -69,7 +69,7 @@ pub(super) fn load_features(store: &Store) -> Result<BTreeSet<Feature>, Fatal> {
 pub(super) fn load_downgrade(store: &Store, applied: Index) -> Result<Option<String>, Fatal> {
     let Some(row) = store.get(Table::Meta, META_DOWNGRADE)? else { return Ok(None) };
     let (index, target) = row.split_at_checked(8).unwrap_or_default();
-    let current = index == applied.to_be_bytes() && !target.is_empty();
+    let current = index == applied.0.to_be_bytes() && !target.is_empty();
     Ok(current.then(|| String::from_utf8_lossy(target).into_owned()))
 }
 
@@ -161,7 +161,7 @@ impl Replicated {
     /// Writes the downgrade in progress, tagged with the applied index of the current flush.
     pub(super) fn write_downgrade(&mut self, applied: Index) {
         if let Some(target) = &self.downgrade {
-            let row = [&applied.to_be_bytes()[..], target.as_bytes()].concat();
+            let row = [&applied.0.to_be_bytes()[..], target.as_bytes()].concat();
             self.write([(Table::Meta, Bytes::from_static(META_DOWNGRADE), Some(row.into()))]);
         }
     }

@@ -18,6 +18,7 @@ pub use crate::api::Attempt;
 use crate::api::{SourceAuth, SwitchOp};
 use crate::planted::{self, Bug};
 use crate::time::Time;
+use crate::types::MemberId;
 
 pub use call::{Call, End, Failure, Reply, Unwatched};
 pub use expiry::{LeaseReading, SourceLeases};
@@ -169,7 +170,7 @@ impl Switch {
                 self.unsent.pop_front();
                 if self.unsent.is_empty() { Phase::VerifyFence } else { Phase::Send }
             }
-            (Phase::VerifyFence, Reply::Alarms(alarms)) if alarms.contains(&self.attempt.0) => {
+            (Phase::VerifyFence, Reply::Alarms(alarms)) if alarms.contains(&MemberId(self.attempt.0)) => {
                 self.attempt.check_alarms(&alarms)?;
                 Phase::VerifyRevision
             }
@@ -201,10 +202,10 @@ impl Switch {
         next
     }
 
-    fn next_fence(&self, alarms: &[u64]) -> Phase {
+    fn next_fence(&self, alarms: &[MemberId]) -> Phase {
         let is_void =
             |fence: &Attempt| fence.is_up_to(self.attempt) || planted::on(Bug::SwitchLiftsEveryFence);
-        match alarms.iter().copied().map(Attempt).find(is_void) {
+        match alarms.iter().map(|id| Attempt(id.0)).find(is_void) {
             Some(fence) => Phase::Unfence(fence),
             None if alarms.is_empty() => Phase::Ended(End::RolledBack),
             None => Phase::Ended(End::BlockedByOther),

@@ -11,6 +11,7 @@ use crate::error::Fatal;
 use crate::mvcc::{Compaction, StoreView};
 use crate::node::{Config, Input, Node, Output, Recovered, bootstrap_batch};
 use crate::time::Time;
+use crate::types::{MemberId, Term};
 use crate::wal::HardState;
 
 /// Rows in one batch of a physical compaction. Small, so that even short tests need several batches.
@@ -20,7 +21,7 @@ const COMPACTION_BATCH_ROWS: usize = 10;
 pub fn bootstrap(membership: &Cluster, backend: &dyn Backend) -> Recovered {
     let (batch, log_start) = bootstrap_batch(membership);
     backend.commit(&batch).expect("the backend accepts the initial state");
-    let hard_state = HardState { term: 1, vote: 0, commit: log_start.index };
+    let hard_state = HardState { term: Term(1), vote: MemberId::NONE, commit: log_start.index };
     Recovered { log_start, hard_state, ..Recovered::default() }
 }
 

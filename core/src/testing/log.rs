@@ -69,7 +69,7 @@ impl MemLog {
     /// Returns whether a real log has recovered the same contents. It may lack a prefix of released entries.
     pub fn matches(&self, recovered: &wal::Recovered) -> bool {
         let start = recovered.log_start;
-        let dropped = start.index.wrapping_sub(self.start.index) as usize;
+        let dropped = start.index.0.wrapping_sub(self.start.index.0) as usize;
         let valid_start = if dropped == 0 {
             start == self.start
         } else {

@@ -213,7 +213,8 @@ fn read_cluster(part: &NodeJson, imported: &mut ImportedStore) -> Result<(), Str
     let children = part.children.iter().flatten();
     for (kind, nodes) in children {
         for (id, node) in nodes.children.iter().flatten() {
-            let id = MemberId::from_str_radix(id, 16).map_err(|error| format!("member {id}: {error}"))?;
+            let id =
+                u64::from_str_radix(id, 16).map(MemberId).map_err(|error| format!("member {id}: {error}"))?;
             if kind == "removed_members" {
                 imported.removed.push(id);
                 continue;
@@ -372,8 +373,8 @@ mod tests {
     #[test]
     fn a_store_is_read() {
         let ImportedStore { members, removed, mut rows } = read_store(JSON.as_bytes()).unwrap();
-        assert_eq!((members.len(), removed), (1, vec![255]));
-        assert_eq!((members[0].id, members[0].name.as_str()), (0x8e9e_05c5_2164_694d, "a"));
+        assert_eq!((members.len(), removed), (1, vec![MemberId(255)]));
+        assert_eq!((members[0].id, members[0].name.as_str()), (MemberId(0x8e9e_05c5_2164_694d), "a"));
         assert_eq!(members[0].client_urls, ["http://localhost:2379"]);
         let path = Path::new(b"/d/k").unwrap();
         let found = get(&rows, &path, false, 0).unwrap().unwrap();

@@ -30,6 +30,7 @@ use bytes::{Buf, BufMut, Bytes};
 
 use super::{Append, EntryId, EntryKind, HardState, LogEntry, LogStart, Metadata};
 use crate::disk::SECTOR;
+use crate::types::{Index, MemberId, Term};
 
 /// The format that this build writes and the only one that it reads.
 pub(super) const VERSION: u32 = 1;
@@ -96,10 +97,10 @@ impl SegmentHeader {
         out.put_u32_le(VERSION);
         out.put_u64_le(self.seq);
         out.put_u64_le(self.metadata.cluster_id);
-        out.put_u64_le(self.metadata.member_id);
+        out.put_u64_le(self.metadata.member_id.0);
         put_hard_state(&mut out, &self.hard_state);
-        out.put_u64_le(self.log_start.index);
-        out.put_u64_le(self.log_start.term);
+        out.put_u64_le(self.log_start.index.0);
+        out.put_u64_le(self.log_start.term.0);
         out.put_u64_le(self.previous_batches);
         out.put_u32_le(self.previous_chain);
         let crc = crc32fast::hash(&out);
@@ -120,9 +121,9 @@ impl SegmentHeader {
         let version = bytes.get_u32_le();
         let header = Self {
             seq: bytes.get_u64_le(),
-            metadata: Metadata { cluster_id: bytes.get_u64_le(), member_id: bytes.get_u64_le() },
+            metadata: Metadata { cluster_id: bytes.get_u64_le(), member_id: MemberId(bytes.get_u64_le()) },
             hard_state: take_hard_state(&mut bytes),
-            log_start: LogStart { index: bytes.get_u64_le(), term: bytes.get_u64_le() },
+            log_start: LogStart { index: Index(bytes.get_u64_le()), term: Term(bytes.get_u64_le()) },
             previous_batches: bytes.get_u64_le(),
             previous_chain: bytes.get_u32_le(),
         };
@@ -159,7 +160,7 @@ pub(super) struct BatchHead {
     pub(super) len: u64,
     pub(super) log_start: LogStart,
     /// The term of the entry that precedes this batch's first entry.
-    pub(super) previous_term: u64,
+    pub(super) previous_term: Term,
     pub(super) hard_state: HardState,
 }
 
@@ -178,8 +179,8 @@ impl BatchHead {
             flags: bytes.get_u32_le(),
             count: bytes.get_u32_le(),
             len: bytes.get_u64_le(),
-            log_start: LogStart { index: bytes.get_u64_le(), term: bytes.get_u64_le() },
-            previous_term: bytes.get_u64_le(),
+            log_start: LogStart { index: Index(bytes.get_u64_le()), term: Term(bytes.get_u64_le()) },
+            previous_term: Term(bytes.get_u64_le()),
             hard_state: take_hard_state(&mut bytes),
         };
         let least = HEAD_LEN + TRAILER_TAIL_LEN + head.count as usize * (ENTRY_HEAD_LEN + ROW_LEN);
@@ -198,9 +199,9 @@ impl BatchHead {
         out.put_u32_le(self.flags);
         out.put_u32_le(self.count);
         out.put_u64_le(self.len);
-        out.put_u64_le(self.log_start.index);
-        out.put_u64_le(self.log_start.term);
-        out.put_u64_le(self.previous_term);
+        out.put_u64_le(self.log_start.index.0);
+        out.put_u64_le(self.log_start.term.0);
+        out.put_u64_le(self.previous_term.0);
         put_hard_state(&mut out, &self.hard_state);
         let crc = crc32fast::hash(&head[8..]);
         head[4..8].copy_from_slice(&crc.to_le_bytes());
@@ -223,7 +224,7 @@ impl BatchHead {
 
     /// Returns the promised position that a padding batch carries.
     pub(super) fn promised(&self) -> Option<LogStart> {
-        (self.is_padding() && self.log_start.index != 0).then_some(self.log_start)
+        (self.is_padding() && self.log_start.index != Index::ZERO).then_some(self.log_start)
     }
 }
 
@@ -269,7 +270,7 @@ pub(super) fn encode_batch(
     link: &Link,
     append: &Append,
     hard_state: &HardState,
-    previous_term: u64,
+    previous_term: Term,
     end: bool,
 ) -> u32 {
     let start = out.len();
@@ -335,8 +336,8 @@ pub(super) fn encode_padding(
 /// Appends an entry with its head, and returns the checksum of both.
 pub(super) fn encode_entry(out: &mut Vec<u8>, entry: &LogEntry) -> u32 {
     let at = out.len();
-    out.put_u64_le(entry.term);
-    out.put_u64_le(entry.index);
+    out.put_u64_le(entry.term.0);
+    out.put_u64_le(entry.index.0);
     out.put_u64_le(entry.data.len() as u64);
     out.put_u32_le(entry.kind as u32);
     let crc = entry_crc(&out[at..], &entry.data);
@@ -356,7 +357,7 @@ pub(super) struct Row {
 
 impl Row {
     fn take(bytes: &mut &[u8]) -> Self {
-        let id = EntryId { term: bytes.get_u64_le(), index: bytes.get_u64_le() };
+        let id = EntryId { term: Term(bytes.get_u64_le()), index: Index(bytes.get_u64_le()) };
         Self { id, offset: bytes.get_u64_le(), crc: bytes.get_u32_le() }
     }
 }
@@ -365,8 +366,8 @@ impl Row {
 pub(super) fn encode_trailer(head: &[u8], rows: &[Row], hard_state: &HardState) -> (Vec<u8>, u32) {
     let mut out = Vec::with_capacity(trailer_len(rows.len()));
     for row in rows {
-        out.put_u64_le(row.id.term);
-        out.put_u64_le(row.id.index);
+        out.put_u64_le(row.id.term.0);
+        out.put_u64_le(row.id.index.0);
         out.put_u64_le(row.offset);
         out.put_u32_le(row.crc);
     }
@@ -471,7 +472,7 @@ pub(super) fn decode_entry(
         1 => EntryKind::ConfChange,
         _ => return Err("an entry has an unknown kind"),
     };
-    Ok((LogEntry { term, index, kind, data: bytes.slice(start..next) }, next, crc))
+    Ok((LogEntry { term: Term(term), index: Index(index), kind, data: bytes.slice(start..next) }, next, crc))
 }
 
 /// Returns the entry at `at` and its end, if arbitrary bytes have an intact entry there.
@@ -498,11 +499,15 @@ fn batch_crc(head: &[u8], trailer: &[u8]) -> u32 {
 }
 
 pub(super) fn put_hard_state(out: &mut impl BufMut, state: &HardState) {
-    out.put_u64_le(state.term);
-    out.put_u64_le(state.vote);
-    out.put_u64_le(state.commit);
+    out.put_u64_le(state.term.0);
+    out.put_u64_le(state.vote.0);
+    out.put_u64_le(state.commit.0);
 }
 
 pub(super) fn take_hard_state(bytes: &mut &[u8]) -> HardState {
-    HardState { term: bytes.get_u64_le(), vote: bytes.get_u64_le(), commit: bytes.get_u64_le() }
+    HardState {
+        term: Term(bytes.get_u64_le()),
+        vote: MemberId(bytes.get_u64_le()),
+        commit: Index(bytes.get_u64_le()),
+    }
 }

@@ -17,6 +17,7 @@ use bytes::{Buf, BufMut};
 use super::codec::{Link, put_hard_state, take_hard_state};
 use super::{HardState, LogStart, Metadata};
 use crate::disk::{Disk, DiskFile};
+use crate::types::{Index, MemberId, Term};
 
 /// The name of the record's file in the log's directory.
 pub const END_FILE: &str = "log.end";
@@ -73,10 +74,12 @@ impl EndRecord {
             return None;
         }
         fields.advance(MAGIC.len());
-        let position =
-            |fields: &mut &[u8]| LogStart { index: fields.get_u64_le(), term: fields.get_u64_le() };
+        let position = |fields: &mut &[u8]| LogStart {
+            index: Index(fields.get_u64_le()),
+            term: Term(fields.get_u64_le()),
+        };
         (fields.get_u32_le() == VERSION).then(|| Self {
-            metadata: Metadata { cluster_id: fields.get_u64_le(), member_id: fields.get_u64_le() },
+            metadata: Metadata { cluster_id: fields.get_u64_le(), member_id: MemberId(fields.get_u64_le()) },
             place: Place {
                 seq: fields.get_u64_le(),
                 number: fields.get_u64_le(),
@@ -84,7 +87,7 @@ impl EndRecord {
             },
             hard_state: take_hard_state(&mut fields),
             last: position(&mut fields),
-            promised: Some(position(&mut fields)).filter(|promised| promised.index != 0),
+            promised: Some(position(&mut fields)).filter(|promised| promised.index != Index::ZERO),
             cache: fields.get_u64_le(),
         })
     }
@@ -99,14 +102,15 @@ impl EndRecord {
         out.clear();
         out.put_slice(MAGIC);
         out.put_u32_le(VERSION);
-        for field in [self.metadata.cluster_id, self.metadata.member_id, self.place.seq, self.place.number] {
+        for field in [self.metadata.cluster_id, self.metadata.member_id.0, self.place.seq, self.place.number]
+        {
             out.put_u64_le(field);
         }
         out.put_u32_le(self.place.chain);
         put_hard_state(out, &self.hard_state);
         for position in [self.last, self.promised.unwrap_or_default()] {
-            out.put_u64_le(position.index);
-            out.put_u64_le(position.term);
+            out.put_u64_le(position.index.0);
+            out.put_u64_le(position.term.0);
         }
         out.put_u64_le(self.cache);
         out.put_u32_le(crc32fast::hash(out));

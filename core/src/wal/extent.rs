@@ -4,6 +4,7 @@
 //! replayed. Terms are run-length encoded, so memory grows with elections and not with entries.
 
 use super::{Append, LogStart};
+use crate::types::{Index, Term};
 
 /// The entries after `start`, up to and including `last`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -11,7 +12,7 @@ pub(super) struct Extent {
     pub(super) start: LogStart,
     pub(super) last: LogStart,
     /// (first index, term) of each run, in ascending order.
-    runs: Vec<(u64, u64)>,
+    runs: Vec<(Index, Term)>,
 }
 
 impl Extent {
@@ -20,7 +21,7 @@ impl Extent {
         Self { start, last: start, runs: Vec::new() }
     }
 
-    fn term(&self, index: u64) -> Option<u64> {
+    fn term(&self, index: Index) -> Option<Term> {
         if index == self.start.index {
             return Some(self.start.term);
         }
@@ -30,7 +31,7 @@ impl Extent {
 
     /// Returns the term of the entry that precedes the append, or `None` if the log does not contain that
     /// entry.
-    pub(super) fn previous_term(&self, append: &Append) -> Option<u64> {
+    pub(super) fn previous_term(&self, append: &Append) -> Option<Term> {
         let Some(first) = append.entries.first() else {
             return Some(append.log_start.map_or(self.last.term, |start| start.term));
         };
@@ -43,7 +44,7 @@ impl Extent {
 
     /// Applies an append. `previous_term` is used only if the append replaces entries at or before `start`,
     /// which a replay can see after the first segments were released.
-    pub(super) fn apply(&mut self, append: &Append, previous_term: u64) {
+    pub(super) fn apply(&mut self, append: &Append, previous_term: Term) {
         if let Some(start) = append.log_start {
             *self = Self::empty(start);
         }

@@ -24,6 +24,7 @@ use super::segment::{ActiveSegment, Segment, segment_name, segment_names, void_r
 use super::{Append, AppendStats, Damaged, HardState, LogEntry, LogStart, Metadata, WalError, WalOptions};
 use crate::disk::{Disk, DiskFile, SECTOR};
 use crate::planted::{self, Bug};
+use crate::types::{Index, Term};
 
 /// The number of released files that are kept for future segments.
 const SPARES_MAX: usize = 4;
@@ -228,7 +229,7 @@ impl<D: Disk> Wal<D> {
     ///
     /// # Errors
     /// As [`Wal::append`].
-    pub fn release(&mut self, index: u64) -> Result<(), WalError> {
+    pub fn release(&mut self, index: Index) -> Result<(), WalError> {
         self.poison_on_error(|wal| {
             if !wal.superseded.is_empty() {
                 if wal.promised.is_some() {
@@ -411,7 +412,7 @@ impl<D: Disk> Wal<D> {
     }
 
     /// Writes a batch at the end of the active segment and syncs it.
-    fn write_batch(&mut self, append: &Append, previous_term: u64, end: bool) -> Result<u64, WalError> {
+    fn write_batch(&mut self, append: &Append, previous_term: Term, end: bool) -> Result<u64, WalError> {
         let active = &mut self.active;
         self.buf.clear();
         let chain =
@@ -531,7 +532,7 @@ pub(super) fn start_segment<F: DiskFile>(
     let offset = block.len() as u64;
     Ok(ActiveSegment {
         file,
-        segment: Segment { name, seq: header.seq, index_max: 0 },
+        segment: Segment { name, seq: header.seq, index_max: Index::ZERO },
         len: len.max(offset),
         offset,
         link,

@@ -16,6 +16,8 @@
 //! - A failed write or sync is final, and the log rejects every later call. The kernel may have dropped the
 //!   data and would report success the next time (ATC'20).
 
+use crate::types::{Index, MemberId, Term};
+
 mod codec;
 mod end;
 mod extent;
@@ -43,11 +45,11 @@ pub use self::remains::{LogEnd, Remains, Run};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// The latest term that the member has seen.
-    pub term: u64,
+    pub term: Term,
     /// The candidate that the member voted for in that term; 0 for none.
-    pub vote: u64,
+    pub vote: MemberId,
     /// The highest index that the member knows to be committed.
-    pub commit: u64,
+    pub commit: Index,
 }
 
 /// The kind of an entry's data.
@@ -65,9 +67,9 @@ pub enum EntryKind {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogEntry {
     /// The term of the leader that created the entry.
-    pub term: u64,
+    pub term: Term,
     /// The entry's position in the log, from 1.
-    pub index: u64,
+    pub index: Index,
     /// The kind of `data`.
     pub kind: EntryKind,
     /// The payload, which is opaque to the log.
@@ -92,16 +94,16 @@ pub struct Metadata {
     /// The cluster ID.
     pub cluster_id: u64,
     /// The member ID.
-    pub member_id: u64,
+    pub member_id: MemberId,
 }
 
 /// A log position, typically the entry that the log starts after. (0, 0) is the start of a complete log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogStart {
     /// The entry's index.
-    pub index: u64,
+    pub index: Index,
     /// The entry's term.
-    pub term: u64,
+    pub term: Term,
 }
 
 impl LogStart {
@@ -252,9 +254,9 @@ impl Damaged {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntryId {
     /// The entry's term.
-    pub term: u64,
+    pub term: Term,
     /// The entry's index.
-    pub index: u64,
+    pub index: Index,
 }
 
 /// What an operator must do about a member that has lost data of its log.

@@ -16,6 +16,7 @@ use super::end::{EndRecord, Place};
 use super::segment::{parse_segment_name, read_up_to, segment_names};
 use super::{Append, HardState, LogEntry, LogStart, Metadata, WalError};
 use crate::disk::{BLOCK, Disk, DiskFile, SECTOR};
+use crate::types::Index;
 
 /// The size of a read. After an error, its blocks are read one by one.
 const READ_BYTES: usize = 256 << 10;
@@ -28,7 +29,7 @@ pub struct Run {
     /// The entries.
     pub entries: Vec<LogEntry>,
     /// The index up to which these entries are known to be committed.
-    pub commit: u64,
+    pub commit: Index,
 }
 
 impl Run {
@@ -39,7 +40,7 @@ impl Run {
 
     /// Returns the number of entries up to `position`, if the run contains that position.
     fn count_to(&self, position: LogStart) -> Option<usize> {
-        let count = usize::try_from(position.index.checked_sub(self.start.index)?).ok()?;
+        let count = usize::try_from(position.index.checked_since(self.start.index)?).ok()?;
         let found =
             count.checked_sub(1).map_or(Some(self.start), |at| self.entries.get(at).map(LogEntry::position));
         (found == Some(position)).then_some(count)
@@ -83,7 +84,7 @@ pub struct Remains {
     /// The latest position that the log had recorded with [`Append::promised`].
     pub promised: Option<LogStart>,
     /// The latest intact entry at each index, also from damaged batches.
-    entries: BTreeMap<u64, LogEntry>,
+    entries: BTreeMap<Index, LogEntry>,
     /// The place after the last record that was read.
     place: Option<Place>,
     is_record_latest: bool,
@@ -137,7 +138,7 @@ impl Remains {
     pub fn required(&self) -> Option<LogStart> {
         let end = match self.end {
             LogEnd::At(end) => end,
-            LogEnd::InTerm => LogStart { index: NUMBER_MAX, term: self.hard_state.term },
+            LogEnd::InTerm => LogStart { index: Index(NUMBER_MAX), term: self.hard_state.term },
             LogEnd::Unknown => return None,
         };
         Some(self.promised.filter(|promised| end.is_behind(*promised)).unwrap_or(end))
@@ -145,7 +146,7 @@ impl Remains {
 
     /// Returns [`Remains::required`] if its index is known.
     pub fn exact_end(&self) -> Option<LogStart> {
-        self.required().filter(|end| end.index < NUMBER_MAX)
+        self.required().filter(|end| end.index < Index(NUMBER_MAX))
     }
 
     /// Returns every intact entry after `applied`, in order but possibly with gaps, for a salvage. Unlike the runs,
@@ -236,7 +237,7 @@ impl Remains {
     }
 
     fn add_hard_state(&mut self, found: HardState) {
-        let order = |state: &HardState| (state.term, state.vote != 0, state.commit);
+        let order = |state: &HardState| (state.term, !state.vote.is_none(), state.commit);
         self.hard_state = std::cmp::max_by_key(self.hard_state, found, order);
     }
 
@@ -294,7 +295,7 @@ impl Remains {
 /// The readable bytes of a segment's file.
 struct Segment {
     seq: u64,
-    first_index: u64,
+    first_index: Index,
     bytes: Bytes,
     /// The end of the last unreadable block.
     unreadable_end: usize,
@@ -326,7 +327,8 @@ impl Segment {
         }
         let mut copies =
             bytes.chunks(SECTOR as usize).take(2).filter_map(|copy| SegmentHeader::decode(copy).ok());
-        let header = copies.find(|(header, _)| header.seq == seq && header.log_start.index <= NUMBER_MAX);
+        let header =
+            copies.find(|(header, _)| header.seq == seq && header.log_start.index <= Index(NUMBER_MAX));
         Ok(Self { seq, first_index, bytes: bytes.into(), unreadable_end, header })
     }
 
@@ -359,8 +361,8 @@ impl Segment {
     fn batch(&self, range: Range<usize>, head: &BatchHead) -> Option<(Append, u32)> {
         let bytes = (range.end <= self.bytes.len()).then(|| self.bytes.slice(range))?;
         let batch = codec::decode_batch(&bytes, head).ok()?;
-        let is_valid = |entry: &LogEntry| (1..NUMBER_MAX).contains(&entry.index);
-        (batch.append.entries.iter().all(is_valid) && head.log_start.index <= NUMBER_MAX)
+        let is_valid = |entry: &LogEntry| (1..NUMBER_MAX).contains(&entry.index.0);
+        (batch.append.entries.iter().all(is_valid) && head.log_start.index <= Index(NUMBER_MAX))
             .then_some((batch.append, batch.chain))
     }
 }

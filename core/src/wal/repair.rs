@@ -15,6 +15,7 @@ use super::codec::{
 };
 use super::extent::Extent;
 use super::{Append, EntryId, HardState, LogEntry};
+use crate::types::Term;
 
 /// An entry whose identity is known but whose data is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,7 +102,7 @@ fn rows(batch: &Bytes, stored: &[Row]) -> Vec<Row> {
     rows
 }
 
-fn previous_term(first: Option<EntryId>, extent: &Extent) -> Option<u64> {
+fn previous_term(first: Option<EntryId>, extent: &Extent) -> Option<Term> {
     let entry = first.map(|id| LogEntry { term: id.term, index: id.index, ..LogEntry::default() });
     extent.previous_term(&Append { entries: entry.into_iter().collect(), ..Append::default() })
 }

@@ -28,6 +28,7 @@ use super::segment::{
 use super::{Damaged, EntryId, HardState, Recovered, TailReport, WalError, WalOptions};
 use crate::disk::{Disk, DiskFile, SECTOR};
 use crate::planted::{self, Bug};
+use crate::types::Index;
 
 /// The read size when scanning a segment.
 const SCAN_BYTES: usize = 64 << 10;
@@ -72,7 +73,7 @@ enum BatchProbe {
 
 /// Returns whether the hard state `after` may follow `before` without breaking a Raft promise.
 pub(super) fn may_follow(before: &HardState, after: &HardState) -> bool {
-    let vote_kept = after.term > before.term || before.vote == 0 || before.vote == after.vote;
+    let vote_kept = after.term > before.term || before.vote.is_none() || before.vote == after.vote;
     after.term >= before.term && after.commit >= before.commit && vote_kept
 }
 
@@ -119,7 +120,7 @@ struct State {
     extent: Extent,
     full: VecDeque<Segment>,
     /// The damaged entries that are still part of the log, by index.
-    holes: BTreeMap<u64, Damaged>,
+    holes: BTreeMap<Index, Damaged>,
 }
 
 impl State {
@@ -319,13 +320,15 @@ impl State {
         if !may_follow(&self.recovered.hard_state, &head.hard_state) {
             return Err(corrupt("the hard state regresses"));
         }
-        if append.entries.last().map_or(head.log_start.index, |entry| entry.index) > NUMBER_MAX {
+        if append.entries.last().map_or(head.log_start.index, |entry| entry.index) > Index(NUMBER_MAX) {
             return Err(corrupt("an index is out of range"));
         }
         // After the first segments were released, a batch may replace entries that this replay never saw.
-        let first = append.entries.first().map_or(u64::MAX, |entry| entry.index);
+        let first = append.entries.first().map_or(Index::MAX, |entry| entry.index);
         let replaces_all = append.log_start.is_none() && first <= self.extent.start.index;
-        if first == 0 || !replaces_all && self.extent.previous_term(append) != Some(head.previous_term) {
+        if first == Index::ZERO
+            || !replaces_all && self.extent.previous_term(append) != Some(head.previous_term)
+        {
             return Err(corrupt("the batch does not continue the log"));
         }
         if append.log_start.is_some() || replaces_all {
@@ -355,7 +358,7 @@ impl Link {
 
 impl<F: DiskFile> OpenSegment<F> {
     fn segment(&self) -> Segment {
-        Segment { name: self.name.clone(), seq: self.header.seq, index_max: 0 }
+        Segment { name: self.name.clone(), seq: self.header.seq, index_max: Index::ZERO }
     }
 
     fn link(&self) -> Link {
@@ -470,7 +473,7 @@ fn open_segment<D: Disk>(disk: &D, name: String, fsync: bool) -> Result<OpenSegm
         );
         return Err(WalError::corrupt(&name, 0, what, None));
     }
-    if seq.max(first_index) > NUMBER_MAX {
+    if seq.max(first_index.0) > NUMBER_MAX {
         return Err(WalError::corrupt(&name, 0, "the segment's number or index is out of range", None));
     }
     if copies[0] != copies[1] {

@@ -7,6 +7,7 @@ use super::Append;
 use super::codec::Link;
 use super::extent::Extent;
 use crate::disk::{Disk, DiskFile};
+use crate::types::Index;
 
 /// One page. Linux caches a larger write as one large page, which every small append would then dirty as a whole.
 static ZEROS: [u8; 4096] = [0; 4096];
@@ -18,7 +19,7 @@ pub(super) struct Segment {
     pub(super) name: String,
     pub(super) seq: u64,
     /// The highest index of this segment's entries that are still part of the log.
-    pub(super) index_max: u64,
+    pub(super) index_max: Index,
 }
 
 impl Segment {
@@ -44,14 +45,14 @@ pub(super) struct ActiveSegment<F> {
 
 /// Returns a segment's file name, which, as in etcd, consists of its sequence number and the first index that
 /// it may hold.
-pub(super) fn segment_name(seq: u64, first_index: u64) -> String {
+pub(super) fn segment_name(seq: u64, first_index: Index) -> String {
     format!("{seq:016x}-{first_index:016x}{SEGMENT_SUFFIX}")
 }
 
 /// Parses the output of [`segment_name`].
-pub(super) fn parse_segment_name(name: &str) -> Option<(u64, u64)> {
+pub(super) fn parse_segment_name(name: &str) -> Option<(u64, Index)> {
     let (seq, index) = name.strip_suffix(SEGMENT_SUFFIX)?.split_once('-')?;
-    let parsed = (u64::from_str_radix(seq, 16).ok()?, u64::from_str_radix(index, 16).ok()?);
+    let parsed = (u64::from_str_radix(seq, 16).ok()?, Index(u64::from_str_radix(index, 16).ok()?));
     (segment_name(parsed.0, parsed.1) == name).then_some(parsed)
 }
 

@@ -12,7 +12,7 @@ use crate::disk::{BLOCK, Disk, MemDisk, SECTOR};
 use crate::rng::Rng;
 use crate::testing::{Log as _, MemLog};
 
-const METADATA: Metadata = Metadata { cluster_id: 0xc1, member_id: 0xa1 };
+const METADATA: Metadata = Metadata { cluster_id: 0xc1, member_id: MemberId(0xa1) };
 
 mod remains;
 mod repair;
@@ -25,7 +25,12 @@ fn options(segment_bytes: u64) -> WalOptions {
 const SECTORS: WalOptions = WalOptions { segment_bytes: 16 << 20, block_bytes: SECTOR, fsync: true };
 
 fn entry(term: u64, index: u64, data: &[u8]) -> LogEntry {
-    LogEntry { term, index, kind: EntryKind::Normal, data: Bytes::copy_from_slice(data) }
+    LogEntry {
+        term: Term(term),
+        index: Index(index),
+        kind: EntryKind::Normal,
+        data: Bytes::copy_from_slice(data),
+    }
 }
 
 fn entries(term: u64, indexes: std::ops::RangeInclusive<u64>, len: usize) -> Append {
@@ -34,7 +39,10 @@ fn entries(term: u64, indexes: std::ops::RangeInclusive<u64>, len: usize) -> App
 }
 
 fn hard_state(term: u64, vote: u64, commit: u64) -> Append {
-    Append { hard_state: Some(HardState { term, vote, commit }), ..Append::default() }
+    Append {
+        hard_state: Some(HardState { term: Term(term), vote: MemberId(vote), commit: Index(commit) }),
+        ..Append::default()
+    }
 }
 
 /// Returns the contents that a log must have after these appends.
@@ -71,7 +79,8 @@ fn batches(bytes: &[u8]) -> Vec<Range<usize>> {
 #[test]
 fn a_reopened_log_contains_all_appends() {
     let disk = MemDisk::new();
-    let snapshot = Append { log_start: Some(LogStart { index: 20, term: 4 }), ..hard_state(4, 0, 20) };
+    let snapshot =
+        Append { log_start: Some(LogStart { index: Index(20), term: Term(4) }), ..hard_state(4, 0, 20) };
     let conf = LogEntry { kind: EntryKind::ConfChange, ..entry(5, 21, b"") };
     let appends = [
         hard_state(1, 7, 0),
@@ -98,14 +107,14 @@ fn create_refuses_a_directory_with_a_log() {
     let disk = MemDisk::new();
     write(&disk, WalOptions::default(), &[Append::default()]);
     let refused = Wal::create(disk, METADATA, &Append::default(), WalOptions::default()).unwrap_err();
-    assert_eq!(refused, WalError::Exists { file: segment_name(1, 1) });
+    assert_eq!(refused, WalError::Exists { file: segment_name(1, Index(1)) });
 }
 
 #[test]
 fn the_first_segment_is_small_and_the_next_is_prepared_in_steps() {
     let disk = MemDisk::new();
     let mut wal = write(&disk, WalOptions::default(), &[Append::default()]);
-    assert!(disk.bytes(&segment_name(1, 1)).unwrap().len() <= 2 << 20);
+    assert!(disk.bytes(&segment_name(1, Index(1))).unwrap().len() <= 2 << 20);
     let mut steps = 1;
     while wal.prepare_next().unwrap() {
         steps += 1;
@@ -158,11 +167,11 @@ fn an_append_that_has_room_succeeds_on_a_full_disk() {
     }
     assert!((3..20).contains(&refusals), "{refusals}");
     disk.set_full(false);
-    wal.release(100).unwrap();
+    wal.release(Index(100)).unwrap();
     wal.remove_extra_spares().unwrap();
     assert_eq!(disk.list().unwrap().iter().filter(|name| name.ends_with(".spare")).count(), 1);
     drop(wal);
-    assert_eq!(reopen(&disk, options(64 << 10)).entries.last().unwrap().index, 100);
+    assert_eq!(reopen(&disk, options(64 << 10)).entries.last().unwrap().index, Index(100));
 }
 
 #[test]
@@ -180,7 +189,7 @@ fn segments_are_cut_released_and_recycled() {
             while wal.prepare_next().unwrap() {}
         }
         if index % 100 == 0 {
-            wal.release(index - 10).unwrap();
+            wal.release(Index(index - 10)).unwrap();
         }
     }
     let names = disk.list().unwrap();
@@ -188,9 +197,9 @@ fn segments_are_cut_released_and_recycled() {
     assert!((1..=4).contains(&spares), "{names:?}");
     assert!(names.len() <= 4 + 4, "{names:?}");
     assert!(names.iter().all(|name| disk.bytes(name).unwrap().len() as u64 <= options.segment_bytes));
-    let model = MemLog { released: 390, ..expected(&appended) };
+    let model = MemLog { released: Index(390), ..expected(&appended) };
     let recovered = reopen(&disk, options);
-    assert!(recovered.log_start.index > 370 && model.matches(&recovered), "{:?}", recovered.log_start);
+    assert!(recovered.log_start.index > Index(370) && model.matches(&recovered), "{:?}", recovered.log_start);
 }
 
 #[test]
@@ -200,7 +209,7 @@ fn an_append_may_be_larger_than_a_segment() {
     let mut wal = write(&disk, options(4096), &appends);
     assert!(expected(&appends).matches(&reopen(&disk, options(4096))));
     wal.append(&hard_state(1, 0, 6)).unwrap();
-    wal.release(6).unwrap();
+    wal.release(Index(6)).unwrap();
     assert!(disk.list().unwrap().iter().all(|name| disk.bytes(name).unwrap().len() <= 4096));
 }
 
@@ -212,10 +221,10 @@ fn release_after_a_replaced_tail_keeps_the_right_start() {
     appends.push(hard_state(2, 0, 7));
     let mut wal = write(&disk, options(6144), &appends);
     let before = segment_names(&disk).unwrap().len();
-    wal.release(6).unwrap();
+    wal.release(Index(6)).unwrap();
     assert!(segment_names(&disk).unwrap().len() < before);
     let recovered = reopen(&disk, options(6144));
-    assert_eq!(recovered.log_start, LogStart { index: 6, term: 1 });
+    assert_eq!(recovered.log_start, LogStart { index: Index(6), term: Term(1) });
     assert_eq!(recovered.entries, appends[3].entries);
 }
 
@@ -230,7 +239,7 @@ fn a_failed_sync_poisons_the_log_and_is_not_trusted_after_a_restart() {
     let poisoned = WalError::Poisoned { cause: failed.to_string() };
     assert_eq!(wal.append(&appends[1]).unwrap_err(), poisoned);
     assert_eq!(wal.seal().unwrap_err(), poisoned);
-    assert_eq!(wal.release(1).unwrap_err(), poisoned);
+    assert_eq!(wal.release(Index(1)).unwrap_err(), poisoned);
     assert_eq!(wal.prepare_next().unwrap_err(), poisoned);
     drop(wal);
 
@@ -247,7 +256,7 @@ fn a_failed_sync_poisons_the_log_and_is_not_trusted_after_a_restart() {
 fn corruption_of_a_synced_batch_is_reported_and_not_truncated() {
     let disk = MemDisk::new();
     write(&disk, SECTORS, &[entries(3, 1..=4, 900)]);
-    let name = segment_name(1, 1);
+    let name = segment_name(1, Index(1));
     let corrupt =
         |disk: &MemDisk| disk.damage(&name, |bytes| bytes[BATCHES_OFFSET as usize + 96 + 932 + 500] ^= 1);
 
@@ -267,7 +276,7 @@ fn corruption_of_a_synced_batch_is_reported_and_not_truncated() {
     let recovered = reopen(&disk, WalOptions::default());
     assert_eq!((recovered.entries.len(), recovered.damaged.len(), recovered.tail), (4, 1, TailReport::Clean));
     let damaged = &recovered.damaged[0];
-    assert_eq!((damaged.id, damaged.data_len), (EntryId { term: 3, index: 2 }, 900));
+    assert_eq!((damaged.id, damaged.data_len), (EntryId { term: Term(3), index: Index(2) }, 900));
     assert_eq!((&damaged.file, damaged.offset), (&name, BATCHES_OFFSET + 96 + 932));
     let text = damaged.error().to_string();
     assert!(
@@ -302,11 +311,11 @@ fn missing_and_foreign_segments_are_refused() {
     assert_eq!(reopen(&copy, options(4096)).log_start.index + 1, first);
 
     let copy = disk.duplicate();
-    copy.rename(&names[3], &segment_name(9, 1)).unwrap();
+    copy.rename(&names[3], &segment_name(9, Index(1))).unwrap();
     assert!(matches!(Wal::open(copy, options(4096)).unwrap_err(), WalError::Corrupt { offset: 0, .. }));
 
     let other = MemDisk::new();
-    let foreign = Metadata { member_id: 0xb2, ..METADATA };
+    let foreign = Metadata { member_id: MemberId(0xb2), ..METADATA };
     let mut wal = Wal::create(other.clone(), foreign, &appends[0], options(4096)).unwrap();
     for append in &appends[1..] {
         wal.append(append).unwrap();
@@ -325,7 +334,7 @@ fn one_copy_of_a_header_is_enough_and_the_other_is_restored() {
     let disk = MemDisk::new();
     let appends = [entries(1, 1..=3, 10)];
     write(&disk, WalOptions::default(), &appends);
-    let name = segment_name(1, 1);
+    let name = segment_name(1, Index(1));
     for start in [0, 512] {
         disk.damage(&name, |bytes| bytes[start..start + 512].fill(0xff));
         assert!(expected(&appends).matches(&reopen(&disk, WalOptions::default())));
@@ -341,11 +350,12 @@ fn one_copy_of_a_header_is_enough_and_the_other_is_restored() {
 fn the_format_is_pinned() {
     let disk = MemDisk::new();
     let conf = LogEntry { kind: EntryKind::ConfChange, ..entry(2, 6, b"conf") };
-    let first = Append { log_start: Some(LogStart { index: 5, term: 1 }), ..hard_state(1, 0xa1, 5) };
+    let first =
+        Append { log_start: Some(LogStart { index: Index(5), term: Term(1) }), ..hard_state(1, 0xa1, 5) };
     let second = Append { entries: vec![conf, entry(2, 7, b"")], ..hard_state(2, 0xb2, 6) };
     write(&disk, SECTORS, &[first, second, Append::default()]);
     assert_eq!(disk.list().unwrap(), ["0000000000000001-0000000000000001.wal", "log.end"]);
-    let bytes = disk.bytes(&segment_name(1, 1)).unwrap();
+    let bytes = disk.bytes(&segment_name(1, Index(1))).unwrap();
     let hex = |range: Range<usize>| bytes[range].iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let parts = [0..92, 512..604, 1024..1156, 1536..1792, 2048..2180];
     let found: Vec<String> = parts.iter().map(|part| hex(part.clone())).collect();
@@ -357,7 +367,7 @@ fn the_format_is_pinned() {
 #[test]
 fn the_formats_of_padding_and_of_the_end_record_are_pinned() {
     let disk = MemDisk::new();
-    let promised = Some(LogStart { index: 9, term: 3 });
+    let promised = Some(LogStart { index: Index(9), term: Term(3) });
     write(
         &disk,
         WalOptions::default(),
@@ -366,7 +376,7 @@ fn the_formats_of_padding_and_of_the_end_record_are_pinned() {
     let hex = |name: &str, range: Range<usize>| -> String {
         disk.bytes(name).unwrap()[range].iter().map(|byte| format!("{byte:02x}")).collect()
     };
-    assert_eq!([hex(&segment_name(1, 1), 7680..7812), hex(END_FILE, 0..116)], GOLDEN_ADDITIONS);
+    assert_eq!([hex(&segment_name(1, Index(1)), 7680..7812), hex(END_FILE, 0..116)], GOLDEN_ADDITIONS);
 }
 
 const GOLDEN_ADDITIONS: [&str; 2] = [
@@ -384,9 +394,9 @@ fn an_append_costs_one_sync_and_shares_no_block() {
     let mut wal = write(&disk, WalOptions::default(), &[Append::default()]);
     let syncs = disk.syncs();
     for (index, len) in (1..).zip([0, 3900, 3904, 3905, 9000]) {
-        let before = disk.bytes(&segment_name(1, 1)).unwrap();
+        let before = disk.bytes(&segment_name(1, Index(1))).unwrap();
         wal.append(&entries(1, index..=index, len)).unwrap();
-        let after = disk.bytes(&segment_name(1, 1)).unwrap();
+        let after = disk.bytes(&segment_name(1, Index(1))).unwrap();
         let changed =
             before.chunks(BLOCK as usize).zip(after.chunks(BLOCK as usize)).filter(|(old, new)| old != new);
         assert!(changed.map(|(old, _)| old).all(|old| old == [0; BLOCK as usize]), "{len}");
@@ -523,16 +533,16 @@ fn creating_a_log_removes_old_spare_segments() {
     let disk = MemDisk::new();
     disk.create("left.spare").unwrap();
     write(&disk, WalOptions::default(), &[Append::default()]);
-    assert_eq!(disk.list().unwrap(), [&segment_name(1, 1), END_FILE]);
+    assert_eq!(disk.list().unwrap(), [&segment_name(1, Index(1)), END_FILE]);
 }
 
 #[test]
 fn a_segment_under_another_name_is_refused() {
     let disk = MemDisk::new();
     write(&disk, WalOptions::default(), &[entries(1, 1..=3, 10)]);
-    for name in [segment_name(1, 2), segment_name(2, 1)] {
+    for name in [segment_name(1, Index(2)), segment_name(2, Index(1))] {
         let copy = disk.duplicate();
-        copy.rename(&segment_name(1, 1), &name).unwrap();
+        copy.rename(&segment_name(1, Index(1)), &name).unwrap();
         let refused = Wal::open(copy, WalOptions::default()).unwrap_err().to_string();
         assert!(refused.contains("the header belongs to segment 1, which starts after index 0"), "{refused}");
     }

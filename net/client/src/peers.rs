@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use cairn_core::api::Member;
-use cairn_core::types::ClusterId;
+use cairn_core::types::{ClusterId, MemberId};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -41,14 +41,14 @@ pub struct MemberJson {
 impl From<Member> for MemberJson {
     fn from(member: Member) -> Self {
         let Member { id, name, peer_urls, client_urls, is_learner } = member;
-        Self { id, peer_urls, is_learner, name, client_urls }
+        Self { id: id.0, peer_urls, is_learner, name, client_urls }
     }
 }
 
 impl From<MemberJson> for Member {
     fn from(json: MemberJson) -> Self {
         let MemberJson { id, peer_urls, is_learner, name, client_urls } = json;
-        Self { id, name, peer_urls, client_urls, is_learner }
+        Self { id: MemberId(id), name, peer_urls, client_urls, is_learner }
     }
 }
 

@@ -33,11 +33,11 @@ pub struct Progress {
 pub async fn progress(pool: &Pool, id: MemberId) -> Result<Progress, String> {
     let status = limited(MaintenanceClient::new(pool.clone()).status(StatusRequest {})).await?.into_inner();
     let header = status.header.unwrap_or_default();
-    if header.member_id != id {
+    if MemberId(header.member_id) != id {
         return Err(format!("its client URL leads to member {:x}", header.member_id));
     }
     Ok(Progress {
-        applied: status.raft_applied_index,
+        applied: Index(status.raft_applied_index),
         revision: header.revision,
         database_bytes: status.db_size.unsigned_abs(),
     })

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::body::{Body, BodyDataStream};
 use axum::extract::State;
 use bytes::Bytes;
+use cairn_core::types::MemberId;
 use futures::StreamExt as _;
 use http::StatusCode;
 use prost::Message as _;
@@ -77,7 +78,7 @@ async fn download(transport: &Transport, mut body: BodyDataStream) -> Result<Sna
             None => frames.push(&next().await?.ok_or_else(|| broken(&"the request has no message"))?),
         }
     };
-    let is_snapshot = message.kind == SNAPSHOT && message.to == transport.options.ids.member_id;
+    let is_snapshot = message.kind == SNAPSHOT && MemberId(message.to) == transport.options.ids.member_id;
     let announced = message.snapshot.clone().filter(|_| is_snapshot);
     let announced = announced.ok_or_else(|| broken(&"the message is not a snapshot for this member"))?;
     let from = message.from;
@@ -92,7 +93,7 @@ async fn download(transport: &Transport, mut body: BodyDataStream) -> Result<Sna
     }
     file.flush().await.map_err(failed)?;
     Ok(Snapshot {
-        from,
+        from: MemberId(from),
         header,
         position: announced.position(),
         store: announced.store,

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use cairn_core::caller::Caller;
 use cairn_core::command::{Command, CommandId, MemberChange, Op};
 use cairn_core::error::Error;
+use cairn_core::types::{Index, Term};
 use cairn_core::wal::{EntryKind, LogEntry};
 use cairn_net::convert::{etcd_log, etcd_proposal};
 use prost::Message as _;
@@ -104,6 +105,6 @@ impl Entry {
             true => Bytes::new(),
             false => command.encode_with_etcd_entry(&carried.encode_to_vec()),
         };
-        LogEntry { term: self.term, index: self.index, kind, data }
+        LogEntry { term: Term(self.term), index: Index(self.index), kind, data }
     }
 }

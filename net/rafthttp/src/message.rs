@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use cairn_core::node::{EtcdMessage, RaftMessage, SnapshotPosition};
 use cairn_core::state::Voters;
-use cairn_core::types::MemberId;
+use cairn_core::types::{Index, MemberId, Term};
 
 use crate::Events;
 use crate::entry::{Entry, no_change};
@@ -74,14 +74,20 @@ struct Configuration {
 
 impl Snapshot {
     fn at(SnapshotPosition { index, term, voters: Voters { voters, learners } }: SnapshotPosition) -> Self {
-        let metadata = SnapshotMetadata { configuration: Configuration { voters, learners }, index, term };
+        let [voters, learners] = [voters, learners].map(|ids| ids.iter().map(|id| id.0).collect());
+        let metadata = SnapshotMetadata {
+            configuration: Configuration { voters, learners },
+            index: index.0,
+            term: term.0,
+        };
         Self { store: Bytes::new(), metadata }
     }
 
     pub(crate) fn position(&self) -> SnapshotPosition {
         let SnapshotMetadata { configuration: Configuration { voters, learners }, index, term } =
             self.metadata.clone();
-        SnapshotPosition { index, term, voters: Voters { voters, learners } }
+        let [voters, learners] = [voters, learners].map(|ids| ids.into_iter().map(MemberId).collect());
+        SnapshotPosition { index: Index(index), term: Term(term), voters: Voters { voters, learners } }
     }
 }
 
@@ -94,13 +100,14 @@ impl Message {
     /// Translates a message of the node. Returns `None` for a call, and for an entry in Cairn's own format.
     pub(crate) fn from_output(from: MemberId, to: MemberId, output: EtcdMessage) -> Option<Self> {
         // Any member accepts these messages without a term.
-        let with_entry = |kind, entry| Self { kind, from, to, entries: vec![entry], ..Self::default() };
+        let with_entry =
+            |kind, entry| Self { kind, from: from.0, to: to.0, entries: vec![entry], ..Self::default() };
         let with_context = |kind, data| with_entry(kind, Entry { data, ..Entry::default() });
         Some(match output {
             EtcdMessage::Propose(command) => with_entry(PROPOSE, Entry::carried_by(&command)?),
             EtcdMessage::ReadIndex(context) => with_context(READ_INDEX, context),
             EtcdMessage::ReadIndexReply(context, index) => {
-                Self { index, ..with_context(READ_INDEX_REPLY, context) }
+                Self { index: index.0, ..with_context(READ_INDEX_REPLY, context) }
             }
             EtcdMessage::Call(..) | EtcdMessage::CallReply(..) => return None,
             EtcdMessage::Raft(message) => {
@@ -108,8 +115,8 @@ impl Message {
                     message;
                 let entries = message.entries.iter().map(|entry| {
                     Entry::carried_by(&entry.data).map(|carried| Entry {
-                        term: entry.term,
-                        index: entry.index,
+                        term: entry.term.0,
+                        index: entry.index.0,
                         ..carried
                     })
                 });
@@ -117,16 +124,16 @@ impl Message {
                     (entries.collect::<Option<_>>()?, message.snapshot.map(Snapshot::at));
                 Self {
                     kind,
-                    to,
-                    from,
-                    term,
-                    log_term,
-                    index,
+                    to: to.0,
+                    from: from.0,
+                    term: term.0,
+                    log_term: log_term.0,
+                    index: index.0,
                     entries,
-                    commit,
+                    commit: commit.0,
                     snapshot,
                     reject,
-                    reject_hint,
+                    reject_hint: reject_hint.0,
                     context,
                 }
             }
@@ -152,7 +159,9 @@ impl Message {
         let entries = entries.into_iter();
         let messages: Vec<EtcdMessage> = match kind {
             READ_INDEX => entries.map(|entry| EtcdMessage::ReadIndex(entry.data)).collect(),
-            READ_INDEX_REPLY => entries.map(|entry| EtcdMessage::ReadIndexReply(entry.data, index)).collect(),
+            READ_INDEX_REPLY => {
+                entries.map(|entry| EtcdMessage::ReadIndexReply(entry.data, Index(index))).collect()
+            }
             PROPOSE => entries.filter_map(|entry| proposal(&entry, bcrypt_cost)).collect(),
             _ => {
                 let entries = entries.filter(|_| kind == APPEND).map(|entry| {
@@ -161,27 +170,27 @@ impl Message {
                         events.cannot_follow(reason, format!("entry {}: {why}", entry.index));
                         no_change()
                     });
-                    events.entry(term, entry.index, &command.op);
+                    events.entry(Term(term), Index(entry.index), &command.op);
                     entry.with(&command)
                 });
                 vec![EtcdMessage::Raft(RaftMessage {
                     kind,
-                    from,
-                    to,
-                    term,
-                    log_term,
-                    index,
+                    from: MemberId(from),
+                    to: MemberId(to),
+                    term: Term(term),
+                    log_term: Term(log_term),
+                    index: Index(index),
                     entries: entries.collect(),
-                    commit,
+                    commit: Index(commit),
                     snapshot: snapshot.filter(|_| kind == SNAPSHOT).map(|snapshot| snapshot.position()),
                     reject,
-                    reject_hint,
+                    reject_hint: Index(reject_hint),
                     context,
                     ..Default::default()
                 })]
             }
         };
-        messages.into_iter().filter_map(|message| message.into_input(from)).collect()
+        messages.into_iter().filter_map(|message| message.into_input(MemberId(from))).collect()
     }
 }
 

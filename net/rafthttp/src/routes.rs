@@ -58,7 +58,8 @@ pub fn routes(
 /// Rejects other clusters and removed members, and identifies this member in the response.
 async fn check_sender(State(transport): State<Transport>, request: Request, next: Next) -> Response {
     let (cluster, headers) = (hex(transport.options.ids.cluster_id), request.headers());
-    let sender = headers.get(SERVER_FROM).and_then(|id| MemberId::from_str_radix(id.to_str().ok()?, 16).ok());
+    let sender =
+        headers.get(SERVER_FROM).and_then(|id| u64::from_str_radix(id.to_str().ok()?, 16).ok()).map(MemberId);
     let mut response = if headers.get(CLUSTER_ID) != Some(&cluster) {
         error(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch")
     } else if sender.is_some_and(|id| transport.events.is_removed(id)) {
@@ -99,7 +100,7 @@ async fn stream(
     Path((kind, from)): Path<(String, String)>,
     headers: HeaderMap,
 ) -> Response {
-    let (kind, from) = match (kind.as_str(), MemberId::from_str_radix(&from, 16)) {
+    let (kind, from) = match (kind.as_str(), u64::from_str_radix(&from, 16).map(MemberId)) {
         ("message", Ok(from)) if headers.contains_key(RAFT_TO) => (StreamKind::Messages, from),
         ("msgapp", Ok(from)) if headers.contains_key(RAFT_TO) => (StreamKind::Appends, from),
         _ => return error(StatusCode::NOT_FOUND, "invalid path"),

@@ -22,7 +22,7 @@ use crate::entry::Entry;
 use crate::frames::Frames;
 use crate::message::{APPEND, Message, PROPOSE};
 
-const IDS: Metadata = Metadata { cluster_id: 9, member_id: 2 };
+const IDS: Metadata = Metadata { cluster_id: 9, member_id: MemberId(2) };
 
 /// Records the callbacks as text.
 #[derive(Default)]
@@ -57,7 +57,7 @@ fn append(kind: i32, data: Vec<u8>) -> Message {
     Message {
         kind: APPEND,
         from: 1,
-        to: IDS.member_id,
+        to: IDS.member_id.0,
         term: 4,
         log_term: 3,
         index: 7,
@@ -113,8 +113,12 @@ async fn a_proposal_that_would_stop_cairn_is_dropped() {
 fn operations() -> Vec<Op> {
     let (name, secret) = (|| "name".to_owned(), || Secret("secret".into()));
     let put = PutRequest { key: "key".into(), value: "value".into(), lease: 3, ..PutRequest::default() };
-    let member =
-        |is_learner| Member { id: 5, peer_urls: vec!["http://a:1".into()], is_learner, ..Member::default() };
+    let member = |is_learner| Member {
+        id: MemberId(5),
+        peer_urls: vec!["http://a:1".into()],
+        is_learner,
+        ..Member::default()
+    };
     let range = || KeyRange::new("a".into(), "b".into());
     let auth = [
         AuthOp::Enable,
@@ -136,9 +140,9 @@ fn operations() -> Vec<Op> {
     let members = [
         MemberChange::Add(member(false)),
         MemberChange::Add(member(true)),
-        MemberChange::Remove(5),
-        MemberChange::Update(5, vec!["http://b:1".into()]),
-        MemberChange::Promote(5),
+        MemberChange::Remove(MemberId(5)),
+        MemberChange::Update(MemberId(5), vec!["http://b:1".into()]),
+        MemberChange::Promote(MemberId(5)),
     ];
     let others = [
         Op::Put(put.clone()),
@@ -147,8 +151,8 @@ fn operations() -> Vec<Op> {
         Op::Compact { revision: 4 },
         Op::LeaseGrant { id: 3, ttl: 9 },
         Op::LeaseRevoke { id: 3 },
-        Op::Alarm { action: AlarmAction::Activate, member_id: 5, alarm: AlarmKind::NoSpace },
-        Op::Publish { member: 5, name: name(), client_urls: vec!["http://c:1".into()] },
+        Op::Alarm { action: AlarmAction::Activate, member_id: MemberId(5), alarm: AlarmKind::NoSpace },
+        Op::Publish { member: MemberId(5), name: name(), client_urls: vec!["http://c:1".into()] },
     ];
     auth.map(Op::Auth).into_iter().chain(members.map(Op::Member)).chain(others).collect()
 }
@@ -170,7 +174,10 @@ fn a_proposal_keeps_its_operation_and_its_id_in_the_format_of_etcd() {
 #[test]
 fn an_entry_in_the_format_of_cairn_has_no_translation() {
     let command = Command { id: CommandId::ETCD, caller: Caller::Internal, op: Op::LeaseRevoke { id: 3 } };
-    assert_eq!(Message::from_output(2, 1, EtcdMessage::Propose(command.encode().into())), None);
+    assert_eq!(
+        Message::from_output(MemberId(2), MemberId(1), EtcdMessage::Propose(command.encode().into())),
+        None
+    );
 }
 
 /// Returns 30,000 copies of the inputs, each with up to three random bytes.
@@ -188,7 +195,8 @@ fn mutations(valid: Vec<Vec<u8>>) -> impl Iterator<Item = Vec<u8>> {
 #[tokio::test]
 async fn mutated_messages_are_translated_or_rejected() {
     let messages = operations().into_iter().flat_map(|op| {
-        let proposed = Message::from_output(1, IDS.member_id, EtcdMessage::Propose(proposal(op, 5))).unwrap();
+        let proposed =
+            Message::from_output(MemberId(1), IDS.member_id, EtcdMessage::Propose(proposal(op, 5))).unwrap();
         let Entry { kind, data, .. } = proposed.entries[0].clone();
         [append(kind, data.into()), proposed].map(|message| message.encode_to_vec())
     });
@@ -219,7 +227,10 @@ fn mutated_replies_are_decoded_or_rejected() {
             Request::LeaseTimeToLive { id: 3, keys: true },
             [vec![0x0a], lease.encode_length_delimited_to_vec()].concat(),
         ),
-        (Request::MemberPromote { id: 5 }, br#"[{"id":5,"peerURLs":["http://a:1"],"name":"a"}]"#.to_vec()),
+        (
+            Request::MemberPromote { id: MemberId(5) },
+            br#"[{"id":5,"peerURLs":["http://a:1"],"name":"a"}]"#.to_vec(),
+        ),
     ];
     for (request, valid) in replies {
         assert!(matches!(calls::read_reply(&request, 200, valid.clone().into()), Some(Ok(_))));

@@ -116,7 +116,7 @@ impl std::fmt::Debug for Transport {
     }
 }
 
-pub(crate) fn hex(id: u64) -> HeaderValue {
+pub(crate) fn hex(id: impl std::fmt::LowerHex) -> HeaderValue {
     HeaderValue::try_from(format!("{id:x}")).expect("digits are a valid value")
 }
 
@@ -296,9 +296,9 @@ impl Transport {
         for message in encoded {
             let message = Message::decode(message).map_err(|error| error.to_string())?;
             // This also skips the heartbeats of the stream itself.
-            if message.to == self.options.ids.member_id {
+            if MemberId(message.to) == self.options.ids.member_id {
                 inputs
-                    .entry(message.from)
+                    .entry(MemberId(message.from))
                     .or_default()
                     .extend(message.into_inputs(&*self.events, self.options.bcrypt_cost));
             }

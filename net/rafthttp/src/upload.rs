@@ -11,6 +11,7 @@ use cairn_core::bolt::rows::{self, decode_member};
 use cairn_core::bolt::write::{Plan, Rows, WriteError};
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::StoreView;
+use cairn_core::types::Index;
 use futures::StreamExt as _;
 use http::Method;
 use serde_json::{Value, json};
@@ -97,7 +98,7 @@ fn export(
 }
 
 /// Builds the v2 store, from which etcd before 3.6 reads the members and the cluster's version.
-fn store(database: &dyn Rows, index: u64) -> Result<Value, WriteError> {
+fn store(database: &dyn Rows, index: Index) -> Result<Value, WriteError> {
     let mut files = Vec::new();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     database.for_each("members", &mut |id, value| {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use cairn_core::api::{AlarmAction, AlarmRequest, Request, Secret};
 use cairn_core::caller::Caller;
 use cairn_core::error::Error;
+use cairn_core::types::MemberId;
 use futures::future::Either;
 use tokio::sync::watch;
 
@@ -102,9 +103,11 @@ impl ClientHandle {
         }
         // Neither request has an effect or needs a quorum.
         let request = match root {
-            true => {
-                Request::Alarm(AlarmRequest { action: AlarmAction::Deactivate, member_id: 0, alarm: None })
-            }
+            true => Request::Alarm(AlarmRequest {
+                action: AlarmAction::Deactivate,
+                member_id: MemberId::NONE,
+                alarm: None,
+            }),
             false => Request::MemberList { linearizable: false },
         };
         let checked =

@@ -6,7 +6,7 @@ use cairn_core::api::Member;
 /// Converts a member to its protobuf message.
 pub fn member(member: Member) -> pb::Member {
     pb::Member {
-        id: member.id,
+        id: member.id.0,
         name: member.name,
         peer_ur_ls: member.peer_urls,
         client_ur_ls: member.client_urls,

@@ -16,7 +16,7 @@ use cairn_core::bolt::message::fields;
 use cairn_core::bolt::rows::decode_member;
 use cairn_core::caller::Caller;
 use cairn_core::command::{Command, CommandId, MemberChange, Op};
-use cairn_core::types::KeyRange;
+use cairn_core::types::{Index, KeyRange, MemberId, Term};
 use cairn_core::v2::import::{read_attributes, translate_path};
 use cairn_core::v2::{Command as V2Command, Expected};
 use sha2::{Digest as _, Sha256};
@@ -40,9 +40,9 @@ pub struct EntryPosition {
     /// The cluster ID.
     pub cluster_id: u64,
     /// The entry's term.
-    pub term: u64,
+    pub term: Term,
     /// The entry's index.
-    pub index: u64,
+    pub index: Index,
 }
 
 /// Why an entry is translated.
@@ -69,17 +69,19 @@ pub fn conf_change_in_transition(data: &[u8]) -> Result<Command, String> {
     let id = CommandId::of_etcd(change.id);
     let member = || -> Result<Member, String> {
         let member = decode_member(&change.context)?;
-        if member.id == change.node_id {
+        if member.id == MemberId(change.node_id) {
             Ok(member)
         } else {
             Err("the change names two different members".to_owned())
         }
     };
     let change = match ConfChangeType::try_from(change.r#type).map_err(|error| error.to_string())? {
-        ConfChangeType::AddNode if is_promotion(&change.context)? => MemberChange::Promote(change.node_id),
+        ConfChangeType::AddNode if is_promotion(&change.context)? => {
+            MemberChange::Promote(MemberId(change.node_id))
+        }
         ConfChangeType::AddNode | ConfChangeType::AddLearnerNode => MemberChange::Add(member()?),
-        ConfChangeType::RemoveNode => MemberChange::Remove(change.node_id),
-        ConfChangeType::UpdateNode => MemberChange::Update(change.node_id, member()?.peer_urls),
+        ConfChangeType::RemoveNode => MemberChange::Remove(MemberId(change.node_id)),
+        ConfChangeType::UpdateNode => MemberChange::Update(MemberId(change.node_id), member()?.peer_urls),
     };
     Ok(Command { id, caller: Caller::Internal, op: Op::Member(change) })
 }
@@ -195,7 +197,11 @@ fn other_op(request: pb::InternalRaftRequest) -> Result<Option<Op>, String> {
     } else {
         request.cluster_member_attr_set.map(|set| {
             let attributes = set.member_attributes.unwrap_or_default();
-            Op::Publish { member: set.member_id, name: attributes.name, client_urls: attributes.client_urls }
+            Op::Publish {
+                member: MemberId(set.member_id),
+                name: attributes.name,
+                client_urls: attributes.client_urls,
+            }
         })
     })
 }
@@ -203,7 +209,7 @@ fn other_op(request: pb::InternalRaftRequest) -> Result<Option<Op>, String> {
 fn auth_op(purpose: Purpose, request: &pb::InternalRaftRequest) -> Result<Option<AuthOp>, String> {
     let (unique, cost) = match purpose {
         Purpose::Takeover(EntryPosition { cluster_id, term, index }) => {
-            ([cluster_id, term, index], BCRYPT_COST)
+            ([cluster_id, term.0, index.0], BCRYPT_COST)
         }
         // A proposal has no position yet.
         Purpose::Transition { bcrypt_cost } => {
@@ -278,7 +284,7 @@ fn v2_request(request: pb::V2Request) -> Result<Option<Op>, String> {
         return Ok(match member.and_then(|id| u64::from_str_radix(id, 16).ok()) {
             Some(member) if sets => {
                 let (name, client_urls) = read_attributes(&String::from_utf8_lossy(&request.val))?;
-                Some(Op::Publish { member, name, client_urls })
+                Some(Op::Publish { member: MemberId(member), name, client_urls })
             }
             _ => Some(Op::ClusterVersion(String::from_utf8_lossy(&request.val).into_owned())),
         });

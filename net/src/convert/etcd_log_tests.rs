@@ -3,11 +3,12 @@
 use prost::Message;
 
 use cairn_core::api::PutRequest;
+use cairn_core::types::{Index, MemberId, Term};
 use cairn_core::v2::Path;
 
 use super::*;
 
-const POSITION: EntryPosition = EntryPosition { cluster_id: 7, term: 2, index: 9 };
+const POSITION: EntryPosition = EntryPosition { cluster_id: 7, term: Term(2), index: Index(9) };
 
 fn read(request: pb::InternalRaftRequest) -> Option<Command> {
     super::request(POSITION, &request.encode_to_vec()).unwrap()
@@ -54,7 +55,7 @@ fn a_password_in_the_log_gets_the_same_hash_everywhere() {
     let first = hash(read(request.clone()));
     assert_eq!(first, hash(read(request.clone())));
     assert!(bcrypt::verify("secret", &first).unwrap());
-    let elsewhere = EntryPosition { index: 10, ..POSITION };
+    let elsewhere = EntryPosition { index: Index(10), ..POSITION };
     assert_ne!(
         first,
         hash(super::request(elsewhere, &request.encode_to_vec()).unwrap()),
@@ -80,12 +81,15 @@ fn membership_changes_are_translated() {
     };
     let urls = vec!["http://a:1".to_owned()];
     let learner = r#"{"id":10,"peerURLs":["http://a:1"],"isLearner":true,"isPromote":false}"#;
-    let member = Member { id: 10, peer_urls: urls.clone(), is_learner: true, ..Member::default() };
+    let member = Member { id: MemberId(10), peer_urls: urls.clone(), is_learner: true, ..Member::default() };
     assert_eq!(change(ConfChangeType::AddLearnerNode, learner), Ok(Op::Member(MemberChange::Add(member))));
     let promotion = r#"{"id":10,"peerURLs":["http://a:1"],"isPromote":true}"#;
-    assert_eq!(change(ConfChangeType::AddNode, promotion), Ok(Op::Member(MemberChange::Promote(10))));
-    assert_eq!(change(ConfChangeType::RemoveNode, ""), Ok(Op::Member(MemberChange::Remove(10))));
-    let update = Op::Member(MemberChange::Update(10, urls));
+    assert_eq!(
+        change(ConfChangeType::AddNode, promotion),
+        Ok(Op::Member(MemberChange::Promote(MemberId(10))))
+    );
+    assert_eq!(change(ConfChangeType::RemoveNode, ""), Ok(Op::Member(MemberChange::Remove(MemberId(10)))));
+    let update = Op::Member(MemberChange::Update(MemberId(10), urls));
     assert_eq!(change(ConfChangeType::UpdateNode, learner), Ok(update));
     assert!(change(ConfChangeType::AddNode, r#"{"id":11,"peerURLs":[]}"#).is_err());
 }
@@ -118,7 +122,7 @@ fn v2_requests_are_translated() {
         ..put("/0/members/8e9e05c52164694d/attributes")
     };
     let client_urls = vec!["http://a:2".to_owned()];
-    let publish = Op::Publish { member: 0x8e9e_05c5_2164_694d, name: "a".to_owned(), client_urls };
+    let publish = Op::Publish { member: MemberId(0x8e9e_05c5_2164_694d), name: "a".to_owned(), client_urls };
     assert_eq!(v2(attributes), Some(publish));
     assert_eq!(
         v2(pb::V2Request { val: "3.4.0".into(), ..put("/0/version") }),

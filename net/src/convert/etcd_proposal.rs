@@ -42,7 +42,7 @@ pub fn conf_change(change: &MemberChange, id: u64) -> Vec<u8> {
             (ConfChangeType::AddNode, *id, json!({ "id": id, "isPromote": true }).to_string().into())
         }
     };
-    pb::ConfChange { id, r#type: kind.into(), node_id, context: context.into() }.encode_to_vec()
+    pb::ConfChange { id, r#type: kind.into(), node_id: node_id.0, context: context.into() }.encode_to_vec()
 }
 
 /// Encodes any other operation, for a cluster of etcd 3.`minor`.
@@ -89,7 +89,7 @@ pub fn request(caller: &Caller, op: Op, id: u64, minor: u64) -> Result<Vec<u8>, 
         Op::Publish { member: member_id, name, client_urls } => {
             let member_attributes = Some(pb::MemberAttributes { name, client_urls });
             request.cluster_member_attr_set =
-                Some(pb::ClusterMemberAttrSetRequest { member_id, member_attributes });
+                Some(pb::ClusterMemberAttrSetRequest { member_id: member_id.0, member_attributes });
         }
         Op::Auth(op) => set_auth(&mut request, op, minor)?,
         Op::V2(_) => return Err(unsupported("a write to the v2 API")),

@@ -4,6 +4,7 @@ use cairn_client::convert::alarm_type;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::{AlarmAction, AlarmKind, AlarmMember, AlarmRequest, Header, StatusResponse};
 use cairn_core::error::Error;
+use cairn_core::types::MemberId;
 
 use super::header;
 use pb::AlarmType;
@@ -26,14 +27,14 @@ pub fn alarm_request(wire: pb::AlarmRequest) -> Result<AlarmRequest, Error> {
         Ok(AlarmType::Corrupt) => Some(AlarmKind::Corrupt),
         Err(_) => return Err(Error::Other(format!("cairn: unknown alarm {}", wire.alarm))),
     };
-    Ok(AlarmRequest { action, member_id: wire.member_id, alarm })
+    Ok(AlarmRequest { action, member_id: MemberId(wire.member_id), alarm })
 }
 
 /// Converts the active alarms to protobuf messages.
 pub fn alarm_members(alarms: Vec<AlarmMember>) -> Vec<pb::AlarmMember> {
     alarms
         .into_iter()
-        .map(|alarm| pb::AlarmMember { member_id: alarm.member_id, alarm: alarm_type(alarm.alarm).into() })
+        .map(|alarm| pb::AlarmMember { member_id: alarm.member_id.0, alarm: alarm_type(alarm.alarm).into() })
         .collect()
 }
 
@@ -48,10 +49,10 @@ pub fn status_response(
         header: Some(header(top)),
         version: version.to_owned(),
         db_size: status.db_size,
-        leader: status.leader,
-        raft_index: status.raft_index,
-        raft_term: status.raft_term,
-        raft_applied_index: status.raft_applied_index,
+        leader: status.leader.0,
+        raft_index: status.raft_index.0,
+        raft_term: status.raft_term.0,
+        raft_applied_index: status.raft_applied_index.0,
         errors: status.errors,
         db_size_in_use: status.db_size_in_use,
         is_learner: status.is_learner,

@@ -39,8 +39,8 @@ pub use self::watch::{event, watch_create_request, watch_response_flags};
 pub fn header(header: Header) -> pb::ResponseHeader {
     pb::ResponseHeader {
         cluster_id: header.cluster_id,
-        member_id: header.member_id,
+        member_id: header.member_id.0,
         revision: header.revision,
-        raft_term: header.raft_term,
+        raft_term: header.raft_term.0,
     }
 }

@@ -3,7 +3,7 @@
 
 use cairn_core::api::*;
 use cairn_core::error::{Code as CoreCode, Error};
-use cairn_core::types::KeyValue;
+use cairn_core::types::{KeyValue, MemberId, Term};
 use prost::Message;
 use tonic::Code;
 
@@ -139,7 +139,7 @@ fn watch_and_alarm_requests_round_trip() {
 
     for action in [AlarmAction::Get, AlarmAction::Activate, AlarmAction::Deactivate] {
         for alarm in [None, Some(AlarmKind::NoSpace), Some(AlarmKind::Corrupt)] {
-            let request = AlarmRequest { action, member_id: 3, alarm };
+            let request = AlarmRequest { action, member_id: MemberId(3), alarm };
             assert_eq!(alarm_request(over_the_wire(&pb::AlarmRequest::from(request.clone()))), Ok(request));
         }
     }
@@ -150,7 +150,7 @@ fn watch_and_alarm_requests_round_trip() {
 #[test]
 fn a_member_round_trips() {
     let one = Member {
-        id: u64::MAX,
+        id: MemberId(u64::MAX),
         name: "n".into(),
         peer_urls: vec!["http://p:1".into()],
         client_urls: vec!["http://c:1".into(), "http://c:2".into()],
@@ -161,7 +161,7 @@ fn a_member_round_trips() {
 
 #[test]
 fn inner_responses_of_a_transaction_keep_their_contents() {
-    let top = Header { cluster_id: 1, member_id: 2, revision: 3, raft_term: 4 };
+    let top = Header { cluster_id: 1, member_id: MemberId(2), revision: 3, raft_term: Term(4) };
     let response = TxnResponse {
         revision: 3,
         succeeded: true,
@@ -212,7 +212,7 @@ fn inner_revisions(responses: Vec<ResponseOp>, revision: i64) -> Vec<Option<i64>
             out.push(Some(header.revision));
         }
     }
-    let top = Header { cluster_id: 1, member_id: 2, revision, raft_term: 4 };
+    let top = Header { cluster_id: 1, member_id: MemberId(2), revision, raft_term: Term(4) };
     let wire = txn_response(top, TxnResponse { revision, succeeded: true, responses });
     let mut out = Vec::new();
     walk(wire.responses, &mut out);

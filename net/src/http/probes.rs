@@ -136,7 +136,7 @@ impl Probes {
             tracing::warn!(alarm = name, "serving /health false due to an alarm");
             return Err(format!("ALARM {name}"));
         }
-        if status.leader == 0 && !serializable {
+        if status.leader.is_none() && !serializable {
             tracing::warn!("serving /health false; no leader");
             return Err("RAFT NO LEADER".to_owned());
         }

@@ -8,6 +8,7 @@ use axum::body::Body;
 use cairn_client::dial::Dialer;
 use cairn_core::api::{self, AlarmKind, AlarmMember, Header, Member, Request, Response, ResponseBody};
 use cairn_core::error::Error;
+use cairn_core::types::MemberId;
 use http_body_util::BodyExt;
 use tokio::sync::watch;
 use tonic::service::Routes;
@@ -92,7 +93,7 @@ async fn get(router: &Router, path: &str) -> (u16, String) {
 }
 
 fn with_leader() -> MemberStatus {
-    MemberStatus { leader: 1, cluster_id: 0xbabc, ..Default::default() }
+    MemberStatus { leader: MemberId(1), cluster_id: 0xbabc, ..Default::default() }
 }
 
 fn reply_of(status: u16, body: &str) -> (u16, String) {
@@ -114,7 +115,7 @@ async fn health_reports_the_reason_for_a_failure() {
     assert_eq!(get(&without_quorum, "/livez?verbose").await, reply_of(200, "[+]serializable_read ok\nok\n"));
     let leaderless = routes(true, MemberStatus::default(), "*", &[]);
     assert_eq!(get(&leaderless, "/health").await, unhealthy("RAFT NO LEADER"));
-    let alarms = vec![AlarmMember { member_id: 1, alarm: AlarmKind::NoSpace }];
+    let alarms = vec![AlarmMember { member_id: MemberId(1), alarm: AlarmKind::NoSpace }];
     let full = routes(true, MemberStatus { alarms, ..with_leader() }, "*", &[]);
     assert_eq!(get(&full, "/health").await, unhealthy("ALARM NOSPACE"));
     assert_eq!(get(&full, "/health?exclude=NOSPACE").await.0, 200);
@@ -174,14 +175,14 @@ async fn only_listed_hosts_and_origins_pass() {
 async fn a_joining_member_fetches_what_a_peer_serves() {
     let members = vec![
         Member {
-            id: 443629905751424238,
+            id: MemberId(443629905751424238),
             name: "n1".to_owned(),
             peer_urls: vec!["http://127.0.0.1:32380".to_owned()],
             client_urls: vec!["http://127.0.0.1:32379".to_owned()],
             is_learner: false,
         },
         Member {
-            id: 9558602275244244400,
+            id: MemberId(9558602275244244400),
             peer_urls: vec!["http://127.0.0.1:32390".to_owned()],
             is_learner: true,
             ..Default::default()

@@ -110,23 +110,23 @@ mod tests {
     #[test]
     fn a_peer_is_lost_once_and_only_when_all_connections_fail() {
         let contacts = Contacts::default();
-        assert!(!contacts.record_refusal(1), "the peer was never connected");
-        contacts.opened(1);
-        contacts.record_incoming(1);
-        contacts.record_incoming(1);
-        contacts.broke(1);
-        assert!(!contacts.record_refusal(1), "the peer's streams are open");
-        assert!(!contacts.ended(1));
-        assert!(contacts.ended(1));
-        assert!(!contacts.record_refusal(1), "the loss was already reported");
+        assert!(!contacts.record_refusal(MemberId(1)), "the peer was never connected");
+        contacts.opened(MemberId(1));
+        contacts.record_incoming(MemberId(1));
+        contacts.record_incoming(MemberId(1));
+        contacts.broke(MemberId(1));
+        assert!(!contacts.record_refusal(MemberId(1)), "the peer's streams are open");
+        assert!(!contacts.ended(MemberId(1)));
+        assert!(contacts.ended(MemberId(1)));
+        assert!(!contacts.record_refusal(MemberId(1)), "the loss was already reported");
 
-        contacts.opened(1);
-        contacts.broke(1);
-        contacts.opened(1);
-        assert!(!contacts.record_refusal(1), "the reconnect succeeded");
-        contacts.record_incoming(1);
-        assert!(!contacts.ended(1), "our connection is still open");
-        contacts.broke(1);
-        assert!(contacts.record_refusal(1));
+        contacts.opened(MemberId(1));
+        contacts.broke(MemberId(1));
+        contacts.opened(MemberId(1));
+        assert!(!contacts.record_refusal(MemberId(1)), "the reconnect succeeded");
+        contacts.record_incoming(MemberId(1));
+        assert!(!contacts.ended(MemberId(1)), "our connection is still open");
+        contacts.broke(MemberId(1));
+        assert!(contacts.record_refusal(MemberId(1)));
     }
 }

@@ -110,7 +110,7 @@ pub(super) fn check_relay(
         return Ok(None);
     }
     check_hop(config, events, metadata, VIA)?;
-    number(metadata, TO, 16).map(Some)
+    number(metadata, TO, 16).map(|to| Some(MemberId(to)))
 }
 
 fn number(metadata: &MetadataMap, name: &str, radix: u32) -> Result<u64, Status> {
@@ -148,9 +148,9 @@ fn check_hop(
             config.cluster_id
         )));
     }
-    let (from, to) = (field(FROM, 16)?, field(receiver, 16)?);
+    let (from, to) = (MemberId(field(FROM, 16)?), MemberId(field(receiver, 16)?));
     // The recipient does not matter: the peers may have replaced this member since it lost its data.
-    let is_stranger = ![0, config.member_id].contains(&from) && events.refuses_stranger(from);
+    let is_stranger = ![MemberId::NONE, config.member_id].contains(&from) && events.refuses_stranger(from);
     if to != config.member_id {
         // Start scripts discard this member's data when they find this line, so a removed sender must not
         // cause it.
@@ -168,7 +168,7 @@ fn check_hop(
             config.member_id
         )));
     }
-    if from == 0 || from == config.member_id {
+    if from.is_none() || from == config.member_id {
         return Err(Status::failed_precondition(format!("member ID {from:x} is not a valid sender ID")));
     }
     // After an undo, etcd reuses the terms and indexes of the discarded entries, so Raft cannot detect the conflict.

@@ -19,6 +19,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use cairn_client::dial::Stream;
 use cairn_core::planted::{self, Bug};
+use cairn_core::types::MemberId;
 use futures::task::AtomicWaker;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::{Instant, timeout};
@@ -277,7 +278,7 @@ mod tests {
     async fn a_stream_without_its_end_marker_has_failed() {
         for (bytes, is_orderly) in [(&b"\0\0\0\x01a\xff\xff\xff\xfe"[..], true), (b"\0\0\0\x01a", false)] {
             let mut receiver =
-                Receiver::new(tokio::io::join(bytes, tokio::io::sink()), &PeerConfig::new(7, 1));
+                Receiver::new(tokio::io::join(bytes, tokio::io::sink()), &PeerConfig::new(7, MemberId(1)));
             assert_eq!(receiver.batch().await.unwrap(), Some(vec![Bytes::from("a")]));
             assert_eq!(receiver.batch().await.ok(), is_orderly.then_some(None));
         }

@@ -7,6 +7,7 @@ use cairn_client::proto::etcdserverpb::{
     MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
 };
 use cairn_core::api::{Header, Request, ResponseBody};
+use cairn_core::types::MemberId;
 use tonic::{Response, Status};
 
 use super::{Member, expect_body};
@@ -59,7 +60,7 @@ impl Cluster for ClusterService {
     ) -> Result<Response<MemberRemoveResponse>, Status> {
         let member = self.0.for_request(&request);
         let (header, members) =
-            members(&member, Request::MemberRemove { id: request.into_inner().id }).await?;
+            members(&member, Request::MemberRemove { id: MemberId(request.into_inner().id) }).await?;
         Ok(Response::new(MemberRemoveResponse { header, members }))
     }
 
@@ -69,7 +70,8 @@ impl Cluster for ClusterService {
     ) -> Result<Response<MemberUpdateResponse>, Status> {
         let member = self.0.for_request(&request);
         let MemberUpdateRequest { id, peer_ur_ls } = request.into_inner();
-        let (header, members) = members(&member, Request::MemberUpdate { id, peer_urls: peer_ur_ls }).await?;
+        let (header, members) =
+            members(&member, Request::MemberUpdate { id: MemberId(id), peer_urls: peer_ur_ls }).await?;
         Ok(Response::new(MemberUpdateResponse { header, members }))
     }
 
@@ -89,7 +91,7 @@ impl Cluster for ClusterService {
     ) -> Result<Response<MemberPromoteResponse>, Status> {
         let member = self.0.for_request(&request);
         let (header, members) =
-            members(&member, Request::MemberPromote { id: request.into_inner().id }).await?;
+            members(&member, Request::MemberPromote { id: MemberId(request.into_inner().id) }).await?;
         Ok(Response::new(MemberPromoteResponse { header, members }))
     }
 }

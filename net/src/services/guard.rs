@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use cairn_core::error::Error;
+use cairn_core::types::MemberId;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::request::Parts;
@@ -243,7 +244,7 @@ pub(super) fn check_member_state(status: &MemberStatus, path: &str, headers: &He
         return Some(Error::Stopped);
     }
     let required = || headers.get(REQUIRE_LEADER).is_some_and(|value| value == "true");
-    if status.leader != 0 || !required() {
+    if !status.leader.is_none() || !required() {
         return None;
     }
     // etcd's client ends its watches and keepalives after "no leader", without trying another member.
@@ -380,14 +381,14 @@ mod tests {
     #[test]
     fn learners_migration_targets_and_leaderless_members_reject_requests() {
         let mut headers = HeaderMap::new();
-        let learner = MemberStatus { is_learner: true, leader: 1, ..MemberStatus::default() };
+        let learner = MemberStatus { is_learner: true, leader: MemberId(1), ..MemberStatus::default() };
         assert_eq!(
             check_member_state(&learner, "/etcdserverpb.KV/Put", &headers),
             Some(Error::NotSupportedForLearner)
         );
         assert_eq!(check_member_state(&learner, "/etcdserverpb.Maintenance/Status", &headers), None);
 
-        let target = MemberStatus { is_migrating: true, leader: 1, ..MemberStatus::default() };
+        let target = MemberStatus { is_migrating: true, leader: MemberId(1), ..MemberStatus::default() };
         for path in ["/etcdserverpb.KV/Range", "/etcdserverpb.Watch/Watch", "/etcdserverpb.Auth/UserAdd"] {
             assert_eq!(check_member_state(&target, path, &headers), Some(Error::Migrating), "{path}");
         }
@@ -402,7 +403,7 @@ mod tests {
         for (phase, expected) in [(Phase::Starting, None), (Phase::Stopping, Some(Error::Stopped))] {
             let passing = MemberStatus { phase, ..MemberStatus::default() };
             assert_eq!(check_member_state(&passing, "/etcdserverpb.Watch/Watch", &headers), expected);
-            let led = MemberStatus { leader: 1, ..passing };
+            let led = MemberStatus { leader: MemberId(1), ..passing };
             assert_eq!(check_member_state(&led, LOGIN, &HeaderMap::new()), expected);
         }
     }

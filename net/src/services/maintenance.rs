@@ -11,6 +11,7 @@ use cairn_client::proto::etcdserverpb::{
     SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 use cairn_core::api::{DowngradeAction, Request, ResponseBody};
+use cairn_core::types::MemberId;
 use futures::StreamExt;
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
@@ -123,7 +124,8 @@ impl Maintenance for MaintenanceService {
         request: tonic::Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
         let member = self.0.for_request(&request);
-        let reply = member.request(Request::MoveLeader { target: request.into_inner().target_id }).await?;
+        let reply =
+            member.request(Request::MoveLeader { target: MemberId(request.into_inner().target_id) }).await?;
         expect_body!(reply, ResponseBody::MoveLeader => ());
         Ok(Response::new(MoveLeaderResponse { header: None }))
     }

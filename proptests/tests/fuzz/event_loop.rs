@@ -14,7 +14,7 @@ use cairn_core::mvcc::{RangeOutcome, Selected, StoreView};
 use cairn_core::node::{Config, Input, Output};
 use cairn_core::testing::{Driver, NoLog, bootstrap};
 use cairn_core::time::Time;
-use cairn_core::types::KeyValue;
+use cairn_core::types::{KeyValue, MemberId};
 use cairn_net::auth::Authenticator;
 use cairn_net::budget::Budget;
 use cairn_net::call_report::Report;
@@ -38,7 +38,7 @@ pub(crate) struct EventLoop {
 }
 
 impl EventLoop {
-    pub(crate) fn new(cluster: &Cluster, member_id: u64, seed: u64, auth: Arc<Authenticator>) -> Self {
+    pub(crate) fn new(cluster: &Cluster, member_id: MemberId, seed: u64, auth: Arc<Authenticator>) -> Self {
         let backend = Arc::new(MemBackend::new());
         let recovered = bootstrap(cluster, &*backend);
         let config = Config { name: "member".to_owned(), ..Config::new(member_id, cluster.id(), 1, seed) };

@@ -10,6 +10,7 @@ use std::time::Duration;
 use cairn_core::cluster::Cluster;
 use cairn_core::error::Error;
 use cairn_core::node::Input;
+use cairn_core::types::Term;
 use cairn_net::auth::Authenticator;
 use cairn_net::handle::{Call, Handle, MemberStatus};
 use tokio::sync::watch;
@@ -44,7 +45,7 @@ impl Member {
             cluster_id: cluster.id(),
             member_id,
             leader: member_id,
-            term: 2,
+            term: Term(2),
             cluster_version: "3.7.0".to_owned(),
             ..MemberStatus::default()
         };

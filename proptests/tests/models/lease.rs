@@ -9,10 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::lease::{Lease, Lessor, LessorOptions};
 use cairn_core::time::Time;
-use cairn_core::types::LeaseId;
+use cairn_core::types::{Index, LeaseId, Term};
 use cairn_proptests::{Coverage, check, config, operations};
 use proptest::prelude::*;
-use proptest::sample::Index;
+use proptest::sample;
 
 #[derive(Clone, Debug)]
 enum Op {
@@ -20,7 +20,7 @@ enum Op {
         id: LeaseId,
         ttl: i64,
     },
-    Renew(Index),
+    Renew(sample::Index),
     ProposeCheckpoints,
     ApplyCheckpoints(usize),
     /// Collects the expired leases. Their revocations are either applied or lost.
@@ -33,7 +33,7 @@ enum Op {
 fn op() -> impl Strategy<Value = Op> {
     prop_oneof![
         10 => (any::<LeaseId>(), 0..2000_i64).prop_map(|(id, ttl)| Op::Grant { id, ttl }),
-        10 => any::<Index>().prop_map(Op::Renew),
+        10 => any::<sample::Index>().prop_map(Op::Renew),
         5 => Just(Op::ProposeCheckpoints),
         5 => (0..4_usize).prop_map(Op::ApplyCheckpoints),
         19 => any::<bool>().prop_map(|revoke| Op::Expire { revoke }),
@@ -45,7 +45,7 @@ fn op() -> impl Strategy<Value = Op> {
 fn leader(leases: &[Lease], now: Time) -> Lessor {
     let mut lessor = Lessor::new(2, LessorOptions { checkpoints_per_ttl: 1, ..LessorOptions::default() });
     let row = |lease: &Lease| (Bytes::copy_from_slice(&Lease::key(lease.id)), lease.encode().into());
-    lessor.load(leases.iter().map(row), 1).unwrap();
+    lessor.load(leases.iter().map(row), Term(1)).unwrap();
     lessor.promote(now, &[]);
     lessor
 }
@@ -73,7 +73,7 @@ impl Run<'_> {
             }
             Op::Renew(_) if self.lessor.count() == 0 => {}
             Op::Renew(which) => self.renew(*which.get(&self.lessor.leases())),
-            Op::ProposeCheckpoints => self.proposed.extend(self.lessor.checkpoints_due(now, 1)),
+            Op::ProposeCheckpoints => self.proposed.extend(self.lessor.checkpoints_due(now, Index(1))),
             Op::ApplyCheckpoints(count) => self.apply_checkpoints(count),
             Op::Expire { revoke } => {
                 for id in self.lessor.due(now) {
@@ -102,7 +102,7 @@ impl Run<'_> {
     fn renew(&mut self, id: LeaseId) {
         // Checkpoints are proposed at index 1, which counts as applied once none of them is pending.
         let applied = u64::from(self.proposed.is_empty());
-        let Some(renewal) = self.lessor.renew(id, self.now, self.now, applied) else { return };
+        let Some(renewal) = self.lessor.renew(id, self.now, self.now, Index(applied)) else { return };
         assert!(self.promised[&id] > self.now, "lease {id} was renewed after its expiry");
         self.promise(id, renewal.ttl);
         self.coverage.add("renewal", 1);
@@ -115,13 +115,13 @@ impl Run<'_> {
 
     fn apply_checkpoints(&mut self, count: usize) {
         for (id, remaining) in self.proposed.drain(..count.min(self.proposed.len())) {
-            self.lessor.checkpoint(id, remaining, 1);
+            self.lessor.checkpoint(id, remaining, Term(1));
         }
     }
 
     fn change_leader(&mut self) {
         // The old leader's checkpoints are committed, even if they are stale.
-        self.proposed.extend(self.lessor.checkpoints_due(self.now, 1));
+        self.proposed.extend(self.lessor.checkpoints_due(self.now, Index(1)));
         self.apply_checkpoints(usize::MAX);
         self.lessor.invariants();
         let leases: Vec<Lease> =

@@ -3,14 +3,15 @@
 use cairn_core::disk::{Disk, MemDisk};
 use cairn_core::rng::Rng;
 use cairn_core::testing::{Log, MemLog};
+use cairn_core::types::{Index, MemberId};
 use cairn_core::wal::{
     Append, EntryKind, HardState, LogEntry, LogStart, Metadata, TailReport, Wal, WalError, WalOptions,
 };
 use cairn_proptests::{Coverage, check, config, operations};
 use proptest::prelude::*;
-use proptest::sample::{Index, select};
+use proptest::sample::{self, select};
 
-const METADATA: Metadata = Metadata { cluster_id: 0xc1, member_id: 0xa1 };
+const METADATA: Metadata = Metadata { cluster_id: 0xc1, member_id: MemberId(0xa1) };
 
 /// Where an append starts.
 #[derive(Clone, Debug)]
@@ -18,7 +19,7 @@ enum Position {
     End,
     /// A new leader overwrites some of the uncommitted entries.
     Overwrite {
-        from: Index,
+        from: sample::Index,
         vote: u64,
     },
     /// A snapshot replaces the log, this many entries after the commit index.
@@ -32,7 +33,7 @@ struct AppendPlan {
     /// The kind and the payload length of each entry.
     entries: Vec<(EntryKind, usize)>,
     /// How far the commit index advances, if it does.
-    commit: Option<Index>,
+    commit: Option<sample::Index>,
     /// Whether the hard state is written even if it is unchanged.
     rewrite_hard_state: bool,
 }
@@ -53,16 +54,16 @@ impl AppendPlan {
             }
             Position::Overwrite { from, vote } if last > state.commit => {
                 first = state.commit + 1 + from.index((last - state.commit) as usize) as u64;
-                state = HardState { term: state.term + 1, vote, commit: state.commit };
+                state = HardState { term: state.term.next(), vote: MemberId(vote), commit: state.commit };
             }
             Position::End | Position::Overwrite { .. } => {}
         }
         let mut rng = Rng::new(seed);
         let entry = |(index, (kind, length)): (u64, &(EntryKind, usize))| {
             let data = (0..*length).map(|_| rng.next_u64() as u8).collect();
-            LogEntry { term: state.term, index, kind: *kind, data }
+            LogEntry { term: state.term, index: Index(index), kind: *kind, data }
         };
-        let entries: Vec<LogEntry> = (first..).zip(&self.entries).map(entry).collect();
+        let entries: Vec<LogEntry> = (first.0..).zip(&self.entries).map(entry).collect();
         let last = entries.last().map_or(last, |entry| entry.index);
         if let Some(commit) = self.commit {
             state.commit += commit.index((last - state.commit + 1) as usize) as u64;
@@ -89,7 +90,7 @@ enum Op {
     Seal,
     PrepareNext,
     /// Releases the log up to a committed entry.
-    Release(Index),
+    Release(sample::Index),
     /// Schedules a crash, unless one is already scheduled.
     ScheduleCrash(Crash),
 }
@@ -97,13 +98,13 @@ enum Op {
 fn op() -> impl Strategy<Value = Op> {
     let position = prop_oneof![
         8 => Just(Position::End),
-        3 => (any::<Index>(), 0..4_u64).prop_map(|(from, vote)| Position::Overwrite { from, vote }),
+        3 => (any::<sample::Index>(), 0..4_u64).prop_map(|(from, vote)| Position::Overwrite { from, vote }),
         1 => (0..12_u64).prop_map(Position::Snapshot),
     ];
     let kind = prop_oneof![7 => Just(EntryKind::Normal), 1 => Just(EntryKind::ConfChange)];
     let length = prop_oneof![29 => 0..500_usize, 1 => Just(9000)];
     let entries = prop::collection::vec((kind, length), 0..5);
-    let append = (position, entries, any::<Option<Index>>(), prop::bool::weighted(0.25)).prop_map(
+    let append = (position, entries, any::<Option<sample::Index>>(), prop::bool::weighted(0.25)).prop_map(
         |(position, entries, commit, rewrite_hard_state)| AppendPlan {
             position,
             entries,
@@ -123,7 +124,7 @@ fn op() -> impl Strategy<Value = Op> {
         18 => append.prop_map(Op::Append),
         2 => Just(Op::Seal),
         2 => Just(Op::PrepareNext),
-        2 => any::<Index>().prop_map(Op::Release),
+        2 => any::<sample::Index>().prop_map(Op::Release),
         1 => crash.prop_map(Op::ScheduleCrash),
     ]
 }
@@ -163,9 +164,9 @@ fn every_acknowledged_append_survives_crashes() {
                 Op::Seal => wal.seal(),
                 Op::PrepareNext => wal.prepare_next().map(drop),
                 Op::Release(index) => {
-                    let index = index.index(model.hard_state.commit as usize + 1) as u64;
-                    model.release(index).unwrap();
-                    wal.release(index)
+                    let index = index.index(model.hard_state.commit.0 as usize + 1) as u64;
+                    model.release(Index(index)).unwrap();
+                    wal.release(Index(index))
                 }
                 Op::ScheduleCrash(crash) => {
                     if scheduled.is_none() {

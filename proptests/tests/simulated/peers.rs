@@ -148,11 +148,11 @@ impl Process {
     fn start(network: &Network, index: usize, events: Events) -> Self {
         let config = PeerConfig {
             queue_messages_max: network.pick(&[8, 4096]),
-            ..PeerConfig::new(7, index as u64 + 1)
+            ..PeerConfig::new(7, MemberId(index as u64 + 1))
         };
         let (transport, serving) = serve(network, HOSTS[index], config, Arc::new(events.clone()));
         for (id, host) in (1..).zip(HOSTS) {
-            transport.set_peer(id, vec![format!("http://{host}:2380")]);
+            transport.set_peer(MemberId(id), vec![format!("http://{host}:2380")]);
         }
         Self { events, transport, _serving: serving }
     }
@@ -160,7 +160,7 @@ impl Process {
     fn send(&self, to: MemberId, lane: u64) -> Sequence {
         let mut ledger = self.events.ledger();
         let process = self.events.process;
-        let sequence = [process, to, lane, ledger.reports.get(&(process, to)).copied().unwrap_or(0)];
+        let sequence = [process, to.0, lane, ledger.reports.get(&(process, to)).copied().unwrap_or(0)];
         let sent = ledger.sent.entry(sequence).or_default();
         let message = message(sequence, std::mem::replace(sent, *sent + 1));
         drop(ledger);
@@ -211,11 +211,11 @@ pub(crate) async fn run(network: Network) {
                     network.pause(2_000).await;
                     processes[from] = start(from);
                 }
-                1..5 => drop(processes[from].send_snapshot(&network, to)),
-                5..15 => {
-                    processes[from].transport.set_relay(to, network.pick(&[None, Some(5 - from as u64 - to)]))
-                }
-                _ => drop(processes[from].send(to, network.below(2))),
+                1..5 => drop(processes[from].send_snapshot(&network, MemberId(to))),
+                5..15 => processes[from]
+                    .transport
+                    .set_relay(MemberId(to), network.pick(&[None, Some(MemberId(5 - from as u64 - to))])),
+                _ => drop(processes[from].send(MemberId(to), network.below(2))),
             }
         }
     };
@@ -224,9 +224,9 @@ pub(crate) async fn run(network: Network) {
     sleep(RECONNECT).await;
     for (from, process) in (1..).zip(&processes) {
         for to in (1..=3).filter(|to| *to != from) {
-            let sequences = [0, 1].map(|lane| process.send(to, lane));
+            let sequences = [0, 1].map(|lane| process.send(MemberId(to), lane));
             // An older transfer may still interrupt this one, which then resumes.
-            let outcome = timeout(RECONNECT, process.send_snapshot(&network, to)).await;
+            let outcome = timeout(RECONNECT, process.send_snapshot(&network, MemberId(to))).await;
             assert_eq!(outcome, Ok(Ok(Ok(()))), "the snapshot from {from} to {to}");
             sleep(Duration::from_secs(1)).await;
             let ledger = process.events.ledger();

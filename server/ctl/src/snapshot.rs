@@ -91,7 +91,7 @@ pub(crate) fn export(args: &ExportArgs) -> Outcome {
                 "warning: the member lacks later entries that it may have acknowledged; export another member too"
             );
         }
-        let unconfirmed = position.last().index.saturating_sub(position.committed);
+        let unconfirmed = position.last().index.saturating_since(position.committed);
         if unconfirmed > 0 {
             eprintln!(
                 "note: included {unconfirmed} log entries that the member had not yet recorded as committed"

@@ -367,7 +367,7 @@ fn hash_of_member(dir: &DataDir, revision: i64) -> Result<HashKv, String> {
     let backend = verify::open_read_only(dir)?;
     let view = Store::open(backend)?.view();
     let applied = applied_position(&view)?.index;
-    let waiting = verify::read_log(dir)?.hard_state.commit.saturating_sub(applied);
+    let waiting = verify::read_log(dir)?.hard_state.commit.saturating_since(applied);
     if waiting > 0 {
         eprintln!("{waiting} log entries are not in the database yet; start the member once to apply them");
     }

@@ -20,7 +20,7 @@ use cairn_core::error::Fatal;
 use cairn_core::feature::Feature;
 use cairn_core::lease::Lease;
 use cairn_core::mvcc::Import;
-use cairn_core::types::{KeyValue, MemberId, Revision};
+use cairn_core::types::{Index, KeyValue, MemberId, Revision};
 
 use crate::backend_file::BackendFile;
 use crate::snapshot::SnapshotFile;
@@ -137,10 +137,10 @@ impl<'a> Source<'a> {
     }
 
     /// Returns the index of the last entry that the database records as applied.
-    pub(crate) fn consistent_index(&self) -> Result<u64, Fatal> {
+    pub(crate) fn consistent_index(&self) -> Result<Index, Fatal> {
         let row = self.value("meta", rows::CONSISTENT_INDEX)?;
         let index = row.map_or(Ok(0), |row| row.as_ref().try_into().map(u64::from_be_bytes));
-        index.map_err(|_| self.damaged("the consistent index is not a number"))
+        index.map(Index).map_err(|_| self.damaged("the consistent index is not a number"))
     }
 
     pub(crate) fn alarms(&self) -> Result<BTreeSet<AlarmMember>, Fatal> {
@@ -212,7 +212,7 @@ pub fn cluster(id: u64, members: &[Member], removed: &[MemberId]) -> Result<Clus
     let rows = members.chain(removed.iter().map(|id| (Table::Removed, *id, Bytes::new())));
     Cluster::load(
         id,
-        rows.map(|(table, id, value)| (table, Bytes::copy_from_slice(&id.to_be_bytes()), value)),
+        rows.map(|(table, id, value)| (table, Bytes::copy_from_slice(&id.0.to_be_bytes()), value)),
     )
 }
 

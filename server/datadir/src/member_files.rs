@@ -14,6 +14,7 @@ use cairn_core::error::Fatal;
 use cairn_core::mvcc::{Store, StoreView};
 use cairn_core::node::{Recovered, applied_position, apply_offline, unapplied_log};
 use cairn_core::state::stored_cluster;
+use cairn_core::types::Index;
 use cairn_core::wal::{EntryKind, LogStart, Metadata, TailReport};
 
 use crate::data_dir::DataDir;
@@ -86,7 +87,7 @@ impl MemberFiles {
 
     /// Returns the state after the last entry of the log.
     pub(crate) fn state(&self, dir: &DataDir) -> Result<StoreView, Fatal> {
-        if self.log.log_start.index == 0 && self.log.entries.is_empty() {
+        if self.log.log_start.index == Index::ZERO && self.log.entries.is_empty() {
             return Err(Fatal::other(format!(
                 "the member in {} has not received any data",
                 dir.root().display()

@@ -7,6 +7,7 @@ use std::fmt;
 
 use bytes::{Buf as _, BufMut as _};
 use cairn_core::bolt::read::ReadAt as _;
+use cairn_core::types::{Index, MemberId, Term};
 use cairn_core::wal::{LogEntry, LogStart, Metadata};
 
 use crate::snapshot::SnapshotFile;
@@ -24,13 +25,13 @@ pub struct Position {
     /// The member and its cluster.
     pub ids: Metadata,
     /// The last entry that is known to be committed.
-    pub committed: u64,
+    pub committed: Index,
     /// The last entry that the member may have acknowledged, if its log does not reach that entry.
     pub promised: Option<LogStart>,
     /// The entry before the recorded part of the log, followed by the last entry of each term. It is never empty.
     pub(crate) terms: Vec<LogStart>,
     /// The voters at `committed`, and at the end of the log.
-    pub(crate) voters: [Vec<u64>; 2],
+    pub(crate) voters: [Vec<MemberId>; 2],
 }
 
 impl Position {
@@ -55,16 +56,17 @@ impl Position {
     }
 
     /// Returns the term of an entry in the recorded part of the log.
-    pub(crate) fn term(&self, index: u64) -> Option<u64> {
+    pub(crate) fn term(&self, index: Index) -> Option<Term> {
         let is_recorded = self.terms.first().is_some_and(|start| start.index <= index);
         self.terms.iter().find(|last| is_recorded && index <= last.index).map(|last| last.term)
     }
 
     /// Encodes the record as lists of numbers, each after its length.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let pairs = |positions: &[LogStart]| positions.iter().flat_map(|at| [at.index, at.term]).collect();
-        let head = vec![self.ids.cluster_id, self.ids.member_id, self.committed];
-        let [old, new] = self.voters.clone();
+        let pairs =
+            |positions: &[LogStart]| positions.iter().flat_map(|at| [at.index.0, at.term.0]).collect();
+        let head = vec![self.ids.cluster_id, self.ids.member_id.0, self.committed.0];
+        let [old, new] = self.voters.each_ref().map(|ids| ids.iter().map(|id| id.0).collect());
         let mut out = MAGIC.to_le_bytes().to_vec();
         for list in [head, pairs(self.promised.as_slice()), pairs(&self.terms), old, new] {
             out.put_u64_le(list.len() as u64);
@@ -87,13 +89,14 @@ impl Position {
                 .as_chunks()
                 .0
                 .iter()
-                .map(|[index, term]| LogStart { index: *index, term: *term })
+                .map(|[index, term]| LogStart { index: Index(*index), term: Term(*term) })
                 .collect()
         };
         let [cluster_id, member_id, committed] = list()?[..] else { return None };
         let (promised, terms) = (pairs(list()?).pop(), pairs(list()?));
-        let ids = Metadata { cluster_id, member_id };
-        (!terms.is_empty()).then_some(Self { ids, committed, promised, terms, voters: [list()?, list()?] })
+        let ids = Metadata { cluster_id, member_id: MemberId(member_id) };
+        let voters = [list()?, list()?].map(|ids| ids.into_iter().map(MemberId).collect());
+        (!terms.is_empty()).then_some(Self { ids, committed: Index(committed), promised, terms, voters })
     }
 }
 

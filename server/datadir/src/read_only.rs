@@ -9,6 +9,7 @@ use cairn_core::backend::{Backend, Table, View};
 use cairn_core::command::{Command, MemberChange, Op};
 use cairn_core::error::{Fatal, FatalKind};
 use cairn_core::node::open_log;
+use cairn_core::types::MemberId;
 use cairn_core::wal::{LogEntry, Recovered, WalOptions};
 
 use crate::backend_file::{self, BackendFile};
@@ -77,7 +78,7 @@ pub(crate) fn refuse_etcd(dir: &DataDir) -> Result<(), Fatal> {
 ///
 /// # Errors
 /// [`FatalKind::Foreign`], or the database cannot be read.
-pub(crate) fn check_owner(dir: &DataDir, member: u64, view: &dyn View) -> Result<(), Fatal> {
+pub(crate) fn check_owner(dir: &DataDir, member: MemberId, view: &dyn View) -> Result<(), Fatal> {
     if !knows_member(view, member).map_err(|fatal| fatal.context(dir.backend().display()))? {
         return Err(foreign_log(dir, member));
     }
@@ -85,7 +86,7 @@ pub(crate) fn check_owner(dir: &DataDir, member: u64, view: &dyn View) -> Result
 }
 
 /// Returns the error for a log of `member` beside the database of another cluster.
-pub(crate) fn foreign_log(dir: &DataDir, member: u64) -> Fatal {
+pub(crate) fn foreign_log(dir: &DataDir, member: MemberId) -> Fatal {
     Fatal::new(
         FatalKind::Foreign,
         format!(
@@ -98,15 +99,15 @@ pub(crate) fn foreign_log(dir: &DataDir, member: u64) -> Fatal {
 
 /// Returns whether the log adds `member`. An etcd member joins by replaying the log, so its database may be older than
 /// its own addition.
-pub(crate) fn adds_member(log: &[LogEntry], member: u64) -> bool {
+pub(crate) fn adds_member(log: &[LogEntry], member: MemberId) -> bool {
     log.iter().any(|entry| {
         let op = Command::decode(&entry.data).map(|command| command.op);
         matches!(op, Ok(Op::Member(MemberChange::Add(added))) if added.id == member)
     })
 }
 
-fn knows_member(view: &dyn View, member: u64) -> Result<bool, Fatal> {
-    let key = member.to_be_bytes();
+fn knows_member(view: &dyn View, member: MemberId) -> Result<bool, Fatal> {
+    let key = member.0.to_be_bytes();
     // A member that has just joined has an empty member table.
     let is_new = view.range(Table::Members, Bound::Unbounded, Bound::Unbounded)?.next().is_none();
     Ok(is_new || view.get(Table::Members, &key)?.is_some() || view.get(Table::Removed, &key)?.is_some())

@@ -10,6 +10,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use cairn_core::types::{Index, MemberId, Term};
 use cairn_core::wal::LogStart;
 
 use crate::data_dir::DataDir;
@@ -85,7 +86,7 @@ fn data_dir(path: &Path) -> Option<DataDir> {
 }
 
 /// Orders log positions as an election does.
-fn rank(at: LogStart) -> (u64, u64) {
+fn rank(at: LogStart) -> (Term, Index) {
     (at.term, at.index)
 }
 
@@ -126,12 +127,12 @@ fn choose<'a>(survivors: &[(&'a Path, Position)]) -> Result<(&'a Path, Vec<Strin
                 promised.term
             )),
             // A wiped member can create its initial state again. The first leader has term 2.
-            None if other.last().term <= 1 => {}
+            None if other.last().term <= Term(1) => {}
             None => drop(witnesses.insert(other.ids.member_id)),
         }
     }
     // A write is safe if the voters that are not here cannot have formed a quorum among themselves.
-    let absent = |voters: &Vec<u64>| voters.iter().filter(|id| !witnesses.contains(id)).count();
+    let absent = |voters: &Vec<MemberId>| voters.iter().filter(|id| !witnesses.contains(id)).count();
     if let Some(voters) = best.voters.iter().find(|voters| absent(voters) > voters.len() / 2) {
         findings.push(format!(
             "may be lost: acknowledged writes after entry {committed}, because {} of {} voters are missing or \
@@ -152,7 +153,7 @@ fn choose<'a>(survivors: &[(&'a Path, Position)]) -> Result<(&'a Path, Vec<Strin
 }
 
 /// Returns the first recorded entry of `other` that the best log contradicts.
-fn first_conflict(other: &Position, best: &Position) -> Option<u64> {
+fn first_conflict(other: &Position, best: &Position) -> Option<Index> {
     let first = other.terms.first()?.index.max(best.terms.first()?.index);
     // A term changes only after one of the recorded entries.
     let changes = other.terms.iter().chain(&best.terms).map(|last| last.index + 1);
@@ -168,13 +169,16 @@ mod tests {
 
     /// Returns a survivor of a cluster with `voters` members. `ends` has the last index and the term of each term.
     fn survivor(id: u64, voters: u64, committed: u64, ends: &[(u64, u64)]) -> (&'static Path, Position) {
-        let terms = [(5, 1)].iter().chain(ends).map(|(index, term)| LogStart { index: *index, term: *term });
+        let terms = [(5, 1)]
+            .iter()
+            .chain(ends)
+            .map(|(index, term)| LogStart { index: Index(*index), term: Term(*term) });
         let position = Position {
-            ids: Metadata { cluster_id: 9, member_id: id },
-            committed,
+            ids: Metadata { cluster_id: 9, member_id: MemberId(id) },
+            committed: Index(committed),
             promised: None,
             terms: terms.collect(),
-            voters: [(1..=voters).collect(), (1..=voters).collect()],
+            voters: [(1..=voters).map(MemberId).collect(), (1..=voters).map(MemberId).collect()],
         };
         (Path::new(["", "a", "b", "c", "d"][usize::try_from(id).unwrap()]), position)
     }
@@ -213,9 +217,9 @@ mod tests {
             "a wiped member"
         );
         let mut damaged = survivor(1, 3, 20, &[(20, 2)]);
-        damaged.1.promised = Some(LogStart { index: 30, term: 2 });
+        damaged.1.promised = Some(LogStart { index: Index(30), term: Term(2) });
         assert_eq!(kinds(&[damaged.clone(), member(2, 3)]), "b: not chosen");
-        damaged.1.promised = Some(LogStart { index: 31, term: 2 });
+        damaged.1.promised = Some(LogStart { index: Index(31), term: Term(2) });
         assert_eq!(kinds(&[damaged, member(2, 3)]), "b: not chosen, may be lost, may be lost");
     }
 

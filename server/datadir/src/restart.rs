@@ -19,6 +19,7 @@ use cairn_core::node::{
     self, Damage, Node, Recovered, check_continuity, diagnose, force_new_cluster, open_log, unapplied_log,
 };
 use cairn_core::time::Time;
+use cairn_core::types::MemberId;
 use cairn_core::wal::{LogEntry, Metadata, TailReport, Wal, WalOptions};
 
 use crate::backend_file::{self, BackendFile, FileState};
@@ -143,7 +144,7 @@ fn open_database(
 }
 
 /// Checks that the WAL and the database belong to the same member. A wrong mount can pair those of two members.
-fn check_owner(dir: &DataDir, id: u64, backend: &TreeBackend, log: &[LogEntry]) -> Result<(), Fatal> {
+fn check_owner(dir: &DataDir, id: MemberId, backend: &TreeBackend, log: &[LogEntry]) -> Result<(), Fatal> {
     let view = backend.view()?;
     read_only::check_owner(dir, id, &*view)
         .or_else(|error| if read_only::adds_member(log, id) { Ok(()) } else { Err(error) })
@@ -207,7 +208,8 @@ pub fn rehearse(dir: &DataDir, force: bool, has_peers: bool) -> Result<Rehearsal
     };
     let outcome = match damage {
         Some(Damage::Lost { members, removed }) => {
-            let is_peer = |id: u64| ![0, ids.member_id].contains(&id) && !removed.contains(&id);
+            let is_peer =
+                |id: MemberId| ![MemberId::NONE, ids.member_id].contains(&id) && !removed.contains(&id);
             let origins =
                 log.entries.iter().filter_map(|entry| Some(Command::decode(&entry.data).ok()?.id.origin));
             let is_unknown = !members.iter().any(|member| member.id == ids.member_id);

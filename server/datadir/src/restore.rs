@@ -21,6 +21,7 @@ use cairn_core::error::Fatal;
 use cairn_core::feature::Feature;
 use cairn_core::lease::Lease;
 use cairn_core::node::{apply_offline, bootstrap_batch};
+use cairn_core::types::MemberId;
 use cairn_core::url::parse_urls;
 use cairn_core::wal::{Append, HardState, Metadata};
 
@@ -71,7 +72,7 @@ pub struct RestoreSummary {
     /// The new cluster's ID.
     pub cluster_id: u64,
     /// This member's new ID.
-    pub member_id: u64,
+    pub member_id: MemberId,
 }
 
 /// Restores a snapshot.
@@ -127,14 +128,14 @@ pub(crate) fn restore_from(
     let ids = Metadata { cluster_id: cluster.id(), member_id };
     // Load the state now, so that invalid data fails the restore instead of the member's first start.
     apply_offline(ids, Arc::new(backend), &[]).map_err(|fatal| snapshot.describe(fatal))?;
-    let hard_state = HardState { term: start.term, vote: 0, commit: start.index };
+    let hard_state = HardState { term: start.term, vote: MemberId::NONE, commit: start.index };
     member
         .finish(ids, &Append { log_start: Some(start), hard_state: Some(hard_state), ..Append::default() })?;
     Ok(RestoreSummary { data, v2, cluster_id: ids.cluster_id, member_id })
 }
 
 /// Returns the cluster that the options describe, and this member's ID.
-pub(crate) fn new_cluster(options: &RestoreOptions) -> Result<(Cluster, u64), String> {
+pub(crate) fn new_cluster(options: &RestoreOptions) -> Result<(Cluster, MemberId), String> {
     let initial = parse_initial_cluster(&options.initial_cluster).map_err(|error| error.to_string())?;
     let cluster =
         Cluster::from_initial(&options.initial_cluster_token, &initial).map_err(|e| e.to_string())?;

@@ -111,7 +111,7 @@ pub fn find_v2_content(dir: &DataDir) -> Result<V2Content, String> {
         found.in_store = read_store(&snap.store)?.rows.nodes() > 0;
         log.discard_through(snap.at);
     }
-    for index in log.first()..=log.last() {
+    for index in log.first().through(log.last()) {
         let entry = log.entry(index)?;
         found.in_log |= entry.kind == EtcdEntryKind::Normal && is_v2_request(&entry.data, false)?;
     }

@@ -8,6 +8,7 @@ use cairn_core::backend::{Backend as _, Table, View};
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::{HashKv, Store};
 use cairn_core::node::applied_position;
+use cairn_core::types::Index;
 use cairn_core::wal::{LogStart, Metadata};
 
 use crate::data_dir::DataDir;
@@ -23,9 +24,9 @@ pub struct VerifySummary {
     /// The entry before the first one of the log.
     pub log_start: LogStart,
     /// The last entry of the log.
-    pub last: u64,
+    pub last: Index,
     /// The last entry that the log records as committed.
-    pub committed: u64,
+    pub committed: Index,
     /// The last entry that the database has applied.
     pub applied: LogStart,
     /// The revision of the keys.

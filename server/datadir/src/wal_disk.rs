@@ -14,6 +14,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use cairn_core::disk::{Disk, DiskFile};
+use cairn_core::types::{Index, MemberId, Term};
 
 use crate::reserve::quota_as_full;
 
@@ -168,8 +169,13 @@ mod tests {
     use super::*;
 
     fn append(index: u64) -> Append {
-        let entry = LogEntry { term: 1, index, data: vec![index as u8; 1000].into(), ..LogEntry::default() };
-        let hard_state = HardState { term: 1, vote: 2, commit: index - 1 };
+        let entry = LogEntry {
+            term: Term(1),
+            index: Index(index),
+            data: vec![index as u8; 1000].into(),
+            ..LogEntry::default()
+        };
+        let hard_state = HardState { term: Term(1), vote: MemberId(2), commit: Index(index - 1) };
         Append { entries: vec![entry], hard_state: Some(hard_state), ..Append::default() }
     }
 
@@ -178,13 +184,13 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let path = parent.path().join("wal");
         let options = WalOptions { segment_bytes: 64 << 10, ..WalOptions::default() };
-        let metadata = Metadata { cluster_id: 3, member_id: 4 };
+        let metadata = Metadata { cluster_id: 3, member_id: MemberId(4) };
         let mut wal = Wal::create(FsDisk::open(&path).unwrap(), metadata, &append(1), options).unwrap();
         for index in 2..=200 {
             wal.append(&append(index)).unwrap();
             if index == 100 {
                 while wal.prepare_next().unwrap() {}
-                wal.release(99).unwrap();
+                wal.release(Index(99)).unwrap();
             }
         }
         wal.seal().unwrap();
@@ -197,9 +203,9 @@ mod tests {
 
         let (mut wal, recovered) = Wal::open(FsDisk::open(&path).unwrap(), options).unwrap();
         assert_eq!(recovered.metadata, metadata);
-        assert_eq!(recovered.hard_state, HardState { term: 1, vote: 2, commit: 199 });
-        assert!((1..=99).contains(&recovered.log_start.index));
-        let expected = (recovered.log_start.index + 1..=200).map(|index| append(index).entries.remove(0));
+        assert_eq!(recovered.hard_state, HardState { term: Term(1), vote: MemberId(2), commit: Index(199) });
+        assert!((1..=99).contains(&recovered.log_start.index.0));
+        let expected = (recovered.log_start.index.0 + 1..=200).map(|index| append(index).entries.remove(0));
         assert!(recovered.entries.into_iter().eq(expected));
         wal.append(&append(201)).unwrap();
     }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_core::node::Status;
-use cairn_core::types::MemberId;
+use cairn_core::types::{Index, MemberId};
 use cairn_net::handle::Handle;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
@@ -42,8 +42,8 @@ impl Checks {
         let mut compared = BTreeMap::new();
         for round in 0..ROUNDS {
             sleep(FIRST_PAUSE * (1 << round)).await;
-            let serving =
-                status.wait_for(|status| status.published && status.leader != 0 && !status.is_migrating);
+            let serving = status
+                .wait_for(|status| status.published && !status.leader.is_none() && !status.is_migrating);
             let Ok((local, peers)) = serving.await.map(|status| (status.member_id, other_members(&status)))
             else {
                 return;
@@ -98,7 +98,7 @@ impl Checks {
                 "this member and a peer have diverged: their {what} differ; replace the member whose data is wrong"
             );
         };
-        if peer["applied"] == after.applied {
+        if peer["applied"] == after.applied.0 {
             let members: Vec<_> =
                 after.members.iter().map(|member| (hex(member.id), member.is_learner)).collect();
             for (what, own) in [("leases", json!(after.leases)), ("members", json!(members))] {
@@ -148,7 +148,7 @@ impl Checks {
         let before = status.borrow().clone();
         loop {
             let peer = peer_report(self.peers.transport(), id, self.timeout).await.ok()?;
-            let applied = peer["applied"].as_u64()?;
+            let applied = Index(peer["applied"].as_u64()?);
             if applied >= before.applied {
                 let after = status.wait_for(|status| status.applied >= applied).await.ok()?.clone();
                 // A migration may clear the history.
@@ -167,7 +167,7 @@ fn suspects(local: MemberId, compared: &BTreeMap<MemberId, Comparison>) -> Vec<M
     let suspect = |(id, comparison): (&MemberId, &Comparison)| {
         let Comparison::Differs(changes) = *comparison else { return None };
         Some(match changes.then(votes) {
-            _ if changes == votes.reverse() => 0,
+            _ if changes == votes.reverse() => MemberId::NONE,
             Ordering::Less => *id,
             _ => local,
         })
@@ -185,14 +185,16 @@ mod tests {
 
     #[test]
     fn a_member_is_blamed_only_if_the_evidence_agrees() {
-        let named = |peers: &[Comparison]| suspects(1, &(2..).zip(peers.iter().copied()).collect());
-        assert_eq!(named(&[Same, Same]), [0; 0]);
-        assert_eq!(named(&[Differs(Less)]), [2]);
-        assert_eq!(named(&[Differs(Greater)]), [1]);
-        assert_eq!(named(&[Differs(Equal)]), [0]);
-        assert_eq!(named(&[Same, Differs(Equal)]), [3]);
-        assert_eq!(named(&[Differs(Equal), Differs(Equal)]), [1]);
-        assert_eq!(named(&[Differs(Less), Differs(Less)]), [0], "the majority lacks data");
-        assert_eq!(named(&[Same, Differs(Greater)]), [0]);
+        let named = |peers: &[Comparison]| {
+            suspects(MemberId(1), &(2..).map(MemberId).zip(peers.iter().copied()).collect())
+        };
+        assert_eq!(named(&[Same, Same]), []);
+        assert_eq!(named(&[Differs(Less)]), [MemberId(2)]);
+        assert_eq!(named(&[Differs(Greater)]), [MemberId(1)]);
+        assert_eq!(named(&[Differs(Equal)]), [MemberId::NONE]);
+        assert_eq!(named(&[Same, Differs(Equal)]), [MemberId(3)]);
+        assert_eq!(named(&[Differs(Equal), Differs(Equal)]), [MemberId(1)]);
+        assert_eq!(named(&[Differs(Less), Differs(Less)]), [MemberId::NONE], "the majority lacks data");
+        assert_eq!(named(&[Same, Differs(Greater)]), [MemberId::NONE]);
     }
 }

@@ -3,7 +3,7 @@
 use cairn_core::api::ResponseBody;
 use cairn_core::error::Error;
 use cairn_core::node::Output;
-use cairn_core::types::Index;
+use cairn_core::types::{Index, Term};
 use cairn_core::wal::Append;
 use cairn_net::reply::Reply;
 
@@ -111,12 +111,12 @@ mod tests {
     #[test]
     fn a_write_is_lone_if_all_earlier_entries_are_applied() {
         let append = |indexes: &[u64]| {
-            let entry = |index: &u64| LogEntry { term: 1, index: *index, ..LogEntry::default() };
+            let entry = |index: &u64| LogEntry { term: Term(1), index: Index(*index), ..LogEntry::default() };
             Append { entries: indexes.iter().map(entry).collect(), ..Append::default() }
         };
-        assert!(is_lone(&append(&[8]), 7));
-        assert!(!is_lone(&append(&[8]), 6), "another write is in flight");
-        assert!(!is_lone(&append(&[8, 9]), 7));
-        assert!(!is_lone(&append(&[]), 7), "an append without entries is never inline");
+        assert!(is_lone(&append(&[8]), Index(7)));
+        assert!(!is_lone(&append(&[8]), Index(6)), "another write is in flight");
+        assert!(!is_lone(&append(&[8, 9]), Index(7)));
+        assert!(!is_lone(&append(&[]), Index(7)), "an append without entries is never inline");
     }
 }

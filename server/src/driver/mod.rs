@@ -35,6 +35,7 @@ use cairn_core::api::{Request, WatchBatch};
 use cairn_core::error::{Error, Fatal};
 use cairn_core::node::{Input, Node, NodeEvent, Status, WakeupReason};
 use cairn_core::time::Time;
+use cairn_core::types::MemberId;
 use cairn_net::auth::Authenticator;
 
 use cairn_net::fair::{Counts, InFlight, Source};
@@ -267,7 +268,7 @@ impl Driver {
         let status = self.node.status();
         // Complete a resignation only when there is a new leader, so that clients find one when they fail
         // over.
-        let replaced = ![0, status.member_id].contains(&status.leader);
+        let replaced = ![MemberId::NONE, status.member_id].contains(&status.leader);
         if replaced && let Some(done) = self.resigning.take() {
             let _ = done.send(());
         }

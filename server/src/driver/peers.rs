@@ -540,7 +540,7 @@ mod tests {
     fn the_later_of_two_concurrent_snapshots_wins() {
         let (receiver, _files) = receiver();
         let [mut first, second, third] = [2, 3, 4].map(|from| {
-            let mut sink = receiver.begin_snapshot(from, Bytes::new()).unwrap();
+            let mut sink = receiver.begin_snapshot(MemberId(from), Bytes::new()).unwrap();
             if from == 3 {
                 sink.chunk(0, state(2)).unwrap();
             }
@@ -557,7 +557,8 @@ mod tests {
     #[test]
     fn a_state_that_lacks_this_member_is_refused_and_deleted() {
         let (receiver, _files) = receiver();
-        let refused = send(receiver.begin_snapshot(2, Bytes::new()).unwrap(), state(1)).unwrap_err();
+        let refused =
+            send(receiver.begin_snapshot(MemberId(2), Bytes::new()).unwrap(), state(1)).unwrap_err();
         assert!(refused.contains("does not know member"), "{refused}");
         assert!(receiver.incoming.lock().unwrap().complete.is_none());
         assert!(!receiver.dir.backend_with_suffix("incoming").exists());
@@ -568,15 +569,17 @@ mod tests {
         let (receiver, _files) = receiver();
         let mut reserve = Reserve::for_volume(&receiver.dir, 8 << 20);
         assert!(reserve.refill() && reserve.held_bytes() > 0);
-        let _sink = receiver.begin_snapshot(2, Bytes::new()).unwrap();
+        let _sink = receiver.begin_snapshot(MemberId(2), Bytes::new()).unwrap();
         assert_eq!(reserve.held_bytes(), 0);
     }
 
     #[test]
     fn an_unfinished_transfer_leaves_no_file() {
         let (receiver, _files) = receiver();
-        let (path, sink) =
-            (receiver.dir.backend_with_suffix("incoming"), receiver.begin_snapshot(2, Bytes::new()));
+        let (path, sink) = (
+            receiver.dir.backend_with_suffix("incoming"),
+            receiver.begin_snapshot(MemberId(2), Bytes::new()),
+        );
         assert!(path.exists());
         drop(sink);
         assert!(!path.exists());

@@ -196,25 +196,25 @@ mod tests {
         let put = Request::Put(PutRequest::default());
         let accepted = batch(30, 35);
         let times = arrived(10, accepted, &put);
-        timeline.append(accepted, 1, &append(7));
-        timeline.end(|| 6);
+        timeline.append(accepted, 1, &append(Index(7)));
+        timeline.end(|| Index(6));
         // The next put arrives while the first is being written.
         let next = batch(40, 44);
         let second = arrived(39, next, &put);
-        timeline.append(next, 2, &append(8));
-        timeline.end(|| 6);
+        timeline.append(next, 2, &append(Index(8)));
+        timeline.end(|| Index(6));
         timeline.appended(Time(135_000), 1);
-        timeline.end(|| 6);
+        timeline.end(|| Index(6));
         let applied = batch(200, 207);
         let stages = timeline.complete(times, applied);
         let expected = Stages { queue: 20, propose: 5, fsync: 100, quorum: 65, apply: 7, read: 0 };
         assert_eq!(stages, expected);
         assert_eq!(stages.total(), Duration::from_micros(207 - 10));
-        timeline.end(|| 7);
+        timeline.end(|| Index(7));
         timeline.appended(Time(300_000), 2);
         let stages = timeline.complete(second, batch(300, 301));
         assert_eq!((stages.fsync, stages.quorum, stages.apply), (256, 0, 1));
-        timeline.end(|| 8);
+        timeline.end(|| Index(8));
         assert!(timeline.appends.is_empty());
     }
 
@@ -223,7 +223,7 @@ mod tests {
         let mut timeline = timeline();
         let range = Request::Range(RangeRequest::default());
         let mut times = arrived(1, batch(3, 4), &range);
-        timeline.append(batch(3, 4), 1, &append(7));
+        timeline.append(batch(3, 4), 1, &append(Index(7)));
         let here = timeline.complete(times, batch(10, 12));
         assert_eq!(here, Stages { queue: 2, quorum: 7, read: 2, ..Stages::default() });
         times.start_read(batch(10, 12));
@@ -235,7 +235,7 @@ mod tests {
     fn uncommitted_appends_are_bounded() {
         let mut timeline = timeline();
         for index in 1..=2 * APPENDS_MAX as u64 {
-            timeline.append(batch(index, index), index, &append(index));
+            timeline.append(batch(index, index), index, &append(Index(index)));
         }
         assert_eq!(timeline.appends.len(), APPENDS_MAX);
     }

@@ -15,6 +15,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 
 use cairn_core::node::Input;
+use cairn_core::types::{Index, MemberId, Term};
 use cairn_core::wal::{Append, Wal};
 use cairn_datadir::wal_disk::{DiskTimes, FsDisk};
 use cairn_net::panics;
@@ -306,8 +307,13 @@ mod tests {
     const OPTIONS: WalOptions = WalOptions { segment_bytes: 64 << 10, block_bytes: 4096, fsync: true };
 
     fn append(index: u64) -> Append {
-        let entry = LogEntry { term: 1, index, data: vec![index as u8; 10].into(), ..LogEntry::default() };
-        let hard_state = HardState { term: 1, vote: 2, commit: index - 1 };
+        let entry = LogEntry {
+            term: Term(1),
+            index: Index(index),
+            data: vec![index as u8; 10].into(),
+            ..LogEntry::default()
+        };
+        let hard_state = HardState { term: Term(1), vote: MemberId(2), commit: Index(index - 1) };
         Append { entries: vec![entry], hard_state: Some(hard_state), ..Append::default() }
     }
 
@@ -332,7 +338,7 @@ mod tests {
             std::fs::copy(file.path(), copy.path().join(file.file_name())).unwrap();
         }
         let (_, recovered) = Wal::open(FsDisk::open(copy.path()).unwrap(), OPTIONS).unwrap();
-        recovered.entries.last().unwrap().index
+        recovered.entries.last().unwrap().index.0
     }
 
     #[test]

@@ -306,7 +306,7 @@ impl<S: Subscriber> Layer<S> for ZapLayer {
 }
 
 /// Formats a member or cluster ID in hexadecimal, as etcd does.
-pub(crate) fn hex(id: u64) -> String {
+pub(crate) fn hex(id: impl std::fmt::LowerHex) -> String {
     format!("{id:x}")
 }
 

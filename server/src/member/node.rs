@@ -139,7 +139,7 @@ fn node_config(config: &Config, initial_state: &InitialState) -> node::Config {
 /// Returns the number of changes after which a member flushes. It varies by member, because all members apply
 /// the same changes, and a quorum is slow if they all flush at once.
 fn flush_entries_max(member: MemberId) -> usize {
-    50_000 - 5_000 * (member % 4) as usize
+    50_000 - 5_000 * (member.0 % 4) as usize
 }
 
 /// Makes the flushes smaller on a small volume, so that the log fits on it and the unflushed changes fit in the reserve.

@@ -4,6 +4,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
 
 use cairn_core::node::{self, Status};
+use cairn_core::types::MemberId;
 use cairn_net::handle::{MemberStatus, Phase};
 use cairn_net::http::client_port::Scraper;
 use tokio::sync::watch;
@@ -78,7 +79,7 @@ impl Publisher {
             phase: Phase::Running,
         };
         self.member.send_if_modified(|current| {
-            if next.leader == 0 || current.phase == Phase::Stopping {
+            if next.leader.is_none() || current.phase == Phase::Stopping {
                 next.phase = current.phase;
             }
             if current.leader != next.leader {

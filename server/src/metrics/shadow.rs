@@ -90,7 +90,7 @@ impl ShadowMetrics {
     /// Returns the status with the node's position, and the time for computing ages.
     pub(super) fn report(&self, node: Option<&Status>) -> Value {
         let mut report = json!(*self.status());
-        let (applied, revision) = node.map_or((0, 0), |node| (node.applied, node.revision));
+        let (applied, revision) = node.map_or((0, 0), |node| (node.applied.0, node.revision));
         let is_voter =
             |node: &Status| node.members.iter().any(|it| it.id == node.member_id && !it.is_learner);
         report["id"] = node.map(|node| format!("{:x}", node.member_id)).into();

@@ -11,11 +11,11 @@ pub(super) fn encode(page: &mut Page, status: &Status) {
     let one = |condition: bool| u64::from(condition);
     let count = |count: usize| count as u64;
     let mut gauge = |name, help: &str, value: u64| page.sample(name, Kind::Gauge, help, &[], value);
-    gauge("etcd_server_has_leader", "Whether a leader exists.", one(status.leader != 0));
+    gauge("etcd_server_has_leader", "Whether a leader exists.", one(!status.leader.is_none()));
     gauge("etcd_server_is_leader", "Whether this member is the leader.", one(status.role == Role::Leader));
     gauge("etcd_server_is_learner", "Whether this member is a learner.", one(status.role == Role::Learner));
-    gauge("etcd_server_proposals_committed_total", "The last committed index.", status.committed);
-    gauge("etcd_server_proposals_applied_total", "The last applied index.", status.applied);
+    gauge("etcd_server_proposals_committed_total", "The last committed index.", status.committed.0);
+    gauge("etcd_server_proposals_applied_total", "The last applied index.", status.applied.0);
     gauge("etcd_server_proposals_pending", "The number of pending requests.", count(status.requests));
     gauge("etcd_mvcc_db_total_size_in_bytes", "The size of the backend's file in bytes.", status.db_size);
     // etcd 3.4's name for the same metric, which its dashboards use.
@@ -32,9 +32,9 @@ pub(super) fn encode(page: &mut Page, status: &Status) {
     let help = "The total size of put kv pairs seen by this member.";
     gauge("etcd_debugging_mvcc_total_put_size_in_bytes", help, status.store_counts.put_bytes);
     gauge("cairn_leases", "The number of leases.", count(status.leases));
-    gauge("cairn_raft_term", "The current Raft term.", status.term);
+    gauge("cairn_raft_term", "The current Raft term.", status.term.0);
     let help = "The last log index that is flushed to the database file.";
-    gauge("cairn_backend_flushed_index", help, status.flushed);
+    gauge("cairn_backend_flushed_index", help, status.flushed.0);
     let mut signed = |name, help: &str, value: i64| page.sample(name, Kind::Gauge, help, &[], value);
     signed(
         "etcd_server_quota_backend_bytes",

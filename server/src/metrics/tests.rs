@@ -1,6 +1,7 @@
 use cairn_core::api::{AlarmKind, AlarmMember, Member};
 use cairn_core::lease::LeaseCounts;
 use cairn_core::mvcc::StoreCounts;
+use cairn_core::types::{Index, Term};
 use cairn_core::v2::Stats;
 use cairn_net::http::v2::KeysServed;
 
@@ -32,18 +33,18 @@ fn status() -> Status {
     let member = |id| Member { id, ..Member::default() };
     Status {
         cluster_id: 1,
-        member_id: 0xab,
+        member_id: MemberId(0xab),
         is_in_transition: false,
         is_shadow: false,
         role: Role::Leader,
-        leader: 0xab,
-        term: 3,
+        leader: MemberId(0xab),
+        term: Term(3),
         stall: None,
-        first: 1,
-        last: 20,
-        committed: 19,
-        applied: 18,
-        flushed: 10,
+        first: Index(1),
+        last: Index(20),
+        committed: Index(19),
+        applied: Index(18),
+        flushed: Index(10),
         revision: 42,
         compact_revision: -1,
         requests: 2,
@@ -66,14 +67,14 @@ fn status() -> Status {
         is_migrating: false,
         held_leases: 0,
         cluster_version: Some("3.7.0".to_owned()),
-        alarms: vec![AlarmMember { member_id: 0xcd, alarm: AlarmKind::NoSpace }],
-        members: vec![member(0xab), member(0xcd)],
+        alarms: vec![AlarmMember { member_id: MemberId(0xcd), alarm: AlarmKind::NoSpace }],
+        members: vec![member(MemberId(0xab)), member(MemberId(0xcd))],
         auth_revision: 1,
         features: Vec::new(),
         removed_members: Vec::new(),
         appends_sent: 7,
         appends_received: 0,
-        relays: [(0xcd, 0xef)].into(),
+        relays: [(MemberId(0xcd), MemberId(0xef))].into(),
     }
 }
 
@@ -136,7 +137,7 @@ fn value(metrics: &Metrics, name: &str) -> f64 {
 fn full() -> Metrics {
     let metrics = Metrics::new("3.7.1", true, &FeatureGates::default());
     metrics.observe(&status());
-    metrics.peer(0xcd).connected();
+    metrics.peer(MemberId(0xcd)).connected();
     metrics
 }
 
@@ -145,12 +146,15 @@ fn counters_reflect_recorded_events() {
     let metrics = full();
     assert_eq!(value(&metrics, "etcd_server_leader_changes_seen_total"), 0.0);
     let events = [
-        (NodeEvent::LeaderElected { leader: 1, term: 2 }, "etcd_server_leader_changes_seen_total"),
+        (
+            NodeEvent::LeaderElected { leader: MemberId(1), term: Term(2) },
+            "etcd_server_leader_changes_seen_total",
+        ),
         (NodeEvent::ProposalFailed, "etcd_server_proposals_failed_total"),
         (NodeEvent::ReadIndexSlow, "etcd_server_slow_read_indexes_total"),
         (NodeEvent::ReadIndexFailed, "etcd_server_read_indexes_failed_total"),
         (NodeEvent::LeaseExpired { id: 7 }, "etcd_debugging_server_lease_expired_total"),
-        (NodeEvent::MemberPromoted { id: 7 }, "etcd_server_learner_promote_successes"),
+        (NodeEvent::MemberPromoted { id: MemberId(7) }, "etcd_server_learner_promote_successes"),
     ];
     for (event, name) in &events {
         metrics.event(event);
@@ -158,7 +162,7 @@ fn counters_reflect_recorded_events() {
         assert_eq!(value(&metrics, name), 2.0, "{name}");
     }
     metrics.observe(&Status { role: Role::Follower, ..status() });
-    metrics.event(&NodeEvent::MemberPromoted { id: 8 });
+    metrics.event(&NodeEvent::MemberPromoted { id: MemberId(8) });
     assert_eq!(value(&metrics, "etcd_server_learner_promote_successes"), 2.0, "a follower does not count");
 
     let times = LogTimes { write: Duration::from_millis(1), sync: Duration::from_millis(3) };
@@ -175,7 +179,7 @@ fn counters_reflect_recorded_events() {
     metrics.snapshot_streamed(Duration::from_millis(1));
     metrics.snapshot_install_started();
     assert_eq!(value(&metrics, "etcd_server_snapshot_apply_in_progress_total"), 1.0);
-    metrics.event(&NodeEvent::SnapshotInstalled { index: 9 });
+    metrics.event(&NodeEvent::SnapshotInstalled { index: Index(9) });
     assert_eq!(value(&metrics, "etcd_server_snapshot_apply_in_progress_total"), 0.0);
     metrics.health_checked(HealthCheck::Health { healthy: true });
     metrics.health_checked(HealthCheck::Health { healthy: false });
@@ -281,7 +285,7 @@ fn the_node_status_is_exported() {
         assert!(page.lines().any(|found| found == line), "{line} is not in\n{page}");
     }
     assert!(!page.contains(EXTENSIVE), "extensive metrics are disabled");
-    metrics.observe(&Status { leader: 0, role: Role::Learner, ..status() });
+    metrics.observe(&Status { leader: MemberId::NONE, role: Role::Learner, ..status() });
     assert_eq!(value(&metrics, "etcd_server_has_leader"), 0.0);
     assert_eq!(value(&metrics, "etcd_server_is_learner"), 1.0);
 }
@@ -289,7 +293,7 @@ fn the_node_status_is_exported() {
 #[test]
 fn peer_metrics_are_exported_until_the_peer_is_removed() {
     let metrics = full();
-    let peer = metrics.peer(0xcd);
+    let peer = metrics.peer(MemberId(0xcd));
     peer.sent_bytes.add(100);
     peer.round_trip.seconds(Duration::from_micros(300));
     assert_eq!(value(&metrics, "etcd_network_active_peers"), 1.0);
@@ -306,7 +310,7 @@ fn peer_metrics_are_exported_until_the_peer_is_removed() {
     ] {
         assert!(page.lines().any(|found| found == line), "{line} is not in\n{page}");
     }
-    metrics.event(&NodeEvent::MemberRemoved { id: 0xcd });
+    metrics.event(&NodeEvent::MemberRemoved { id: MemberId(0xcd) });
     assert!(!metrics.encode().contains("etcd_network_active_peers"));
 }
 

@@ -14,7 +14,7 @@ use cairn_client::{Pool, advertised};
 use cairn_core::api::{Member, RangeRequest, Request, ResponseBody};
 use cairn_core::mvcc::StoreView;
 use cairn_core::node::Status;
-use cairn_core::types::{Index, Term};
+use cairn_core::types::{Index, MemberId, Term};
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::shadow::{compare, scratch_file};
 use cairn_datadir::snapshot::SnapshotFile;
@@ -77,7 +77,7 @@ impl Verifier {
         let range = RangeRequest { key: "shadow".into(), count_only: true, ..RangeRequest::default() };
         let reply = self.handle.request(Request::Range(range), None).await;
         reply.map(|reply| reply.response.header.revision).map_err(|_| {
-            let has_leader = self.status.borrow().leader != 0;
+            let has_leader = !self.status.borrow().leader.is_none();
             if has_leader {
                 "the shadow is behind the leader, or the cluster has no quorum"
             } else {
@@ -170,7 +170,9 @@ impl Verifier {
         let (start, our_revision, term) = {
             let status = self.status.borrow();
             // The journal sees only the entries that a leader of etcd sends.
-            if [0, status.member_id].contains(&status.leader) || !self.transport.may_be_etcd(status.leader) {
+            if [MemberId::NONE, status.member_id].contains(&status.leader)
+                || !self.transport.may_be_etcd(status.leader)
+            {
                 return Err("the comparison needs a leader that runs etcd".to_owned());
             }
             (recording.after.max(status.last), status.revision, status.term)

@@ -71,16 +71,16 @@ mod tests {
     #[test]
     fn a_recording_covers_the_entries_after_its_start() {
         let (journal, revoke) = (Journal::default(), |id| Op::LeaseRevoke { id });
-        journal.add_entry(2, 9, &revoke(1));
+        journal.add_entry(Term(2), Index(9), &revoke(1));
         // The next leader has a shorter log, and an old message arrives late.
-        journal.add_entry(3, 7, &revoke(3));
-        journal.add_entry(2, 8, &revoke(3));
+        journal.add_entry(Term(3), Index(7), &revoke(3));
+        journal.add_entry(Term(2), Index(8), &revoke(3));
         let recording = journal.record();
-        journal.add_entry(3, 8, &revoke(2));
-        assert_eq!((recording.after, recording.finish()), (7, Some([Part::Lease(2)].into())));
+        journal.add_entry(Term(3), Index(8), &revoke(2));
+        assert_eq!((recording.after, recording.finish()), (Index(7), Some([Part::Lease(2)].into())));
 
         let recording = journal.record();
-        journal.add_snapshot(20);
-        assert_eq!((recording.finish(), journal.record().after), (None, 20));
+        journal.add_snapshot(Index(20));
+        assert_eq!((recording.finish(), journal.record().after), (None, Index(20)));
     }
 }

@@ -17,6 +17,7 @@ use cairn_core::backend::{Backend, Table};
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::Store;
 use cairn_core::node::applied_position;
+use cairn_core::types::Index;
 use cairn_datadir::data_dir::DataDir;
 
 /// The size of a database without any commit.
@@ -69,6 +70,6 @@ fn describe_use(dir: &DataDir) -> Result<Option<String>, Fatal> {
     }
     let view = Store::open(backend)?.view();
     let (applied, revision) = (applied_position(&view)?.index, view.revision());
-    let used = applied > members || revision > 1;
+    let used = applied > Index(members) || revision > 1;
     Ok(used.then(|| format!("revision {revision}, applied index {applied}")))
 }

@@ -29,6 +29,7 @@ use cairn_core::backend::tree::TreeBackend;
 use cairn_core::cluster::Cluster;
 use cairn_core::mvcc::Store;
 use cairn_core::node::{Damage, Recovered, applied_position, force_new_cluster};
+use cairn_core::types::MemberId;
 use cairn_core::wal::{Append, HardState, LogStart, Metadata, Wal, WalOptions};
 use cairn_datadir::backend_file::FileState;
 use cairn_datadir::data_dir::DataDir;
@@ -73,7 +74,7 @@ impl InitialState {
     fn force_new_cluster(&mut self) -> Result<(), String> {
         if self.recovered.promised.is_some() {
             tracing::warn!(
-                "last-index" = self.recovered.last().index,
+                "last-index" = self.recovered.last().index.0,
                 "this member had not caught up after a snapshot or a damaged log; the new cluster lacks later writes"
             );
         }
@@ -82,7 +83,7 @@ impl InitialState {
         tracing::info!(
             "cluster-id" = hex(self.metadata.cluster_id),
             "local-member-id" = hex(self.metadata.member_id),
-            "commit-index" = self.recovered.hard_state.commit,
+            "commit-index" = self.recovered.hard_state.commit.0,
             "forcing restart member"
         );
         Ok(())
@@ -213,7 +214,7 @@ fn create_wal(
     log_start: LogStart,
     (backend, backend_file): (Arc<TreeBackend>, FileState),
 ) -> Result<InitialState, String> {
-    let hard_state = HardState { term: log_start.term, vote: 0, commit: log_start.index };
+    let hard_state = HardState { term: log_start.term, vote: MemberId::NONE, commit: log_start.index };
     let first = Append { log_start: Some(log_start), hard_state: Some(hard_state), ..Append::default() };
     let wal_times = disk.times();
     let wal = Wal::create(disk, metadata, &first, wal_options(config)).map_err(|error| error.to_string())?;

@@ -72,8 +72,8 @@ pub(crate) async fn take_over(config: &Config, dir: &DataDir) -> Result<(), Stri
         "auth-enabled" = data.auth_enabled,
         "v2-nodes" = v2_nodes,
         revision = data.revision,
-        "applied-index" = applied,
-        "last-index" = last,
+        "applied-index" = applied.0,
+        "last-index" = last.0,
         "old-files" = %kept.display(),
         undo = "cairnctl takeover undo needs the old files",
         "took over the data directory of an etcd; its old files are kept and may be removed"

@@ -40,7 +40,7 @@ pub(crate) fn report(metrics: &Metrics) -> Value {
         "compacted": status.compact_revision,
         "authRevision": status.auth_revision,
         "members": status.members.iter().map(|member| (hex(member.id), member.is_learner)).collect::<Vec<_>>(),
-        "relays": status.relays.iter().map(|(peer, via)| (hex(*peer), hex(*via))).collect::<Vec<_>>(),
+        "relays": status.relays.iter().map(|(peer, via)| (hex(peer), hex(via))).collect::<Vec<_>>(),
         "keys": counts.keys,
         "dbSize": status.db_size,
         "dbSizeInUse": status.db_size_in_use,

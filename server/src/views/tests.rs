@@ -9,6 +9,7 @@ use cairn_core::cluster::{Cluster, VERSION_KEY, encode_member};
 use cairn_core::lease::Lease;
 use cairn_core::mvcc::Store;
 use cairn_core::node::bootstrap_batch;
+use cairn_core::types::{Index, MemberId};
 
 use super::*;
 
@@ -55,7 +56,7 @@ fn compact_physically(store: &mut Store, backend: &MemBackend) {
 
 fn member() -> Member {
     Member {
-        id: 0xabc,
+        id: MemberId(0xabc),
         name: "m".to_owned(),
         peer_urls: vec!["http://127.0.0.1:1".to_owned()],
         client_urls: vec!["http://127.0.0.1:2".to_owned()],
@@ -73,7 +74,7 @@ fn sample() -> (Store, Arc<MemBackend>) {
     )
     .unwrap();
     let (batch, start) = bootstrap_batch(&cluster);
-    assert_eq!(start.index, APPLIED);
+    assert_eq!(start.index, Index(APPLIED));
     backend.commit(&batch).unwrap();
     let mut store = Store::open(backend.clone()).unwrap();
     let set = |store: &mut Store, table, key: &[u8], value: &[u8]| {
@@ -160,7 +161,7 @@ fn every_row_of_the_store_is_in_the_file() {
     let version = (rows::CLUSTER_VERSION.into(), "3.4.0".into());
     assert_eq!(bucket(&file, "cluster"), [version], "the oldest etcd that reads such a file");
     let alarm = rows::parse_alarm_key(&bucket(&file, "alarm")[0].0).unwrap();
-    assert_eq!(alarm, (0xabc, AlarmKind::NoSpace));
+    assert_eq!(alarm, (MemberId(0xabc), AlarmKind::NoSpace));
     let number = |n: u64| Bytes::copy_from_slice(&n.to_be_bytes());
     let meta = bucket(&file, "meta");
     assert_eq!(meta, [(rows::CONSISTENT_INDEX.into(), number(APPLIED))], "no compaction has happened");

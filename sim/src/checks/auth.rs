@@ -9,7 +9,7 @@ use cairn_checkers::Violation;
 use cairn_core::api::{AuthResponse, Request, Response, ResponseBody, WatchResponse};
 use cairn_core::caller::Caller;
 use cairn_core::error::Error;
-use cairn_core::types::KeyRange;
+use cairn_core::types::{Index, KeyRange};
 
 use crate::history::{Op, Reply};
 use crate::model::Model;
@@ -33,7 +33,7 @@ pub(crate) fn is_auth_error(error: &Error) -> bool {
 /// Checks that some state that the member may have used explains the reply to a read. The member applied the
 /// indexes in `applied` while it authorized the read.
 pub(super) fn check_reply(
-    applied: RangeInclusive<u64>,
+    applied: RangeInclusive<Index>,
     op: &Op,
     reply: &Reply,
     model: &Model,
@@ -54,7 +54,7 @@ pub(super) fn check_reply(
         return Rule::Linearizability
             .fail(format!("a stale read at index {last}, although index {first} was acknowledged"));
     }
-    if (first..=last).any(|index| explains(index, op, &requirements, reply, model)) {
+    if first.through(last).any(|index| explains(index, op, &requirements, reply, model)) {
         return Ok(());
     }
     Rule::Permission.fail(format!("no state from index {first} to {last} explains this reply"))
@@ -71,7 +71,7 @@ fn is_linearizable(request: &Request) -> bool {
 }
 
 /// Returns whether the state at `index` produces `reply`.
-fn explains(index: u64, op: &Op, requirements: &[Requirement], reply: &Reply, model: &Model) -> bool {
+fn explains(index: Index, op: &Op, requirements: &[Requirement], reply: &Reply, model: &Model) -> bool {
     let state = model.auth.at(index);
     let revision = model.at(index).map_or(1, |digest| digest.revision);
     let authorized = state.authorize(&op.caller, requirements, &|lease| model.attached_at(lease, revision));
@@ -104,12 +104,12 @@ fn sorted(mut response: AuthResponse) -> AuthResponse {
 pub(crate) struct WatchPermission {
     pub(crate) caller: Caller,
     /// The member's applied index when the watcher was requested.
-    pub(crate) requested_at: u64,
+    pub(crate) requested_at: Index,
     /// The member's applied index when the watcher was created. `None` while the watcher does not exist.
-    pub(crate) created_at: Option<u64>,
+    pub(crate) created_at: Option<Index>,
     /// The index of the last snapshot that the member installed since. Earlier events are authorized at that
     /// index.
-    pub(crate) snapshot_at: Option<u64>,
+    pub(crate) snapshot_at: Option<Index>,
 }
 
 impl WatchPermission {
@@ -128,7 +128,7 @@ impl WatchPermission {
         &mut self,
         range: &KeyRange,
         response: &WatchResponse,
-        applied: u64,
+        applied: Index,
         model: &Model,
     ) -> Result<(), Violation> {
         let (auth, requested) = (&model.auth, self.requested_at);
@@ -154,7 +154,7 @@ impl WatchPermission {
             self.caller = self.caller.without_expiry();
         }
         let Some(created) = self.created_at else { return Ok(()) };
-        let snapshot = self.snapshot_at.unwrap_or(0);
+        let snapshot = self.snapshot_at.unwrap_or(Index::ZERO);
         for event in &response.events {
             let index = model.index_of(event.kv.mod_revision);
             let denial = match index {

@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 
 use cairn_core::node::{Role, Status};
+use cairn_core::types::{Index, MemberId};
 
 /// Returns why the members selected by `among` have not converged, or `None` if they have.
 pub fn find_obstacle(
-    statuses: &BTreeMap<u64, Status>,
-    committed: u64,
-    among: impl Fn(u64) -> bool,
+    statuses: &BTreeMap<MemberId, Status>,
+    committed: Index,
+    among: impl Fn(MemberId) -> bool,
 ) -> Option<String> {
     let leaders = statuses.values().filter(|status| status.role == Role::Leader);
-    let leaders: Vec<u64> = leaders.map(|status| status.member_id).collect();
+    let leaders: Vec<MemberId> = leaders.map(|status| status.member_id).collect();
     let [leader] = leaders[..] else { return Some(format!("the leaders are {leaders:x?}")) };
     for status in statuses.values().filter(|status| among(status.member_id)) {
         if status.leader != leader {

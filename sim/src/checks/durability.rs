@@ -1,6 +1,7 @@
 //! Checks that a restarted member recovers everything that its log had reported as durable.
 
 use cairn_checkers::Violation;
+use cairn_core::types::{Index, MemberId, Term};
 use cairn_core::wal::{Append, HardState, Recovered};
 
 use crate::rule::Rule;
@@ -9,8 +10,8 @@ use crate::rule::Rule;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct DurableState {
     hard_state: HardState,
-    last_index: u64,
-    last_term: u64,
+    last_index: Index,
+    last_term: Term,
 }
 
 impl DurableState {
@@ -28,7 +29,7 @@ impl DurableState {
     }
 
     /// Returns the commit index that a restart is guaranteed to recover.
-    pub(crate) fn commit(&self) -> u64 {
+    pub(crate) fn commit(&self) -> Index {
         self.hard_state.commit
     }
 
@@ -36,7 +37,7 @@ impl DurableState {
     /// its commit index, and entries that it has promised to regain.
     pub(crate) fn check_recovered(
         &mut self,
-        member: u64,
+        member: MemberId,
         found: &Recovered,
         is_damaged: bool,
     ) -> Result<(), Violation> {
@@ -44,7 +45,7 @@ impl DurableState {
         let last = found.promised.filter(|_| is_damaged).unwrap_or(found.last());
         let regressed = after.term < before.term
             || after.commit < before.commit && !is_damaged
-            || (after.term == before.term && before.vote != 0 && after.vote != before.vote);
+            || (after.term == before.term && !before.vote.is_none() && after.vote != before.vote);
         // An unreported append from a later term may have replaced the end of the log.
         let replaced = after.term > before.term && !is_damaged || last.term > self.last_term;
         let recovered =
@@ -65,12 +66,12 @@ mod tests {
 
     #[test]
     fn only_a_damaged_log_may_replace_its_last_entry_with_a_promise() {
-        let entry = LogEntry { term: 6, index: 159, ..LogEntry::default() };
+        let entry = LogEntry { term: Term(6), index: Index(159), ..LogEntry::default() };
         let mut durable = DurableState::default();
         durable.appended(&Append { entries: vec![entry.clone()], ..Append::default() });
         let check = |promised, is_damaged| {
             { durable }
-                .check_recovered(1, &Recovered { promised, ..Recovered::default() }, is_damaged)
+                .check_recovered(MemberId(1), &Recovered { promised, ..Recovered::default() }, is_damaged)
                 .is_ok()
         };
         assert!(check(Some(entry.position()), true));

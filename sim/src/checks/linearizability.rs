@@ -160,7 +160,7 @@ fn check_recent(op: &Op, revision: i64) -> Result<(), Violation> {
 fn is_redundant_disable(op: &Op, model: &Model) -> bool {
     let is_disabled = |index| !model.auth.at(index).enabled;
     op.request == Request::Auth(AuthRequest::Change(AuthOp::Disable))
-        && (op.known.log_index..=model.index()).any(is_disabled)
+        && op.known.log_index.through(model.index()).any(is_disabled)
 }
 
 fn check_body(found: &ResponseBody, expected: &ResponseBody) -> Result<(), Violation> {

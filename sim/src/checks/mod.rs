@@ -24,7 +24,7 @@ use cairn_checkers::page::Kind;
 use cairn_core::api::{AlarmAction, AlarmKind, Request};
 use cairn_core::command::{Command, Op as CommandOp};
 use cairn_core::node::{AuthUpdate, Input, Node, NodeEvent, Output, Progress, Role};
-use cairn_core::types::MemberId;
+use cairn_core::types::{Index, MemberId, Term};
 use cairn_core::wal::{Append, EntryKind, LogEntry, LogStart};
 
 use self::linearizability::Linearizability;
@@ -45,26 +45,26 @@ const INTERNAL_ID: u64 = 1 << 63;
 pub(crate) struct ObservedProcess {
     pub(crate) log: LogMirror,
     /// The highest commit index that the process has reported.
-    pub(crate) committed: u64,
+    pub(crate) committed: Index,
     /// The applied index before and after the latest iteration of the event loop.
-    pub(crate) applied_range: (u64, u64),
+    pub(crate) applied_range: (Index, Index),
     /// A snapshot is being installed, and `log` does not reflect it yet.
     pub(crate) installing: bool,
     /// The position that a rebuilt log must regain, until an append reaches it.
     pub(crate) promised: Option<LogStart>,
     pub(crate) snapshots_installed: u64,
     /// The index of the last membership change that the process has appended.
-    pub(crate) change_index: u64,
+    pub(crate) change_index: Index,
     pub(crate) auth_enabled: bool,
     auth_revision: u64,
     /// The applied index at which the state was last compared with the model.
-    compared_at: Option<u64>,
+    compared_at: Option<Index>,
     /// The lease of each pending renewal that reached the node in time, by request ID.
     pub(crate) timely_renewals: BTreeMap<u64, i64>,
 }
 
 impl ObservedProcess {
-    pub(crate) fn new(log: LogMirror, promised: Option<LogStart>, applied: u64) -> Self {
+    pub(crate) fn new(log: LogMirror, promised: Option<LogStart>, applied: Index) -> Self {
         Self { log, promised, applied_range: (applied, applied), auth_revision: 1, ..Self::default() }
     }
 }
@@ -86,12 +86,12 @@ pub struct Checks {
     /// The most voters that each member has missed as a leader, since just before the first full disk.
     silent_voters: BTreeMap<MemberId, usize>,
     /// The log index of the last membership change, or 0.
-    pub(crate) membership_index: u64,
+    pub(crate) membership_index: Index,
 }
 
 impl Checks {
     /// Returns the checks for a cluster whose log starts after index `base`.
-    pub(crate) fn new(options: &Options, base: u64) -> Self {
+    pub(crate) fn new(options: &Options, base: Index) -> Self {
         // As in etcd, the minimum lease TTL is 1.5 election timeouts, rounded up to seconds.
         let min_ttl = (options.election_timeout() * 3).div_ceil(2 * SECOND);
         Self {
@@ -102,7 +102,7 @@ impl Checks {
             applied_states: AppliedStates::default(),
             full_disks: BTreeSet::new(),
             silent_voters: BTreeMap::new(),
-            membership_index: 0,
+            membership_index: Index::ZERO,
         }
     }
 
@@ -153,7 +153,7 @@ impl Checks {
                 if progress.committed > observed.committed {
                     observed.committed = progress.committed;
                     world.trace.record(|recorded| {
-                        recorded.mark(world.now, id, Kind::Commit, progress.committed, "")
+                        recorded.mark(world.now, id.0, Kind::Commit, progress.committed.0, "")
                     });
                 }
             }
@@ -208,16 +208,16 @@ impl Checks {
     fn note_revocations(
         &mut self,
         now: u64,
-        term: u64,
+        term: Term,
         observed: &ObservedProcess,
         append: &Append,
     ) -> Result<(), Violation> {
         for entry in append.entries.iter().filter(|entry| entry.term == term && !entry.data.is_empty()) {
             let command = Command::decode(&entry.data).map_err(|error| Rule::Assertion.violated(error))?;
             if let CommandOp::LeaseRevoke { id } = command.op {
-                self.leases.decided(now, (entry.index, term));
+                self.leases.decided(now, (entry.index.0, term.0));
                 if observed.timely_renewals.values().any(|renewed| *renewed == id) {
-                    self.leases.overtook_renewal((entry.index, term));
+                    self.leases.overtook_renewal((entry.index.0, term.0));
                 }
             }
         }
@@ -230,7 +230,13 @@ impl Checks {
         let is_internal = id.seq >= INTERNAL_ID;
         self.linearizability.check_committed(id)?;
         if !self.model.results.get(&id).is_some_and(|applied| applied.is_denied) {
-            lease::check_committed(&mut self.leases, world.now, (entry.index, entry.term), &op, is_internal)?;
+            lease::check_committed(
+                &mut self.leases,
+                world.now,
+                (entry.index.0, entry.term.0),
+                &op,
+                is_internal,
+            )?;
         }
         match op {
             CommandOp::Alarm { action: AlarmAction::Activate, alarm: AlarmKind::NoSpace, .. }
@@ -244,7 +250,7 @@ impl Checks {
             }
             _ => {}
         }
-        world.trace.step(Tag::Commit, &[entry.index, entry.term]);
+        world.trace.step(Tag::Commit, &[entry.index.0, entry.term.0]);
         world.log(|| format!("{:16} committed {}.{} {id:?} {op:?}", "", entry.term, entry.index));
         Ok(())
     }
@@ -256,7 +262,7 @@ impl Checks {
         let (full, members) = (self.full_disks.len(), options.members);
         let silent = self.silent_voters.get(&leader).copied().unwrap_or(0);
         if options.has_small_quota()
-            || self.membership_index > 0
+            || self.membership_index > Index::ZERO
             || full > 0 && members.saturating_sub(full + silent) <= members / 2
         {
             return Ok(());

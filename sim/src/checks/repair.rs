@@ -3,7 +3,7 @@
 
 use cairn_checkers::Violation;
 use cairn_core::node::{Node, Output, Recovered, Role};
-use cairn_core::types::MemberId;
+use cairn_core::types::{Index, MemberId};
 use cairn_core::wal::{HardState, LogStart};
 
 use crate::rule::Rule;
@@ -12,18 +12,18 @@ use crate::rule::Rule;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BeforeRepair {
     hard_state: HardState,
-    log_start: u64,
+    log_start: Index,
     /// The highest index that any process of the member has applied.
-    applied: u64,
+    applied: Index,
 }
 
 impl BeforeRepair {
-    pub(crate) fn new(log: &Recovered, applied: u64) -> Self {
+    pub(crate) fn new(log: &Recovered, applied: Index) -> Self {
         Self { hard_state: log.hard_state, log_start: log.log_start.index, applied }
     }
 
     /// Checks the index of the state that has replaced the database.
-    pub(crate) fn check_installed(&self, id: MemberId, index: u64) -> Result<(), Violation> {
+    pub(crate) fn check_installed(&self, id: MemberId, index: Index) -> Result<(), Violation> {
         if index < self.log_start {
             return Rule::Repair.fail(format!("{id:x} installs a state at {index} after {self:?}"));
         }
@@ -48,7 +48,7 @@ impl BeforeRepair {
                 Output::Append { append, .. } => {
                     let after = append.hard_state.unwrap_or(before);
                     let forgets_vote =
-                        after.term == before.term && before.vote != 0 && after.vote != before.vote;
+                        after.term == before.term && !before.vote.is_none() && after.vote != before.vote;
                     if forgets_vote || after.term < before.term || after.commit < before.commit {
                         return fail(&format!("writes {after:?}"));
                     }
@@ -65,7 +65,7 @@ pub(super) fn check_campaign(
     id: MemberId,
     node: &Node,
     promised: Option<LogStart>,
-    appended: u64,
+    appended: Index,
 ) -> Result<(), Violation> {
     let Some(promised) = promised else { return Ok(()) };
     // A node with a backlog may hold entries that it has not appended yet.

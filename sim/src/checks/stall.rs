@@ -2,7 +2,7 @@
 
 use cairn_checkers::Violation;
 use cairn_core::node::{NodeEvent, Output};
-use cairn_core::types::MemberId;
+use cairn_core::types::{Index, MemberId};
 
 use crate::options::Options;
 use crate::rule::Rule;
@@ -27,7 +27,7 @@ pub(crate) fn check_work(options: &Options, id: MemberId, work: u64, inputs: u64
 pub(super) fn check_applied_entries(
     options: &Options,
     id: MemberId,
-    (before, after): (u64, u64),
+    (before, after): (Index, Index),
     outputs: &[Output],
 ) -> Result<(), Violation> {
     let is_install = |output| matches!(output, &Output::Event(NodeEvent::SnapshotInstalled { .. }));

@@ -7,7 +7,7 @@ use cairn_core::api::RangeRequest;
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::{RangeOutcome, StoreView};
 use cairn_core::node::Status;
-use cairn_core::types::MemberId;
+use cairn_core::types::{Index, MemberId};
 
 use crate::model::Model;
 use crate::rule::Rule;
@@ -22,7 +22,7 @@ pub(crate) fn all_keys() -> RangeRequest {
 pub(super) struct AppliedStates {
     /// The member IDs and learner flags at each index. The model has no membership, so the first report is
     /// used.
-    memberships: BTreeMap<u64, Vec<(MemberId, bool)>>,
+    memberships: BTreeMap<Index, Vec<(MemberId, bool)>>,
 }
 
 impl AppliedStates {
@@ -72,7 +72,7 @@ pub(crate) fn check_flushed(
     model: &Model,
     id: MemberId,
     flushed: &StoreView,
-    applied: u64,
+    applied: Index,
 ) -> Result<Result<(), Violation>, Fatal> {
     let Some(expected) = model.at(applied) else { return Ok(Ok(())) };
     let found = (flushed.revision(), flushed.compact_revision());

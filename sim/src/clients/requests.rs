@@ -97,7 +97,7 @@ impl Requests {
         let operation = Operation {
             number,
             client: client.map_or(OPERATOR, |client| client as u64),
-            member,
+            member: member.0,
             boot,
             call: world.now,
             ret: NEVER,

@@ -74,7 +74,7 @@ impl Cluster {
 
         let (node, observed) = (&mut process.node, &mut process.observed);
         let (local, inputs) = (process.clock.local(now), event_loop.inbox.len() as u64);
-        world.trace.step(Tag::Iteration, &[now, id, local.0, inputs]);
+        world.trace.step(Tag::Iteration, &[now, id.0, local.0, inputs]);
         node.set_wall_clock(local, unix(now));
         let (work_before, applied_before) = (work::done(), node.progress().applied);
         for input in event_loop.inbox.drain(..) {
@@ -109,7 +109,7 @@ impl Cluster {
             Some(left) => *left -= 1,
             None => {}
         }
-        world.trace.step(Tag::Output, &[id, trace_code(&output)]);
+        world.trace.step(Tag::Output, &[id.0, trace_code(&output)]);
         let boot = process.boot;
         let missing = |what: &str| Rule::Assertion.violated(format!("{id:x} refers to a missing {what}"));
         match output {
@@ -220,7 +220,7 @@ impl Cluster {
 
     fn handle_node_event(&mut self, world: &mut World, id: MemberId, boot: u64, event: &NodeEvent) {
         world.log(|| format!("{id:16x} {event:?}"));
-        world.trace.record(|recorded| recorded.mark_event(world.now, id, event));
+        world.trace.record(|recorded| recorded.mark_event(world.now, id.0, event));
         match event {
             NodeEvent::RemovedSelf => {
                 let delay = world.rng.below(2 * SECOND);

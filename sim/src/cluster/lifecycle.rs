@@ -12,7 +12,7 @@ use cairn_core::error::{Fatal, FatalKind};
 use cairn_core::feature::Feature;
 use cairn_core::mvcc;
 use cairn_core::node::{Damage, Node, Recovered, check_continuity, open_log, transition_rows};
-use cairn_core::types::MemberId;
+use cairn_core::types::{Index, MemberId};
 use cairn_core::wal::{Append, HardState, LogStart, Metadata, TailReport, Wal};
 
 use super::process::{Calls, Clock, EventLoop, Peers};
@@ -51,7 +51,7 @@ impl Cluster {
         let powered = disk.clone();
         let machine = world.runtime.create_machine(&name, Box::new(move || powered.power_off()));
         let metadata = Metadata { cluster_id: self.founders.id(), member_id: id };
-        let hard_state = HardState { term: start.term, vote: 0, commit: start.index };
+        let hard_state = HardState { term: start.term, vote: MemberId::NONE, commit: start.index };
         let first = Append { log_start: Some(start), hard_state: Some(hard_state), ..Append::default() };
         let generation = disk.start_process();
         let memory = MemBackend::new();
@@ -68,7 +68,7 @@ impl Cluster {
             .expect("a new disk has no faults");
         let mut durable = DurableState::default();
         durable.appended(&first);
-        world.trace.record(|recorded| recorded.add_member(id, &name, &disk));
+        world.trace.record(|recorded| recorded.add_member(id.0, &name, &disk));
         let member = Member {
             id,
             name,
@@ -85,7 +85,7 @@ impl Cluster {
             damage: None,
             broken: false,
             is_suspect: false,
-            applied_max: 0,
+            applied_max: Index::ZERO,
             power_losses_at_start: 0,
             old_image: None,
         };
@@ -165,14 +165,14 @@ impl Cluster {
         world.coverage.add(Point::TornTailCut, u64::from(is_torn));
         world.coverage.add(Point::Replayed, u64::from(!recovered.entries.is_empty()));
         world.coverage.add(Point::ClockDrifts, u64::from(rate != 1_000_000));
-        let damaged: Vec<u64> = recovered.damaged.iter().map(|damaged| damaged.id.index).collect();
+        let damaged: Vec<Index> = recovered.damaged.iter().map(|damaged| damaged.id.index).collect();
         world.log(|| {
             let (start, state) = (recovered.log_start, recovered.hard_state);
             format!("{id:16x} starts (boot {boot}): log after {start:?} to {}, {state:?}", log.last())
         });
         world
             .trace
-            .record(|recorded| recorded.mark(now, id, Kind::Up, boot, format!("follower, boot {boot}")));
+            .record(|recorded| recorded.mark(now, id.0, Kind::Up, boot, format!("follower, boot {boot}")));
 
         let start = || -> Result<_, Fatal> {
             let flushed = mvcc::Store::open(store.backend())?;
@@ -258,7 +258,7 @@ impl Cluster {
         world.log(|| format!("{id:16x} crashes{}", if loses_power { " and loses power" } else { "" }));
         world
             .trace
-            .record(|recorded| recorded.mark(world.now, id, Kind::Down, u64::from(loses_power), "crash"));
+            .record(|recorded| recorded.mark(world.now, id.0, Kind::Down, u64::from(loses_power), "crash"));
         let was_idle = process.storage.storage_jobs.is_empty();
         if !member.disk.is_dead() {
             process.storage.interrupt(&member.disk, &mut world.fault_rng);

@@ -6,7 +6,7 @@ use std::ops::{Deref, DerefMut};
 use cairn_core::backend::mem::MemBackend;
 use cairn_core::node::{Role, Status};
 use cairn_core::rng::Rng;
-use cairn_core::types::MemberId;
+use cairn_core::types::{Index, MemberId};
 
 use super::process::Process;
 use crate::checks::durability::DurableState;
@@ -42,7 +42,7 @@ pub(crate) struct Member {
     /// The durable record that the next start must verify the whole database.
     pub(crate) is_suspect: bool,
     /// The highest index that any process of the member has applied.
-    pub(crate) applied_max: u64,
+    pub(crate) applied_max: Index,
     /// The number of power losses before the log was last opened.
     pub(crate) power_losses_at_start: u64,
     /// The time of an earlier start and a copy of the disk at that time, for a rollback.

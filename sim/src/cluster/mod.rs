@@ -47,7 +47,7 @@ pub struct Cluster {
 }
 
 fn disk_rng(seed: u64, id: MemberId) -> Rng {
-    Rng::derive(seed, &[0xd15c, id])
+    Rng::derive(seed, &[0xd15c, id.0])
 }
 
 impl Cluster {

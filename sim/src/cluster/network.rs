@@ -155,7 +155,7 @@ impl Network {
         let copies = 1 + u64::from(world.faults_enabled && self.rng.chance(world.options.duplicate, 1000));
         let latency = world.options.network;
         // A long-distance link adds a constant delay to the latency of each message.
-        let is_far = world.options.far_links && (from ^ to).count_ones().is_multiple_of(3);
+        let is_far = world.options.far_links && (from.0 ^ to.0).count_ones().is_multiple_of(3);
         for copy in 0..copies {
             let drawn = latency.draw(&mut self.rng);
             world.coverage.add(Point::MessageSlow, u64::from(drawn > latency.max));

@@ -19,7 +19,7 @@ use crate::world::{Event, Tag, World};
 impl Cluster {
     pub(crate) fn send(&mut self, world: &mut World, from: MemberId, to: MemberId, message: Bytes) {
         let Some(message) = self.translate(world, from, to, message) else { return };
-        world.trace.step(Tag::Message, &[from, to]);
+        world.trace.step(Tag::Message, &[from.0, to.0]);
         world.trace.bytes(&message);
         world.stats.messages += 1;
         world.stats.message_bytes += message.len() as u64;

@@ -44,7 +44,7 @@ impl Tripwire {
         let options = &world.options;
         let is_ready =
             world.now >= self.last_triggered + COOLDOWN_NANOS && options.fault_interval < 60 * SECOND;
-        let mut rng = Rng::derive(world.seed, &[0xa13d, self.faults, member, activity as u64]);
+        let mut rng = Rng::derive(world.seed, &[0xa13d, self.faults, member.0, activity as u64]);
         let is_awaited = self.armed.is_some_and(|(awaited, _)| awaited == activity);
         // Only one member may be damaged at a time, so damage is reserved for the awaited activity.
         let is_reserved = options.damage && options.rare_states;

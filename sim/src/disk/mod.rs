@@ -16,6 +16,7 @@ use cairn_core::backend::Batch;
 use cairn_core::mvcc::CompactionPass;
 use cairn_core::node::Input;
 use cairn_core::rng::Rng;
+use cairn_core::types::Index;
 use cairn_core::wal::{Append, Damaged, LogEntry, Wal, WalError};
 
 pub use device::{Directory, Errors, SimDisk};
@@ -33,7 +34,7 @@ const STORE_CHANGES: u64 = 40;
 pub enum LogJob {
     Append { seq: u64, append: Append },
     Repair { seq: u64, entries: Vec<(Damaged, LogEntry)> },
-    Release { index: u64 },
+    Release { index: Index },
     Seal,
     Prepare,
 }

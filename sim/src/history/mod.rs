@@ -9,6 +9,7 @@ use cairn_core::api::{Request, Response, ResponseBody};
 use cairn_core::caller::Caller;
 use cairn_core::command::CommandId;
 use cairn_core::error::Error;
+use cairn_core::types::Index;
 
 /// A member's reply to a request.
 pub type Reply = Result<Response, Error>;
@@ -31,7 +32,7 @@ pub struct Op {
     /// The state that had been acknowledged to any client when the request was sent.
     pub known: Acknowledged,
     /// For a background read: the member's applied index before and after the iteration that authorized it.
-    pub authorized_at: Option<(u64, u64)>,
+    pub authorized_at: Option<(Index, Index)>,
 }
 
 /// The newest state that has been acknowledged to any client. A later linearizable reply must not be older.
@@ -44,13 +45,13 @@ pub struct Acknowledged {
     /// The v2 store's index.
     pub v2_index: u64,
     /// The log index of the last write.
-    pub log_index: u64,
+    pub log_index: Index,
 }
 
 impl Acknowledged {
     /// Accounts for a successful response. `log_index` is the request's position in the log, if it has one.
-    pub fn advance(&mut self, request: &Request, response: &Response, log_index: Option<u64>) {
-        self.log_index = self.log_index.max(log_index.unwrap_or(0));
+    pub fn advance(&mut self, request: &Request, response: &Response, log_index: Option<Index>) {
+        self.log_index = self.log_index.max(log_index.unwrap_or(Index::ZERO));
         match (request, &response.body) {
             (Request::Range(range), _) if range.serializable => {}
             (

@@ -2,6 +2,7 @@
 //! state.
 
 use cairn_core::switch::End;
+use cairn_core::types::MemberId;
 
 use super::{CORRUPT_MEMBER, CheckResult, Faults, SOURCE, World};
 
@@ -16,7 +17,7 @@ impl World {
             (0..self.sites.len()).filter(|site| self.sites[*site].is_writable()).collect();
         ensure(writable.len() <= 1, "two clusters accept writes")?;
         let source = &self.sites[SOURCE];
-        let has_alarm = source.state.alarms().any(|alarm| alarm.member_id == CORRUPT_MEMBER);
+        let has_alarm = source.state.alarms().any(|alarm| alarm.member_id == MemberId(CORRUPT_MEMBER));
         ensure(has_alarm == self.corrupt, "a member's CORRUPT alarm was cleared")?;
         if let (None, Some(&opened @ 1..)) = (self.open, writable.first()) {
             self.open = Some(opened);

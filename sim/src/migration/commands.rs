@@ -9,6 +9,7 @@ use cairn_core::api::{AlarmAction, AlarmKind, MigrationOp, SwitchOp};
 use cairn_core::command::Op;
 use cairn_core::switch::{Call, Failure, LeaseReading, Next, Reply, SourceLeases, Switch};
 use cairn_core::time::Time;
+use cairn_core::types::MemberId;
 
 use super::{CheckResult, Faults, SOURCE, World};
 
@@ -128,10 +129,10 @@ impl World {
             Call::Apply(op) => target.migrate(MigrationOp::Switch(op)).map(Reply::Status),
             Call::Alarms => Ok(Reply::Alarms(source.state.alarms().map(|alarm| alarm.member_id).collect())),
             Call::Fence(attempt) => {
-                source.apply(alarm(AlarmAction::Activate, attempt.0)).map(|_| Reply::Done)
+                source.apply(alarm(AlarmAction::Activate, MemberId(attempt.0))).map(|_| Reply::Done)
             }
             Call::Unfence(attempt) => {
-                source.apply(alarm(AlarmAction::Deactivate, attempt.0)).map(|_| Reply::Done)
+                source.apply(alarm(AlarmAction::Deactivate, MemberId(attempt.0))).map(|_| Reply::Done)
             }
             Call::Revision => Ok(Reply::Revision(source.state.store().revision())),
             Call::CatchUp(_) => {

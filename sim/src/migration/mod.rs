@@ -23,6 +23,7 @@ use cairn_core::planted::Bug;
 use cairn_core::rng::Rng;
 use cairn_core::switch::{Call, Failure, Next, SourceLeases};
 use cairn_core::time::Time;
+use cairn_core::types::MemberId;
 
 use checks::ensure;
 use clients::Client;
@@ -246,7 +247,7 @@ impl World {
     fn set_corrupt(&mut self, corrupt: bool) {
         self.corrupt = corrupt;
         let action = if corrupt { AlarmAction::Activate } else { AlarmAction::Deactivate };
-        let alarm = Op::Alarm { action, member_id: CORRUPT_MEMBER, alarm: AlarmKind::Corrupt };
+        let alarm = Op::Alarm { action, member_id: MemberId(CORRUPT_MEMBER), alarm: AlarmKind::Corrupt };
         self.sites[SOURCE].apply(alarm).expect("an alarm is never rejected");
     }
 

@@ -18,7 +18,7 @@ use cairn_core::mvcc::{HistoryLimits, RangeOutcome};
 use cairn_core::state::{Replicated, StateOptions, Step, bootstrap_batch};
 use cairn_core::switch::Unwatched;
 use cairn_core::time::Time;
-use cairn_core::types::{EventKind, LeaseId, Revision};
+use cairn_core::types::{EventKind, LeaseId, Revision, Term};
 use cairn_core::v2::{self, CopiedNode};
 use cairn_core::wal::LogStart;
 
@@ -57,7 +57,7 @@ impl Site {
             return;
         }
         if !self.state.lessor().is_primary() {
-            self.state.promote_leases(now, &[cairn_core::lease::Grace::starting(u64::MAX, now)]);
+            self.state.promote_leases(now, &[cairn_core::lease::Grace::starting(Term::MAX, now)]);
         }
         for id in self.state.expired_leases(now) {
             // A fenced source rejects the revocation.

@@ -18,7 +18,7 @@ use cairn_core::api::{
 use cairn_core::caller::Caller;
 use cairn_core::command::Op;
 use cairn_core::error::Error;
-use cairn_core::types::KeyRange;
+use cairn_core::types::{Index, KeyRange};
 
 const ROOT: &str = "root";
 
@@ -66,14 +66,14 @@ pub struct State {
 /// All states, each with the index of the entry that created it.
 #[derive(Debug)]
 pub struct Auth {
-    states: Vec<(u64, State)>,
+    states: Vec<(Index, State)>,
 }
 
 impl Default for Auth {
     fn default() -> Self {
         let (accounts, roles, members, permissions) = Default::default();
         let first = State { enabled: false, revision: 1, accounts, roles, members, permissions };
-        Self { states: vec![(0, first)] }
+        Self { states: vec![(Index::ZERO, first)] }
     }
 }
 
@@ -84,13 +84,13 @@ impl Auth {
     }
 
     /// Returns the state after the entry at `index`.
-    pub fn at(&self, index: u64) -> &State {
+    pub fn at(&self, index: Index) -> &State {
         let count = self.states.partition_point(|(from, _)| *from <= index);
         &self.states[count.max(1) - 1].1
     }
 
     /// Returns the states that the entries from `after + 1` to `to` created.
-    pub fn between(&self, after: u64, to: u64) -> impl Iterator<Item = &State> {
+    pub fn between(&self, after: Index, to: Index) -> impl Iterator<Item = &State> {
         let first = self.states.partition_point(|(from, _)| *from <= after);
         let end = self.states.partition_point(|(from, _)| *from <= to);
         self.states[first.min(end)..end].iter().map(|(_, state)| state)
@@ -100,7 +100,7 @@ impl Auth {
     ///
     /// # Errors
     /// Returns the error that the client must receive.
-    pub fn apply(&mut self, index: u64, op: &AuthOp) -> Result<AuthResponse, Error> {
+    pub fn apply(&mut self, index: Index, op: &AuthOp) -> Result<AuthResponse, Error> {
         let mut next = self.latest().clone();
         let response = next.change(index, op)?;
         if next != *self.latest() {
@@ -111,7 +111,7 @@ impl Auth {
 }
 
 impl State {
-    fn change(&mut self, index: u64, op: &AuthOp) -> Result<AuthResponse, Error> {
+    fn change(&mut self, index: Index, op: &AuthOp) -> Result<AuthResponse, Error> {
         let before = self.revision;
         self.revision += 1;
         let since = self.revision;
@@ -201,7 +201,13 @@ impl State {
     }
 
     /// Issues a token if the password that was verified at revision `checked` is still current.
-    fn issue(&self, index: u64, user: &str, password: &Secret, checked: u64) -> Result<AuthResponse, Error> {
+    fn issue(
+        &self,
+        index: Index,
+        user: &str,
+        password: &Secret,
+        checked: u64,
+    ) -> Result<AuthResponse, Error> {
         if !self.enabled {
             return Err(Error::AuthNotEnabled);
         }
@@ -414,7 +420,7 @@ mod tests {
     fn applied(ops: Vec<AuthOp>) -> Auth {
         let mut auth = Auth::default();
         for (index, op) in ops.into_iter().enumerate() {
-            auth.apply(index as u64 + 1, &op).unwrap();
+            auth.apply(Index(index as u64 + 1), &op).unwrap();
         }
         auth
     }
@@ -460,11 +466,11 @@ mod tests {
         };
         assert_eq!(authorize(&auth, old), Ok(()));
         let change = AuthOp::UserChangePassword { name: "ann".into(), password: Secret("q".into()) };
-        auth.apply(50, &change).unwrap();
+        auth.apply(Index(50), &change).unwrap();
         assert_eq!(authorize(&auth, old), Err(Error::AuthOldRevision));
         assert_eq!(authorize(&auth, auth.latest().revision), Ok(()));
-        assert_eq!((auth.at(49).revision, auth.at(50).revision), (old, old + 1));
-        assert_eq!(auth.between(49, 50).count(), 1);
-        assert_eq!(auth.between(50, 90).count(), 0);
+        assert_eq!((auth.at(Index(49)).revision, auth.at(Index(50)).revision), (old, old + 1));
+        assert_eq!(auth.between(Index(49), Index(50)).count(), 1);
+        assert_eq!(auth.between(Index(50), Index(90)).count(), 0);
     }
 }

@@ -21,7 +21,7 @@ use cairn_core::api::{
 use cairn_core::caller::Caller;
 use cairn_core::command::{Command, CommandId, Op};
 use cairn_core::error::Error;
-use cairn_core::types::{KeyRange, KeyValue};
+use cairn_core::types::{Index, KeyRange, KeyValue, MemberId};
 use cairn_core::v2;
 use cairn_core::wal::LogEntry;
 
@@ -32,7 +32,7 @@ use crate::rule::Rule;
 #[derive(Clone, Debug)]
 pub struct Applied {
     /// The command's index in the log.
-    pub index: u64,
+    pub index: Index,
     /// The store's revision after the command.
     pub revision: i64,
     /// The expected response, or `None` if the model does not compute it, as for membership changes.
@@ -65,9 +65,9 @@ pub struct Model {
     /// The TTL of each lease.
     pub leases: BTreeMap<i64, i64>,
     attached: BTreeMap<i64, BTreeSet<Bytes>>,
-    alarms: BTreeSet<(u64, AlarmKind)>,
+    alarms: BTreeSet<(MemberId, AlarmKind)>,
     min_ttl: i64,
-    base: u64,
+    base: Index,
     digests: Vec<Digest>,
     /// The result of each command.
     pub results: BTreeMap<CommandId, Applied>,
@@ -81,7 +81,7 @@ pub struct Model {
 
 impl Model {
     /// Returns the initial state of a cluster whose log starts after index `base`.
-    pub fn new(base: u64, min_ttl: i64) -> Self {
+    pub fn new(base: Index, min_ttl: i64) -> Self {
         let mut model = Self {
             revision: 1,
             compact: -1,
@@ -103,7 +103,7 @@ impl Model {
     }
 
     /// Returns the last applied index.
-    pub fn index(&self) -> u64 {
+    pub fn index(&self) -> Index {
         self.base + self.digests.len() as u64 - 1
     }
 
@@ -112,8 +112,8 @@ impl Model {
     }
 
     /// Returns the state after the entry at `index`.
-    pub fn at(&self, index: u64) -> Option<Digest> {
-        self.digests.get(usize::try_from(index.checked_sub(self.base)?).ok()?).copied()
+    pub fn at(&self, index: Index) -> Option<Digest> {
+        self.digests.get(usize::try_from(index.checked_since(self.base)?).ok()?).copied()
     }
 
     /// Applies the next log entry, and returns its command.
@@ -147,7 +147,7 @@ impl Model {
     }
 
     /// Returns the index of the entry that created a revision.
-    pub fn index_of(&self, revision: i64) -> u64 {
+    pub fn index_of(&self, revision: i64) -> Index {
         self.base + self.digests.partition_point(|digest| digest.revision < revision) as u64
     }
 
@@ -168,7 +168,7 @@ impl Model {
         all.filter(|kv| kv.lease == lease).map(|kv| kv.key).collect()
     }
 
-    fn command(&mut self, index: u64, op: &Op) -> Option<Result<ResponseBody, Error>> {
+    fn command(&mut self, index: Index, op: &Op) -> Option<Result<ResponseBody, Error>> {
         let no_space = self.alarms.iter().any(|(_, kind)| *kind == AlarmKind::NoSpace);
         let grows = match op {
             Op::Put(_) | Op::LeaseGrant { .. } => true,
@@ -231,7 +231,7 @@ impl Model {
                     }
                     Err(error) => V2Result::Error(error),
                 };
-                Ok(ResponseBody::V2(V2Response { result, index: self.v2.index(), raft_index: 0 }))
+                Ok(ResponseBody::V2(V2Response { result, index: self.v2.index(), raft_index: Index::ZERO }))
             }
         };
         if self.sub > 0 {

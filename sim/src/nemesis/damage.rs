@@ -10,7 +10,7 @@
 
 use cairn_core::backend::mem::MemBackend;
 use cairn_core::node::open_log;
-use cairn_core::types::MemberId;
+use cairn_core::types::{Index, MemberId};
 
 use crate::cluster::{Cluster, Damage, Member, Members};
 use crate::disk::{Directory, Engine, Store, WalDir};
@@ -25,7 +25,7 @@ const TRIALS: usize = 4;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DamagePolicy {
     /// The log index of the last membership change.
-    pub(crate) membership_index: u64,
+    pub(crate) membership_index: Index,
     /// When the operator last worked on replacing a damaged member.
     pub(crate) last_replacement: u64,
 }

@@ -164,10 +164,10 @@ fn start_fault(targets: &mut Targets<'_>, number: u64, fault: Fault, member: Mem
     let duration = 10 * MS + world.fault_rng.below(duration_max);
     let activities =
         cluster.members.process(member).map_or(Vec::new(), |process| process.activities(world.now));
-    world.trace.step(Tag::Fault, &[fault as u64, member, duration]);
+    world.trace.step(Tag::Fault, &[fault as u64, member.0, duration]);
     world.log(|| format!("{member:16x} FAULT {fault:?} for {} ms", duration / MS));
     world.trace.record(|recorded| {
-        recorded.mark(world.now, member, Kind::Fault, duration, format!("{fault:?}, number {number}"));
+        recorded.mark(world.now, member.0, Kind::Fault, duration, format!("{fault:?}, number {number}"));
         recorded.fault_numbers.push(number);
     });
     if inject(targets, fault, member, duration) {

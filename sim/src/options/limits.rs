@@ -6,6 +6,7 @@ use std::time::Duration;
 use cairn_core::lease::LessorOptions;
 use cairn_core::node::Config;
 use cairn_core::rng::Rng;
+use cairn_core::types::MemberId;
 use cairn_core::watch::WatchOptions;
 
 use crate::random::pick;
@@ -35,7 +36,7 @@ pub struct Limits {
 impl Limits {
     /// Returns the server's default limits.
     pub fn server_defaults() -> Self {
-        let config = Config::new(1, 1, 1, 1);
+        let config = Config::new(MemberId(1), 1, 1, 1);
         Self {
             unit: 100,
             slice_work_max: config.slice_work_max,

@@ -442,12 +442,12 @@ impl Options {
 
     /// Returns when a founder is upgraded, in a run with an upgrade.
     pub(crate) fn upgrade_time(&self, id: MemberId) -> u64 {
-        Rng::derive(self.seed, &[0x7570, id]).below(self.fault_duration / 2 + 1)
+        Rng::derive(self.seed, &[0x7570, id.0]).below(self.fault_duration / 2 + 1)
     }
 
     /// Returns for how long a member that is created in a transition simulates etcd.
     pub(crate) fn etcd_duration(&self, id: MemberId) -> u64 {
-        let rng = &mut Rng::derive(self.seed, &[0xe7cd, id]);
+        let rng = &mut Rng::derive(self.seed, &[0xe7cd, id.0]);
         if rng.chance(1, 3) { 0 } else { rng.below(self.fault_duration / 2 + 1) }
     }
 
@@ -461,7 +461,7 @@ impl Options {
     }
 
     /// Returns the configuration of a member's node.
-    pub fn config(&self, member_id: u64, cluster_id: u64, boot: u64, name: &str) -> Config {
+    pub fn config(&self, member_id: MemberId, cluster_id: u64, boot: u64, name: &str) -> Config {
         let mut config = Config::new(member_id, cluster_id, boot, self.seed);
         config.name = name.to_owned();
         config.client_urls = vec![format!("http://{name}:2379")];

@@ -9,7 +9,7 @@
 //! a chain of five. No relay of one hop could serve them.
 
 use cairn_core::node::Role;
-use cairn_core::types::MemberId;
+use cairn_core::types::{MemberId, Term};
 
 use crate::cluster::Cluster;
 use crate::options::Options;
@@ -43,7 +43,7 @@ pub(super) fn must_serve(cluster: &Cluster, voters: &[MemberId]) -> Vec<MemberId
 }
 
 /// Returns whether a healthy leader of `term` is connected with a majority, so that no election is needed.
-pub(super) fn has_working_leader(cluster: &Cluster, voters: &[MemberId], term: u64) -> bool {
+pub(super) fn has_working_leader(cluster: &Cluster, voters: &[MemberId], term: Term) -> bool {
     voters.iter().any(|&id| {
         let progress = cluster.members.process(id).map(|process| process.node.progress());
         progress.is_some_and(|progress| progress.role == Role::Leader && progress.term == term)

@@ -9,7 +9,7 @@ use cairn_checkers::Violation;
 use cairn_core::api::{DeleteRangeRequest, Request};
 use cairn_core::capability::Capability;
 use cairn_core::rng::Rng;
-use cairn_core::types::MemberId;
+use cairn_core::types::{MemberId, Term};
 
 use super::{Simulation, availability};
 use crate::coverage::Point;
@@ -57,7 +57,7 @@ struct Promise {
     start: u64,
     members: Vec<MemberId>,
     /// The highest term at the start.
-    term: u64,
+    term: Term,
     needs_election: bool,
 }
 
@@ -139,9 +139,9 @@ fn stable_voters(sim: &Simulation) -> Option<(MemberId, Vec<MemberId>)> {
     is_stable.then_some((status.member_id, voters))
 }
 
-fn highest_term(sim: &Simulation) -> u64 {
+fn highest_term(sim: &Simulation) -> Term {
     let processes = sim.cluster.members.current().filter_map(|member| member.process.as_ref());
-    processes.map(|process| process.node.progress().term).max().unwrap_or(0)
+    processes.map(|process| process.node.progress().term).max().unwrap_or(Term::ZERO)
 }
 
 fn ttl_seconds(sim: &Simulation) -> u64 {
@@ -158,7 +158,7 @@ impl Promise {
 
     /// Returns the time by which a write must succeed. Only the start of a stage allows for an election.
     fn deadline(&self, sim: &Simulation, write: &Write) -> u64 {
-        let (options, terms) = (&sim.world.options, highest_term(sim).saturating_sub(self.term));
+        let (options, terms) = (&sim.world.options, highest_term(sim).0.saturating_sub(self.term.0));
         // An election begins when the leader steps down, some time before the term changes.
         let has_election = self.needs_election || terms > 0 || sim.cluster.members.leader().is_none();
         let election = if has_election { availability::election_bound(options, terms) } else { 0 };

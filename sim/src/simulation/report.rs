@@ -82,8 +82,8 @@ pub(super) fn verdicts(sim: &Simulation) -> Vec<Verdict> {
     let entries = sim.checks.raft.commit_index();
     let rows = [
         (Rule::ElectionSafety.name(), sim.checks.raft.elections(), "leaders"),
-        (Rule::StateMachineSafety.name(), entries, "log entries"),
-        (Rule::AppliedState.name(), entries, "log entries"),
+        (Rule::StateMachineSafety.name(), entries.0, "log entries"),
+        (Rule::AppliedState.name(), entries.0, "log entries"),
         (Rule::Linearizability.name(), sim.checks.responses_checked(), "responses, on arrival"),
         ("watch", sim.watchers.events, "events"),
         (lease::RULE, sim.checks.leases.count() as u64, "leases"),

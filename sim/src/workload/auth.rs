@@ -12,7 +12,7 @@ use cairn_core::api::{
     RequestOp, ResponseBody, Secret, TxnRequest,
 };
 use cairn_core::error::Error;
-use cairn_core::types::KeyRange;
+use cairn_core::types::{Index, KeyRange};
 
 use super::identity::{Identity, ROOT};
 use super::script::{Completion, Script, ScriptHistory};
@@ -250,7 +250,7 @@ impl Script for User {
             (Login::Checked(..), Ok(response)) => match &response.body {
                 ResponseBody::Auth(AuthResponse::Token(token)) => {
                     let index = token.0.rsplit_once('.').and_then(|(_, index)| index.parse().ok());
-                    Login::As(Identity::Token(self.name, index.unwrap_or(0)))
+                    Login::As(Identity::Token(self.name, index.map_or(Index::ZERO, Index)))
                 }
                 _ => Login::Out,
             },

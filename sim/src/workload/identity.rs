@@ -1,6 +1,7 @@
 //! The credentials of a client.
 
 use cairn_core::caller::Caller;
+use cairn_core::types::Index;
 
 use crate::model::auth::Auth;
 
@@ -20,7 +21,7 @@ pub enum Identity {
     /// A user with a client certificate.
     Certificate(&'static str),
     /// A user with the token that the entry at this index issued.
-    Token(&'static str, u64),
+    Token(&'static str, Index),
 }
 
 impl Identity {

@@ -20,6 +20,7 @@ pub mod watch;
 use bytes::Bytes;
 use cairn_core::api::{AlarmAction, AlarmKind, AlarmRequest, Request};
 use cairn_core::rng::Rng;
+use cairn_core::types::MemberId;
 
 use self::append::Append;
 use self::cas::Cas;
@@ -46,7 +47,7 @@ pub struct Generator<'a> {
     /// Recently granted leases.
     pub leases: &'a [i64],
     /// A random member, for requests that name a member.
-    pub member: u64,
+    pub member: MemberId,
     /// The wall-clock time in nanoseconds.
     pub unix: i64,
 }

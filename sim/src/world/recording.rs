@@ -80,10 +80,10 @@ impl RecordedData {
     /// Adds a mark for a node's event, if the report shows that kind of event.
     pub(crate) fn mark_event(&mut self, at: u64, member: u64, event: &NodeEvent) {
         let (kind, value) = match event {
-            NodeEvent::BecameLeader { term } => (Kind::Leader, *term),
-            NodeEvent::BecameFollower { term } => (Kind::Follower, *term),
-            NodeEvent::BecameCandidate { term } => (Kind::Candidate, *term),
-            NodeEvent::SnapshotInstalled { index } => (Kind::Note, *index),
+            NodeEvent::BecameLeader { term } => (Kind::Leader, term.0),
+            NodeEvent::BecameFollower { term } => (Kind::Follower, term.0),
+            NodeEvent::BecameCandidate { term } => (Kind::Candidate, term.0),
+            NodeEvent::SnapshotInstalled { index } => (Kind::Note, index.0),
             NodeEvent::CompactionFinished { revision } => (Kind::Note, revision.unsigned_abs()),
             _ => return,
         };

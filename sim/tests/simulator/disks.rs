@@ -5,6 +5,7 @@ use cairn_core::backend::mem::MemBackend;
 use cairn_core::backend::{Batch, Table};
 use cairn_core::disk::{Disk, DiskFile};
 use cairn_core::rng::Rng;
+use cairn_core::types::{Index, MemberId, Term};
 use cairn_core::wal::{Append, HardState, LogEntry, Metadata, Recovered, Wal, WalOptions};
 use cairn_sim::disk::{Directory, Engine, SimDisk, Store, WalDir};
 use cairn_sim::fault::Fault;
@@ -14,8 +15,8 @@ const ENGINE: Engine = Engine::Tree { cache_bytes: 0 };
 
 fn append(index: u64) -> Append {
     let data = vec![index as u8; 100 + (index as usize * 37) % 900];
-    let entry = LogEntry { term: 1, index, data: data.into(), ..LogEntry::default() };
-    let hard_state = HardState { term: 1, vote: 2, commit: index - 1 };
+    let entry = LogEntry { term: Term(1), index: Index(index), data: data.into(), ..LogEntry::default() };
+    let hard_state = HardState { term: Term(1), vote: MemberId(2), commit: Index(index - 1) };
     Append { entries: vec![entry], hard_state: Some(hard_state), ..Append::default() }
 }
 
@@ -199,7 +200,7 @@ fn the_log_detects_all_damage() {
                 Ok(found) => {
                     let expected: Vec<LogEntry> = (1..=40).flat_map(|index| append(index).entries).collect();
                     // Only a comparison with the database can detect missing segments at the front.
-                    let start = found.log_start.index as usize;
+                    let start = found.log_start.index.0 as usize;
                     assert_eq!(found.entries.len(), expected[start..].len(), "{fault:?} {seed}");
                     for (entry, expected) in found.entries.iter().zip(&expected[start..]) {
                         let damaged = found.damaged.iter().any(|damaged| damaged.id.index == expected.index);

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Starts a member without data, as a founder (`--initial-cluster-state=new`) or as a member that joins.
-fn start_empty(cluster: &mut TestCluster, id: u64, as_founder: bool) {
+fn start_empty(cluster: &mut TestCluster, id: MemberId, as_founder: bool) {
     let backend = Arc::new(MemBackend::new());
     let log = if as_founder { bootstrap(&cluster.membership, &*backend).into() } else { MemLog::default() };
     cluster.messages.clear();
@@ -71,7 +71,7 @@ fn a_new_member_does_not_publish_before_its_snapshot_arrives() {
 const FOUNDER_WAIT: Duration = Duration::from_millis(500);
 
 /// Returns a cluster that grew from one member to three, and that member, which has just restarted without its data.
-fn grown_with_wiped_founder(configure: fn(&mut Config)) -> (TestCluster, u64) {
+fn grown_with_wiped_founder(configure: fn(&mut Config)) -> (TestCluster, MemberId) {
     let mut cluster = TestCluster::new(1, configure);
     cluster.run(Duration::from_secs(1));
     let founder = cluster.ids()[0];

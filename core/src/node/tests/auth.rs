@@ -34,7 +34,7 @@ fn put(key: &str) -> Request {
 impl TestCluster {
     /// Enables authentication with two users: `root`, and `ann`, who may write the range from `a` to `b`.
     /// Returns the leader.
-    fn enable_auth(&mut self) -> u64 {
+    fn enable_auth(&mut self) -> MemberId {
         self.run(Duration::from_secs(3));
         let leader = self.leader().unwrap();
         self.announce_features();

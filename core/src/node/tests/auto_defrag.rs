@@ -6,7 +6,7 @@ use crate::node::AutoDefrag;
 
 const MIB: u64 = 1 << 20;
 
-fn cluster() -> (TestCluster, u64, u64) {
+fn cluster() -> (TestCluster, MemberId, MemberId) {
     let (mut cluster, leader, follower) = TestCluster::settled(3, |config| {
         config.auto_defrag = Some(AutoDefrag::default());
         config.quota_bytes = Some(1000 * MIB);
@@ -17,11 +17,11 @@ fn cluster() -> (TestCluster, u64, u64) {
 }
 
 /// Overrides a member's size until its next flush, because the in-memory backend has no free space.
-fn set_size(cluster: &mut TestCluster, id: u64, total_mib: u64, in_use_mib: u64) {
+fn set_size(cluster: &mut TestCluster, id: MemberId, total_mib: u64, in_use_mib: u64) {
     cluster.member(id).node.size = Size { total: total_mib * MIB, in_use: in_use_mib * MIB };
 }
 
-fn started(cluster: &TestCluster) -> Vec<u64> {
+fn started(cluster: &TestCluster) -> Vec<MemberId> {
     let events = cluster.events.iter();
     events
         .filter(|(_, event)| matches!(event, NodeEvent::AutoDefragStarted { .. }))
@@ -29,7 +29,7 @@ fn started(cluster: &TestCluster) -> Vec<u64> {
         .collect()
 }
 
-fn raise_no_space(cluster: &mut TestCluster, at: u64, member_id: u64) {
+fn raise_no_space(cluster: &mut TestCluster, at: MemberId, member_id: MemberId) {
     let (action, alarm) = (AlarmAction::Activate, Some(AlarmKind::NoSpace));
     cluster.call(at, Request::Alarm(AlarmRequest { action, member_id, alarm })).unwrap();
     cluster.run(Duration::from_secs(1));
@@ -89,7 +89,7 @@ fn nospace_is_cleared_when_the_last_member_has_room() {
 #[test]
 fn the_fence_of_a_migration_is_not_cleared() {
     let (mut cluster, leader, _) = cluster();
-    raise_no_space(&mut cluster, leader, 0x1234);
+    raise_no_space(&mut cluster, leader, MemberId(0x1234));
     cluster.run(Duration::from_secs(20));
     assert_eq!(cluster.put(leader, "a", "1"), Err(Error::NoSpace));
 }

@@ -42,7 +42,7 @@ fn value(number: usize) -> String {
 }
 
 /// Returns each member's files after the writes, and the first member's files halfway through them.
-fn write(size: usize, is_killed: bool) -> (BTreeMap<u64, MemDisk>, MemDisk) {
+fn write(size: usize, is_killed: bool) -> (BTreeMap<MemberId, MemDisk>, MemDisk) {
     let mut cluster = RealCluster::stopped(size, |_| {});
     let disks: BTreeMap<_, _> =
         cluster.membership.members().map(|member| (member.id, MemDisk::new())).collect();
@@ -103,7 +103,7 @@ fn damage(disk: &MemDisk, earlier: &MemDisk, name: &str, kind: Kind, range: Rang
 }
 
 /// Starts a member as the server does once the scrub has run. Returns the reason if the only member cannot serve.
-fn start(cluster: &mut RealCluster, id: u64, disk: &MemDisk) -> Result<(), String> {
+fn start(cluster: &mut RealCluster, id: MemberId, disk: &MemDisk) -> Result<(), String> {
     let open =
         |disk: MemDisk| TreeBackend::open(disk.open(DATABASE).unwrap(), TreeOptions::default()).map(Arc::new);
     let database = || open(disk.duplicate()).ok().map(|backend| backend as Arc<dyn Backend>);
@@ -127,7 +127,7 @@ fn start(cluster: &mut RealCluster, id: u64, disk: &MemDisk) -> Result<(), Strin
     Ok(())
 }
 
-fn assert_serves_everything(cluster: &mut RealCluster, id: u64, case: &str) {
+fn assert_serves_everything(cluster: &mut RealCluster, id: MemberId, case: &str) {
     let all = RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() };
     let read = (0..30).find_map(|_| {
         cluster.step(Duration::from_millis(100));

@@ -7,7 +7,7 @@ use crate::node::peer_message::PeerMessage;
 
 /// Returns a cluster in which only the leader and a lagging, isolated follower are up. The leader has restarted
 /// without its database and its membership, with the log that `edit` leaves. Also returns the leader's ID.
-fn damaged_beside_lagging_peer(edit: fn(&mut Recovered)) -> (TestCluster, u64) {
+fn damaged_beside_lagging_peer(edit: fn(&mut Recovered)) -> (TestCluster, MemberId) {
     let mut cluster = TestCluster::new(3, |_| {});
     cluster.run(Duration::from_secs(4));
     let (id, lagging) = (cluster.leader().unwrap(), cluster.follower());
@@ -90,7 +90,7 @@ fn the_state_of_a_removed_member_is_not_fetched() {
 }
 
 /// Restarts a member with its log, but without its database.
-fn lose_database(cluster: &mut TestCluster, id: u64) {
+fn lose_database(cluster: &mut TestCluster, id: MemberId) {
     let log = cluster.members.remove(&id).unwrap().log;
     let mut config = Config::new(id, cluster.membership.id(), 1000, cluster.seed);
     let members = cluster.membership.members().cloned().collect();
@@ -100,7 +100,7 @@ fn lose_database(cluster: &mut TestCluster, id: u64) {
     cluster.drain(id);
 }
 
-fn senders_of_states(cluster: &TestCluster) -> Vec<u64> {
+fn senders_of_states(cluster: &TestCluster) -> Vec<MemberId> {
     let sent = cluster.events.iter().filter(|(_, event)| matches!(event, NodeEvent::SnapshotSending { .. }));
     sent.map(|(id, _)| *id).collect()
 }
@@ -119,7 +119,7 @@ fn the_initial_state_of_a_wiped_peer_is_neither_offered_nor_installed() {
     assert!(senders_of_states(&cluster).is_empty());
 
     // An older release offers that state, and then gets this request.
-    let message = PeerMessage::RepairState { index: 1 }.encode();
+    let message = PeerMessage::RepairState { index: Index(1) }.encode();
     cluster.input(wiped, Input::Peer { from: damaged, message });
     assert_eq!(senders_of_states(&cluster), [wiped]);
     assert!(cluster.members[&damaged].node.lacks_state());
@@ -158,7 +158,7 @@ fn a_peer_that_offers_but_never_sends_is_passed_over() {
     cluster.run(Duration::from_secs(1));
     cluster.faults.cut.clear();
     // The first peer takes every request for a repetition.
-    cluster.member(first).node.handle_repair_state(damaged, 1);
+    cluster.member(first).node.handle_repair_state(damaged, Index(1));
     while cluster.member(first).node.poll().is_some() {}
     cluster.faults.drop_messages = None;
     cluster.run(Duration::from_secs(12));

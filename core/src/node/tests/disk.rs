@@ -36,7 +36,7 @@ fn the_last_member_waits_for_its_disk_before_it_becomes_leader() {
     }
 }
 
-fn fill_disk(cluster: &mut TestCluster, id: u64) {
+fn fill_disk(cluster: &mut TestCluster, id: MemberId) {
     cluster.input(id, Input::StorageFull);
     cluster.run(Duration::from_millis(500));
 }

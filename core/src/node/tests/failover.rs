@@ -3,7 +3,7 @@
 use super::*;
 
 /// Returns a cluster that has committed a write, and its leader.
-fn settled(size: usize) -> (TestCluster, u64) {
+fn settled(size: usize) -> (TestCluster, MemberId) {
     let mut cluster = TestCluster::new(size, |_| {});
     cluster.run(Duration::from_secs(4));
     let leader = cluster.leader().unwrap();
@@ -22,7 +22,7 @@ fn a_leader_that_exited_is_replaced_long_before_the_election_timeout() {
         }
         cluster.run(Duration::from_millis(60) * (size as u32 - 2));
         let new = cluster.leader().expect("a leader well within the election timeout of a second");
-        assert_eq!(cluster.members[&new].node.status().term, term + 1, "only one member campaigned");
+        assert_eq!(cluster.members[&new].node.status().term, term.next(), "only one member campaigned");
         cluster.put(new, "a", "2").unwrap();
     }
 }
@@ -90,7 +90,7 @@ fn candidates_that_split_the_votes_do_not_wait_for_the_election_timeout() {
         }
         cluster.run(Duration::from_millis(300));
         let new = cluster.leader().expect("a leader well within the election timeout of a second");
-        assert_eq!(cluster.members[&new].node.status().term, term + 2);
+        assert_eq!(cluster.members[&new].node.status().term, term.next().next());
     }
 }
 

@@ -7,16 +7,16 @@ fn enable() -> Request {
     Request::EnableFeature(Feature::V2)
 }
 
-fn announce(cluster: &mut TestCluster, to: u64, from: u64, features: &[Feature]) {
+fn announce(cluster: &mut TestCluster, to: MemberId, from: MemberId, features: &[Feature]) {
     let features = features.iter().copied().collect();
     cluster.input(to, Input::PeerAnnounced { peer: from, features });
 }
 
-fn uses(cluster: &TestCluster, id: u64) -> bool {
+fn uses(cluster: &TestCluster, id: MemberId) -> bool {
     cluster.members[&id].node.feature_enabled(Feature::V2)
 }
 
-fn format_of_last_entry(cluster: &TestCluster, id: u64) -> u8 {
+fn format_of_last_entry(cluster: &TestCluster, id: MemberId) -> u8 {
     cluster.members[&id].log.entries.iter().rfind(|entry| !entry.data.is_empty()).unwrap().data[0]
 }
 

@@ -3,11 +3,12 @@
 use super::*;
 use crate::command::{Command, CommandId, MemberChange, Op};
 use crate::node::force_new_cluster;
+use crate::types::Index;
 use crate::wal::EntryKind;
 
 impl TestCluster {
     /// Restarts a member as a cluster of its own. Returns the number of entries that this appended to its log.
-    fn force(&mut self, id: u64) -> Result<usize, Fatal> {
+    fn force(&mut self, id: MemberId) -> Result<usize, Fatal> {
         let Driver { mut log, backend, .. } = self.members.remove(&id).unwrap();
         let ids = Metadata { cluster_id: self.membership.id(), member_id: id };
         let mut recovered = log.recovered();
@@ -19,7 +20,7 @@ impl TestCluster {
     }
 }
 
-fn ids(cluster: &TestCluster, at: u64) -> Vec<u64> {
+fn ids(cluster: &TestCluster, at: MemberId) -> Vec<MemberId> {
     cluster.members[&at].node.status().members.iter().map(|member| member.id).collect()
 }
 
@@ -32,7 +33,7 @@ fn write_keys(cluster: &mut TestCluster) {
 }
 
 /// Destroys every other member, including its disk.
-fn lose_all_but(cluster: &mut TestCluster, survivor: u64) {
+fn lose_all_but(cluster: &mut TestCluster, survivor: MemberId) {
     cluster.members.retain(|id, _| *id == survivor);
     cluster.messages.clear();
 }
@@ -45,7 +46,7 @@ fn the_last_member_continues_with_all_data() {
         write_keys(&mut cluster);
         cluster.run(Duration::from_secs(idle_seconds));
         let survivor = if leads { cluster.leader().unwrap() } else { cluster.follower() };
-        let lost: Vec<u64> = ids(&cluster, survivor).into_iter().filter(|id| *id != survivor).collect();
+        let lost: Vec<MemberId> = ids(&cluster, survivor).into_iter().filter(|id| *id != survivor).collect();
         lose_all_but(&mut cluster, survivor);
 
         assert_eq!(cluster.force(survivor).unwrap(), 2);
@@ -119,7 +120,9 @@ fn an_uncommitted_removal_of_the_survivor_is_dropped() {
     lose_all_but(&mut cluster, survivor);
     let log = &mut cluster.member(survivor).log;
     let last = log.entries.last().unwrap().clone();
-    for (index, change) in (last.index + 1..).zip([Some(MemberChange::Remove(survivor)), None]) {
+    for (index, change) in
+        last.index.next().through(Index::MAX).zip([Some(MemberChange::Remove(survivor)), None])
+    {
         let op = change.map_or(Op::LeaseRevoke { id: 1 }, Op::Member);
         let data = Command { id: CommandId::default(), caller: Caller::Internal, op }.encode().into();
         log.entries.push(LogEntry { index, term: last.term, kind: EntryKind::ConfChange, data });

@@ -4,7 +4,7 @@ use super::*;
 use crate::api::DeleteRangeRequest;
 
 /// Returns a single member whose only key was deleted at revision 5 and written again at revision 6.
-fn with_deletion() -> (TestCluster, u64) {
+fn with_deletion() -> (TestCluster, MemberId) {
     let (mut cluster, id) = TestCluster::single(|_| {});
     for value in ["1", "2", "3"] {
         cluster.put(id, "k", value).unwrap();

@@ -75,12 +75,12 @@ fn the_status_reports_a_lost_leader_for_one_more_election_timeout() {
     cluster.member(follower).node.consensus.campaign();
     cluster.input(follower, Input::Wakeup);
     let status = |cluster: &TestCluster| cluster.members[&follower].node.status().leader;
-    assert_eq!((cluster.members[&follower].node.leader, status(&cluster)), (0, leader));
+    assert_eq!((cluster.members[&follower].node.leader, status(&cluster)), (MemberId::NONE, leader));
     cluster.faults.isolated.extend(cluster.others(follower));
     cluster.run(Duration::from_millis(900));
     assert_eq!(status(&cluster), leader);
     cluster.run(Duration::from_millis(200));
-    assert_eq!(status(&cluster), 0, "no new leader was elected");
+    assert_eq!(status(&cluster), MemberId::NONE, "no new leader was elected");
 }
 
 #[test]
@@ -103,7 +103,9 @@ fn an_unconfirmed_read_is_counted_as_failed() {
 
 /// Returns a cluster of three in which `break_member` has been applied to a follower, with the leader, the healthy follower
 /// and the broken one. The broken member stays connected.
-fn with_broken_follower(break_member: fn(&mut TestCluster, u64)) -> (TestCluster, u64, u64, u64) {
+fn with_broken_follower(
+    break_member: fn(&mut TestCluster, MemberId),
+) -> (TestCluster, MemberId, MemberId, MemberId) {
     let (mut cluster, leader, broken) = TestCluster::settled(3, |_| {});
     let healthy = cluster.others(leader).into_iter().find(|id| *id != broken).unwrap();
     break_member(&mut cluster, broken);
@@ -113,7 +115,7 @@ fn with_broken_follower(break_member: fn(&mut TestCluster, u64)) -> (TestCluster
 }
 
 /// Restarts a member with a damaged entry whose repair never finishes.
-fn start_endless_repair(cluster: &mut TestCluster, id: u64) {
+fn start_endless_repair(cluster: &mut TestCluster, id: MemberId) {
     cluster.faults.drop_messages = Some(|message| {
         matches!(
             PeerMessage::decode(message),
@@ -125,7 +127,7 @@ fn start_endless_repair(cluster: &mut TestCluster, id: u64) {
     cluster.start(id, log, cluster.initial_backend());
 }
 
-fn hang_log(cluster: &mut TestCluster, id: u64) {
+fn hang_log(cluster: &mut TestCluster, id: MemberId) {
     cluster.stall(id, Task::Append);
 }
 

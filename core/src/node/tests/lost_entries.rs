@@ -4,7 +4,7 @@ use super::*;
 use crate::node::snapshot::recover_log;
 
 /// Restarts a member as a rebuilt log leaves it: without its unflushed entries, and in the next term.
-fn lose_entries(cluster: &mut TestCluster, id: u64, promises: bool) {
+fn lose_entries(cluster: &mut TestCluster, id: MemberId, promises: bool) {
     let Driver { mut log, backend, .. } = cluster.members.remove(&id).unwrap();
     let applied = crate::state::stored_position(backend.clone()).unwrap();
     let last = log.recovered().last();
@@ -12,7 +12,8 @@ fn lose_entries(cluster: &mut TestCluster, id: u64, promises: bool) {
     log.entries.retain(|entry| entry.index <= applied.index);
     log.hard_state.commit = applied.index;
     if promises {
-        (log.hard_state.term, log.hard_state.vote, log.promised) = (log.hard_state.term + 1, 0, Some(last));
+        (log.hard_state.term, log.hard_state.vote, log.promised) =
+            (log.hard_state.term.next(), MemberId::NONE, Some(last));
     }
     cluster.messages.clear();
     cluster.start(id, log, backend);
@@ -53,9 +54,9 @@ fn a_rolled_back_member_stops_with_advice_when_its_leader_counts_on_lost_entries
 
 #[test]
 fn only_a_promise_explains_a_database_that_is_ahead_of_the_log() {
-    let applied = LogStart { index: 50, term: 7 };
+    let applied = LogStart { index: Index(50), term: Term(7) };
     let log = |promised| Recovered { promised, records_snapshots: true, ..Recovered::default() };
-    for promised in [None, Some(LogStart { index: 49, term: 7 })] {
+    for promised in [None, Some(LogStart { index: Index(49), term: Term(7) })] {
         let text = recover_log(log(promised), applied).unwrap_err().message;
         assert!(text.contains("no snapshot explains") && text.contains("cairnctl salvage"), "{text}");
     }

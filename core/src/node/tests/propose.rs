@@ -4,14 +4,15 @@ use super::*;
 use crate::api::{V2Op, V2Request};
 use crate::command::{Command, CommandId};
 use crate::node::peer_message::{PeerMessage, Refusal};
+use crate::types::Term;
 use crate::v2;
 
-fn settled(configure: fn(&mut Config)) -> (TestCluster, u64, u64) {
+fn settled(configure: fn(&mut Config)) -> (TestCluster, MemberId, MemberId) {
     TestCluster::settled(3, configure)
 }
 
 /// Returns how often a key was written.
-fn version(cluster: &mut TestCluster, at: u64, key: &str) -> i64 {
+fn version(cluster: &mut TestCluster, at: MemberId, key: &str) -> i64 {
     match cluster.call(at, get(key)) {
         Ok(ResponseBody::Range(range)) => range.kvs.first().map_or(0, |kv| kv.version),
         other => panic!("{other:?}"),
@@ -19,7 +20,7 @@ fn version(cluster: &mut TestCluster, at: u64, key: &str) -> i64 {
 }
 
 /// Delivers the queued messages from one member to another, and drops all other messages.
-fn deliver_only(cluster: &mut TestCluster, from: u64, to: u64) {
+fn deliver_only(cluster: &mut TestCluster, from: MemberId, to: MemberId) {
     for message in take(cluster, from, to) {
         cluster.input(to, Input::Peer { from, message });
     }
@@ -109,13 +110,13 @@ fn a_write_that_a_snapshot_may_contain_times_out_instead_of_being_retried() {
 }
 
 /// Starts a leadership transfer to a member that is up to date.
-fn transfer(cluster: &mut TestCluster, from: u64, to: u64) {
+fn transfer(cluster: &mut TestCluster, from: MemberId, to: MemberId) {
     cluster.member(from).node.consensus.transfer_leader(to);
     cluster.input(from, Input::Wakeup);
 }
 
 /// Returns the commands that occur more than once in a member's log.
-fn duplicate_commands(cluster: &TestCluster, at: u64) -> Vec<CommandId> {
+fn duplicate_commands(cluster: &TestCluster, at: MemberId) -> Vec<CommandId> {
     let mut seen = BTreeSet::new();
     let entries = cluster.members[&at].log.entries.iter().filter(|entry| !entry.data.is_empty());
     let ids = entries.map(|entry| Command::decode(&entry.data).unwrap().id);
@@ -151,13 +152,13 @@ fn a_queued_membership_change_is_dropped_when_leadership_is_lost() {
 }
 
 /// Takes the queued messages from one member to another, and drops all other messages.
-fn take(cluster: &mut TestCluster, from: u64, to: u64) -> Vec<Bytes> {
+fn take(cluster: &mut TestCluster, from: MemberId, to: MemberId) -> Vec<Bytes> {
     let messages = std::mem::take(&mut cluster.messages);
     messages.into_iter().filter(|(a, b, _)| (*a, *b) == (from, to)).map(|(_, _, message)| message).collect()
 }
 
 /// Returns the leader's term from each forwarded proposal among `messages`.
-fn proposal_terms(messages: &[Bytes]) -> Vec<u64> {
+fn proposal_terms(messages: &[Bytes]) -> Vec<Term> {
     let term = |message: &Bytes| match PeerMessage::decode(message) {
         Some(PeerMessage::Propose { term, .. }) => Some(term),
         _ => None,
@@ -165,7 +166,7 @@ fn proposal_terms(messages: &[Bytes]) -> Vec<u64> {
     messages.iter().filter_map(term).collect()
 }
 
-fn refused(cluster: &TestCluster, term: u64, at: u64, seq: u64, refusal: Refusal) -> Bytes {
+fn refused(cluster: &TestCluster, term: Term, at: MemberId, seq: u64, refusal: Refusal) -> Bytes {
     let id = cluster.members[&at].node.command_id(seq);
     PeerMessage::ProposeRefused { term, id, refusal }.encode()
 }
@@ -176,14 +177,10 @@ fn a_refusal_from_an_earlier_term_causes_no_retry() {
     let term = cluster.members[&leader].node.status().term;
     let id = cluster.submit(follower, put("a", "1"));
     assert_eq!(proposal_terms(&take(&mut cluster, follower, leader)), [term]);
-    for (earlier, again) in [(term - 1, vec![]), (term, vec![term])] {
+    for (earlier, again) in [(Term(term.0 - 1), vec![]), (term, vec![term])] {
         let message = refused(&cluster, earlier, follower, id, Refusal::NotLeader);
         cluster.input(follower, Input::Peer { from: leader, message });
-        assert_eq!(
-            proposal_terms(&take(&mut cluster, follower, leader)),
-            [0; 0],
-            "the retry is not immediate"
-        );
+        assert_eq!(proposal_terms(&take(&mut cluster, follower, leader)), [], "the retry is not immediate");
         cluster.now = cluster.now + Duration::from_millis(100);
         cluster.input(follower, Input::Wakeup);
         assert_eq!(proposal_terms(&take(&mut cluster, follower, leader)), again);
@@ -212,8 +209,8 @@ fn a_refused_proposal_goes_to_the_next_leader_only_if_the_refusal_is_definite() 
         let node = &mut cluster.member(follower).node;
         node.handle(now, Input::Peer { from: leader, message });
         cluster.input(follower, Input::Peer { from: other, message: heartbeat });
-        assert_eq!(cluster.members[&follower].node.status().term, term + 1);
-        let expected = if refusal == Refusal::NotLeader { vec![term + 1] } else { vec![] };
+        assert_eq!(cluster.members[&follower].node.status().term, term.next());
+        let expected = if refusal == Refusal::NotLeader { vec![term.next()] } else { vec![] };
         assert_eq!(proposal_terms(&take(&mut cluster, follower, other)), expected);
     }
 }
@@ -245,7 +242,7 @@ fn duplicate_refusals_cause_only_one_retry() {
     for _ in 0..3 {
         let message = refused(&cluster, term, follower, id, Refusal::NotNow);
         cluster.input(follower, Input::Peer { from: leader, message });
-        assert_eq!(proposal_terms(&take(&mut cluster, follower, leader)), [0; 0]);
+        assert_eq!(proposal_terms(&take(&mut cluster, follower, leader)), []);
     }
     cluster.now = cluster.now + Duration::from_millis(100);
     cluster.input(follower, Input::Wakeup);
@@ -278,7 +275,7 @@ fn an_old_duplicate_of_a_proposal_is_recognized_after_a_refusal() {
     let (mut cluster, leader, follower) = settled(|config| config.proposals_remembered = 20);
     let other = cluster.members.keys().copied().find(|id| ![leader, follower].contains(id)).unwrap();
     cluster.submit(follower, put("a", "1"));
-    let sent = |(from, to, _): &&(u64, u64, Bytes)| (*from, *to) == (follower, leader);
+    let sent = |(from, to, _): &&(MemberId, MemberId, Bytes)| (*from, *to) == (follower, leader);
     let copy = cluster.messages.iter().find(sent).unwrap().2.clone();
     cluster.deliver();
     for number in 0..30 {

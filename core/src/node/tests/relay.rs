@@ -7,7 +7,7 @@ use crate::node::required_capability;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns a settled cluster whose members can relay, its leader and its followers.
-fn relaying(size: usize, configure: fn(&mut Config)) -> (TestCluster, u64, Vec<u64>) {
+fn relaying(size: usize, configure: fn(&mut Config)) -> (TestCluster, MemberId, Vec<MemberId>) {
     let (mut cluster, leader, _) = TestCluster::settled(size, configure);
     cluster.announce_capabilities();
     cluster.run(3 * SECOND);
@@ -16,11 +16,11 @@ fn relaying(size: usize, configure: fn(&mut Config)) -> (TestCluster, u64, Vec<u
     (cluster, leader, followers)
 }
 
-fn cut(cluster: &mut TestCluster, one: u64, other: u64) {
+fn cut(cluster: &mut TestCluster, one: MemberId, other: MemberId) {
     cluster.faults.cut.extend([(one, other), (other, one)]);
 }
 
-fn relay(cluster: &TestCluster, from: u64, to: u64) -> Option<u64> {
+fn relay(cluster: &TestCluster, from: MemberId, to: MemberId) -> Option<MemberId> {
     cluster.members[&from].node.status().relays.get(&to).copied()
 }
 

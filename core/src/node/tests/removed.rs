@@ -145,7 +145,12 @@ fn a_learner_notifies_a_last_voter_that_no_longer_leads() {
     cluster.run(Duration::from_secs(3));
     cluster.members.remove(&leader);
     let node = &mut cluster.member(learner).node;
-    node.consensus.step(RaftMessage::commit_notice(follower, learner, node.term + 1, node.state.applied()));
+    node.consensus.step(RaftMessage::commit_notice(
+        follower,
+        learner,
+        node.term.next(),
+        node.state.applied(),
+    ));
     cluster.input(learner, Input::Wakeup);
     assert_eq!(cluster.members[&learner].node.status().leader, follower);
     cluster.faults.isolated.clear();
@@ -155,7 +160,7 @@ fn a_learner_notifies_a_last_voter_that_no_longer_leads() {
 
 /// Makes the leader of two voters apply its own removal, without notifying the follower of the commit.
 /// Returns the leader and the follower.
-fn removed_leader(cluster: &mut TestCluster) -> (u64, u64) {
+fn removed_leader(cluster: &mut TestCluster) -> (MemberId, MemberId) {
     cluster.run(Duration::from_secs(6));
     let follower = cluster.follower();
     let leader = *cluster.members.keys().find(|id| **id != follower).expect("there are two");
@@ -170,7 +175,7 @@ fn removed_leader(cluster: &mut TestCluster) -> (u64, u64) {
 }
 
 impl TestCluster {
-    fn has_stopped(&self, id: u64) -> bool {
+    fn has_stopped(&self, id: MemberId) -> bool {
         self.events.contains(&(id, NodeEvent::RemovedSelf))
     }
 }
@@ -218,7 +223,7 @@ fn a_leader_that_removed_itself_and_restarted_notifies_a_follower_in_a_later_ter
     cluster.faults.isolated.insert(leader);
     cluster.restart(leader);
     let node = &mut cluster.member(follower).node;
-    node.consensus.step(RaftMessage::vote_refusal(leader, follower, node.term + 1));
+    node.consensus.step(RaftMessage::vote_refusal(leader, follower, node.term.next()));
     cluster.input(follower, Input::Wakeup);
     cluster.run(Duration::from_secs(3));
     cluster.faults.isolated.clear();
@@ -266,7 +271,7 @@ fn a_removed_member_stays_until_the_new_leader_knows_of_the_removal() {
     cluster.deliver();
     let node = &mut cluster.member(removed).node;
     assert!(node.status().committed > last && !node.removed);
-    let heartbeat = RaftMessage::commit_notice(other, removed, node.term + 1, node.state.applied());
+    let heartbeat = RaftMessage::commit_notice(other, removed, node.term.next(), node.state.applied());
     node.consensus.step(heartbeat);
     cluster.faults.isolated.insert(other);
     cluster.input(removed, Input::Wakeup);

@@ -7,7 +7,7 @@ const RENEW: Request = Request::LeaseKeepAlive { id: 7 };
 const RENEWED: ResponseBody = ResponseBody::LeaseKeepAlive { id: 7, ttl: 30 };
 
 /// Returns a cluster with a lease that is checkpointed every second, its leader and a follower.
-fn with_lease(configure: fn(&mut Config)) -> (TestCluster, u64, u64) {
+fn with_lease(configure: fn(&mut Config)) -> (TestCluster, MemberId, MemberId) {
     let (mut cluster, leader, follower) = TestCluster::settled(3, configure);
     cluster.call(leader, Request::LeaseGrant { id: 7, ttl: 30 }).unwrap();
     (cluster, leader, follower)
@@ -50,7 +50,7 @@ fn a_renewal_that_waits_during_a_transfer_fails_when_leadership_is_lost() {
 }
 
 /// Delivers messages until the leader has appended an entry, and drops the remaining messages.
-fn deliver_until_appended(cluster: &mut TestCluster, leader: u64) {
+fn deliver_until_appended(cluster: &mut TestCluster, leader: MemberId) {
     let before = cluster.members[&leader].log.entries.len();
     while cluster.members[&leader].log.entries.len() == before {
         assert!(cluster.deliver_next(), "the leader appends an entry");
@@ -122,7 +122,7 @@ fn a_checkpoint_does_not_shorten_a_later_lease_with_the_same_id() {
     assert!(matches!(response, ResponseBody::LeaseTimeToLive { ttl: 595.., .. }), "{response:?}");
 }
 
-fn lease_exists(cluster: &TestCluster, member: u64) -> bool {
+fn lease_exists(cluster: &TestCluster, member: MemberId) -> bool {
     cluster.members[&member].node.state.lessor().contains(7)
 }
 

@@ -1,12 +1,13 @@
 //! Repair of log entries that were corrupted on disk.
 
 use super::*;
+use crate::types::Index;
 
 const MEMBERS: usize = 3;
 const ENTRIES: usize = 4;
 
 /// Returns the complete logs of three members, and the indexes of the last four puts.
-fn written() -> (BTreeMap<u64, MemLog>, Vec<u64>) {
+fn written() -> (BTreeMap<MemberId, MemLog>, Vec<Index>) {
     let mut cluster = TestCluster::new(MEMBERS, |_| {});
     cluster.run(Duration::from_secs(4));
     let leader = cluster.leader().unwrap();
@@ -14,14 +15,14 @@ fn written() -> (BTreeMap<u64, MemLog>, Vec<u64>) {
         cluster.put(leader, &format!("k{i}"), "value").unwrap();
     }
     cluster.run(Duration::from_millis(200));
-    let logs: BTreeMap<u64, MemLog> =
+    let logs: BTreeMap<MemberId, MemLog> =
         cluster.members.iter().map(|(id, member)| (*id, member.log.clone())).collect();
     let last = logs[&leader].entries.last().unwrap().index;
-    (logs, (last + 1 - ENTRIES as u64..=last).collect())
+    (logs, (last + 1 - ENTRIES as u64).through(last).collect())
 }
 
 /// Starts a cluster from these logs, with nothing flushed.
-fn started(logs: &BTreeMap<u64, MemLog>) -> TestCluster {
+fn started(logs: &BTreeMap<MemberId, MemLog>) -> TestCluster {
     let mut cluster = TestCluster::stopped(MEMBERS, |_| {});
     for (id, log) in logs {
         cluster.start(*id, log.clone(), cluster.initial_backend());
@@ -62,7 +63,7 @@ fn a_corrupt_entry_is_requested_even_from_peers_that_seem_unreachable() {
     let (mut logs, at) = written();
     let (&damaged, log) = logs.iter_mut().next().unwrap();
     log.corrupt(at[1]);
-    let peers: Vec<u64> = logs.keys().copied().filter(|id| *id != damaged).collect();
+    let peers: Vec<MemberId> = logs.keys().copied().filter(|id| *id != damaged).collect();
     let mut cluster = started(&logs);
     cluster.messages.clear();
     for peer in peers {
@@ -79,7 +80,7 @@ fn a_corrupt_entry_is_requested_even_from_peers_that_seem_unreachable() {
 #[test]
 fn every_recoverable_case_is_recovered_and_no_other_is_served() {
     let (logs, at) = written();
-    let ids: Vec<u64> = logs.keys().copied().collect();
+    let ids: Vec<MemberId> = logs.keys().copied().collect();
     let (mut recovered, mut unavailable) = (0, 0);
     for case in 0u32..1 << (MEMBERS * ENTRIES) {
         let damaged = |member: usize, entry: usize| case >> (member * ENTRIES + entry) & 1 == 1;
@@ -156,14 +157,14 @@ fn a_flushed_entry_needs_no_repair() {
 
 /// Returns logs in which one member has a corrupt entry that the others never received, that member's ID, and
 /// the entry's index.
-fn written_with_unreplicated_entry(commit: bool) -> (BTreeMap<u64, MemLog>, u64, u64) {
+fn written_with_unreplicated_entry(commit: bool) -> (BTreeMap<MemberId, MemLog>, MemberId, Index) {
     add_unreplicated_entry(written().0, commit)
 }
 
 fn add_unreplicated_entry(
-    mut logs: BTreeMap<u64, MemLog>,
+    mut logs: BTreeMap<MemberId, MemLog>,
     commit: bool,
-) -> (BTreeMap<u64, MemLog>, u64, u64) {
+) -> (BTreeMap<MemberId, MemLog>, MemberId, Index) {
     let (&alone, log) = logs.iter_mut().next().unwrap();
     let index = log.start.index + log.entries.len() as u64 + 1;
     log.entries.push(LogEntry { term: log.hard_state.term, index, ..LogEntry::default() });
@@ -198,7 +199,8 @@ fn a_discarded_entry_does_not_reappear_after_a_restart() {
     for logs in [written().0, empty] {
         let (mut logs, alone, index) = add_unreplicated_entry(logs, false);
         for (_, log) in logs.iter_mut().filter(|(id, _)| **id != alone) {
-            log.hard_state = HardState { term: log.hard_state.term + 1, vote: 0, ..log.hard_state };
+            log.hard_state =
+                HardState { term: log.hard_state.term.next(), vote: MemberId::NONE, ..log.hard_state };
             log.entries.push(LogEntry { term: log.hard_state.term, index, ..LogEntry::default() });
         }
         let mut cluster = started(&logs);
@@ -257,7 +259,8 @@ fn a_peer_of_another_history_does_not_confirm_an_absence() {
     for replace in [blank, other_commands, shorter] {
         let (mut logs, alone, _) = written_with_unreplicated_entry(false);
         for (_, log) in logs.iter_mut().filter(|(id, _)| **id != alone) {
-            log.hard_state = HardState { term: log.hard_state.term + 1, vote: 0, ..log.hard_state };
+            log.hard_state =
+                HardState { term: log.hard_state.term.next(), vote: MemberId::NONE, ..log.hard_state };
         }
         replace(logs.values_mut().next_back().unwrap());
         let mut cluster = started(&logs);
@@ -277,7 +280,7 @@ fn a_committed_entry_is_never_discarded() {
 }
 
 /// Returns a cluster of three members that have all dropped the first entries from memory, and its leader.
-fn compacted() -> (TestCluster, u64) {
+fn compacted() -> (TestCluster, MemberId) {
     let mut cluster = TestCluster::new(MEMBERS, |config| {
         (config.catchup_entries, config.snapshot_count) = (2, 2);
     });
@@ -290,7 +293,7 @@ fn compacted() -> (TestCluster, u64) {
 }
 
 /// Restarts a member with nothing flushed and with a corrupt log entry at `index`.
-fn restart_with_corrupt_entry(cluster: &mut TestCluster, id: u64, index: u64) {
+fn restart_with_corrupt_entry(cluster: &mut TestCluster, id: MemberId, index: Index) {
     let Driver { mut log, .. } = cluster.members.remove(&id).unwrap();
     cluster.messages.clear();
     log.corrupt(index);

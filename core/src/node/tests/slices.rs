@@ -9,7 +9,7 @@ fn delete(prefix: &str) -> Request {
 }
 
 /// Counts a member's keys under `k/` with a serializable read.
-fn count(cluster: &mut TestCluster, id: u64) -> i64 {
+fn count(cluster: &mut TestCluster, id: MemberId) -> i64 {
     let range = RangeRequest {
         key: "k/".into(),
         range_end: "k0".into(),

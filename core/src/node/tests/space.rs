@@ -3,8 +3,9 @@
 use super::*;
 use crate::api::{AuthOp, AuthRequest, DeleteRangeRequest};
 use crate::node::Shortage;
+use crate::types::Index;
 
-fn cluster(configure: fn(&mut Config)) -> (TestCluster, u64, u64) {
+fn cluster(configure: fn(&mut Config)) -> (TestCluster, MemberId, MemberId) {
     let (mut cluster, leader, follower) = TestCluster::settled(3, configure);
     cluster.announce_capabilities();
     (cluster, leader, follower)
@@ -19,15 +20,15 @@ fn fill(cluster: &mut TestCluster, input: &Input) {
     }
 }
 
-fn alarm(action: AlarmAction, member_id: u64) -> Request {
+fn alarm(action: AlarmAction, member_id: MemberId) -> Request {
     Request::Alarm(AlarmRequest { action, member_id, alarm: Some(AlarmKind::NoSpace) })
 }
 
-fn alarmed_members(cluster: &TestCluster, at: u64) -> Vec<u64> {
+fn alarmed_members(cluster: &TestCluster, at: MemberId) -> Vec<MemberId> {
     cluster.members[&at].node.status().alarms.iter().map(|alarm| alarm.member_id).collect()
 }
 
-fn disarm(cluster: &mut TestCluster, at: u64) {
+fn disarm(cluster: &mut TestCluster, at: MemberId) {
     for member in alarmed_members(cluster, at) {
         cluster.call(at, alarm(AlarmAction::Deactivate, member)).unwrap();
     }
@@ -37,7 +38,7 @@ fn delete(key: &str) -> Request {
     Request::DeleteRange(DeleteRangeRequest { key: key.to_owned().into(), ..DeleteRangeRequest::default() })
 }
 
-fn last(cluster: &TestCluster, id: u64) -> u64 {
+fn last(cluster: &TestCluster, id: MemberId) -> Index {
     cluster.members[&id].node.consensus.last()
 }
 

@@ -4,7 +4,7 @@ use super::*;
 use crate::node::Stall;
 
 /// Writes for six seconds, while the members in `slow` take `sync` for each batch of appends.
-fn write_with_slow_disks(cluster: &mut TestCluster, at: u64, slow: &[u64], sync: Duration) {
+fn write_with_slow_disks(cluster: &mut TestCluster, at: MemberId, slow: &[MemberId], sync: Duration) {
     let end = cluster.now + Duration::from_secs(6);
     while cluster.now < end {
         slow.iter().for_each(|id| cluster.stall(*id, Task::Append));
@@ -16,7 +16,7 @@ fn write_with_slow_disks(cluster: &mut TestCluster, at: u64, slow: &[u64], sync:
 }
 
 fn stalls(cluster: &TestCluster) -> Vec<Stall> {
-    let reason = |(_, event): &(u64, NodeEvent)| match event {
+    let reason = |(_, event): &(MemberId, NodeEvent)| match event {
         NodeEvent::LeaderStalled { reason, .. } => Some(*reason),
         _ => None,
     };
@@ -98,5 +98,5 @@ fn a_follower_with_a_hung_log_buffers_a_bounded_number_of_entries() {
         cluster.step(Duration::from_millis(100));
     }
     let last = cluster.members[&follower].node.status().last;
-    assert!(last < 500, "the follower has accepted {last} entries");
+    assert!(last < Index(500), "the follower has accepted {last} entries");
 }

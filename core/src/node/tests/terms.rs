@@ -2,25 +2,30 @@
 
 use super::*;
 use crate::node::snapshot::recover_log;
+use crate::types::Term;
 
 fn entry(index: u64, term: u64) -> LogEntry {
-    LogEntry { index, term, ..LogEntry::default() }
+    LogEntry { index: Index(index), term: Term(term), ..LogEntry::default() }
 }
 
 /// The process exited after installing a snapshot from a later term, before the log recorded the snapshot.
 #[test]
 fn a_vote_does_not_outlive_its_term() {
     let recovered = |term| Recovered {
-        log_start: LogStart { index: 3, term: 2 },
-        hard_state: HardState { term, vote: 9, commit: 4 },
+        log_start: LogStart { index: Index(3), term: Term(2) },
+        hard_state: HardState { term: Term(term), vote: MemberId(9), commit: Index(4) },
         entries: vec![entry(4, 2), entry(5, 3)],
         ..Recovered::default()
     };
-    let applied = LogStart { index: 50, term: 7 };
+    let applied = LogStart { index: Index(50), term: Term(7) };
     for (term, expected) in [(3, (7, 0)), (7, (7, 9)), (8, (8, 9))] {
         let (found, _) = recover_log(recovered(term), applied).unwrap();
-        assert_eq!((found.log_start, found.entries.len(), found.hard_state.commit), (applied, 0, 50));
-        assert_eq!((found.hard_state.term, found.hard_state.vote), expected, "the vote was cast in {term}");
+        assert_eq!((found.log_start, found.entries.len(), found.hard_state.commit), (applied, 0, Index(50)));
+        assert_eq!(
+            (found.hard_state.term.0, found.hard_state.vote.0),
+            expected,
+            "the vote was cast in {term}"
+        );
     }
 }
 
@@ -29,7 +34,7 @@ fn a_vote_does_not_outlive_its_term() {
 #[test]
 fn a_candidate_of_an_earlier_term_learns_the_current_term() {
     let (mut cluster, leader, away) = TestCluster::settled(3, |config| config.pre_vote = false);
-    let term = |cluster: &TestCluster, id: u64| cluster.members[&id].node.status().term;
+    let term = |cluster: &TestCluster, id: MemberId| cluster.members[&id].node.status().term;
     cluster.faults.isolated.insert(away);
     cluster.run(Duration::from_secs(10));
     let candidate = *cluster.members.keys().find(|id| ![leader, away].contains(id)).unwrap();

@@ -17,7 +17,7 @@ fn encode(command: &Command, request_id: u64, _minor: u64) -> Result<Bytes, Erro
 }
 
 /// Returns a cluster in a transition, its leader and a follower. With `all_cairn`, the members know that none runs etcd.
-fn in_transition(all_cairn: bool) -> (TestCluster, u64, u64) {
+fn in_transition(all_cairn: bool) -> (TestCluster, MemberId, MemberId) {
     let mut cluster = TestCluster::stopped(3, |config| config.etcd_encoder = encode);
     for member in cluster.membership.clone().members() {
         let backend = Arc::new(MemBackend::new());
@@ -98,8 +98,12 @@ fn a_learner_that_exceeds_the_limit_is_skipped_as_in_etcd() {
     let (mut cluster, leader, follower) = in_transition(true);
     for id in [7, 8] {
         let peer_urls = vec![format!("http://127.0.0.1:{id}")];
-        let op =
-            Op::Member(MemberChange::Add(Member { id, peer_urls, is_learner: true, ..Member::default() }));
+        let op = Op::Member(MemberChange::Add(Member {
+            id: MemberId(id),
+            peer_urls,
+            is_learner: true,
+            ..Member::default()
+        }));
         let command = encode(&Command { id: CommandId::ETCD, caller: Caller::Internal, op }, id, 7).unwrap();
         cluster.member(leader).node.consensus.propose(EntryKind::ConfChange, &command).unwrap();
         cluster.run(Duration::from_secs(1));
@@ -169,7 +173,7 @@ fn a_lagging_member_withholds_the_reads_that_the_user_may_no_longer_make() {
 fn a_write_in_the_batch_that_deposes_the_leader_goes_to_etcd_once() {
     let (mut cluster, leader, successor) = in_transition(false);
     let (now, node) = (cluster.now, &mut cluster.member(leader).node);
-    let (kind, term) = (HEARTBEAT, node.term + 1);
+    let (kind, term) = (HEARTBEAT, node.term.next());
     let heartbeat = RaftMessage { kind, from: successor, to: leader, term, ..RaftMessage::default() };
     let message = EtcdMessage::Raft(heartbeat).into_input(successor).unwrap();
     node.handle(now, Input::Peer { from: successor, message });

@@ -5,6 +5,7 @@ use crate::api::{AuthOp, Member as ClusterMember, Secret, V2Op};
 use crate::auth::Auth;
 use crate::backend::Table;
 use crate::command::{Command, CommandId, MemberChange, Op};
+use crate::types::{Index, Term};
 
 use crate::node::{Replay, cluster_batch};
 use crate::v2::import::new_store;
@@ -13,11 +14,20 @@ use crate::wal::EntryKind;
 
 fn member(id: u64, is_learner: bool) -> Op {
     let peer_urls = vec![format!("http://127.0.0.1:{id}")];
-    Op::Member(MemberChange::Add(ClusterMember { id, peer_urls, is_learner, ..ClusterMember::default() }))
+    Op::Member(MemberChange::Add(ClusterMember {
+        id: MemberId(id),
+        peer_urls,
+        is_learner,
+        ..ClusterMember::default()
+    }))
 }
 
 fn publish(member: u64, name: &str) -> Op {
-    Op::Publish { member, name: name.to_owned(), client_urls: vec!["http://127.0.0.1:7".to_owned()] }
+    Op::Publish {
+        member: MemberId(member),
+        name: name.to_owned(),
+        client_urls: vec!["http://127.0.0.1:7".to_owned()],
+    }
 }
 
 fn user(name: &str) -> Op {
@@ -39,7 +49,7 @@ fn log() -> Vec<Op> {
         v2(|path| V2Command::Set { path, dir: false, value: "v".into(), ttl: None, refresh: false }),
         publish(2, "b"),
         Op::Auth(AuthOp::RoleAdd { name: "r".to_owned() }),
-        Op::Member(MemberChange::Remove(2)),
+        Op::Member(MemberChange::Remove(MemberId(2))),
         publish(2, "too late"),
         v2(|path| V2Command::Delete { path, dir: false, recursive: false }),
         v2(|path| V2Command::Delete { path, dir: false, recursive: false }),
@@ -62,7 +72,8 @@ fn imported(cluster_id: u64, ops: &[Op]) -> Arc<MemBackend> {
     // An imported database does not record when a password was set.
     auth.revoke_tokens();
     let index = ops.len() as u64;
-    let mut batch = cluster_batch(&replay.cluster, LogStart { index, term: index.min(1) });
+    let mut batch =
+        cluster_batch(&replay.cluster, LogStart { index: Index(index), term: Term(index.min(1)) });
     let rows = replay.into_v2().unwrap().0.into_iter().map(|(key, value)| (Table::V2, key, Some(value)));
     batch.changes.extend(rows);
     let mut features = vec![Feature::V2];
@@ -88,17 +99,17 @@ fn the_position_of_the_takeover_does_not_matter() {
             let changes_voters = matches!(op, Op::Member(_));
             let kind = if changes_voters { EntryKind::ConfChange } else { EntryKind::Normal };
             let command = Command { id: CommandId::ETCD, caller: Caller::Internal, op: op.clone() };
-            LogEntry { index, term: 1, kind, data: command.encode().into() }
+            LogEntry { index: Index(index), term: Term(1), kind, data: command.encode().into() }
         };
         let entries = (position as u64 + 1..).zip(&ops[position..]).map(entry).collect();
-        let start = LogStart { index: position as u64, term: u64::from(position > 0) };
-        let hard_state = HardState { term: 1, vote: 1, commit: ops.len() as u64 };
-        cluster.start(1, MemLog { start, hard_state, entries, ..MemLog::default() }, backend);
+        let start = LogStart { index: Index(position as u64), term: Term(u64::from(position > 0)) };
+        let hard_state = HardState { term: Term(1), vote: MemberId(1), commit: Index(ops.len() as u64) };
+        cluster.start(MemberId(1), MemLog { start, hard_state, entries, ..MemLog::default() }, backend);
         cluster.run(Duration::from_secs(5));
-        assert_eq!(cluster.leader(), Some(1), "taken over after entry {position}");
-        let node = &cluster.members[&1].node;
+        assert_eq!(cluster.leader(), Some(MemberId(1)), "taken over after entry {position}");
+        let node = &cluster.members[&MemberId(1)].node;
         assert_eq!(
-            node.state.cluster().member(1).unwrap().name,
+            node.state.cluster().member(MemberId(1)).unwrap().name,
             "new name",
             "the member's own name replaces the name from etcd's log"
         );
@@ -120,12 +131,19 @@ fn applied_entries_from_etcd_are_not_offered_to_other_members() {
         let entry = |index| {
             let id = if index <= translated { CommandId::ETCD } else { CommandId::default() };
             let command = Command { id, caller: Caller::Internal, op: publish(1, "a") };
-            LogEntry { index, term: 1, kind: EntryKind::Normal, data: command.encode().into() }
+            LogEntry {
+                index: Index(index),
+                term: Term(1),
+                kind: EntryKind::Normal,
+                data: command.encode().into(),
+            }
         };
         let log = Recovered { entries: (1..=6).map(entry).collect(), ..Recovered::default() };
-        let (log, _) = crate::node::snapshot::recover_log(log, LogStart { index: applied, term: 1 }).unwrap();
+        let (log, _) =
+            crate::node::snapshot::recover_log(log, LogStart { index: Index(applied), term: Term(1) })
+                .unwrap();
         assert_eq!(log.entries[0].index, log.log_start.index + 1);
-        log.log_start.index
+        log.log_start.index.0
     };
     assert_eq!([start(4, 6), start(4, 2), start(0, 6)], [4, 2, 0]);
 }

@@ -53,7 +53,7 @@ fn a_physical_compaction_request_does_not_time_out() {
 }
 
 /// Returns the number of log entries that a member holds in memory.
-fn held(cluster: &TestCluster, id: u64) -> u64 {
+fn held(cluster: &TestCluster, id: MemberId) -> u64 {
     let log = cluster.members[&id].node.consensus.log();
     log.last() + 1 - log.first()
 }
@@ -79,7 +79,7 @@ fn large_entries_stay_in_memory_only_for_members_that_lack_them() {
     assert!(held(&cluster, leader) >= 20, "one member lacks the entries");
     cluster.faults.isolated.clear();
     cluster.run(Duration::from_secs(3));
-    let sent = |(_, event): &(u64, NodeEvent)| matches!(event, NodeEvent::SnapshotSending { .. });
+    let sent = |(_, event): &(MemberId, NodeEvent)| matches!(event, NodeEvent::SnapshotSending { .. });
     assert!(!cluster.events.iter().any(sent), "no snapshot was needed");
     assert_eq!(cluster.value(behind, "k39"), Some(value.clone()));
     assert!(held(&cluster, leader) <= 6);

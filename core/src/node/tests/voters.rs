@@ -10,14 +10,14 @@ fn short_log(config: &mut Config) {
     (config.snapshot_count, config.catchup_entries, config.unflushed_bytes_max) = (10, 5, 10_000);
 }
 
-fn counts_the_members(cluster: &TestCluster, id: u64, voters: usize) -> bool {
+fn counts_the_members(cluster: &TestCluster, id: MemberId, voters: usize) -> bool {
     let node = &cluster.members[&id].node;
     let members = Voters::of(node.state.cluster());
     members.voters.len() == voters && node.consensus.has_voters(&members)
 }
 
 /// Makes the leader drop the entries that an isolated member needs.
-fn trim_log(cluster: &mut TestCluster, leader: u64, behind: u64) {
+fn trim_log(cluster: &mut TestCluster, leader: MemberId, behind: MemberId) {
     cluster.input(leader, Input::PeerUnreachable { peer: behind });
     for number in 0..40 {
         cluster.put(leader, "small", &number.to_string()).unwrap();
@@ -55,7 +55,7 @@ fn a_queued_membership_change_is_not_applied_on_top_of_a_snapshot() {
     cluster.deliver();
     assert!(cluster.installed_snapshot(slow) && counts_the_members(&cluster, slow, 4));
     let added =
-        |(at, event): &(u64, NodeEvent)| *at == slow && matches!(event, NodeEvent::MemberAdded { .. });
+        |(at, event): &(MemberId, NodeEvent)| *at == slow && matches!(event, NodeEvent::MemberAdded { .. });
     assert!(!cluster.events.iter().any(added), "the snapshot supersedes the addition");
 }
 
@@ -80,7 +80,7 @@ fn wrong_voters_in_the_header_of_a_snapshot_are_corrected() {
     cluster.faults.change_snapshot_header = Some(|header| {
         let Some(PeerMessage::Raft(mut message)) = PeerMessage::decode(&header) else { return header };
         let position = message.snapshot.as_mut().expect("the header has a position");
-        position.voters = Voters { voters: vec![message.from, 77], learners: vec![message.to] };
+        position.voters = Voters { voters: vec![message.from, MemberId(77)], learners: vec![message.to] };
         PeerMessage::Raft(message).encode()
     });
     cluster.run(Duration::from_secs(1));

@@ -1,6 +1,7 @@
 //! Logs that have lost whole blocks, and their rebuilding.
 
 use super::*;
+use crate::types::{Index, MemberId, Term};
 
 const OPTIONS: WalOptions = WalOptions { segment_bytes: 10 * BLOCK, block_bytes: BLOCK, fsync: true };
 
@@ -96,7 +97,7 @@ fn a_write_that_is_torn_on_large_sectors_costs_no_earlier_append() {
         let record = disk.bytes(END_FILE).unwrap();
         wal.append(&entries(1, 3..=3, 9000)).unwrap();
         disk.damage(END_FILE, |bytes| bytes.clone_from(&record));
-        let (name, torn) = (segment_name(1, 1), (3 + block) * BLOCK..(4 + block) * BLOCK);
+        let (name, torn) = (segment_name(1, Index(1)), (3 + block) * BLOCK..(4 + block) * BLOCK);
         disk.damage(&name, |bytes| bytes[torn.start as usize..torn.end as usize].fill(0x5a));
         if is_unreadable {
             disk.make_unreadable(&name, torn);
@@ -122,7 +123,10 @@ fn a_rebuild_is_atomic_and_keeps_the_damaged_segments_until_the_promise_is_met()
         Wal::open_or_rebuild(copy.clone(), OPTIONS, last_run).unwrap();
 
         let (mut wal, found) = Wal::open(copy.clone(), OPTIONS).unwrap();
-        assert_eq!((found.promised, found.hard_state.term, found.hard_state.vote), (Some(last), 3, 9));
+        assert_eq!(
+            (found.promised, found.hard_state.term, found.hard_state.vote),
+            (Some(last), Term(3), MemberId(9))
+        );
         wal.release(found.last().index).unwrap();
         assert!(segment_names(&copy).unwrap().starts_with(&names));
         wal.append(&Append {
@@ -130,7 +134,7 @@ fn a_rebuild_is_atomic_and_keeps_the_damaged_segments_until_the_promise_is_met()
             ..hard_state(3, 9, 21)
         })
         .unwrap();
-        wal.release(0).unwrap();
+        wal.release(Index::ZERO).unwrap();
         assert!(segment_names(&copy).unwrap().iter().all(|name| !names.contains(name)));
         assert!(model.matches(&reopen(&copy, OPTIONS)));
     }
@@ -139,15 +143,15 @@ fn a_rebuild_is_atomic_and_keeps_the_damaged_segments_until_the_promise_is_met()
 #[test]
 fn a_promise_outlives_its_segment_and_the_end_record() {
     let disk = MemDisk::new();
-    let promised = Some(LogStart { index: 99, term: 1 });
+    let promised = Some(LogStart { index: Index(99), term: Term(1) });
     let mut wal = write(&disk, OPTIONS, &[Append { promised, ..Append::default() }]);
     for index in 1..=30 {
         wal.append(&entries(1, index..=index, 3904)).unwrap();
     }
-    wal.release(30).unwrap();
+    wal.release(Index(30)).unwrap();
     disk.remove(END_FILE).unwrap();
     let found = reopen(&disk, OPTIONS);
-    assert!(found.log_start.index > 20 && found.promised == promised, "{found:?}");
+    assert!(found.log_start.index > Index(20) && found.promised == promised, "{found:?}");
 }
 
 #[test]
@@ -163,11 +167,14 @@ fn after_a_power_loss_only_a_closed_log_knows_how_much_of_its_end_is_lost() {
         for seed in 0..10 {
             let copy = disk.duplicate();
             copy.crash(&mut Rng::new(seed));
-            copy.damage(&segment_name(1, 1), |bytes| bytes.truncate(2 * BLOCK as usize));
+            copy.damage(&segment_name(1, Index(1)), |bytes| bytes.truncate(2 * BLOCK as usize));
             let Remains { hard_state, end, .. } = Remains::read(&copy).unwrap();
-            let expected =
-                if is_closed { LogEnd::At(LogStart { index: 3, term: 4 }) } else { LogEnd::InTerm };
-            assert_eq!((hard_state.term, hard_state.vote, end), (4, 9, expected));
+            let expected = if is_closed {
+                LogEnd::At(LogStart { index: Index(3), term: Term(4) })
+            } else {
+                LogEnd::InTerm
+            };
+            assert_eq!((hard_state.term, hard_state.vote, end), (Term(4), MemberId(9), expected));
         }
     }
 }
@@ -185,7 +192,7 @@ fn a_file_that_is_cut_short_is_damage_whatever_its_end_record_says() {
     for (record, expected) in cases {
         for blocks in 5..=7 {
             let copy = disk.duplicate();
-            copy.damage(&segment_name(1, 1), |bytes| bytes.truncate(blocks * BLOCK as usize));
+            copy.damage(&segment_name(1, Index(1)), |bytes| bytes.truncate(blocks * BLOCK as usize));
             copy.damage(END_FILE, |bytes| bytes.clone_from(&record));
             assert_eq!(Remains::read(&copy).unwrap().end, expected, "{blocks} blocks");
             assert!(matches!(Wal::open(copy, OPTIONS), Err(WalError::Corrupt { .. })), "{blocks} blocks");
@@ -201,7 +208,7 @@ fn a_first_segment_that_release_0_1_0_has_filled_exactly_is_intact() {
     disk.remove(END_FILE).unwrap();
     for (sectors, is_intact) in [(2050, false), (2051, true)] {
         let copy = disk.duplicate();
-        copy.damage(&segment_name(1, 1), |bytes| bytes.truncate(sectors * SECTOR as usize));
+        copy.damage(&segment_name(1, Index(1)), |bytes| bytes.truncate(sectors * SECTOR as usize));
         assert_eq!(Wal::open(copy, options).is_ok(), is_intact);
     }
 }

@@ -1,6 +1,7 @@
 //! Corruption of the redundant copies in a batch, singly and in combination.
 
 use super::*;
+use crate::types::{Index, Term};
 
 /// Returns a log with one segment, the segment's name, the expected contents, and the byte range of a
 /// batch of three entries that lies between other batches.
@@ -13,7 +14,7 @@ fn sample() -> (MemDisk, String, MemLog, Range<usize>) {
     ];
     let disk = MemDisk::new();
     write(&disk, SECTORS, &appends);
-    let name = segment_name(1, 1);
+    let name = segment_name(1, Index(1));
     let batch = batches(&disk.bytes(&name).unwrap())[2].clone();
     (disk, name, expected(&appends), batch)
 }
@@ -97,11 +98,11 @@ fn damage_to_an_entry_that_was_replaced_is_ignored() {
     let appends = [entries(1, 1..=4, 900), entries(2, 3..=3, 10)];
     write(&disk, SECTORS, &appends);
     let at = |entry: usize| BATCHES_OFFSET as usize + 96 + entry * 932 + 500;
-    disk.damage(&segment_name(1, 1), |bytes| bytes[at(3)] ^= 1);
+    disk.damage(&segment_name(1, Index(1)), |bytes| bytes[at(3)] ^= 1);
     let recovered = reopen(&disk, SECTORS);
     assert!(expected(&appends).matches(&recovered) && recovered.damaged.is_empty());
-    disk.damage(&segment_name(1, 1), |bytes| bytes[at(1)] ^= 1);
-    assert_eq!(reopen(&disk, SECTORS).damaged[0].id, EntryId { term: 1, index: 2 });
+    disk.damage(&segment_name(1, Index(1)), |bytes| bytes[at(1)] ^= 1);
+    assert_eq!(reopen(&disk, SECTORS).damaged[0].id, EntryId { term: Term(1), index: Index(2) });
 }
 
 #[test]
@@ -111,7 +112,7 @@ fn only_an_identical_entry_can_repair_a_damaged_entry() {
     let damaged = reopen(&disk, SECTORS).damaged.remove(0);
     let right = model.entries[2].clone();
     assert!(damaged.is(&right));
-    assert!(!damaged.is(&LogEntry { term: 3, ..right.clone() }));
+    assert!(!damaged.is(&LogEntry { term: Term(3), ..right.clone() }));
     assert!(!damaged.is(&LogEntry { kind: EntryKind::ConfChange, ..right.clone() }));
     assert!(!damaged.is(&LogEntry { data: Bytes::from(vec![3; 1199]), ..right.clone() }));
     assert!(!damaged.is(&LogEntry { data: Bytes::from(vec![4; 1200]), ..right }));
@@ -120,10 +121,10 @@ fn only_an_identical_entry_can_repair_a_damaged_entry() {
 #[test]
 fn damage_to_entries_that_a_snapshot_replaced_is_ignored() {
     let disk = MemDisk::new();
-    let start = Some(LogStart { index: 20, term: 2 });
+    let start = Some(LogStart { index: Index(20), term: Term(2) });
     let appends = [entries(1, 1..=4, 900), Append { log_start: start, ..hard_state(2, 0, 20) }];
     write(&disk, SECTORS, &appends);
-    disk.damage(&segment_name(1, 1), |bytes| bytes[BATCHES_OFFSET as usize + 96 + 932 + 500] ^= 1);
+    disk.damage(&segment_name(1, Index(1)), |bytes| bytes[BATCHES_OFFSET as usize + 96 + 932 + 500] ^= 1);
     let recovered = reopen(&disk, SECTORS);
     assert!(expected(&appends).matches(&recovered) && recovered.damaged.is_empty());
 }
@@ -138,10 +139,10 @@ fn a_valid_entry_from_another_batch_counts_as_damage() {
         write(&disk, SECTORS, &[Append { entries, ..Append::default() }]);
         disk
     });
-    let name = segment_name(1, 1);
+    let name = segment_name(1, Index(1));
     let second = BATCHES_OFFSET as usize + 96 + 932..BATCHES_OFFSET as usize + 96 + 2 * 932;
     let bytes = other.bytes(&name).unwrap()[second.clone()].to_vec();
     disk.damage(&name, |old| old[second.clone()].copy_from_slice(&bytes));
     let recovered = reopen(&disk, SECTORS);
-    assert_eq!(recovered.damaged.iter().map(|damaged| damaged.id.index).collect::<Vec<_>>(), [2]);
+    assert_eq!(recovered.damaged.iter().map(|damaged| damaged.id.index).collect::<Vec<_>>(), [Index(2)]);
 }

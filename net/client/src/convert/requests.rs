@@ -4,6 +4,7 @@ use cairn_core::api::{
     AlarmAction, AlarmKind, AlarmRequest, Compare, CompareResult, CompareTarget, DeleteRangeRequest, Member,
     PutRequest, RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest, WatchCreateRequest, WatchFilter,
 };
+use cairn_core::types::MemberId;
 
 use crate::proto::etcdserverpb as pb;
 use pb::AlarmType;
@@ -143,7 +144,7 @@ impl From<AlarmRequest> for pb::AlarmRequest {
         };
         Self {
             action: action.into(),
-            member_id: request.member_id,
+            member_id: request.member_id.0,
             alarm: request.alarm.map_or(AlarmType::None, alarm_type).into(),
         }
     }
@@ -152,7 +153,7 @@ impl From<AlarmRequest> for pb::AlarmRequest {
 impl From<pb::Member> for Member {
     fn from(wire: pb::Member) -> Self {
         Self {
-            id: wire.id,
+            id: MemberId(wire.id),
             name: wire.name,
             peer_urls: wire.peer_ur_ls,
             client_urls: wire.client_ur_ls,

@@ -12,6 +12,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use cairn_core::api::{V2Op, V2Request, V2Result};
 use cairn_core::error::Error;
+use cairn_core::types::{Index, Term};
 use cairn_core::v2::{Action, Code, Command, Event, V2Error, Watch};
 use futures::stream;
 use http::request::Parts;
@@ -63,7 +64,7 @@ pub(super) struct Reply {
     /// The store's index.
     index: u64,
     /// The Raft index and term; absent for an error.
-    raft: Option<(u64, u64)>,
+    raft: Option<(Index, Term)>,
     /// The JSON body.
     body: Vec<u8>,
 }
@@ -259,13 +260,13 @@ impl Poll {
     }
 }
 
-fn response(status: StatusCode, index: u64, raft: Option<(u64, u64)>, body: impl Into<Body>) -> Response {
+fn response(status: StatusCode, index: u64, raft: Option<(Index, Term)>, body: impl Into<Body>) -> Response {
     let mut response = respond(status, JSON, body);
     let headers = response.headers_mut();
     headers.insert(ETCD_INDEX, HeaderValue::from(index));
     if let Some((index, term)) = raft {
-        headers.insert(RAFT_INDEX, HeaderValue::from(index));
-        headers.insert(RAFT_TERM, HeaderValue::from(term));
+        headers.insert(RAFT_INDEX, HeaderValue::from(index.0));
+        headers.insert(RAFT_TERM, HeaderValue::from(term.0));
     }
     response
 }

@@ -6,6 +6,7 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use cairn_core::api::{Member, Request as ApiRequest, ResponseBody};
 use cairn_core::error::Error;
+use cairn_core::types::MemberId;
 use cairn_core::url::parse_urls;
 use http::{HeaderMap, Method, StatusCode, header};
 use serde::{Deserialize, Serialize};
@@ -84,7 +85,7 @@ pub(super) async fn members(state: V2Call, request: Request) -> Response {
         Method::POST => state.add(request).await,
         _ if name.is_empty() => error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed"),
         _ => match u64::from_str_radix(&name, 16) {
-            Ok(id) => state.change(id, request).await,
+            Ok(id) => state.change(MemberId(id), request).await,
             Err(_) => message(StatusCode::NOT_FOUND, &format!("No such member: {name}")),
         },
     };
@@ -128,7 +129,7 @@ impl V2Call {
         }
     }
 
-    async fn change(&self, id: u64, request: Request) -> Response {
+    async fn change(&self, id: MemberId, request: Request) -> Response {
         let removes = *request.method() == Method::DELETE;
         let change = if removes {
             ApiRequest::MemberRemove { id }

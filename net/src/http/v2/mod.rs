@@ -21,6 +21,7 @@ use axum::response::Response;
 use axum::routing::{MethodRouter, any};
 use cairn_core::api::{ResponseBody, V2Request, V2Result};
 use cairn_core::error::Error;
+use cairn_core::types::{Index, Term};
 use http::{HeaderName, HeaderValue, StatusCode};
 
 use crate::admission::{Admission, Policy};
@@ -57,8 +58,8 @@ impl std::fmt::Debug for V2Http {
 struct StoreReply {
     result: V2Result,
     index: u64,
-    raft_index: u64,
-    raft_term: u64,
+    raft_index: Index,
+    raft_term: Term,
 }
 
 impl From<Reply> for StoreReply {

@@ -155,7 +155,7 @@ pub(super) async fn member(State(state): State<Arc<V2Http>>, method: Method) -> 
         state: if leads { "StateLeader" } else { "StateFollower" },
         start_time: timestamp(state.started),
         leader_info: LeaderInfo {
-            leader: if status.leader == 0 { String::new() } else { format!("{:x}", status.leader) },
+            leader: if status.leader.is_none() { String::new() } else { format!("{:x}", status.leader) },
             uptime: format_duration(since.elapsed().unwrap_or_default()),
             start_time: timestamp(since),
         },

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use cairn_core::api::*;
 use cairn_core::error::Error;
 use cairn_core::mvcc::StoreView;
-use cairn_core::types::{Event, EventKind, KeyRange, KeyValue, LeaseId};
+use cairn_core::types::{Event, EventKind, KeyRange, KeyValue, LeaseId, MemberId, Term};
 use tokio::sync::{mpsc, watch};
 
 use crate::handle::{Call, Handle, MemberStatus, Responder, StreamId};
@@ -125,7 +125,12 @@ impl State {
                     (None, Some(body)) => Ok(body),
                     (None, None) => self.perform(request),
                 };
-                let header = Header { cluster_id: 11, member_id: 22, revision: self.revision, raft_term: 3 };
+                let header = Header {
+                    cluster_id: 11,
+                    member_id: MemberId(22),
+                    revision: self.revision,
+                    raft_term: Term(3),
+                };
                 let result = body.map(|body| {
                     let view = matches!(body, ResponseBody::Snapshot { .. }).then(empty_view);
                     Reply { response: Response { header, body }, view, large: None }
@@ -195,7 +200,7 @@ impl State {
                 ResponseBody::LeaseKeepAlive { id, ttl: 60 }
             }
             Request::Status => {
-                ResponseBody::Status(StatusResponse { leader: 22, ..StatusResponse::default() })
+                ResponseBody::Status(StatusResponse { leader: MemberId(22), ..StatusResponse::default() })
             }
             Request::Snapshot => ResponseBody::Snapshot { view: 1 },
             other => panic!("the test must supply the response to {other:?}"),

@@ -13,7 +13,7 @@ use std::time::Duration;
 use cairn_core::api::{RangeRequest, RangeResponse};
 use cairn_core::error::Error;
 use cairn_core::mvcc::StoreView;
-use cairn_core::types::KeyValue;
+use cairn_core::types::{KeyValue, MemberId, Term};
 use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
 
@@ -73,9 +73,9 @@ fn snapshot() -> Vec<u8> {
 fn healthy() -> MemberStatus {
     MemberStatus {
         cluster_id: 11,
-        member_id: 22,
-        leader: 22,
-        term: 3,
+        member_id: MemberId(22),
+        leader: MemberId(22),
+        term: Term(3),
         cluster_version: "3.7.0".into(),
         ..MemberStatus::default()
     }

@@ -138,7 +138,7 @@ async fn a_stream_that_requires_a_leader_ends_without_one() {
     let (others, mut indifferent) = watch(&served, false).await;
     send(&requests, create("a"));
     assert!(next(&mut responses).await.created);
-    served.status.send_modify(|status| status.leader = 0);
+    served.status.send_modify(|status| status.leader = MemberId::NONE);
     let status = responses.message().await.unwrap_err();
     assert_eq!((status.code(), status.message()), (Code::Unavailable, "etcdserver: no leader"));
     // The stream's watcher is removed, and a stream that does not require a leader stays open.
@@ -264,6 +264,8 @@ async fn a_restart_fails_a_login_with_a_message_that_the_client_of_etcd_does_not
         served.member.fail(error);
         expect_retry().await;
     }
-    served.status.send_modify(|status| (status.leader, status.phase) = (0, crate::handle::Phase::Stopping));
+    served.status.send_modify(|status| {
+        (status.leader, status.phase) = (MemberId::NONE, crate::handle::Phase::Stopping)
+    });
     expect_retry().await;
 }

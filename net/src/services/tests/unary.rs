@@ -118,7 +118,7 @@ async fn a_client_that_requires_a_leader_is_refused_without_one() {
     let served = serve().await;
     let mut kv = KvClient::new(served.channel);
     kv.range(requiring_leader(get("a"))).await.unwrap();
-    served.status.send_modify(|status| status.leader = 0);
+    served.status.send_modify(|status| status.leader = MemberId::NONE);
     let refused = (Code::Unavailable, "etcdserver: no leader".to_owned());
     assert_eq!(error_of(kv.range(requiring_leader(get("a"))).await), refused);
     kv.range(get("a")).await.unwrap();
@@ -130,7 +130,7 @@ async fn a_client_that_requires_a_leader_is_refused_without_one() {
 async fn a_write_that_times_out_without_a_leader_is_not_sent_again_by_clients() {
     let served = serve().await;
     let mut kv = KvClient::new(served.channel);
-    served.status.send_modify(|status| status.leader = 0);
+    served.status.send_modify(|status| status.leader = MemberId::NONE);
     served.member.fail(Error::Timeout);
     let expected = (Code::Unavailable, "etcdserver: request timed out".to_owned());
     assert_eq!(error_of(kv.put(put("a", "1")).await), expected);
@@ -140,7 +140,7 @@ async fn a_write_that_times_out_without_a_leader_is_not_sent_again_by_clients() 
 async fn cluster_replies_carry_members_and_no_revision() {
     let served = serve().await;
     let mut cluster = ClusterClient::new(served.channel);
-    let member = Member { id: 5, peer_urls: vec!["http://p:1".into()], ..Member::default() };
+    let member = Member { id: MemberId(5), peer_urls: vec!["http://p:1".into()], ..Member::default() };
     let members = vec![member.clone()];
 
     served.member.respond_with(ResponseBody::Members { members: members.clone() });
@@ -162,14 +162,14 @@ async fn cluster_replies_carry_members_and_no_revision() {
 
     served.member.respond_with(ResponseBody::Members { members: members.clone() });
     cluster.member_update(pb::MemberUpdateRequest { id: 5, peer_ur_ls: vec!["u".into()] }).await.unwrap();
-    let update = Request::MemberUpdate { id: 5, peer_urls: vec!["u".into()] };
+    let update = Request::MemberUpdate { id: MemberId(5), peer_urls: vec!["u".into()] };
     assert_eq!(served.member.last_request(), update);
     served.member.respond_with(ResponseBody::Members { members: members.clone() });
     cluster.member_promote(pb::MemberPromoteRequest { id: 5 }).await.unwrap();
-    assert_eq!(served.member.last_request(), Request::MemberPromote { id: 5 });
+    assert_eq!(served.member.last_request(), Request::MemberPromote { id: MemberId(5) });
     served.member.respond_with(ResponseBody::Members { members });
     cluster.member_remove(pb::MemberRemoveRequest { id: 5 }).await.unwrap();
-    assert_eq!(served.member.last_request(), Request::MemberRemove { id: 5 });
+    assert_eq!(served.member.last_request(), Request::MemberRemove { id: MemberId(5) });
 }
 
 #[tokio::test]
@@ -180,7 +180,7 @@ async fn maintenance_methods_return_results_and_errors() {
     assert_eq!((status.version.as_str(), status.storage_version.as_str()), ("3.7.1", "3.7.0"));
     assert_eq!(status.leader, 22);
 
-    let alarms = vec![AlarmMember { member_id: 9, alarm: AlarmKind::Corrupt }];
+    let alarms = vec![AlarmMember { member_id: MemberId(9), alarm: AlarmKind::Corrupt }];
     served.member.respond_with(ResponseBody::Alarm { alarms });
     let reply = maintenance.alarm(pb::AlarmRequest::default()).await.unwrap().into_inner();
     assert_eq!((reply.alarms[0].member_id, reply.alarms[0].alarm()), (9, pb::AlarmType::Corrupt));

@@ -16,7 +16,7 @@ use bytes::{BufMut, Bytes};
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::{Header, WatchBatch, WatchResponse};
 use cairn_core::error::Error;
-use cairn_core::types::Event;
+use cairn_core::types::{Event, MemberId, Term};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::HeaderMap;
@@ -265,7 +265,7 @@ mod tests {
             fragment: true,
             events: vec![put.clone(), delete.clone()].into(),
         };
-        let top = Header { cluster_id: 1, member_id: 2, revision: 0, raft_term: 4 };
+        let top = Header { cluster_id: 1, member_id: MemberId(2), revision: 0, raft_term: Term(4) };
         let ids = [-1, 0, 1, 127, 128, i64::MAX];
         let batch = WatchBatch { watch_ids: ids.into(), response };
         let encoded = EncodedBatch::new(top, batch);

@@ -4,6 +4,7 @@ use std::fs;
 
 use cairn_core::bolt::message::{Field, fields};
 use cairn_core::command::Command;
+use cairn_core::types::{Index, Term};
 use cairn_core::v2::import::read_store;
 use cairn_core::wal::LogStart;
 use cairn_datadir::etcd::log::EtcdLog;
@@ -77,7 +78,7 @@ fn open(input: &[u8]) -> bool {
     if let Some(&snapshot) = log.snapshots.iter().rfind(|snapshot| snapshot.index <= log.hard_state.commit) {
         log.discard_through(snapshot);
     }
-    for index in log.first()..=log.last() {
+    for index in log.first().through(log.last()) {
         let entry = log.entry(index).unwrap();
         assert_eq!((entry.index, Some(entry.term)), (index, log.term(index)));
     }
@@ -127,7 +128,7 @@ fn translate(entry: &[u8]) -> bool {
     if needs_bcrypt(entry) {
         return false;
     }
-    let request = etcd_log::request(EntryPosition { cluster_id: 1, term: 1, index: 1 }, entry);
+    let request = etcd_log::request(EntryPosition { cluster_id: 1, term: Term(1), index: Index(1) }, entry);
     let commands = [request.ok().flatten(), etcd_log::conf_change(entry).ok()];
     for command in commands.iter().flatten() {
         assert_eq!(Command::decode(&command.encode()).unwrap().op, command.op);
@@ -162,7 +163,7 @@ fn read_snapshot(input: &[u8]) -> bool {
     damage(&mut files, edits);
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join(format!("{0:016x}-{0:016x}.snap", 1)), &files[0]).unwrap();
-    let found = EtcdSnap::newest(dir.path(), &[LogStart { index: 1, term: 1 }], 1);
+    let found = EtcdSnap::newest(dir.path(), &[LogStart { index: Index(1), term: Term(1) }], Index(1));
     matches!(found, Ok(Some(snapshot)) if read_store(&snapshot.store).is_ok())
 }
 

@@ -12,6 +12,7 @@ use cairn_client::nesting::{self, TXN_DEPTH_MAX};
 use cairn_client::proto::etcdserverpb::{InternalRaftRequest, TxnRequest, TxnResponse, WatchRequest};
 use cairn_core::bolt::message::put_varint;
 use cairn_core::error::Error;
+use cairn_core::types::MemberId;
 use cairn_net::admission::Admission;
 use cairn_net::auth::{AuthOptions, Authenticator};
 use cairn_net::handle::{Call, Handle, MemberStatus};
@@ -64,7 +65,11 @@ impl CallMetrics for NoMetrics {
 
 static SERVER: LazyLock<Server> = LazyLock::new(|| {
     Server::start(|listener, options| {
-        let status = watch::Sender::new(MemberStatus { member_id: 1, leader: 1, ..MemberStatus::default() });
+        let status = watch::Sender::new(MemberStatus {
+            member_id: MemberId(1),
+            leader: MemberId(1),
+            ..MemberStatus::default()
+        });
         let submit = |call| {
             REACHED_MEMBER.set(true);
             let Call::WatchOpen { out, .. } = call else { return Err(Error::Stopped) };

@@ -4,6 +4,7 @@ use cairn_core::api::{AuthOp, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use cairn_core::caller::Caller;
 use cairn_core::command::{Command, CommandId, MemberChange, Op};
 use cairn_core::disk::{Disk as _, MemDisk};
+use cairn_core::types::{Index, MemberId, Term};
 use cairn_core::wal::{Append, HardState, LogEntry, LogStart, Metadata, Remains, Run, Wal, WalOptions};
 
 use super::Format;
@@ -22,8 +23,13 @@ const OPTIONS: WalOptions =
     WalOptions { segment_bytes: 7 * SECTOR as u64, block_bytes: SECTOR as u64, fsync: false };
 
 fn append(term: u64, indexes: &[u64]) -> Append {
-    let entry = |&index| LogEntry { term, index, data: "data".into(), ..LogEntry::default() };
-    let hard_state = Some(HardState { term, vote: 1, commit: 1 });
+    let entry = |&index| LogEntry {
+        term: Term(term),
+        index: Index(index),
+        data: "data".into(),
+        ..LogEntry::default()
+    };
+    let hard_state = Some(HardState { term: Term(term), vote: MemberId(1), commit: Index(1) });
     Append { entries: indexes.iter().map(entry).collect(), hard_state, ..Append::default() }
 }
 
@@ -46,7 +52,8 @@ fn written(appends: &[Append]) -> Vec<Vec<u8>> {
 }
 
 fn segment_seeds() -> Vec<Vec<u8>> {
-    let snapshot = Append { log_start: Some(LogStart { index: 9, term: 2 }), ..append(3, &[10]) };
+    let snapshot =
+        Append { log_start: Some(LogStart { index: Index(9), term: Term(2) }), ..append(3, &[10]) };
     let appends = [append(1, &[1, 2]), append(2, &[2]), append(2, &[3]), append(3, &[3]), snapshot];
     let mut seeds = Vec::new();
     for mut parts in [written(&appends[..1]), written(&appends)] {
@@ -126,16 +133,21 @@ fn open(input: &[u8]) -> bool {
     let disk = disk(input);
     if let Ok(remains) = Remains::read(&disk) {
         for Run { start, entries, .. } in &remains.runs {
-            assert!(entries.iter().zip(start.index + 1..).all(|(entry, index)| entry.index == index));
+            assert!(
+                entries
+                    .iter()
+                    .zip(start.index.next().through(Index::MAX))
+                    .all(|(entry, index)| entry.index == index)
+            );
         }
     }
     let Ok((_, log)) = Wal::open(disk.clone(), OPTIONS) else { return false };
     let first = log.log_start.index + 1;
     let next = first + log.entries.len() as u64;
-    assert!(log.entries.iter().map(|entry| entry.index).eq(first..next));
+    assert!(log.entries.iter().map(|entry| entry.index.0).eq(first.0..next.0));
     let (mut wal, again) = Wal::open(disk, OPTIONS).unwrap();
     assert_eq!((again.entries, again.hard_state), (log.entries, log.hard_state));
-    wal.append(&Append { hard_state: None, ..append(log.hard_state.term, &[next]) }).unwrap();
+    wal.append(&Append { hard_state: None, ..append(log.hard_state.term.0, &[next.0]) }).unwrap();
     true
 }
 
@@ -147,7 +159,7 @@ fn command_seeds() -> Vec<Vec<u8>> {
         Op::Put(put),
         Op::Txn(TxnRequest { failure: vec![RequestOp::Txn(inner)], ..TxnRequest::default() }),
         Op::LeaseRevoke { id: 7 },
-        Op::Member(MemberChange::Update(1, vec!["http://a:2380".to_owned()])),
+        Op::Member(MemberChange::Update(MemberId(1), vec!["http://a:2380".to_owned()])),
         Op::Auth(AuthOp::RoleAdd { name: "role".to_owned() }),
     ];
     let encode =
@@ -196,7 +208,7 @@ fn a_damaged_batch_before_a_torn_batch_survives_restarts() {
     let disk = disk(&join(&parts));
     for _ in 0..3 {
         let (_, log) = Wal::open(disk.clone(), OPTIONS).unwrap();
-        assert_eq!((log.entries.len(), log.damaged.len(), log.hard_state.vote), (2, 1, 1));
+        assert_eq!((log.entries.len(), log.damaged.len(), log.hard_state.vote), (2, 1, MemberId(1)));
     }
 }
 

@@ -12,6 +12,7 @@ use cairn_core::error::Fatal;
 use cairn_core::mvcc::Store;
 use cairn_core::node::{Config, Node, Recovered, bootstrap_batch};
 use cairn_core::time::Time;
+use cairn_core::types::MemberId;
 use cairn_core::v2::import::read_store;
 
 use super::input::{join, split};
@@ -56,7 +57,7 @@ fn start(input: &[u8]) -> Result<(), Fatal> {
     backend.commit(&Batch { changes })?;
     let store = Store::open(backend.clone())?;
     let read = read_keys(&store, 0).and(read_keys(&store, 2));
-    Node::start(Config::new(1, 1, 1, 1), Recovered::default(), backend, Time(0)).and(read)
+    Node::start(Config::new(MemberId(1), 1, 1, 1), Recovered::default(), backend, Time(0)).and(read)
 }
 
 #[test]

@@ -28,7 +28,7 @@ use crate::output::print_line;
 #[derive(Debug, Args)]
 pub(crate) struct Replace {
     /// The ID of the member to replace, in hexadecimal
-    #[arg(value_name = "MEMBER_ID", value_parser = |id: &str| MemberId::from_str_radix(id, 16))]
+    #[arg(value_name = "MEMBER_ID", value_parser = |id: &str| u64::from_str_radix(id, 16).map(MemberId))]
     old: MemberId,
     /// The name of the new member
     #[arg(long)]
@@ -216,7 +216,7 @@ impl Replace {
             }
         }
         let mut cluster = ClusterClient::new(leader(client, survey).await?);
-        client.call(cluster.member_promote(pb::MemberPromoteRequest { id })).await?;
+        client.call(cluster.member_promote(pb::MemberPromoteRequest { id: id.0 })).await?;
         Ok(Step::Changed(format!("Promoted member {id:x}{note}.")))
     }
 
@@ -225,7 +225,7 @@ impl Replace {
         let leader = leader(client, survey).await?;
         if survey.leader != self.old {
             client
-                .call(ClusterClient::new(leader).member_remove(pb::MemberRemoveRequest { id: self.old }))
+                .call(ClusterClient::new(leader).member_remove(pb::MemberRemoveRequest { id: self.old.0 }))
                 .await?;
             let text = format!(
                 "Removed member {:x}. Keep it from restarting, and move its data directory away.",
@@ -237,7 +237,11 @@ impl Replace {
         let others = survey.serving().filter(|it| it.member.id != self.old);
         let successor = others.max_by_key(|it| matches!(it.program, Program::Etcd { .. }));
         let target_id = successor.ok_or_else(|| refusal("no other member can lead"))?.member.id;
-        client.call(MaintenanceClient::new(leader).move_leader(pb::MoveLeaderRequest { target_id })).await?;
+        client
+            .call(
+                MaintenanceClient::new(leader).move_leader(pb::MoveLeaderRequest { target_id: target_id.0 }),
+            )
+            .await?;
         Ok(Step::Changed(format!("Moved the leadership to member {target_id:x}.")))
     }
 }

@@ -7,7 +7,7 @@ use cairn_client::proto::migrationpb::{self, migration_client::MigrationClient};
 use cairn_client::{Pool, advertised};
 use cairn_core::api::Member;
 use cairn_core::error::Error;
-use cairn_core::types::MemberId;
+use cairn_core::types::{MemberId, Term};
 use futures::future::join_all;
 use pb::auth_client::AuthClient;
 use pb::cluster_client::ClusterClient;
@@ -72,10 +72,10 @@ impl fmt::Display for Surveyed {
 }
 
 /// Returns a voter's program, and its term if it leads.
-async fn inspect(client: &Client, member: &Member) -> Outcome<(Program, Option<u64>)> {
+async fn inspect(client: &Client, member: &Member) -> Outcome<(Program, Option<Term>)> {
     let pool = client.connect_cached(&member.client_urls).await?;
     let status = client.call(MaintenanceClient::new(pool.clone()).status(pb::StatusRequest {})).await?;
-    let id = status.header.unwrap_or_default().member_id;
+    let id = MemberId(status.header.unwrap_or_default().member_id);
     if id != member.id {
         return Err(refusal(format!("its client URL leads to member {id:x}")));
     }
@@ -94,7 +94,7 @@ async fn inspect(client: &Client, member: &Member) -> Outcome<(Program, Option<u
             is_downgrading: status.downgrade_info.is_some_and(|it| it.enabled),
         },
     };
-    Ok((program, (status.leader == id).then_some(status.raft_term)))
+    Ok((program, (MemberId(status.leader) == id).then_some(Term(status.raft_term))))
 }
 
 impl Survey {
@@ -127,7 +127,11 @@ impl Survey {
             (term.map(|term| (term, member.id)), Surveyed { member, program })
         });
         let (claims, members): (Vec<_>, _) = join_all(inspected).await.into_iter().unzip();
-        Ok(Self { members, leader: claims.into_iter().flatten().max().map_or(0, |(_, id)| id), pool })
+        Ok(Self {
+            members,
+            leader: claims.into_iter().flatten().max().map_or(MemberId::NONE, |(_, id)| id),
+            pool,
+        })
     }
 
     pub(super) fn find(&self, id: MemberId) -> Option<&Surveyed> {
@@ -163,7 +167,7 @@ impl Survey {
             self.members.iter().filter(|it| !it.member.is_learner && Some(it.member.id) != leaving);
         match staying.find(|it| matches!(it.program, Program::Unknown(_))) {
             Some(absent) => Err(refusal(format!("{absent}; start it, or replace it first"))),
-            None if self.leader == 0 => Err(refusal(Error::NoLeader.to_string())),
+            None if self.leader.is_none() => Err(refusal(Error::NoLeader.to_string())),
             None => Ok(()),
         }
     }

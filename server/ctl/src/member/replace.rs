@@ -12,6 +12,7 @@ use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::Member;
 use cairn_core::cluster::replace::{Step, next_step, only_shrinks};
 use cairn_core::error::Error;
+use cairn_core::types::MemberId;
 use clap::Args;
 use pb::cluster_client::ClusterClient;
 use pb::maintenance_client::MaintenanceClient;
@@ -134,9 +135,9 @@ async fn add(client: &Client, urls: &[String]) -> Outcome {
 }
 
 /// Promotes the learner, or pauses if it has not caught up yet. Catching up has no time limit.
-async fn promote(client: &Client, id: u64) -> Outcome {
+async fn promote(client: &Client, id: MemberId) -> Outcome {
     let mut cluster = ClusterClient::new(client.connect().await?);
-    match client.call(cluster.member_promote(pb::MemberPromoteRequest { id })).await {
+    match client.call(cluster.member_promote(pb::MemberPromoteRequest { id: id.0 })).await {
         Ok(_) => output::print_line(&format!("Member {id:x} promoted"))?,
         Err(error) if error.cause() == Some(Error::LearnerNotReady) => sleep(PAUSE).await,
         Err(error) => return Err(error),
@@ -144,9 +145,9 @@ async fn promote(client: &Client, id: u64) -> Outcome {
     Ok(())
 }
 
-async fn remove(client: &Client, members: &[Member], id: u64) -> Outcome {
+async fn remove(client: &Client, members: &[Member], id: MemberId) -> Outcome {
     let mut cluster = ClusterClient::new(client.connect().await?);
-    if let Err(error) = client.call(cluster.member_remove(pb::MemberRemoveRequest { id })).await {
+    if let Err(error) = client.call(cluster.member_remove(pb::MemberRemoveRequest { id: id.0 })).await {
         // A member that removes itself may stop before it responds.
         if is_blocked(&error) || !is_removed(client, members, id).await.unwrap_or(false) {
             return Err(error);
@@ -156,14 +157,14 @@ async fn remove(client: &Client, members: &[Member], id: u64) -> Outcome {
 }
 
 /// Returns whether the other members confirm that they are the only members.
-async fn is_removed(client: &Client, members: &[Member], old: u64) -> Outcome<bool> {
+async fn is_removed(client: &Client, members: &[Member], old: MemberId) -> Outcome<bool> {
     let others = members.iter().filter(|member| member.id != old);
     let given = crate::client::urls(client.endpoints().await?, client.global.is_secure());
     let urls = others.clone().flat_map(|member| member.client_urls.iter().cloned());
     let urls: Vec<String> = urls.filter(|url| advertised::is_usable(url, &given)).collect();
     let mut cluster = ClusterClient::new(client.connect_to(&urls, Some(client.deadline())).await?);
     let listed = client.call(cluster.member_list(pb::MemberListRequest { linearizable: true })).await?;
-    Ok(listed.members.iter().map(|member| member.id).eq(others.map(|member| member.id)))
+    Ok(listed.members.iter().map(|member| MemberId(member.id)).eq(others.map(|member| member.id)))
 }
 
 async fn list(client: &Client) -> Outcome<Vec<Member>> {
@@ -172,8 +173,8 @@ async fn list(client: &Client) -> Outcome<Vec<Member>> {
 
 /// Returns the old member's ID. A member that is not in the list must be given by ID: an interrupted command
 /// may have removed it, whereas an unknown name may be a typo.
-fn find(members: &[Member], old: &str) -> Outcome<u64> {
-    let id = u64::from_str_radix(old, 16).ok();
+fn find(members: &[Member], old: &str) -> Outcome<MemberId> {
+    let id = u64::from_str_radix(old, 16).ok().map(MemberId);
     let named = members.iter().find(|member| member.name == old || Some(member.id) == id);
     match (named, id) {
         (Some(member), _) => Ok(member.id),
@@ -190,7 +191,7 @@ fn find(members: &[Member], old: &str) -> Outcome<u64> {
 
 /// Rejects the peer URLs of another voter, which would be mistaken for the new member of an interrupted
 /// replacement.
-fn check_urls(members: &[Member], old: u64, name: &str, urls: &[String]) -> Outcome {
+fn check_urls(members: &[Member], old: MemberId, name: &str, urls: &[String]) -> Outcome {
     let voters = members.iter().filter(|member| member.id != old && !member.is_learner);
     for other in voters.filter(|member| !member.name.is_empty() && member.name != name) {
         if let Some(url) = other.peer_urls.iter().find(|url| urls.contains(url)) {
@@ -205,7 +206,7 @@ fn check_urls(members: &[Member], old: u64, name: &str, urls: &[String]) -> Outc
 }
 
 /// Rejects a replacement whose new member is an established voter.
-pub(crate) fn check_not_shrinking(members: &[Member], old: u64, urls: &[String]) -> Outcome {
+pub(crate) fn check_not_shrinking(members: &[Member], old: MemberId, urls: &[String]) -> Outcome {
     if !only_shrinks(members, old, urls) {
         return Ok(());
     }
@@ -228,7 +229,7 @@ async fn is_down(client: &Client, member: &Member) -> bool {
 }
 
 /// Prints how to start the new member.
-fn explain(members: &[Member], new: u64, name: &str) -> Outcome {
+fn explain(members: &[Member], new: MemberId, name: &str) -> Outcome {
     let mut list = Vec::new();
     for member in members {
         let shown = if member.id == new { name } else { &member.name };

@@ -232,7 +232,7 @@ impl Migration {
         let mut alarms = retry(async || self.source.alarms().await).await?;
         // An alarm that fences the source does not indicate corruption. The switch checks which attempt
         // raised it.
-        alarms.retain(|id| !Attempt(*id).is_fence());
+        alarms.retain(|id| !Attempt(id.0).is_fence());
         Attempt::NONE.check_alarms(&alarms).map_err(|text| CtlError::new(EXIT_ERROR, text))?;
         target
             .send(migration::command::Step::Begin(migration::Begin { source: self.source.cluster_id }))

@@ -12,6 +12,7 @@ use cairn_client::proto::mvccpb::KeyValue;
 use cairn_core::api::SourceAuth;
 use cairn_core::error::Fatal;
 use cairn_core::switch::{Failure, LeaseReading};
+use cairn_core::types::MemberId;
 use cairn_datadir::import::Source as Database;
 use cairn_datadir::snapshot::SnapshotFile;
 use pb::alarm_request::AlarmAction;
@@ -142,8 +143,14 @@ impl Source {
     }
 
     /// Returns the member IDs of the CORRUPT alarms.
-    pub(super) async fn alarms(&self) -> AttemptResult<Vec<u64>> {
-        Ok(self.alarm(AlarmAction::Get, 0).await?.alarms.iter().map(|alarm| alarm.member_id).collect())
+    pub(super) async fn alarms(&self) -> AttemptResult<Vec<MemberId>> {
+        Ok(self
+            .alarm(AlarmAction::Get, 0)
+            .await?
+            .alarms
+            .iter()
+            .map(|alarm| MemberId(alarm.member_id))
+            .collect())
     }
 
     pub(super) async fn alarm(

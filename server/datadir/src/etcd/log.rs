@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use cairn_core::bolt::message::{Field, fields};
+use cairn_core::types::{Index, MemberId, Term};
 use cairn_core::wal::{HardState, LogStart, Metadata};
 
 const FRAME_BYTES: u64 = 8;
@@ -42,9 +43,9 @@ pub enum EtcdEntryKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EtcdEntry {
     /// The entry's term.
-    pub term: u64,
+    pub term: Term,
     /// The entry's index.
-    pub index: u64,
+    pub index: Index,
     /// The type of `data`.
     pub kind: EtcdEntryKind,
     /// A protobuf message.
@@ -63,7 +64,7 @@ pub struct EtcdLog {
     /// A description of the torn write at the end of the log, if any.
     pub torn: Option<String>,
     segments: Vec<(PathBuf, File)>,
-    first: u64,
+    first: Index,
     locations: VecDeque<Location>,
     /// The segment and offset of the record of each of `snapshots`.
     snapshot_records: Vec<(u32, u64)>,
@@ -72,7 +73,7 @@ pub struct EtcdLog {
 /// The location of an entry's record.
 #[derive(Clone, Copy, Debug)]
 struct Location {
-    term: u64,
+    term: Term,
     offset: u64,
     len: u32,
     segment: u32,
@@ -111,12 +112,12 @@ fn parse_entry(data: &Bytes) -> Result<EtcdEntry, String> {
         1 => EtcdEntryKind::ConfChange,
         other => return Err(format!("entry {index} has the unknown kind {other}")),
     };
-    Ok(EtcdEntry { term, index, kind, data: body })
+    Ok(EtcdEntry { term: Term(term), index: Index(index), kind, data: body })
 }
 
 /// Rejects an impossibly large index, so that arithmetic on indexes cannot overflow.
-fn check_index(index: u64) -> Result<(), String> {
-    if index > u64::MAX / 2 { Err(format!("index {index} is out of range")) } else { Ok(()) }
+fn check_index(index: Index) -> Result<(), String> {
+    if index > Index(u64::MAX / 2) { Err(format!("index {index} is out of range")) } else { Ok(()) }
 }
 
 /// Decodes the integer fields 1 to 3 of a message.
@@ -174,7 +175,7 @@ impl EtcdLog {
             snapshots: Vec::new(),
             torn: None,
             segments: Vec::new(),
-            first: 1,
+            first: Index(1),
             locations: VecDeque::new(),
             snapshot_records: Vec::new(),
         };
@@ -199,7 +200,7 @@ impl EtcdLog {
             }
             log.segments.push((path, file));
         }
-        if log.metadata.member_id == 0 {
+        if log.metadata.member_id.is_none() {
             return Err(damaged(dir, "no segment contains a member ID"));
         }
         Ok(log)
@@ -260,7 +261,7 @@ impl EtcdLog {
             };
             *sum = record.crc;
             let place = Location {
-                term: 0,
+                term: Term::ZERO,
                 offset: start,
                 len: u32::try_from(record_len).map_err(|error| error.to_string())?,
                 segment: u32::try_from(segment).map_err(|error| error.to_string())?,
@@ -275,7 +276,7 @@ impl EtcdLog {
         match record.kind {
             KIND_METADATA => {
                 let [member_id, cluster_id, _] = numbers(&record.data)?;
-                let metadata = Metadata { cluster_id, member_id };
+                let metadata = Metadata { cluster_id, member_id: MemberId(member_id) };
                 if self.metadata != Metadata::default() && self.metadata != metadata {
                     return Err("segments of two members are mixed".to_owned());
                 }
@@ -283,11 +284,11 @@ impl EtcdLog {
             }
             KIND_STATE => {
                 let [term, vote, commit] = numbers(&record.data)?;
-                self.hard_state = HardState { term, vote, commit };
+                self.hard_state = HardState { term: Term(term), vote: MemberId(vote), commit: Index(commit) };
             }
             KIND_SNAPSHOT => {
                 let [index, term, _] = numbers(&record.data)?;
-                check_index(index)?;
+                check_index(Index(index))?;
                 // Drop entries only up to the previous snapshot, which is needed if this snapshot's file is
                 // missing.
                 if let Some(last) = self.snapshots.last().map(|last| last.index) {
@@ -295,7 +296,7 @@ impl EtcdLog {
                         self.first += 1;
                     }
                 }
-                self.snapshots.push(LogStart { index, term });
+                self.snapshots.push(LogStart { index: Index(index), term: Term(term) });
                 self.snapshot_records.push((place.segment, place.offset));
             }
             KIND_ENTRY => {
@@ -308,7 +309,7 @@ impl EtcdLog {
     }
 
     /// Adds an entry, which replaces any entries from its index onwards.
-    fn place(&mut self, index: u64, place: Location) -> Result<(), String> {
+    fn place(&mut self, index: Index, place: Location) -> Result<(), String> {
         check_index(index)?;
         let follows_snapshot = || self.snapshots.iter().any(|snapshot| snapshot.index + 1 == index);
         let end = self.first + self.locations.len() as u64;
@@ -340,27 +341,27 @@ impl EtcdLog {
     }
 
     /// Returns the index of the first available entry.
-    pub fn first(&self) -> u64 {
+    pub fn first(&self) -> Index {
         self.first
     }
 
     /// Returns the index of the last entry, or `first() - 1` if there are no entries.
-    pub fn last(&self) -> u64 {
+    pub fn last(&self) -> Index {
         (self.first + self.locations.len() as u64).saturating_sub(1)
     }
 
-    fn location_of(&self, index: u64) -> Option<&Location> {
-        self.locations.get(usize::try_from(index.checked_sub(self.first)?).ok()?)
+    fn location_of(&self, index: Index) -> Option<&Location> {
+        self.locations.get(usize::try_from(index.checked_since(self.first)?).ok()?)
     }
 
     /// Returns the term of an entry or of a recorded snapshot.
-    pub fn term(&self, index: u64) -> Option<u64> {
+    pub fn term(&self, index: Index) -> Option<Term> {
         let snapshot = self.snapshots.iter().find(|snapshot| snapshot.index == index);
         self.location_of(index).map(|place| place.term).or(snapshot.map(|snapshot| snapshot.term))
     }
 
     /// Returns the approximate size of an entry, or 0 if the entry does not exist.
-    pub fn entry_bytes(&self, index: u64) -> u64 {
+    pub fn entry_bytes(&self, index: Index) -> u64 {
         self.location_of(index).map_or(0, |place| place.len.into())
     }
 
@@ -368,7 +369,7 @@ impl EtcdLog {
     ///
     /// # Errors
     /// The entry does not exist or cannot be read.
-    pub fn entry(&self, index: u64) -> Result<EtcdEntry, String> {
+    pub fn entry(&self, index: Index) -> Result<EtcdEntry, String> {
         let place = self.location_of(index).ok_or_else(|| format!("the log has no entry {index}"))?;
         let (path, file) = &self.segments[place.segment as usize];
         let mut bytes = vec![0; place.len as usize];

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use cairn_core::bolt::message::{Field, fields};
+use cairn_core::types::{Index, Term};
 use cairn_core::wal::LogStart;
 
 use super::log::damaged;
@@ -30,9 +31,9 @@ impl EtcdSnap {
     ///
     /// # Errors
     /// The file is damaged.
-    pub fn newest(dir: &Path, known: &[LogStart], commit: u64) -> Result<Option<Self>, String> {
+    pub fn newest(dir: &Path, known: &[LogStart], commit: Index) -> Result<Option<Self>, String> {
         let mut known: Vec<LogStart> =
-            known.iter().copied().filter(|at| at.index > 0 && at.index <= commit).collect();
+            known.iter().copied().filter(|at| at.index > Index::ZERO && at.index <= commit).collect();
         known.sort_unstable_by_key(|at| std::cmp::Reverse(at.index));
         for at in known {
             let path = dir.join(format!("{:016x}-{:016x}.snap", at.term, at.index));
@@ -69,7 +70,7 @@ impl EtcdSnap {
             (3, Field::Int(number)) => term = number.cast_unsigned(),
             _ => {}
         })?;
-        if (LogStart { index, term }) != at {
+        if (LogStart { index: Index(index), term: Term(term) }) != at {
             return Err(format!(
                 "the file contains index {index} and term {term}, which do not match its name"
             ));

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use cairn_core::command::{Command, Op};
 use cairn_core::mvcc::LoggedPuts;
+use cairn_core::types::{Index, Term};
 use cairn_core::wal::{LogEntry, LogStart, Metadata, Recovered, Remains, Wal, WalOptions};
 
 use super::loosen::loosen;
@@ -19,7 +20,7 @@ pub(super) struct Log {
     /// The intact entries in ascending order. Their indexes may have gaps.
     pub(super) entries: Vec<LogEntry>,
     /// The last index that the log is known to have had.
-    pub(super) last: u64,
+    pub(super) last: Index,
     /// Why the log may have had entries after `last`.
     pub(super) open_end: Option<String>,
 }
@@ -73,7 +74,7 @@ impl Log {
             ..Self::default()
         };
         let Some(end) = remains.exact_end() else {
-            let last = found.entries.last().map_or(0, |entry| entry.index);
+            let last = found.entries.last().map_or(Index::ZERO, |entry| entry.index);
             return Self { last, open_end: Some(error), ..found };
         };
         // Later entries were replaced, or were never acknowledged.
@@ -87,12 +88,12 @@ impl Log {
 
     /// Returns the log's start if no entry was ever written before it. The first leader has term 2.
     pub(super) fn cluster_start(&self) -> Option<LogStart> {
-        self.start.filter(|start| start.term <= 1)
+        self.start.filter(|start| start.term <= Term(1))
     }
 
-    pub(super) fn has_all(&self, indexes: RangeInclusive<u64>) -> bool {
+    pub(super) fn has_all(&self, indexes: RangeInclusive<Index>) -> bool {
         let count = self.entries.iter().filter(|entry| indexes.contains(&entry.index)).count();
-        count as u64 == (indexes.end() + 1).saturating_sub(*indexes.start())
+        count as u64 == indexes.end().next().saturating_since(*indexes.start())
     }
 
     /// Returns whether the log has the entry after `applied`, or has ended there.
@@ -129,7 +130,7 @@ impl Log {
         }
         let (mut next, mut first_gap) =
             (applied.or(self.cluster_start()).unwrap_or_default().index + 1, None);
-        let mut lose = |from: u64, to: u64| {
+        let mut lose = |from: Index, to: Index| {
             findings.push(format!("lost: the writes in log entries {from} to {to}, also to users and roles"));
         };
         for entry in self.entries.iter().filter(|entry| entry.index > start.index) {
@@ -158,11 +159,17 @@ impl Log {
         if let Some(first) = applied.map_or(Some(0), |_| first_gap) {
             entries = loosen(entries, first, revision);
         }
-        (start.index + 1..).zip(entries).map(|(index, entry)| LogEntry { index, ..entry }).collect()
+        start
+            .index
+            .next()
+            .through(Index::MAX)
+            .zip(entries)
+            .map(|(index, entry)| LogEntry { index, ..entry })
+            .collect()
     }
 
     /// Returns the puts in the entries up to index `applied`.
-    pub(super) fn puts(&self, applied: u64) -> LoggedPuts {
+    pub(super) fn puts(&self, applied: Index) -> LoggedPuts {
         let mut puts = LoggedPuts::default();
         for entry in self.entries.iter().take_while(|entry| entry.index <= applied) {
             match Command::decode(&entry.data).map(|command| command.op) {

@@ -37,7 +37,7 @@ use cairn_core::feature::Feature;
 use cairn_core::lease::Lease;
 use cairn_core::mvcc::{Import, KeyLoss, Span, StoreView, salvage_keys};
 use cairn_core::node::apply_offline;
-use cairn_core::types::Revision;
+use cairn_core::types::{Index, Revision};
 
 use self::log::Log;
 use self::meta::MetaRows;
@@ -163,8 +163,8 @@ impl Salvage {
     fn has_foreign_log(&self) -> Result<bool, Fatal> {
         let (id, (members, has_members)) = (self.log.ids.member_id, self.rows(Table::Members)?);
         let (removed, has_removed) = self.rows(Table::Removed)?;
-        let is_known = members.iter().chain(&removed).any(|(key, _)| **key == id.to_be_bytes());
-        let is_decidable = id != 0 && has_members && has_removed && !members.is_empty();
+        let is_known = members.iter().chain(&removed).any(|(key, _)| **key == id.0.to_be_bytes());
+        let is_decidable = !id.is_none() && has_members && has_removed && !members.is_empty();
         Ok(is_decidable && !is_known && !adds_member(&self.log.entries, id))
     }
 
@@ -213,7 +213,7 @@ impl Salvage {
         changes.dedup();
         backend.commit(&Batch { changes })?;
 
-        let logged = self.log.puts(meta.map_or(0, |meta| meta.applied.index));
+        let logged = self.log.puts(meta.map_or(Index::ZERO, |meta| meta.applied.index));
         let has_lease = |id| !has_leases || leases.contains_key(&id);
         let salvaged = salvage_keys(keys, (&logged, &has_lease), &Import::new(backend, scratch), span)?;
         self.findings.extend(salvaged.losses.iter().map(describe));

@@ -31,7 +31,7 @@ pub(super) fn from_start(
     let start = log.cluster_start()?;
     let mut found = Vec::new();
     let entries = log.after(Some(start), meta.map_or(1, |meta| meta.revision), &mut found);
-    let flushed = meta.map_or(start, |meta| meta.applied).index.checked_sub(start.index)?;
+    let flushed = meta.map_or(start, |meta| meta.applied).index.checked_since(start.index)?;
     let flushed = entries.get(..usize::try_from(flushed).ok()?)?;
     // Entries that are missing in the log may be intact in the database.
     let has_flushed =

@@ -13,6 +13,7 @@ use cairn_core::command::{Command, CommandId, Op};
 use cairn_core::mvcc::{Compaction, RangeOutcome};
 use cairn_core::node::bootstrap_batch;
 use cairn_core::rng::Rng;
+use cairn_core::types::Term;
 use cairn_core::wal::{LogEntry, LogStart};
 
 use super::*;
@@ -91,12 +92,12 @@ impl Fixture {
             for op in ops {
                 log.last += 1;
                 let data = Command { id: CommandId::default(), caller: Caller::Internal, op }.encode().into();
-                log.entries.push(LogEntry { term: 2, index: log.last, data, ..LogEntry::default() });
+                log.entries.push(LogEntry { term: Term(2), index: log.last, data, ..LogEntry::default() });
             }
             view = apply_offline(log.ids, backend.clone(), &log.entries[first..]).unwrap();
             if round < 4 {
                 flushed = log.last;
-                flush(&backend, &view, flushed);
+                flush(&backend, &view, flushed.0);
                 let to = view.compact_revision();
                 if to > compacted {
                     Compaction { from: std::mem::replace(&mut compacted, to), to }
@@ -109,13 +110,20 @@ impl Fixture {
                 old_database = disk.bytes("db").unwrap();
             }
         }
-        Self { database: disk.bytes("db").unwrap(), old_database, log, flushed, keys: values_of(&view) }
+        Self {
+            database: disk.bytes("db").unwrap(),
+            old_database,
+            log,
+            flushed: flushed.0,
+            keys: values_of(&view),
+        }
     }
 
     /// Returns the log without the entries up to index `released`.
     fn log_after(&self, released: u64) -> Log {
-        let mut log = Log { start: Some(LogStart { index: released, term: 2 }), ..self.log.clone() };
-        log.entries.retain(|entry| entry.index > released);
+        let mut log =
+            Log { start: Some(LogStart { index: Index(released), term: Term(2) }), ..self.log.clone() };
+        log.entries.retain(|entry| entry.index > Index(released));
         log
     }
 
@@ -153,7 +161,9 @@ fn flush(backend: &TreeBackend, view: &StoreView, index: u64) {
     let stored = backend.view().unwrap();
     let mut rows: BTreeMap<_, _> =
         view.rows(None).map(Result::unwrap).map(|(t, key, row)| ((t, key), Some(row))).collect();
-    let position = cairn_core::node::cluster_batch(&Cluster::default(), LogStart { index, term: 2 }).changes;
+    let position =
+        cairn_core::node::cluster_batch(&Cluster::default(), LogStart { index: Index(index), term: Term(2) })
+            .changes;
     rows.extend(
         position.into_iter().filter(|row| row.1 == "applied").map(|(table, key, row)| ((table, key), row)),
     );

@@ -14,7 +14,7 @@ use cairn_core::caller::Caller;
 use cairn_core::command::{Command, Op};
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::txn_cost;
-use cairn_core::types::{KeyRange, LeaseId};
+use cairn_core::types::{Index, KeyRange, LeaseId};
 
 use super::plan::{Plan, minor};
 use crate::import::Source;
@@ -25,14 +25,14 @@ const STRICT_MINOR_VERSION: u32 = 7;
 const CHECKS_UNDER_ALARM: u32 = 6;
 
 /// Returns the index and a description of the first ambiguous entry.
-pub(super) fn find(plan: &Plan) -> Result<Option<(u64, &'static str)>, String> {
+pub(super) fn find(plan: &Plan) -> Result<Option<(Index, &'static str)>, String> {
     let minor = minor(&plan.version);
     if minor >= STRICT_MINOR_VERSION {
         return Ok(None);
     }
     let source = Source::open(&plan.database)?;
     let mut commands = Vec::new();
-    for index in plan.start.index + 1..=plan.last() {
+    for index in plan.start.index.next().through(plan.last()) {
         commands.extend(plan.commands.command(index)?.map(|command| (index, command)));
     }
     let leased = LeaseKeys::read(&source, &commands)?;
@@ -126,7 +126,7 @@ fn checked_by_all(txn: &TxnRequest) -> TxnRequest {
 struct LeaseKeys(BTreeMap<LeaseId, BTreeSet<Bytes>>);
 
 impl LeaseKeys {
-    fn read(source: &Source<'_>, commands: &[(u64, Command)]) -> Result<Self, String> {
+    fn read(source: &Source<'_>, commands: &[(Index, Command)]) -> Result<Self, String> {
         let (mut leased, mut puts) = (Self::default(), Vec::new());
         for (_, command) in commands {
             let before = puts.len();

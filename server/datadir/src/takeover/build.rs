@@ -83,7 +83,7 @@ fn write_log(to: &DataDir, commands: &Commands, start: LogStart) -> Result<(), S
     let mut wal = Wal::create(disk, log.metadata, &first, options).map_err(|error| error.to_string())?;
     let (mut entries, mut bytes) = (Vec::new(), 0);
     let last = log.last().max(start.index);
-    for index in start.index + 1..=last {
+    for index in start.index.next().through(last) {
         let entry = commands.entry(index)?;
         bytes += entry.size();
         entries.push(entry);

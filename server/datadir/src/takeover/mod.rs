@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 
 use cairn_core::api::Member;
 use cairn_core::command::Command;
+use cairn_core::types::Index;
 use cairn_core::wal::Metadata;
 
 use self::exchange::StagingDir;
@@ -63,9 +64,9 @@ pub struct TakeoverSummary {
     /// The number of v2 keys and directories.
     pub v2_nodes: usize,
     /// The entry up to which the database was imported.
-    pub applied: u64,
+    pub applied: Index,
     /// The last entry of the log.
-    pub last: u64,
+    pub last: Index,
     /// A description of the torn write at the end of etcd's log, which was never acknowledged.
     pub torn: Option<String>,
     /// Where the old files are kept.
@@ -237,7 +238,7 @@ pub fn inspect(dir: &DataDir, options: Options) -> Result<TakeoverState, String>
         ));
     }
     let log_bytes =
-        (plan.start.index + 1..=plan.last()).map(|index| plan.commands.log.entry_bytes(index)).sum();
+        plan.start.index.next().through(plan.last()).map(|index| plan.commands.log.entry_bytes(index)).sum();
     let layout = Layout::of(dir);
     check_writable(&dir.root().join("member"))
         .and_then(|()| space::check(&layout, database_bytes, log_bytes))

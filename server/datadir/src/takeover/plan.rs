@@ -17,6 +17,7 @@ use cairn_core::bolt::rows;
 use cairn_core::cluster::Cluster;
 use cairn_core::command::{Command, MemberChange, Op};
 use cairn_core::node::Replay;
+use cairn_core::types::Index;
 use cairn_core::v2::import as v2_import;
 use cairn_core::wal::{EntryKind, LogEntry, LogStart};
 
@@ -73,7 +74,7 @@ impl Plan {
         let mut replay = state_at(&mut commands, &source, snap.as_ref(), applied, has_v2)?;
         let mut start = position(&source, &commands.log, &replay.cluster, applied)?;
         let mut latest = replay.cluster.clone();
-        for index in applied + 1..=commands.log.last() {
+        for index in applied.next().through(commands.log.last()) {
             let op = commands.accepted_op(index, &latest)?;
             if let Some(Op::Member(change)) = &op {
                 // A change that fails here fails in the same way when it is applied.
@@ -101,7 +102,7 @@ impl Plan {
     }
 
     /// Returns the index of the last entry of the new log.
-    pub(super) fn last(&self) -> u64 {
+    pub(super) fn last(&self) -> Index {
         self.commands.log.last().max(self.start.index)
     }
 }
@@ -115,12 +116,12 @@ pub(super) struct Commands {
     learners_max: usize,
     /// The indexes of learner additions that etcd rejected. etcd checks the limit when it applies an entry,
     /// whereas Cairn checks before it proposes.
-    refused: BTreeSet<u64>,
+    refused: BTreeSet<Index>,
 }
 
 impl Commands {
     /// Returns the command of an entry; `None` if the entry has no effect.
-    pub(super) fn command(&self, index: u64) -> Result<Option<Command>, String> {
+    pub(super) fn command(&self, index: Index) -> Result<Option<Command>, String> {
         if self.refused.contains(&index) {
             return Ok(None);
         }
@@ -129,7 +130,7 @@ impl Commands {
     }
 
     /// Returns the entry in Cairn's format.
-    pub(super) fn entry(&self, index: u64) -> Result<LogEntry, String> {
+    pub(super) fn entry(&self, index: Index) -> Result<LogEntry, String> {
         let command = self.command(index)?;
         let term = self.log.term(index).ok_or_else(|| format!("the log has no entry {index}"))?;
         let kind = match command.as_ref().map(|command| &command.op) {
@@ -145,7 +146,7 @@ impl Commands {
     }
 
     /// Returns an entry's operation, unless the entry would exceed the learner limit of `cluster`.
-    fn accepted_op(&mut self, index: u64, cluster: &Cluster) -> Result<Option<Op>, String> {
+    fn accepted_op(&mut self, index: Index, cluster: &Cluster) -> Result<Option<Op>, String> {
         let op = self.command(index)?.map(|command| command.op);
         let adds_learner = matches!(&op, Some(Op::Member(MemberChange::Add(member))) if member.is_learner);
         if adds_learner && cluster.learners().count() >= self.learners_max {
@@ -164,18 +165,18 @@ pub(super) fn minor(version: &str) -> u32 {
 /// Returns whether a database has no applied entry and no key.
 pub(super) fn is_empty(path: &Path) -> Result<bool, String> {
     let (file, applied) = database(path)?;
-    Ok(applied == 0 && Source::open(&file)?.rows("key")?.next().is_none())
+    Ok(applied == Index::ZERO && Source::open(&file)?.rows("key")?.next().is_none())
 }
 
 /// Opens a database and reads its consistent index.
-pub(super) fn database(path: &Path) -> Result<(SnapshotFile, u64), String> {
+pub(super) fn database(path: &Path) -> Result<(SnapshotFile, Index), String> {
     let file = SnapshotFile::open(path)?;
     let index = Source::open(&file)?.consistent_index()?;
     Ok((file, index))
 }
 
 /// Returns the path of a database that the leader had sent, if etcd exited before renaming it.
-fn received_database(dir: &DataDir, snap: &EtcdSnap, applied: u64) -> Result<PathBuf, String> {
+fn received_database(dir: &DataDir, snap: &EtcdSnap, applied: Index) -> Result<PathBuf, String> {
     let received = dir.snap().join(format!("{:016x}.snap.db", snap.at.index));
     if received.exists() {
         return Ok(received);
@@ -189,12 +190,12 @@ fn state_at(
     commands: &mut Commands,
     source: &Source<'_>,
     snap: Option<&EtcdSnap>,
-    applied: u64,
+    applied: Index,
     has_v2: bool,
 ) -> Result<Replay, String> {
     let cluster_id = commands.log.metadata.cluster_id;
     let stored = stored_cluster(source, cluster_id)?;
-    let snapshot_index = snap.map_or(0, |snap| snap.at.index);
+    let snapshot_index = snap.map_or(Index::ZERO, |snap| snap.at.index);
     let from_database = !has_v2 && snapshot_index < applied;
     if commands.log.first() > if from_database { applied } else { snapshot_index } + 1 {
         let what = format!(
@@ -217,7 +218,7 @@ fn state_at(
     };
     let initial = cluster(cluster_id, &members, &removed)?;
     let mut replay = Replay::new(initial.clone(), has_v2.then_some(v2))?;
-    for index in snapshot_index + 1..=applied.min(commands.log.last()) {
+    for index in snapshot_index.next().through(applied.min(commands.log.last())) {
         if let Some(op) = commands.accepted_op(index, &replay.cluster)? {
             replay.apply(&op)?;
         }
@@ -249,8 +250,13 @@ pub(super) fn stored_cluster(source: &Source<'_>, cluster_id: u64) -> Result<Clu
 }
 
 /// Returns the index and term of the last entry that the database has applied.
-fn position(source: &Source<'_>, log: &EtcdLog, cluster: &Cluster, applied: u64) -> Result<LogStart, String> {
-    if applied == 0 {
+fn position(
+    source: &Source<'_>,
+    log: &EtcdLog,
+    cluster: &Cluster,
+    applied: Index,
+) -> Result<LogStart, String> {
+    if applied == Index::ZERO {
         return Ok(LogStart::default());
     }
     if let Some(term) = log.term(applied) {

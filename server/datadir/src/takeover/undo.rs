@@ -226,7 +226,7 @@ fn loss(
     let entries = log.as_ref().map_err(String::clone).map(|log| {
         let old_last = old.last().max(applied);
         let new = log.entries.iter().filter(|entry| old.term(entry.index) != Some(entry.term));
-        log.log_start.index.saturating_sub(old_last) + new.count() as u64
+        log.log_start.index.saturating_since(old_last) + new.count() as u64
     });
     let same_vote = |log: &Recovered| {
         (log.hard_state.term, log.hard_state.vote) == (old.hard_state.term, old.hard_state.vote)

@@ -1,6 +1,7 @@
 //! A member never replaces an entry that it knows to be committed.
 
 use cairn_checkers::Violation;
+use cairn_core::types::{Index, MemberId};
 use cairn_core::wal::Append;
 
 use super::state_machine_safety::CommittedLog;
@@ -8,8 +9,8 @@ use crate::rule::Rule;
 
 /// Checks an append by a member whose commit index is `known`.
 pub(super) fn check(
-    member: u64,
-    known: u64,
+    member: MemberId,
+    known: Index,
     append: &Append,
     committed: &CommittedLog,
 ) -> Result<(), Violation> {

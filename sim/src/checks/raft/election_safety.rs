@@ -3,18 +3,19 @@
 use std::collections::BTreeMap;
 
 use cairn_checkers::Violation;
+use cairn_core::types::{MemberId, Term};
 
 use crate::rule::Rule;
 
 #[derive(Debug, Default)]
 pub(super) struct ElectionSafety {
     /// The leader of each term.
-    leaders: BTreeMap<u64, u64>,
+    leaders: BTreeMap<Term, MemberId>,
 }
 
 impl ElectionSafety {
     /// Checks that no other member led in `term`. Returns true for the first call in a term.
-    pub(super) fn check(&mut self, member: u64, term: u64) -> Result<bool, Violation> {
+    pub(super) fn check(&mut self, member: MemberId, term: Term) -> Result<bool, Violation> {
         match self.leaders.insert(term, member) {
             None => Ok(true),
             Some(other) if other == member => Ok(false),

@@ -4,6 +4,7 @@
 //! after a later leader has committed them.
 
 use cairn_checkers::Violation;
+use cairn_core::types::{MemberId, Term};
 
 use super::LogMirror;
 use super::state_machine_safety::CommittedLog;
@@ -11,12 +12,12 @@ use crate::rule::Rule;
 
 /// Checks a new leader's log.
 pub(super) fn check(
-    member: u64,
-    term: u64,
+    member: MemberId,
+    term: Term,
     log: &LogMirror,
     committed: &CommittedLog,
 ) -> Result<(), Violation> {
-    for index in log.start() + 1..=committed.last() {
+    for index in log.start().next().through(committed.last()) {
         let Some(expected) = committed.get(index).map(|entry| entry.term) else { continue };
         let found = log.get(index).map(|entry| entry.term);
         if committed.committed_in(index).is_some_and(|committed| committed < term) && found != Some(expected)

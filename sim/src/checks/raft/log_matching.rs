@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use cairn_checkers::Violation;
+use cairn_core::types::{Index, Term};
 use cairn_core::wal::LogEntry;
 
 use crate::rule::Rule;
@@ -12,13 +13,13 @@ use crate::rule::Rule;
 #[derive(Debug, Default)]
 pub(super) struct LogMatching {
     /// Every entry that was ever appended, by index and term, with the term of its previous entry.
-    seen: BTreeMap<(u64, u64), (LogEntry, Option<u64>)>,
+    seen: BTreeMap<(Index, Term), (LogEntry, Option<Term>)>,
 }
 
 impl LogMatching {
     /// Checks an appended entry. `previous` is the term of the previous entry, which is unknown at the start
     /// of a log.
-    pub(super) fn check(&mut self, entry: &LogEntry, previous: Option<u64>) -> Result<(), Violation> {
+    pub(super) fn check(&mut self, entry: &LogEntry, previous: Option<Term>) -> Result<(), Violation> {
         let key = (entry.index, entry.term);
         let (known, known_previous) = self.seen.entry(key).or_insert_with(|| (entry.clone(), previous));
         if known != entry {

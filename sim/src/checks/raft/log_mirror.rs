@@ -2,17 +2,18 @@
 
 use std::collections::VecDeque;
 
+use cairn_core::types::{Index, Term};
 use cairn_core::wal::{Append, LogEntry};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogMirror {
-    start: u64,
+    start: Index,
     entries: VecDeque<LogEntry>,
 }
 
 impl LogMirror {
     /// Returns the log that a starting member has recovered.
-    pub(crate) fn new(start: u64, entries: Vec<LogEntry>) -> Self {
+    pub(crate) fn new(start: Index, entries: Vec<LogEntry>) -> Self {
         Self { start, entries: entries.into() }
     }
 
@@ -21,22 +22,22 @@ impl LogMirror {
             *self = Self { start: start.index, entries: VecDeque::new() };
         }
         if let Some(first) = append.entries.first() {
-            let keep = first.index.saturating_sub(self.start + 1);
+            let keep = first.index.saturating_since(self.start + 1);
             self.entries.truncate(usize::try_from(keep).unwrap_or(usize::MAX));
             self.entries.extend(append.entries.iter().cloned());
         }
     }
 
     /// Drops all entries outside `first..=last`.
-    pub(crate) fn retain_range(&mut self, first: u64, last: u64) {
-        let kept = (first..=last).filter_map(|index| self.get(index).cloned()).collect();
+    pub(crate) fn retain_range(&mut self, first: Index, last: Index) {
+        let kept = first.through(last).filter_map(|index| self.get(index).cloned()).collect();
         *self = Self { start: first - 1, entries: kept };
     }
 
     /// Replaces the placeholders of damaged entries with the repaired entries.
     pub(crate) fn repair<'a>(&mut self, entries: impl IntoIterator<Item = &'a LogEntry>) {
         for entry in entries {
-            let position = entry.index.checked_sub(self.start + 1).and_then(|at| usize::try_from(at).ok());
+            let position = entry.index.checked_since(self.start + 1).and_then(|at| usize::try_from(at).ok());
             if let Some(known) = position.and_then(|at| self.entries.get_mut(at)) {
                 known.clone_from(entry);
             }
@@ -44,17 +45,17 @@ impl LogMirror {
     }
 
     /// Returns the entry at an index, if the log still has it.
-    pub(crate) fn get(&self, index: u64) -> Option<&LogEntry> {
-        self.entries.get(usize::try_from(index.checked_sub(self.start + 1)?).ok()?)
+    pub(crate) fn get(&self, index: Index) -> Option<&LogEntry> {
+        self.entries.get(usize::try_from(index.checked_since(self.start + 1)?).ok()?)
     }
 
     /// Returns the index before the first entry.
-    pub(crate) fn start(&self) -> u64 {
+    pub(crate) fn start(&self) -> Index {
         self.start
     }
 
     /// Returns the index of the last entry.
-    pub(crate) fn last(&self) -> u64 {
+    pub(crate) fn last(&self) -> Index {
         self.start + self.entries.len() as u64
     }
 }
@@ -64,25 +65,25 @@ mod tests {
     use super::*;
 
     fn mirror() -> LogMirror {
-        let entry = |index| LogEntry { term: 1, index, ..LogEntry::default() };
-        LogMirror::new(3, (4..=10).map(entry).collect())
+        let entry = |index| LogEntry { term: Term(1), index: Index(index), ..LogEntry::default() };
+        LogMirror::new(Index(3), (4..=10).map(entry).collect())
     }
 
     /// A node drops the start of its log if the damage there covers only applied entries.
     #[test]
     fn dropping_a_prefix_keeps_the_later_entries() {
         let mut log = mirror();
-        log.retain_range(7, 10);
-        assert_eq!((log.start(), log.last()), (6, 10));
-        assert!(log.get(6).is_none());
-        assert!((7..=10).all(|index| log.get(index).is_some_and(|entry| entry.index == index)));
+        log.retain_range(Index(7), Index(10));
+        assert_eq!((log.start(), log.last()), (Index(6), Index(10)));
+        assert!(log.get(Index(6)).is_none());
+        assert!((7..=10).all(|index| log.get(Index(index)).is_some_and(|entry| entry.index == Index(index))));
     }
 
     #[test]
     fn a_snapshot_drops_all_entries() {
         let mut log = mirror();
-        log.retain_range(9, 8);
-        assert_eq!((log.start(), log.last()), (8, 8));
-        assert!(log.get(9).is_none());
+        log.retain_range(Index(9), Index(8));
+        assert_eq!((log.start(), log.last()), (Index(8), Index(8)));
+        assert!(log.get(Index(9)).is_none());
     }
 }

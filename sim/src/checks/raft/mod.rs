@@ -13,7 +13,7 @@ mod state_machine_safety;
 
 use cairn_checkers::Violation;
 use cairn_core::node::{Progress, Role};
-use cairn_core::types::MemberId;
+use cairn_core::types::{Index, MemberId};
 use cairn_core::wal::{Append, LogEntry};
 
 use self::election_safety::ElectionSafety;
@@ -33,12 +33,12 @@ pub(crate) struct RaftChecks {
 
 impl RaftChecks {
     /// Returns the checks for a cluster whose log starts after index `base`.
-    pub(super) fn new(base: u64) -> Self {
+    pub(super) fn new(base: Index) -> Self {
         Self { committed: CommittedLog::new(base), ..Self::default() }
     }
 
     /// Returns the highest index that any member has committed.
-    pub(crate) fn commit_index(&self) -> u64 {
+    pub(crate) fn commit_index(&self) -> Index {
         self.committed.last()
     }
 
@@ -52,7 +52,7 @@ impl RaftChecks {
         &mut self,
         id: MemberId,
         progress: &Progress,
-        committed: u64,
+        committed: Index,
         log: &LogMirror,
         append: &Append,
     ) -> Result<(), Violation> {
@@ -89,7 +89,7 @@ impl RaftChecks {
         &mut self,
         id: MemberId,
         progress: &Progress,
-        before: u64,
+        before: Index,
         log: &LogMirror,
     ) -> Result<Vec<LogEntry>, Violation> {
         let leader_term = (progress.role == Role::Leader).then_some(progress.term);

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use cairn_checkers::Violation;
+use cairn_core::types::{Index, MemberId, Term};
 
 use super::LogMirror;
 use crate::rule::Rule;
@@ -11,16 +12,16 @@ use crate::rule::Rule;
 #[derive(Debug, Default)]
 pub(super) struct OwnTermCommit {
     /// The term and commit index of each leader at its last check.
-    leaders: BTreeMap<u64, (u64, u64)>,
+    leaders: BTreeMap<MemberId, (Term, Index)>,
 }
 
 impl OwnTermCommit {
     /// Checks a member's commit index. `leader_term` is the member's term if it is a leader.
     pub(super) fn check(
         &mut self,
-        member: u64,
-        leader_term: Option<u64>,
-        committed: u64,
+        member: MemberId,
+        leader_term: Option<Term>,
+        committed: Index,
         log: &LogMirror,
     ) -> Result<(), Violation> {
         let Some(term) = leader_term else {

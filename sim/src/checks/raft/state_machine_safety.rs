@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 
 use cairn_checkers::Violation;
+use cairn_core::types::{Index, MemberId, Term};
 use cairn_core::wal::LogEntry;
 
 use super::LogMirror;
@@ -11,31 +12,31 @@ use crate::rule::Rule;
 /// The committed log that all members must share.
 #[derive(Debug, Default)]
 pub(super) struct CommittedLog {
-    base: u64,
+    base: Index,
     /// Each entry, with the term of the member that first reported it as committed.
-    entries: Vec<(LogEntry, u64)>,
+    entries: Vec<(LogEntry, Term)>,
 }
 
 impl CommittedLog {
     /// Returns an empty log that starts after index `base`.
-    pub(super) fn new(base: u64) -> Self {
+    pub(super) fn new(base: Index) -> Self {
         Self { base, entries: Vec::new() }
     }
 
-    pub(super) fn last(&self) -> u64 {
+    pub(super) fn last(&self) -> Index {
         self.base + self.entries.len() as u64
     }
 
-    fn slot(&self, index: u64) -> Option<&(LogEntry, u64)> {
-        self.entries.get(usize::try_from(index.checked_sub(self.base + 1)?).ok()?)
+    fn slot(&self, index: Index) -> Option<&(LogEntry, Term)> {
+        self.entries.get(usize::try_from(index.checked_since(self.base + 1)?).ok()?)
     }
 
-    pub(super) fn get(&self, index: u64) -> Option<&LogEntry> {
+    pub(super) fn get(&self, index: Index) -> Option<&LogEntry> {
         self.slot(index).map(|(entry, _)| entry)
     }
 
     /// Returns the term in which an entry was committed. It may be later than the entry's own term.
-    pub(super) fn committed_in(&self, index: u64) -> Option<u64> {
+    pub(super) fn committed_in(&self, index: Index) -> Option<Term> {
         self.slot(index).map(|(_, term)| *term)
     }
 
@@ -43,13 +44,13 @@ impl CommittedLog {
     /// yet.
     pub(super) fn advance(
         &mut self,
-        member: u64,
-        term: u64,
-        indexes: RangeInclusive<u64>,
+        member: MemberId,
+        term: Term,
+        indexes: RangeInclusive<Index>,
         log: &LogMirror,
     ) -> Result<Vec<LogEntry>, Violation> {
         let mut new_entries = Vec::new();
-        for index in indexes {
+        for index in indexes.start().through(*indexes.end()) {
             match (self.get(index), log.get(index)) {
                 (Some(expected), Some(entry)) if expected != entry => {
                     return Rule::StateMachineSafety.fail(format!(

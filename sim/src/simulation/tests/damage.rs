@@ -1,5 +1,6 @@
 //! Damage to a member's log, and its repair.
 
+use cairn_core::types::{Index, MemberId};
 use cairn_core::wal::{Damaged, Wal};
 
 use super::*;
@@ -77,10 +78,10 @@ fn the_log_mirror_keeps_its_entries_during_a_repair() {
         if !inject(sim, Fault::BitRot, id) {
             return Ok(false);
         }
-        let committed = sim.cluster.members.process(id).map_or(0, |process| process.observed.committed);
+        let committed = sim.cluster.members.process(id).map_or(0, |process| process.observed.committed.0);
         sim.cluster.crash(&mut sim.world, id);
         let last = start_repairing(sim, id).map(|process| process.observed.log.last());
-        assert!(last.is_none_or(|last| last >= committed), "{last:?} of {committed}");
+        assert!(last.is_none_or(|last| last >= Index(committed)), "{last:?} of {committed}");
         sim.run().map(|()| last.is_some())
     };
     // In some seeds the damage hits only applied entries, which need no repair.
@@ -127,8 +128,8 @@ fn the_log_mirror_starts_where_the_repaired_log_starts() {
                 return Ok(());
             }
             let damaged = damaged_entries(sim, &sim.cluster.members[&id].disk);
-            let first = damaged.first().map_or(u64::MAX, |damaged| damaged.id.index);
-            if start_repairing(sim, id).is_some_and(|process| first <= process.node.status().applied) {
+            let first = damaged.first().map_or(u64::MAX, |damaged| damaged.id.index.0);
+            if start_repairing(sim, id).is_some_and(|process| first <= process.node.status().applied.0) {
                 cases += 1;
                 sim.run()?;
             }

@@ -82,14 +82,17 @@ fn later_entries_replace_earlier_ones() {
     let (first, _) = write(dir.path());
     assert!(is_segment(&first).unwrap());
     let log = EtcdLog::open(dir.path()).unwrap();
-    assert_eq!(log.metadata, Metadata { member_id: 11, cluster_id: 22 });
-    assert_eq!(log.hard_state, HardState { term: 2, vote: 11, commit: 3 });
-    assert_eq!(log.snapshots, [LogStart::default(), LogStart { index: 2, term: 1 }]);
-    assert_eq!((log.first(), log.last(), log.torn.as_deref()), (1, 5, None));
-    assert_eq!([log.term(2), log.term(3), log.term(6)], [Some(1), Some(2), None]);
+    assert_eq!(log.metadata, Metadata { member_id: MemberId(11), cluster_id: 22 });
+    assert_eq!(log.hard_state, HardState { term: Term(2), vote: MemberId(11), commit: Index(3) });
+    assert_eq!(log.snapshots, [LogStart::default(), LogStart { index: Index(2), term: Term(1) }]);
+    assert_eq!((log.first(), log.last(), log.torn.as_deref()), (Index(1), Index(5), None));
+    assert_eq!(
+        [log.term(Index(2)), log.term(Index(3)), log.term(Index(6))],
+        [Some(Term(1)), Some(Term(2)), None]
+    );
     let data = |index| log.entry(index).unwrap().data;
-    assert_eq!([data(2), data(3), data(5)], ["old 2", "new 3", "new 5"]);
-    assert!(log.entry(6).is_err());
+    assert_eq!([data(Index(2)), data(Index(3)), data(Index(5))], ["old 2", "new 3", "new 5"]);
+    assert!(log.entry(Index(6)).is_err());
 }
 
 #[test]
@@ -102,10 +105,10 @@ fn a_torn_write_is_ignored() {
     cut[1024..].fill(0);
     fs::write(&second, &cut).unwrap();
     let log = EtcdLog::open(dir.path()).unwrap();
-    assert_eq!(log.last(), 3);
+    assert_eq!(log.last(), Index(3));
     assert!(log.torn.is_some_and(|torn| torn.contains("0000000000000001-")));
     fs::write(&second, &bytes[..1000]).unwrap();
-    assert_eq!(EtcdLog::open(dir.path()).unwrap().last(), 3);
+    assert_eq!(EtcdLog::open(dir.path()).unwrap().last(), Index(3));
 }
 
 #[test]
@@ -146,7 +149,7 @@ fn a_received_snapshot_voids_the_entries_that_it_contradicts() {
         fs::write(dir.path().join("0-0.wal"), writer.bytes).unwrap();
         let mut log = EtcdLog::open(dir.path()).unwrap();
         log.discard_through(log.snapshots[0]);
-        ([2, 3, 4].map(|index| log.term(index)), log.last())
+        ([2, 3, 4].map(|index| log.term(Index(index)).map(|term| term.0)), log.last().0)
     };
     assert_eq!(terms(1, false), ([None, Some(1), Some(1)], 5), "the member's own snapshot");
     assert_eq!(terms(2, false), ([None, Some(2), None], 3));

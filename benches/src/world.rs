@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_core::api::Request;
 use cairn_core::caller::Caller;
 use cairn_core::testing::{NoLog, TestCluster};
-use cairn_core::types::{Index, MemberId};
+use cairn_core::types::MemberId;
 
 /// How far the clock advances in each round.
 const ROUND: Duration = Duration::from_micros(100);
@@ -64,6 +64,7 @@ impl World {
 #[cfg(test)]
 mod tests {
     use cairn_core::api::{PutRequest, RangeRequest};
+    use cairn_core::types::Index;
 
     use super::*;
 

@@ -22,7 +22,6 @@ use cairn_core::api::Header;
 use cairn_core::bolt::message::put_varint;
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::{Selected, SelectedRow};
-use cairn_core::types::{MemberId, Term};
 use prost::Message;
 use prost::encoding::encoded_len_varint;
 use tokio::sync::mpsc;
@@ -311,6 +310,7 @@ mod tests {
     use cairn_core::backend::mem::MemBackend;
     use cairn_core::mvcc::{Planned, RangeOutcome, Store, StoreView};
     use cairn_core::rng::Rng;
+    use cairn_core::types::{MemberId, Term};
 
     use super::*;
 

@@ -14,6 +14,10 @@ use tonic::service::Routes;
 use super::*;
 use crate::listener::{Listener, ListenerOptions, Serving, SocketOptions};
 
+const A: MemberId = MemberId(1);
+const B: MemberId = MemberId(2);
+const C: MemberId = MemberId(3);
+
 #[derive(Debug, PartialEq)]
 enum Event {
     Message(MemberId, Bytes),
@@ -162,55 +166,50 @@ const ANY: &str = "http://127.0.0.1:0";
 
 #[tokio::test]
 async fn messages_arrive_in_order_and_calls_get_responses() {
-    let (mut a, mut b) = (node(MemberId(1)), node(MemberId(2)));
+    let (mut a, mut b) = (node(A), node(B));
     let (_serving, url) = b.serve(ANY);
     // The first URL refuses connections, so the second is tried.
-    a.transport.set_peer(MemberId(2), vec!["http://127.0.0.1:1".to_owned(), url]);
-    a.until(|event| *event == Event::Connected(MemberId(2))).await;
+    a.transport.set_peer(B, vec!["http://127.0.0.1:1".to_owned(), url]);
+    a.until(|event| *event == Event::Connected(B)).await;
     for number in 0..1000u32 {
-        a.send(MemberId(2), Bytes::copy_from_slice(&number.to_be_bytes()));
+        a.send(B, Bytes::copy_from_slice(&number.to_be_bytes()));
     }
     for number in 0..1000u32 {
         let event = b.until(|_| true).await;
-        assert_eq!(event, Event::Message(MemberId(1), Bytes::copy_from_slice(&number.to_be_bytes())));
+        assert_eq!(event, Event::Message(A, Bytes::copy_from_slice(&number.to_be_bytes())));
     }
-    a.transport.send_urgent(MemberId(2), Bytes::from_static(b"urgent"));
+    a.transport.send_urgent(B, Bytes::from_static(b"urgent"));
     a.transport.flush();
-    b.until(|event| *event == Event::Message(MemberId(1), Bytes::from_static(b"urgent"))).await;
-    let response =
-        a.transport.call(MemberId(2), Bytes::from_static(b"?"), Duration::from_secs(5)).await.unwrap();
+    b.until(|event| *event == Event::Message(A, Bytes::from_static(b"urgent"))).await;
+    let response = a.transport.call(B, Bytes::from_static(b"?"), Duration::from_secs(5)).await.unwrap();
     assert_eq!(&response[..], [1, b'?']);
-    a.transport.remove_peer(MemberId(2));
-    assert!(a.transport.call(MemberId(2), Bytes::from_static(b"?"), Duration::from_secs(5)).await.is_err());
+    a.transport.remove_peer(B);
+    assert!(a.transport.call(B, Bytes::from_static(b"?"), Duration::from_secs(5)).await.is_err());
 }
 
 /// Large messages fill the socket, so inline writes and the writes of the peer's task alternate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_of_all_sizes_keep_their_order_in_both_protocols() {
     for is_framed in [true, false] {
-        let (mut a, mut b) = (node(MemberId(1)), node(MemberId(2)));
+        let (mut a, mut b) = (node(A), node(B));
         let (_serving, url) = if is_framed { b.serve(ANY) } else { b.serve_with(ANY, axum::Router::new()) };
-        a.transport.set_peer(MemberId(2), vec![url]);
-        a.until(|event| *event == Event::Connected(MemberId(2))).await;
+        a.transport.set_peer(B, vec![url]);
+        a.until(|event| *event == Event::Connected(B)).await;
         let message = |number: usize| {
             let len = if number % 100 == 50 { 3 << 20 } else { number * 37 % 40_000 };
             Bytes::from(vec![number as u8; len])
         };
-        (0..1500).for_each(|number| a.send(MemberId(2), message(number)));
+        (0..1500).for_each(|number| a.send(B, message(number)));
         for number in 0..1500 {
-            assert!(
-                b.until(|_| true).await == Event::Message(MemberId(1), message(number)),
-                "message {number}"
-            );
+            assert!(b.until(|_| true).await == Event::Message(A, message(number)), "message {number}");
         }
     }
 }
 
 #[tokio::test]
 async fn an_upgrade_that_timed_out_is_repeated_once_the_peer_responds() {
-    let mut a =
-        node_with(PeerConfig { dial_timeout: Duration::from_millis(500), ..PeerConfig::new(7, MemberId(1)) });
-    let b = node(MemberId(2));
+    let mut a = node_with(PeerConfig { dial_timeout: Duration::from_millis(500), ..PeerConfig::new(7, A) });
+    let b = node(B);
     let requests = Arc::new(Mutex::new(0));
     let counted = requests.clone();
     let ignore_first_two = move |request: axum::extract::Request, next: axum::middleware::Next| {
@@ -222,8 +221,8 @@ async fn an_upgrade_that_timed_out_is_repeated_once_the_peer_responds() {
     let upgrade =
         b.transport.service().into_upgrade_handler().layer(axum::middleware::from_fn(ignore_first_two));
     let (_serving, url) = b.serve_with(ANY, axum::Router::new().route(MESSAGES_PATH, upgrade));
-    a.transport.set_peer(MemberId(2), vec![url]);
-    a.until(|event| *event == Event::Connected(MemberId(2))).await;
+    a.transport.set_peer(B, vec![url]);
+    a.until(|event| *event == Event::Connected(B)).await;
     assert_eq!(*requests.lock().unwrap(), 4, "two attempts for each lane");
 }
 
@@ -233,7 +232,7 @@ async fn a_framed_stream_breaks_if_its_pings_are_not_acknowledged() {
     let config = PeerConfig {
         keepalive_interval,
         keepalive_timeout: 20 * keepalive_interval,
-        ..PeerConfig::new(7, MemberId(1))
+        ..PeerConfig::new(7, A)
     };
     let mut a = node_with(config);
     let ignore_input = async |request: axum::extract::Request| {
@@ -244,37 +243,37 @@ async fn a_framed_stream_breaks_if_its_pings_are_not_acknowledged() {
         (http::StatusCode::SWITCHING_PROTOCOLS, [("connection", "upgrade"), ("upgrade", wire::PROTOCOL)])
     };
     let http = axum::Router::new().route(MESSAGES_PATH, axum::routing::get(ignore_input));
-    let b = node(MemberId(2));
+    let b = node(B);
     let (_serving, url) = b.serve_with(ANY, http);
-    a.transport.set_peer(MemberId(2), vec![url]);
-    a.until(|event| *event == Event::Connected(MemberId(2))).await;
-    a.until(|event| *event == Event::Unreachable(MemberId(2))).await;
+    a.transport.set_peer(B, vec![url]);
+    a.until(|event| *event == Event::Connected(B)).await;
+    a.until(|event| *event == Event::Unreachable(B)).await;
 }
 
 #[tokio::test]
 async fn an_unknown_member_gets_responses_until_it_disconnects() {
     for named_later in [false, true] {
-        let (mut a, mut b) = (node(MemberId(1)), node(MemberId(2)));
+        let (mut a, mut b) = (node(A), node(B));
         let (to_a, url_a) = a.serve(ANY);
         let (_to_b, url_b) = b.serve(ANY);
         a.transport.set_own_urls(vec![url_a.clone()]);
-        a.transport.set_peer(MemberId(2), vec![url_b]);
-        a.send(MemberId(2), Bytes::from_static(b"append"));
-        b.until(|event| *event == Event::Message(MemberId(1), Bytes::from_static(b"append"))).await;
+        a.transport.set_peer(B, vec![url_b]);
+        a.send(B, Bytes::from_static(b"append"));
+        b.until(|event| *event == Event::Message(A, Bytes::from_static(b"append"))).await;
         // Sent immediately: the response to a first message is queued until the connection is open.
-        b.send(MemberId(1), Bytes::from_static(b"appended"));
-        a.until(|event| *event == Event::Message(MemberId(2), Bytes::from_static(b"appended"))).await;
+        b.send(A, Bytes::from_static(b"appended"));
+        a.until(|event| *event == Event::Message(B, Bytes::from_static(b"appended"))).await;
 
         if named_later {
-            b.transport.set_peer(MemberId(1), vec![url_a]);
+            b.transport.set_peer(A, vec![url_a]);
         }
         a.transport.stop();
         drop(to_a);
-        b.until(|event| *event == Event::Lost(MemberId(1))).await;
+        b.until(|event| *event == Event::Lost(A)).await;
         if named_later {
             // It is redialled indefinitely, like any member.
-            b.until(|event| *event == Event::Unreachable(MemberId(1))).await;
-            b.until(|event| *event == Event::Unreachable(MemberId(1))).await;
+            b.until(|event| *event == Event::Unreachable(A)).await;
+            b.until(|event| *event == Event::Unreachable(A)).await;
             continue;
         }
         let (done, mut outcome) = mpsc::unbounded_channel();
@@ -282,7 +281,7 @@ async fn an_unknown_member_gets_responses_until_it_disconnects() {
             loop {
                 let done = done.clone();
                 let report = Box::new(move |result| done.send(result).unwrap());
-                b.transport.send_snapshot(MemberId(1), Bytes::new(), Box::new(std::iter::empty()), report);
+                b.transport.send_snapshot(A, Bytes::new(), Box::new(std::iter::empty()), report);
                 if outcome.recv().await.unwrap() == Err("member 1 is not a peer".to_owned()) {
                     return;
                 }
@@ -294,19 +293,19 @@ async fn an_unknown_member_gets_responses_until_it_disconnects() {
 
 #[tokio::test]
 async fn messages_from_a_sender_without_urls_are_delivered() {
-    let mut b = node(MemberId(2));
+    let mut b = node(B);
     let (_serving, url) = b.serve(ANY);
-    let config = PeerConfig::new(7, MemberId(1));
+    let config = PeerConfig::new(7, A);
     let channel = connect::dial(&config, &url).await.unwrap();
     let batch = proto::MessageBatch { messages: vec![Bytes::from_static(b"x")] };
     let stream = futures::StreamExt::chain(futures::stream::iter([batch]), futures::stream::pending());
-    let _open = connect::client(channel).messages(route::routed(&config, MemberId(2), stream)).await.unwrap();
-    b.until(|event| *event == Event::Message(MemberId(1), Bytes::from_static(b"x"))).await;
+    let _open = connect::client(channel).messages(route::routed(&config, B, stream)).await.unwrap();
+    b.until(|event| *event == Event::Message(A, Bytes::from_static(b"x"))).await;
 }
 
 #[test]
 fn invalid_announced_urls_are_ignored() {
-    let mut request = route::routed(&PeerConfig::new(7, MemberId(1)), MemberId(2), ());
+    let mut request = route::routed(&PeerConfig::new(7, A), B, ());
     assert_eq!(route::urls(request.metadata()), [""; 0]);
     let urls = ["http://10.0.0.1:2380", "", "no url", "https://m:2380"].map(str::to_owned);
     route::add_urls(&mut request, &urls);
@@ -315,132 +314,124 @@ fn invalid_announced_urls_are_ignored() {
 
 #[tokio::test]
 async fn queued_messages_are_sent_after_the_peer_is_removed() {
-    let (mut a, mut b) = (node(MemberId(1)), node(MemberId(2)));
+    let (mut a, mut b) = (node(A), node(B));
     let (_serving, url) = b.serve(ANY);
     for round in 0..30u8 {
-        a.transport.set_peer(MemberId(2), vec![url.clone()]);
-        a.until(|event| *event == Event::Connected(MemberId(2))).await;
-        a.transport.send_urgent(MemberId(2), Bytes::copy_from_slice(&[round]));
-        a.transport.remove_peer(MemberId(2));
-        b.until(|event| *event == Event::Message(MemberId(1), Bytes::copy_from_slice(&[round]))).await;
+        a.transport.set_peer(B, vec![url.clone()]);
+        a.until(|event| *event == Event::Connected(B)).await;
+        a.transport.send_urgent(B, Bytes::copy_from_slice(&[round]));
+        a.transport.remove_peer(B);
+        b.until(|event| *event == Event::Message(A, Bytes::copy_from_slice(&[round]))).await;
     }
 }
 
 #[tokio::test]
 async fn reconnects_when_the_server_side_restarts() {
-    let (mut a, mut b) = (node(MemberId(1)), node(MemberId(2)));
+    let (mut a, mut b) = (node(A), node(B));
     let (serving, url) = b.serve(ANY);
-    a.transport.set_peer(MemberId(2), vec![url.clone()]);
-    a.until(|event| *event == Event::Connected(MemberId(2))).await;
+    a.transport.set_peer(B, vec![url.clone()]);
+    a.until(|event| *event == Event::Connected(B)).await;
     serving.shutdown(Duration::ZERO).await;
-    a.until(|event| *event == Event::Unreachable(MemberId(2))).await;
+    a.until(|event| *event == Event::Unreachable(B)).await;
     let (_serving, _) = b.serve(&url);
-    a.until(|event| *event == Event::Connected(MemberId(2))).await;
-    a.send(MemberId(2), Bytes::from_static(b"again"));
-    b.until(|event| *event == Event::Message(MemberId(1), Bytes::from_static(b"again"))).await;
+    a.until(|event| *event == Event::Connected(B)).await;
+    a.send(B, Bytes::from_static(b"again"));
+    b.until(|event| *event == Event::Message(A, Bytes::from_static(b"again"))).await;
 }
 
 #[tokio::test]
 async fn a_broken_connection_is_redialled_without_backoff() {
     let long = Duration::from_secs(600);
-    let mut a =
-        node_with(PeerConfig { backoff_min: long, backoff_max: long, ..PeerConfig::new(7, MemberId(1)) });
-    let b = node(MemberId(2));
-    a.transport.set_peer(MemberId(2), vec!["http://127.0.0.1:1".to_owned()]);
-    a.until(|event| *event == Event::Unreachable(MemberId(2))).await;
+    let mut a = node_with(PeerConfig { backoff_min: long, backoff_max: long, ..PeerConfig::new(7, A) });
+    let b = node(B);
+    a.transport.set_peer(B, vec!["http://127.0.0.1:1".to_owned()]);
+    a.until(|event| *event == Event::Unreachable(B)).await;
     let (serving, url) = b.serve(ANY);
-    a.transport.set_peer(MemberId(2), vec![url]);
-    a.until(|event| *event == Event::Connected(MemberId(2))).await;
+    a.transport.set_peer(B, vec![url]);
+    a.until(|event| *event == Event::Connected(B)).await;
     serving.shutdown(Duration::ZERO).await;
     // One event for the broken connection, and one for the failed reconnect.
-    a.until(|event| *event == Event::Unreachable(MemberId(2))).await;
-    a.until(|event| *event == Event::Unreachable(MemberId(2))).await;
+    a.until(|event| *event == Event::Unreachable(B)).await;
+    a.until(|event| *event == Event::Unreachable(B)).await;
 }
 
 #[tokio::test]
 async fn a_peer_that_comes_back_is_dialled_as_soon_as_it_dials() {
     let long = Duration::from_secs(600);
-    let mut a =
-        node_with(PeerConfig { backoff_min: long, backoff_max: long, ..PeerConfig::new(7, MemberId(1)) });
-    let b = node(MemberId(2));
+    let mut a = node_with(PeerConfig { backoff_min: long, backoff_max: long, ..PeerConfig::new(7, A) });
+    let b = node(B);
     let (_to_a, url_a) = a.serve(ANY);
     let (down, url_b) = b.serve(ANY);
     down.shutdown(Duration::ZERO).await;
-    a.transport.set_peer(MemberId(2), vec![url_b.clone()]);
-    a.until(|event| *event == Event::Unreachable(MemberId(2))).await;
+    a.transport.set_peer(B, vec![url_b.clone()]);
+    a.until(|event| *event == Event::Unreachable(B)).await;
     let (_to_b, _) = b.serve(&url_b);
-    b.transport.set_peer(MemberId(1), vec![url_a]);
-    a.until(|event| *event == Event::Connected(MemberId(2))).await;
+    b.transport.set_peer(A, vec![url_a]);
+    a.until(|event| *event == Event::Connected(B)).await;
 }
 
 #[tokio::test]
 async fn a_peer_is_lost_when_both_directions_are_down() {
-    let (mut a, mut b) = (node(MemberId(1)), node(MemberId(2)));
+    let (mut a, mut b) = (node(A), node(B));
     let (from_b, url_a) = a.serve(ANY);
     let (from_a, url_b) = b.serve(ANY);
-    a.transport.set_peer(MemberId(2), vec![url_b]);
-    b.transport.set_peer(MemberId(1), vec![url_a]);
-    a.until(|event| *event == Event::Connected(MemberId(2))).await;
-    b.until(|event| *event == Event::Connected(MemberId(1))).await;
+    a.transport.set_peer(B, vec![url_b]);
+    b.transport.set_peer(A, vec![url_a]);
+    a.until(|event| *event == Event::Connected(B)).await;
+    b.until(|event| *event == Event::Connected(A)).await;
 
     // Our connection breaks and cannot be reopened, but the peer's connection stays open.
     from_a.shutdown(Duration::ZERO).await;
-    a.until(|event| *event == Event::Unreachable(MemberId(2))).await;
-    a.until(|event| *event == Event::Unreachable(MemberId(2))).await;
-    b.send(MemberId(1), Bytes::from_static(b"alive"));
+    a.until(|event| *event == Event::Unreachable(B)).await;
+    a.until(|event| *event == Event::Unreachable(B)).await;
+    b.send(A, Bytes::from_static(b"alive"));
     a.until(|event| match event {
         Event::Lost(_) => panic!("the peer is still connected"),
-        event => *event == Event::Message(MemberId(2), Bytes::from_static(b"alive")),
+        event => *event == Event::Message(B, Bytes::from_static(b"alive")),
     })
     .await;
     b.transport.stop();
-    a.until(|event| *event == Event::Lost(MemberId(2))).await;
+    a.until(|event| *event == Event::Lost(B)).await;
     from_b.shutdown(Duration::ZERO).await;
 }
 
 #[tokio::test]
 async fn a_message_larger_than_the_queue_arrives() {
-    let (mut a, mut b) = (
-        node_with(PeerConfig { queue_bytes_max: 1 << 20, ..PeerConfig::new(7, MemberId(1)) }),
-        node(MemberId(2)),
-    );
+    let (mut a, mut b) =
+        (node_with(PeerConfig { queue_bytes_max: 1 << 20, ..PeerConfig::new(7, A) }), node(B));
     let (_serving, url) = b.serve(ANY);
-    a.transport.set_peer(MemberId(2), vec![url]);
-    a.until(|event| *event == Event::Connected(MemberId(2))).await;
+    a.transport.set_peer(B, vec![url]);
+    a.until(|event| *event == Event::Connected(B)).await;
     let large = Bytes::from(vec![7; 3 << 20]);
-    a.send(MemberId(2), large.clone());
-    b.until(|event| matches!(event, Event::Message(MemberId(1), message) if *message == large)).await;
+    a.send(B, large.clone());
+    b.until(|event| matches!(event, Event::Message(A, message) if *message == large)).await;
 }
 
 #[tokio::test]
 async fn overflow_drops_and_reports() {
-    let mut a = node_with(PeerConfig { queue_messages_max: 2, ..PeerConfig::new(7, MemberId(1)) });
+    let mut a = node_with(PeerConfig { queue_messages_max: 2, ..PeerConfig::new(7, A) });
     // Without a URL nothing is dialled, so only the full queue can cause "unreachable".
-    a.transport.set_peer(MemberId(2), Vec::new());
+    a.transport.set_peer(B, Vec::new());
     for _ in 0..2 {
-        a.send(MemberId(2), Bytes::from_static(b"x"));
+        a.send(B, Bytes::from_static(b"x"));
     }
     assert!(a.events.try_recv().is_err());
-    a.send(MemberId(2), Bytes::from_static(b"x"));
-    assert_eq!(a.events.try_recv().unwrap(), Event::Unreachable(MemberId(2)));
+    a.send(B, Bytes::from_static(b"x"));
+    assert_eq!(a.events.try_recv().unwrap(), Event::Unreachable(B));
     let oversize = Bytes::from(vec![0; MESSAGE_BYTES_MAX + 1]);
-    a.transport.send_urgent(MemberId(2), oversize);
-    assert_eq!(a.events.try_recv().unwrap(), Event::Unreachable(MemberId(2)));
+    a.transport.send_urgent(B, oversize);
+    assert_eq!(a.events.try_recv().unwrap(), Event::Unreachable(B));
 }
 
 #[tokio::test]
 async fn other_clusters_and_members_are_rejected() {
-    let b = node(MemberId(2));
+    let b = node(B);
     let (_serving, url) = b.serve(ANY);
     for (config, to, text) in [
-        (PeerConfig::new(8, MemberId(1)), 2, "cluster ID mismatch"),
-        (PeerConfig::new(7, MemberId(1)), 3, "member ID mismatch"),
-        (
-            PeerConfig { undone_at: 1, ..PeerConfig::new(7, MemberId(1)) },
-            2,
-            "member 2 missed the takeover undo",
-        ),
-        (PeerConfig::new(7, MemberId(2)), 2, "is not a valid sender ID"),
+        (PeerConfig::new(8, A), 2, "cluster ID mismatch"),
+        (PeerConfig::new(7, A), 3, "member ID mismatch"),
+        (PeerConfig { undone_at: 1, ..PeerConfig::new(7, A) }, 2, "member 2 missed the takeover undo"),
+        (PeerConfig::new(7, B), 2, "is not a valid sender ID"),
     ] {
         let channel = connect::dial(&config, &url).await.unwrap();
         let request = route::routed(&config, MemberId(to), futures::stream::pending());
@@ -448,20 +439,20 @@ async fn other_clusters_and_members_are_rejected() {
         assert_eq!(status.code(), tonic::Code::FailedPrecondition);
         assert!(status.message().contains(text), "{status}");
     }
-    let mut stranger = node_with(PeerConfig::new(8, MemberId(1)));
-    stranger.transport.set_peer(MemberId(2), vec![url]);
+    let mut stranger = node_with(PeerConfig::new(8, A));
+    stranger.transport.set_peer(B, vec![url]);
     let first = stranger.until(|event| !matches!(event, Event::Message(..))).await;
-    assert_eq!(first, Event::Unreachable(MemberId(2)));
+    assert_eq!(first, Event::Unreachable(B));
 }
 
 #[tokio::test]
 async fn a_removed_member_is_notified_even_on_an_open_stream() {
-    let (mut a, b) = (node(MemberId(1)), node(MemberId(2)));
+    let (mut a, b) = (node(A), node(B));
     let (_serving, url) = b.serve(ANY);
-    a.transport.set_peer(MemberId(2), vec![url]);
-    a.until(|event| *event == Event::Connected(MemberId(2))).await;
-    b.member.removed.lock().unwrap().insert(MemberId(1));
-    a.send(MemberId(2), Bytes::from_static(b"x"));
+    a.transport.set_peer(B, vec![url]);
+    a.until(|event| *event == Event::Connected(B)).await;
+    b.member.removed.lock().unwrap().insert(A);
+    a.send(B, Bytes::from_static(b"x"));
     a.until(|event| *event == Event::Removed).await;
 }
 
@@ -471,14 +462,14 @@ fn pieces(count: u8) -> Vec<Bytes> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_resumes_after_an_interruption() {
-    let (a, mut b) = (node(MemberId(1)), node(MemberId(2)));
+    let (a, mut b) = (node(A), node(B));
     let (serving, url) = b.serve(ANY);
     *b.member.cut_at.lock().unwrap() = Some((13, serving));
-    a.transport.set_peer(MemberId(2), vec![url.clone()]);
+    a.transport.set_peer(B, vec![url.clone()]);
     let (done, mut outcome) = mpsc::unbounded_channel();
     let report = Box::new(move |result| done.send(result).unwrap());
     let source = Box::new(pieces(40).into_iter().map(Ok));
-    a.transport.send_snapshot(MemberId(2), Bytes::from_static(b"header"), source, report);
+    a.transport.send_snapshot(B, Bytes::from_static(b"header"), source, report);
     // The receiver listens on the same port again once its old listener has closed.
     let service = b.transport.service().into_server();
     let restart = async {
@@ -501,23 +492,21 @@ async fn a_snapshot_resumes_after_an_interruption() {
 
 #[tokio::test]
 async fn the_sink_of_a_transfer_that_is_not_resumed_is_dropped() {
-    let (a, mut b) = (
-        node(MemberId(1)),
-        node_with(PeerConfig { resume_timeout: Duration::ZERO, ..PeerConfig::new(7, MemberId(2)) }),
-    );
+    let (a, mut b) =
+        (node(A), node_with(PeerConfig { resume_timeout: Duration::ZERO, ..PeerConfig::new(7, B) }));
     let (_serving, url) = b.serve(ANY);
-    a.transport.set_peer(MemberId(2), vec![url]);
+    a.transport.set_peer(B, vec![url]);
     // The sender has read this far only after the receiver has stored a chunk.
     let source = pieces(20).into_iter().map(Ok).chain([Err("the source failed".to_owned())]);
-    a.transport.send_snapshot(MemberId(2), Bytes::new(), Box::new(source), Box::new(drop));
+    a.transport.send_snapshot(B, Bytes::new(), Box::new(source), Box::new(drop));
     b.until(|event| *event == Event::SinkDropped).await;
 }
 
 #[tokio::test]
 async fn a_snapshot_is_delivered_and_a_bad_source_is_reported() {
-    let (a, mut b) = (node(MemberId(1)), node(MemberId(2)));
+    let (a, mut b) = (node(A), node(B));
     let (_serving, url) = b.serve(ANY);
-    a.transport.set_peer(MemberId(2), vec![url]);
+    a.transport.set_peer(B, vec![url]);
     let (done, mut outcome) = mpsc::unbounded_channel();
     for (source, expected) in [
         (pieces(20).into_iter().map(Ok).collect::<Vec<_>>(), Ok(())),
@@ -529,12 +518,7 @@ async fn a_snapshot_is_delivered_and_a_bad_source_is_reported() {
     ] {
         let done = done.clone();
         let report = Box::new(move |result| done.send(result).unwrap());
-        a.transport.send_snapshot(
-            MemberId(2),
-            Bytes::from_static(b"h"),
-            Box::new(source.into_iter()),
-            report,
-        );
+        a.transport.send_snapshot(B, Bytes::from_static(b"h"), Box::new(source.into_iter()), report);
         assert_eq!(outcome.recv().await.unwrap(), expected);
     }
     let event = b.until(|event| matches!(event, Event::Snapshot(_))).await;
@@ -546,29 +530,29 @@ async fn a_snapshot_is_delivered_and_a_bad_source_is_reported() {
 
 /// Returns a sender, a relay and a recipient. The sender's URL for the recipient accepts connections and stays silent.
 async fn behind_a_relay() -> ([Node; 3], impl Sized) {
-    let (mut a, mut b, c) = (node(MemberId(1)), node(MemberId(2)), node(MemberId(3)));
+    let (mut a, mut b, c) = (node(A), node(B), node(C));
     let ((to_b, url_b), (to_c, url_c)) = (b.serve(ANY), c.serve(ANY));
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    a.transport.set_peer(MemberId(2), vec![url_b]);
-    a.transport.set_peer(MemberId(3), vec![format!("http://{}", silent.local_addr().unwrap())]);
-    b.transport.set_peer(MemberId(3), vec![url_c]);
-    a.until(|event| *event == Event::Connected(MemberId(2))).await;
-    b.until(|event| *event == Event::Connected(MemberId(3))).await;
+    a.transport.set_peer(B, vec![url_b]);
+    a.transport.set_peer(C, vec![format!("http://{}", silent.local_addr().unwrap())]);
+    b.transport.set_peer(C, vec![url_c]);
+    a.until(|event| *event == Event::Connected(B)).await;
+    b.until(|event| *event == Event::Connected(C)).await;
     ([a, b, c], (to_b, to_c, silent))
 }
 
 #[tokio::test]
 async fn a_relayed_call_is_checked_by_the_relay_and_by_its_recipient() {
     let ([a, b, c], _listeners) = behind_a_relay().await;
-    let call = || a.transport.call(MemberId(3), Bytes::from_static(b"?"), Duration::from_secs(20));
-    a.transport.set_relay(MemberId(3), Some(MemberId(2)));
+    let call = || a.transport.call(C, Bytes::from_static(b"?"), Duration::from_secs(20));
+    a.transport.set_relay(C, Some(B));
     assert_eq!(&call().await.unwrap()[..], [1, b'?']);
     for checker in [&b, &c] {
-        checker.member.removed.lock().unwrap().insert(MemberId(1));
+        checker.member.removed.lock().unwrap().insert(A);
         assert!(route::is_removed_error(&call().await.unwrap_err()));
         checker.member.removed.lock().unwrap().clear();
     }
-    b.transport.remove_peer(MemberId(3));
+    b.transport.remove_peer(C);
     assert_eq!(call().await.unwrap_err().message(), "the relay has no connection to member 3");
 }
 
@@ -589,15 +573,15 @@ async fn a_snapshot_moves_to_a_new_path_in_the_middle_of_a_read() {
     });
     let (done, outcome) = tokio::sync::oneshot::channel();
     a.transport.send_snapshot(
-        MemberId(3),
+        C,
         Bytes::new(),
         Box::new(source),
         Box::new(|result| done.send(result).unwrap()),
     );
-    a.transport.set_relay(MemberId(3), Some(MemberId(2)));
+    a.transport.set_relay(C, Some(B));
     is_reached.recv().await.unwrap();
-    a.transport.set_peer(MemberId(3), vec![url_c]);
-    a.transport.set_relay(MemberId(3), None);
+    a.transport.set_peer(C, vec![url_c]);
+    a.transport.set_relay(C, None);
     b.transport.stop();
     tokio::task::yield_now().await;
     drop(proceed);

@@ -19,7 +19,6 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use cairn_client::dial::Stream;
 use cairn_core::planted::{self, Bug};
-use cairn_core::types::MemberId;
 use futures::task::AtomicWaker;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::{Instant, timeout};
@@ -258,6 +257,8 @@ fn split_frames(input: &mut BytesMut) -> io::Result<Vec<Bytes>> {
 
 #[cfg(test)]
 mod tests {
+    use cairn_core::types::MemberId;
+
     use super::*;
 
     #[test]

@@ -10,7 +10,6 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use cairn_core::error::Error;
-use cairn_core::types::MemberId;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::request::Parts;
@@ -335,6 +334,8 @@ pub(super) fn check_send_size(len: usize) -> Result<(), Status> {
 
 #[cfg(test)]
 mod tests {
+    use cairn_core::types::MemberId;
+
     use super::*;
 
     #[test]

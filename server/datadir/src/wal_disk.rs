@@ -14,7 +14,6 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use cairn_core::disk::{Disk, DiskFile};
-use cairn_core::types::{Index, MemberId, Term};
 
 use crate::reserve::quota_as_full;
 
@@ -164,6 +163,7 @@ impl DiskFile for FsFile {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
+    use cairn_core::types::{Index, MemberId, Term};
     use cairn_core::wal::{Append, HardState, LogEntry, Metadata, Wal, WalOptions};
 
     use super::*;

@@ -3,7 +3,7 @@
 use cairn_core::api::ResponseBody;
 use cairn_core::error::Error;
 use cairn_core::node::Output;
-use cairn_core::types::{Index, Term};
+use cairn_core::types::Index;
 use cairn_core::wal::Append;
 use cairn_net::reply::Reply;
 
@@ -104,6 +104,7 @@ fn is_lone(append: &Append, applied: Index) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use cairn_core::types::Term;
     use cairn_core::wal::LogEntry;
 
     use super::*;

@@ -15,7 +15,6 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 
 use cairn_core::node::Input;
-use cairn_core::types::{Index, MemberId, Term};
 use cairn_core::wal::{Append, Wal};
 use cairn_datadir::wal_disk::{DiskTimes, FsDisk};
 use cairn_net::panics;
@@ -300,6 +299,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 mod tests {
     use std::path::Path;
 
+    use cairn_core::types::{Index, MemberId, Term};
     use cairn_core::wal::{HardState, LogEntry, Metadata, WalOptions};
 
     use super::*;

@@ -4,7 +4,6 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
 
 use cairn_core::node::{self, Status};
-use cairn_core::types::MemberId;
 use cairn_net::handle::{MemberStatus, Phase};
 use cairn_net::http::client_port::Scraper;
 use tokio::sync::watch;

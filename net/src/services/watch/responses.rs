@@ -16,7 +16,7 @@ use bytes::{BufMut, Bytes};
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::{Header, WatchBatch, WatchResponse};
 use cairn_core::error::Error;
-use cairn_core::types::{Event, MemberId, Term};
+use cairn_core::types::Event;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::HeaderMap;
@@ -228,6 +228,7 @@ impl Body for Responses {
 #[cfg(test)]
 mod tests {
     use cairn_core::types::{EventKind, KeyValue};
+    use cairn_core::types::{MemberId, Term};
 
     use super::*;
 

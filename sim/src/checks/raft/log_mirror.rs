@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use cairn_core::types::{Index, Term};
+use cairn_core::types::Index;
 use cairn_core::wal::{Append, LogEntry};
 
 #[derive(Clone, Debug, Default)]
@@ -62,6 +62,8 @@ impl LogMirror {
 
 #[cfg(test)]
 mod tests {
+    use cairn_core::types::Term;
+
     use super::*;
 
     fn mirror() -> LogMirror {

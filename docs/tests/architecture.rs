@@ -377,6 +377,26 @@ fn the_raft_crate_has_one_owner() {
     );
 }
 
+#[test]
+fn only_the_wiring_sees_the_node() {
+    let mut files = sources("core/src/node");
+    files.retain(|file, _| !file.contains("/tests"));
+    let module = code(&files.remove("core/src/node/mod.rs").expect("the module exists"));
+    let (_, fields) = module.split_once("pub struct Node {").expect("the module defines the node");
+    assert!(
+        fields.lines().filter(|line| line.ends_with(',')).count() <= 20,
+        "new state belongs to a component"
+    );
+    assert!(!module.contains("impl Node"), "the node's methods belong to the wiring");
+    let (wiring, components): (BTreeMap<_, _>, _) =
+        files.into_iter().partition(|(file, _)| file.contains("/wiring/"));
+    assert!(wiring.len() <= 12, "new logic belongs to a component");
+    assert_none(
+        "a component reads `Replica` and returns decisions",
+        &places(&components, &["Node", "mut Replica"]),
+    );
+}
+
 /// The fields of `Replicated` are private, so the compiler prevents direct changes. This test finds code that
 /// bypasses them by opening a part of the state or writing to a table.
 #[test]

@@ -20,7 +20,7 @@ pub const APPLIED_OPS: [&str; 10] = [
 pub type AppliedOps = [[u64; 2]; APPLIED_OPS.len()];
 
 /// Returns a command's index in [`APPLIED_OPS`].
-pub(super) fn counter_index(op: &Op) -> Option<usize> {
+pub(crate) fn counter_index(op: &Op) -> Option<usize> {
     Some(match op {
         Op::Put(_) => 0,
         Op::DeleteRange(_) => 1,

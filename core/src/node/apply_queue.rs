@@ -1,25 +1,32 @@
 //! The queue of committed entries, which are applied in bounded slices. Entries that do not fit in one drain
 //! wait for the next.
 //!
-//! A command that visits many rows ([`LargeCommand`]) runs on another thread. Until it finishes, no other
+//! A command that visits many rows ([`LargeCommand`](crate::state::LargeCommand)) runs on another thread. Until it finishes, no other
 //! entry is applied and nothing is flushed.
 //!
 //! Invariant: entries are applied in log order, each exactly once.
 
 use std::collections::VecDeque;
 
-use super::Node;
-use super::apply::Origin;
-use super::job::Work;
-use crate::error::Fatal;
+use super::appends::Appends;
+use super::replica::Replica;
+use super::{AppliedOps, Config};
+use crate::command::CommandId;
 use crate::planted::{self, Bug};
-use crate::state::{LargeCommand, LargeCommandDone};
 use crate::wal::{EntryKind, LogEntry};
 use crate::work;
 
+/// The data about a command that this member needs once the command is applied.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Origin {
+    pub(crate) id: CommandId,
+    /// The command's index in [`super::APPLIED_OPS`], if it is counted.
+    pub(crate) counter_index: Option<usize>,
+}
+
 /// The entries that are committed but not applied.
 #[derive(Debug, Default)]
-pub(super) struct ApplyQueue {
+pub(crate) struct ApplyQueue {
     waiting: VecDeque<LogEntry>,
     waiting_bytes: usize,
     /// The command running on another thread, with its branch number.
@@ -27,91 +34,78 @@ pub(super) struct ApplyQueue {
     branches: u64,
     /// The value of the work counter at which the current slice ends.
     slice_end: u64,
+    counts: AppliedOps,
 }
 
 impl ApplyQueue {
     /// Returns whether a command is running on another thread, in which case the store must not be flushed.
-    pub(super) fn is_offloaded(&self) -> bool {
+    pub(crate) fn is_offloaded(&self) -> bool {
         self.offloaded.is_some()
     }
 
-    /// Returns the total size of the queued entries.
-    pub(super) fn bytes(&self) -> usize {
-        self.waiting_bytes
+    /// Returns whether the member must not accept more entries.
+    pub(crate) fn is_full(&self, config: &Config) -> bool {
+        self.waiting_bytes >= config.log_bytes_max
     }
 
     /// Discards the queue, because a snapshot supersedes it.
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.waiting.clear();
         self.waiting_bytes = 0;
         self.offloaded.take_if(|_| !planted::on(Bug::SnapshotKeepsLargeCommand));
     }
-}
 
-impl Node {
-    pub(super) fn begin_slice(&mut self) {
-        let slice = if planted::on(Bug::ApplyInOneTurn) { u64::MAX / 2 } else { self.config.slice_work_max };
-        self.apply_queue.slice_end = work::done() + slice;
+    pub(crate) fn begin_slice(&mut self, config: &Config) {
+        let slice = if planted::on(Bug::ApplyInOneTurn) { u64::MAX / 2 } else { config.slice_work_max };
+        self.slice_end = work::done() + slice;
     }
 
-    pub(super) fn apply_entries(&mut self, entries: impl IntoIterator<Item = LogEntry>) {
+    pub(crate) fn push(&mut self, entries: impl IntoIterator<Item = LogEntry>) {
         for entry in entries {
-            self.apply_queue.waiting_bytes += entry.data.len();
-            self.apply_queue.waiting.push_back(entry);
-        }
-        let before = self.state.applied().index;
-        while self.apply_queue.offloaded.is_none()
-            && work::done() < self.apply_queue.slice_end
-            && self.may_apply_next()
-            && let Some(entry) = self.apply_queue.waiting.pop_front()
-        {
-            self.apply_queue.waiting_bytes -= entry.data.len();
-            if let Err(fatal) = self.apply_entry(&entry) {
-                return self.fail(fatal);
-            }
-        }
-        let stopped = self.apply_queue.offloaded.is_none() && !self.apply_queue.waiting.is_empty();
-        // Entries that wait for the disk resume when the flush or append completes.
-        self.unfinished |= stopped && self.may_apply_next();
-        if self.state.applied().index > before {
-            self.record_applied();
+            self.waiting_bytes += entry.data.len();
+            self.waiting.push_back(entry);
         }
     }
 
-    /// Returns whether the next entry may be applied. A membership change waits until its commit is durable:
-    /// an operator who sees a removal shuts that member down, and if this member then lost the commit in a
-    /// crash, it could need the removed member's vote.
-    fn may_apply_next(&self) -> bool {
-        let changes =
-            || self.apply_queue.waiting.front().is_some_and(|entry| entry.kind != EntryKind::Normal);
+    /// Returns the next entry, if it may be applied in this slice.
+    pub(crate) fn pop(&mut self, replica: &Replica, appends: &Appends) -> Option<LogEntry> {
+        if !self.is_ready(replica, appends) || work::done() >= self.slice_end {
+            return None;
+        }
+        let entry = self.waiting.pop_front()?;
+        self.waiting_bytes -= entry.data.len();
+        Some(entry)
+    }
+
+    /// Returns whether there is an entry that waits for neither a job nor the disk. A membership change waits until its
+    /// commit is durable: an operator who sees a removal shuts that member down, and if this member then lost the commit
+    /// in a crash, it could need the removed member's vote.
+    pub(crate) fn is_ready(&self, replica: &Replica, appends: &Appends) -> bool {
+        let Some(next) = self.waiting.front().filter(|_| self.offloaded.is_none()) else { return false };
         let is_early = || planted::on(Bug::LeadsBeforeDisk) || planted::on(Bug::RemovalAppliedEarly);
-        self.may_apply() && (self.append.is_change_durable() || !changes() || is_early())
+        replica.may_apply() && (next.kind == EntryKind::Normal || appends.is_change_durable() || is_early())
     }
 
-    fn record_applied(&mut self) {
-        let last = self.state.applied();
-        self.routing.applied_term(last.term);
-        self.consensus.applied(last);
+    /// Stops the queue for a command that runs on another thread, and returns the number of its branch.
+    pub(crate) fn offload(&mut self, origin: Origin) -> u64 {
+        self.branches += 1;
+        self.offloaded = Some((self.branches, origin));
+        self.branches
     }
 
-    /// Starts applying a command on another thread.
-    pub(super) fn offload_apply(&mut self, origin: Origin, command: Box<LargeCommand>) {
-        self.apply_queue.branches += 1;
-        let number = self.apply_queue.branches;
-        self.apply_queue.offloaded = Some((number, origin));
-        self.start_job(Work::Apply { number, command });
+    /// Resumes the queue after that command. Returns `None` if a snapshot that was installed meanwhile already contains
+    /// the command's effect.
+    pub(crate) fn resume(&mut self, number: u64) -> Option<Origin> {
+        self.offloaded.take_if(|(offloaded, _)| *offloaded == number).map(|(_, origin)| origin)
     }
 
-    /// Makes the result of an offloaded command visible.
-    pub(super) fn finish_offloaded(&mut self, number: u64, done: LargeCommandDone) -> Result<(), Fatal> {
-        // A snapshot that was installed meanwhile already contains the command's effect.
-        let Some((_, origin)) = self.apply_queue.offloaded.take_if(|(offloaded, _)| *offloaded == number)
-        else {
-            return Ok(());
-        };
-        let applied = self.state.adopt(done);
-        self.handle_applied(origin, applied)?;
-        self.record_applied();
-        Ok(())
+    pub(crate) fn count(&mut self, origin: Origin, has_succeeded: bool) {
+        if let Some(index) = origin.counter_index {
+            self.counts[index][usize::from(has_succeeded)] += 1;
+        }
+    }
+
+    pub(crate) fn counts(&self) -> &AppliedOps {
+        &self.counts
     }
 }

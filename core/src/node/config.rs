@@ -1,4 +1,4 @@
-//! A node's static configuration.
+//! A node's configuration, which never changes while the node runs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -212,7 +212,7 @@ impl Config {
     }
 
     /// Returns the settings that the replicated state needs.
-    pub(super) fn state_options(&self) -> StateOptions {
+    pub(crate) fn state_options(&self) -> StateOptions {
         // The minimum TTL is 1.5 election timeouts, rounded up to whole seconds.
         let lease_ttl_min = (self.election_timeout().as_millis() * 3).div_ceil(2000);
         StateOptions {

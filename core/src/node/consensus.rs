@@ -1,7 +1,7 @@
 //! The wrapper around the `raft` crate's node. No other module calls that node.
 //!
 //! [`Consensus`] takes ticks, messages and proposals and produces [`Ready`], all in Cairn's own types. It has
-//! no policy of its own: the [`Node`](super::Node) decides when to campaign, respond and apply.
+//! no policy of its own: the node decides when to campaign, respond and apply.
 //!
 //! The crate draws a new election timeout from the operating system's randomness whenever the role or the
 //! term may change. Every call that can cause such a change therefore goes through [`Consensus::change`],
@@ -35,28 +35,28 @@ use crate::wal::{Append, EntryKind, HardState, LogEntry, LogStart};
 const JOIN_BYTES_MAX: usize = 1 << 20;
 
 /// Committed entries, in order.
-pub(super) type CommittedEntries = Map<IntoIter<Entry>, fn(Entry) -> LogEntry>;
+pub(crate) type CommittedEntries = Map<IntoIter<Entry>, fn(Entry) -> LogEntry>;
 
 /// One batch of Raft's work, to be done in field order.
-pub(super) struct Ready {
+pub(crate) struct Ready {
     /// Messages that can be sent immediately, because they promise nothing that is not yet durable.
-    pub(super) messages: Vec<RaftMessage>,
+    pub(crate) messages: Vec<RaftMessage>,
     /// Read rounds whose leadership check succeeded, with the index that each must wait for.
-    pub(super) reads: Vec<(ReadContext, Index)>,
+    pub(crate) reads: Vec<(ReadContext, Index)>,
     /// The data to write to the log. If it has a `log_start`, a snapshot replaces the state.
-    pub(super) append: Append,
+    pub(crate) append: Append,
     /// The number to pass to [`Consensus::persisted`] when the append is durable.
-    pub(super) number: u64,
+    pub(crate) number: u64,
     /// Messages that may be sent only after the append is durable.
-    pub(super) held: Vec<RaftMessage>,
+    pub(crate) held: Vec<RaftMessage>,
     /// The entries to apply.
-    pub(super) committed: CommittedEntries,
+    pub(crate) committed: CommittedEntries,
     /// Whether `committed` contains a configuration change.
-    pub(super) changes: bool,
+    pub(crate) changes: bool,
 }
 
 /// One member's Raft state machine.
-pub(super) struct Consensus {
+pub(crate) struct Consensus {
     raw: RawNode<RaftLog>,
     seed: u64,
     /// The term and the index of the last acknowledgement.
@@ -65,7 +65,7 @@ pub(super) struct Consensus {
 
 impl Consensus {
     /// Starts Raft from a log that is applied up to `applied`.
-    pub(super) fn new(config: &Config, log: RaftLog, applied: Index) -> Result<Self, Fatal> {
+    pub(crate) fn new(config: &Config, log: RaftLog, applied: Index) -> Result<Self, Fatal> {
         let raft_config = raft::Config {
             id: config.member_id.0,
             election_tick: config.election_ticks,
@@ -122,66 +122,66 @@ impl Consensus {
         (rank + raft.term).checked_rem(followers().count() as u64)
     }
 
-    pub(super) fn term(&self) -> Term {
+    pub(crate) fn term(&self) -> Term {
         Term(self.raw.raft.term)
     }
 
     /// Returns the current role. A learner is reported as a follower.
-    pub(super) fn role(&self) -> Role {
+    pub(crate) fn role(&self) -> Role {
         raft_types::role(self.raw.raft.state)
     }
 
     /// Returns the leader's ID, or 0 if there is none.
-    pub(super) fn leader(&self) -> MemberId {
+    pub(crate) fn leader(&self) -> MemberId {
         MemberId(self.raw.raft.leader_id)
     }
 
-    pub(super) fn committed(&self) -> Index {
+    pub(crate) fn committed(&self) -> Index {
         Index(self.raw.raft.raft_log.committed)
     }
 
     /// Returns the index of the last entry, which may not be durable yet.
-    pub(super) fn last(&self) -> Index {
+    pub(crate) fn last(&self) -> Index {
         Index(self.raw.raft.raft_log.last_index())
     }
 
     /// Returns the term of the last entry.
-    pub(super) fn last_term(&self) -> Term {
+    pub(crate) fn last_term(&self) -> Term {
         Term(self.raw.raft.raft_log.last_term())
     }
 
     /// Returns the index of the last durable entry.
-    pub(super) fn last_persisted(&self) -> Index {
+    pub(crate) fn last_persisted(&self) -> Index {
         Index(self.raw.raft.raft_log.persisted)
     }
 
     /// Returns the in-memory log.
-    pub(super) fn log(&self) -> &RaftLog {
+    pub(crate) fn log(&self) -> &RaftLog {
         self.raw.store()
     }
 
     /// Returns whether the entry at `index` has this term.
-    pub(super) fn has_entry(&self, index: Index, term: Term) -> bool {
+    pub(crate) fn has_entry(&self, index: Index, term: Term) -> bool {
         self.raw.raft.raft_log.term(index.0) == Ok(term.0)
     }
 
     /// Returns the index up to which a member's log is known to match this leader's log.
-    pub(super) fn matched(&self, member: MemberId) -> Index {
+    pub(crate) fn matched(&self, member: MemberId) -> Index {
         self.raw.raft.prs().get(member.0).map_or(Index::ZERO, |progress| Index(progress.matched))
     }
 
     /// Returns the last index that this leader knows every member to have.
-    pub(super) fn matched_by_all(&self) -> Index {
+    pub(crate) fn matched_by_all(&self) -> Index {
         Index(self.raw.raft.prs().iter().map(|(_, progress)| progress.matched).min().unwrap_or(0))
     }
 
     /// Returns whether the cluster has exactly one voter, which need not be this member.
-    pub(super) fn has_one_voter(&self) -> bool {
+    pub(crate) fn has_one_voter(&self) -> bool {
         self.raw.raft.prs().conf().voters().ids().len() == 1
     }
 
     /// Returns whether this member is the only voter.
-    pub(super) fn is_only_voter(&self) -> bool {
+    pub(crate) fn is_only_voter(&self) -> bool {
         let voters = self.raw.raft.prs().conf().voters().ids();
         voters.len() == 1 && voters.contains(self.raw.raft.id)
     }
@@ -189,7 +189,7 @@ impl Consensus {
     /// Returns whether this member must not campaign yet. The only voter wins immediately, and the crate
     /// requires a new leader's log to be durable. Other candidates request votes, which waits for the disk
     /// anyway.
-    pub(super) fn waits_for_disk(&self) -> bool {
+    pub(crate) fn waits_for_disk(&self) -> bool {
         let raft = &self.raw.raft;
         let behind = raft.raft_log.persisted < raft.raft_log.last_index();
         behind
@@ -200,33 +200,33 @@ impl Consensus {
 
     /// Returns whether an entry of the current term is committed. Only then does a leader know the true
     /// commit index.
-    pub(super) fn has_committed_in_term(&self) -> bool {
+    pub(crate) fn has_committed_in_term(&self) -> bool {
         self.raw.raft.commit_to_current_term()
     }
 
     /// Returns whether an entry of the current term is applied, and therefore all entries of earlier leaders.
-    pub(super) fn has_applied_in_term(&self) -> bool {
+    pub(crate) fn has_applied_in_term(&self) -> bool {
         self.raw.raft.apply_to_current_term()
     }
 
     /// Returns whether the log has an unapplied configuration change. There is never more than one.
-    pub(super) fn has_pending_change(&self) -> bool {
+    pub(crate) fn has_pending_change(&self) -> bool {
         self.raw.raft.has_pending_conf()
     }
 
     /// Returns whether this leader is transferring its leadership.
-    pub(super) fn is_resigning(&self) -> bool {
+    pub(crate) fn is_resigning(&self) -> bool {
         self.raw.raft.lead_transferee.is_some()
     }
 
     /// Returns whether this follower has not heard from a leader for an election timeout.
-    pub(super) fn leader_timed_out(&self) -> bool {
+    pub(crate) fn leader_timed_out(&self) -> bool {
         self.raw.raft.election_elapsed >= self.raw.raft.election_timeout()
     }
 
     /// Returns whether this candidate has so many responses that it can no longer win, or has already given
     /// up.
-    pub(super) fn lost_election(&self, voters: usize) -> bool {
+    pub(crate) fn lost_election(&self, voters: usize) -> bool {
         let raft = &self.raw.raft;
         let (granted, refused, _) = raft.prs().tally_votes();
         match raft.state {
@@ -237,7 +237,7 @@ impl Consensus {
         }
     }
 
-    pub(super) fn hard_state(&self) -> HardState {
+    pub(crate) fn hard_state(&self) -> HardState {
         let hard_state = self.raw.raft.hard_state();
         HardState {
             term: Term(hard_state.term),
@@ -246,42 +246,42 @@ impl Consensus {
         }
     }
 
-    pub(super) fn tick(&mut self) {
+    pub(crate) fn tick(&mut self) {
         self.change(|raw| raw.tick());
     }
 
     /// Advances only the election timer, so that this follower grants votes once its leader is silent.
-    pub(super) fn tick_without_campaign(&mut self) {
+    pub(crate) fn tick_without_campaign(&mut self) {
         self.raw.raft.election_elapsed = self.raw.raft.election_elapsed.saturating_add(1);
     }
 
     /// Starts an election if this member is a voter. The crate refuses while a configuration change is unapplied. It
     /// would let a removed member campaign, and panic if that member won.
-    pub(super) fn campaign(&mut self) {
+    pub(crate) fn campaign(&mut self) {
         if self.raw.raft.promotable() {
             let _ = self.change(RawNode::campaign);
         }
     }
 
     /// Becomes a follower without a leader, in the same term.
-    pub(super) fn step_down(&mut self) {
+    pub(crate) fn step_down(&mut self) {
         self.change(|raw| raw.raft.become_follower(raw.raft.term, 0));
     }
 
     /// Treats the leader as timed out, so that this member grants pre-votes to others.
-    pub(super) fn give_up_leader(&mut self) {
+    pub(crate) fn give_up_leader(&mut self) {
         let raft = &mut self.raw.raft;
         raft.election_elapsed = raft.election_elapsed.max(raft.election_timeout());
     }
 
     /// Advances the election timer to just before the timeout.
-    pub(super) fn shorten_first_timeout(&mut self) {
+    pub(crate) fn shorten_first_timeout(&mut self) {
         let raft = &mut self.raw.raft;
         raft.election_elapsed = raft.election_timeout().saturating_sub(1);
     }
 
     /// Appends an entry to this leader's log. An error is definite: nothing was appended.
-    pub(super) fn propose(&mut self, kind: EntryKind, data: &Bytes) -> Result<(), ()> {
+    pub(crate) fn propose(&mut self, kind: EntryKind, data: &Bytes) -> Result<(), ()> {
         // The node's role lags behind until the next poll. A follower would forward the entry, and report success.
         if self.raw.raft.state != StateRole::Leader {
             return Err(());
@@ -294,24 +294,24 @@ impl Consensus {
         self.change(|raw| raw.raft.step(message)).map_err(|_| ())
     }
 
-    pub(super) fn transfer_leader(&mut self, to: MemberId) {
+    pub(crate) fn transfer_leader(&mut self, to: MemberId) {
         self.change(|raw| raw.transfer_leader(to.0));
     }
 
     /// Asks a quorum to confirm this member's leadership. The result arrives in [`Ready::reads`].
-    pub(super) fn read_index(&mut self, context: ReadContext) {
+    pub(crate) fn read_index(&mut self, context: ReadContext) {
         self.change(|raw| raw.read_index(context.to_bytes()));
     }
 
     /// Returns the read index if this leader is the only voter and so needs no confirmation.
-    pub(super) fn own_read_index(&self) -> Option<Index> {
+    pub(crate) fn own_read_index(&self) -> Option<Index> {
         let raft = &self.raw.raft;
         let leads_alone = raft.state == StateRole::Leader && raft.prs().is_singleton() && raft.promotable();
         (leads_alone && self.has_committed_in_term()).then(|| self.committed())
     }
 
     /// Handles a peer's message. Stale messages and messages from unknown members are dropped.
-    pub(super) fn step(&mut self, message: RaftMessage) {
+    pub(crate) fn step(&mut self, message: RaftMessage) {
         if let Some(last) = message.hinted_commit()
             && self.raw.raft.state != StateRole::Leader
             && self.raw.raft.raft_log.maybe_commit(last.index.0, last.term.0)
@@ -367,20 +367,20 @@ impl Consensus {
     }
 
     /// Returns whether Raft has accepted a snapshot that [`Consensus::ready`] has not returned yet.
-    pub(super) fn has_snapshot(&self) -> bool {
+    pub(crate) fn has_snapshot(&self) -> bool {
         self.raw.snap().is_some_and(|snapshot| !snapshot.is_empty())
     }
 
-    pub(super) fn report_unreachable(&mut self, member: MemberId) {
+    pub(crate) fn report_unreachable(&mut self, member: MemberId) {
         self.change(|raw| raw.report_unreachable(member.0));
     }
 
-    pub(super) fn report_snapshot(&mut self, to: MemberId, arrived: bool) {
+    pub(crate) fn report_snapshot(&mut self, to: MemberId, arrived: bool) {
         let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.change(|raw| raw.report_snapshot(to.0, status));
     }
 
-    pub(super) fn has_ready(&self) -> bool {
+    pub(crate) fn has_ready(&self) -> bool {
         self.raw.has_ready()
     }
 
@@ -389,7 +389,7 @@ impl Consensus {
     /// A leader's messages are sent immediately, in parallel with its own append (Raft thesis 10.2.1). The
     /// messages of other roles are acknowledgements or vote requests that depend on the append, so they are
     /// held.
-    pub(super) fn ready(&mut self) -> Ready {
+    pub(crate) fn ready(&mut self) -> Ready {
         let mut ready = self.raw.ready();
         // A single voter becomes leader before its new term is durable. If a learner received entries of that
         // term and a crash lost the term, the next start would reuse the term for different entries.
@@ -446,19 +446,19 @@ impl Consensus {
     }
 
     /// Records that everything up to the [`Ready`] with this number is durable.
-    pub(super) fn persisted(&mut self, number: u64) {
+    pub(crate) fn persisted(&mut self, number: u64) {
         self.raw.on_persist_ready(number);
     }
 
     /// Records that everything up to this entry is applied.
-    pub(super) fn applied(&mut self, last: LogStart) {
+    pub(crate) fn applied(&mut self, last: LogStart) {
         self.raw.mut_store().applied(last);
         self.raw.advance_apply_to(last.index.0);
     }
 
     /// Applies a committed membership change and returns the new configuration, or `None` if the change does
     /// not affect Raft.
-    pub(super) fn apply_change(&mut self, change: &MemberChange) -> Result<Option<Voters>, Fatal> {
+    pub(crate) fn apply_change(&mut self, change: &MemberChange) -> Result<Option<Voters>, Fatal> {
         let Some(change) = raft_types::conf_change(change) else { return Ok(None) };
         let conf_state = self.change(|raw| raw.apply_conf_change(&change)).map_err(|error| {
             Fatal::corrupt(format!("a committed membership change cannot be applied: {error}"))
@@ -469,7 +469,7 @@ impl Consensus {
     }
 
     /// Returns whether the crate counts exactly these voters and learners.
-    pub(super) fn has_voters(&self, expected: &Voters) -> bool {
+    pub(crate) fn has_voters(&self, expected: &Voters) -> bool {
         let configuration = self.raw.raft.prs().conf();
         let (voters, learners) = (configuration.voters(), configuration.learners());
         self.raw.raft.prs().iter().len() == expected.voters.len() + expected.learners.len()
@@ -478,7 +478,7 @@ impl Consensus {
     }
 
     /// Replaces the voters and learners of this follower.
-    pub(super) fn set_voters(&mut self, wanted: &Voters) -> Result<(), Fatal> {
+    pub(crate) fn set_voters(&mut self, wanted: &Voters) -> Result<(), Fatal> {
         if self.has_voters(wanted) {
             return Ok(());
         }
@@ -495,13 +495,13 @@ impl Consensus {
     }
 
     /// Drops old applied entries from memory and returns whether there were any.
-    pub(super) fn compact(&mut self, keep: &Retention) -> bool {
+    pub(crate) fn compact(&mut self, keep: &Retention) -> bool {
         self.raw.mut_store().compact(keep)
     }
 
     /// Becomes a candidate without a pre-vote.
     #[cfg(test)]
-    pub(super) fn campaign_at_once(&mut self) {
+    pub(crate) fn campaign_at_once(&mut self) {
         self.change(|raw| raw.raft.campaign(raft::CAMPAIGN_ELECTION));
     }
 }

@@ -7,10 +7,9 @@
 //!
 //! Invariant: a job's result depends only on its inputs, never on its timing.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use super::{Node, Output, ReadTask};
+use super::ReadTask;
 use crate::api::Response;
 use crate::backend::overlay::RetiredRows;
 use crate::error::{Error, Fatal};
@@ -20,10 +19,10 @@ use crate::watch::{Window, WindowTask};
 
 /// A self-contained piece of work that any thread can run.
 #[derive(Debug)]
-pub struct Job(Work);
+pub struct Job(pub(super) Work);
 
 #[derive(Debug)]
-pub(super) enum Work {
+pub(crate) enum Work {
     /// Applies a command that visits many rows.
     Apply { number: u64, command: Box<LargeCommand> },
     /// Reads history for watchers that are catching up.
@@ -43,7 +42,7 @@ pub(super) enum Work {
 pub struct JobDone(Arc<Mutex<Option<Done>>>);
 
 #[derive(Debug)]
-pub(super) enum Done {
+pub(crate) enum Done {
     Applied { number: u64, done: Box<LargeCommandDone> },
     History { window: Box<Window> },
     Hash { hash: CompactedHash },
@@ -59,7 +58,7 @@ impl PartialEq for JobDone {
 impl Eq for JobDone {}
 
 impl JobDone {
-    fn take(&self) -> Option<Done> {
+    pub(super) fn take(&self) -> Option<Done> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
@@ -90,40 +89,5 @@ impl Job {
             }
         };
         Ok(Some(JobDone(Arc::new(Mutex::new(Some(done))))))
-    }
-}
-
-/// The jobs that the driver has not taken yet.
-#[derive(Debug, Default)]
-pub(super) struct Jobs {
-    last: u64,
-    waiting: BTreeMap<u64, Job>,
-}
-
-impl Node {
-    /// Takes the job announced by [`Output::StartJob`]. Each job can be taken once.
-    pub fn take_job(&mut self, id: u64) -> Option<Job> {
-        self.jobs.waiting.remove(&id)
-    }
-
-    pub(super) fn start_job(&mut self, work: Work) {
-        self.jobs.last += 1;
-        let id = self.jobs.last;
-        self.jobs.waiting.insert(id, Job(work));
-        self.emit(Output::StartJob { id });
-    }
-
-    pub(super) fn handle_job_done(&mut self, done: &JobDone) {
-        match done.take() {
-            Some(Done::Applied { number, done }) => {
-                if let Err(fatal) = self.finish_offloaded(number, *done) {
-                    self.fail(fatal);
-                }
-            }
-            Some(Done::History { window }) => self.watch.handle_window(*window),
-            Some(Done::Read { id, result }) => self.reply_forwarded(id, *result),
-            Some(Done::Hash { hash }) => self.handle_compacted_hash(hash),
-            None => {}
-        }
     }
 }

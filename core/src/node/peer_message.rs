@@ -9,9 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::condition::{Condition, ReportId};
 use super::raft_types::RaftMessage;
-use super::space::Shortage;
+
 use crate::api::{Request, ResponseBody};
 use crate::caller::Caller;
 use crate::capability::Capability;
@@ -24,14 +23,14 @@ const FORMAT: u8 = 1;
 
 /// Identifies one read index attempt. It is never reused (etcd #20418).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct ReadContext {
-    pub(super) member: MemberId,
-    pub(super) boot: u64,
-    pub(super) attempt: u64,
+pub(crate) struct ReadContext {
+    pub(crate) member: MemberId,
+    pub(crate) boot: u64,
+    pub(crate) attempt: u64,
 }
 
 impl ReadContext {
-    pub(super) fn to_bytes(self) -> Vec<u8> {
+    pub(crate) fn to_bytes(self) -> Vec<u8> {
         let mut out = Vec::with_capacity(24);
         out.extend_from_slice(&self.member.0.to_be_bytes());
         out.extend_from_slice(&self.boot.to_be_bytes());
@@ -39,7 +38,7 @@ impl ReadContext {
         out
     }
 
-    pub(super) fn from_bytes(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let word = |at: usize| Some(u64::from_be_bytes(bytes.get(at..at + 8)?.try_into().ok()?));
         Some(Self { member: MemberId(word(0)?), boot: word(8)?, attempt: word(16)? })
     }
@@ -47,7 +46,7 @@ impl ReadContext {
 
 /// The reason why a proposal was not appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Refusal {
+pub(crate) enum Refusal {
     /// The leader cannot append right now. It may still append a duplicate of the message while it leads.
     NotNow,
     /// The member no longer leads that term, and has certainly not appended the command in it.
@@ -58,7 +57,7 @@ pub(super) enum Refusal {
 
 /// A message between members. New variants go at the end; release 0.1.0 drops unknown variants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum PeerMessage {
+pub(crate) enum PeerMessage {
     /// A Raft message.
     Raft(RaftMessage),
     /// A follower asks the leader of `term` to propose a command. A leader of any other term refuses, so that
@@ -88,7 +87,7 @@ pub(super) enum PeerMessage {
     /// [`PeerMessage::Forward`] on behalf of an authenticated user.
     ForwardAs { id: CommandId, caller: Caller, request: Request },
     /// A follower reports the condition of its storage.
-    Condition(Condition),
+    Condition(Report),
     /// The leader lets the sender of this report defragment.
     DefragTurn(ReportId),
     /// A Raft message from a member that has no entry of any leader.
@@ -111,26 +110,26 @@ pub(super) enum PeerMessage {
 
 /// The paths on which the sender hears the receiver.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Probe {
-    pub(super) boot: u64,
+pub(crate) struct Probe {
+    pub(crate) boot: u64,
     /// Increases within a boot. The copies of a probe on different paths have the same number.
-    pub(super) number: u64,
+    pub(crate) number: u64,
     /// The sender is trying all paths, and needs a probe in response.
-    pub(super) searching: bool,
-    pub(super) hears_directly: bool,
+    pub(crate) searching: bool,
+    pub(crate) hears_directly: bool,
     /// The relays, with the most recently used first.
-    pub(super) hears_through: Vec<MemberId>,
+    pub(crate) hears_through: Vec<MemberId>,
     /// Set in a relayed probe.
-    pub(super) introduction: Option<Introduction>,
+    pub(crate) introduction: Option<Introduction>,
 }
 
 /// The announcements that the sender would make on a direct connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Introduction {
-    pub(super) features: String,
-    pub(super) capabilities: String,
-    pub(super) created_at: u64,
-    pub(super) undone_at: u64,
+pub(crate) struct Introduction {
+    pub(crate) features: String,
+    pub(crate) capabilities: String,
+    pub(crate) created_at: u64,
+    pub(crate) undone_at: u64,
 }
 
 /// Returns the capability that the receiver of an encoded message must have announced.
@@ -163,7 +162,7 @@ pub fn may_overtake(message: &[u8]) -> bool {
 /// A member's response for one requested entry. There is no response for an entry that the member has
 /// compacted or that is damaged in its log too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum RepairResponse {
+pub(crate) enum RepairResponse {
     /// The entry.
     Have(LogEntry),
     /// The member has no entry at this index, or an entry of a different term.
@@ -172,13 +171,13 @@ pub(super) enum RepairResponse {
 
 /// The kind of log entry that a proposal becomes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum ProposalKind {
+pub(crate) enum ProposalKind {
     Normal,
     Member,
 }
 
 impl PeerMessage {
-    pub(super) fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut out = vec![FORMAT];
         bincode::serde::encode_into_std_write(self, &mut out, bincode::config::standard())
             .expect("a message always encodes into memory");
@@ -186,7 +185,7 @@ impl PeerMessage {
     }
 
     /// Decodes a message. Returns `None` unless the bytes are exactly one message of this format.
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (&format, body) = bytes.split_first()?;
         if format != FORMAT {
             return None;
@@ -194,4 +193,48 @@ impl PeerMessage {
         let (message, used) = crate::decode::from_slice(body).ok()?;
         (used == body.len()).then_some(message)
     }
+}
+
+/// Identifies a report. Numbers increase within a boot, but boots have no order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReportId {
+    pub(crate) term: Term,
+    pub(crate) boot: u64,
+    pub(crate) number: u64,
+}
+
+/// A member's report on its storage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub(crate) id: ReportId,
+    pub(crate) applied: Index,
+    /// The member's log or apply queue has not advanced for an election timeout.
+    pub(crate) is_lagging: bool,
+    /// The member is clearly below its quota, and its disk is not full.
+    pub(crate) has_room: bool,
+    pub(crate) defrag: DefragState,
+}
+
+/// A member's part in defragmentation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum DefragState {
+    Idle,
+    Wanted,
+    /// An automatic or a requested defragmentation is running or about to start.
+    Running,
+}
+
+/// How short of disk space a member is. Each stage also refuses what the earlier stages refuse.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Shortage {
+    /// The member has space.
+    #[default]
+    None,
+    /// Only reserved space is left. Commands that store data are refused.
+    Reserve,
+    /// Flushes fail, so the log cannot be released. Deletions and compactions are refused, because they would not
+    /// reach the database.
+    Database,
+    /// The log is nearly used up. Only the commands that a start and the alarm need are appended.
+    Log,
 }

@@ -19,24 +19,24 @@ use crate::wal::{HardState, LogEntry, LogStart};
 
 /// How much of the applied log stays in memory. Entries are dropped in batches.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Retention {
+pub(crate) struct Retention {
     /// The number of entries to keep.
-    pub(super) entries: u64,
+    pub(crate) entries: u64,
     /// The number of additional entries that accumulate before a batch is dropped.
-    pub(super) slack: u64,
+    pub(crate) slack: u64,
     /// The maximum size of the log, which overrides the entry counts.
-    pub(super) bytes: usize,
+    pub(crate) bytes: usize,
     /// The maximum size of the log while its oldest entry is on every member.
-    pub(super) replicated_bytes: usize,
+    pub(crate) replicated_bytes: usize,
     /// The last index that every member is known to have.
-    pub(super) replicated_index: Index,
+    pub(crate) replicated_index: Index,
     /// A member needs all entries after this index, which overrides the entry counts.
-    pub(super) needed_after: Option<Index>,
+    pub(crate) needed_after: Option<Index>,
 }
 
 /// The in-memory log, with the Raft state that the crate reads from its storage.
 #[derive(Debug)]
-pub(super) struct RaftLog {
+pub(crate) struct RaftLog {
     start: LogStart,
     entries: VecDeque<LogEntry>,
     bytes: usize,
@@ -46,7 +46,7 @@ pub(super) struct RaftLog {
 }
 
 impl RaftLog {
-    pub(super) fn new(
+    pub(crate) fn new(
         start: LogStart,
         entries: Vec<LogEntry>,
         hard_state: HardState,
@@ -58,7 +58,7 @@ impl RaftLog {
     }
 
     /// Adds entries, replacing any at or after the first one's index (Raft 5.3).
-    pub(super) fn append(&mut self, entries: &[LogEntry]) {
+    pub(crate) fn append(&mut self, entries: &[LogEntry]) {
         let Some(first) = entries.first() else { return };
         assert!(
             first.index > self.start.index && first.index <= self.last() + 1,
@@ -76,7 +76,7 @@ impl RaftLog {
     }
 
     /// Discards all entries. The log now starts after `start`, which a snapshot covers.
-    pub(super) fn reset(&mut self, start: LogStart, voters: Voters) {
+    pub(crate) fn reset(&mut self, start: LogStart, voters: Voters) {
         self.entries.clear();
         self.bytes = 0;
         self.start = start;
@@ -85,20 +85,20 @@ impl RaftLog {
     }
 
     /// Records the applied position, which a snapshot taken now would cover.
-    pub(super) fn applied(&mut self, last: LogStart) {
+    pub(crate) fn applied(&mut self, last: LogStart) {
         self.applied = last;
     }
 
-    pub(super) fn set_voters(&mut self, voters: Voters) {
+    pub(crate) fn set_voters(&mut self, voters: Voters) {
         self.voters = voters;
     }
 
-    pub(super) fn voters(&self) -> &Voters {
+    pub(crate) fn voters(&self) -> &Voters {
         &self.voters
     }
 
     /// Drops old applied entries in batches, and returns whether any were dropped.
-    pub(super) fn compact(&mut self, keep: &Retention) -> bool {
+    pub(crate) fn compact(&mut self, keep: &Retention) -> bool {
         let held = |log: &Self| log.applied.index.saturating_since(log.start.index);
         let over = |log: &Self, share: usize| {
             let bound =
@@ -120,16 +120,16 @@ impl RaftLog {
         self.start.index != before
     }
 
-    pub(super) fn first(&self) -> Index {
+    pub(crate) fn first(&self) -> Index {
         self.start.index + 1
     }
 
-    pub(super) fn last(&self) -> Index {
+    pub(crate) fn last(&self) -> Index {
         self.start.index + self.entries.len() as u64
     }
 
     /// Returns the entry at an index, if it is in memory.
-    pub(super) fn entry(&self, index: Index) -> Option<&LogEntry> {
+    pub(crate) fn entry(&self, index: Index) -> Option<&LogEntry> {
         self.at(index)
     }
 

@@ -21,7 +21,7 @@ use crate::types::{Index, MemberId, Term};
 use crate::wal::{EntryKind, LogEntry, LogStart};
 
 /// Converts an entry to the crate's form.
-pub(super) fn to_raft(entry: &LogEntry) -> Entry {
+pub(crate) fn to_raft(entry: &LogEntry) -> Entry {
     let mut out = Entry::default();
     out.term = entry.term.0;
     out.index = entry.index.0;
@@ -38,7 +38,7 @@ pub(super) fn to_raft(entry: &LogEntry) -> Entry {
 }
 
 /// Converts an entry from the crate's form.
-pub(super) fn from_raft(entry: Entry) -> LogEntry {
+pub(crate) fn from_raft(entry: Entry) -> LogEntry {
     let (kind, data) = match entry.get_entry_type() {
         EntryType::EntryNormal => (EntryKind::Normal, entry.data),
         EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => (EntryKind::ConfChange, entry.context),
@@ -47,7 +47,7 @@ pub(super) fn from_raft(entry: Entry) -> LogEntry {
 }
 
 /// Converts a membership change to the crate's form. Returns `None` if it does not affect Raft.
-pub(super) fn conf_change(change: &MemberChange) -> Option<ConfChangeV2> {
+pub(crate) fn conf_change(change: &MemberChange) -> Option<ConfChangeV2> {
     let (kind, node_id) = match change {
         MemberChange::Add(member) if member.is_learner => (ConfChangeType::AddLearnerNode, member.id),
         MemberChange::Add(member) => (ConfChangeType::AddNode, member.id),
@@ -70,12 +70,12 @@ fn conf_change_of(command: &[u8]) -> Option<ConfChangeV2> {
 }
 
 /// Returns whether an encoded command changes Raft's configuration.
-pub(super) fn is_conf_change(command: &[u8]) -> bool {
+pub(crate) fn is_conf_change(command: &[u8]) -> bool {
     conf_change_of(command).is_some()
 }
 
 /// Converts a role from the crate's form, which does not distinguish learners from followers.
-pub(super) fn role(role: StateRole) -> Role {
+pub(crate) fn role(role: StateRole) -> Role {
     match role {
         StateRole::Follower => Role::Follower,
         StateRole::PreCandidate => Role::PreCandidate,
@@ -84,12 +84,12 @@ pub(super) fn role(role: StateRole) -> Role {
     }
 }
 
-pub(super) fn from_conf_state(state: &ConfState) -> Voters {
+pub(crate) fn from_conf_state(state: &ConfState) -> Voters {
     let ids = |ids: &[u64]| ids.iter().copied().map(MemberId).collect();
     Voters { voters: ids(&state.voters), learners: ids(&state.learners) }
 }
 
-pub(super) fn to_conf_state(voters: &Voters) -> ConfState {
+pub(crate) fn to_conf_state(voters: &Voters) -> ConfState {
     let mut out = ConfState::default();
     out.voters = voters.voters.iter().map(|id| id.0).collect();
     out.learners = voters.learners.iter().map(|id| id.0).collect();
@@ -128,7 +128,7 @@ pub struct RaftMessage {
 }
 
 impl RaftMessage {
-    pub(super) fn from_raft(mut message: Message) -> Self {
+    pub(crate) fn from_raft(mut message: Message) -> Self {
         let snapshot = (message.get_msg_type() == MessageType::MsgSnapshot).then(|| {
             let metadata = message.get_snapshot().get_metadata();
             SnapshotPosition {
@@ -158,7 +158,7 @@ impl RaftMessage {
 
     /// Converts to the crate's message. Returns `None` for kinds that no peer may send: Cairn does not use
     /// the crate's forwarding of proposals and reads, and local kinds are never transmitted.
-    pub(super) fn into_raft(self) -> Option<Message> {
+    pub(crate) fn into_raft(self) -> Option<Message> {
         let kind = self.known_kind()?;
         let mut out = Message::default();
         out.set_msg_type(kind);
@@ -186,7 +186,7 @@ impl RaftMessage {
     }
 
     /// Builds a vote rejection.
-    pub(super) fn vote_refusal(from: MemberId, to: MemberId, term: Term) -> Self {
+    pub(crate) fn vote_refusal(from: MemberId, to: MemberId, term: Term) -> Self {
         let kind = MessageType::MsgRequestVoteResponse as i32;
         Self { kind, from, to, term, reject: true, ..Self::default() }
     }
@@ -194,18 +194,18 @@ impl RaftMessage {
     /// Builds a message that reports `last` as committed, without claiming leadership. It is encoded as a
     /// vote rejection, which has commit fields and is harmless to older releases, because the term of `last`
     /// already had a leader.
-    pub(super) fn commit_hint(from: MemberId, to: MemberId, last: LogStart) -> Self {
+    pub(crate) fn commit_hint(from: MemberId, to: MemberId, last: LogStart) -> Self {
         Self { commit: last.index, commit_term: last.term, ..Self::vote_refusal(from, to, last.term) }
     }
 
     /// Returns the committed entry if this is a [`RaftMessage::commit_hint`].
-    pub(super) fn hinted_commit(&self) -> Option<LogStart> {
+    pub(crate) fn hinted_commit(&self) -> Option<LogStart> {
         let refuses = self.reject && self.kind == MessageType::MsgRequestVoteResponse as i32;
         (refuses && self.commit_term == self.term).then_some(LogStart { index: self.commit, term: self.term })
     }
 
     /// Builds an append without entries that reports `last` as committed.
-    pub(super) fn commit_notice(from: MemberId, to: MemberId, term: Term, last: LogStart) -> Self {
+    pub(crate) fn commit_notice(from: MemberId, to: MemberId, term: Term, last: LogStart) -> Self {
         let LogStart { index, term: log_term } = last;
         Self {
             kind: MessageType::MsgAppend as i32,
@@ -219,75 +219,75 @@ impl RaftMessage {
         }
     }
 
-    pub(super) fn known_kind(&self) -> Option<MessageType> {
+    pub(crate) fn known_kind(&self) -> Option<MessageType> {
         KINDS.into_iter().find(|kind| *kind as i32 == self.kind)
     }
 
     /// Returns whether this message announces a snapshot.
-    pub(super) fn is_snapshot(&self) -> bool {
+    pub(crate) fn is_snapshot(&self) -> bool {
         self.kind == MessageType::MsgSnapshot as i32
     }
 
-    pub(super) fn is_append(&self) -> bool {
+    pub(crate) fn is_append(&self) -> bool {
         self.kind == MessageType::MsgAppend as i32
     }
 
     /// Returns the commit index if this is a heartbeat.
-    pub(super) fn heartbeat_commit(&self) -> Option<Index> {
+    pub(crate) fn heartbeat_commit(&self) -> Option<Index> {
         (self.kind == MessageType::MsgHeartbeat as i32).then_some(self.commit)
     }
 
-    pub(super) fn is_heartbeat_response(&self) -> bool {
+    pub(crate) fn is_heartbeat_response(&self) -> bool {
         self.kind == MessageType::MsgHeartbeatResponse as i32
     }
 
-    pub(super) fn is_append_response(&self) -> bool {
+    pub(crate) fn is_append_response(&self) -> bool {
         self.known_kind() == Some(MessageType::MsgAppendResponse)
     }
 
-    pub(super) fn is_vote_request(&self) -> bool {
+    pub(crate) fn is_vote_request(&self) -> bool {
         self.kind == MessageType::MsgRequestVote as i32
     }
 
     /// Returns the end of the sender's log if this is a request for a vote or a pre-vote.
-    pub(super) fn candidate_position(&self) -> Option<LogStart> {
+    pub(crate) fn candidate_position(&self) -> Option<LogStart> {
         (self.is_vote_request() || self.kind == MessageType::MsgRequestPreVote as i32)
             .then_some(LogStart { index: self.index, term: self.log_term })
     }
 
-    pub(super) fn is_vote_response(&self) -> bool {
+    pub(crate) fn is_vote_response(&self) -> bool {
         self.kind == MessageType::MsgRequestVoteResponse as i32
     }
 
     /// Returns whether the leader asks the receiver to campaign immediately.
-    pub(super) fn is_transfer(&self) -> bool {
+    pub(crate) fn is_transfer(&self) -> bool {
         self.kind == MessageType::MsgTimeoutNow as i32
     }
 
     /// Returns whether this message may make the receiver a candidate or the leader.
-    pub(super) fn may_elect(&self) -> bool {
+    pub(crate) fn may_elect(&self) -> bool {
         self.is_transfer()
             || self.is_vote_response()
             || self.kind == MessageType::MsgRequestPreVoteResponse as i32
     }
 
     /// Returns the index and term at which the log ends after this append.
-    pub(super) fn end(&self) -> (Index, Term) {
+    pub(crate) fn end(&self) -> (Index, Term) {
         self.entries.last().map_or((self.index, self.log_term), |entry| (entry.index, entry.term))
     }
 
     /// Returns the index and term of the entry that precedes this append.
-    pub(super) fn start(&self) -> (Index, Term) {
+    pub(crate) fn start(&self) -> (Index, Term) {
         (self.index, self.log_term)
     }
 
     /// Returns the total size of the entries' data.
-    pub(super) fn entry_bytes(&self) -> usize {
+    pub(crate) fn entry_bytes(&self) -> usize {
         self.entries.iter().map(|entry| entry.data.len()).sum()
     }
 
     /// Merges the append that continues this one.
-    pub(super) fn join(&mut self, next: Self) {
+    pub(crate) fn join(&mut self, next: Self) {
         self.entries.extend(next.entries);
         self.commit = self.commit.max(next.commit);
     }

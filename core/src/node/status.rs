@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{AppliedOps, Node, Stall};
-use crate::api::{AlarmMember, Member, StatusResponse};
-use crate::error::Error;
+use super::Stall;
+use super::condition::Condition;
+use crate::api::{AlarmMember, Member};
 use crate::feature::Feature;
 use crate::lease::LeaseCounts;
 use crate::mvcc::StoreCounts;
@@ -81,6 +81,8 @@ pub struct Status {
     /// The v2 store's operation counters.
     pub v2_changes: v2::Stats,
     pub published: bool,
+    /// The member's modes, from which [`Condition::duties`] follow.
+    pub condition: Condition,
     pub removed: bool,
     /// Why the storage keeps this member from serving, if it does.
     pub stall: Option<Stall>,
@@ -125,121 +127,21 @@ pub struct Progress {
     pub resigning: bool,
 }
 
-impl Node {
-    /// Returns the role and the log positions.
-    pub fn progress(&self) -> Progress {
-        Progress {
-            role: self.public_role(),
-            term: self.term,
-            committed: self.consensus.committed(),
-            applied: self.state.applied().index,
-            alone: self.consensus.has_one_voter(),
-            resigning: self.consensus.is_resigning(),
-        }
-    }
+/// The number of kinds of unfinished work in a [`Summary`].
+pub const WORK_KINDS: usize = 19;
 
-    /// Returns the full status.
-    pub fn status(&self) -> Status {
-        let watch = self.watch.stats();
-        Status {
-            cluster_id: self.config.cluster_id,
-            member_id: self.config.member_id,
-            role: self.public_role(),
-            leader: self.leader_for_clients(),
-            term: self.term,
-            first: self.consensus.log().first(),
-            last: self.consensus.last(),
-            committed: self.consensus.committed(),
-            applied: self.state.applied().index,
-            flushed: self.flush.flushed(),
-            revision: self.state.store().revision(),
-            compact_revision: self.state.store().compact_revision(),
-            requests: self.requests.len(),
-            db_size: self.size.total,
-            db_size_in_use: self.size.in_use,
-            quota_bytes: self.quota(),
-            watch_streams: watch.streams,
-            watchers: watch.watchers,
-            slow_watchers: watch.slow_watchers,
-            pending_events: watch.pending_events,
-            sent_events: watch.sent_events,
-            leases: self.state.lessor().count(),
-            lease_counts: self.state.lessor().counts(),
-            store_counts: self.state.store().counts(),
-            v2_changes: self.state.v2().stats(),
-            published: self.publish.done,
-            is_recovering: self.is_recovering(),
-            is_migrating: self.state.is_migrating(),
-            is_in_transition: self.state.is_in_transition(),
-            is_shadow: self.is_shadow(),
-            held_leases: self.state.held_leases(),
-            removed: self.removed,
-            stall: self.stall(),
-            cluster_version: self.state.cluster_version().map(str::to_owned),
-            alarms: self.state.alarms().chain(self.unreplicated_alarm()).collect(),
-            auth_revision: self.state.auth().revision(),
-            features: self.state.features().collect(),
-            members: self.state.members(),
-            knows_all_members: self.knows_all_members(),
-            removed_members: self.state.cluster().removed().collect(),
-            relays: self.links.relays(),
-            appends_sent: self.appends.0,
-            appends_received: self.appends.1,
-        }
-    }
-
-    /// Returns the quota as etcd reports it, with -1 for no limit.
-    fn quota(&self) -> i64 {
-        self.config.quota_bytes.map_or(-1, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX))
-    }
-
-    /// Returns the leader as clients see it. A lost leader is still reported for one election timeout, as by
-    /// etcd's members, which do not notice the loss sooner. The next leader is usually elected within
-    /// milliseconds, and a client that requires a leader would otherwise abandon its watch.
-    fn leader_for_clients(&self) -> MemberId {
-        let lost = self.lost_leader.filter(|(_, at)| self.now.since(*at) < self.config.election_timeout());
-        if self.leader.is_none() { lost.map_or(MemberId::NONE, |(leader, _)| leader) } else { self.leader }
-    }
-
-    /// Returns the number of commands applied since startup.
-    pub fn applied_ops(&self) -> &AppliedOps {
-        &self.applied_ops
-    }
-
-    fn public_role(&self) -> Role {
-        match self.role {
-            Role::Follower if self.is_learner() => Role::Learner,
-            role => role,
-        }
-    }
-
-    pub(super) fn is_learner(&self) -> bool {
-        self.state.cluster().member(self.config.member_id).is_some_and(|member| member.is_learner)
-    }
-
-    pub(super) fn status_response(&self) -> StatusResponse {
-        let mut errors = Vec::new();
-        let leader = self.leader_for_clients();
-        if leader.is_none() {
-            errors.push(Error::NoLeader.to_string());
-        }
-        errors.extend(
-            self.state
-                .alarms()
-                .map(|alarm| format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm.name())),
-        );
-        let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
-        StatusResponse {
-            db_size: signed(self.size.total),
-            db_size_in_use: signed(self.size.in_use),
-            db_size_quota: self.quota(),
-            leader,
-            raft_index: self.consensus.committed(),
-            raft_term: self.term,
-            raft_applied_index: self.state.applied().index,
-            errors,
-            is_learner: self.is_learner(),
-            downgrade: self.state.downgrade().map(str::to_owned),
-        }
-    }
+/// A node's position in Raft, and the kinds of work that it has started but not finished. The simulator's search
+/// learns from it which situations are rare.
+#[derive(Clone, Copy, Debug)]
+#[allow(missing_docs)]
+pub struct Summary {
+    pub progress: Progress,
+    pub has_leader: bool,
+    pub last: Index,
+    pub last_term: Term,
+    /// The numbers of voters and learners in the applied membership.
+    pub voters: usize,
+    pub learners: usize,
+    /// One flag for each queue or multi-step operation of the node. The order has no meaning.
+    pub unfinished: [bool; WORK_KINDS],
 }

@@ -36,6 +36,7 @@ fn status() -> Status {
         member_id: MemberId(0xab),
         is_in_transition: false,
         is_shadow: false,
+        condition: Default::default(),
         role: Role::Leader,
         leader: MemberId(0xab),
         term: Term(3),

@@ -134,7 +134,8 @@ fn a_founder_does_not_stop_for_a_member_that_its_log_adds() {
     let config =
         Config { founder_wait: Some(FOUNDER_WAIT), ..Config::new(founder, cluster.membership.id(), 9, 1) };
     let mut node = Node::start(config, log.recovered(), cluster.initial_backend(), cluster.now).unwrap();
-    assert!(node.is_stranger(learner), "the addition is not applied yet");
+    let status = node.status();
+    assert!(status.knows_all_members && status.members.len() == 1, "the addition is not applied yet");
     node.handle(cluster.now, Input::StrangerRefused { peer: learner });
-    assert!(!node.failed);
+    assert!(!node.outbox.has_failed());
 }

@@ -18,7 +18,7 @@ fn cluster() -> (TestCluster, MemberId, MemberId) {
 
 /// Overrides a member's size until its next flush, because the in-memory backend has no free space.
 fn set_size(cluster: &mut TestCluster, id: MemberId, total_mib: u64, in_use_mib: u64) {
-    cluster.member(id).node.size = Size { total: total_mib * MIB, in_use: in_use_mib * MIB };
+    cluster.member(id).node.upkeep.space.size = Size { total: total_mib * MIB, in_use: in_use_mib * MIB };
 }
 
 fn started(cluster: &TestCluster) -> Vec<MemberId> {
@@ -98,8 +98,9 @@ fn the_fence_of_a_migration_is_not_cleared() {
 fn the_reports_of_a_member_count_after_a_restart_with_a_lower_boot_number() {
     let (mut cluster, leader, follower) = cluster();
     cluster.restart(follower);
-    cluster.member(follower).node.config.boot = 0;
+    Arc::make_mut(&mut cluster.member(follower).node.replica.config).boot = 0;
     cluster.announce_capabilities();
     cluster.run(Duration::from_secs(10));
-    assert!(cluster.member(leader).node.all_conditions(|condition| condition.has_room));
+    let node = &cluster.members[&leader].node;
+    assert!(node.upkeep.reports.of_peer(&node.replica, follower).is_some_and(|report| report.has_room));
 }

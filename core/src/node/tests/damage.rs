@@ -3,6 +3,7 @@
 use super::*;
 use crate::api::DeleteRangeRequest;
 use crate::node::Damage;
+use crate::node::condition::Database;
 use crate::node::peer_message::PeerMessage;
 
 /// Returns a cluster in which only the leader and a lagging, isolated follower are up. The leader has restarted
@@ -82,11 +83,14 @@ fn a_state_that_the_log_does_not_continue_is_not_fetched() {
 #[test]
 fn the_state_of_a_removed_member_is_not_fetched() {
     let (mut cluster, id) = damaged_beside_lagging_peer(|_| {});
-    let removed = cluster.others(id).into_iter().collect();
-    cluster.member(id).node.config.damage = Some(Damage::Lost { members: Vec::new(), removed });
+    let log = cluster.members.remove(&id).unwrap().log;
+    let mut config = Config::new(id, cluster.membership.id(), 1001, cluster.seed);
+    config.damage = Some(Damage::Lost { members: Vec::new(), removed: cluster.ids().into_iter().collect() });
+    let driver = Driver::start(config, log.recovered(), log, Arc::new(MemBackend::new()), cluster.now);
+    cluster.members.insert(id, driver.unwrap());
     cluster.faults.isolated.clear();
     cluster.run(Duration::from_secs(10));
-    assert!(cluster.members[&id].node.lacks_state());
+    assert_eq!(cluster.members[&id].node.condition().database, Database::Lost);
 }
 
 /// Restarts a member with its log, but without its database.
@@ -122,7 +126,7 @@ fn the_initial_state_of_a_wiped_peer_is_neither_offered_nor_installed() {
     let message = PeerMessage::RepairState { index: Index(1) }.encode();
     cluster.input(wiped, Input::Peer { from: damaged, message });
     assert_eq!(senders_of_states(&cluster), [wiped]);
-    assert!(cluster.members[&damaged].node.lacks_state());
+    assert_eq!(cluster.members[&damaged].node.condition().database, Database::Lost);
 
     cluster.members.remove(&wiped);
     cluster.faults.isolated.clear();
@@ -158,7 +162,8 @@ fn a_peer_that_offers_but_never_sends_is_passed_over() {
     cluster.run(Duration::from_secs(1));
     cluster.faults.cut.clear();
     // The first peer takes every request for a repetition.
-    cluster.member(first).node.handle_repair_state(damaged, Index(1));
+    let (now, message) = (cluster.now, PeerMessage::RepairState { index: Index(1) }.encode());
+    cluster.member(first).node.handle(now, Input::Peer { from: damaged, message });
     while cluster.member(first).node.poll().is_some() {}
     cluster.faults.drop_messages = None;
     cluster.run(Duration::from_secs(12));

@@ -81,7 +81,7 @@ fn applying_pauses_while_flushes_are_stalled() {
     for number in 0..400 {
         cluster.put(leader, &format!("k{number}"), &"v".repeat(500)).unwrap();
     }
-    let pending = cluster.members[&follower].node.state.store().pending();
+    let pending = cluster.members[&follower].node.replica.state.store().pending();
     assert!(pending.bytes < 60_000, "{pending:?}");
     let status = cluster.members[&follower].node.status();
     assert!(status.committed > status.applied + 100, "the follower still acknowledges entries: {status:?}");

@@ -85,7 +85,7 @@ fn candidates_that_split_the_votes_do_not_wait_for_the_election_timeout() {
         }
         // Every member won its pre-vote before it learned of the other candidates.
         for id in &left {
-            cluster.member(*id).node.consensus.campaign_at_once();
+            cluster.member(*id).node.replica.consensus.campaign_at_once();
             cluster.input(*id, Input::Wakeup);
         }
         cluster.run(Duration::from_millis(300));
@@ -147,8 +147,8 @@ fn a_leader_steps_down_one_election_timeout_after_its_last_response() {
         cluster.run(Duration::from_millis(phase_ms));
         cluster.faults.isolated.insert(leader);
         cluster.run(Duration::from_millis(990));
-        assert!(cluster.members[&leader].node.is_leader());
+        assert!(cluster.members[&leader].node.replica.is_leader());
         cluster.run(Duration::from_millis(120));
-        assert!(!cluster.members[&leader].node.is_leader());
+        assert!(!cluster.members[&leader].node.replica.is_leader());
     }
 }

@@ -72,10 +72,10 @@ fn a_corruption_alarm_blocks_writes_but_not_reads() {
 fn the_status_reports_a_lost_leader_for_one_more_election_timeout() {
     let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});
     cluster.faults.isolated.insert(leader);
-    cluster.member(follower).node.consensus.campaign();
+    cluster.member(follower).node.replica.consensus.campaign();
     cluster.input(follower, Input::Wakeup);
     let status = |cluster: &TestCluster| cluster.members[&follower].node.status().leader;
-    assert_eq!((cluster.members[&follower].node.leader, status(&cluster)), (MemberId::NONE, leader));
+    assert_eq!((cluster.members[&follower].node.replica.leader, status(&cluster)), (MemberId::NONE, leader));
     cluster.faults.isolated.extend(cluster.others(follower));
     cluster.run(Duration::from_millis(900));
     assert_eq!(status(&cluster), leader);
@@ -151,7 +151,7 @@ fn a_connected_member_that_cannot_vote_or_persist_is_not_healthy() {
 #[test]
 fn a_follower_does_not_count_a_member_under_repair_whatever_its_leader_checks() {
     let (mut cluster, leader, healthy, _) = with_broken_follower(start_endless_repair);
-    cluster.member(leader).node.config.strict_reconfig = false;
+    Arc::make_mut(&mut cluster.member(leader).node.replica.config).strict_reconfig = false;
     assert_eq!(cluster.call(healthy, Request::MemberRemove { id: leader }), Err(Error::Unhealthy));
 }
 

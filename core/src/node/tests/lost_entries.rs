@@ -1,7 +1,7 @@
 //! Members whose log has lost entries that they had acknowledged.
 
 use super::*;
-use crate::node::snapshot::recover_log;
+use crate::node::recovery::recover_log;
 
 /// Restarts a member as a rebuilt log leaves it: without its unflushed entries, and in the next term.
 fn lose_entries(cluster: &mut TestCluster, id: MemberId, promises: bool) {

@@ -31,7 +31,7 @@ fn a_lost_acknowledgement_is_repeated_after_a_heartbeat() {
         }
     }
     let lag = |cluster: &mut TestCluster| {
-        let raft = &cluster.member(leader).node.consensus;
+        let raft = &cluster.member(leader).node.replica.consensus;
         raft.last() - raft.matched(follower)
     };
     assert_eq!(lag(&mut cluster), 1);

@@ -111,7 +111,7 @@ fn a_write_that_a_snapshot_may_contain_times_out_instead_of_being_retried() {
 
 /// Starts a leadership transfer to a member that is up to date.
 fn transfer(cluster: &mut TestCluster, from: MemberId, to: MemberId) {
-    cluster.member(from).node.consensus.transfer_leader(to);
+    cluster.member(from).node.replica.consensus.transfer_leader(to);
     cluster.input(from, Input::Wakeup);
 }
 
@@ -167,7 +167,7 @@ fn proposal_terms(messages: &[Bytes]) -> Vec<Term> {
 }
 
 fn refused(cluster: &TestCluster, term: Term, at: MemberId, seq: u64, refusal: Refusal) -> Bytes {
-    let id = cluster.members[&at].node.command_id(seq);
+    let id = cluster.members[&at].node.replica.command_id(seq);
     PeerMessage::ProposeRefused { term, id, refusal }.encode()
 }
 
@@ -255,7 +255,7 @@ fn duplicate_refusals_cause_only_one_retry() {
 fn a_definite_refusal_is_not_retried_immediately() {
     let (mut cluster, leader, follower) = settled(|_| {});
     cluster.messages.clear();
-    cluster.member(leader).node.consensus.step_down();
+    cluster.member(leader).node.replica.consensus.step_down();
     cluster.input(leader, Input::Wakeup);
     let id = cluster.submit(follower, put("a", "1"));
     let mut proposals = 0;
@@ -345,7 +345,7 @@ fn a_request_times_out_exactly_at_its_deadline() {
     let (mut cluster, _, follower) = settled(|_| {});
     cluster.faults.isolated.extend(cluster.others(follower));
     let id = cluster.submit(follower, put("a", "1"));
-    cluster.now = cluster.now + cluster.members[&follower].node.config.request_timeout();
+    cluster.now = cluster.now + cluster.members[&follower].node.replica.config.request_timeout();
     cluster.input(follower, Input::Wakeup);
     assert!(cluster.replies.contains_key(&id));
 }

@@ -78,7 +78,7 @@ fn a_member_learns_of_its_removal_only_when_its_only_peer_has_persisted_the_comm
     cluster.submit(leader, Request::MemberRemove { id: follower });
     cluster.stall(leader, Task::Append);
     cluster.deliver();
-    let raft = &cluster.members[&leader].node.consensus;
+    let raft = &cluster.members[&leader].node.replica.consensus;
     assert_eq!(raft.committed(), raft.last());
     assert!(!cluster.members[&follower].node.status().removed);
     cluster.resume(leader);
@@ -145,11 +145,11 @@ fn a_learner_notifies_a_last_voter_that_no_longer_leads() {
     cluster.run(Duration::from_secs(3));
     cluster.members.remove(&leader);
     let node = &mut cluster.member(learner).node;
-    node.consensus.step(RaftMessage::commit_notice(
+    node.replica.consensus.step(RaftMessage::commit_notice(
         follower,
         learner,
-        node.term.next(),
-        node.state.applied(),
+        node.replica.term.next(),
+        node.replica.state.applied(),
     ));
     cluster.input(learner, Input::Wakeup);
     assert_eq!(cluster.members[&learner].node.status().leader, follower);
@@ -223,7 +223,7 @@ fn a_leader_that_removed_itself_and_restarted_notifies_a_follower_in_a_later_ter
     cluster.faults.isolated.insert(leader);
     cluster.restart(leader);
     let node = &mut cluster.member(follower).node;
-    node.consensus.step(RaftMessage::vote_refusal(leader, follower, node.term.next()));
+    node.replica.consensus.step(RaftMessage::vote_refusal(leader, follower, node.replica.term.next()));
     cluster.input(follower, Input::Wakeup);
     cluster.run(Duration::from_secs(3));
     cluster.faults.isolated.clear();
@@ -270,9 +270,10 @@ fn a_removed_member_stays_until_the_new_leader_knows_of_the_removal() {
     cluster.stall(removed, Task::Append);
     cluster.deliver();
     let node = &mut cluster.member(removed).node;
-    assert!(node.status().committed > last && !node.removed);
-    let heartbeat = RaftMessage::commit_notice(other, removed, node.term.next(), node.state.applied());
-    node.consensus.step(heartbeat);
+    assert!(node.status().committed > last && !node.modes.is_removed());
+    let heartbeat =
+        RaftMessage::commit_notice(other, removed, node.replica.term.next(), node.replica.state.applied());
+    node.replica.consensus.step(heartbeat);
     cluster.faults.isolated.insert(other);
     cluster.input(removed, Input::Wakeup);
     cluster.resume(removed);

@@ -41,7 +41,8 @@ fn a_renewal_that_waits_during_a_transfer_fails_when_leadership_is_lost() {
     cluster.run(Duration::from_secs(3));
     cluster.members.insert(leader, old);
     cluster.faults.isolated.clear();
-    let next = cluster.others(leader).into_iter().find(|id| cluster.members[id].node.is_leader()).unwrap();
+    let next =
+        cluster.others(leader).into_iter().find(|id| cluster.members[id].node.replica.is_leader()).unwrap();
     cluster.now = cluster.now + Duration::from_millis(100);
     cluster.input(next, Input::Wakeup);
     let (from, _, message) = cluster.messages.iter().find(|(_, to, _)| *to == leader).cloned().unwrap();
@@ -123,7 +124,7 @@ fn a_checkpoint_does_not_shorten_a_later_lease_with_the_same_id() {
 }
 
 fn lease_exists(cluster: &TestCluster, member: MemberId) -> bool {
-    cluster.members[&member].node.state.lessor().contains(7)
+    cluster.members[&member].node.replica.state.lessor().contains(7)
 }
 
 #[test]

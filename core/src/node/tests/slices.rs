@@ -148,7 +148,7 @@ fn unflushed_writes_are_bounded_during_a_defragmentation() {
     cluster.run(Duration::from_secs(1));
     for i in 0..2000 {
         cluster.put(id, &format!("k/{i}"), "v").unwrap();
-        let pending = cluster.members[&id].node.state.store().pending();
+        let pending = cluster.members[&id].node.replica.state.store().pending();
         assert!(pending.entries < 200, "{pending:?}");
     }
 }
@@ -160,8 +160,8 @@ fn the_only_voter_serves_a_read_immediately_unless_committed_entries_are_unappli
         cluster.put(id, &format!("k/{i:02}"), "v").unwrap();
     }
     let read = cluster.enqueue(id, Caller::Anonymous, get("k/00"), None);
-    let output = cluster.member(id).node.outputs.front();
-    assert!(matches!(output, Some(Output::Reply { id, result: Ok(_) }) if *id == read));
+    let output = cluster.member(id).node.outbox.take_output();
+    assert!(matches!(output, Some(Output::Reply { id, result: Ok(_) }) if id == read));
 
     cluster.stall(id, Task::Background);
     cluster.send(id, delete("k"));

@@ -39,7 +39,7 @@ fn delete(key: &str) -> Request {
 }
 
 fn last(cluster: &TestCluster, id: MemberId) -> Index {
-    cluster.members[&id].node.consensus.last()
+    cluster.members[&id].node.replica.consensus.last()
 }
 
 #[test]
@@ -115,11 +115,11 @@ fn a_successful_flush_withdraws_the_report_of_a_full_disk() {
     cluster.run(Duration::from_secs(1));
     cluster.input(follower, Input::StorageFull);
     cluster.deliver();
-    assert!(cluster.members[&leader].node.has_full_disk(follower));
+    assert!(knows_of_full_disk(&cluster, leader, follower));
     let flushed = cluster.member(follower).delayed.pop().unwrap();
     cluster.input(follower, flushed);
     cluster.deliver();
-    assert!(!cluster.members[&leader].node.has_full_disk(follower));
+    assert!(!knows_of_full_disk(&cluster, leader, follower));
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn a_silent_voter_does_not_count_as_having_space() {
 #[test]
 fn a_member_enforces_its_quota_on_the_writes_of_other_members() {
     let (mut cluster, leader, small) = cluster(|_| {});
-    cluster.member(small).node.config.quota_bytes = Some(10_000);
+    Arc::make_mut(&mut cluster.member(small).node.replica.config).quota_bytes = Some(10_000);
     cluster.put(leader, "a", &"v".repeat(20_000)).unwrap();
     cluster.run(Duration::from_secs(1));
     assert_eq!(alarmed_members(&cluster, leader), [small]);
@@ -211,4 +211,9 @@ fn a_member_enforces_its_quota_on_the_writes_of_other_members() {
     disarm(&mut cluster, leader);
     cluster.run(Duration::from_secs(1));
     assert!(alarmed_members(&cluster, leader).is_empty());
+}
+
+fn knows_of_full_disk(cluster: &TestCluster, at: MemberId, member: MemberId) -> bool {
+    let node = &cluster.members[&at].node;
+    node.upkeep.space.has_full_disk(&node.replica, member)
 }

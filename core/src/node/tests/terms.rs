@@ -1,7 +1,7 @@
 //! Votes and their terms.
 
 use super::*;
-use crate::node::snapshot::recover_log;
+use crate::node::recovery::recover_log;
 use crate::types::Term;
 
 fn entry(index: u64, term: u64) -> LogEntry {
@@ -41,7 +41,7 @@ fn a_candidate_of_an_earlier_term_learns_the_current_term() {
     cluster.members.remove(&leader);
     cluster.faults.isolated.clear();
     cluster.messages.clear();
-    cluster.member(candidate).node.consensus.campaign();
+    cluster.member(candidate).node.replica.consensus.campaign();
     cluster.input(candidate, Input::Wakeup);
     assert!(term(&cluster, candidate) < term(&cluster, away));
     cluster.deliver();
@@ -57,10 +57,10 @@ fn a_candidate_with_an_old_log_does_not_keep_others_from_campaigning() {
     cluster.faults.isolated.clear();
     cluster.messages.clear();
     for id in cluster.ids() {
-        cluster.member(id).node.consensus.step_down();
+        cluster.member(id).node.replica.consensus.step_down();
     }
     let is_elected = |cluster: &mut TestCluster| {
-        cluster.member(behind).node.consensus.campaign();
+        cluster.member(behind).node.replica.consensus.campaign();
         cluster.run(Duration::from_millis(300));
         cluster.leader().is_some()
     };

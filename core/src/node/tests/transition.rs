@@ -105,7 +105,7 @@ fn a_learner_that_exceeds_the_limit_is_skipped_as_in_etcd() {
             ..Member::default()
         }));
         let command = encode(&Command { id: CommandId::ETCD, caller: Caller::Internal, op }, id, 7).unwrap();
-        cluster.member(leader).node.consensus.propose(EntryKind::ConfChange, &command).unwrap();
+        cluster.member(leader).node.replica.consensus.propose(EntryKind::ConfChange, &command).unwrap();
         cluster.run(Duration::from_secs(1));
     }
     let status = cluster.member(follower).node.status();
@@ -128,7 +128,7 @@ fn only_an_administrator_revokes_a_lease_with_an_old_auth_revision() {
         let revoke =
             Command { id: CommandId::ETCD, caller: Caller::user(name, 1), op: Op::LeaseRevoke { id: 1 } };
         let command = encode(&revoke, 1, 7).unwrap();
-        cluster.member(leader).node.consensus.propose(EntryKind::Normal, &command).unwrap();
+        cluster.member(leader).node.replica.consensus.propose(EntryKind::Normal, &command).unwrap();
         cluster.run(Duration::from_secs(1));
         assert_eq!(cluster.member(leader).node.status().leases, leases, "{name}");
     }
@@ -173,7 +173,7 @@ fn a_lagging_member_withholds_the_reads_that_the_user_may_no_longer_make() {
 fn a_write_in_the_batch_that_deposes_the_leader_goes_to_etcd_once() {
     let (mut cluster, leader, successor) = in_transition(false);
     let (now, node) = (cluster.now, &mut cluster.member(leader).node);
-    let (kind, term) = (HEARTBEAT, node.term.next());
+    let (kind, term) = (HEARTBEAT, node.replica.term.next());
     let heartbeat = RaftMessage { kind, from: successor, to: leader, term, ..RaftMessage::default() };
     let message = EtcdMessage::Raft(heartbeat).into_input(successor).unwrap();
     node.handle(now, Input::Peer { from: successor, message });

@@ -109,13 +109,13 @@ fn the_position_of_the_takeover_does_not_matter() {
         assert_eq!(cluster.leader(), Some(MemberId(1)), "taken over after entry {position}");
         let node = &cluster.members[&MemberId(1)].node;
         assert_eq!(
-            node.state.cluster().member(MemberId(1)).unwrap().name,
+            node.replica.state.cluster().member(MemberId(1)).unwrap().name,
             "new name",
             "the member's own name replaces the name from etcd's log"
         );
-        assert_eq!(node.state.cluster().version(), Some("3.7.0"), "Cairn's version replaces etcd's");
+        assert_eq!(node.replica.state.cluster().version(), Some("3.7.0"), "Cairn's version replaces etcd's");
         let tables = [Table::V2, Table::Auth, Table::Features, Table::Members, Table::Removed];
-        tables.map(|table| node.state.store().scan(table).unwrap())
+        tables.map(|table| node.replica.state.store().scan(table).unwrap())
     });
     let states: Vec<_> = states.collect();
     for (position, state) in states.iter().enumerate() {
@@ -140,7 +140,7 @@ fn applied_entries_from_etcd_are_not_offered_to_other_members() {
         };
         let log = Recovered { entries: (1..=6).map(entry).collect(), ..Recovered::default() };
         let (log, _) =
-            crate::node::snapshot::recover_log(log, LogStart { index: Index(applied), term: Term(1) })
+            crate::node::recovery::recover_log(log, LogStart { index: Index(applied), term: Term(1) })
                 .unwrap();
         assert_eq!(log.entries[0].index, log.log_start.index + 1);
         log.log_start.index.0

@@ -20,7 +20,7 @@ fn flushes_continue_during_a_compaction() {
     let mut flushed_indexes = BTreeSet::new();
     for i in 0..200 {
         cluster.put(id, &format!("k{i}"), "v").unwrap();
-        assert!(cluster.members[&id].node.state.store().pending().entries < 30);
+        assert!(cluster.members[&id].node.replica.state.store().pending().entries < 30);
         flushed_indexes.insert(cluster.members[&id].node.status().flushed);
     }
     assert!(flushed_indexes.len() > 10, "flushed at {flushed_indexes:?}");
@@ -54,7 +54,7 @@ fn a_physical_compaction_request_does_not_time_out() {
 
 /// Returns the number of log entries that a member holds in memory.
 fn held(cluster: &TestCluster, id: MemberId) -> u64 {
-    let log = cluster.members[&id].node.consensus.log();
+    let log = cluster.members[&id].node.replica.consensus.log();
     log.last() + 1 - log.first()
 }
 

@@ -12,8 +12,8 @@ fn short_log(config: &mut Config) {
 
 fn counts_the_members(cluster: &TestCluster, id: MemberId, voters: usize) -> bool {
     let node = &cluster.members[&id].node;
-    let members = Voters::of(node.state.cluster());
-    members.voters.len() == voters && node.consensus.has_voters(&members)
+    let members = Voters::of(node.replica.state.cluster());
+    members.voters.len() == voters && node.replica.consensus.has_voters(&members)
 }
 
 /// Makes the leader drop the entries that an isolated member needs.
@@ -50,7 +50,7 @@ fn a_queued_membership_change_is_not_applied_on_top_of_a_snapshot() {
     let now = cluster.now;
     let member = cluster.member(slow);
     member.stalled.clear();
-    member.node.config.unflushed_bytes_max = usize::MAX;
+    Arc::make_mut(&mut member.node.replica.config).unflushed_bytes_max = usize::MAX;
     std::mem::take(&mut member.delayed).into_iter().for_each(|done| member.node.handle(now, done));
     cluster.deliver();
     assert!(cluster.installed_snapshot(slow) && counts_the_members(&cluster, slow, 4));

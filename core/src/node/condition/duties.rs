@@ -1,0 +1,193 @@
+//! What a member may do in each mode.
+//!
+//! Each mode has one row, which decides every duty. A member in several modes gets the strictest answer of their rows.
+//! There is no default row, so neither a new mode nor a new duty compiles until the table is complete.
+
+use super::{Changeover, Condition, Database, Disk, Limit, Limits, Log, Pace, Stall, Standing, Step};
+use crate::planted::{self, Bug};
+
+/// What a member may do. Only a leader expires and compacts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Duties {
+    /// The limits on the requests of clients, and so on the probes, which send requests.
+    pub serve: Limits,
+    /// Whether the member takes part in Raft.
+    pub vote: Vote,
+    /// Whether the member starts or wins an election.
+    pub campaign: Campaign,
+    /// What other members may copy from this member.
+    pub source: Source,
+    /// Whether the member expires leases and v2 keys.
+    pub expire: bool,
+    /// Whether the member compacts automatically, and hashes compacted history.
+    pub compact: bool,
+    /// Whether the member writes to its database.
+    pub flush: bool,
+    /// Whether the member defragments automatically.
+    pub defragment: bool,
+    /// Whether the member can vote and persist.
+    pub health: Health,
+}
+
+/// How a member responds to Raft's messages, from the loosest answer to the strictest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Vote {
+    /// The member follows Raft's rules. A learner responds to vote requests too, because the candidate may have applied
+    /// its promotion.
+    ByLog,
+    /// The member also drops the vote requests of candidates that are behind its promised position.
+    ByPromise,
+    /// The member drops all of Raft's messages, without a response.
+    Silent,
+}
+
+/// Whether a member campaigns, from the loosest answer to the strictest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Campaign {
+    /// The member campaigns when its election timer runs out.
+    OnTimeout,
+    /// Raft's timer runs, but Raft itself lets only a voter campaign.
+    NotVoter,
+    /// The timer stands still.
+    Later,
+    /// The timer runs only so that the member grants votes once its leader is silent.
+    Never,
+}
+
+impl Campaign {
+    /// Returns whether the node must keep Raft from starting or winning an election.
+    pub fn is_held_back(self) -> bool {
+        self >= Self::Later
+    }
+}
+
+/// What other members may copy, from the most to the least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Source {
+    /// The list of members, for a joining member, and everything below.
+    All,
+    /// The whole state, for a repair, and the entries.
+    State,
+    /// Only the intact entries of the log, for a repair.
+    Entries,
+}
+
+/// Whether a member can vote and persist, from the best answer to the worst. A leader counts itself for a membership
+/// change only if it is `Healthy`. `/readyz` fails at once for the last two answers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Health {
+    /// The member keeps up, and has space.
+    Healthy,
+    /// The member keeps up, but its disk is full.
+    Cramped,
+    /// The member is behind.
+    Slow,
+    /// The member's storage hangs.
+    Hung(Stall),
+    /// The member takes no part in Raft until its repair ends.
+    Absent,
+}
+
+impl Condition {
+    /// Returns what a member may do in this condition.
+    #[rustfmt::skip]
+    #[inline]
+    pub fn duties(self) -> Duties {
+        use {Campaign::*, Health::*, Limit::*, Source::*, Vote::*};
+        const YES: bool = true;
+        const NO: bool = false;
+        let (log_hung, apply_hung) = (Hung(Stall::LogHangs), Hung(Stall::ApplyHangs));
+        let Self { database, log, disk, pace, standing, changeover, step } = self;
+        let database = if database == Database::CatchingUp && planted::on(Bug::RepairServesEarly) { Database::Intact } else { database };
+        let log = if log == Log::Incomplete && planted::on(Bug::LostEntriesForgotten) { Log::Intact } else { log };
+
+        //                                     serve               vote       campaign   source   expire compact flush defragment health
+        let database = match database {
+            Database::Intact            => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       Healthy),
+            Database::Lost              => row(&[Repair],          Silent,    Later,     Entries, NO,    NO,     YES,  NO,        Absent),
+            Database::CatchingUp        => row(&[Repair],          ByLog,     OnTimeout, All,     YES,   YES,    YES,  NO,        Healthy),
+            // The member has no peers, and must lead to confirm its reads.
+            Database::ReadOnly          => row(&[ReadOnly],        ByLog,     OnTimeout, All,     NO,    NO,     NO,   NO,        Healthy),
+        };
+        let log = match log {
+            Log::Intact                 => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       Healthy),
+            // The database is intact, so serializable reads work. Other requests wait, as without a leader.
+            Log::UnderRepair            => row(&[],                Silent,    Later,     All,     NO,    NO,     YES,  YES,       Absent),
+            Log::Incomplete             => row(&[],                ByPromise, Never,     All,     YES,   YES,    YES,  YES,       Healthy),
+        };
+        // The quorum's space decides which commands the leader appends, so one full disk limits few duties.
+        let disk = match disk {
+            Disk::Free                  => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       Healthy),
+            Disk::OnReserve             => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       Cramped),
+            Disk::Full                  => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  NO,        Cramped),
+            Disk::Exhausted             => row(&[NoWrites],        ByLog,     OnTimeout, All,     YES,   YES,    YES,  NO,        Cramped),
+        };
+        let pace = match pace {
+            Pace::Steady                => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       Healthy),
+            Pace::Lagging               => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       Slow),
+            Pace::LogHangs              => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       log_hung),
+            Pace::ApplyHangs            => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       apply_hung),
+        };
+        let standing = match standing {
+            Standing::Voter             => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       Healthy),
+            Standing::Learner           => row(&[Learner],         ByLog,     NotVoter,  All,     YES,   YES,    YES,  YES,       Healthy),
+            Standing::Unlisted          => row(&[],                ByLog,     NotVoter,  All,     YES,   YES,    YES,  YES,       Healthy),
+            Standing::Leaving           => row(&[],                ByLog,     NotVoter,  All,     YES,   YES,    YES,  YES,       Healthy),
+            Standing::Removed           => row(&[],                ByLog,     NotVoter,  All,     YES,   YES,    YES,  YES,       Healthy),
+        };
+        let changeover = match changeover {
+            Changeover::None            => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       Healthy),
+            // The source of the migration expires and compacts, and the copy follows it.
+            Changeover::MigrationTarget => row(&[Migration],       ByLog,     OnTimeout, All,     NO,    NO,     YES,  YES,       Healthy),
+            Changeover::Transition      => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       Healthy),
+            // A joining member of etcd would fail on an outdated list of members.
+            Changeover::Shadow          => row(&[Learner, Shadow], ByLog,     NotVoter,  State,   YES,   YES,    YES,  YES,       Healthy),
+            // The member keeps voting and storing entries, so that the quorum keeps its size.
+            Changeover::Diverged        => row(&[Learner, Shadow], ByLog,     Never,     State,   YES,   YES,    YES,  YES,       Healthy),
+        };
+        let step = match step {
+            Step::None                  => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       Healthy),
+            // A campaign scans the committed but unapplied entries, which a snapshot is replacing.
+            Step::Installing            => row(&[],                ByLog,     Later,     All,     YES,   YES,    NO,   YES,       Healthy),
+            Step::Recording             => row(&[],                ByLog,     Later,     All,     YES,   YES,    YES,  YES,       Healthy),
+            Step::Listening             => row(&[],                ByLog,     Later,     All,     YES,   YES,    YES,  YES,       Healthy),
+            Step::Syncing               => row(&[],                ByLog,     Later,     All,     YES,   YES,    YES,  YES,       Healthy),
+            Step::Replaying             => row(&[],                ByLog,     Later,     All,     YES,   YES,    YES,  YES,       Healthy),
+        };
+        database.and(log).and(disk).and(pace).and(standing).and(changeover).and(step)
+    }
+}
+
+impl Duties {
+    /// Returns the stricter answer for each duty.
+    #[inline]
+    fn and(self, other: Self) -> Self {
+        Self {
+            serve: self.serve.union(other.serve),
+            vote: self.vote.max(other.vote),
+            campaign: self.campaign.max(other.campaign),
+            source: self.source.max(other.source),
+            expire: self.expire && other.expire,
+            compact: self.compact && other.compact,
+            flush: self.flush && other.flush,
+            defragment: self.defragment && other.defragment,
+            health: self.health.max(other.health),
+        }
+    }
+}
+
+#[allow(clippy::too_many_arguments, reason = "the arguments are the columns of the table")]
+#[inline]
+fn row(
+    serve: &[Limit],
+    vote: Vote,
+    campaign: Campaign,
+    source: Source,
+    expire: bool,
+    compact: bool,
+    flush: bool,
+    defragment: bool,
+    health: Health,
+) -> Duties {
+    Duties { serve: Limits::of(serve), vote, campaign, source, expire, compact, flush, defragment, health }
+}

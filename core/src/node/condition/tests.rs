@@ -1,0 +1,86 @@
+//! Checks the table of duties, which has a row per mode, against a table with a row per duty.
+
+use super::*;
+
+/// A restriction of a duty, and the modes that cause it.
+type Rule = (fn(Duties) -> bool, &'static str);
+
+const RULES: &[Rule] = &[
+    (|it| it.serve.has(Limit::Learner), "learner shadow diverged"),
+    (|it| it.serve.has(Limit::Migration), "migration_target"),
+    (|it| it.serve.has(Limit::ReadOnly), "database_read_only"),
+    (|it| it.serve.has(Limit::Repair), "database_lost database_catching_up"),
+    (|it| it.serve.has(Limit::Shadow), "shadow diverged"),
+    (|it| it.serve.has(Limit::NoWrites), "disk_exhausted"),
+    (|it| it.vote == Vote::Silent, "database_lost log_under_repair"),
+    (|it| it.vote != Vote::ByLog, "database_lost log_under_repair log_incomplete"),
+    (|it| it.campaign == Campaign::Never, "log_incomplete diverged"),
+    (
+        |it| it.campaign.is_held_back(),
+        "log_incomplete diverged database_lost log_under_repair installing_snapshot recording_snapshot \
+         listening_for_peers syncing_log replaying_log",
+    ),
+    (
+        |it| it.campaign != Campaign::OnTimeout,
+        "log_incomplete diverged database_lost log_under_repair installing_snapshot recording_snapshot \
+         listening_for_peers syncing_log replaying_log learner unlisted leaving removed shadow",
+    ),
+    (|it| it.source == Source::Entries, "database_lost"),
+    (|it| it.source != Source::All, "database_lost diverged shadow"),
+    (|it| !it.expire, "database_lost database_read_only log_under_repair migration_target"),
+    (|it| !it.compact, "database_lost database_read_only log_under_repair migration_target"),
+    (|it| !it.flush, "database_read_only installing_snapshot"),
+    (|it| !it.defragment, "database_lost database_catching_up database_read_only disk_full disk_exhausted"),
+    (|it| it.health == Health::Absent, "database_lost log_under_repair"),
+    (|it| it.health > Health::Slow, "database_lost log_under_repair log_hangs apply_hangs"),
+    (|it| it.health >= Health::Slow, "database_lost log_under_repair log_hangs apply_hangs apply_lags"),
+    (
+        |it| it.health != Health::Healthy,
+        "database_lost log_under_repair log_hangs apply_hangs apply_lags disk_on_reserve disk_full disk_exhausted",
+    ),
+];
+
+/// The modes that restrict no duty.
+const UNRESTRICTED: [&str; 1] = ["transition"];
+
+#[test]
+fn every_legal_condition_has_the_duties_of_its_modes() {
+    for condition in all_conditions().into_iter().filter(|condition| condition.is_legal()) {
+        for (row, (is_restricted, modes)) in RULES.iter().enumerate() {
+            let has_cause = condition.names().any(|name| modes.split(' ').any(|mode| mode == name));
+            assert_eq!(is_restricted(condition.duties()), has_cause, "rule {row} in {condition:?}");
+        }
+    }
+}
+
+#[test]
+fn every_mode_is_legal_somewhere_and_has_a_rule() {
+    let names = |conditions: Vec<Condition>| conditions.into_iter().flat_map(Condition::names).collect();
+    let all: std::collections::BTreeSet<&str> = names(all_conditions());
+    assert_eq!(all, names(all_conditions().into_iter().filter(|condition| condition.is_legal()).collect()));
+    assert_eq!(all, RULES.iter().flat_map(|(_, modes)| modes.split(' ')).chain(UNRESTRICTED).collect());
+}
+
+fn all_conditions() -> Vec<Condition> {
+    fn vary<T: Copy>(
+        conditions: Vec<Condition>,
+        modes: &[T],
+        set: fn(Condition, T) -> Condition,
+    ) -> Vec<Condition> {
+        conditions
+            .into_iter()
+            .flat_map(|condition| modes.iter().map(move |mode| set(condition, *mode)))
+            .collect()
+    }
+    // A new kind of mode stops this pattern from compiling.
+    let ordinary @ Condition { database: _, log: _, disk: _, pace: _, standing: _, changeover: _, step: _ } =
+        Condition::default();
+    let all = vec![ordinary];
+    let all = vary(all, Database::ALL, |it, database| Condition { database, ..it });
+    let all = vary(all, Log::ALL, |it, log| Condition { log, ..it });
+    let all = vary(all, Disk::ALL, |it, disk| Condition { disk, ..it });
+    let all = vary(all, Pace::ALL, |it, pace| Condition { pace, ..it });
+    let all = vary(all, Standing::ALL, |it, standing| Condition { standing, ..it });
+    let all = vary(all, Changeover::ALL, |it, changeover| Condition { changeover, ..it });
+    vary(all, Step::ALL, |it, step| Condition { step, ..it })
+}

@@ -1,0 +1,165 @@
+//! A leader whose disk is slow or hangs, or that cannot apply entries, transfers its leadership.
+//!
+//! Followers can commit without the leader's disk, and heartbeats need no disk, so Raft alone would keep a leader that
+//! serves neither reads nor lease renewals. The leader therefore compares the latency of its own log with the latency
+//! of commits, which is that of the fastest quorum.
+//!
+//! Invariant: the leadership moves only if the other members are doing much better. If all disks are slow, or if the
+//! quorum needs this leader's disk, commits are slow too, and the leader stays.
+
+use std::time::Duration;
+
+use crate::node::appends::Appends;
+use crate::node::condition::Pace;
+use crate::node::replica::Replica;
+use crate::node::{Config, Stall};
+use crate::planted::{self, Bug};
+use crate::time::Time;
+
+/// The leader's log counts as slow if it takes this many times as long as a commit. Equal disks differ by a factor
+/// of up to two, because an append may have to wait for the sync in progress.
+const SLOW_FACTOR: u32 = 4;
+/// The number of consecutive slow appends that distinguishes a slow disk from jitter.
+const SLOW_APPENDS_MIN: u32 = 5;
+
+/// The measurements of this member's log and apply queue.
+#[derive(Debug, Default)]
+pub(crate) struct Stalls {
+    log_wait: Wait,
+    apply_wait: Wait,
+    /// How long the current sample of `log_latency` has been pending.
+    sample_wait: Wait,
+    log_latency: Latency,
+    /// Measured only on a leader.
+    commit_latency: Latency,
+    /// The highest commit latency during the current sample of `log_latency`. One commit can be fast by chance.
+    slowest_commit: Duration,
+    /// The number of consecutive slow appends, and the time of the first.
+    slow_appends: Option<(u32, Time)>,
+    /// The earliest time for another transfer. A leader accepts no writes while a transfer is pending.
+    next_transfer: Time,
+}
+
+impl Stalls {
+    /// Samples the latencies. Runs at the end of every drain.
+    pub(crate) fn measure(&mut self, replica: &Replica, appends: &Appends) {
+        let now = replica.now;
+        if replica.is_leader() {
+            self.commit_latency.update(now, replica.consensus.committed().0, replica.consensus.last().0);
+        } else {
+            self.commit_latency = Latency::default();
+        }
+        let commit = self.commit_latency.current(now);
+        let slowest = self.slowest_commit.max(commit);
+        let was_idle = self.log_latency.pending.is_none();
+        let finished = self.log_latency.update(now, appends.durable(), appends.emitted());
+        self.slowest_commit = if was_idle || finished.is_some() { commit } else { slowest };
+        if let Some(latency) = finished {
+            let is_slow =
+                replica.is_leader() && latency >= replica.config.heartbeat && is_outpaced(latency, slowest);
+            let (count, since) = self.slow_appends.unwrap_or((0, now));
+            self.slow_appends = is_slow.then_some((count.saturating_add(1), since));
+        }
+    }
+
+    /// Runs once per tick.
+    pub(crate) fn tick(&mut self, replica: &Replica, appends: &Appends) {
+        let applicable = replica.consensus.committed().min(replica.consensus.last_persisted());
+        self.log_wait.tick(appends.durable(), appends.emitted());
+        let sample = self.log_latency.pending.map(|(seq, _)| seq);
+        self.sample_wait.tick(sample.unwrap_or(0), sample.map_or(0, |_| u64::MAX));
+        self.apply_wait.tick(replica.applied().0, applicable.0);
+    }
+
+    pub(crate) fn pace(&self, config: &Config) -> Pace {
+        if self.log_wait.ticks as usize >= config.election_ticks {
+            Pace::LogHangs
+        } else if (self.apply_wait.ticks as usize) < config.election_ticks {
+            Pace::Steady
+        } else if config.heartbeat * self.apply_wait.ticks < config.request_timeout() {
+            // A large command or a flush backlog is ordinary load, and gets more time.
+            Pace::Lagging
+        } else {
+            Pace::ApplyHangs
+        }
+    }
+
+    /// Returns why this member should hand its leadership to a healthy voter, if it should.
+    pub(crate) fn reason_to_resign(&self, replica: &Replica) -> Option<Stall> {
+        let (config, now) = (&replica.config, replica.now);
+        if !replica.is_leader()
+            || now < self.next_transfer
+            || replica.consensus.is_resigning()
+            || planted::on(Bug::StalledLeaderRevokes)
+        {
+            return None;
+        }
+        let has_lasted = |(count, since): (u32, Time)| {
+            count >= SLOW_APPENDS_MIN && now.since(since) >= 2 * config.election_timeout()
+        };
+        // A growing queue of appends keeps advancing, but yields too few samples. Queues of equally slow disks can
+        // differ widely in length, so one sample counts only if the other members are fast.
+        let is_queued = self.sample_wait.ticks as usize >= 2 * config.election_ticks
+            && self.slowest_commit < config.heartbeat;
+        let is_slow =
+            (self.slow_appends.is_some_and(has_lasted) || is_queued) && !planted::on(Bug::SlowLeaderStays);
+        match self.pace(config) {
+            Pace::LogHangs
+                if is_outpaced(self.log_latency.current(now), self.commit_latency.current(now)) =>
+            {
+                Some(Stall::LogHangs)
+            }
+            Pace::ApplyHangs => Some(Stall::ApplyHangs),
+            Pace::Steady | Pace::Lagging | Pace::LogHangs => is_slow.then_some(Stall::LogIsSlow),
+        }
+    }
+
+    pub(crate) fn record_transfer(&mut self, replica: &Replica) {
+        self.slow_appends = None;
+        self.next_transfer = replica.now + 3 * replica.config.election_timeout();
+    }
+}
+
+/// Returns whether the other members commit much faster than this leader's log syncs.
+fn is_outpaced(log: Duration, commit: Duration) -> bool {
+    log >= SLOW_FACTOR * commit || planted::on(Bug::SlowDisksMoveLeader)
+}
+
+/// How long a position has lagged without advancing. It counts ticks, so a pause of the process is not a stall.
+#[derive(Debug, Default)]
+struct Wait {
+    position: u64,
+    ticks: u32,
+}
+
+impl Wait {
+    fn tick(&mut self, position: u64, target: u64) {
+        let waits = position < target;
+        self.ticks = if position == self.position { self.ticks } else { 0 };
+        self.ticks = if waits { self.ticks.saturating_add(1) } else { 0 };
+        self.position = position;
+    }
+}
+
+/// The time that a position takes to reach its target, sampled with one target at a time.
+#[derive(Debug, Default)]
+struct Latency {
+    pending: Option<(u64, Time)>,
+    last: Duration,
+}
+
+impl Latency {
+    /// Returns the sample that has just finished, if any, and starts the next one.
+    fn update(&mut self, now: Time, position: u64, target: u64) -> Option<Duration> {
+        let finished = self.pending.take_if(|(target, _)| *target <= position).map(|(_, at)| now.since(at));
+        self.last = finished.unwrap_or(self.last);
+        if position < target {
+            self.pending.get_or_insert((target, now));
+        }
+        finished
+    }
+
+    fn current(&self, now: Time) -> Duration {
+        self.pending.map_or(self.last, |(_, at)| self.last.max(now.since(at)))
+    }
+}

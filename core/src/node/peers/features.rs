@@ -1,0 +1,87 @@
+//! The features and capabilities that peers announce, and the checks before the first use of a [`Feature`]. A
+//! downgrade in progress forbids any first use.
+//!
+//! A feature's command is proposed only if the feature is already in use, or if every member has announced
+//! support for it. Applying the first such command enables the feature permanently. Afterwards, a release
+//! without the feature can neither read the log nor open the database.
+
+use std::collections::BTreeSet;
+
+use super::Peers;
+use crate::capability::Capability;
+use crate::error::Error;
+use crate::feature::Feature;
+use crate::node::peer_message::Introduction;
+use crate::node::replica::Replica;
+use crate::planted::{self, Bug};
+use crate::types::MemberId;
+
+impl Peers {
+    pub(crate) fn record_features(&mut self, peer: MemberId, features: BTreeSet<Feature>) {
+        self.features.insert(peer, features);
+    }
+
+    pub(crate) fn record_capabilities(&mut self, peer: MemberId, capabilities: BTreeSet<Capability>) {
+        self.capabilities.insert(peer, capabilities);
+    }
+
+    /// Records the announcements of a relayed probe, and returns whether the peer's features have changed.
+    pub(crate) fn record_introduction(&mut self, peer: MemberId, sender: &Introduction) -> bool {
+        self.record_capabilities(peer, Capability::announced(&sender.capabilities));
+        let features = Feature::announced(&sender.features);
+        self.features.insert(peer, features.clone()) != Some(features)
+    }
+
+    /// Returns whether both this member and the peer have a capability. It is false until the peer has announced it,
+    /// and during a transition.
+    pub(crate) fn supports(&self, replica: &Replica, peer: MemberId, capability: Capability) -> bool {
+        replica.config.capabilities.contains(&capability)
+            && !replica.state.is_in_transition()
+            && self.capabilities.get(&peer).is_some_and(|announced| announced.contains(&capability))
+    }
+
+    /// Checks that a command of this feature may be proposed.
+    pub(crate) fn check_feature(&self, replica: &Replica, feature: Feature) -> Result<(), Error> {
+        // In a transition, the encoder refuses what etcd lacks.
+        let is_etcds = replica.state.is_in_transition() && feature != Feature::Converted;
+        if replica.state.uses(feature) || is_etcds || planted::on(Bug::FeatureUnsupported) {
+            return Ok(());
+        }
+        if let Some(target) = replica.state.downgrade() {
+            return Err(Error::NotSupported(format!(
+                "\"{}\" cannot be used for the first time while a downgrade to {target} is in progress; it ends \
+                 with \"downgrade cancel\"",
+                feature.name()
+            )));
+        }
+        let supports = |id: &MemberId| {
+            let announced = self.features.get(id);
+            let own = (*id == replica.id()).then_some(&replica.config.features);
+            own.or(announced).is_some_and(|features| features.contains(&feature))
+        };
+        if replica.state.cluster().member(replica.id()).is_none() {
+            return Err(Error::NotSupported(format!(
+                "the first use of \"{}\" needs the support of every member, and this member does not \
+                 know the membership yet: try again",
+                feature.name()
+            )));
+        }
+        let missing = replica.state.cluster().members().filter(|member| !supports(&member.id));
+        let missing: Vec<String> =
+            missing.map(|member| format!("{:x} ({})", member.id, member.name)).collect();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        Err(Error::NotSupported(format!(
+            "the first use of \"{}\" needs the support of every member, and has none from {}: upgrade or start \
+             these members, or remove them, and try again",
+            feature.name(),
+            missing.join(", ")
+        )))
+    }
+
+    /// Returns whether a peer must be treated as a member of etcd. Only Cairn's members announce features.
+    pub(crate) fn may_be_etcd(&self, replica: &Replica, peer: MemberId) -> bool {
+        replica.state.is_in_transition() && peer != replica.id() && !self.features.contains_key(&peer)
+    }
+}

@@ -1,0 +1,104 @@
+//! What this member knows about its peers: their URLs, their connections and what they have announced. `relay` chooses
+//! the path of each message, and `features` decides which features the members can use together.
+
+pub(crate) mod amnesia;
+mod features;
+mod link;
+mod relay;
+mod silence;
+
+pub(crate) use silence::Silence;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Output;
+use super::outbox::Outbox;
+use super::replica::Replica;
+use crate::capability::Capability;
+use crate::feature::Feature;
+use crate::time::Time;
+use crate::types::MemberId;
+
+/// The other members, and members that connect before this member has received the membership.
+#[derive(Debug, Default)]
+pub(crate) struct Peers {
+    /// The peer URLs that the driver was last given.
+    urls: BTreeMap<MemberId, Vec<String>>,
+    /// The time since which each peer has been connected.
+    connected: BTreeMap<MemberId, Time>,
+    /// The features that each peer last announced in this run. The entry remains while a peer is down.
+    features: BTreeMap<MemberId, BTreeSet<Feature>>,
+    /// The capabilities that each peer last announced in this run.
+    capabilities: BTreeMap<MemberId, BTreeSet<Capability>>,
+    /// The links to the known members, and to other members while their probes arrive.
+    links: BTreeMap<MemberId, link::Link>,
+    probes_sent: u64,
+    /// The numbers of Raft's append messages since startup.
+    pub(crate) appends_sent: u64,
+    pub(crate) appends_received: u64,
+}
+
+impl Peers {
+    /// Returns the IDs of the other members.
+    pub(crate) fn ids(&self) -> impl ExactSizeIterator<Item = MemberId> {
+        self.urls.keys().copied()
+    }
+
+    pub(crate) fn contains(&self, peer: MemberId) -> bool {
+        self.urls.contains_key(&peer)
+    }
+
+    /// Tells the driver about a peer's URLs.
+    pub(crate) fn set(&mut self, outbox: &mut Outbox, id: MemberId, urls: Vec<String>) {
+        self.urls.insert(id, urls.clone());
+        outbox.emit(Output::SetPeer { id, urls });
+    }
+
+    /// Tells the driver how the applied membership has changed the set of peers and their URLs.
+    pub(crate) fn update(&mut self, replica: &Replica, outbox: &mut Outbox) {
+        let cluster = replica.state.cluster();
+        for (id, _) in self.urls.extract_if(.., |id, _| cluster.member(*id).is_none()) {
+            self.connected.remove(&id);
+            self.features.remove(&id);
+            self.capabilities.remove(&id);
+            outbox.emit(Output::RemovePeer { id });
+        }
+        for member in replica.state.members().into_iter().filter(|member| member.id != replica.id()) {
+            if *self.urls.entry(member.id).or_default() != member.peer_urls {
+                self.set(outbox, member.id, member.peer_urls);
+            }
+        }
+    }
+
+    /// Records that a peer is reachable, and returns whether that is news.
+    pub(crate) fn connect(&mut self, peer: MemberId, now: Time) -> bool {
+        let is_new = !self.connected.contains_key(&peer);
+        if is_new {
+            self.connected.insert(peer, now);
+        }
+        is_new
+    }
+
+    pub(crate) fn disconnect(&mut self, peer: MemberId) {
+        self.connected.remove(&peer);
+    }
+
+    /// Returns the IDs of the connected peers, which need not be known members.
+    pub(crate) fn connected(&self) -> impl Iterator<Item = MemberId> {
+        self.connected.keys().copied()
+    }
+
+    pub(crate) fn connected_since(&self, peer: MemberId) -> Option<Time> {
+        self.connected.get(&peer).copied()
+    }
+
+    /// Returns whether a member is this member or a connected peer.
+    pub(crate) fn is_connected(&self, replica: &Replica, member: MemberId) -> bool {
+        member == replica.id() || self.connected.contains_key(&member)
+    }
+
+    /// Returns whether no peer is known or connected.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.urls.is_empty() && self.connected.is_empty()
+    }
+}

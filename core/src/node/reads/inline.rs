@@ -1,0 +1,83 @@
+//! The reads that are small enough to run on the node's thread.
+
+use crate::api::{AlarmAction, AlarmMember, AuthRequest, AuthResponse, Request, ResponseBody};
+use crate::error::{Error, Fatal};
+use crate::mvcc::RangeOutcome;
+use crate::node::replica::Replica;
+use crate::node::v2;
+
+/// Runs a read inline. Returns `None` if it needs another thread.
+pub(crate) fn try_read(
+    replica: &Replica,
+    request: &Request,
+) -> Result<Option<Result<ResponseBody, Error>>, Fatal> {
+    let rows_max = Some(replica.config.inline_rows_max);
+    Ok(Some(match request {
+        Request::Range(range) => match replica.state.store().view().range(range, rows_max)? {
+            Ok(RangeOutcome::TooLarge) => return Ok(None),
+            Ok(RangeOutcome::Done(response)) => Ok(ResponseBody::Range(response)),
+            Err(error) => Err(error),
+        },
+        Request::Txn(_) | Request::Hash | Request::HashKv { .. } => return Ok(None),
+        Request::V2(get) => return Ok(v2::try_get(replica, get)?.map(Ok)),
+        Request::MemberList { .. } => Ok(ResponseBody::Members { members: replica.state.members() }),
+        Request::Alarm(alarm) => {
+            assert_eq!(alarm.action, AlarmAction::Get, "other actions are proposed");
+            let wanted = |found: &AlarmMember| {
+                (alarm.member_id.is_none() || alarm.member_id == found.member_id)
+                    && alarm.alarm.is_none_or(|kind| kind == found.alarm)
+            };
+            Ok(ResponseBody::Alarm { alarms: replica.state.alarms().filter(wanted).collect() })
+        }
+        Request::Downgrade { version, .. } => replica.state.check_downgrade(version),
+        Request::Auth(auth) => read_auth(replica, auth),
+        Request::Migrate(_) => Ok(ResponseBody::Migration(replica.state.migration_status()?)),
+        Request::LeaseTimeToLive { id: lease, keys } => {
+            let Some(result) = lease_time_to_live(replica, *lease, *keys)? else { return Ok(None) };
+            result
+        }
+        other => unreachable!("{other:?} does not wait for a read index"),
+    }))
+}
+
+/// Serves a time-to-live request inline. Returns `None` if it needs another thread.
+fn lease_time_to_live(
+    replica: &Replica,
+    lease: i64,
+    keys: bool,
+) -> Result<Option<Result<ResponseBody, Error>>, Fatal> {
+    if !replica.is_leader() {
+        return Ok(Some(Err(Error::LeaderChanged)));
+    }
+    let Some((granted_ttl, ttl)) = replica.state.lessor().time_to_live(lease, replica.now) else {
+        let keys = Vec::new();
+        return Ok(Some(Ok(ResponseBody::LeaseTimeToLive { id: lease, ttl: -1, granted_ttl: 0, keys })));
+    };
+    let keys_max = Some(replica.config.inline_rows_max);
+    let keys =
+        if keys { replica.state.store().view().lease_keys(lease, keys_max)? } else { Some(Vec::new()) };
+    Ok(keys.map(|keys| Ok(ResponseBody::LeaseTimeToLive { id: lease, ttl, granted_ttl, keys })))
+}
+
+/// Serves a read-only auth request.
+fn read_auth(replica: &Replica, request: &AuthRequest) -> Result<ResponseBody, Error> {
+    let auth = replica.state.auth();
+    let response = match request {
+        AuthRequest::Status => AuthResponse::Status { enabled: auth.is_enabled(), revision: auth.revision() },
+        AuthRequest::UserGet { name } => {
+            let user = auth.user(name).ok_or(Error::UserNotFound)?;
+            AuthResponse::User { roles: user.roles.iter().cloned().collect() }
+        }
+        AuthRequest::UserList => AuthResponse::Users(auth.users().map(|(name, _)| name.clone()).collect()),
+        AuthRequest::RoleGet { role } => AuthResponse::Role { permissions: auth.permissions(role)? },
+        AuthRequest::RoleList => AuthResponse::Roles(auth.roles().map(|(name, _)| name.clone()).collect()),
+        AuthRequest::Credentials { .. } if !auth.is_enabled() => return Err(Error::AuthNotEnabled),
+        AuthRequest::Credentials { user } => {
+            let user = auth.user(user).ok_or(Error::AuthFailed)?;
+            AuthResponse::Credentials { hash: user.password.clone(), revision: auth.revision() }
+        }
+        // Authentication was never used, so it is off.
+        AuthRequest::Change(_) => AuthResponse::Changed,
+    };
+    Ok(ResponseBody::Auth(response))
+}

@@ -1,0 +1,128 @@
+//! Linearizable reads with the ReadIndex protocol (Raft thesis 6.4), using Cairn's own contexts.
+//!
+//! Reads that arrive during a round share the next round. The leader creates a unique context for each
+//! attempt, and a follower asks the leader with Cairn's own message instead of through the crate (etcd
+//! #20418). A read runs once its round's index is applied. A read of many rows runs on another thread, on an
+//! immutable view. A leader that is the only voter is its own quorum, and needs no round while it has applied
+//! every committed entry.
+
+mod inline;
+mod task;
+
+pub(crate) use inline::try_read;
+pub use task::ReadTask;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::peer_message::{PeerMessage, ReadContext};
+use super::replica::Replica;
+use super::requests::Requests;
+use crate::planted::{self, Bug};
+use crate::time::Time;
+use crate::types::{Index, MemberId};
+
+/// An attempt without a response is repeated after this time, with a new context.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The maximum number of follower requests that a leader queues.
+const REMOTE_MAX: usize = 1024;
+
+#[derive(Debug)]
+struct Round {
+    context: ReadContext,
+    local: Vec<u64>,
+    remote: Vec<(MemberId, ReadContext)>,
+    started: Time,
+}
+
+/// The pending reads, by stage.
+#[derive(Debug, Default)]
+pub(crate) struct Reads {
+    attempt: u64,
+    local: Vec<u64>,
+    remote: Vec<(MemberId, ReadContext)>,
+    round: Option<Round>,
+    confirmed: BTreeMap<Index, Vec<u64>>,
+}
+
+impl Reads {
+    /// Queues a pending request for the next round.
+    pub(crate) fn queue(&mut self, id: u64, requests: &Requests) {
+        if self.local.len() > 2 * requests.len() + 1024 {
+            // Without a leader the queue keeps growing, and most of its reads have timed out.
+            self.local.retain(|id| requests.get(*id).is_some());
+        }
+        self.local.push(id);
+    }
+
+    /// Queues a follower's request for the next round.
+    pub(crate) fn queue_remote(&mut self, replica: &Replica, from: MemberId, context: ReadContext) {
+        if replica.is_leader() && self.remote.len() < REMOTE_MAX {
+            self.remote.push((from, context));
+        }
+    }
+
+    /// Starts a round if reads are waiting and no round is in progress. Returns the context to confirm.
+    pub(crate) fn start_round(&mut self, replica: &Replica) -> Option<ReadContext> {
+        if self.round.is_some() {
+            return None;
+        }
+        if !replica.is_leader() {
+            // The followers asked a member that does not lead, and will retry.
+            self.remote.clear();
+        }
+        if self.local.is_empty() && self.remote.is_empty() || replica.leader.is_none() {
+            return None;
+        }
+        // A new leader does not know the commit index yet.
+        if replica.is_leader()
+            && !replica.consensus.has_committed_in_term()
+            && !planted::on(Bug::ReadBeforeOwnTerm)
+        {
+            return None;
+        }
+        if !planted::on(Bug::ReadContextReused) || self.attempt == 0 {
+            self.attempt += 1;
+        }
+        let context = ReadContext { member: replica.id(), boot: replica.config.boot, attempt: self.attempt };
+        let (local, remote) = (std::mem::take(&mut self.local), std::mem::take(&mut self.remote));
+        self.round = Some(Round { context, local, remote, started: replica.now });
+        Some(context)
+    }
+
+    /// Completes a round. `index` covers every write that was acknowledged before the round started. Returns the
+    /// replies to the followers.
+    pub(crate) fn confirm(&mut self, context: ReadContext, index: Index) -> Vec<(MemberId, PeerMessage)> {
+        let is_of_earlier_boot = |round: &Round| {
+            round.context == ReadContext { boot: round.context.boot, ..context }
+                && planted::on(Bug::ReadReplyOfEarlierBoot)
+        };
+        let Some(round) = self.round.take_if(|round| round.context == context || is_of_earlier_boot(round))
+        else {
+            return Vec::new();
+        };
+        self.confirmed.entry(index).or_default().extend(round.local);
+        let index = if planted::on(Bug::ReadIndexTooLow) { index.saturating_sub(2) } else { index };
+        let reply = |(to, context)| (to, PeerMessage::ReadIndexReply { context, index });
+        round.remote.into_iter().map(reply).collect()
+    }
+
+    /// Returns the next confirmed reads whose index is applied.
+    pub(crate) fn take_applied(&mut self, applied: Index) -> Option<Vec<u64>> {
+        let entry = self.confirmed.first_entry()?;
+        (*entry.key() <= applied || planted::on(Bug::ReadBeforeApplied)).then(|| entry.remove())
+    }
+
+    /// Abandons the current round and moves its reads to the next round.
+    pub(crate) fn restart(&mut self) {
+        if let Some(round) = self.round.take() {
+            self.local.splice(0..0, round.local);
+        }
+        self.remote.clear();
+    }
+
+    /// Returns the time at which the current round is repeated.
+    pub(crate) fn next_deadline(&self) -> Option<Time> {
+        self.round.as_ref().map(|round| round.started + RETRY_INTERVAL)
+    }
+}

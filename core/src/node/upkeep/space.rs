@@ -1,0 +1,232 @@
+//! Full disks, the quota, and backpressure when flushes are slow.
+//!
+//! Applied but unflushed changes are held in memory. Above a limit, this member stops applying entries,
+//! whether the cause is a full disk, a defragmentation or a disk that is slower than the clients. It keeps
+//! voting and acknowledging entries, which the log stores, until the apply queue is full too. It then stops
+//! processing Raft's work and appears dead to its peers. A successful flush ends both states.
+//!
+//! A full disk affects only that member as long as a quorum has space: a leader transfers its leadership, and
+//! a follower reports to the leader. Only when no quorum has space does the leader raise NOSPACE, which
+//! rejects writes on all members until an operator disarms it.
+//!
+//! Invariant: a leader appends only the commands that the [`Shortage`] of its quorum allows, so no retry of a client
+//! uses up the space that a compaction, an election or a restart needs.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::api::{AlarmAction, AlarmKind, AuthOp};
+use crate::backend::Size;
+use crate::command::{Command, CommandId, Op};
+use crate::error::Error;
+use crate::node::Shortage;
+use crate::node::condition::Disk;
+use crate::node::peers::Silence;
+use crate::node::replica::Replica;
+use crate::time::Time;
+use crate::types::{Index, MemberId};
+
+/// A failed commit or a follower's report counts for this long. Drivers retry and report once per second.
+const FULL_DISK_TIMEOUT: Duration = Duration::from_secs(3);
+/// The node repeats its report after this long, because a driver is silent during a long job.
+const REPORT_INTERVAL_MAX: Duration = Duration::from_secs(2);
+
+/// A leader's decision about a proposal.
+#[derive(Debug)]
+pub(crate) enum Admission {
+    Append,
+    /// The proposal waits until there is space or until the alarm is raised, which the next report decides.
+    Wait,
+    Refuse(Error),
+}
+
+/// What this member knows about free space.
+#[derive(Debug, Default)]
+pub(crate) struct Space {
+    /// The backend's size after its last commit.
+    pub(crate) size: Size,
+    lacks_reserve: bool,
+    log: Shortage,
+    /// When a commit last failed, unless a commit has succeeded since.
+    failed_at: Option<Time>,
+    reported_at: Time,
+    /// On a leader: the followers that are short of space, with the time of their report.
+    peers: BTreeMap<MemberId, (Time, Shortage)>,
+    /// The time and the applied index at which this member last proposed the alarm.
+    raised: Option<(Time, Index)>,
+    /// Whether a command of another member has stored data since the quota was last checked.
+    has_grown: bool,
+}
+
+impl Space {
+    pub(super) fn new(size: Size) -> Self {
+        Self { size, ..Self::default() }
+    }
+
+    /// Records a successful commit, and returns whether it ends a shortage.
+    pub(crate) fn record_commit(&mut self) -> bool {
+        self.failed_at.take().is_some()
+    }
+
+    pub(crate) fn record_failed_commit(&mut self, now: Time) {
+        self.failed_at = Some(now);
+    }
+
+    pub(crate) fn record_reserve(&mut self, has_reserve: bool) {
+        (self.lacks_reserve, self.failed_at) = (!has_reserve, None);
+    }
+
+    pub(crate) fn record_log(&mut self, shortage: Shortage) {
+        self.log = shortage;
+    }
+
+    /// Records a follower's report, and returns whether this leader must act on a full disk.
+    pub(crate) fn record_peer(&mut self, replica: &Replica, from: MemberId, shortage: Shortage) -> bool {
+        if shortage == Shortage::None {
+            self.peers.remove(&from);
+        } else if replica.is_leader() {
+            self.peers.insert(from, (replica.now, shortage));
+        }
+        shortage != Shortage::None && replica.is_leader()
+    }
+
+    /// Runs once per tick. Returns whether this member must repeat its report.
+    pub(crate) fn tick(&mut self, now: Time) -> bool {
+        self.peers.retain(|_, (at, _)| now.since(*at) < FULL_DISK_TIMEOUT);
+        let is_short = self.lacks_reserve || self.log != Shortage::None;
+        is_short && now.since(self.reported_at) >= REPORT_INTERVAL_MAX
+    }
+
+    /// Returns this member's shortage for a report.
+    pub(crate) fn take_report(&mut self, replica: &Replica) -> Shortage {
+        self.reported_at = replica.now;
+        self.shortage_of(replica, replica.id())
+    }
+
+    /// Returns the mode of this member's disks.
+    pub(crate) fn disk(&self, replica: &Replica) -> Disk {
+        match self.shortage_of(replica, replica.id()) {
+            Shortage::None => Disk::Free,
+            Shortage::Reserve => Disk::OnReserve,
+            Shortage::Database if replica.may_apply() => Disk::Full,
+            Shortage::Database | Shortage::Log => Disk::Exhausted,
+        }
+    }
+
+    /// Returns this member's shortage, or a follower's as far as this leader knows it.
+    pub(crate) fn shortage_of(&self, replica: &Replica, member: MemberId) -> Shortage {
+        let is_recent = |at: Time| replica.now.since(at) < FULL_DISK_TIMEOUT;
+
+        if member != replica.id() {
+            self.peers.get(&member).filter(|(at, _)| is_recent(*at)).map_or(Shortage::None, |known| known.1)
+        } else if self.failed_at.is_some_and(is_recent) {
+            self.log.max(Shortage::Database)
+        } else if self.lacks_reserve {
+            self.log.max(Shortage::Reserve)
+        } else {
+            self.log
+        }
+    }
+
+    pub(crate) fn has_full_disk(&self, replica: &Replica, member: MemberId) -> bool {
+        self.shortage_of(replica, member) != Shortage::None
+    }
+
+    /// On a leader: returns the worst shortage in the quorum that has the most space. A silent voter stores nothing, so
+    /// it belongs to no quorum.
+    pub(crate) fn quorum_shortage(&self, replica: &Replica, silence: &Silence) -> Shortage {
+        assert!(replica.is_leader(), "only a leader has the followers' reports");
+        if self.peers.is_empty() && !self.has_full_disk(replica, replica.id()) {
+            return Shortage::None;
+        }
+        let voters = replica.voters();
+        let heard = voters.iter().filter(|id| !silence.is_silent(**id, replica.config.election_ticks));
+        let mut shortages: Vec<Shortage> = heard.map(|id| self.shortage_of(replica, *id)).collect();
+        shortages.sort_unstable();
+        shortages.into_iter().take(voters.len() / 2 + 1).max().unwrap_or_default()
+    }
+
+    /// On a leader: decides whether there is space for an encoded command.
+    pub(crate) fn admit(&self, replica: &Replica, silence: &Silence, data: &[u8]) -> Admission {
+        let of_quorum = self.quorum_shortage(replica, silence);
+        let shortage = if self.log == Shortage::Log { Shortage::Log } else { of_quorum };
+        if shortage == Shortage::None {
+            return Admission::Append;
+        }
+        match Command::decode(data) {
+            Ok(command) if refused_from(&command).is_none_or(|stage| shortage < stage) => Admission::Append,
+            // A quorum without room in its logs may be unable to commit the alarm.
+            Ok(command) if replica.is_no_space_active() || of_quorum == Shortage::Log => {
+                Admission::Refuse(if command.op.stores_data() { Error::NoSpace } else { Error::VolumeFull })
+            }
+            _ => Admission::Wait,
+        }
+    }
+
+    /// Returns whether `cost` more bytes fit in the quota, counting unflushed changes.
+    pub(crate) fn fits(&self, replica: &Replica, cost: u64) -> bool {
+        let used = self.size.in_use + replica.state.store().pending().bytes as u64;
+        replica.config.quota_bytes.is_none_or(|quota| used + cost <= quota)
+    }
+
+    /// Returns whether a tenth of the quota is free, so that writes would not raise the alarm again at once.
+    pub(super) fn has_room(&self, replica: &Replica) -> bool {
+        self.fits(replica, replica.config.quota_bytes.unwrap_or(0) / 10)
+            && !self.has_full_disk(replica, replica.id())
+    }
+
+    /// Returns whether a command that is about to be applied may exceed the quota unnoticed. This member checked its
+    /// quota only for its own commands.
+    pub(crate) fn is_unchecked(&self, replica: &Replica, command: &Command) -> bool {
+        !self.has_grown
+            && command.id.origin != replica.id()
+            && command.op.stores_data()
+            && !replica.is_no_space_active()
+    }
+
+    pub(crate) fn record_growth(&mut self) {
+        self.has_grown = true;
+    }
+
+    /// Runs once per tick. Returns whether the commands of other members have exceeded the quota.
+    pub(crate) fn has_outgrown_quota(&mut self, replica: &Replica) -> bool {
+        let store = replica.state.store();
+        // Until a compaction has finished, the size includes rows that are about to go.
+        store.compact_revision() <= store.compacted_revision()
+            && std::mem::take(&mut self.has_grown)
+            && !self.fits(replica, 0)
+            && !replica.is_no_space_active()
+    }
+
+    /// Returns the command that raises the alarm, unless it is active or its last proposal may still be on the way.
+    pub(crate) fn take_alarm(&mut self, replica: &Replica, member_id: MemberId) -> Option<Op> {
+        let (alarm, applied) = (AlarmKind::NoSpace, replica.applied());
+        let is_in_log = replica.is_leader() && replica.consensus.last() > applied;
+        let is_proposed = self.raised.is_some_and(|(at, index)| {
+            index == applied && (is_in_log || replica.now.since(at) < replica.config.election_timeout())
+        });
+        if is_proposed || replica.has_alarm(member_id, alarm) {
+            return None;
+        }
+        self.raised = Some((replica.now, applied));
+        Some(Op::Alarm { action: AlarmAction::Activate, member_id, alarm })
+    }
+}
+
+/// Returns the first stage that refuses a command, if any does.
+fn refused_from(command: &Command) -> Option<Shortage> {
+    let is_internal = command.id.seq >= CommandId::INTERNAL;
+    Some(match &command.op {
+        op if op.stores_data() => Shortage::Reserve,
+        Op::Publish { .. } => return None,
+        Op::ClusterVersion(_) | Op::Alarm { action: AlarmAction::Activate, .. } if is_internal => {
+            return None;
+        }
+        // Readers need logins and leases, and operators need alarms and membership changes.
+        Op::Auth(AuthOp::IssueToken { .. }) | Op::LeaseCheckpoint(_) | Op::Alarm { .. } | Op::Member(_) => {
+            Shortage::Log
+        }
+        Op::LeaseRevoke { .. } | Op::V2(_) if is_internal => Shortage::Log,
+        _ => Shortage::Database,
+    })
+}

@@ -1,0 +1,250 @@
+//! Applies committed entries to the replicated state and handles the local consequences: notifying watchers,
+//! responding to the client, informing peers and operators, and leaving after a removal.
+//!
+//! Only [`crate::state`] changes the state. Nothing in this module influences a command's result, except for
+//! etcd's limit of learners in a transition.
+
+use crate::api::{AlarmMember, Request, RequestOp, ResponseBody};
+use crate::command::{Command, CommandId, Op};
+use crate::error::{Error, Fatal};
+use crate::feature::Feature;
+use crate::node::apply_queue::Origin;
+use crate::node::condition::Limit;
+use crate::node::job::Work;
+use crate::node::requests::Wait;
+use crate::node::{AuthUpdate, Node, NodeEvent, Output, Role, apply_counts, transition};
+use crate::planted::{self, Bug};
+use crate::state::{Applied, Changes, Effect, LargeCommandDone, Step};
+use crate::time::Time;
+use crate::wal::{LogEntry, LogStart};
+use crate::work;
+
+impl Node {
+    /// Queues committed entries, and applies as many as fit in this slice.
+    pub(super) fn apply_entries(&mut self, entries: impl IntoIterator<Item = LogEntry>) {
+        self.apply_queue.push(entries);
+        let before = self.replica.applied();
+        while let Some(entry) = self.apply_queue.pop(&self.replica, &self.appends) {
+            if let Err(fatal) = self.apply_entry(&entry) {
+                return self.fail(fatal);
+            }
+        }
+        // Entries that wait for the disk resume when the flush or append completes.
+        self.drain.has_leftover |= self.apply_queue.is_ready(&self.replica, &self.appends);
+        if self.replica.applied() > before {
+            self.record_applied();
+        }
+    }
+
+    fn record_applied(&mut self) {
+        let last = self.replica.state.applied();
+        self.proposals.applied_term(last.term);
+        self.replica.consensus.applied(last);
+    }
+
+    /// Applies an entry, or hands it to another thread if it is large.
+    fn apply_entry(&mut self, entry: &LogEntry) -> Result<(), Fatal> {
+        assert_eq!(entry.index, self.replica.applied().next(), "entries are applied in order, each once");
+        assert!(!self.snapshots.is_installing(), "nothing is applied while the backends are swapped");
+        let at = LogStart { index: entry.index, term: entry.term };
+        // Empty entries are a leader's first entry, or the `raft` crate's replacement for a configuration
+        // change that it refused.
+        work::add(20 + entry.data.len() / 512);
+        self.upkeep.flusher.record_entry(entry.data.len());
+        if entry.data.is_empty() {
+            self.replica.state.apply_empty(at);
+            return Ok(());
+        }
+        let mut command = Command::decode(&entry.data).map_err(|what| {
+            Fatal::corrupt(format!(
+                "log entry {} cannot be applied: {what}; the member's log may be damaged or written by a \
+                 newer version",
+                entry.index
+            ))
+        })?;
+        let id = transition::local_id(&self.replica, command.id);
+        if transition::exceeds_learners(&self.replica, &command) {
+            self.replica.state.apply_empty(at);
+            self.finish_applied(id, Err(Error::TooManyLearners));
+            return Ok(());
+        }
+        if self.upkeep.space.is_unchecked(&self.replica, &command) && !self.duties().serve.has(Limit::Shadow)
+        {
+            self.upkeep.space.record_growth();
+        }
+        self.inject_bugs(&mut command.op);
+        let origin = Origin { id, counter_index: apply_counts::counter_index(&command.op) };
+        match self.replica.state.apply(at, command, self.replica.now)? {
+            Step::Done(applied) => self.handle_applied(origin, applied),
+            Step::Large(command) => {
+                let number = self.apply_queue.offload(origin);
+                self.outbox.start_job(Work::Apply { number, command });
+                Ok(())
+            }
+        }
+    }
+
+    /// Modifies a command as the injected bugs require.
+    fn inject_bugs(&self, op: &mut Op) {
+        match op {
+            Op::Txn(txn) if planted::on(Bug::FollowersSkipTxnReads) && self.replica.role != Role::Leader => {
+                txn.success.retain(|op| !matches!(op, RequestOp::Range(_)));
+                txn.failure.retain(|op| !matches!(op, RequestOp::Range(_)));
+            }
+            Op::V2(op) if planted::on(Bug::V2OwnClock) => {
+                op.now = self.v2.unix(self.replica.now).unwrap_or(op.now)
+            }
+            _ => {}
+        }
+    }
+
+    /// Makes the result of an offloaded command visible.
+    pub(super) fn finish_offloaded(&mut self, number: u64, done: LargeCommandDone) -> Result<(), Fatal> {
+        let Some(origin) = self.apply_queue.resume(number) else { return Ok(()) };
+        let applied = self.replica.state.adopt(done);
+        self.handle_applied(origin, applied)?;
+        self.record_applied();
+        Ok(())
+    }
+
+    /// Handles the local consequences of an applied command.
+    fn handle_applied(&mut self, origin: Origin, applied: Applied) -> Result<(), Fatal> {
+        let Applied { mut result, changes, events, effects } = applied;
+        // The repair ends first, because the same command may publish this member.
+        if self.replica.is_own(origin.id) && self.modes.caught_up() {
+            self.event(NodeEvent::DatabaseRepaired { index: self.replica.applied() });
+        }
+        self.apply_queue.count(origin, result.is_ok());
+        match changes {
+            Changes::Listed(changes) if changes.is_empty() => {}
+            Changes::Listed(changes) => self.watch.notify(&changes, &self.replica.state.store().view())?,
+            Changes::InHistory => self.watch.handle_restore(&self.replica.state.store().view()),
+        }
+        for effect in effects {
+            self.handle_effect(effect)?;
+        }
+        if let Ok(ResponseBody::V2(response)) = &mut result {
+            let done = self.v2.handle_applied(&events, &response.result);
+            self.finish_v2(done);
+            response.raft_index = self.replica.consensus.committed();
+        }
+        // The reply comes last, so that the client finds the command's effects in the driver too.
+        self.finish_applied(origin.id, result);
+        Ok(())
+    }
+
+    fn handle_effect(&mut self, effect: Effect) -> Result<(), Fatal> {
+        match effect {
+            Effect::FeatureEnabled(Feature::Converted) => {
+                self.publish.retry_now(self.replica.now);
+                let members = self.replica.state.cluster().members().map(|member| member.id).collect();
+                self.event(NodeEvent::TransitionFinished { members });
+            }
+            Effect::FeatureEnabled(feature) => self.event(NodeEvent::FeatureEnabled { feature }),
+            Effect::Compacted { previous, revision } => {
+                self.hash_compacted(previous, revision);
+                self.upkeep.flusher.request_flush();
+                self.event(NodeEvent::CompactionScheduled { revision });
+            }
+            Effect::LeaseRevoked { id } => self.proposals.forget_revocation(id, self.replica.applied()),
+            Effect::Alarm { alarm: AlarmMember { member_id, alarm }, active } => self.event(if active {
+                NodeEvent::AlarmRaised { member_id, alarm }
+            } else {
+                NodeEvent::AlarmCleared { member_id, alarm }
+            }),
+            Effect::Membership(change) => self.handle_membership_change(change)?,
+            Effect::Published { member, name, client_urls } => {
+                let condition = self.condition();
+                if let Some(event) =
+                    self.publish.handle_applied(&self.replica, condition, member, &name, &client_urls)
+                {
+                    self.event(event);
+                }
+            }
+            Effect::ClusterVersionSet { version } => {
+                self.publish.retry_now(self.replica.now);
+                self.event(NodeEvent::ClusterVersionSet { version });
+            }
+            Effect::DowngradeEnabled { target } => self.event(NodeEvent::DowngradeReady { target }),
+            Effect::Auth(update) => self.publish_auth(update),
+            Effect::MigrationStarted { source } => {
+                self.upkeep.hashing.forget();
+                self.watch.revoke(&|_, _| Err(Error::Migrating));
+                self.event(NodeEvent::MigrationStarted { source });
+            }
+            Effect::MigrationEnded { revision } => {
+                self.watch.handle_restore(&self.replica.state.store().view());
+                self.leases.restart_clocks();
+                self.event(NodeEvent::MigrationEnded { revision });
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts hashing the rows of a compaction that was just applied.
+    fn hash_compacted(&mut self, previous: i64, revision: i64) {
+        self.upkeep.hashing.forget();
+        // In a request, 0 means the current revision. A migration target may never have had the compacted
+        // rows.
+        if revision > 0 && self.duties().compact {
+            self.upkeep.hashing.schedule(previous, revision, self.replica.state.store().view());
+            self.start_hashing();
+        }
+    }
+
+    /// Reports an auth change to the driver, and cancels the watchers that are no longer permitted.
+    pub(super) fn publish_auth(&mut self, update: AuthUpdate) {
+        let enabled = matches!(update, AuthUpdate::State { enabled: true, .. });
+        self.emit(Output::Auth(update));
+        if enabled && !planted::on(Bug::AuthWatchGoesOn) {
+            let state = &self.replica.state;
+            self.watch.revoke(&|caller, range| state.permits_watch(caller, range));
+        }
+    }
+
+    /// Responds to the command's client, if the request was made to this run of this member.
+    fn finish_applied(&mut self, id: CommandId, result: Result<ResponseBody, Error>) {
+        if !self.replica.is_own(id) {
+            return;
+        }
+        self.proposals.forget(id.seq);
+        // If another leader was elected meanwhile, it counts from the remainder that this renewal resets.
+        let still_leader = self.replica.is_leader() && self.replica.state.applied().term == self.replica.term;
+        let withheld = self.requests.get(id.seq).and_then(|pending| {
+            transition::reason_to_withhold(&self.replica, &pending.caller, &pending.request)
+        });
+        let Some(pending) = self.requests.get_mut(id.seq) else { return };
+        let result = match (&pending.request, result) {
+            (Request::Compact { revision, physical: true }, Ok(_)) => {
+                pending.wait = Wait::Compaction(*revision);
+                // The duration depends on the amount of data, and etcd also waits without a timeout.
+                return self.requests.postpone(id.seq, Time(u64::MAX));
+            }
+            (Request::LeaseKeepAlive { .. }, Ok(_)) if !still_leader => Err(Error::LeaderChanged),
+            (&Request::LeaseKeepAlive { id }, Ok(_)) => Ok(self.complete_renewal(id)),
+            (_, result) => result.and_then(|body| withheld.map_or(Ok(body), Err)),
+        };
+        self.finish(id.seq, result);
+    }
+
+    /// Runs the work that depends on newly applied entries.
+    pub(super) fn after_apply(&mut self) {
+        if self.outbox.has_failed() {
+            return;
+        }
+        // Renewals run as reads, so the lessor must be primary before the first read runs.
+        self.drive_leases();
+        self.run_confirmed_reads();
+        self.leases.release_expiry(&self.requests);
+        self.run_waiting_hashes();
+        self.trim_log();
+    }
+
+    fn trim_log(&mut self) {
+        let keep =
+            self.snapshots.catching_up.retention(&self.replica, &self.peers, self.upkeep.space.size.in_use);
+        if self.replica.consensus.compact(&keep) {
+            self.event(NodeEvent::LogCompacted { index: self.replica.consensus.log().first() });
+        }
+    }
+}

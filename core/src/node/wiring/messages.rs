@@ -1,0 +1,263 @@
+//! The messages and the connections of peers.
+
+use crate::caller::Caller;
+use crate::capability::Capability;
+use crate::error::Fatal;
+use crate::node::condition::{Log, Vote};
+use crate::node::peer_message::{PeerMessage, Probe};
+use crate::node::peers::amnesia::{self, Verdict};
+use crate::node::proposals::Proposal;
+use crate::node::replica::BOOTSTRAP_TERM;
+use crate::node::{Node, NodeEvent, RaftMessage};
+use crate::planted::{self, Bug};
+use crate::types::MemberId;
+
+impl Node {
+    /// Handles a message that arrived directly, or through the relay `via`.
+    pub(super) fn handle_peer(&mut self, from: MemberId, via: Option<MemberId>, bytes: &[u8]) {
+        if self.is_removed_peer(from) {
+            return;
+        }
+        if self.is_stranger(from) {
+            return self.handle_stranger(from);
+        }
+        let Some(message) = PeerMessage::decode(bytes) else { return };
+        if !self.peers.admit(&self.replica, from, via, &message) {
+            return;
+        }
+        // After a send queue overflowed, only an incoming message shows that the peer is healthy again.
+        self.handle_peer_connected(from);
+        if matches!(message, PeerMessage::RepairRequest { .. }) {
+            self.leadership.evidence.record_repair_request(from);
+        }
+        match message {
+            PeerMessage::Raft(message) => self.step(from, message),
+            PeerMessage::Propose { term, id, kind, data } => {
+                self.handle_propose(from, term, Proposal { id, kind, data })
+            }
+            PeerMessage::ProposeRefused { term, id, refusal } => {
+                self.handle_propose_refused(term, id, refusal);
+            }
+            PeerMessage::ReadIndex { context } => self.reads.queue_remote(&self.replica, from, context),
+            PeerMessage::ReadIndexReply { context, index } => self.confirm_round(context, index),
+            PeerMessage::Forward { id, request } => self.handle_forward(from, id, Caller::Anonymous, request),
+            PeerMessage::ForwardReply { id, result } => self.handle_forward_reply(id, result),
+            PeerMessage::RepairRequest { entries } => self.handle_repair_request(from, entries),
+            PeerMessage::RepairReply { term, responses } => self.handle_repair_reply(from, term, responses),
+            PeerMessage::RepairOffer { applied } => self.handle_repair_offer(from, applied),
+            PeerMessage::RepairState { index } => self.handle_repair_state(from, index),
+            // Valid only as the header of a snapshot transfer.
+            PeerMessage::RepairSnapshot { .. } => {}
+            PeerMessage::ForwardAs { id, caller, request } => self.handle_forward(from, id, caller, request),
+            PeerMessage::Condition(report) => self.handle_report(from, report),
+            PeerMessage::DefragTurn(report) => self.handle_defrag_turn(report),
+            PeerMessage::Shortage(shortage) => self.handle_shortage(from, shortage),
+            PeerMessage::RaftFromBlank(message) => self.step_from_blank(from, message),
+            PeerMessage::AlreadyBootstrapped => self.handle_already_bootstrapped(from),
+            PeerMessage::Probe(probe) => self.handle_probe(from, via, &probe),
+            PeerMessage::Relay { to, message } => {
+                self.peers.pass_on(&self.replica, &mut self.outbox, from, to, message)
+            }
+            PeerMessage::Relayed { from: sender, message } => self.handle_peer(sender, Some(from), &message),
+            PeerMessage::RelayLost { peer } => self.handle_relay_lost(from, peer),
+            PeerMessage::Graces { term, left } => self.leases.graces.record(&self.replica, term, left),
+        }
+    }
+
+    /// Passes a message to Raft, as far as this member's duties allow.
+    fn step(&mut self, from: MemberId, message: RaftMessage) {
+        // An address may have been reassigned, so the message may be from or for a different member.
+        if message.from != from || message.to != self.replica.id() || message.is_snapshot() {
+            return;
+        }
+        let duties = self.duties();
+        if duties.vote == Vote::Silent {
+            return;
+        }
+        let (term, last) = (self.replica.consensus.term(), self.replica.consensus.last());
+        if message.heartbeat_commit().is_some_and(|commit| commit > last) {
+            // A heartbeat commits only entries that this member has acknowledged.
+            self.handle_already_bootstrapped(from);
+            if message.term >= term {
+                return self.fail(Fatal::corrupt(format!(
+                    "the log ends at entry {last}, but member {from:x} knows that this member has acknowledged later \
+                     entries. Was the data directory rolled back to an older copy? Remove this member and add it \
+                     again with an empty data directory"
+                )));
+            }
+        }
+        // A message that is dropped below still shows that its sender is alive.
+        if from == self.replica.leader {
+            self.leases.record_leader_contact(self.replica.now);
+        }
+        self.leadership.silence.reset(from);
+        self.leadership.evidence.record_message(&message);
+        self.peers.appends_received += u64::from(message.is_append());
+        // Raft accepts a snapshot before the next poll begins to install it.
+        if message.may_elect() && duties.campaign.is_held_back()
+            || message.is_transfer() && self.replica.consensus.has_snapshot()
+        {
+            return;
+        }
+        if message.is_vote_request() && message.term < term {
+            // Reject the stale request as in Raft's figure 2. The crate would ignore it, and without
+            // pre-votes the candidate would then raise its term one by one while this member, which needs its
+            // vote, does the same.
+            return self.send_messages(vec![RaftMessage::vote_refusal(self.replica.id(), from, term)]);
+        }
+        let is_behind_promise = || {
+            let positions = message.candidate_position().zip(self.modes.promised(&self.replica));
+            positions.is_some_and(|(candidate, promised)| candidate.is_behind(promised))
+        };
+        if duties.vote == Vote::ByLog || !is_behind_promise() {
+            self.replica.consensus.step(message);
+        }
+    }
+
+    /// Sends Raft's messages, with a mark if this member is blank.
+    pub(super) fn send_messages(&mut self, messages: Vec<RaftMessage>) {
+        for message in messages {
+            let to = message.to;
+            self.peers.appends_sent += u64::from(message.is_append());
+            if message.is_snapshot() {
+                let header = self.snapshots.send_to_follower(&self.replica, message);
+                self.send_state(to, &header);
+            } else if self.is_blank() && self.peer_supports(to, Capability::Blank) {
+                self.send(to, &PeerMessage::RaftFromBlank(message));
+            } else {
+                self.send(to, &PeerMessage::Raft(message));
+            }
+        }
+    }
+
+    fn is_blank(&self) -> bool {
+        self.replica.consensus.last_term() <= BOOTSTRAP_TERM && self.log_mode() == Log::Intact
+    }
+
+    fn step_from_blank(&mut self, from: MemberId, message: RaftMessage) {
+        if amnesia::has_published(&self.replica, from) && !planted::on(Bug::WipedMemberVotes) {
+            self.send(from, &PeerMessage::AlreadyBootstrapped);
+        } else {
+            self.step(from, message);
+        }
+    }
+
+    /// Handles a peer's evidence that this member has run before. If this member is no longer blank, the peer has only
+    /// seen a delayed message.
+    fn handle_already_bootstrapped(&mut self, from: MemberId) {
+        if self.is_blank() {
+            let evidence = "knows that it has run before, but the log is empty";
+            let fatal = amnesia::already_bootstrapped(&self.replica, from, evidence);
+            self.outbox.fail(Some(NodeEvent::AlreadyBootstrapped), fatal);
+        }
+    }
+
+    /// Returns whether this member is the only voter, and its log has lost no change of the membership.
+    pub(super) fn knows_all_members(&self) -> bool {
+        self.replica.consensus.is_only_voter() && self.log_mode() == Log::Intact
+    }
+
+    pub(super) fn is_stranger(&self, peer: MemberId) -> bool {
+        self.knows_all_members() && self.replica.state.cluster().member(peer).is_none()
+    }
+
+    /// Handles a refused connection or message of a peer that seemed to be a stranger.
+    pub(super) fn handle_stranger(&mut self, peer: MemberId) {
+        if !self.is_stranger(peer) || self.is_removed_peer(peer) {
+            return;
+        }
+        match self.leadership.strangers.judge(&self.replica, peer) {
+            Some(Verdict::Stop(fatal)) => self.outbox.fail(Some(NodeEvent::AlreadyBootstrapped), fatal),
+            Some(Verdict::Report) => self.event(NodeEvent::StrangerIgnored { peer }),
+            None => {}
+        }
+    }
+
+    /// Returns whether a peer was removed, also while this member has no state.
+    fn is_removed_peer(&self, peer: MemberId) -> bool {
+        self.replica.state.cluster().is_removed(peer)
+            || self.repair.as_ref().is_some_and(|repair| repair.knows_removal_of(peer))
+    }
+
+    fn handle_probe(&mut self, from: MemberId, via: Option<MemberId>, probe: &Probe) {
+        // The capabilities decide which paths the probe can open.
+        if probe.introduction.as_ref().is_some_and(|sender| self.peers.record_introduction(from, sender)) {
+            self.resume_feature_requests();
+        }
+        let probed = self.peers.record_probe(&self.replica, &mut self.outbox, from, via, probe);
+        if probed.has_new_relay {
+            self.report_lost_messages(from);
+            self.resend_requests(from);
+        }
+        if probed.needs_probe {
+            self.peers.send_probe(&self.replica, &mut self.outbox, from);
+        }
+    }
+
+    /// Handles the transport's report of a new direct connection. The previous connection may have lost messages.
+    pub(super) fn handle_link_opened(&mut self, peer: MemberId) {
+        self.handle_peer_connected(peer);
+        if self.peers.relay_to(peer).is_none() {
+            self.resend_requests(peer);
+        }
+    }
+
+    /// Handles the transport's report that messages on the direct link were dropped.
+    pub(super) fn handle_link_failed(&mut self, peer: MemberId) {
+        if self.peers.relay_to(peer).is_none() {
+            self.handle_peer_unreachable(peer);
+        }
+    }
+
+    fn handle_relay_lost(&mut self, from: MemberId, peer: MemberId) {
+        if self.peers.relay_to(peer) == Some(from) {
+            self.handle_peer_lost(peer);
+        }
+    }
+
+    /// Handles the transport's report that the direct link is closed and refused.
+    pub(super) fn handle_link_lost(&mut self, peer: MemberId) {
+        if self.peers.lose_link(&self.replica, &mut self.outbox, peer) {
+            self.handle_transfer_ended(peer);
+            self.handle_peer_lost(peer);
+        }
+    }
+
+    /// Records that a peer is reachable, as shown by the transport or by an incoming message.
+    fn handle_peer_connected(&mut self, peer: MemberId) {
+        if self.peers.connect(peer, self.replica.now)
+            && let Some(repair) = &mut self.repair
+        {
+            repair.retry_now(self.replica.now);
+        }
+    }
+
+    pub(super) fn handle_peer_unreachable(&mut self, peer: MemberId) {
+        self.peers.disconnect(peer);
+        self.report_lost_messages(peer);
+    }
+
+    /// Handles a peer whose process has most likely exited.
+    fn handle_peer_lost(&mut self, peer: MemberId) {
+        self.handle_peer_unreachable(peer);
+        if self.leadership.failover.start(&self.replica, peer) {
+            self.replica.consensus.give_up_leader();
+        }
+    }
+
+    fn report_lost_messages(&mut self, peer: MemberId) {
+        if self.peers.contains(peer) {
+            self.replica.consensus.report_unreachable(peer);
+        }
+    }
+
+    /// Repeats all requests in flight if `peer` is the leader.
+    fn resend_requests(&mut self, peer: MemberId) {
+        if peer == self.replica.leader && !self.replica.is_leader() {
+            self.reads.restart();
+            self.forward_again();
+            let proposals = self.proposals.resend_all();
+            self.resend(&proposals);
+        }
+    }
+}

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 use cairn_core::api::{Request, WatchBatch, WatchCreateRequest};
 use cairn_core::caller::Caller;
 use cairn_core::error::Error;
+use cairn_core::node::condition::{Condition, Limit};
 use cairn_core::types::{MemberId, Term};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -154,18 +155,10 @@ pub struct MemberStatus {
     pub leader: MemberId,
     /// The Raft term.
     pub term: Term,
-    /// Whether this member is a learner.
-    pub is_learner: bool,
-    /// Whether this member refuses clients until its database is repaired.
-    pub is_recovering: bool,
-    /// Whether the cluster is the target of a migration, and therefore serves no clients.
-    pub is_migrating: bool,
+    /// The member's modes, from which its duties follow.
+    pub condition: Condition,
     /// Whether members of etcd may belong to the cluster.
     pub is_in_transition: bool,
-    /// Whether this member refuses clients, as a learner in a transition or because it differs from etcd.
-    pub is_shadow: bool,
-    /// Why the storage keeps this member from serving, if it does.
-    pub stall: Option<cairn_core::node::Stall>,
     /// The cluster version, e.g. `3.7.0`; empty until it is decided.
     pub cluster_version: String,
     /// The active NOSPACE and CORRUPT alarms.
@@ -178,6 +171,13 @@ pub struct MemberStatus {
     pub leader_since: Option<SystemTime>,
     /// Whether the member is starting or stopping.
     pub phase: Phase,
+}
+
+impl MemberStatus {
+    /// Returns whether the member's condition puts this limit on requests.
+    pub fn is_limited(&self, limit: Limit) -> bool {
+        self.condition.duties().serve.has(limit)
+    }
 }
 
 /// The phase of a member's process. Only while a member runs does its lack of a leader say anything about the cluster.

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use cairn_core::node::condition::Limit;
 use cairn_net::follow;
 use tokio::time::{Instant, Interval, interval_at, sleep_until};
 
@@ -177,7 +178,7 @@ impl Gate {
 /// Describes a member at its start. No other function of this module reads the member's status.
 fn started(member: &Member) -> Trigger {
     let services = &member.client_services;
-    let is_shadow = services.handle.status().borrow().is_shadow;
+    let is_shadow = services.handle.status().borrow().is_limited(Limit::Shadow);
     Trigger::Started { is_shadow, in_transition: services.started_in_transition }
 }
 

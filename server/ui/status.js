@@ -162,11 +162,12 @@ function members(cluster, rates) {
     const state = !member.up
       ? el("span", { class: "state down" }, "Unreachable")
       : el("span", { class: "state up" }, ROLES[report?.role] ?? "Reachable");
+    const modes = (report?.modes ?? []).filter((mode) => mode !== "learner").join(", ").replaceAll("_", " ");
     const behind = report ? Math.max(0, last - report.applied) : null;
     const reads = rates.of(member.id, "reads");
     return [
       [label, here && el("span", { class: "note" }, " (this member)")],
-      state,
+      [state, modes && el("span", { class: "note" }, ` (${modes})`)],
       behind === null ? "–" : behind <= noise ? "none" : plural(behind, "entry", "entries"),
       report ? rate(reads) : "–",
       report ? size(report.dbSize) : "–",

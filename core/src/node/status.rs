@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Stall;
-use super::condition::Condition;
+use super::condition::{Condition, Limit};
 use crate::api::{AlarmMember, Member};
 use crate::feature::Feature;
 use crate::lease::LeaseCounts;
@@ -83,17 +82,8 @@ pub struct Status {
     pub published: bool,
     /// The member's modes, from which [`Condition::duties`] follow.
     pub condition: Condition,
-    pub removed: bool,
-    /// Why the storage keeps this member from serving, if it does.
-    pub stall: Option<Stall>,
-    /// Whether this member refuses clients until its database is repaired.
-    pub is_recovering: bool,
-    /// Whether the cluster is being filled by a migration.
-    pub is_migrating: bool,
     /// Whether members of etcd may belong to the cluster.
     pub is_in_transition: bool,
-    /// Whether this member refuses clients, as a learner in a transition or because it differs from etcd.
-    pub is_shadow: bool,
     /// The number of leases that a migration has copied and that must not expire yet.
     pub held_leases: usize,
     pub cluster_version: Option<String>,
@@ -111,6 +101,13 @@ pub struct Status {
     /// The number of Raft append messages since startup.
     pub appends_sent: u64,
     pub appends_received: u64,
+}
+
+impl Status {
+    /// Returns whether the member's condition puts this limit on requests.
+    pub fn is_limited(&self, limit: Limit) -> bool {
+        self.condition.duties().serve.has(limit)
+    }
 }
 
 /// The part of a node's status that is cheap to compute.

@@ -362,7 +362,7 @@ fn a_learner_joins_is_promoted_and_replaces_the_first_member() {
     cluster.put(second, "b", "2").unwrap();
     // The leader removes itself, after transferring leadership to the other member.
     cluster.call(first, Request::MemberRemove { id: first }).unwrap();
-    assert!(cluster.members[&first].node.status().removed);
+    assert!(cluster.members[&first].node.modes.is_removed());
     cluster.members.remove(&first);
     cluster.run(Duration::from_secs(4));
     assert_eq!(cluster.value(second, "b").as_deref(), Some("2"));

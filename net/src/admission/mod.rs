@@ -18,6 +18,7 @@ use std::time::Instant;
 
 use cairn_core::caller::Caller;
 use cairn_core::error::Error;
+use cairn_core::node::condition::Limit;
 use tokio::sync::watch;
 
 pub use self::client::ClientHandle;
@@ -78,7 +79,7 @@ impl Admission {
             if policy.identifies() && auth.is_enabled() {
                 let caller = auth.identify(handle, &client.credentials, policy.needs_current_token()).await;
                 // A member under repair does not know the users and the tokens, so it cannot call any invalid.
-                let is_recovering = || handle.with_status(|status| status.is_recovering);
+                let is_recovering = || handle.with_status(|status| status.is_limited(Limit::Repair));
                 client.caller =
                     caller.map_err(|error| if is_recovering() { Error::Repairing } else { error })?;
             }

@@ -5,6 +5,7 @@ use axum::extract::State;
 use axum::response::Response;
 use axum::routing::any;
 use cairn_client::peers::{CLUSTER_ID, MemberJson};
+use cairn_core::node::condition::{Limit, Source};
 use http::{HeaderValue, Method, StatusCode};
 use tokio::sync::watch;
 
@@ -27,12 +28,11 @@ async fn members(State(status): State<watch::Receiver<MemberStatus>>, method: Me
         return refusal;
     }
     let status = status.borrow().clone();
-    if status.is_shadow {
-        // A joining member would fail on an outdated list.
-        return error(StatusCode::SERVICE_UNAVAILABLE, "this member is a Cairn shadow: ask another");
-    }
-    if status.members.is_empty() {
-        return error(StatusCode::SERVICE_UNAVAILABLE, NO_STATE);
+    let duties = status.condition.duties();
+    if duties.source != Source::All || status.members.is_empty() {
+        let is_shadow = duties.serve.has(Limit::Shadow);
+        let reason = if is_shadow { "this member is a Cairn shadow: ask another" } else { NO_STATE };
+        return error(StatusCode::SERVICE_UNAVAILABLE, reason);
     }
     let members: Vec<MemberJson> = status.members.into_iter().map(MemberJson::from).collect();
     let body = serde_json::to_string(&members).expect("members always serialize to JSON");

@@ -11,6 +11,7 @@ use axum::response::Response;
 use axum::routing::{MethodRouter, any};
 use cairn_core::api::AlarmKind;
 use cairn_core::error::Error;
+use cairn_core::node::condition::{Health, Limit};
 use http::{Method, StatusCode};
 
 use crate::admission::{Admission, Policy};
@@ -26,7 +27,10 @@ const READYZ: Probe = Probe {
         ("data_corruption", Test::Status(is_corrupt, "alarm activated: CORRUPT")),
         ("serializable_read", Test::SerializableRead),
         ("linearizable_read", Test::LinearizableRead),
-        ("non_learner", Test::Status(|status| status.is_learner, "not supported for learner")),
+        (
+            "non_learner",
+            Test::Status(|status| status.is_limited(Limit::Learner), "not supported for learner"),
+        ),
     ],
 };
 
@@ -155,7 +159,7 @@ impl Probes {
         for &(name, test) in checks {
             let result = match test {
                 Test::SerializableRead => self.read(true).await,
-                Test::LinearizableRead => self.read_unless_stalled().await,
+                Test::LinearizableRead => self.read_if_healthy().await,
                 Test::Status(fails, reason) if fails(&self.admission.status().borrow()) => {
                     Err(reason.to_owned())
                 }
@@ -183,12 +187,14 @@ impl Probes {
         plain_text(StatusCode::OK, &(lines + "ok"))
     }
 
-    /// Fails at once if this member's storage is stalled. A read would only time out, without naming the reason.
-    async fn read_unless_stalled(&self) -> Result<(), String> {
-        let stall = self.admission.status().borrow().stall;
-        match stall {
-            Some(stall) => Err(stall.to_string()),
-            None => self.read(false).await,
+    /// Fails at once if the member cannot take part in Raft. A read would only time out, without naming the reason.
+    async fn read_if_healthy(&self) -> Result<(), String> {
+        let duties = self.admission.status().borrow().condition.duties();
+        match duties.health {
+            Health::Hung(stall) => Err(stall.to_string()),
+            Health::Absent if duties.serve.has(Limit::Repair) => Err(Error::Repairing.to_string()),
+            Health::Absent => Err("the member's log is damaged and not repaired yet".to_owned()),
+            Health::Healthy | Health::Cramped | Health::Slow => self.read(false).await,
         }
     }
 
@@ -197,7 +203,7 @@ impl Probes {
     async fn read(&self, serializable: bool) -> Result<(), String> {
         // Before the switch, a migration target is live but not ready. Liveness probes use the serializable
         // read.
-        if !serializable && self.admission.status().borrow().is_migrating {
+        if !serializable && self.admission.status().borrow().is_limited(Limit::Migration) {
             return Err(Error::Migrating.to_string());
         }
         match tokio::time::timeout(self.timeout, self.admission.probe(serializable, self.timeout)).await {

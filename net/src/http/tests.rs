@@ -8,6 +8,7 @@ use axum::body::Body;
 use cairn_client::dial::Dialer;
 use cairn_core::api::{self, AlarmKind, AlarmMember, Header, Member, Request, Response, ResponseBody};
 use cairn_core::error::Error;
+use cairn_core::node::condition::{Condition, Log, Pace, Standing};
 use cairn_core::types::MemberId;
 use http_body_util::BodyExt;
 use tokio::sync::watch;
@@ -123,7 +124,15 @@ async fn health_reports_the_reason_for_a_failure() {
 
 #[tokio::test]
 async fn checks_are_listed_and_excluded_as_in_etcd() {
-    let learner = routes(true, MemberStatus { is_learner: true, ..with_leader() }, "*", &[]);
+    let learner = routes(
+        true,
+        MemberStatus {
+            condition: Condition { standing: Standing::Learner, ..Condition::default() },
+            ..with_leader()
+        },
+        "*",
+        &[],
+    );
     let failed = reply_of(503, "[-]non_learner failed: not supported for learner\n\n");
     assert_eq!(get(&learner, "/readyz/non_learner").await, failed);
     assert_eq!(get(&learner, "/readyz/non_learner?exclude=non_learner").await, failed);
@@ -281,11 +290,16 @@ async fn a_writable_page_blocks_untrusted_origins() {
 }
 
 #[tokio::test]
-async fn a_stalled_member_is_live_but_not_ready() {
-    let stall = cairn_core::node::Stall::LogHangs;
-    let router = routes(true, MemberStatus { stall: Some(stall), ..with_leader() }, "*", &[]);
-    let (status, body) = get(&router, "/readyz").await;
-    assert_eq!(status, 503);
-    assert!(body.contains(&format!("[-]linearizable_read failed: {stall}\n")), "{body}");
-    assert_eq!(get(&router, "/livez").await.0, 200);
+async fn a_member_that_is_stalled_or_repairs_its_log_is_live_but_not_ready() {
+    let cases = [
+        (Condition { pace: Pace::LogHangs, ..Condition::default() }, "a write to the log has not finished"),
+        (Condition { log: Log::UnderRepair, ..Condition::default() }, "the member's log is damaged"),
+    ];
+    for (condition, reason) in cases {
+        let router = routes(true, MemberStatus { condition, ..with_leader() }, "*", &[]);
+        let (status, body) = get(&router, "/readyz").await;
+        assert_eq!(status, 503);
+        assert!(body.contains(&format!("[-]linearizable_read failed: {reason}")), "{body}");
+        assert_eq!(get(&router, "/livez").await.0, 200);
+    }
 }

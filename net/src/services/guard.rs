@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use cairn_core::error::Error;
+use cairn_core::node::condition::Limit;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::request::Parts;
@@ -231,11 +232,11 @@ pub(super) fn deadline_exceeded() -> Status {
 
 /// Returns the error for a request that must be rejected before it reaches a service.
 pub(super) fn check_member_state(status: &MemberStatus, path: &str, headers: &HeaderMap) -> Option<Error> {
-    if status.is_learner && !LEARNER_METHODS.contains(&path) {
+    if status.is_limited(Limit::Learner) && !LEARNER_METHODS.contains(&path) {
         return Some(Error::NotSupportedForLearner);
     }
     let for_operators = || OPERATORS_SERVICES.iter().any(|service| path.starts_with(service));
-    if status.is_migrating && !for_operators() && !TARGET_METHODS.contains(&path) {
+    if status.is_limited(Limit::Migration) && !for_operators() && !TARGET_METHODS.contains(&path) {
         return Some(Error::Migrating);
     }
     // The token would be invalid after the restart, and etcd's client would end the watch that it reopens with it.
@@ -249,8 +250,8 @@ pub(super) fn check_member_state(status: &MemberStatus, path: &str, headers: &He
     // etcd's client ends its watches and keepalives after "no leader", without trying another member.
     match status.phase {
         // The node has a leader by now, or refuses the call because of its repair.
-        Phase::Starting if !status.is_learner => None,
-        Phase::Running if status.is_recovering => None,
+        Phase::Starting if !status.is_limited(Limit::Learner) => None,
+        Phase::Running if status.is_limited(Limit::Repair) => None,
         Phase::Stopping => Some(Error::Stopped),
         Phase::Starting | Phase::Running => Some(Error::NoLeader),
     }
@@ -334,6 +335,8 @@ pub(super) fn check_send_size(len: usize) -> Result<(), Status> {
 
 #[cfg(test)]
 mod tests {
+    use cairn_core::node::condition::{Changeover, Condition, Standing};
+
     use cairn_core::types::MemberId;
 
     use super::*;
@@ -382,14 +385,22 @@ mod tests {
     #[test]
     fn learners_migration_targets_and_leaderless_members_reject_requests() {
         let mut headers = HeaderMap::new();
-        let learner = MemberStatus { is_learner: true, leader: MemberId(1), ..MemberStatus::default() };
+        let learner = MemberStatus {
+            condition: Condition { standing: Standing::Learner, ..Condition::default() },
+            leader: MemberId(1),
+            ..MemberStatus::default()
+        };
         assert_eq!(
             check_member_state(&learner, "/etcdserverpb.KV/Put", &headers),
             Some(Error::NotSupportedForLearner)
         );
         assert_eq!(check_member_state(&learner, "/etcdserverpb.Maintenance/Status", &headers), None);
 
-        let target = MemberStatus { is_migrating: true, leader: MemberId(1), ..MemberStatus::default() };
+        let target = MemberStatus {
+            condition: Condition { changeover: Changeover::MigrationTarget, ..Condition::default() },
+            leader: MemberId(1),
+            ..MemberStatus::default()
+        };
         for path in ["/etcdserverpb.KV/Range", "/etcdserverpb.Watch/Watch", "/etcdserverpb.Auth/UserAdd"] {
             assert_eq!(check_member_state(&target, path, &headers), Some(Error::Migrating), "{path}");
         }

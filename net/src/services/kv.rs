@@ -9,6 +9,7 @@ use cairn_client::proto::etcdserverpb::{
 };
 use cairn_core::api::{Request, ResponseBody, SortTarget};
 use cairn_core::error::Error;
+use cairn_core::node::condition::Limit;
 use futures::TryFutureExt;
 use tonic::{Response, Status};
 
@@ -25,7 +26,7 @@ pub(super) struct KvService(pub(super) Member);
 /// Converts a range request. A learner serves only serializable ranges.
 fn readable(member: &Member, wire: RangeRequest) -> Result<cairn_core::api::RangeRequest, Status> {
     let range = convert::range_request(wire).map_err(convert::status)?;
-    if !range.serializable && member.handle.with_status(|status| status.is_learner) {
+    if !range.serializable && member.handle.with_status(|status| status.is_limited(Limit::Learner)) {
         return Err(convert::status(Error::NotSupportedForLearner));
     }
     Ok(range)

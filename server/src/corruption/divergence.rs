@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_core::node::Status;
+use cairn_core::node::condition::Limit;
 use cairn_core::types::{Index, MemberId};
 use cairn_net::handle::Handle;
 use serde_json::{Value, json};
@@ -42,8 +43,9 @@ impl Checks {
         let mut compared = BTreeMap::new();
         for round in 0..ROUNDS {
             sleep(FIRST_PAUSE * (1 << round)).await;
-            let serving = status
-                .wait_for(|status| status.published && !status.leader.is_none() && !status.is_migrating);
+            let serving = status.wait_for(|status| {
+                status.published && !status.leader.is_none() && !status.is_limited(Limit::Migration)
+            });
             let Ok((local, peers)) = serving.await.map(|status| (status.member_id, other_members(&status)))
             else {
                 return;
@@ -152,7 +154,8 @@ impl Checks {
             if applied >= before.applied {
                 let after = status.wait_for(|status| status.applied >= applied).await.ok()?.clone();
                 // A migration may clear the history.
-                return (!before.is_migrating && !after.is_migrating).then_some((before, peer, after));
+                return (!before.is_limited(Limit::Migration) && !after.is_limited(Limit::Migration))
+                    .then_some((before, peer, after));
             }
             sleep(REPORT_RETRY).await;
         }

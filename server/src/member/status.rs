@@ -3,7 +3,7 @@
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
 
-use cairn_core::node::{self, Status};
+use cairn_core::node::Status;
 use cairn_net::handle::{MemberStatus, Phase};
 use cairn_net::http::client_port::Scraper;
 use tokio::sync::watch;
@@ -64,12 +64,8 @@ impl Publisher {
             member_id: status.member_id,
             leader: status.leader,
             term: status.term,
-            is_learner: status.role == node::Role::Learner || status.is_shadow,
+            condition: status.condition,
             is_in_transition: status.is_in_transition,
-            is_shadow: status.is_shadow,
-            is_recovering: status.is_recovering,
-            is_migrating: status.is_migrating,
-            stall: status.stall,
             cluster_version: status.cluster_version.clone().unwrap_or_default(),
             alarms: status.alarms.clone(),
             members: status.members.clone(),

@@ -4,10 +4,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::text::{Counter, Gauge, Page};
 
-/// The scrub's progress and the database's condition.
+/// The scrub's progress and the number of repairs.
 #[derive(Debug, Default)]
 pub(crate) struct DamageMetrics {
-    damaged: Gauge,
     repairs: Counter,
     bytes: Counter,
     passes: Counter,
@@ -15,12 +14,7 @@ pub(crate) struct DamageMetrics {
 }
 
 impl DamageMetrics {
-    pub(crate) fn found(&self) {
-        self.damaged.set(1);
-    }
-
     pub(super) fn repaired(&self) {
-        self.damaged.set(0);
         self.repairs.inc();
     }
 
@@ -34,8 +28,6 @@ impl DamageMetrics {
     }
 
     pub(super) fn encode(&self, page: &mut Page) {
-        let help = "Whether the database is damaged and not repaired yet.";
-        page.gauge("cairn_backend_damaged", help, &[], &self.damaged);
         let help = "The total number of recoveries from damage to the database.";
         page.counter("cairn_backend_repairs_total", help, &[], &self.repairs);
         let help = "The total number of bytes that the scrub has verified.";

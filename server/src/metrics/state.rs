@@ -1,5 +1,6 @@
 //! Metrics derived from the node's published [`Status`].
 
+use cairn_core::node::condition::Database;
 use cairn_core::node::{Role, Status};
 
 use super::text::{Histogram, Kind, Page};
@@ -31,6 +32,8 @@ pub(super) fn encode(page: &mut Page, status: &Status) {
     gauge("etcd_debugging_mvcc_pending_events_total", help, count(status.pending_events));
     let help = "The total size of put kv pairs seen by this member.";
     gauge("etcd_debugging_mvcc_total_put_size_in_bytes", help, status.store_counts.put_bytes);
+    let help = "Whether the database is damaged and not repaired yet.";
+    gauge("cairn_backend_damaged", help, one(status.condition.database != Database::Intact));
     gauge("cairn_leases", "The number of leases.", count(status.leases));
     gauge("cairn_raft_term", "The current Raft term.", status.term.0);
     let help = "The last log index that is flushed to the database file.";
@@ -57,6 +60,10 @@ fn encode_labelled(page: &mut Page, status: &Status) {
         let short = version.rsplit_once('.').map_or(version.as_str(), |(short, _)| short);
         let help = "Which cluster version is running.";
         page.sample("etcd_cluster_version", Kind::Gauge, help, &[("cluster_version", short)], 1);
+    }
+    for mode in status.condition.names() {
+        let help = "The member's modes that are not ordinary.";
+        page.sample("cairn_server_mode", Kind::Gauge, help, &[("mode", mode)], 1);
     }
     for alarm in &status.alarms {
         let member = format!("{:x}", alarm.member_id);

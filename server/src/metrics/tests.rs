@@ -1,6 +1,7 @@
 use cairn_core::api::{AlarmKind, AlarmMember, Member};
 use cairn_core::lease::LeaseCounts;
 use cairn_core::mvcc::StoreCounts;
+use cairn_core::node::condition::{Condition, Database, Standing};
 use cairn_core::types::{Index, Term};
 use cairn_core::v2::Stats;
 use cairn_net::http::v2::KeysServed;
@@ -35,12 +36,10 @@ fn status() -> Status {
         cluster_id: 1,
         member_id: MemberId(0xab),
         is_in_transition: false,
-        is_shadow: false,
-        condition: Default::default(),
         role: Role::Leader,
         leader: MemberId(0xab),
         term: Term(3),
-        stall: None,
+        condition: Condition::default(),
         first: Index(1),
         last: Index(20),
         committed: Index(19),
@@ -62,10 +61,7 @@ fn status() -> Status {
         store_counts: StoreCounts { keys: 11, puts: 12, ..StoreCounts::default() },
         v2_changes: Stats { sets_success: 3, sets_fail: 1, expire_count: 5, ..Stats::default() },
         published: true,
-        removed: false,
         knows_all_members: false,
-        is_recovering: false,
-        is_migrating: false,
         held_leases: 0,
         cluster_version: Some("3.7.0".to_owned()),
         alarms: vec![AlarmMember { member_id: MemberId(0xcd), alarm: AlarmKind::NoSpace }],
@@ -286,7 +282,11 @@ fn the_node_status_is_exported() {
         assert!(page.lines().any(|found| found == line), "{line} is not in\n{page}");
     }
     assert!(!page.contains(EXTENSIVE), "extensive metrics are disabled");
-    metrics.observe(&Status { leader: MemberId::NONE, role: Role::Learner, ..status() });
+    let condition =
+        Condition { standing: Standing::Learner, database: Database::CatchingUp, ..Condition::default() };
+    metrics.observe(&Status { leader: MemberId::NONE, role: Role::Learner, condition, ..status() });
+    assert_eq!(value(&metrics, "cairn_backend_damaged"), 1.0);
+    assert_eq!(value(&metrics, r#"cairn_server_mode{mode="database_catching_up"}"#), 1.0);
     assert_eq!(value(&metrics, "etcd_server_has_leader"), 0.0);
     assert_eq!(value(&metrics, "etcd_server_is_learner"), 1.0);
 }

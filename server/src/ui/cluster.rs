@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_core::node::Status;
+use cairn_core::node::condition::Limit;
 use futures::future::join_all;
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, watch};
@@ -77,7 +78,7 @@ impl ClusterView {
         json!({
             "id": hex(status.cluster_id), "member": hex(status.member_id), "leader": hex(status.leader),
             "heldLeases": status.held_leases,
-            "migrating": status.is_migrating, "alarms": alarms.collect::<Vec<_>>(), "members": members,
+            "migrating": status.is_limited(Limit::Migration), "alarms": alarms.collect::<Vec<_>>(), "members": members,
             "stages": latency::stages(&self.metrics.encode()),
         })
     }

@@ -23,6 +23,7 @@ use axum::extract::State;
 use axum::response::Response;
 use axum::routing::{get, post};
 use cairn_core::node::Status;
+use cairn_core::node::condition::Limit;
 use cairn_net::admission::Policy;
 use cairn_net::http::origin::WebPage;
 use cairn_net::http_response::{JSON, respond};
@@ -76,7 +77,7 @@ impl Ui {
             }),
             shadow: {
                 let (status, metrics) = (status.clone(), metrics.clone());
-                Arc::new(move || status.borrow().is_shadow.then(|| metrics.shadow_report()))
+                Arc::new(move || status.borrow().is_limited(Limit::Shadow).then(|| metrics.shadow_report()))
             },
             views,
             scan: Arc::new(Semaphore::new(1)),

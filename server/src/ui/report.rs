@@ -32,6 +32,7 @@ pub(crate) fn report(metrics: &Metrics) -> Value {
         "version": version::CAIRN_VERSION,
         "commit": version::COMMIT,
         "role": format!("{:?}", status.role).to_lowercase(),
+        "modes": status.condition.names().collect::<Vec<_>>(),
         "leader": hex(status.leader),
         "term": status.term,
         "committed": status.committed,

@@ -107,7 +107,7 @@ fn a_member_that_was_removed_is_refused() {
     cluster.call(leader, Request::MemberRemove { id: removed }).unwrap();
     // A follower learns from the next message that its removal is committed.
     cluster.run(Duration::from_secs(1));
-    assert!(cluster.members[&removed].node.status().removed);
+    assert!(cluster.members[&removed].node.modes.is_removed());
     let error = cluster.force(removed).unwrap_err();
     assert!(error.message.contains("was removed from it"), "{error}");
 }

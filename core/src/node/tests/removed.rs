@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::api::DeleteRangeRequest;
+use crate::node::condition::Standing;
 use crate::node::raft_types::RaftMessage;
 
 #[test]
@@ -23,7 +24,7 @@ fn a_member_completes_its_own_removal_request_when_a_peer_reports_the_removal() 
     let ResponseBody::Members { members } = response else { panic!("{response:?}") };
     assert_eq!(members.len(), 2);
     assert!(members.iter().all(|member| member.id != follower));
-    assert!(cluster.members[&follower].node.status().removed);
+    assert!(cluster.members[&follower].node.modes.is_removed());
     let reports = cluster.events.iter().filter(|event| **event == (follower, NodeEvent::RemovedSelf));
     assert_eq!(reports.count(), 1, "the removal is reported once");
     // The outcome of the other request is unknown.
@@ -80,10 +81,10 @@ fn a_member_learns_of_its_removal_only_when_its_only_peer_has_persisted_the_comm
     cluster.deliver();
     let raft = &cluster.members[&leader].node.replica.consensus;
     assert_eq!(raft.committed(), raft.last());
-    assert!(!cluster.members[&follower].node.status().removed);
+    assert!(!cluster.members[&follower].node.modes.is_removed());
     cluster.resume(leader);
     cluster.deliver();
-    assert!(cluster.members[&follower].node.status().removed);
+    assert!(cluster.members[&follower].node.modes.is_removed());
 }
 
 /// Simulator seed 1006779 (60 s run): the operator shut down the removed member, and the other member lost
@@ -113,7 +114,7 @@ fn a_learner_notifies_the_last_voter_that_the_removal_of_their_leader_is_committ
         let learner = cluster.add_learner(leader);
         cluster.run(Duration::from_secs(3));
         cluster.submit(follower, Request::MemberRemove { id: leader });
-        while !cluster.members[&leader].node.status().removed {
+        while !cluster.members[&leader].node.modes.is_removed() {
             assert!(cluster.deliver_next(), "the leader is eventually removed");
         }
         cluster.faults.isolated.insert(follower);
@@ -138,7 +139,7 @@ fn a_learner_notifies_a_last_voter_that_no_longer_leads() {
     let learner = cluster.add_learner(leader);
     cluster.run(Duration::from_secs(3));
     cluster.submit(follower, Request::MemberRemove { id: leader });
-    while !cluster.members[&leader].node.status().removed {
+    while !cluster.members[&leader].node.modes.is_removed() {
         assert!(cluster.deliver_next(), "the leader is eventually removed");
     }
     cluster.faults.isolated.insert(follower);
@@ -165,7 +166,7 @@ fn removed_leader(cluster: &mut TestCluster) -> (MemberId, MemberId) {
     let follower = cluster.follower();
     let leader = *cluster.members.keys().find(|id| **id != follower).expect("there are two");
     cluster.submit(follower, Request::MemberRemove { id: leader });
-    while !cluster.members[&leader].node.status().removed {
+    while !cluster.members[&leader].node.modes.is_removed() {
         assert!(cluster.deliver_next(), "the leader is eventually removed");
     }
     cluster.messages.clear();
@@ -251,7 +252,7 @@ fn a_member_that_is_removed_during_a_failover_does_not_campaign() {
     cluster.faults.isolated.insert(follower);
     cluster.input(follower, Input::PeerLost { peer: leader });
     cluster.resume(follower);
-    assert!(cluster.members[&follower].node.status().removed);
+    assert!(cluster.members[&follower].node.modes.is_removed());
     cluster.run(Duration::from_millis(300));
     assert_eq!(cluster.members[&follower].node.status().role, Role::Follower);
 }
@@ -278,6 +279,6 @@ fn a_removed_member_stays_until_the_new_leader_knows_of_the_removal() {
     cluster.input(removed, Input::Wakeup);
     cluster.resume(removed);
     let status = cluster.members[&removed].node.status();
-    assert!(status.removed && status.leader == other);
+    assert!(status.condition.standing == Standing::Removed && status.leader == other);
     assert!(!cluster.events.contains(&(removed, NodeEvent::RemovedSelf)));
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::node::Stall;
+use crate::node::condition::Pace;
 
 /// Writes for six seconds, while the members in `slow` take `sync` for each batch of appends.
 fn write_with_slow_disks(cluster: &mut TestCluster, at: MemberId, slow: &[MemberId], sync: Duration) {
@@ -29,7 +30,7 @@ fn a_leader_with_slow_syncs_hands_over_and_stays_ready() {
     write_with_slow_disks(&mut cluster, follower, &[leader], Duration::from_millis(300));
     assert_ne!(cluster.leader().unwrap(), leader);
     assert_eq!(stalls(&cluster), [Stall::LogIsSlow]);
-    assert_eq!(cluster.members[&leader].node.status().stall, None);
+    assert_eq!(cluster.members[&leader].node.condition().pace, Pace::Steady);
 }
 
 #[test]
@@ -66,10 +67,10 @@ fn a_leader_with_a_hung_log_hands_over_and_reports_the_reason() {
     cluster.put(follower, "k", "v").unwrap();
     cluster.run(Duration::from_millis(1100));
     assert_ne!(cluster.leader().unwrap(), leader);
-    assert_eq!(cluster.members[&leader].node.status().stall, Some(Stall::LogHangs));
+    assert_eq!(cluster.members[&leader].node.condition().pace, Pace::LogHangs);
     cluster.resume(leader);
     cluster.run(Duration::from_millis(200));
-    assert_eq!(cluster.members[&leader].node.status().stall, None);
+    assert_eq!(cluster.members[&leader].node.condition().pace, Pace::Steady);
 }
 
 #[test]
@@ -85,7 +86,7 @@ fn a_leader_that_cannot_apply_hands_over_only_to_a_member_that_can() {
         }
         cluster.run(Duration::from_secs(10));
         assert_eq!(cluster.leader(), Some(if healthy == 1 { members[0] } else { leader }));
-        assert_eq!(cluster.members[&leader].node.status().stall, Some(Stall::ApplyHangs));
+        assert_eq!(cluster.members[&leader].node.condition().pace, Pace::ApplyHangs);
     }
 }
 

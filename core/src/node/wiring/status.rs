@@ -4,8 +4,8 @@ use crate::api::{AlarmKind, AlarmMember, StatusResponse};
 use crate::capability::Capability;
 use crate::error::Error;
 use crate::feature::Feature;
-use crate::node::condition::{Condition, Database, Duties, Limit, Log, Pace, Step};
-use crate::node::{AppliedOps, Node, Progress, Stall, Status, Summary};
+use crate::node::condition::{Condition, Database, Duties, Limit, Log, Step};
+use crate::node::{AppliedOps, Node, Progress, Status, Summary};
 use crate::state::Voters;
 use crate::types::MemberId;
 
@@ -132,17 +132,8 @@ impl Node {
             v2_changes: self.replica.state.v2().stats(),
             published: self.publish.is_done(),
             condition: self.condition(),
-            is_recovering: self.duties().serve.has(Limit::Repair),
-            is_migrating: self.replica.state.is_migrating(),
             is_in_transition: self.replica.state.is_in_transition(),
-            is_shadow: self.duties().serve.has(Limit::Shadow),
             held_leases: self.replica.state.held_leases(),
-            removed: self.modes.is_removed(),
-            stall: match self.condition().pace {
-                Pace::LogHangs => Some(Stall::LogHangs),
-                Pace::ApplyHangs => Some(Stall::ApplyHangs),
-                Pace::Steady | Pace::Lagging => None,
-            },
             cluster_version: self.replica.state.cluster_version().map(str::to_owned),
             alarms: self.replica.state.alarms().chain(self.unreplicated_alarm()).collect(),
             auth_revision: self.replica.state.auth().revision(),

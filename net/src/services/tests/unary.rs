@@ -7,6 +7,7 @@ use cairn_core::api::{
     AlarmKind, AlarmMember, AuthOp, AuthRequest, AuthResponse, DowngradeAction, Member, Request, ResponseBody,
 };
 use cairn_core::error::Error;
+use cairn_core::node::condition::Standing;
 use tonic::Code;
 use tonic::codegen::http::uri::PathAndQuery;
 
@@ -102,7 +103,7 @@ async fn transport_errors_use_grpc_gos_wording() {
 #[tokio::test]
 async fn a_learner_serves_status_and_serializable_ranges_only() {
     let served = serve().await;
-    served.status.send_modify(|status| status.is_learner = true);
+    served.status.send_modify(|status| status.condition.standing = Standing::Learner);
     let refused = (Code::FailedPrecondition, "etcdserver: rpc not supported for learner".to_owned());
     let mut kv = KvClient::new(served.channel.clone());
     assert_eq!(error_of(kv.put(put("a", "1")).await), refused);

@@ -143,7 +143,7 @@ impl Condition {
             // A joining member of etcd would fail on an outdated list of members.
             Changeover::Shadow          => row(&[Learner, Shadow], ByLog,     NotVoter,  State,   YES,   YES,    YES,  YES,       Healthy),
             // The member keeps voting and storing entries, so that the quorum keeps its size.
-            Changeover::Diverged        => row(&[Learner, Shadow], ByLog,     Never,     State,   YES,   YES,    YES,  YES,       Healthy),
+            Changeover::Diverged        => row(&[Learner, Shadow], ByLog,     Never,     Entries, YES,   YES,    YES,  YES,       Healthy),
         };
         let step = match step {
             Step::None                  => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       Healthy),

@@ -25,7 +25,7 @@ const RULES: &[Rule] = &[
         "log_incomplete diverged database_lost log_under_repair installing_snapshot recording_snapshot \
          listening_for_peers syncing_log replaying_log learner unlisted leaving removed shadow",
     ),
-    (|it| it.source == Source::Entries, "database_lost"),
+    (|it| it.source == Source::Entries, "database_lost diverged"),
     (|it| it.source != Source::All, "database_lost diverged shadow"),
     (|it| !it.expire, "database_lost database_read_only log_under_repair migration_target"),
     (|it| !it.compact, "database_lost database_read_only log_under_repair migration_target"),

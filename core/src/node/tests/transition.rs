@@ -94,6 +94,19 @@ fn a_member_that_has_diverged_votes_but_neither_serves_nor_leads() {
 }
 
 #[test]
+fn a_member_that_has_diverged_sends_its_state_to_no_repair() {
+    let (mut cluster, leader, diverged) = in_transition(true);
+    let damaged = cluster.others(leader).into_iter().find(|id| *id != diverged).unwrap();
+    cluster.input(diverged, Input::Diverged);
+    for source in [diverged, leader] {
+        let message = PeerMessage::RepairState { index: Index(1) }.encode();
+        cluster.input(source, Input::Peer { from: damaged, message });
+    }
+    let sends = cluster.events.iter().filter(|(_, event)| matches!(event, NodeEvent::SnapshotSending { .. }));
+    assert_eq!(sends.map(|(source, _)| *source).collect::<Vec<_>>(), [leader]);
+}
+
+#[test]
 fn a_learner_that_exceeds_the_limit_is_skipped_as_in_etcd() {
     let (mut cluster, leader, follower) = in_transition(true);
     for id in [7, 8] {

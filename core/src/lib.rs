@@ -49,7 +49,6 @@ pub mod go;
 pub mod lease;
 pub mod mvcc;
 pub mod node;
-pub mod planted;
 pub mod rng;
 pub mod state;
 pub mod switch;

@@ -31,6 +31,7 @@ const USES: &[(&str, &[&str])] = &[
     ("server/datadir", &["background", "core"]),
     ("server/proxy", &["client", "core", "net"]),
     ("sim", &["checkers", "core"]),
+    ("sim/bugs", &[]),
     ("sim/checkers", &[]),
     ("sim/mutants", &[]),
 ];
@@ -362,6 +363,15 @@ fn unsafe_code_is_only_in_the_allocator_and_the_x509_bindings() {
     }
     assert_eq!(found.len(), 2, "{found:?}");
     assert!(found.iter().all(|place| place.starts_with("server/allocator/src/lib.rs")), "{found:?}");
+}
+
+#[test]
+fn the_product_has_no_switch_for_injected_bugs() {
+    let mut product = all_sources();
+    product.retain(|file, _| ["core/", "net/", "server/"].iter().any(|top| file.starts_with(top)));
+    let mut found = places(&product, &["planted"]);
+    found.extend(packages().into_iter().filter(|package| manifest(package).contains("planted")));
+    assert_none("an injected bug is an edit in sim/bugs, and no part of the product", &found);
 }
 
 #[test]

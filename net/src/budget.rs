@@ -26,7 +26,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_core::error::Error;
-use cairn_core::planted::{self, Bug};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -189,10 +188,6 @@ impl Budget {
             let claim = self.grant(&mut state, source, next.bytes);
             drop(state);
             drop(next.granted.send(claim));
-            state = self.state();
-        }
-        if planted::on(Bug::BudgetMissesRelease) {
-            drop(state);
             state = self.state();
         }
         state.granting = false;

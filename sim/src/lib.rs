@@ -38,6 +38,7 @@ pub mod operator;
 pub mod options;
 pub mod papers;
 mod parallel;
+pub mod planted;
 mod random;
 pub mod rule;
 pub mod search;

@@ -5,17 +5,17 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use cairn_core::planted::Bug;
 use cairn_sim::cli::benchmark::Trial;
 use cairn_sim::cli::budget::Budget;
 use cairn_sim::cli::explain::explain;
 use cairn_sim::cli::explore::explore;
-use cairn_sim::cli::hard_bugs::{self, Half};
-use cairn_sim::cli::planted::{self, Search};
+use cairn_sim::cli::find::{Find, Runs};
+use cairn_sim::cli::hard_bugs::Half;
 use cairn_sim::cli::shrink::shrink;
 use cairn_sim::cli::swarm::{self, Swarm};
 use cairn_sim::cli::{arguments, report, speed, stability};
 use cairn_sim::options::{Route, Selection};
+use cairn_sim::planted::{self, Bug};
 use cairn_sim::search::Method;
 use cairn_sim::{Options, ctrl, migration, papers};
 
@@ -46,16 +46,8 @@ const USAGE: &str = "usage:
       Measures simulated cluster-hours per CPU-minute.
   cargo sim stability [--hours N] [--start S]
       Simulates a healthy cluster with jitter, one hour per seed, and fails if its leader changes.
-  cargo planted [BUG...] [--seeds N] [--start S] [--jobs J] [--seconds S]
-      Runs seeds with each injected bug until the bug is found.
-  cargo planted [shrink|explain|migration] SEED --bug BUG
-      Runs, shrinks or explains one seed with one injected bug.
-  cargo planted explore --bug BUG [--minutes M] [--runs N] [--start S] [--jobs J]
-      Searches until the bug is found, and fails if it is not.
-  cargo planted benchmark swarm|unguided|explore [BUG...] [--trial T] [--minutes M]
-      Prints the CPU time to find each held-out hard bug as CSV. Gives up on a bug after 5 minutes by default.
-  cargo planted --list
-      Describes the injected bugs.";
+  cargo planted --help
+      Describes the commands for injected bugs.";
 
 /// The default of `--seconds`, the simulated duration of the fault phase.
 const DEFAULT_SECONDS: u64 = 20;
@@ -73,19 +65,10 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     }
     keep_freed_memory();
-    let mut args: Vec<String> = std::env::args().skip(1).collect();
+    let args: Vec<String> = std::env::args().skip(1).collect();
     if let Err(error) = arguments::check(&args) {
         eprintln!("{error}");
         return usage();
-    }
-    let single = |arg: Option<&String>| {
-        arg.is_some_and(|arg| {
-            ["shrink", "explain", "explore", "benchmark", "migration"].contains(&arg.as_str())
-                || arg.parse::<Route>().is_ok()
-        })
-    };
-    if args.first().is_some_and(|arg| arg == "planted") && single(args.get(1)) {
-        args.remove(0);
     }
     let option = |name: &str| args.iter().position(|arg| arg == name).and_then(|at| args.get(at + 1));
     let number =
@@ -100,8 +83,8 @@ fn main() -> ExitCode {
         seconds,
     };
     let bug = option("--bug").and_then(|name| planted::bug(name));
-    if (bug.is_some() || args.first().is_some_and(|arg| arg == "benchmark")) && !cfg!(feature = "planted") {
-        eprintln!("cairn-sim was built without the feature planted. Run it as `cargo planted ...`.");
+    if args.first().is_some_and(|arg| arg == "benchmark") && planted::NAMES.is_empty() {
+        eprintln!("cairn-sim was built without the injected bugs. Run it as `cargo planted ...`.");
         return ExitCode::from(2);
     }
     let selection =
@@ -118,7 +101,7 @@ fn main() -> ExitCode {
     let command = |route: &Route| {
         let duration = if route.detours.is_empty() { format!(" --seconds {seconds}") } else { String::new() };
         match bug {
-            Some(bug) => format!("cargo planted {route}{duration} --bug {bug:?}"),
+            Some(bug) => format!("cargo planted {route}{duration} --bug {bug}"),
             None => format!("cargo sim {route}{duration}"),
         }
     };
@@ -173,22 +156,17 @@ fn main() -> ExitCode {
                 ExitCode::FAILURE
             }
         },
-        (Some("planted"), _) if args.iter().any(|arg| arg == "--list") => {
-            for bug in Bug::ALL {
-                let note = match bug {
-                    _ if bug.is_outside_core() => " (outside the simulator)",
-                    _ if hard_bugs::ALL.contains(bug) => " (hard)",
-                    _ => "",
-                };
-                println!("{:<28} {}{note}", format!("{bug:?}"), bug.description());
-            }
-            ExitCode::SUCCESS
-        }
-        (Some("planted"), _) => {
-            let only: Vec<_> = args.iter().filter_map(|name| planted::bug(name)).collect();
-            let bugs = if only.is_empty() { planted::ordinary_bugs() } else { only };
-            let Swarm { start, seeds, jobs, seconds } = swarm(500);
-            Search { bugs, start, seeds, jobs, seconds }.run()
+        (Some("find"), _) => {
+            let (bug, runs) = match (bug, args.get(1).map(String::as_str)) {
+                (Some(bug), Some("swarm")) => (bug, Runs::Swarm),
+                (Some(bug), Some("migration")) => (bug, Runs::Migration),
+                (Some(bug), Some("explore")) => {
+                    (bug, Runs::Explore(Budget::minutes(number("--minutes", 10))))
+                }
+                _ => return usage(),
+            };
+            let Swarm { start, seeds, .. } = swarm(1000);
+            Find { bug, runs, recorded: route(2), seeds: start..start + seeds, seconds }.run()
         }
         (Some("migration"), _) => {
             let Swarm { start, seeds, .. } = swarm(10_000);

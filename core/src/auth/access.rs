@@ -9,7 +9,6 @@ use super::keys::KeySet;
 use super::{Auth, ROOT, User};
 use crate::api::{Compare, DeleteRangeRequest, Permission, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use crate::error::{Error, Fatal};
-use crate::planted::{self, Bug};
 use crate::types::{KeyRange, LeaseId};
 
 /// A caller's identity: the user name and the auth revision at which the user authenticated.
@@ -186,7 +185,7 @@ impl Auth {
         let (name, revision) = self.require_identity(caller)?;
         let user = self.users.get(name);
         let is_old = user.is_some_and(|user| revision < user.since);
-        if is_old && !planted::on(Bug::AuthOldPassword) { Err(Error::AuthOldRevision) } else { Ok(user) }
+        if is_old { Err(Error::AuthOldRevision) } else { Ok(user) }
     }
 }
 
@@ -198,19 +197,19 @@ pub fn range_needs(range: &RangeRequest, needs: &mut Vec<Need>) {
 /// Adds the needs of a put.
 pub fn put_needs(put: &PutRequest, needs: &mut Vec<Need>) {
     let key = KeyRange::Single(put.key.clone());
-    if put.prev_kv && !planted::on(Bug::AuthPrevKv) {
+    if put.prev_kv {
         needs.push(Need::Read(key.clone()));
     }
     needs.push(Need::Write(key));
     // Attaching a key requires the same permission as revoking the lease: write access to all its keys.
-    if put.lease != 0 && !planted::on(Bug::AuthLeaseOfPut) {
+    if put.lease != 0 {
         needs.push(Need::WriteAttached(put.lease));
     }
 }
 
 /// Adds the needs of a deletion.
 pub fn delete_needs(delete: &DeleteRangeRequest, needs: &mut Vec<Need>) {
-    if delete.prev_kv && !planted::on(Bug::AuthPrevKv) {
+    if delete.prev_kv {
         needs.push(Need::Read(delete.range()));
     }
     needs.push(Need::Write(delete.range()));
@@ -226,7 +225,6 @@ pub fn txn_needs(txn: &TxnRequest, needs: &mut Vec<Need>) {
             RequestOp::Range(range) => range_needs(range, needs),
             RequestOp::Put(put) => put_needs(put, needs),
             RequestOp::DeleteRange(delete) => delete_needs(delete, needs),
-            RequestOp::Txn(_) if planted::on(Bug::AuthNestedTxn) => {}
             RequestOp::Txn(txn) => txn_needs(txn, needs),
         }
     }

@@ -22,7 +22,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::api::{AuthOp, Permission, Secret};
 pub use crate::api::{Role, User};
 use crate::error::Error;
-use crate::planted::{self, Bug};
 use crate::types::KeyRange;
 use access::Grants;
 pub use rows::AuthRow;
@@ -117,8 +116,7 @@ impl Auth {
             return Err(Error::AuthNotEnabled);
         }
         let user = self.users.get(user).filter(|user| user.password.is_some()).ok_or(Error::AuthFailed)?;
-        let is_old = checked < user.since && !planted::on(Bug::AuthTokenUnchecked);
-        if is_old { Err(Error::AuthOldRevision) } else { Ok(Vec::new()) }
+        if checked < user.since { Err(Error::AuthOldRevision) } else { Ok(Vec::new()) }
     }
 
     fn enable(&mut self) -> Result<Vec<AuthRow>, Error> {
@@ -258,9 +256,7 @@ impl Auth {
         self.revision += 1;
         let holders = self.users.iter().filter(|(_, user)| user.roles.contains(role));
         let users: Vec<String> = holders.map(|(name, _)| name.clone()).collect();
-        if !planted::on(Bug::AuthRolesCached) {
-            users.iter().for_each(|name| self.derive_grants(name));
-        }
+        users.iter().for_each(|name| self.derive_grants(name));
         vec![self.status_row(), self.role_row(role)]
     }
 

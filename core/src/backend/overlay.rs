@@ -28,7 +28,6 @@ use super::arena::CopyArena;
 use super::small_bytes::SmallBytes;
 use super::{Backend, Batch, Row, Table, View, Visit};
 use crate::error::Fatal;
-use crate::planted::{self, Bug};
 
 /// The largest flushed layer that is kept as a cache, in bytes.
 const RECENT_BYTES_MAX: usize = 16 << 20;
@@ -326,10 +325,6 @@ impl Flush {
         for table in Table::ALL {
             let rows = self.frozen[table as usize].iter();
             changes.extend(rows.map(|(key, value)| (table, bytes(key), value.as_ref().map(&mut bytes))));
-        }
-        if planted::on(Bug::AppliedAheadOfData) {
-            let newest = changes.iter().rposition(|(table, ..)| *table == Table::Index);
-            newest.map(|at| changes.remove(at));
         }
         Batch { changes }
     }

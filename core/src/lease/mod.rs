@@ -22,7 +22,6 @@ use bytes::Bytes;
 
 use crate::backend::{RowChange, Table};
 use crate::error::{Error, Fatal};
-use crate::planted::{self, Bug};
 use crate::time::Time;
 use crate::types::{Index, LeaseId, Term};
 use crate::work;
@@ -219,9 +218,6 @@ impl Lessor {
             let lease = Lease::decode(&key, &value)?;
             self.leases.insert(lease.id, Entry { checkpoint_term: term, ..Entry::new(lease) });
         }
-        if planted::on(Bug::LeaseNotLoaded) {
-            self.leases.pop_last();
-        }
         Ok(())
     }
 
@@ -343,7 +339,7 @@ impl Lessor {
     pub fn extend(&mut self, id: LeaseId, requested: Time, now: Time) -> Option<Lease> {
         self.start(id);
         let entry = self.leases.get_mut(&id).filter(|_| self.primary)?;
-        if entry.deadline <= requested && !planted::on(Bug::RenewExpired) {
+        if entry.deadline <= requested {
             return None;
         }
         let lease = entry.lease;
@@ -512,7 +508,7 @@ impl Lessor {
             && let Some(entry) = self.leases.get(&id)
             && !self.has_started(entry)
         {
-            let left = if planted::on(Bug::LeaseExpiresOnPromotion) { 0 } else { entry.lease.seconds_left() };
+            let left = entry.lease.seconds_left();
             self.start_clock(id, left, self.promoted_at, true);
         }
     }

@@ -21,7 +21,6 @@ use super::meta::{META_COMPACT_REVISION, META_COMPACTED, meta_number, meta_row};
 use super::record::{IndexRow, Record, RecordRef, corrupt};
 use crate::backend::{Backend, Batch, Table, View};
 use crate::error::Fatal;
-use crate::planted::{self, Bug};
 use crate::types::Revision;
 
 /// A pass collects the rows of this many batches before it deletes them.
@@ -121,9 +120,6 @@ impl CompactionPass {
                 .ok_or_else(|| corrupt(Table::History, key, "the key is not a revision"))?;
             if seen == rows_max {
                 self.cursor = Some(revision);
-                if planted::on(Bug::CompactLosesLatest) && revision.main < self.to {
-                    self.obsolete.insert(revision, false);
-                }
                 return Ok(ControlFlow::Break(()));
             }
             seen += 1;
@@ -131,8 +127,7 @@ impl CompactionPass {
             if let Some(prev) = meta.prev.filter(|prev| prev.main < self.to) {
                 self.obsolete.entry(prev).or_insert(false);
             }
-            if meta.tombstone && revision.main < self.to + i64::from(planted::on(Bug::CompactLosesTombstone))
-            {
+            if meta.tombstone && revision.main < self.to {
                 self.obsolete.insert(revision, true);
             }
             Ok(ControlFlow::Continue(()))

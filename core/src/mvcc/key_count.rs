@@ -19,7 +19,6 @@ use super::record::{IndexRow, RecordRef};
 use super::view::{RowBudget, StoreView, bounds};
 use crate::backend::Table;
 use crate::error::Fatal;
-use crate::planted::{self, Bug};
 use crate::types::{KeyRange, Revision};
 use crate::work;
 
@@ -128,7 +127,7 @@ impl StoreView {
             return Ok(None);
         };
         let (older, newer) = (known.revision.min(revision), known.revision.max(revision));
-        if older == newer || planted::on(Bug::CountIgnoresChanges) {
+        if older == newer {
             return Ok(Some(known.keys - skipped));
         }
         let (from, to) = (Revision::new(older + 1, 0).to_bytes(), Revision::new(newer, i64::MAX).to_bytes());

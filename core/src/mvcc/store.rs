@@ -26,7 +26,6 @@ use crate::backend::overlay::{Flush, Overlay, OverlayView, Pending, RetiredRows}
 use crate::backend::small_bytes::SmallBytes;
 use crate::backend::{Backend, Table};
 use crate::error::{Error, Fatal};
-use crate::planted::{self, Bug};
 use crate::types::{EventKind, KeyRange, KeyValue, LeaseId, Revision};
 use crate::work;
 
@@ -220,7 +219,6 @@ impl Store {
         let at = writing.next();
         let live = row.filter(|row| !row.meta.tombstone);
         let (create_revision, version, old_lease) = match live {
-            None if planted::on(Bug::VersionSurvivesDelete) && row.is_some() => (at.main, 2, 0),
             Some(row) => (row.meta.create_revision, row.meta.version + 1, row.meta.lease),
             None => (at.main, 1, 0),
         };
@@ -306,9 +304,6 @@ impl Store {
         self.writes.deletes += 1;
         let mut found = Vec::new();
         self.live_keys(&request.range(), &mut found)?;
-        if planted::on(Bug::DeleteRangeMissesLast) && found.len() > 1 {
-            found.pop();
-        }
         let mut response = DeleteRangeResponse { deleted: found.len() as i64, prev_kvs: Vec::new() };
         for (key, row) in found {
             if request.prev_kv {
@@ -414,8 +409,7 @@ impl Store {
         if self.flushing.is_some() || (self.overlay.pending().entries == 0 && now == self.flushed) {
             return None;
         }
-        let stored = if planted::on(Bug::RevisionNotFlushed) { self.flushed.0 } else { now.0 };
-        let rows = [(META_REVISION, stored), (META_COMPACT_REVISION, now.1), (META_KEYS, self.keys)];
+        let rows = [(META_REVISION, now.0), (META_COMPACT_REVISION, now.1), (META_KEYS, self.keys)];
         for (key, value) in rows.map(|(key, number)| meta_row(key, number)) {
             self.overlay.set(Table::Meta, key, value);
         }
@@ -436,7 +430,7 @@ impl Store {
     /// Returns the physical compaction that may run now. Its revision must be flushed, with every row up to
     /// it, so that a restart can never expose a revision whose rows are gone.
     pub fn compaction_due(&self) -> Option<Compaction> {
-        let to = if planted::on(Bug::CompactBeforeFlush) { self.compact_revision } else { self.flushed.1 };
+        let to = self.flushed.1;
         (!self.compacting && to > self.compacted).then(|| Compaction { from: self.compacted.max(0), to })
     }
 

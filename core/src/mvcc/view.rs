@@ -21,7 +21,6 @@ use crate::auth::access::Attached;
 use crate::backend::Table;
 use crate::backend::overlay::OverlayView;
 use crate::error::{Error, Fatal};
-use crate::planted::{self, Bug};
 use crate::types::{EventKind, KeyRange, KeyValue, LeaseId, Revision};
 use crate::work;
 
@@ -154,7 +153,7 @@ impl StoreView {
     pub(super) fn check_revision(&self, revision: i64) -> Result<(), Error> {
         if revision > self.revision {
             Err(Error::FutureRevision)
-        } else if revision > 0 && revision < self.compact_revision && !planted::on(Bug::CompactNotChecked) {
+        } else if revision > 0 && revision < self.compact_revision {
             Err(Error::Compacted)
         } else {
             Ok(())
@@ -328,14 +327,13 @@ impl StoreView {
         let (mut changes, mut bytes): (Vec<Change>, _) = (Vec::new(), 0);
         // The index in `changes` where the last revision starts.
         let mut revision_start = 0;
-        let bytes_max = if planted::on(Bug::WatchReadsRowsOnly) { usize::MAX } else { limits.bytes };
         let start = from.to_bytes();
         for row in self.rows.range(Table::History, Bound::Included(&start), Bound::Unbounded)? {
             let (key, row) = row?;
             let revision = Revision::from_bytes(&key)
                 .ok_or_else(|| corrupt(Table::History, &key, "the key is not a revision"))?;
             if changes.last().is_some_and(|last| last.revision.main < revision.main) {
-                if changes.len() >= limits.rows || bytes >= bytes_max {
+                if changes.len() >= limits.rows || bytes >= limits.bytes {
                     return Ok(Some((changes, Some(Revision::new(revision.main, 0)))));
                 }
                 revision_start = changes.len();

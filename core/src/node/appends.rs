@@ -11,7 +11,6 @@ use std::collections::VecDeque;
 use super::outbox::Outbox;
 use super::raft_types::RaftMessage;
 use super::{Config, Output};
-use crate::planted::{self, Bug};
 use crate::wal::{Append, Damaged, HardState, LogEntry};
 
 /// The work that waits for appends to become durable.
@@ -86,10 +85,7 @@ impl Appends {
         // Each heartbeat response lets the leader send more entries, so a large backlog holds these responses too.
         let has_backlog = self.waiting_bytes >= config.log_bytes_max / 8;
         let is_free = |message: &mut RaftMessage| message.is_heartbeat_response() && !has_backlog;
-        let mut free: Vec<RaftMessage> = held.extract_if(.., is_free).collect();
-        if planted::on(Bug::AckBeforeFsync) {
-            free.append(&mut held);
-        }
+        let free = held.extract_if(.., is_free).collect();
         self.hold(held);
         free
     }
@@ -98,7 +94,7 @@ impl Appends {
     /// member stops when it learns of the commit. If its last peer then lost the commit, that peer would wait for its
     /// vote forever.
     pub(crate) fn hold_for_change(&mut self, messages: Vec<RaftMessage>) -> Vec<RaftMessage> {
-        if self.is_change_durable() || !messages.is_empty() && planted::on(Bug::RemovalAnnouncedEarly) {
+        if self.is_change_durable() {
             return messages;
         }
         self.hold(messages);
@@ -128,10 +124,7 @@ impl Appends {
 
     /// Returns the next messages whose append has become durable.
     pub(crate) fn take_released(&mut self) -> Option<Vec<RaftMessage>> {
-        let (_, mut messages) = self.held.pop_front_if(|(seq, _)| *seq <= self.durable)?;
-        if planted::on(Bug::ForgetVoteAnswer) {
-            messages.retain(|message| !message.is_vote_response());
-        }
+        let (_, messages) = self.held.pop_front_if(|(seq, _)| *seq <= self.durable)?;
         Some(messages)
     }
 }

@@ -12,7 +12,6 @@ use super::appends::Appends;
 use super::replica::Replica;
 use super::{AppliedOps, Config};
 use crate::command::CommandId;
-use crate::planted::{self, Bug};
 use crate::wal::{EntryKind, LogEntry};
 use crate::work;
 
@@ -52,12 +51,11 @@ impl ApplyQueue {
     pub(crate) fn clear(&mut self) {
         self.waiting.clear();
         self.waiting_bytes = 0;
-        self.offloaded.take_if(|_| !planted::on(Bug::SnapshotKeepsLargeCommand));
+        self.offloaded = None;
     }
 
     pub(crate) fn begin_slice(&mut self, config: &Config) {
-        let slice = if planted::on(Bug::ApplyInOneTurn) { u64::MAX / 2 } else { config.slice_work_max };
-        self.slice_end = work::done() + slice;
+        self.slice_end = work::done() + config.slice_work_max;
     }
 
     pub(crate) fn push(&mut self, entries: impl IntoIterator<Item = LogEntry>) {
@@ -82,8 +80,7 @@ impl ApplyQueue {
     /// in a crash, it could need the removed member's vote.
     pub(crate) fn is_ready(&self, replica: &Replica, appends: &Appends) -> bool {
         let Some(next) = self.waiting.front().filter(|_| self.offloaded.is_none()) else { return false };
-        let is_early = || planted::on(Bug::LeadsBeforeDisk) || planted::on(Bug::RemovalAppliedEarly);
-        replica.may_apply() && (next.kind == EntryKind::Normal || appends.is_change_durable() || is_early())
+        replica.may_apply() && (next.kind == EntryKind::Normal || appends.is_change_durable())
     }
 
     /// Stops the queue for a command that runs on another thread, and returns the number of its branch.

@@ -25,7 +25,6 @@ use super::{Config, Role};
 use crate::api::Member;
 use crate::command::MemberChange;
 use crate::error::Fatal;
-use crate::planted::{self, Bug};
 use crate::rng::Rng;
 use crate::state::Voters;
 use crate::types::{Index, MemberId, Term};
@@ -71,9 +70,7 @@ impl Consensus {
             election_tick: config.election_ticks,
             heartbeat_tick: 1,
             applied: applied.0,
-            // With one entry per message, old entries reach a quorum before the entry of the leader's own
-            // term.
-            max_size_per_msg: if planted::on(Bug::CommitOldTerm) { 1 } else { 1 << 20 },
+            max_size_per_msg: 1 << 20,
             max_inflight_msgs: 256,
             check_quorum: true,
             pre_vote: config.pre_vote,
@@ -192,10 +189,7 @@ impl Consensus {
     pub(crate) fn waits_for_disk(&self) -> bool {
         let raft = &self.raw.raft;
         let behind = raft.raft_log.persisted < raft.raft_log.last_index();
-        behind
-            && raft.state != StateRole::Leader
-            && self.is_only_voter()
-            && !planted::on(Bug::LeadsBeforeDisk)
+        behind && raft.state != StateRole::Leader && self.is_only_voter()
     }
 
     /// Returns whether an entry of the current term is committed. Only then does a leader know the true
@@ -331,7 +325,6 @@ impl Consensus {
             self.raw.raft.election_elapsed = waited;
         }
         self.drop_repeated_acknowledgement(committed, queued);
-        self.inject_early_commit();
     }
 
     /// Drops the response to an append that only advanced the commit index, if it repeats the last acknowledgement.
@@ -348,21 +341,6 @@ impl Consensus {
             if repeats && raft.raft_log.committed > committed_before.0 {
                 raft.msgs.pop();
             }
-        }
-    }
-
-    /// Commits too early if one of the corresponding bugs is injected.
-    fn inject_early_commit(&mut self) {
-        let raft = &mut self.raw.raft;
-        let index = if planted::on(Bug::CommitOldTerm) {
-            raft.mut_prs().maximal_committed_index().0
-        } else if planted::on(Bug::CommitWithoutQuorum) {
-            raft.raft_log.persisted
-        } else {
-            return;
-        };
-        if raft.state == StateRole::Leader {
-            raft.raft_log.commit_to(index);
         }
     }
 
@@ -393,8 +371,7 @@ impl Consensus {
         let mut ready = self.raw.ready();
         // A single voter becomes leader before its new term is durable. If a learner received entries of that
         // term and a crash lost the term, the next start would reuse the term for different entries.
-        let is_held =
-            self.has_one_voter() && !ready.messages().is_empty() && !planted::on(Bug::SoleVoterSendsEarly);
+        let is_held = self.has_one_voter() && !ready.messages().is_empty();
         let messages = if is_held { Vec::new() } else { join_appends(ready.take_messages()) };
         let mut held = ready.take_messages();
         held.append(&mut ready.take_persisted_messages());
@@ -418,7 +395,7 @@ impl Consensus {
         self.raw.mut_store().append(&entries);
         let hard_state = match log_start {
             Some(_) => Some(self.hard_state()),
-            None => self.changed_hard_state(&ready, &entries),
+            None => self.changed_hard_state(&ready),
         };
         let number = ready.number();
         self.raw.advance_append_async(ready);
@@ -436,13 +413,8 @@ impl Consensus {
     /// Returns the hard state if it must be persisted. A new commit index alone is not worth a sync: it is
     /// written with the next append, and a restart uses the larger of the stored commit index and the applied
     /// index.
-    fn changed_hard_state(&self, ready: &raft::Ready, entries: &[LogEntry]) -> Option<HardState> {
-        let must_sync = ready.must_sync() && !(planted::on(Bug::TermNotPersisted) && entries.is_empty());
-        let mut hard_state = must_sync.then(|| self.hard_state())?;
-        if planted::on(Bug::VoteNotPersisted) {
-            hard_state.vote = MemberId::NONE;
-        }
-        Some(hard_state)
+    fn changed_hard_state(&self, ready: &raft::Ready) -> Option<HardState> {
+        ready.must_sync().then(|| self.hard_state())
     }
 
     /// Records that everything up to the [`Ready`] with this number is durable.
@@ -521,8 +493,8 @@ fn join_appends(messages: Vec<Message>) -> Vec<RaftMessage> {
             continue;
         }
         if let Some(before) = last.get(&message.to).and_then(|at| out.get_mut(*at)) {
-            let joins = before.end() == message.start() || planted::on(Bug::JoinedAppendGap);
-            if joins && before.term == message.term && before.entry_bytes() < JOIN_BYTES_MAX {
+            let is_adjacent = before.end() == message.start();
+            if is_adjacent && before.term == message.term && before.entry_bytes() < JOIN_BYTES_MAX {
                 before.join(message);
                 continue;
             }

@@ -13,7 +13,6 @@ use crate::api::{ResponseBody, V2Op, V2Request, V2Response, V2Result};
 use crate::backend::overlay::OverlayView;
 use crate::command::Op;
 use crate::error::Fatal;
-use crate::planted::{self, Bug};
 use crate::time::Time;
 use crate::types::Index;
 use crate::v2::{self, Action, Command, Event, HistorySearch, UnixNanos, Waiters, Watch};
@@ -66,7 +65,7 @@ impl V2 {
         let since = if watch.since == 0 { replica.state.v2().index() + 1 } else { watch.since };
         let watch = Watch { since, ..watch.clone() };
         let found = find(replica, &watch)?;
-        Ok(if found != V2Result::Nothing && !planted::on(Bug::V2WaitsForNext) {
+        Ok(if found != V2Result::Nothing {
             Poll::Done(found)
         } else if self.waiters.add(id, watch) {
             Poll::WaitsUntil(replica.now + WAIT_TIMEOUT)

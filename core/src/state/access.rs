@@ -16,7 +16,6 @@ use crate::auth::access::{self, Identity, Need, Privilege};
 use crate::caller::Caller;
 use crate::command::Op;
 use crate::error::{Error, Fatal};
-use crate::planted::{self, Bug};
 use crate::types::KeyRange;
 
 type Verdict = Result<(), Error>;
@@ -67,8 +66,6 @@ impl Replicated {
         if !self.auth.is_enabled() || *caller == Caller::Internal {
             return Ok(());
         }
-        let first = KeyRange::Single(range.start().clone());
-        let range = if planted::on(Bug::AuthWatchFromKey) { &first } else { range };
         if self.auth.access(identity(caller))?.reads(range) { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
@@ -92,7 +89,7 @@ impl Replicated {
                 Privilege::Authenticated
             }
             Op::LeaseRevoke { id } => {
-                needs.extend((!planted::on(Bug::AuthLeaseRevoke)).then_some(Need::WriteAttached(*id)));
+                needs.push(Need::WriteAttached(*id));
                 Privilege::Authenticated
             }
             Op::LeaseGrant { .. } => Privilege::Authenticated,
@@ -140,8 +137,9 @@ impl Replicated {
                 Privilege::Authenticated
             }
             Request::LeaseTimeToLive { id, keys } => {
-                let lists_keys = *keys && !planted::on(Bug::AuthLeaseKeys);
-                needs.extend(lists_keys.then_some(Need::ReadAttached(*id)));
+                if *keys {
+                    needs.push(Need::ReadAttached(*id));
+                }
                 Privilege::Authenticated
             }
             Request::LeaseLeases => {

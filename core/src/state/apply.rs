@@ -11,7 +11,6 @@ use crate::error::{Error, Fatal};
 use crate::feature::Feature;
 use crate::lease::Lease;
 use crate::mvcc::{Change, Outcome};
-use crate::planted::{self, Bug};
 use crate::time::Time;
 use crate::types::{ClusterId, Index, LeaseId, MemberId};
 use crate::v2::Event;
@@ -135,10 +134,7 @@ impl Replicated {
         } else {
             self.permits_op(&caller, &op)
         };
-        let refusal = match permitted? {
-            Err(refusal) if !planted::on(Bug::AuthAtProposal) => Some(refusal),
-            _ => self.refuses_op(&op).or_else(|| self.alarms.refuse(&op)),
-        };
+        let refusal = permitted?.err().or_else(|| self.refuses_op(&op)).or_else(|| self.alarms.refuse(&op));
         if let Some(refusal) = refusal
             && !((id == CommandId::ETCD || has_etcd_entry) && self.etcd_accepts(&op)?)
         {
@@ -218,7 +214,7 @@ impl Replicated {
                 let alarm = AlarmMember { member_id, alarm };
                 let row = self.alarms.apply(action, alarm);
                 let (changed, active) = (row.is_some(), action == AlarmAction::Activate);
-                self.write(row.filter(|_| !planted::on(Bug::AlarmNotStored)));
+                self.write(row);
                 if changed {
                     effects.push(Effect::Alarm { alarm, active });
                 }
@@ -247,9 +243,6 @@ impl Replicated {
         }
         self.write([Lease::row_deletion(id)]);
         self.end_hold(id);
-        if planted::on(Bug::LeaseKeepsKeys) {
-            return Ok(Outcome { result: Ok(ResponseBody::LeaseRevoke), changes: Vec::new() });
-        }
         self.store.revoke_lease(id)
     }
 
@@ -259,9 +252,7 @@ impl Replicated {
         effects: &mut Vec<Effect>,
     ) -> Result<ResponseBody, Error> {
         let rows = self.cluster.apply(&change)?;
-        if !planted::on(Bug::MemberNotStored) {
-            self.write(rows);
-        }
+        self.write(rows);
         let members = self.members();
         let body = match &change {
             MemberChange::Add(member) => ResponseBody::MemberAdd { member: member.clone(), members },

@@ -12,7 +12,6 @@ use crate::command::Op;
 use crate::error::{Error, Fatal};
 use crate::lease::Lease;
 use crate::mvcc::{self, Store};
-use crate::planted::{self, Bug};
 use crate::types::LeaseId;
 use crate::wal::LogStart;
 
@@ -64,7 +63,6 @@ impl Replicated {
     pub(super) fn is_large(&self, op: &Op) -> Result<bool, Fatal> {
         let rows_max = self.options.apply_rows_max;
         match op {
-            _ if planted::on(Bug::ApplyInOneTurn) => Ok(false),
             Op::DeleteRange(delete) if !delete.range_end.is_empty() => {
                 self.store.view().is_large_deletion(delete, rows_max)
             }

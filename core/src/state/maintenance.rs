@@ -8,7 +8,6 @@ use crate::lease::{Grace, Lease, Renewal};
 use crate::mvcc::StoreView;
 use crate::time::Time;
 use crate::types::{Index, LeaseId};
-use crate::wal::LogStart;
 
 impl Replicated {
     /// Returns a view of the current state that includes its applied position, for a snapshot.
@@ -17,10 +16,10 @@ impl Replicated {
         self.store.view()
     }
 
-    /// Freezes the writes since the last flush for the backend, together with `position`. That is
-    /// [`Replicated::applied`] unless a bug is injected. Returns `None` while a flush is in progress.
-    pub fn take_flush(&mut self, position: LogStart) -> Option<Flush> {
-        self.write_position(position);
+    /// Freezes the writes since the last flush for the backend, together with the applied position. Returns `None`
+    /// while a flush is in progress.
+    pub fn take_flush(&mut self) -> Option<Flush> {
+        self.write_position(self.applied);
         self.store.take_flush()
     }
 

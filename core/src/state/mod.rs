@@ -53,8 +53,7 @@ use crate::error::Fatal;
 use crate::feature::Feature;
 use crate::lease::{Lessor, LessorOptions};
 use crate::mvcc::Store;
-use crate::planted::{self, Bug};
-use crate::types::{ClusterId, Index, Term};
+use crate::types::{ClusterId, Index};
 use crate::v2::V2Store;
 use crate::wal::LogStart;
 
@@ -128,7 +127,6 @@ impl Replicated {
         lessor.load(store.scan(Table::Leases)?, applied.term)?;
         let auth = Auth::load(store.scan(Table::Auth)?)
             .map_err(|what| Fatal::corrupt(format!("the backend's users and roles are damaged: {what}")))?;
-        let auth = if planted::on(Bug::AuthNotLoaded) { Auth::default() } else { auth };
         let mut state = Self {
             cluster: load_cluster(&store, options.cluster_id)?,
             alarms: Alarms::load(&store.scan(Table::Alarms)?)?,
@@ -165,12 +163,6 @@ impl Replicated {
         }
         next.store.inherit_counts(&self.store);
         next.lessor.inherit_counts(self.lessor.counts());
-        if planted::on(Bug::SnapshotKeepsApplied) {
-            next.applied.index = self.applied.index;
-        }
-        if planted::on(Bug::SnapshotForgetsLeases) {
-            next.lessor.load([], Term::ZERO)?;
-        }
         let auth_changed = next.auth != self.auth;
         *self = next;
         Ok(auth_changed)

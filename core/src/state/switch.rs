@@ -16,7 +16,6 @@ use crate::backend::Table;
 use crate::error::{Error, Fatal};
 use crate::feature::Feature;
 use crate::mvcc::Store;
-use crate::planted::{self, Bug};
 use crate::switch::Attempt;
 use crate::time::Time;
 use crate::types::LeaseId;
@@ -141,7 +140,7 @@ impl Replicated {
 
     fn hold_leases(&mut self, leases: &[(LeaseId, i64)]) -> Result<(), Error> {
         self.copy_leases(false, leases)?;
-        for &(id, _) in leases.iter().filter(|_| !planted::on(Bug::SwitchHoldsNoLeases)) {
+        for &(id, _) in leases {
             self.switch.held.insert(id);
             self.write([(Table::Meta, held_key(id), Some(Bytes::from_static(&[FORMAT])))]);
         }

@@ -65,7 +65,7 @@ fn apply(state: &mut Replicated, op: Op) -> Applied {
 }
 
 fn flush(state: &mut Replicated, backend: &MemBackend) {
-    if let Some(flush) = state.take_flush(state.applied()) {
+    if let Some(flush) = state.take_flush() {
         backend.commit(&flush.into_batch()).unwrap();
         state.finish_flush().unwrap();
     }

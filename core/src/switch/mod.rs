@@ -16,7 +16,6 @@ use std::time::Duration;
 
 pub use crate::api::Attempt;
 use crate::api::{SourceAuth, SwitchOp};
-use crate::planted::{self, Bug};
 use crate::time::Time;
 use crate::types::MemberId;
 
@@ -137,7 +136,6 @@ impl Switch {
 
     fn may_retry(&mut self, now: Time) -> bool {
         now.since(*self.failing_since.get_or_insert(now)) < RETRY_TIMEOUT
-            && !planted::on(Bug::SwitchWithoutRetry)
     }
 
     fn advance(&mut self, reply: Reply) -> Result<Phase, String> {
@@ -194,7 +192,7 @@ impl Switch {
             Phase::FindFences | Phase::Unfence(_) => return Phase::Ended(End::StillFenced(error)),
             Phase::Ended(_) => return self.phase.clone(),
             Phase::Status | Phase::FindAttempt | Phase::Start => Phase::Ended(End::NotStarted),
-            Phase::Open if !planted::on(Bug::SwitchSkipsAbort) => Phase::Abort,
+            Phase::Open => Phase::Abort,
             // `Open` was never sent, so the source can be released even if the target is lost.
             _ => Phase::FindFences,
         };
@@ -203,9 +201,7 @@ impl Switch {
     }
 
     fn next_fence(&self, alarms: &[MemberId]) -> Phase {
-        let is_void =
-            |fence: &Attempt| fence.is_up_to(self.attempt) || planted::on(Bug::SwitchLiftsEveryFence);
-        match alarms.iter().map(|id| Attempt(id.0)).find(is_void) {
+        match alarms.iter().map(|id| Attempt(id.0)).find(|fence| fence.is_up_to(self.attempt)) {
             Some(fence) => Phase::Unfence(fence),
             None if alarms.is_empty() => Phase::Ended(End::RolledBack),
             None => Phase::Ended(End::BlockedByOther),

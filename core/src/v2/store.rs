@@ -15,7 +15,6 @@ use super::event::{Action, Event, KeyNode, UnixNanos, expiry};
 use super::rows::{self, Head, Rows, RowsMut, Stats, StoredNode};
 use super::{Code, Path, V2Error, tree};
 use crate::error::Fatal;
-use crate::planted::{self, Bug};
 
 /// The approximate overhead of a row, in addition to its key and value.
 const ROW_BYTES: usize = 32;
@@ -193,9 +192,6 @@ impl V2Store {
     pub fn load(rows: &dyn Rows) -> Result<Self, Fatal> {
         let mut history = VecDeque::new();
         rows::scan_events(rows, |event: Event| history.push_back(EventSummary::of(&event)))?;
-        if planted::on(Bug::V2HistoryNotLoaded) {
-            history.clear();
-        }
         let next_expiry = rows::first_expiry(rows)?.map(|(at, _)| at);
         let copied_index = rows::read(rows, rows::COPIED_INDEX_KEY)?.unwrap_or(0);
         Ok(Self { head: tree::head(rows)?, next_expiry, history, copied_index })

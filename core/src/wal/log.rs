@@ -23,7 +23,6 @@ use super::replay::{self, ReplayedLog};
 use super::segment::{ActiveSegment, Segment, segment_name, segment_names, void_replaced, write_zeros};
 use super::{Append, AppendStats, Damaged, HardState, LogEntry, LogStart, Metadata, WalError, WalOptions};
 use crate::disk::{Disk, DiskFile, SECTOR};
-use crate::planted::{self, Bug};
 use crate::types::{Index, Term};
 
 /// The number of released files that are kept for future segments.
@@ -436,7 +435,7 @@ impl<D: Disk> Wal<D> {
         room::grow(&active.file, &mut active.len, next + if end { 0 } else { SECTOR }, self.options)
             .map_err(WalError::io(name, "extend"))?;
         active.file.write_all_at(active.offset, &self.buf).map_err(WalError::io(name, "write"))?;
-        if self.options.fsync && !planted::on(Bug::WalWithoutSync) {
+        if self.options.fsync {
             active.file.sync_data().map_err(WalError::io(name, "sync"))?;
         }
         (active.offset, active.link) = (next, link);
@@ -494,8 +493,7 @@ impl<D: Disk> Wal<D> {
     }
 
     fn sync_dir(&self) -> Result<(), WalError> {
-        let fsync = self.options.fsync && !planted::on(Bug::WalWithoutDirectorySync);
-        if fsync { self.disk.sync_dir().map_err(WalError::io(".", "sync")) } else { Ok(()) }
+        if self.options.fsync { self.disk.sync_dir().map_err(WalError::io(".", "sync")) } else { Ok(()) }
     }
 
     /// Keeps a file as a spare, truncated to the segment size, or removes it if there are enough spares.

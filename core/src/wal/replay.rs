@@ -27,7 +27,6 @@ use super::segment::{
 };
 use super::{Damaged, EntryId, HardState, Recovered, TailReport, WalError, WalOptions};
 use crate::disk::{Disk, DiskFile, SECTOR};
-use crate::planted::{self, Bug};
 use crate::types::Index;
 
 /// The read size when scanning a segment.
@@ -81,7 +80,7 @@ pub(super) fn may_follow(before: &HardState, after: &HardState) -> bool {
 pub(super) fn replay<D: Disk>(disk: &D, options: WalOptions) -> Result<ReplayedLog<D::File>, WalError> {
     let fsync = options.fsync;
     // A running member writes the record after the batch that it describes.
-    let record = EndRecord::read(disk).filter(|_| !planted::on(Bug::WalIgnoresEndRecord));
+    let record = EndRecord::read(disk);
     if fsync {
         // Make the file names durable, so that a segment read now cannot disappear in the next crash.
         disk.sync_dir().map_err(WalError::io(".", "sync"))?;
@@ -221,7 +220,7 @@ impl State {
             let end = offset + len.map_or(0, sectors);
             let later = opened.later_heads(end, &link)?;
             let is_followed = later.iter().any(|(_, head)| !head.is_padding());
-            if !is_followed && !was_synced(link) || planted::on(Bug::WalCutsAtRot) {
+            if !is_followed && !was_synced(link) {
                 let end = later.last().map_or(end, |(at, _)| at + SECTOR);
                 let what = what.or(later.first().map(|_| "only the padding of a batch was written"));
                 break (what, end.max(offset + what.map_or(0, |_| SECTOR)));
@@ -239,7 +238,7 @@ impl State {
         // The end record may be lost or outdated, so the file's length is checked too.
         let is_filled = opened.len >= options.segment_bytes
             || record.is_none() && [offset, grown] == [opened.len; 2] && grown > GROW_BYTES;
-        if !is_filled && opened.ends_within(offset, &link)? && !planted::on(Bug::WalIgnoresEndRecord) {
+        if !is_filled && opened.ends_within(offset, &link)? {
             return Err(WalError::corrupt(&opened.name, opened.len, "the file is cut short", None));
         }
         if let Some(start) = unproven {

@@ -15,7 +15,6 @@ use super::stream::Part;
 use super::watcher::Interest;
 use super::{Change, HistoryLimits, HistoryReader, WatchOptions, event_size};
 use crate::error::Fatal;
-use crate::planted::{self, Bug};
 use crate::types::{Event, KeyRange, KeyValue, Revision};
 use crate::work;
 
@@ -199,8 +198,7 @@ impl Window {
         bytes_max: usize,
         store: &dyn HistoryReader,
     ) -> Result<(Vec<Event>, i64), Fatal> {
-        let again = i64::from(planted::on(Bug::WatchRepeatsEvent));
-        let first = self.changes.partition_point(|change| change.revision.main < next - again);
+        let first = self.changes.partition_point(|change| change.revision.main < next);
         let mut hits: Vec<u32> = Vec::new();
         let mut take = |list: &Vec<u32>| {
             let from = list.partition_point(|&i| (i as usize) < first);
@@ -224,12 +222,8 @@ impl Window {
             if bytes >= bytes_max && change_main != main {
                 return Ok((events, change_main));
             }
-            if planted::on(Bug::WatchSplitsRevision) && change_main == main {
-                continue;
-            }
             main = change_main;
-            let prev_kv = interest.prev_kv && !planted::on(Bug::WatchPrevWrong);
-            let event = self.events.event(&self.changes, i, prev_kv, store)?;
+            let event = self.events.event(&self.changes, i, interest.prev_kv, store)?;
             bytes += event_size(&event);
             events.push(event);
         }

@@ -20,7 +20,6 @@ use super::{HistoryReader, WatchOptions, WatchStats};
 use crate::api::{WatchBatch, WatchCreateRequest, WatchResponse};
 use crate::caller::Caller;
 use crate::error::{Error, Fatal};
-use crate::planted::{self, Bug};
 use crate::rng::Rng;
 use crate::time::Time;
 use crate::types::KeyRange;
@@ -301,10 +300,6 @@ impl WatchHub {
             streams_left -= 1;
             let state = self.streams.get_mut(&stream).expect("a closed stream does not wait");
             state.waiting = false;
-            if planted::on(Bug::WatchProgressOvertakes) {
-                self.send_progress(stream);
-            }
-            let state = self.streams.get_mut(&stream).expect("a closed stream does not wait");
             if !state.unsynced.is_empty() {
                 self.catch_up(stream, store)?;
                 streams_left = 0;
@@ -348,13 +343,7 @@ impl WatchHub {
         let mut behind = Vec::new();
         for (&stream, state) in &self.streams {
             for (&id, watcher) in &state.watchers {
-                let mut position = watcher.next.max(notified + 1);
-                if planted::on(Bug::WatchReplaysAfterSnapshot) {
-                    position = store.compact_revision().max(2);
-                }
-                if planted::on(Bug::WatchGapAfterSnapshot) {
-                    continue;
-                }
+                let position = watcher.next.max(notified + 1);
                 if watcher.synced && position <= revision {
                     behind.push((stream, id, position));
                 }
@@ -559,8 +548,7 @@ impl WatchHub {
                 .watchers
                 .get(&watch_id)
                 .filter(|watcher| watcher.synced && watcher.next <= revision + 1)
-                .is_some_and(|watcher| is_idle(&self.groups, stream, watcher))
-                || planted::on(Bug::WatchProgressOvertakes);
+                .is_some_and(|watcher| is_idle(&self.groups, stream, watcher));
             if is_due {
                 state.push(WatchResponse { revision, watch_id, ..WatchResponse::default() });
             }
@@ -568,7 +556,7 @@ impl WatchHub {
         let state = &self.streams[&stream];
         // Respond only when every event up to the revision is queued before the response (etcd #15220).
         let respond = state.progress_requested
-            && (state.unsynced.is_empty() || planted::on(Bug::WatchProgressOvertakes))
+            && state.unsynced.is_empty()
             && !self.has_future(state)
             && state.has_room(&self.options, &self.in_flight);
         if let Some(state) = self.streams.get_mut(&stream) {

@@ -14,7 +14,6 @@ use bytes::Bytes;
 
 use super::interval::RangeIndex;
 use crate::api::{WatchCreateRequest, WatchFilter};
-use crate::planted::{self, Bug};
 use crate::types::{EventKind, KeyRange};
 
 /// Identifies a subgroup within its group: the stream, and whether responses may be fragmented.
@@ -48,7 +47,7 @@ impl Interest {
     pub(super) fn wants(&self, kind: EventKind) -> bool {
         match kind {
             EventKind::Put => !self.no_put,
-            EventKind::Delete => !self.no_delete || planted::on(Bug::WatchFilterIgnored),
+            EventKind::Delete => !self.no_delete,
         }
     }
 }

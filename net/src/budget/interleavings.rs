@@ -1,7 +1,6 @@
 //! Runs the budget under `shuttle`, which chooses the next thread before each lock of the budget's state.
 
 use std::cell::Cell;
-use std::panic::catch_unwind;
 
 use shuttle::rand::{Rng as _, thread_rng};
 use shuttle::scheduler::RandomScheduler;
@@ -47,20 +46,10 @@ fn scenario() {
     assert!(budget.state().accounts.is_empty());
 }
 
-fn check(bug: Option<Bug>) {
-    planted::plant(bug);
+#[test]
+fn no_schedule_exceeds_the_budget_or_loses_a_claim() {
     IS_CHECKING.set(true);
     let mut config = Config::new();
     config.failure_persistence = FailurePersistence::None;
     Runner::new(RandomScheduler::new_from_seed(1, SCHEDULES), config).run(scenario);
-}
-
-#[test]
-fn no_schedule_exceeds_the_budget_or_loses_a_claim() {
-    check(None);
-}
-
-#[test]
-fn an_injected_bug_is_found() {
-    assert!(catch_unwind(|| check(Some(Bug::BudgetMissesRelease))).is_err());
 }

@@ -15,7 +15,6 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::planted::{self, Bug};
 use cairn_core::types::MemberId;
 use cairn_core::url::Url;
 use futures::future::BoxFuture;
@@ -391,9 +390,7 @@ impl Link {
             // The queued messages will be stale by the time the connection is back.
             self.urgent.clear();
             self.bulk.clear();
-            if !planted::on(Bug::PeerLossUnreported) {
-                self.events.unreachable(self.id);
-            }
+            self.events.unreachable(self.id);
             if gone {
                 return;
             }

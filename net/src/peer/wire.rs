@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use cairn_client::dial::Stream;
-use cairn_core::planted::{self, Bug};
 use futures::task::AtomicWaker;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::{Instant, timeout};
@@ -109,9 +108,6 @@ async fn keep_alive(writer: &Writer, input: &mut ReadHalf<Stream>, config: &Peer
     loop {
         let mut read = timeout(config.keepalive_interval, input.read(&mut bytes)).await;
         if read.is_err() {
-            if planted::on(Bug::PeerWithoutPing) {
-                continue;
-            }
             writer.output().frames.extend_from_slice(&PING.to_be_bytes());
             writer.task.wake();
             read = timeout(config.keepalive_timeout, input.read(&mut bytes)).await;
@@ -161,9 +157,6 @@ impl Output {
     fn poll_drain(&mut self, lane: &Lane, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let Some(error) = self.failure.take() {
             return Poll::Ready(Err(error));
-        }
-        if planted::on(Bug::PeerRepeatsPartialWrite) {
-            self.written = 0;
         }
         loop {
             while self.written < self.frames.len() {

@@ -23,26 +23,22 @@ use std::panic::{catch_unwind, set_hook, take_hook};
 use std::sync::Once;
 use std::time::{Duration, Instant};
 
-use cairn_core::planted::{self, Bug};
 use tokio::runtime::{Builder, RngSeed};
 
 use self::network::Network;
 
-/// An injected bug must be found within this many seeds.
-const BUG_SEEDS_MAX: u64 = 100;
 /// The HTTP/2 library forgets a reset stream after this much real time, so a longer run may have other traffic.
 const REAL_TIME_MAX: Duration = Duration::from_secs(1);
 
 thread_local! {
-    /// During a run: the number of panics, and whether an injected bug should cause one.
-    static PANICS: Cell<Option<(u32, bool)>> = const { Cell::new(None) };
+    /// During a run: the number of panics.
+    static PANICS: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
 /// Runs one seed, and returns the hash of its traffic, or `None` if a check or any task has panicked.
-fn run<F: Future<Output = ()>>(scenario: fn(Network) -> F, seed: u64, bug: Option<Bug>) -> Option<u64> {
+fn run<F: Future<Output = ()>>(scenario: fn(Network) -> F, seed: u64) -> Option<u64> {
     watch_panics();
-    planted::plant(bug);
-    PANICS.set(Some((0, bug.is_some())));
+    PANICS.set(Some(0));
     let run = || {
         let mut builder = Builder::new_current_thread();
         builder.enable_time().start_paused(true);
@@ -54,34 +50,34 @@ fn run<F: Future<Output = ()>>(scenario: fn(Network) -> F, seed: u64, bug: Optio
         })
     };
     let (hash, panics) = (catch_unwind(run).ok(), PANICS.take());
-    hash.filter(|_| matches!(panics, Some((0, _))))
+    hash.filter(|_| panics == Some(0))
 }
 
 /// Counts the panics of runs, because the runtime and the listener contain the panic of a task. Prints the first
-/// unexpected panic of each run.
+/// panic of each run.
 fn watch_panics() {
     static INSTALLED: Once = Once::new();
     INSTALLED.call_once(|| {
         let print = take_hook();
         set_hook(Box::new(move |panic| {
             let run = PANICS.get();
-            PANICS.set(run.map(|(count, is_expected)| (count + 1, is_expected)));
-            if matches!(run, None | Some((0, false))) {
+            PANICS.set(run.map(|count| count + 1));
+            if matches!(run, None | Some(0)) {
                 print(panic);
             }
         }));
     });
 }
 
-/// Checks that the seeds pass, that every tenth seed repeats exactly, and that each of `bugs` is found.
-fn check<F: Future<Output = ()>>(scenario: fn(Network) -> F, bugs: &[Bug]) {
+/// Checks that the seeds pass, and that every tenth seed repeats exactly.
+fn check<F: Future<Output = ()>>(scenario: fn(Network) -> F) {
     let seeds: Range<u64> = std::env::var("CAIRN_SEEDS").map_or(0..20, |text| {
         let (first, end) = text.split_once("..").expect("CAIRN_SEEDS has the form FIRST..END");
         first.parse().unwrap()..end.parse().unwrap()
     });
     let timed = |seed| {
         let start = Instant::now();
-        (run(scenario, seed, None), start.elapsed() < REAL_TIME_MAX)
+        (run(scenario, seed), start.elapsed() < REAL_TIME_MAX)
     };
     let runs: Vec<_> = seeds.map(|seed| (seed, timed(seed))).collect();
     let failed: Vec<u64> =
@@ -91,28 +87,24 @@ fn check<F: Future<Output = ()>>(scenario: fn(Network) -> F, bugs: &[Bug]) {
         let (again, is_quick) = timed(seed);
         assert!(again == hash || !(was_quick && is_quick), "seed {seed} is not deterministic");
     }
-    for &bug in bugs {
-        let found = (0..BUG_SEEDS_MAX).find(|seed| run(scenario, *seed, Some(bug)).is_none());
-        println!("{bug:?} is found by seed {}", found.unwrap_or_else(|| panic!("{bug:?} is not found")));
-    }
 }
 
 #[test]
 fn the_peer_transport_delivers_or_reports_each_loss() {
-    check(peers::run, &[Bug::PeerRepeatsPartialWrite, Bug::PeerWithoutPing, Bug::PeerLossUnreported]);
+    check(peers::run);
 }
 
 #[test]
 fn the_client_fails_over_and_never_repeats_a_write() {
-    check(client::run, &[Bug::ClientRepeatsWrite, Bug::ClientKeepsEndpoint]);
+    check(client::run);
 }
 
 #[test]
 fn shared_watchers_get_each_event_once_and_in_order() {
-    check(watchers::run, &[Bug::ProxyResumesAtCurrent, Bug::ProxyJoinsAhead]);
+    check(watchers::run);
 }
 
 #[test]
 fn leased_reads_are_linearizable() {
-    check(leasing::run, &[Bug::ProxyTrustsLease]);
+    check(leasing::run);
 }

@@ -2,7 +2,6 @@
 
 use cairn_client::proto::etcdserverpb::WatchCreateRequest;
 use cairn_client::proto::mvccpb::Event;
-use cairn_core::planted::{self, Bug};
 
 /// A client's watcher.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,13 +43,12 @@ pub(crate) struct Feed {
 impl Feed {
     /// Returns the start revision for the upstream watcher; 0 means the current revision.
     pub(crate) fn start(&self) -> i64 {
-        let is_resumed_late = self.created && planted::on(Bug::ProxyResumesAtCurrent);
-        self.done.filter(|_| !is_resumed_late).map_or(0, |done| done + 1)
+        self.done.map_or(0, |done| done + 1)
     }
 
     /// Returns whether a watcher that starts at revision `next` can join without missing events.
     pub(crate) fn can_serve(&self, next: i64) -> bool {
-        self.done.is_some_and(|done| done < next || planted::on(Bug::ProxyJoinsAhead))
+        self.done.is_some_and(|done| done < next)
     }
 
     pub(crate) fn advance(&mut self, revision: i64) {

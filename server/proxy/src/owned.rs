@@ -14,7 +14,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_client::proto::etcdserverpb::{RangeResponse, ResponseHeader};
 use cairn_client::proto::mvccpb::KeyValue;
-use cairn_core::planted::{self, Bug};
 use tokio::time::Instant;
 
 use super::cache::is_before;
@@ -110,7 +109,7 @@ impl Owned {
     }
 
     fn is_alive(&self, now: Instant) -> bool {
-        self.valid_until.is_some_and(|until| now < until || planted::on(Bug::ProxyTrustsLease))
+        self.valid_until.is_some_and(|until| now < until)
     }
 
     /// Returns the response to a read of an owned key. `newest` is any revision that the cluster is known to

@@ -19,7 +19,6 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use cairn_core::planted::{self, Bug};
 use cairn_net::fair::has_many_in_flight;
 use cairn_net::panics;
 
@@ -223,7 +222,7 @@ impl<M: Machine> Shared<M> {
         loop {
             let pending = self.pending.load(Ordering::Acquire);
             let done = self.work(pending);
-            if self.pending.fetch_sub(done, Ordering::AcqRel) == done || planted::on(Bug::InboxMissesEvent) {
+            if self.pending.fetch_sub(done, Ordering::AcqRel) == done {
                 return;
             }
             // A calling thread does not work through a backlog of other threads' events.
@@ -264,7 +263,7 @@ impl<M: Machine> Shared<M> {
 
     fn hand_over(&self) {
         let mut dedicated = lock(&self.dedicated);
-        if dedicated.stopped && !planted::on(Bug::InboxKeepsLateEvent) {
+        if dedicated.stopped {
             // The dedicated thread may have exited. The loop only drops the remaining events.
             drop(dedicated);
             return self.run(None);

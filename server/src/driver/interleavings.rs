@@ -1,10 +1,8 @@
 //! Runs the inbox under `shuttle`, which chooses the next thread at every lock, atomic operation and channel operation.
 //! All operations are sequentially consistent there, so a memory ordering that is too weak is not found.
 
-use std::panic::catch_unwind;
 use std::sync::Arc;
 
-use cairn_core::planted::{self, Bug};
 use shuttle::rand::{Rng as _, thread_rng};
 use shuttle::scheduler::{PctScheduler, RandomScheduler};
 use shuttle::{Config, FailurePersistence, Runner, thread};
@@ -153,24 +151,12 @@ fn scenario() {
     dedicated.join().unwrap();
 }
 
-fn check(bug: Option<Bug>) {
-    planted::plant(bug);
+#[test]
+fn no_schedule_loses_or_reorders_an_event() {
     let mut config = Config::new();
     config.failure_persistence = FailurePersistence::None;
     config.silence_warnings = true;
     Runner::new(RandomScheduler::new_from_seed(1, SCHEDULES), config.clone()).run(scenario);
     // This scheduler can suspend a thread for long, which a random walk rarely does.
     Runner::new(PctScheduler::new_from_seed(1, 3, SCHEDULES), config).run(scenario);
-}
-
-#[test]
-fn no_schedule_loses_or_reorders_an_event() {
-    check(None);
-}
-
-#[test]
-fn injected_bugs_are_found() {
-    for bug in [Bug::InboxMissesEvent, Bug::InboxKeepsLateEvent] {
-        assert!(catch_unwind(|| check(Some(bug))).is_err(), "{bug:?}");
-    }
 }

@@ -1,6 +1,6 @@
 //! Finds the places in a source file where a small change is likely to still compile.
 //!
-//! Tests, constants, macros, formatting code and the sites of injected bugs are skipped.
+//! Tests, constants, macros and formatting code are skipped.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -190,11 +190,6 @@ impl<'ast> Visit<'ast> for Finder<'_> {
     fn visit_stmt(&mut self, statement: &'ast Stmt) {
         let span = statement.span();
         let place = span.byte_range();
-        if self.text[place.clone()].contains("planted::on")
-            && !matches!(statement, Stmt::Expr(Expr::If(_), _))
-        {
-            return;
-        }
         if let Stmt::Expr(expression, Some(_)) = statement {
             let inner = match expression {
                 Expr::Try(tried) => &tried.expr,
@@ -213,17 +208,12 @@ impl<'ast> Visit<'ast> for Finder<'_> {
         let place = span.byte_range();
         match expression {
             Expr::Binary(binary) if !is_let(expression) => {
-                let source = &self.text[place.clone()];
-                if let Some((old, new)) = operators(&binary.op)
-                    && !source.contains("planted::on")
-                {
+                if let Some((old, new)) = operators(&binary.op) {
                     let (left, right) = (binary.left.span().byte_range(), binary.right.span().byte_range());
                     self.add(place, span.start().line, Change::Operator { left, right, old, new });
                 }
             }
-            Expr::Unary(unary)
-                if matches!(unary.op, UnOp::Not(_)) && !self.text[place.clone()].contains("planted::on") =>
-            {
+            Expr::Unary(unary) if matches!(unary.op, UnOp::Not(_)) => {
                 let operand = unary.expr.span().byte_range();
                 self.add(place, span.start().line, Change::WithoutNot(operand));
             }

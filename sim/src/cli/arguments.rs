@@ -1,7 +1,7 @@
 //! Rejects a command line with a mistake. An ignored argument would start a long run, or make a failing run pass.
 
-use super::planted;
 use crate::options::Route;
+use crate::planted;
 use crate::search::Method;
 
 const COMMANDS: [&str; 14] = [
@@ -12,15 +12,15 @@ const COMMANDS: [&str; 14] = [
     "ctrl",
     "explain",
     "explore",
+    "find",
     "migration",
     "papers",
-    "planted",
     "shrink",
     "speed",
     "stability",
     "swarm",
 ];
-const SWITCHES: [&str; 4] = ["--hashes", "--list", "--quiet", "--report"];
+const SWITCHES: [&str; 3] = ["--hashes", "--quiet", "--report"];
 /// The options whose value is a positive number.
 const COUNTS: [&str; 7] = ["--hours", "--jobs", "--minutes", "--runs", "--seconds", "--seeds", "--trial"];
 /// The limit of all numbers, so that sums of seeds and times in microseconds cannot overflow.
@@ -41,7 +41,9 @@ pub fn check(args: &[String]) -> Result<(), String> {
         let (is_valid, expected) = match arg {
             "--help" | "-h" => return Err("The simulator of Cairn; see sim/README.md.".to_owned()),
             "--start" => (args.next().is_some_and(|value| is_number(value, 0)), "a seed"),
-            "--bug" => (args.next().and_then(planted::bug).is_some(), "a name from `cargo planted --list`"),
+            "--bug" => {
+                (args.next().and_then(planted::bug).is_some(), "`cargo planted`, and a name from its --list")
+            }
             "--faults" | "--ops" => (args.next().is_some_and(is_selection), "a list that shrink has printed"),
             _ if COUNTS.contains(&arg) => {
                 (args.next().is_some_and(|value| is_number(value, 1)), "a positive number")
@@ -64,14 +66,11 @@ mod tests {
     fn mistakes_are_rejected() {
         let check =
             |line: &str| super::check(&line.split(' ').map(str::to_owned).collect::<Vec<_>>()).is_ok();
-        let valid = [
-            "planted 7/5.0.0 --bug AckBeforeFsync --faults none --ops 0.1,1.2",
-            "benchmark unguided --trial 2",
-        ];
+        let valid = ["7/5.0.0 --faults none --ops 0.1,1.2", "benchmark unguided --trial 2"];
         assert!(valid.into_iter().all(check));
         for line in [
             "explore --help",
-            "planted Nope",
+            "7 --bug Nope",
             "7 --faults xyz",
             "explore --bug",
             "explore --runs=3",

@@ -6,12 +6,11 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use cairn_core::planted::Bug;
-
 use super::budget::cpu_time;
 use super::hard_bugs::Half;
 use super::run_catching_panics;
 use crate::options::Options;
+use crate::planted::Bug;
 use crate::search::{Explorer, Method};
 
 /// Each trial has its own range of seeds.
@@ -127,7 +126,7 @@ impl Trial {
     /// Prints a row of `papers/data/hard_bugs.csv`.
     fn print(&self, Attempt { bug, runs, cpu, found }: &Attempt) {
         let (rule, run) = found.clone().unwrap_or_default();
-        let (half, seconds) = (Half::of(*bug), (*cpu).min(self.cap).as_secs_f64());
-        println!("{bug:?},{half},{},{},{seconds:.2},{runs},{rule},{run}", self.method, self.number);
+        let (half, seconds) = (Half::of(bug), (*cpu).min(self.cap).as_secs_f64());
+        println!("{bug},{half},{},{},{seconds:.2},{runs},{rule},{run}", self.method, self.number);
     }
 }

@@ -3,12 +3,11 @@
 use std::process::ExitCode;
 use std::sync::{Mutex, PoisonError};
 
-use cairn_core::planted::Bug;
-
 use super::budget::Budget;
 use super::run_catching_panics;
 use crate::options::Options;
 use crate::parallel::map_in_parallel;
+use crate::planted::Bug;
 use crate::search::Explorer;
 
 /// The search stops after this many failures, which often have the same cause.
@@ -59,7 +58,7 @@ pub fn explore(start: u64, bug: Option<Bug>, jobs: u64, budget: Budget, runs_max
                     let short: String =
                         violation.to_string().replace('\n', " | ").chars().take(400).collect();
                     let replay =
-                        bug.map_or(format!("sim {route}"), |bug| format!("planted {route} --bug {bug:?}"));
+                        bug.map_or(format!("sim {route}"), |bug| format!("planted {route} --bug {bug}"));
                     println!("FAILED: {short} (replay: cargo {replay})");
                 }
             }
@@ -72,7 +71,7 @@ pub fn explore(start: u64, bug: Option<Bug>, jobs: u64, budget: Budget, runs_max
     let progress = lock();
     println!("{}", progress.line(budget));
     if let Some(bug) = bug.filter(|_| progress.failures == 0) {
-        println!("{bug:?} was not found");
+        println!("{bug} was not found");
     }
     ExitCode::from(u8::from((progress.failures > 0) != bug.is_some()))
 }

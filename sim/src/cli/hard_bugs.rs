@@ -3,24 +3,24 @@
 
 use std::fmt;
 
-use cairn_core::planted::Bug;
+use crate::planted::Bug;
 
 /// The hard bugs.
 pub const ALL: &[Bug] = &[
     // Reverted fixes of bugs that Cairn had.
-    Bug::RemovalAnnouncedEarly,
-    Bug::RenewalOutlivesLeadership,
-    Bug::RemovalAppliedEarly,
-    Bug::LastVoterNotTold,
-    Bug::UnknownPeerUnanswered,
+    "RemovalAnnouncedEarly",
+    "RenewalOutlivesLeadership",
+    "RemovalAppliedEarly",
+    "LastVoterNotTold",
+    "UnknownPeerUnanswered",
     // Bugs that need three rare events.
-    Bug::RecoveryKeepsConflict,
-    Bug::TickDuringSnapshot,
-    Bug::SnapshotKeepsLargeCommand,
-    Bug::RemovedLeaderStopsAtOnce,
-    Bug::ReleaseLastFlush,
-    Bug::SoleVoterSendsEarly,
-    Bug::ReadReplyOfEarlierBoot,
+    "RecoveryKeepsConflict",
+    "TickDuringSnapshot",
+    "SnapshotKeepsLargeCommand",
+    "RemovedLeaderStopsAtOnce",
+    "ReleaseLastFlush",
+    "SoleVoterSendsEarly",
+    "ReadReplyOfEarlierBoot",
 ];
 
 /// A half of the hard bugs.
@@ -35,14 +35,14 @@ pub enum Half {
 impl Half {
     /// Returns the half of a bug. The bugs are sorted by the CRC-32 of their names, and the first half is for tuning.
     pub fn of(bug: Bug) -> Self {
-        let hash = |bug: &Bug| crc32fast::hash(format!("{bug:?}").as_bytes());
+        let hash = |bug: &Bug| crc32fast::hash(bug.as_bytes());
         let rank = ALL.iter().filter(|other| hash(other) < hash(&bug)).count();
         if rank < ALL.len() / 2 { Self::Tuning } else { Self::HeldOut }
     }
 
     /// Returns the bugs of this half.
     pub fn bugs(self) -> Vec<Bug> {
-        ALL.iter().copied().filter(|bug| Self::of(*bug) == self).collect()
+        ALL.iter().copied().filter(|bug| Self::of(bug) == self).collect()
     }
 }
 
@@ -64,7 +64,7 @@ mod tests {
     fn the_published_results_use_these_halves() {
         let data = include_str!("../../../papers/data/hard_bugs.csv");
         for bug in ALL {
-            assert!(data.contains(&format!("\n{bug:?},{},", Half::of(*bug))), "{bug:?}");
+            assert!(data.contains(&format!("\n{bug},{},", Half::of(bug))), "{bug}");
         }
     }
 }

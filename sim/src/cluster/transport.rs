@@ -7,7 +7,6 @@ use bytes::Bytes;
 use cairn_core::backend::Batch;
 use cairn_core::mvcc::StoreView;
 use cairn_core::node::{Input, required_capability};
-use cairn_core::planted::{self, Bug};
 use cairn_core::types::MemberId;
 
 use super::{Cluster, LinkFault};
@@ -100,7 +99,7 @@ impl Cluster {
             return;
         }
         let Some(process) = self.members.process_mut(to) else { return };
-        if !process.peers.removed.contains(&from) && !planted::on(Bug::UnknownPeerUnanswered) {
+        if !process.peers.removed.contains(&from) {
             // Every message carries the sender's URLs.
             process.peers.known.insert(from);
         }

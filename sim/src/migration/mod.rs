@@ -19,7 +19,6 @@ use std::time::Duration;
 use cairn_checkers::Violation;
 use cairn_core::api::{AlarmAction, AlarmKind, MigrationOp, SwitchOp};
 use cairn_core::command::Op;
-use cairn_core::planted::Bug;
 use cairn_core::rng::Rng;
 use cairn_core::switch::{Call, Failure, Next, SourceLeases};
 use cairn_core::time::Time;
@@ -30,11 +29,8 @@ use clients::Client;
 use commands::{Command, Message};
 use site::Site;
 
+use crate::planted::{self, Bug};
 use crate::rule::Rule;
-
-/// The injected bugs that only this simulation reaches.
-pub const BUGS: [Bug; 4] =
-    [Bug::SwitchHoldsNoLeases, Bug::SwitchLiftsEveryFence, Bug::SwitchSkipsAbort, Bug::SwitchWithoutRetry];
 
 const SOURCE: usize = 0;
 const CORRUPT_MEMBER: u64 = 7;
@@ -47,9 +43,7 @@ type CheckResult = Result<(), String>;
 /// # Errors
 /// Returns the first violation.
 pub fn run(seed: u64, bug: Option<Bug>, verbose: bool) -> Result<BTreeSet<&'static str>, Violation> {
-    #[cfg(feature = "planted")]
-    cairn_core::planted::plant(bug);
-    assert!(bug.is_none_or(cairn_core::planted::on), "an injected bug requires the feature `planted`");
+    planted::plant(bug);
     let mut world = World::new(seed, verbose);
     match world.run_faults().and_then(|()| world.recover()) {
         Ok(()) => Ok(world.reached),

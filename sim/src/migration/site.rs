@@ -94,7 +94,7 @@ impl Site {
     }
 
     pub(super) fn flush(&mut self) {
-        if let Some(flush) = self.state.take_flush(self.state.applied()) {
+        if let Some(flush) = self.state.take_flush() {
             self.backend.commit(&flush.into_batch()).expect(IN_MEMORY);
             self.state.finish_flush().expect(IN_MEMORY);
             self.unflushed.clear();

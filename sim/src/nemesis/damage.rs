@@ -104,7 +104,7 @@ fn try_on_copy(member: &Member, fault: Fault, directory: Directory, options: &Op
         let database = || Store::readable(options.engine, &member.disk, &member.memory);
         let open = || open_log(WalDir::new(copy.clone(), generation), options.wal(), database, true);
         // An injected bug must not influence which damage is allowed.
-        match cairn_core::planted::without(open) {
+        match crate::planted::without(open) {
             Ok((_, found)) => { member.durable }.check_recovered(member.id, &found, true).is_ok(),
             Err(_) => options.members == 1,
         }

@@ -59,7 +59,7 @@ pub(crate) fn diagnose(member: &Member, options: &Options) -> Health {
     copy.limit_free_space(None);
     let database = || Store::readable(options.engine, &member.disk, &member.memory);
     let open = || open_log(WalDir::new(copy.clone(), generation), options.wal(), database, true);
-    let Ok((_, found)) = cairn_core::planted::without(open) else { return Health::Broken };
+    let Ok((_, found)) = crate::planted::without(open) else { return Health::Broken };
     if damage.directory == Directory::Snap {
         let is_intact = Store::diagnose(options.engine, &copy, found.metadata, &found.into()) == Damage::Gone;
         return match &member.process {

@@ -16,7 +16,6 @@ use cairn_core::command::{Command, CommandId};
 use cairn_core::disk::{BLOCK, SECTOR};
 use cairn_core::error::Error;
 use cairn_core::node::{AutoDefrag, Config};
-use cairn_core::planted::Bug;
 use cairn_core::rng::Rng;
 use cairn_core::types::MemberId;
 use cairn_core::wal::WalOptions;
@@ -26,6 +25,7 @@ pub use self::route::{Detour, Route};
 pub use self::selection::{OpId, Selection};
 use crate::disk::Engine;
 use crate::fault::Weights;
+use crate::planted::Bug;
 use crate::random::{pick, sometimes};
 use crate::time::{Latency, MS, SECOND};
 

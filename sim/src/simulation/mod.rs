@@ -41,8 +41,7 @@ pub fn run(options: Options) -> Report {
 /// Runs a simulation, and stores the data for an HTML report in `recording`.
 pub(crate) fn run_recorded(options: Options, recording: Option<Recording>) -> Report {
     Runtime::run(options.seed, |runtime| {
-        #[cfg(feature = "planted")]
-        cairn_core::planted::plant(options.bug);
+        crate::planted::plant(options.bug);
         let mut simulation = Simulation::new(World::new(options, runtime, recording));
         if let Err(violation) = simulation.run() {
             simulation.world.fail(violation);

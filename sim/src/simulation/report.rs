@@ -4,10 +4,10 @@ use std::fmt;
 
 use cairn_checkers::recording::Clocks;
 use cairn_checkers::{History, Verdict, Verdicts, Violation, lease};
-use cairn_core::planted::{self, Bug};
 
 use super::Simulation;
 use crate::coverage::Coverage;
+use crate::planted::{self, Bug};
 use crate::rule::Rule;
 use crate::search::Moment;
 use crate::world::Stats;

@@ -71,19 +71,3 @@ fn a_seed_is_deterministic() {
     }
     assert_ne!(run(Options::draw(3, SECONDS)).hash, run(Options::draw(4, SECONDS)).hash);
 }
-
-#[cfg(feature = "planted")]
-#[test]
-fn migration_switches_with_injected_bugs_fail() {
-    use cairn_core::planted::Bug;
-    for (bug, wanted) in [
-        (Bug::SwitchHoldsNoLeases, "two clients hold the lock"),
-        (Bug::SwitchLiftsEveryFence, "two clusters accept writes"),
-        (Bug::SwitchSkipsAbort, "two clusters accept writes"),
-        (Bug::SwitchWithoutRetry, "gave up after transient faults"),
-    ] {
-        let violation = |seed| cairn_sim::cli::planted::violation(Some(bug), seed, SECONDS);
-        let found = (1..500).find(|seed| violation(*seed).is_some_and(|found| found.what.contains(wanted)));
-        println!("{bug:?}: seed {}", found.unwrap_or_else(|| panic!("{bug:?} is not found")));
-    }
-}

@@ -20,7 +20,6 @@ use self::view::TreeView;
 use super::{Backend, Batch, Size, Table, View};
 use crate::disk::{Disk, DiskFile, MemDisk};
 use crate::error::Fatal;
-use crate::planted::{self, Bug};
 
 mod cache;
 mod cursor;
@@ -82,8 +81,6 @@ impl Default for TreeOptions {
 #[derive(Debug)]
 pub struct TreeBackend {
     database: RwLock<Arc<Database>>,
-    /// The state before the last commit. Only an injected bug uses it.
-    before: Mutex<Option<Arc<dyn View>>>,
 }
 
 impl TreeBackend {
@@ -93,7 +90,7 @@ impl TreeBackend {
     /// The file cannot be read or written, or is not a valid database.
     pub fn open(file: impl DiskFile + 'static, options: TreeOptions) -> Result<Self, Fatal> {
         let database = Database::open(Box::new(file), options).map_err(|error| fatal("opening", &error))?;
-        Ok(Self { database: RwLock::new(Arc::new(database)), before: Mutex::default() })
+        Ok(Self { database: RwLock::new(Arc::new(database)) })
     }
 
     /// Creates a database in memory, for tests and benchmarks.
@@ -134,8 +131,7 @@ impl TreeBackend {
     /// # Errors
     /// Reading or writing failed. This backend is unaffected.
     pub fn copy_to(&self, file: impl DiskFile + 'static, options: TreeOptions) -> Result<TreeBackend, Fatal> {
-        let before = lock(&self.before).take();
-        let source = before.map_or_else(|| self.view(), Ok)?;
+        let source = self.view()?;
         let copy = TreeBackend::open(file, options)?;
         let mut batch = Batch::default();
         let mut bytes = 0;
@@ -189,9 +185,6 @@ impl Backend for TreeBackend {
     fn commit(&self, batch: &Batch) -> Result<(), Fatal> {
         if batch.changes.is_empty() {
             return Ok(());
-        }
-        if planted::on(Bug::DefragmentLosesRows) {
-            *lock(&self.before) = Some(self.view()?);
         }
         self.database().commit(batch).map_err(|error| fatal("committing", &error))
     }

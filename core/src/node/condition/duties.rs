@@ -4,7 +4,6 @@
 //! There is no default row, so neither a new mode nor a new duty compiles until the table is complete.
 
 use super::{Changeover, Condition, Database, Disk, Limit, Limits, Log, Pace, Stall, Standing, Step};
-use crate::planted::{self, Bug};
 
 /// What a member may do. Only a leader expires and compacts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,8 +97,6 @@ impl Condition {
         const NO: bool = false;
         let (log_hung, apply_hung) = (Hung(Stall::LogHangs), Hung(Stall::ApplyHangs));
         let Self { database, log, disk, pace, standing, changeover, step } = self;
-        let database = if database == Database::CatchingUp && planted::on(Bug::RepairServesEarly) { Database::Intact } else { database };
-        let log = if log == Log::Incomplete && planted::on(Bug::LostEntriesForgotten) { Log::Intact } else { log };
 
         //                                     serve               vote       campaign   source   expire compact flush defragment health
         let database = match database {

@@ -13,7 +13,6 @@ use crate::node::appends::Appends;
 use crate::node::condition::Pace;
 use crate::node::replica::Replica;
 use crate::node::{Config, Stall};
-use crate::planted::{self, Bug};
 use crate::time::Time;
 
 /// The leader's log counts as slow if it takes this many times as long as a commit. Equal disks differ by a factor
@@ -87,11 +86,7 @@ impl Stalls {
     /// Returns why this member should hand its leadership to a healthy voter, if it should.
     pub(crate) fn reason_to_resign(&self, replica: &Replica) -> Option<Stall> {
         let (config, now) = (&replica.config, replica.now);
-        if !replica.is_leader()
-            || now < self.next_transfer
-            || replica.consensus.is_resigning()
-            || planted::on(Bug::StalledLeaderRevokes)
-        {
+        if !replica.is_leader() || now < self.next_transfer || replica.consensus.is_resigning() {
             return None;
         }
         let has_lasted = |(count, since): (u32, Time)| {
@@ -101,8 +96,7 @@ impl Stalls {
         // differ widely in length, so one sample counts only if the other members are fast.
         let is_queued = self.sample_wait.ticks as usize >= 2 * config.election_ticks
             && self.slowest_commit < config.heartbeat;
-        let is_slow =
-            (self.slow_appends.is_some_and(has_lasted) || is_queued) && !planted::on(Bug::SlowLeaderStays);
+        let is_slow = self.slow_appends.is_some_and(has_lasted) || is_queued;
         match self.pace(config) {
             Pace::LogHangs
                 if is_outpaced(self.log_latency.current(now), self.commit_latency.current(now)) =>
@@ -122,7 +116,7 @@ impl Stalls {
 
 /// Returns whether the other members commit much faster than this leader's log syncs.
 fn is_outpaced(log: Duration, commit: Duration) -> bool {
-    log >= SLOW_FACTOR * commit || planted::on(Bug::SlowDisksMoveLeader)
+    log >= SLOW_FACTOR * commit
 }
 
 /// How long a position has lagged without advancing. It counts ticks, so a pause of the process is not a stall.

@@ -9,7 +9,6 @@ use crate::node::condition::Health;
 use crate::node::peers::Peers;
 use crate::node::replica::Replica;
 use crate::node::upkeep::Upkeep;
-use crate::planted::{self, Bug};
 use crate::types::{Index, MemberId};
 
 /// What the leader knows about a member, from worst to best.
@@ -117,9 +116,7 @@ impl Survey<'_> {
                 )?;
                 self.check_evidence(&change)
             }
-            Ok(Op::EnableFeature(feature)) if !planted::on(Bug::FinishUnchecked) => {
-                self.peers.check_feature(self.replica, feature)
-            }
+            Ok(Op::EnableFeature(feature)) => self.peers.check_feature(self.replica, feature),
             _ => Ok(()),
         }
     }

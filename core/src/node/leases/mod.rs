@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use super::replica::Replica;
 use super::requests::Requests;
-use crate::planted::{self, Bug};
 use crate::time::Time;
 
 /// The local state around the lessor.
@@ -92,9 +91,7 @@ impl Leases {
 
     /// Stops the expiry time for a renewal that has just arrived.
     pub(crate) fn hold_expiry(&mut self, id: u64, now: Time) {
-        if !planted::on(Bug::StalledLeaderRevokes) {
-            self.renewals.push_back((now, id));
-        }
+        self.renewals.push_back((now, id));
     }
 
     /// Advances the expiry time past the renewals that have finished.

@@ -13,7 +13,6 @@ use crate::error::Error;
 use crate::feature::Feature;
 use crate::node::peer_message::Introduction;
 use crate::node::replica::Replica;
-use crate::planted::{self, Bug};
 use crate::types::MemberId;
 
 impl Peers {
@@ -44,7 +43,7 @@ impl Peers {
     pub(crate) fn check_feature(&self, replica: &Replica, feature: Feature) -> Result<(), Error> {
         // In a transition, the encoder refuses what etcd lacks.
         let is_etcds = replica.state.is_in_transition() && feature != Feature::Converted;
-        if replica.state.uses(feature) || is_etcds || planted::on(Bug::FeatureUnsupported) {
+        if replica.state.uses(feature) || is_etcds {
             return Ok(());
         }
         if let Some(target) = replica.state.downgrade() {

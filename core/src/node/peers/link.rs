@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 
 use crate::node::Config;
 use crate::node::peer_message::Probe;
-use crate::planted::{self, Bug};
 use crate::types::MemberId;
 
 /// The durations that govern a link, in ticks.
@@ -111,7 +110,7 @@ impl Link {
         if self.unheard {
             current.or_else(|| probe.hears_through.iter().copied().find(works))
         } else {
-            current.filter(|_| self.heard_for < timing.recovery || planted::on(Bug::RelayNeverEnds))
+            current.filter(|_| self.heard_for < timing.recovery)
         }
     }
 
@@ -122,8 +121,7 @@ impl Link {
 
     /// Returns whether probes must try every path. A member that has just started is still connecting.
     pub(super) fn is_searching(&self, timing: Timing) -> bool {
-        let unheard = self.unheard && !planted::on(Bug::RelayMissesOneWayLoss);
-        self.age >= timing.timeout && (self.silence >= timing.timeout || unheard || self.relay.is_some())
+        self.age >= timing.timeout && (self.silence >= timing.timeout || self.unheard || self.relay.is_some())
     }
 
     pub(super) fn is_probe_due(&self, timing: Timing) -> bool {

@@ -20,7 +20,6 @@ use crate::node::outbox::Outbox;
 use crate::node::peer_message::{Introduction, PeerMessage, Probe};
 use crate::node::replica::Replica;
 use crate::node::{NodeEvent, Output};
-use crate::planted::{self, Bug};
 use crate::types::MemberId;
 
 /// The consequences of a peer's probe.
@@ -200,9 +199,7 @@ impl Peers {
     fn set_relay(&mut self, outbox: &mut Outbox, peer: MemberId, via: Option<MemberId>) -> bool {
         let Some(link) = self.links.get_mut(&peer).filter(|link| link.relay != via) else { return false };
         link.relay = via;
-        if !planted::on(Bug::SnapshotNotRelayed) {
-            outbox.emit(Output::SetRelay { to: peer, via });
-        }
+        outbox.emit(Output::SetRelay { to: peer, via });
         outbox.event(via.map_or(NodeEvent::RelayEnded { peer }, |via| NodeEvent::RelayStarted { peer, via }));
         true
     }
@@ -213,6 +210,6 @@ impl Peers {
     }
 
     fn can_relay(&self, replica: &Replica, peer: MemberId) -> bool {
-        self.supports(replica, peer, Capability::Relay) || planted::on(Bug::RelayUnannounced)
+        self.supports(replica, peer, Capability::Relay)
     }
 }

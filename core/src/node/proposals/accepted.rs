@@ -8,7 +8,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::command::CommandId;
-use crate::planted::{self, Bug};
 use crate::types::MemberId;
 
 /// Accepted command IDs, per ID sequence. Each boot of a member has one sequence for clients and one for
@@ -59,9 +58,6 @@ impl AcceptedIds {
 
 impl Ids {
     fn is_forgotten(&self, seq: u64) -> bool {
-        if planted::on(Bug::ForgottenProposalIsNew) {
-            return self.known.len() >= self.max && self.known.first().is_some_and(|first| seq < *first);
-        }
         seq <= self.forgotten
     }
 }

@@ -28,7 +28,6 @@ use super::requests::{Requests, Wait};
 use super::transition;
 use crate::command::{Command, CommandId};
 use crate::error::Error;
-use crate::planted::{self, Bug};
 use crate::types::{Index, LeaseId, Term};
 use crate::work;
 use accepted::AcceptedIds;
@@ -114,9 +113,6 @@ impl Proposals {
         self.sent.remove(&id);
         self.hidden.remove(&id);
         self.unknown.remove(&id);
-        if planted::on(Bug::ForgetSearches) {
-            work::add(self.waiting.len());
-        }
         self.waiting.remove(&id);
         self.refused.remove(&id);
     }
@@ -127,7 +123,7 @@ impl Proposals {
         let Proposal { id, kind, data } = proposal.clone();
         work::row(data.len());
         if id.seq < CommandId::INTERNAL {
-            if is_to_etcd && !planted::on(Bug::ProposalResentToEtcd) {
+            if is_to_etcd {
                 self.hidden.insert(id.seq);
             } else {
                 self.sent.insert(id.seq, proposal.clone());
@@ -174,13 +170,12 @@ impl Proposals {
     pub(crate) fn accept(&mut self, replica: &Replica, term: Term, id: CommandId) -> Arrival {
         if !replica.is_leader() || term != replica.term {
             // A refusal is definite, so it must not be sent for a duplicate of an accepted message.
-            let is_definite = self.never_accepted(term, id) || planted::on(Bug::RefuseAccepted);
-            return if is_definite { Arrival::Refuse } else { Arrival::Ignore };
+            return if self.never_accepted(term, id) { Arrival::Refuse } else { Arrival::Ignore };
         }
         assert_eq!(self.led, term, "`accepted` describes the term that this member leads");
         // A duplicated message must not become a second entry.
         let is_new = self.accepted.add(id, replica.config.proposals_remembered);
-        if is_new || planted::on(Bug::DuplicateProposals) { Arrival::Append } else { Arrival::Ignore }
+        if is_new { Arrival::Append } else { Arrival::Ignore }
     }
 
     /// Records that an accepted proposal was not appended after all.
@@ -191,8 +186,7 @@ impl Proposals {
     /// Returns whether this member leads or led `term` and certainly never accepted the ID in it. Nothing is
     /// certain about terms that an earlier run of the process may have led.
     fn never_accepted(&self, term: Term, id: CommandId) -> bool {
-        self.accepted.never_accepted(id)
-            && (term == self.led || self.led == Term::ZERO && planted::on(Bug::RefusesForEarlierBoot))
+        self.accepted.never_accepted(id) && term == self.led
     }
 
     /// Returns whether `term` is the last term that this member has led since startup.
@@ -256,9 +250,6 @@ impl Proposals {
         }
         self.waiting.append(&mut self.refused);
         in_flight.retain(|proposal| !self.hidden.contains(&proposal.id.seq));
-        if planted::on(Bug::ProposeAgain) {
-            self.waiting.extend(in_flight.drain(..).map(|proposal| (proposal.id.seq, proposal)));
-        }
         self.unknown.extend(in_flight.into_iter().map(|proposal| (proposal.id.seq, (term, proposal))));
         if replica.is_leader() && self.led != replica.term {
             self.led = replica.term;
@@ -285,9 +276,6 @@ impl Proposals {
 
     /// Handles a snapshot that skipped over log entries, the last of which has `term`.
     pub(crate) fn handle_skipped_entries(&mut self, requests: &Requests, term: Term) {
-        if planted::on(Bug::ProposeHidden) {
-            return;
-        }
         self.unknown.retain(|_, (proposed, _)| *proposed > term);
         let known = |id: &u64| self.waits(*id) || self.unknown.contains_key(id);
         let ids = requests.waiting(|wait| *wait == Wait::Apply);

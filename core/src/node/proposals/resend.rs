@@ -10,7 +10,6 @@ use std::ops::Range;
 
 use super::{Proposal, Proposals};
 use crate::node::Config;
-use crate::planted::{self, Bug};
 
 /// The limits of the proposals that one tick resends. They stay well below the limits of the transport's queues.
 const PROPOSALS_MAX: usize = 1024;
@@ -54,11 +53,7 @@ impl Proposals {
 
     fn take_due(&mut self) -> Vec<Proposal> {
         let (mut proposals, mut bytes, due) = (Vec::new(), 0, &mut self.resend.due);
-        while proposals.len() < PROPOSALS_MAX
-            && bytes < BYTES_MAX
-            && !Range::is_empty(due)
-            && !planted::on(Bug::LostProposalWaits)
-        {
+        while proposals.len() < PROPOSALS_MAX && bytes < BYTES_MAX && !Range::is_empty(due) {
             match self.sent.range(due.clone()).next() {
                 Some((id, proposal)) => {
                     (due.start, bytes) = (id + 1, bytes + proposal.data.len());

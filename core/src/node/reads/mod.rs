@@ -18,7 +18,6 @@ use std::time::Duration;
 use super::peer_message::{PeerMessage, ReadContext};
 use super::replica::Replica;
 use super::requests::Requests;
-use crate::planted::{self, Bug};
 use crate::time::Time;
 use crate::types::{Index, MemberId};
 
@@ -75,15 +74,10 @@ impl Reads {
             return None;
         }
         // A new leader does not know the commit index yet.
-        if replica.is_leader()
-            && !replica.consensus.has_committed_in_term()
-            && !planted::on(Bug::ReadBeforeOwnTerm)
-        {
+        if replica.is_leader() && !replica.consensus.has_committed_in_term() {
             return None;
         }
-        if !planted::on(Bug::ReadContextReused) || self.attempt == 0 {
-            self.attempt += 1;
-        }
+        self.attempt += 1;
         let context = ReadContext { member: replica.id(), boot: replica.config.boot, attempt: self.attempt };
         let (local, remote) = (std::mem::take(&mut self.local), std::mem::take(&mut self.remote));
         self.round = Some(Round { context, local, remote, started: replica.now });
@@ -93,16 +87,10 @@ impl Reads {
     /// Completes a round. `index` covers every write that was acknowledged before the round started. Returns the
     /// replies to the followers.
     pub(crate) fn confirm(&mut self, context: ReadContext, index: Index) -> Vec<(MemberId, PeerMessage)> {
-        let is_of_earlier_boot = |round: &Round| {
-            round.context == ReadContext { boot: round.context.boot, ..context }
-                && planted::on(Bug::ReadReplyOfEarlierBoot)
-        };
-        let Some(round) = self.round.take_if(|round| round.context == context || is_of_earlier_boot(round))
-        else {
+        let Some(round) = self.round.take_if(|round| round.context == context) else {
             return Vec::new();
         };
         self.confirmed.entry(index).or_default().extend(round.local);
-        let index = if planted::on(Bug::ReadIndexTooLow) { index.saturating_sub(2) } else { index };
         let reply = |(to, context)| (to, PeerMessage::ReadIndexReply { context, index });
         round.remote.into_iter().map(reply).collect()
     }
@@ -110,7 +98,7 @@ impl Reads {
     /// Returns the next confirmed reads whose index is applied.
     pub(crate) fn take_applied(&mut self, applied: Index) -> Option<Vec<u64>> {
         let entry = self.confirmed.first_entry()?;
-        (*entry.key() <= applied || planted::on(Bug::ReadBeforeApplied)).then(|| entry.remove())
+        (*entry.key() <= applied).then(|| entry.remove())
     }
 
     /// Abandons the current round and moves its reads to the next round.

@@ -18,7 +18,6 @@ use super::damage::members_after;
 use super::{Recovered, reconcile};
 use crate::backend::Backend;
 use crate::disk::Disk;
-use crate::planted::{self, Bug};
 use crate::state::{stored_cluster, stored_position};
 use crate::types::{Index, MemberId};
 use crate::wal::{self, HardState, LogStart, Metadata, Remains, Run, Wal, WalError, WalOptions};
@@ -49,10 +48,8 @@ pub fn open_log<D: Disk>(
         let (members, _) = members_after(stored.unwrap_or_default(), &node_log, after);
         let mut voters = members.iter().filter(|member| !member.is_learner).map(|member| member.id);
         let is_only_voter = voters.next() == Some(ids.member_id) && voters.next().is_none();
-        if !planted::on(Bug::LostEntriesKeepTerm) {
-            let term = log.hard_state.term.max(lacking.term).next();
-            log.hard_state = HardState { term, vote: MemberId::NONE, ..log.hard_state };
-        }
+        let term = log.hard_state.term.max(lacking.term).next();
+        log.hard_state = HardState { term, vote: MemberId::NONE, ..log.hard_state };
         (may_fetch && !is_only_voter).then_some(log)
     })?;
     if let Some(file) = wal.superseded().filter(|_| !may_fetch) {

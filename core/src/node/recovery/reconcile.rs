@@ -3,7 +3,6 @@
 use super::Recovered;
 use crate::command::{Command, CommandId};
 use crate::error::Fatal;
-use crate::planted::{self, Bug};
 use crate::types::{Index, MemberId};
 use crate::wal::{Append, LOST_LOG_ADVICE, LogEntry, LogStart};
 
@@ -30,8 +29,7 @@ pub(crate) fn recover_log(
         let offset = usize::try_from(applied.index - log_start.index - 1).unwrap_or(usize::MAX);
         entries.get(offset).map(|entry| entry.term)
     };
-    let installed =
-        term_at_applied.is_none_or(|term| term != applied.term && !planted::on(Bug::RecoveryKeepsConflict));
+    let installed = term_at_applied.is_none_or(|term| term != applied.term);
     if installed {
         // A snapshot was installed, and the process stopped before the log recorded it.
         entries.clear();

@@ -46,7 +46,6 @@ use super::recovery::{applied_from_etcd, recover_log};
 use super::replica::BOOTSTRAP_TERM;
 use super::{Damage, NodeEvent, Recovered};
 use crate::error::Fatal;
-use crate::planted::{self, Bug};
 use crate::state::Voters;
 use crate::time::Time;
 use crate::types::{Index, MemberId, Term};
@@ -165,12 +164,6 @@ impl Repair {
     pub(crate) fn resume(&mut self, applied: LogStart) -> Result<Option<Append>, Fatal> {
         let damaged = std::mem::take(&mut self.missing).into_values().collect();
         let mut log = Recovered { damaged, ..std::mem::take(&mut self.recovered) };
-        if self.lost_since.is_some() && planted::on(Bug::RepairForgetsVote) {
-            log.hard_state.vote = MemberId::NONE;
-        }
-        if self.lost_since.is_some() && planted::on(Bug::RepairDropsLog) {
-            log = Recovered { hard_state: log.hard_state, ..Recovered::default() };
-        }
         log.promised = log.last().unmet([log.promised, Some(applied)]);
         let (log, first_append) = recover_log(log, applied)?;
         self.set_log(log);
@@ -228,9 +221,6 @@ impl Repair {
 
     /// Returns the lowest applied index of a state that the log continues.
     fn state_index_min(&self) -> Index {
-        if planted::on(Bug::RepairAcceptsOldState) {
-            return Index(1);
-        }
         let Recovered { log_start, hard_state, entries, .. } = &self.recovered;
         (log_start.index + applied_from_etcd(entries, hard_state.commit) as u64).max(Index(1))
     }
@@ -238,8 +228,7 @@ impl Repair {
     /// Returns the applied index that a member without a state asks for.
     fn state_index_wanted(&self, now: Time, election_timeout: Duration) -> Option<Index> {
         let is_patient = now.since(self.lost_since?) < election_timeout * PATIENCE_TIMEOUTS;
-        let last =
-            self.recovered.entries.last().filter(|_| is_patient && !planted::on(Bug::RepairAcceptsOldState));
+        let last = self.recovered.entries.last().filter(|_| is_patient);
         Some(self.state_index_min().max(last.map_or(Index::ZERO, |entry| entry.index)))
     }
 

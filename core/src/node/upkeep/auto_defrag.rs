@@ -11,7 +11,6 @@ use crate::api::{AlarmKind, AlarmMember};
 use crate::backend::Size;
 use crate::node::peer_message::{DefragState, Report, ReportId};
 use crate::node::replica::Replica;
-use crate::planted::{self, Bug};
 use crate::time::Time;
 use crate::types::{Index, MemberId};
 
@@ -80,9 +79,7 @@ impl Defragmenter {
         let is_undecided = self.granted.is_some_and(|(holder, id)| {
             reports.of_peer(replica, holder).is_some_and(|report| report.id == id)
         });
-        let is_free = |report: Report| {
-            report.defrag != DefragState::Running && !is_undecided || planted::on(Bug::DefragmentTogether)
-        };
+        let is_free = |report: Report| report.defrag != DefragState::Running && !is_undecided;
         if !reports.all(replica, own, is_free) {
             return None;
         }
@@ -128,9 +125,7 @@ impl Defragmenter {
         }
         let (index, due) = *self.alarm.get_or_insert((replica.applied(), replica.now + policy.delay));
         // A member that lags may not have applied the writes that filled the quota.
-        let has_room = |report: Report| {
-            report.has_room && report.applied >= index || planted::on(Bug::AlarmClearedEarly)
-        };
+        let has_room = |report: Report| report.has_room && report.applied >= index;
         if replica.now < due || !reports.all(replica, own, has_room) {
             return Vec::new();
         }

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use crate::node::appends::Appends;
 use crate::node::replica::Replica;
-use crate::planted::{self, Bug};
 use crate::time::Time;
 use crate::types::Index;
 
@@ -150,8 +149,7 @@ impl Flusher {
         let is_log_long = self.log_bytes * factor >= config.flush_bytes_max
             || (appends.emitted() - self.append) * factor as u64 >= config.flush_appends_max;
         let is_due = has_changes && (is_urgent || exceeds(1) || is_log_long || is_aged || self.wanted);
-        let early = planted::on(Bug::CompactBeforeFlush) && replica.state.store().compaction_due().is_some();
-        if (is_due || self.release_wanted) && !early {
+        if is_due || self.release_wanted {
             self.release_wanted = false;
             return Some(Task::Flush);
         }
@@ -177,7 +175,7 @@ impl Flusher {
     pub(crate) fn flush_finished(&mut self) -> Index {
         self.in_flight = false;
         self.flushed_before = std::mem::replace(&mut self.flushed, self.covers);
-        self.released = if planted::on(Bug::ReleaseLastFlush) { self.flushed } else { self.flushed_before };
+        self.released = self.flushed_before;
         self.released
     }
 

@@ -4,16 +4,15 @@
 //! Only [`crate::state`] changes the state. Nothing in this module influences a command's result, except for
 //! etcd's limit of learners in a transition.
 
-use crate::api::{AlarmMember, Request, RequestOp, ResponseBody};
-use crate::command::{Command, CommandId, Op};
+use crate::api::{AlarmMember, Request, ResponseBody};
+use crate::command::{Command, CommandId};
 use crate::error::{Error, Fatal};
 use crate::feature::Feature;
 use crate::node::apply_queue::Origin;
 use crate::node::condition::Limit;
 use crate::node::job::Work;
 use crate::node::requests::Wait;
-use crate::node::{AuthUpdate, Node, NodeEvent, Output, Role, apply_counts, transition};
-use crate::planted::{self, Bug};
+use crate::node::{AuthUpdate, Node, NodeEvent, Output, apply_counts, transition};
 use crate::state::{Applied, Changes, Effect, LargeCommandDone, Step};
 use crate::time::Time;
 use crate::wal::{LogEntry, LogStart};
@@ -55,7 +54,7 @@ impl Node {
             self.replica.state.apply_empty(at);
             return Ok(());
         }
-        let mut command = Command::decode(&entry.data).map_err(|what| {
+        let command = Command::decode(&entry.data).map_err(|what| {
             Fatal::corrupt(format!(
                 "log entry {} cannot be applied: {what}; the member's log may be damaged or written by a \
                  newer version",
@@ -72,7 +71,6 @@ impl Node {
         {
             self.upkeep.space.record_growth();
         }
-        self.inject_bugs(&mut command.op);
         let origin = Origin { id, counter_index: apply_counts::counter_index(&command.op) };
         match self.replica.state.apply(at, command, self.replica.now)? {
             Step::Done(applied) => self.handle_applied(origin, applied),
@@ -81,20 +79,6 @@ impl Node {
                 self.outbox.start_job(Work::Apply { number, command });
                 Ok(())
             }
-        }
-    }
-
-    /// Modifies a command as the injected bugs require.
-    fn inject_bugs(&self, op: &mut Op) {
-        match op {
-            Op::Txn(txn) if planted::on(Bug::FollowersSkipTxnReads) && self.replica.role != Role::Leader => {
-                txn.success.retain(|op| !matches!(op, RequestOp::Range(_)));
-                txn.failure.retain(|op| !matches!(op, RequestOp::Range(_)));
-            }
-            Op::V2(op) if planted::on(Bug::V2OwnClock) => {
-                op.now = self.v2.unix(self.replica.now).unwrap_or(op.now)
-            }
-            _ => {}
         }
     }
 
@@ -196,7 +180,7 @@ impl Node {
     pub(super) fn publish_auth(&mut self, update: AuthUpdate) {
         let enabled = matches!(update, AuthUpdate::State { enabled: true, .. });
         self.emit(Output::Auth(update));
-        if enabled && !planted::on(Bug::AuthWatchGoesOn) {
+        if enabled {
             let state = &self.replica.state;
             self.watch.revoke(&|caller, range| state.permits_watch(caller, range));
         }

@@ -8,7 +8,6 @@ use crate::node::leadership::{Fitness, Survey};
 use crate::node::peer_message::ProposalKind;
 use crate::node::requests::{Pending, Wait};
 use crate::node::{Node, NodeEvent, RaftMessage, Role};
-use crate::planted::{self, Bug};
 use crate::types::MemberId;
 
 impl Node {
@@ -44,11 +43,7 @@ impl Node {
     pub(super) fn handle_membership_change(&mut self, change: MemberChange) -> Result<(), Fatal> {
         if let Some(voters) = self.replica.consensus.apply_change(&change)? {
             self.replica.state.set_voters(voters);
-            let still_leader = planted::on(Bug::RemovedLeaderLeads);
-            if self.replica.is_leader()
-                && !self.replica.voters().contains(&self.replica.id())
-                && !still_leader
-            {
+            if self.replica.is_leader() && !self.replica.voters().contains(&self.replica.id()) {
                 // The `raft` crate would keep leading, and then fail to find its own progress when it
                 // computes the commit index.
                 self.replica.consensus.step_down();
@@ -95,10 +90,7 @@ impl Node {
         if self.modes.is_removed() {
             return;
         }
-        if !self.replica.leader_knows_applied()
-            && self.replica.voters().len() == 1
-            && !planted::on(Bug::RemovedLeaderStopsAtOnce)
-        {
+        if !self.replica.leader_knows_applied() && self.replica.voters().len() == 1 {
             self.modes.begin_leaving(self.replica.now);
         } else {
             self.stop_as_removed();
@@ -139,7 +131,6 @@ impl Node {
             && (voter != self.replica.leader || self.replica.consensus.leader_timed_out())
             && self.modes.standing(&self.replica) != Standing::Removed
             && !self.peers.may_be_etcd(&self.replica, voter)
-            && !planted::on(Bug::LastVoterNotTold)
         {
             self.send_messages(vec![RaftMessage::commit_hint(own, voter, self.replica.state.applied())]);
         }

@@ -9,7 +9,6 @@ use crate::node::peers::amnesia::{self, Verdict};
 use crate::node::proposals::Proposal;
 use crate::node::replica::BOOTSTRAP_TERM;
 use crate::node::{Node, NodeEvent, RaftMessage};
-use crate::planted::{self, Bug};
 use crate::types::MemberId;
 
 impl Node {
@@ -135,7 +134,7 @@ impl Node {
     }
 
     fn step_from_blank(&mut self, from: MemberId, message: RaftMessage) {
-        if amnesia::has_published(&self.replica, from) && !planted::on(Bug::WipedMemberVotes) {
+        if amnesia::has_published(&self.replica, from) {
             self.send(from, &PeerMessage::AlreadyBootstrapped);
         } else {
             self.step(from, message);

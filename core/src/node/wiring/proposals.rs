@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::api::{PutResponse, Request, ResponseBody};
+use crate::api::Request;
 use crate::caller::Caller;
 use crate::command::{Command, CommandId, Op};
 use crate::error::Error;
@@ -14,7 +14,6 @@ use crate::node::requests::rules::{self, op_of, space_needed};
 use crate::node::requests::{Pending, Wait};
 use crate::node::upkeep::Admission;
 use crate::node::{Node, raft_types, transition};
-use crate::planted::{self, Bug};
 use crate::types::{MemberId, Term};
 use crate::wal::EntryKind;
 
@@ -54,11 +53,6 @@ impl Node {
         let Some(op) = op_of(&pending.request) else {
             return self.reply(id, Err(Error::Other("not a write".to_owned())));
         };
-        if planted::on(Bug::AuthAtProposal)
-            && let Ok(Err(refusal)) = self.replica.state.permits_op(&pending.caller, &op)
-        {
-            return self.reply(id, Err(refusal));
-        }
         if let Some(feature) = op.feature()
             && let Err(missing) = self.peers.check_feature(&self.replica, feature)
         {
@@ -220,7 +214,6 @@ impl Node {
                 // A member of etcd learns of an invalid change only by applying it.
                 if proposal.id.etcd_request().is_none()
                     && let Err(error) = self.survey().recheck_change(&proposal.data)
-                    && !planted::on(Bug::QueuedChangeUnchecked)
                 {
                     if matches!(error, Error::Unhealthy | Error::LearnerNotReady)
                         && self.survey().awaits_evidence()
@@ -237,13 +230,6 @@ impl Node {
         };
         if result.is_ok() {
             self.proposals.record_appended(proposal, self.replica.consensus.last());
-        }
-        if planted::on(Bug::AckBeforeCommit)
-            && result.is_ok()
-            && proposal.id.origin == self.replica.id()
-            && let Ok(Command { op: Op::Put(_), .. }) = Command::decode(&proposal.data)
-        {
-            self.finish(proposal.id.seq, Ok(ResponseBody::Put(PutResponse::default())));
         }
         result
     }

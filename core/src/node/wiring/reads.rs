@@ -12,7 +12,6 @@ use crate::node::reads::try_read;
 use crate::node::requests::{Pending, Wait};
 use crate::node::v2::{self, Poll};
 use crate::node::{Node, NodeEvent, Output, ReadTask};
-use crate::planted::{self, Bug};
 use crate::types::{Index, KeyRange, LeaseId};
 
 impl Node {
@@ -34,12 +33,6 @@ impl Node {
     /// Asks for a read index if reads are waiting and no round is in progress.
     pub(super) fn start_read_round(&mut self) {
         let Some(context) = self.reads.start_round(&self.replica) else { return };
-        let is_early = planted::on(Bug::ReadBeforeOwnTerm) && !self.replica.consensus.has_committed_in_term();
-        if self.replica.is_leader() && (planted::on(Bug::ReadWithoutQuorum) || is_early)
-            || planted::on(Bug::FollowerReadsLocally)
-        {
-            return self.confirm_round(context, self.replica.consensus.committed());
-        }
         if self.replica.is_leader() {
             self.replica.consensus.read_index(context);
         } else {
@@ -145,8 +138,7 @@ impl Node {
             self.leases.expiry_time(self.replica.now),
             self.replica.now,
         ) else {
-            let ttl = if planted::on(Bug::RenewRevoked) { 10 } else { 0 };
-            return self.respond(id, ResponseBody::LeaseKeepAlive { id: lease, ttl });
+            return self.respond(id, ResponseBody::LeaseKeepAlive { id: lease, ttl: 0 });
         };
         if !renewal.reset_checkpoint {
             return self.respond(id, ResponseBody::LeaseKeepAlive { id: lease, ttl: renewal.ttl });
@@ -190,8 +182,7 @@ impl Node {
     pub(super) fn fail_renewals(&mut self) {
         for id in self.requests.waiting(|wait| matches!(wait, Wait::Apply | Wait::Read)) {
             let request = self.requests.get(id).map(|pending| &pending.request);
-            let survives = || self.proposals.waits(id) && planted::on(Bug::RenewalOutlivesLeadership);
-            if matches!(request, Some(Request::LeaseKeepAlive { .. })) && !survives() {
+            if matches!(request, Some(Request::LeaseKeepAlive { .. })) {
                 self.proposals.forget(id);
                 self.finish(id, Err(Error::LeaderChanged));
             }
@@ -203,7 +194,7 @@ impl Node {
         match request {
             V2Request::Change(_) => self.write(id, pending),
             V2Request::Get { quorum, .. } => {
-                if *quorum && !planted::on(Bug::V2ReadsLocally) {
+                if *quorum {
                     self.read(id, Pending { wait: Wait::Read, ..pending });
                 } else {
                     self.run_read(id, &pending.caller, pending.request);
@@ -273,7 +264,6 @@ impl Node {
         }
         let view = self.replica.state.store().view();
         match self.watch.work(self.replica.now, &view) {
-            Ok(more) if planted::on(Bug::WatchWorksInOneTurn) => self.drain.is_due |= more,
             Ok(more) => self.drain.has_leftover |= more,
             Err(fatal) => return self.fail(fatal),
         }

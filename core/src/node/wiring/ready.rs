@@ -3,7 +3,6 @@
 use crate::node::consensus::Ready;
 use crate::node::snapshots::Batch;
 use crate::node::{Node, RaftMessage};
-use crate::planted::{self, Bug};
 
 impl Node {
     pub(super) fn can_process_ready(&self) -> bool {
@@ -84,9 +83,7 @@ impl Node {
         // The proposals come first, because they are rebuilt from requests that the steps below finish or add.
         self.proposals.leader_changed(&self.replica, &self.requests, led_before, term_before);
         if led_before {
-            if !planted::on(Bug::OldLeaderRevokes) {
-                self.replica.state.demote_leases();
-            }
+            self.replica.state.demote_leases();
             self.leases.restart_clocks();
             self.fail_renewals();
             self.return_queued_changes(term_before);

@@ -9,7 +9,6 @@ use crate::node::peer_message::{PeerMessage, RepairResponse};
 use crate::node::repair::{Action, Donor, Repair};
 use crate::node::snapshots::Batch;
 use crate::node::{AuthUpdate, Damage, Node, NodeEvent, Output, RaftMessage};
-use crate::planted::{self, Bug};
 use crate::types::{Index, MemberId, Term};
 use crate::wal::{Append, EntryId, LogStart};
 
@@ -21,7 +20,7 @@ impl Node {
     }
 
     pub(super) fn handle_snapshot_sent(&mut self, to: MemberId, ok: bool) {
-        if (ok || !planted::on(Bug::SnapshotFailureIgnored)) && self.snapshots.finish_sending(to, ok) {
+        if self.snapshots.finish_sending(to, ok) {
             self.replica.consensus.report_snapshot(to, ok);
         }
     }

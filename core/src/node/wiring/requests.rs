@@ -15,7 +15,6 @@ use crate::node::condition::Limit;
 use crate::node::peer_message::PeerMessage;
 use crate::node::requests::{Pending, Wait, forward, rules};
 use crate::node::{Node, NodeEvent, Output, Shortage, v2};
-use crate::planted::{self, Bug};
 use crate::time::Time;
 use crate::types::MemberId;
 
@@ -178,9 +177,6 @@ impl Node {
 
     /// Fails the requests whose deadline has passed.
     pub(super) fn expire_requests(&mut self) {
-        if planted::on(Bug::RequestsWaitForever) {
-            return;
-        }
         while let Some(id) = self.requests.expired(self.replica.now) {
             let pending = self.requests.remove(id).expect("the request was just looked up");
             if pending.wait == Wait::V2Event {
@@ -206,7 +202,6 @@ impl Node {
                 Wait::Read => self.event(NodeEvent::ReadIndexFailed),
                 _ => {}
             }
-            let error = if planted::on(Bug::TimeoutAsRefusal) { Error::TooManyRequests } else { error };
             self.reply(id, Err(error));
         }
     }

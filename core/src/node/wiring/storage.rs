@@ -11,7 +11,6 @@ use crate::node::peer_message::{DefragState, PeerMessage, Report, ReportId};
 use crate::node::requests::{Wait, forward};
 use crate::node::upkeep::{Task, Turn};
 use crate::node::{Node, NodeEvent, Output, Shortage};
-use crate::planted::{self, Bug};
 use crate::types::MemberId;
 
 impl Node {
@@ -47,11 +46,7 @@ impl Node {
 
     fn start_flush(&mut self) {
         let applied = self.replica.state.applied();
-        let mut position = applied;
-        if planted::on(Bug::AppliedBehindData) && position.index > self.replica.consensus.log().first() {
-            position.index -= 1;
-        }
-        let Some(flush) = self.replica.state.take_flush(position) else { return };
+        let Some(flush) = self.replica.state.take_flush() else { return };
         self.upkeep.flusher.flush_started(applied.index, &self.appends);
         self.emit(Output::Flush { flush });
     }
@@ -67,7 +62,6 @@ impl Node {
             return;
         }
         let index = self.upkeep.flusher.flush_finished();
-        let index = if planted::on(Bug::ReleaseUnflushed) { self.replica.applied() } else { index };
         match self.replica.state.finish_flush() {
             Ok(Some(rows)) => self.outbox.start_job(Work::FreeRows { rows }),
             Ok(None) => {}
@@ -263,10 +257,8 @@ impl Node {
 
     /// On a leader: raises the alarm if no quorum has space, and otherwise leaves the lead to a member with space.
     fn handle_full_disk(&mut self, member: MemberId) {
-        if planted::on(Bug::FullDiskStopsAll)
-            || self.replica.is_leader()
-                && self.upkeep.space.quorum_shortage(&self.replica, &self.leadership.silence)
-                    != Shortage::None
+        if self.replica.is_leader()
+            && self.upkeep.space.quorum_shortage(&self.replica, &self.leadership.silence) != Shortage::None
         {
             self.raise_no_space(member);
         } else if member == self.replica.id() {

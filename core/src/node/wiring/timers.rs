@@ -6,7 +6,6 @@ use crate::capability::Capability;
 use crate::command::Op;
 use crate::node::condition::{Campaign, Limit, Log};
 use crate::node::{Node, NodeEvent, Wakeup, WakeupReason};
-use crate::planted::{self, Bug};
 use crate::time::Time;
 use crate::types::{Index, MemberId};
 use crate::v2::UnixNanos;
@@ -89,13 +88,6 @@ impl Node {
     fn tick(&mut self) {
         match self.duties().campaign {
             Campaign::OnTimeout | Campaign::NotVoter => self.replica.consensus.tick(),
-            Campaign::Later
-                if self.snapshots.step().is_some()
-                    && self.repair.is_none()
-                    && planted::on(Bug::TickDuringSnapshot) =>
-            {
-                self.replica.consensus.tick()
-            }
             Campaign::Later => {}
             Campaign::Never => self.replica.consensus.tick_without_campaign(),
         }
@@ -173,9 +165,8 @@ impl Node {
 
     /// On a leader: starts the lease clocks, and then expires and checkpoints leases.
     pub(super) fn drive_leases(&mut self) {
-        let revokes = planted::on(Bug::OldLeaderRevokes) && self.replica.state.lessor().is_primary();
         // The clocks of a migration's leases start at its end.
-        if !self.replica.is_leader() && !revokes || self.replica.state.is_migrating() {
+        if !self.replica.is_leader() || self.replica.state.is_migrating() {
             return;
         }
         if let Some(start) = self.leases.clock_start(&self.replica) {

@@ -11,7 +11,6 @@ use super::super::catch_up::{Window, WindowTask};
 use super::WatchHub;
 use crate::api::WatchResponse;
 use crate::error::Fatal;
-use crate::planted::{self, Bug};
 
 /// The maximum number of groups that one task builds events for.
 const TASK_GROUPS_MAX: usize = 4096;
@@ -220,7 +219,6 @@ impl WatchHub {
         while let Some(state) = self.streams.get(&stream)
             && let Some(&(next, watch_id)) = state.unsynced.first()
             && next < store.compact_revision()
-            && !planted::on(Bug::WatchGapAfterCompaction)
             && state.has_room(&self.options, &self.in_flight)
         {
             self.remove(stream, watch_id);

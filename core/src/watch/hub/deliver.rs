@@ -13,7 +13,6 @@ use super::super::stream::Part;
 use super::super::{Change, HistoryReader, event_size};
 use super::WatchHub;
 use crate::error::Fatal;
-use crate::planted::{self, Bug};
 use crate::types::Event;
 
 /// Pending events are delivered when they reach this size.
@@ -99,7 +98,7 @@ impl WatchHub {
                 for &id in ids.iter() {
                     let has_room = state.has_room(&self.options, &self.in_flight);
                     let watcher = state.watchers.get_mut(&id).expect("a synced watcher is on its stream");
-                    let from = if planted::on(Bug::WatchFutureGetsOld) { first } else { watcher.next };
+                    let from = watcher.next;
                     let own = (from > first).then(|| {
                         let own = whole[0].since(from);
                         if fragment { own.split(bytes_max) } else { vec![own] }

@@ -45,7 +45,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use cairn_core::error::Error;
-use cairn_core::planted::{self, Bug};
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full};
@@ -215,9 +214,7 @@ impl Pool {
     /// Moves `failed` to the end of the list, unless another request has already moved on from it.
     fn demote(&self, failed: &Arc<Endpoint>) {
         let mut endpoints = self.endpoints();
-        if endpoints.first().is_some_and(|first| Arc::ptr_eq(first, failed))
-            && !planted::on(Bug::ClientKeepsEndpoint)
-        {
+        if endpoints.first().is_some_and(|first| Arc::ptr_eq(first, failed)) {
             endpoints.rotate_left(1);
         }
         drop(endpoints);

@@ -2,7 +2,6 @@
 
 use std::error::Error as _;
 
-use cairn_core::planted::{self, Bug};
 use tonic::{Code, transport};
 
 /// Methods that change nothing, or that have the same effect however often they are called.
@@ -48,8 +47,7 @@ impl Delivery {
 
 /// Returns whether a call of `method` that failed with `code` may be sent again.
 pub(super) fn may_retry(method: &str, delivery: Delivery, code: Code) -> bool {
-    let is_idempotent = || IDEMPOTENT.contains(&method) || planted::on(Bug::ClientRepeatsWrite);
-    delivery == Delivery::NotSent || (code == Code::Unavailable && is_idempotent())
+    delivery == Delivery::NotSent || (code == Code::Unavailable && IDEMPOTENT.contains(&method))
 }
 
 /// Returns whether the error is the expiry of the request's own `grpc-timeout`.

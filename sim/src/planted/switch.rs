@@ -1,0 +1,15 @@
+//! The switch of a build without injected bugs. `cargo planted` replaces this file in its copy.
+
+/// The bugs of this build.
+pub const NAMES: &[&str] = &[];
+
+/// Turns a bug on in this thread, or none, and returns the bug that was on.
+pub fn plant(bug: Option<&str>) -> Option<&'static str> {
+    assert_eq!(bug, None, "only `cargo planted` builds the injected bugs");
+    None
+}
+
+/// Returns the bugs whose switch this thread has evaluated. No other bug could have changed the thread's behavior.
+pub fn reached() -> Vec<&'static str> {
+    Vec::new()
+}

@@ -188,7 +188,11 @@ impl Worker {
 
     fn triage(&mut self, job: StorageJob) -> Result<(), Interrupt> {
         match job {
-            StorageJob::Install => return Err(Interrupt::Install),
+            StorageJob::Install => {
+                // The install overtakes the waiting jobs, and a flush would then write old rows into the new data.
+                self.deferred.retain(|job| !matches!(job, StorageJob::Flush { .. }));
+                return Err(Interrupt::Install);
+            }
             StorageJob::Discard => self.storage.discard(),
             job => self.deferred.push_back(job),
         }
@@ -376,6 +380,7 @@ mod tests {
 
     use bytes::Bytes;
     use cairn_core::api::PutRequest;
+    use cairn_core::backend::mem::MemBackend;
     use cairn_core::disk::DiskFile;
     use cairn_core::error::FatalKind;
     use cairn_core::mvcc::Store;
@@ -387,7 +392,7 @@ mod tests {
     /// Longer than any test may take.
     const FOREVER: Duration = Duration::from_secs(3600);
 
-    /// A database file whose next write fails if `error` is set.
+    /// A database file whose writes fail while `error` is set.
     #[derive(Debug)]
     struct Failing {
         file: BackendFile,
@@ -404,7 +409,7 @@ mod tests {
         }
 
         fn write_all_at(&self, offset: u64, buf: &[u8]) -> io::Result<()> {
-            match self.error.lock().unwrap().take() {
+            match *self.error.lock().unwrap() {
                 Some(kind) => Err(kind.into()),
                 None => self.file.write_all_at(offset, buf),
             }
@@ -420,6 +425,7 @@ mod tests {
     }
 
     struct Running {
+        backend: Arc<TreeBackend>,
         write_error: Arc<Mutex<Option<ErrorKind>>>,
         _dir: tempfile::TempDir,
         incoming: Arc<Mutex<Transfers>>,
@@ -453,7 +459,7 @@ mod tests {
         backend.commit(&store.take_flush().unwrap().into_batch()).unwrap();
         let incoming = Arc::new(Mutex::new(Transfers::default()));
         let storage = Storage {
-            backend,
+            backend: backend.clone(),
             file: file_state(state),
             fsync: false,
             dir: layout.clone(),
@@ -467,7 +473,7 @@ mod tests {
         let events = Inbox::new();
         events.take_waiting();
         let thread = spawn(storage, waiting, events.clone()).unwrap();
-        Running { write_error, _dir: root, incoming, layout, jobs, events, thread }
+        Running { backend, write_error, _dir: root, incoming, layout, jobs, events, thread }
     }
 
     impl Running {
@@ -512,6 +518,25 @@ mod tests {
         assert!(!running.layout.backend_with_suffix("incoming").exists());
         let reported = running.end();
         assert!(reported.is_empty(), "{reported:?}");
+    }
+
+    #[test]
+    fn a_flush_that_waits_behind_a_full_disk_does_not_reach_the_snapshot() {
+        let running = start();
+        running.receive_snapshot();
+        let mut store = Store::open(Arc::new(MemBackend::new())).unwrap();
+        store
+            .put(&PutRequest { key: Bytes::from_static(b"old"), ..PutRequest::default() }, &|_| false)
+            .unwrap();
+        *running.write_error.lock().unwrap() = Some(ErrorKind::StorageFull);
+        running.jobs.send(compact()).unwrap();
+        running.until(|event| matches!(event, Event::Input(Input::DatabaseSpace { has_reserve: false })));
+        running.jobs.send(StorageJob::Flush { flush: store.take_flush().unwrap() }).unwrap();
+        running.jobs.send(StorageJob::Install).unwrap();
+        running.until(|event| matches!(event, Event::Input(Input::SnapshotInstalled { .. })));
+        let backend = running.backend.clone();
+        running.end();
+        assert_eq!(Store::open(backend).unwrap().revision(), 1);
     }
 
     #[test]

@@ -184,7 +184,7 @@ pub enum Input {
         /// The header from the sender's [`super::Output::SendSnapshot`].
         header: Bytes,
     },
-    /// The received snapshot has replaced the backend's state.
+    /// The received snapshot has replaced the backend's state. No task that was started before it may run or report afterwards.
     SnapshotInstalled {
         /// The backend's new size.
         size: Size,

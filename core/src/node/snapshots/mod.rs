@@ -102,10 +102,12 @@ impl Snapshots {
     }
 
     /// Ends the swap. Returns the snapshot's index, and Raft's batch unless the snapshot is for a repair.
-    pub(crate) fn finish_swap(&mut self) -> Option<(Index, Option<Batch>)> {
-        let Installation { index, batch, .. } = self.installing.take()?;
+    pub(crate) fn finish_swap(&mut self) -> (Index, Option<Batch>) {
+        let Installation { index, promise, batch } =
+            self.installing.take().expect("the node asked for the swap");
+        assert!(promise.is_none(), "the log records the position before the swap");
         self.persisting = batch.as_ref().map(|batch| batch.number).or(self.persisting);
-        Some((index, batch))
+        (index, batch)
     }
 
     /// Returns true once, when the batch of the installed snapshot is among the durable batches up to `number`.

@@ -173,18 +173,27 @@ impl Flusher {
 
     /// Records that the flush is durable, and returns the index up to which the log may drop its entries.
     pub(crate) fn flush_finished(&mut self) -> Index {
-        self.in_flight = false;
+        assert!(
+            std::mem::take(&mut self.in_flight),
+            "a flush finishes after its start, and on the same backend"
+        );
         self.flushed_before = std::mem::replace(&mut self.flushed, self.covers);
         self.released = self.flushed_before;
         self.released
     }
 
     pub(crate) fn compaction_finished(&mut self) {
-        self.compacting = false;
+        assert!(
+            std::mem::take(&mut self.compacting),
+            "a compaction finishes after its start, and on the same backend"
+        );
     }
 
     pub(crate) fn defragmentation_finished(&mut self) {
-        self.defragmenting = false;
+        assert!(
+            std::mem::take(&mut self.defragmenting),
+            "a defragmentation reports before a snapshot replaces it"
+        );
     }
 
     /// Returns whether a flush may start. During a defragmentation, only urgent flushes do.

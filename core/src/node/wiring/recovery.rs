@@ -80,7 +80,7 @@ impl Node {
     }
 
     pub(super) fn handle_snapshot_installed(&mut self, size: Size) {
-        let Some((index, batch)) = self.snapshots.finish_swap() else { return };
+        let (index, batch) = self.snapshots.finish_swap();
         self.upkeep.space.size = size;
         let result = self.adopt_backend(index).and_then(|()| match batch {
             Some(batch) => {

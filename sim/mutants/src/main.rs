@@ -52,8 +52,9 @@ fn run(arguments: &[String]) -> Result<bool, String> {
             let (mut mutants, mut wanted): (Vec<Mutant>, Vec<usize>) = Default::default();
             for (name, equivalent) in read(&text) {
                 let Some(mutant) = all.iter().find(|mutant| mutant.name == name) else {
-                    println!("gone      {name}");
-                    continue;
+                    return Err(format!(
+                        "{SAMPLE}: the code of this mutant is gone; rename or delete it: {name}"
+                    ));
                 };
                 if !equivalent && option("--only").is_none_or(|only| name.contains(only.as_str())) {
                     wanted.push(mutants.len());

@@ -28,7 +28,7 @@ enum Readiness {
     Closed,
     /// The client ports are served early, so that operators and probes can see why the member is not ready.
     StatusOnly,
-    /// The member has caught up with a leader.
+    /// The member has caught up with a leader, or its full disk prevents that.
     Serving,
 }
 
@@ -45,7 +45,7 @@ pub(crate) enum Trigger {
     QuietTimeEnded,
     /// Another [`NOT_READY_INTERVAL`] has passed.
     Reminder,
-    /// The member has published its attributes through Raft.
+    /// The member has published its attributes through Raft, or relies on those of an earlier run.
     Published,
 }
 
@@ -67,7 +67,7 @@ impl Readiness {
         use Step::{LogNotReady, LogReady, LogShadow, NotifyServiceManager, ServeClients, ServeDns};
 
         match (self, trigger) {
-            // A shadow publishes nothing before its promotion. A voter in a transition waits like any member, and its DNS
+            // A shadow publishes no client URLs before its promotion. A voter in a transition waits like any member, and its DNS
             // server waits with it.
             (Closed, Trigger::Started { is_shadow, in_transition }) => match (is_shadow, in_transition) {
                 (false, false) => (Closed, &[ServeDns]),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::NodeEvent;
-use super::condition::{Condition, Limit, Log};
+use super::condition::{Duties, Health, Limit};
 use super::replica::{BOOTSTRAP_TERM, Replica};
 use crate::command::Op;
 use crate::feature::Feature;
@@ -38,21 +38,16 @@ impl Publish {
 
     /// Returns the command to propose at the deadline. The leader first proposes the cluster version if there is none,
     /// so a member that is ready for clients always has a cluster version.
-    pub(crate) fn take_proposal(
-        &mut self,
-        replica: &Replica,
-        is_shadow: bool,
-        is_removed: bool,
-    ) -> Option<Op> {
+    pub(crate) fn take_proposal(&mut self, replica: &Replica, duties: Duties) -> Option<Op> {
         let (config, cluster, member) = (&replica.config, replica.state.cluster(), replica.id());
         let publish = |client_urls| Op::Publish { member, name: config.name.clone(), client_urls };
         self.due = replica.now + RETRY_INTERVAL;
         if cluster.version().is_none() && !replica.state.is_in_transition() {
             replica.is_leader().then(|| Op::ClusterVersion(config.cluster_version.clone()))
-        } else if is_shadow {
+        } else if duties.serve.has(Limit::Shadow) {
             // Without URLs, no client discovers a shadow.
             cluster.member(member).is_some_and(|own| own.name.is_empty()).then(|| publish(Vec::new()))
-        } else if !self.is_done && !is_removed {
+        } else if !self.is_done && duties.propose {
             Some(publish(config.client_urls.clone()))
         } else {
             self.due = Time(u64::MAX);
@@ -64,7 +59,7 @@ impl Publish {
     pub(crate) fn handle_applied(
         &mut self,
         replica: &Replica,
-        condition: Condition,
+        duties: Duties,
         member: MemberId,
         name: &str,
         client_urls: &[String],
@@ -80,7 +75,7 @@ impl Publish {
             }
             return None;
         }
-        (!self.is_done && !condition.duties().serve.has(Limit::Repair)).then(|| {
+        (!self.is_done && !duties.serve.has(Limit::Repair)).then(|| {
             self.due = replica.now;
             self.finish(replica)
         })
@@ -88,15 +83,15 @@ impl Publish {
 
     /// If a full disk keeps the member from applying its attributes, those from an earlier run must do, so that the
     /// member serves serializable reads. Returns the event that makes the member ready.
-    pub(crate) fn skip_on_full_disk(&mut self, replica: &Replica, condition: Condition) -> Option<NodeEvent> {
-        let (config, limits) = (&replica.config, condition.duties().serve);
+    pub(crate) fn skip_on_full_disk(&mut self, replica: &Replica, duties: Duties) -> Option<NodeEvent> {
+        let (config, limits) = (&replica.config, duties.serve);
         let own = replica.state.cluster().member(replica.id());
         let may_skip = !self.is_done
             && limits.has(Limit::NoWrites)
             && own.is_some_and(|own| own.name == config.name && own.client_urls == config.client_urls)
             && !limits.has(Limit::Repair)
             && !limits.has(Limit::Shadow)
-            && condition.log != Log::UnderRepair;
+            && duties.health != Health::Absent;
         may_skip.then(|| self.finish(replica))
     }
 

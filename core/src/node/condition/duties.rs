@@ -16,6 +16,8 @@ pub struct Duties {
     pub campaign: Campaign,
     /// What other members may copy from this member.
     pub source: Source,
+    /// Whether the member appends commands while it leads, and publishes its URLs.
+    pub propose: bool,
     /// Whether the member expires leases and v2 keys.
     pub expire: bool,
     /// Whether the member compacts automatically, and hashes compacted history.
@@ -45,7 +47,7 @@ pub enum Vote {
 pub enum Campaign {
     /// The member campaigns when its election timer runs out.
     OnTimeout,
-    /// Raft's timer runs, but Raft itself lets only a voter campaign.
+    /// Raft's timer runs, but Raft itself lets a member campaign only while its applied membership lists it as a voter.
     NotVoter,
     /// The timer stands still.
     Later,
@@ -98,58 +100,59 @@ impl Condition {
         let (log_hung, apply_hung) = (Hung(Stall::LogHangs), Hung(Stall::ApplyHangs));
         let Self { database, log, disk, pace, standing, changeover, step } = self;
 
-        //                                     serve               vote       campaign   source   expire compact flush defragment health
+        //                                     serve               vote       campaign   source   propose expire compact flush defragment health
         let database = match database {
-            Database::Intact            => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       Healthy),
-            Database::Lost              => row(&[Repair],          Silent,    Later,     Entries, NO,    NO,     YES,  NO,        Absent),
-            Database::CatchingUp        => row(&[Repair],          ByLog,     OnTimeout, All,     YES,   YES,    YES,  NO,        Healthy),
+            Database::Intact            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Healthy),
+            Database::Lost              => row(&[Repair],          Silent,    Later,     Entries, YES,    NO,    NO,     YES,  NO,        Absent),
+            Database::CatchingUp        => row(&[Repair],          ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        Healthy),
             // The member has no peers, and must lead to confirm its reads.
-            Database::ReadOnly          => row(&[ReadOnly],        ByLog,     OnTimeout, All,     NO,    NO,     NO,   NO,        Healthy),
+            Database::ReadOnly          => row(&[ReadOnly],        ByLog,     OnTimeout, All,     YES,    NO,    NO,     NO,   NO,        Healthy),
         };
         let log = match log {
-            Log::Intact                 => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       Healthy),
-            // The database is intact, so serializable reads work. Other requests wait, as without a leader.
-            Log::UnderRepair            => row(&[],                Silent,    Later,     All,     NO,    NO,     YES,  YES,       Absent),
-            Log::Incomplete             => row(&[],                ByPromise, Never,     All,     YES,   YES,    YES,  YES,       Healthy),
+            Log::Intact                 => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Healthy),
+            // Unless another mode limits the requests, the client ports open only after this repair.
+            Log::UnderRepair            => row(&[],                Silent,    Later,     All,     YES,    NO,    NO,     YES,  YES,       Absent),
+            Log::Incomplete             => row(&[],                ByPromise, Never,     All,     YES,    YES,   YES,    YES,  YES,       Healthy),
         };
         // The quorum's space decides which commands the leader appends, so one full disk limits few duties.
         let disk = match disk {
-            Disk::Free                  => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       Healthy),
-            Disk::OnReserve             => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       Cramped),
-            Disk::Full                  => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  NO,        Cramped),
-            Disk::Exhausted             => row(&[NoWrites],        ByLog,     OnTimeout, All,     YES,   YES,    YES,  NO,        Cramped),
+            Disk::Free                  => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Healthy),
+            Disk::OnReserve             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Cramped),
+            Disk::Full                  => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        Cramped),
+            Disk::Exhausted             => row(&[NoWrites],        ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        Cramped),
         };
         let pace = match pace {
-            Pace::Steady                => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       Healthy),
-            Pace::Lagging               => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       Slow),
-            Pace::LogHangs              => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       log_hung),
-            Pace::ApplyHangs            => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       apply_hung),
+            Pace::Steady                => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Healthy),
+            Pace::Lagging               => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Slow),
+            Pace::LogHangs              => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       log_hung),
+            Pace::ApplyHangs            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       apply_hung),
         };
         let standing = match standing {
-            Standing::Voter             => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       Healthy),
-            Standing::Learner           => row(&[Learner],         ByLog,     NotVoter,  All,     YES,   YES,    YES,  YES,       Healthy),
-            Standing::Unlisted          => row(&[],                ByLog,     NotVoter,  All,     YES,   YES,    YES,  YES,       Healthy),
-            Standing::Leaving           => row(&[],                ByLog,     NotVoter,  All,     YES,   YES,    YES,  YES,       Healthy),
-            Standing::Removed           => row(&[],                ByLog,     NotVoter,  All,     YES,   YES,    YES,  YES,       Healthy),
+            Standing::Voter             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Healthy),
+            Standing::Learner           => row(&[Learner],         ByLog,     NotVoter,  All,     YES,    YES,   YES,    YES,  YES,       Healthy),
+            Standing::Unlisted          => row(&[],                ByLog,     NotVoter,  All,     YES,    YES,   YES,    YES,  YES,       Healthy),
+            Standing::Leaving           => row(&[],                ByLog,     NotVoter,  All,     NO,     YES,   YES,    YES,  YES,       Healthy),
+            Standing::Removed           => row(&[],                ByLog,     NotVoter,  All,     NO,     YES,   YES,    YES,  YES,       Healthy),
+            Standing::RemovedLearner    => row(&[Learner],         ByLog,     NotVoter,  All,     NO,     YES,   YES,    YES,  YES,       Healthy),
         };
         let changeover = match changeover {
-            Changeover::None            => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       Healthy),
+            Changeover::None            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Healthy),
             // The source of the migration expires and compacts, and the copy follows it.
-            Changeover::MigrationTarget => row(&[Migration],       ByLog,     OnTimeout, All,     NO,    NO,     YES,  YES,       Healthy),
-            Changeover::Transition      => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       Healthy),
+            Changeover::MigrationTarget => row(&[Migration],       ByLog,     OnTimeout, All,     YES,    NO,    NO,     YES,  YES,       Healthy),
+            Changeover::Transition      => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Healthy),
             // A joining member of etcd would fail on an outdated list of members.
-            Changeover::Shadow          => row(&[Learner, Shadow], ByLog,     NotVoter,  State,   YES,   YES,    YES,  YES,       Healthy),
+            Changeover::Shadow          => row(&[Learner, Shadow], ByLog,     NotVoter,  State,   YES,    YES,   YES,    YES,  YES,       Healthy),
             // The member keeps voting and storing entries, so that the quorum keeps its size.
-            Changeover::Diverged        => row(&[Learner, Shadow], ByLog,     Never,     Entries, YES,   YES,    YES,  YES,       Healthy),
+            Changeover::Diverged        => row(&[Learner, Shadow], ByLog,     Never,     Entries, YES,    YES,   YES,    YES,  YES,       Healthy),
         };
         let step = match step {
-            Step::None                  => row(&[],                ByLog,     OnTimeout, All,     YES,   YES,    YES,  YES,       Healthy),
+            Step::None                  => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Healthy),
             // A campaign scans the committed but unapplied entries, which a snapshot is replacing.
-            Step::Installing            => row(&[],                ByLog,     Later,     All,     YES,   YES,    NO,   YES,       Healthy),
-            Step::Recording             => row(&[],                ByLog,     Later,     All,     YES,   YES,    YES,  YES,       Healthy),
-            Step::Listening             => row(&[],                ByLog,     Later,     All,     YES,   YES,    YES,  YES,       Healthy),
-            Step::Syncing               => row(&[],                ByLog,     Later,     All,     YES,   YES,    YES,  YES,       Healthy),
-            Step::Replaying             => row(&[],                ByLog,     Later,     All,     YES,   YES,    YES,  YES,       Healthy),
+            Step::Installing            => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    NO,   YES,       Healthy),
+            Step::Recording             => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       Healthy),
+            Step::Listening             => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       Healthy),
+            Step::Syncing               => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       Healthy),
+            Step::Replaying             => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       Healthy),
         };
         database.and(log).and(disk).and(pace).and(standing).and(changeover).and(step)
     }
@@ -164,6 +167,7 @@ impl Duties {
             vote: self.vote.max(other.vote),
             campaign: self.campaign.max(other.campaign),
             source: self.source.max(other.source),
+            propose: self.propose && other.propose,
             expire: self.expire && other.expire,
             compact: self.compact && other.compact,
             flush: self.flush && other.flush,
@@ -180,11 +184,23 @@ fn row(
     vote: Vote,
     campaign: Campaign,
     source: Source,
+    propose: bool,
     expire: bool,
     compact: bool,
     flush: bool,
     defragment: bool,
     health: Health,
 ) -> Duties {
-    Duties { serve: Limits::of(serve), vote, campaign, source, expire, compact, flush, defragment, health }
+    Duties {
+        serve: Limits::of(serve),
+        vote,
+        campaign,
+        source,
+        propose,
+        expire,
+        compact,
+        flush,
+        defragment,
+        health,
+    }
 }

@@ -16,8 +16,9 @@ pub enum Limit {
     /// Requests that change more than users and tokens fail with [`Error::Corrupt`]. So do reads of damaged blocks,
     /// and watchers of past revisions.
     ReadOnly,
-    /// All requests fail with [`Error::Repairing`], and so do the probes. A watch stream is closed at once, because a
-    /// client reopens a closed stream on another member, whereas it gives up on a canceled watcher.
+    /// Requests fail with [`Error::Repairing`], except that a member without peers lists its alarm. `/health` and
+    /// `/readyz` fail too, but `/livez` passes, because a restart would only begin the repair again. A watch stream is
+    /// closed at once: a client reopens a closed stream on another member, whereas it gives up on a canceled watcher.
     Repair,
     /// Only the status and the member's own requests are served. A watch stream is closed at once.
     Shadow,

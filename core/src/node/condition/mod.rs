@@ -109,6 +109,8 @@ modes! {
         Leaving = "leaving",
         /// The member was removed, and its driver has been told to stop.
         Removed = "removed",
+        /// The same for a member that its own state still lists as a learner.
+        RemovedLearner = "removed_learner",
     }
 }
 

@@ -77,6 +77,7 @@ impl Modes {
     pub(crate) fn standing(&self, replica: &Replica) -> Standing {
         match (self.departure, replica.state.cluster().member(replica.id())) {
             (Departure::Leaving { .. }, _) => Standing::Leaving,
+            (Departure::Removed, Some(member)) if member.is_learner => Standing::RemovedLearner,
             (Departure::Removed, _) => Standing::Removed,
             (Departure::None, None) => Standing::Unlisted,
             (Departure::None, Some(member)) if member.is_learner => Standing::Learner,

@@ -6,7 +6,7 @@ use super::*;
 type Rule = (fn(Duties) -> bool, &'static str);
 
 const RULES: &[Rule] = &[
-    (|it| it.serve.has(Limit::Learner), "learner shadow diverged"),
+    (|it| it.serve.has(Limit::Learner), "learner removed_learner shadow diverged"),
     (|it| it.serve.has(Limit::Migration), "migration_target"),
     (|it| it.serve.has(Limit::ReadOnly), "database_read_only"),
     (|it| it.serve.has(Limit::Repair), "database_lost database_catching_up"),
@@ -23,10 +23,11 @@ const RULES: &[Rule] = &[
     (
         |it| it.campaign != Campaign::OnTimeout,
         "log_incomplete diverged database_lost log_under_repair installing_snapshot recording_snapshot \
-         listening_for_peers syncing_log replaying_log learner unlisted leaving removed shadow",
+         listening_for_peers syncing_log replaying_log learner unlisted leaving removed removed_learner shadow",
     ),
     (|it| it.source == Source::Entries, "database_lost diverged"),
     (|it| it.source != Source::All, "database_lost diverged shadow"),
+    (|it| !it.propose, "leaving removed removed_learner"),
     (|it| !it.expire, "database_lost database_read_only log_under_repair migration_target"),
     (|it| !it.compact, "database_lost database_read_only log_under_repair migration_target"),
     (|it| !it.flush, "database_read_only installing_snapshot"),

@@ -279,6 +279,6 @@ fn a_removed_member_stays_until_the_new_leader_knows_of_the_removal() {
     cluster.input(removed, Input::Wakeup);
     cluster.resume(removed);
     let status = cluster.members[&removed].node.status();
-    assert!(status.condition.standing == Standing::Removed && status.leader == other);
+    assert!(status.condition.standing == Standing::Leaving && status.leader == other);
     assert!(!cluster.events.contains(&(removed, NodeEvent::RemovedSelf)));
 }

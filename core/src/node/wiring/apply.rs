@@ -138,9 +138,9 @@ impl Node {
             }),
             Effect::Membership(change) => self.handle_membership_change(change)?,
             Effect::Published { member, name, client_urls } => {
-                let condition = self.condition();
+                let duties = self.duties();
                 if let Some(event) =
-                    self.publish.handle_applied(&self.replica, condition, member, &name, &client_urls)
+                    self.publish.handle_applied(&self.replica, duties, member, &name, &client_urls)
                 {
                     self.event(event);
                 }

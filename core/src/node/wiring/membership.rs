@@ -129,7 +129,7 @@ impl Node {
         if let [voter] = self.replica.voters()[..]
             && voter != own
             && (voter != self.replica.leader || self.replica.consensus.leader_timed_out())
-            && self.modes.standing(&self.replica) != Standing::Removed
+            && !matches!(self.modes.standing(&self.replica), Standing::Removed | Standing::RemovedLearner)
             && !self.peers.may_be_etcd(&self.replica, voter)
         {
             self.send_messages(vec![RaftMessage::commit_hint(own, voter, self.replica.state.applied())]);

@@ -183,7 +183,7 @@ impl Node {
     /// Appends to this leader's log. An error is definite: nothing was appended.
     fn propose_here(&mut self, proposal: &Proposal) -> Result<(), ()> {
         assert!(self.replica.is_leader(), "only a leader appends");
-        if self.modes.is_removed() {
+        if !self.duties().propose {
             return Err(());
         }
         let is_finish = proposal.kind == ProposalKind::Member && transition::is_finish(&proposal.data);

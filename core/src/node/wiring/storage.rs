@@ -24,7 +24,7 @@ impl Node {
 
     /// Returns whether the flush started by [`Node::begin_final_flush`] is not durable yet.
     pub fn is_final_flush_pending(&self) -> bool {
-        self.upkeep.flusher.is_final_flush_pending() && self.modes.database() != Database::ReadOnly
+        self.upkeep.flusher.is_final_flush_pending() && !self.is_read_only()
     }
 
     /// Starts a flush, a compaction or a defragmentation when one is due.
@@ -236,8 +236,8 @@ impl Node {
             self.upkeep.flusher.request_release(self.replica.applied());
             self.handle_full_disk(self.replica.id());
         }
-        let condition = self.condition();
-        if let Some(event) = self.publish.skip_on_full_disk(&self.replica, condition) {
+        let duties = self.duties();
+        if let Some(event) = self.publish.skip_on_full_disk(&self.replica, duties) {
             self.event(event);
         }
         self.send_shortage(shortage);

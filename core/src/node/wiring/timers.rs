@@ -4,7 +4,7 @@
 
 use crate::capability::Capability;
 use crate::command::Op;
-use crate::node::condition::{Campaign, Limit, Log};
+use crate::node::condition::{Campaign, Log};
 use crate::node::{Node, NodeEvent, Wakeup, WakeupReason};
 use crate::time::Time;
 use crate::types::{Index, MemberId};
@@ -147,8 +147,8 @@ impl Node {
 
     fn publish_attributes(&mut self) {
         if self.publish.next_deadline(&self.replica).is_some_and(|due| due <= self.replica.now) {
-            let is_shadow = self.duties().serve.has(Limit::Shadow);
-            if let Some(op) = self.publish.take_proposal(&self.replica, is_shadow, self.modes.is_removed()) {
+            let duties = self.duties();
+            if let Some(op) = self.publish.take_proposal(&self.replica, duties) {
                 self.propose_internal(op);
             }
         }

@@ -21,10 +21,10 @@ target=${CARGO_TARGET_DIR:-target}
 export CAIRN_FUZZ_CORPUS=$target/fuzz/$1
 # With --workspace, dependencies get the features that the server enables.
 RUSTC_WORKSPACE_WRAPPER=$self "${CARGO:-cargo}" build --workspace --features cairn-proptests/libfuzzer --example libfuzzer \
-    --profile edit --config 'profile.edit.package."*".opt-level=1'
+    --config 'profile.dev.package."*".opt-level=1'
 if [ -w /dev/shm ]; then export TMPDIR=/dev/shm; fi
 TMPDIR=$(mktemp -d)
 export TMPDIR
 trap 'rm -rf "$TMPDIR"' EXIT
-"$target/edit/examples/libfuzzer" -max_total_time=600 -max_len=8192 -timeout=30 -print_final_stats=1 \
+"$target/debug/examples/libfuzzer" -max_total_time=600 -max_len=8192 -timeout=30 -print_final_stats=1 \
     -artifact_prefix="$CAIRN_FUZZ_CORPUS-" "${@:2}" "$CAIRN_FUZZ_CORPUS"

@@ -43,6 +43,8 @@ mod random;
 pub mod rule;
 pub mod search;
 pub mod simulation;
+#[cfg(test)]
+mod tests;
 pub mod time;
 pub mod workload;
 pub mod world;

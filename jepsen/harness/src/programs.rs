@@ -205,7 +205,8 @@ fn profile_directory(executable: &Path) -> &Path {
 /// compiled twice.
 fn build_command(cargo: &OsStr, directory: &Path) -> Command {
     let name = directory.file_name().unwrap_or_default();
-    let profile = if name == "debug" { OsStr::new("dev") } else { name };
+    // The profiles `dev` and `test` share a directory.
+    let profile = if name == "debug" { OsStr::new("test") } else { name };
     let mut command = Command::new(cargo);
     remove_variables(&mut command, &CARGO_RUN_PREFIXES);
     command.args(["build", "--workspace", "--bin", "cairn", "--bin", "cairnctl", "--test", "binaries"]);
@@ -221,7 +222,7 @@ mod tests {
     #[test]
     fn binaries_are_built_with_the_profile_and_target_directory_of_the_running_executable() {
         for (executable, profile) in [
-            ("/t/debug/deps/test-1", "dev"),
+            ("/t/debug/deps/test-1", "test"),
             ("/t/release/deps/test-1", "release"),
             ("/t/release/tool", "release"),
         ] {

@@ -7,8 +7,9 @@ use cairn_core::disk::{Disk, DiskFile};
 use cairn_core::rng::Rng;
 use cairn_core::types::{Index, MemberId, Term};
 use cairn_core::wal::{Append, HardState, LogEntry, Metadata, Recovered, Wal, WalOptions};
-use cairn_sim::disk::{Directory, Engine, SimDisk, Store, WalDir};
-use cairn_sim::fault::Fault;
+
+use crate::disk::{Directory, Engine, SimDisk, Store, WalDir};
+use crate::fault::Fault;
 
 const OPTIONS: WalOptions = WalOptions { segment_bytes: 8 << 10, block_bytes: 512, fsync: true };
 const ENGINE: Engine = Engine::Tree { cache_bytes: 0 };

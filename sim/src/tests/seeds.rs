@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_sim::{Options, migration, run};
+use crate::{Options, migration, run};
 
 /// The simulated seconds of faults in a short run.
 const SECONDS: u64 = 4;

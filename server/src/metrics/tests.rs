@@ -286,7 +286,7 @@ fn the_node_status_is_exported() {
         Condition { standing: Standing::Learner, database: Database::CatchingUp, ..Condition::default() };
     metrics.observe(&Status { leader: MemberId::NONE, role: Role::Learner, condition, ..status() });
     assert_eq!(value(&metrics, "cairn_backend_damaged"), 1.0);
-    assert_eq!(value(&metrics, r#"cairn_server_mode{mode="database_catching_up"}"#), 1.0);
+    assert!(metrics.encode().contains("cairn_server_mode{mode=\"database_catching_up\"} 1\n"));
     assert_eq!(value(&metrics, "etcd_server_has_leader"), 0.0);
     assert_eq!(value(&metrics, "etcd_server_is_learner"), 1.0);
 }

@@ -103,6 +103,7 @@ impl Condition {
         //                                     serve               vote       campaign   source   propose expire compact flush defragment health
         let database = match database {
             Database::Intact            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Healthy),
+            // The membership is lost too, so a voter and a learner are both `Unlisted`.
             Database::Lost              => row(&[Repair],          Silent,    Later,     Entries, YES,    NO,    NO,     YES,  NO,        Absent),
             Database::CatchingUp        => row(&[Repair],          ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        Healthy),
             // The member has no peers, and must lead to confirm its reads.

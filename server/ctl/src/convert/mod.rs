@@ -5,6 +5,7 @@
 mod replace;
 mod status;
 mod survey;
+mod verdict;
 
 use std::time::Duration;
 

@@ -13,7 +13,8 @@ use cairn_harness::{Binary, Error, Result};
 use cairn_jepsen::report;
 use cairn_jepsen::scenario::{
     Accidents, BitFlips, BlockDamage, CheckFile, CorruptLog, CountEvents, Environment, ForceNew, GrowShrink,
-    HalfFailures, KillLeader, KillSingle, Leasing, Mixed, Running, Transition, Upgrade, Watchers, WipedDisk,
+    HalfFailures, KillLeader, KillSingle, Leasing, Mixed, OddRequests, Running, Transition, Upgrade,
+    Watchers, WipedDisk,
 };
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -67,6 +68,8 @@ enum Command {
     Mixed(Mixed),
     /// Mix partitions, kills and replacements on three members of etcd and Cairn (needs root)
     Transition(Transition),
+    /// Send generated, odd requests to etcd and to a Cairn voter, and compare their states
+    OddRequests(OddRequests),
     /// Check a recorded history
     Check(CheckFile),
     /// Test a running Cairn or etcd cluster at --endpoints
@@ -156,6 +159,7 @@ async fn run(command: Command, report: &Path) -> Result<Figures> {
         Command::HalfFailures(scenario) => scenario.run(&binary, &report.with_extension("runs")).await,
         Command::Mixed(scenario) => scenario.run(&binary).await,
         Command::Transition(scenario) => scenario.run(&binary).await,
+        Command::OddRequests(scenario) => scenario.run(&binary).await,
         Command::Check(_) | Command::Running(_) | Command::CountEvents(_) => Ok(Figures::default()),
     }
 }

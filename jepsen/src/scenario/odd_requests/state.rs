@@ -1,0 +1,136 @@
+//! Compares the states of the two members through their client API, independently of the shadow's own comparison.
+//!
+//! A state is a set of lines, so that a failure can name the lines that differ.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cairn_harness::{Deadline, Error, Result};
+
+use super::client::Client;
+use super::exclusions::Release;
+use super::generate::PASSWORDS;
+use super::message::{Message, Value};
+use super::pair::Pair;
+use super::request::{CAIRN, ETCD, MEMBER_NAMES};
+
+/// How long a difference must last. A lease may expire between two reads, and a compaction may still be running.
+const PATIENCE: Duration = Duration::from_secs(2);
+const CORRUPT: i32 = 2;
+const SHOWN_LINES_MAX: usize = 10;
+
+type Lines = BTreeSet<String>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Scope {
+    /// The revisions, the hash of the keys' history, the alarms, the members and the IDs of the leases.
+    Summary,
+    /// Also the leases' TTLs and keys.
+    Leases,
+    /// Also the keys, users, passwords and roles.
+    Everything,
+}
+
+/// Fails if the members differ. No request may be in flight.
+pub(super) async fn compare(pair: &mut Pair, scope: Scope, release: Release) -> Result<()> {
+    let mut deadline = None;
+    loop {
+        pair.settle(ETCD).await?;
+        let [etcd, cairn] = &pair.clients;
+        let (etcd, cairn) = tokio::join!(read(etcd, scope, release), read(cairn, scope, release));
+        let mut states = [etcd.map_err(|it| it.with("at etcd"))?, cairn.map_err(|it| it.with("at Cairn"))?];
+        if scope >= Scope::Leases {
+            // A follower forwards a question about a lease, so each member is asked while it leads.
+            for member in [CAIRN, ETCD] {
+                pair.settle(member).await?;
+                read_leases(&pair.clients[member], &mut states[member]).await?;
+            }
+        }
+        if states[ETCD] == states[CAIRN] {
+            return Ok(());
+        }
+        let Some(deadline) = deadline else {
+            deadline = Some(Deadline::after(PATIENCE));
+            continue;
+        };
+        deadline.pause_async("equal states").await.map_err(|_| difference(&states))?;
+    }
+}
+
+fn difference(states: &[Lines; 2]) -> Error {
+    let mut error = Error::new("the members differ");
+    for member in [ETCD, CAIRN] {
+        for line in states[member].difference(&states[1 - member]).take(SHOWN_LINES_MAX) {
+            error = error.with(format!("  only {}: {line:.400}", MEMBER_NAMES[member]));
+        }
+    }
+    error
+}
+
+async fn read(client: &Client, scope: Scope, release: Release) -> Result<Lines> {
+    let hash = client.must("HashKV", vec![]).await?;
+    let revision = hash.messages("header").first().map_or(0, |header| header.int("revision"));
+    let (compacted, hash) = (hash.int("compact_revision"), hash.int("hash"));
+    let mut lines = Lines::from([format!("revision {revision}, compacted {compacted}, hash {hash}")]);
+    let alarms = client.must("Alarm", vec![]).await?;
+    add(&mut lines, "alarm", &alarms.messages("alarms"));
+    add(&mut lines, "member", &client.must("MemberList", vec![]).await?.messages("members"));
+    add(&mut lines, "lease", &client.must("LeaseLeases", vec![]).await?.messages("leases"));
+    if release >= (5, 0) {
+        let status = client.must("AuthStatus", vec![]).await?;
+        lines.insert(format!(
+            "auth enabled {}, revision {}",
+            status.int("enabled"),
+            status.int("authRevision")
+        ));
+    }
+    if scope < Scope::Everything {
+        return Ok(lines);
+    }
+    // During this alarm, a member may refuse reads. The hash still covers the keys.
+    if alarms.messages("alarms").iter().all(|alarm| alarm.variant("alarm") != CORRUPT) {
+        let all = vec![("key", "\0".into()), ("range_end", "\0".into())];
+        add(&mut lines, "key", &client.must("Range", all).await?.messages("kvs"));
+    }
+    for name in client.must("UserList", vec![]).await?.strings("users") {
+        let mut user = client.must("UserGet", vec![("name", name.into())]).await?;
+        user.remove("header");
+        let mut logins = Vec::new();
+        for password in PASSWORDS {
+            logins.push(client.login(name, password).await.is_ok());
+        }
+        lines.insert(format!("user {} {user}, logins {logins:?}", Value::from(name)));
+    }
+    for name in client.must("RoleList", vec![]).await?.strings("roles") {
+        let label = format!("role {}", Value::from(name));
+        let role = client.must("RoleGet", vec![("role", name.into())]).await?;
+        // Releases differ in whether they list the stored permissions of `root`, which have no effect.
+        if name != b"root" {
+            add(&mut lines, &label, &role.messages("perm"));
+        }
+        lines.insert(label);
+    }
+    Ok(lines)
+}
+
+async fn read_leases(client: &Client, lines: &mut Lines) -> Result<()> {
+    for id in client.must("LeaseLeases", vec![]).await?.messages("leases").iter().map(|lease| lease.int("ID"))
+    {
+        let lease = client.must("LeaseTimeToLive", vec![("ID", id.into()), ("keys", 1.into())]).await?;
+        lines.insert(format!("lease {id} has the TTL {}", lease.int("grantedTTL")));
+        lines.extend(
+            lease.strings("keys").into_iter().map(|key| format!("lease {id} has {}", Value::from(key))),
+        );
+    }
+    Ok(())
+}
+
+/// Adds a line for each message. The order does not count, but a repetition does.
+fn add(lines: &mut Lines, label: &str, messages: &[&Message]) {
+    for message in messages {
+        let mut line = format!("{label} {message}");
+        while !lines.insert(line.clone()) {
+            line.push_str(" again");
+        }
+    }
+}

@@ -239,14 +239,35 @@ pub struct WatchCreateRequest {
 pub enum AlarmKind {
     NoSpace,
     Corrupt,
+    /// etcd stores any other number too. It refuses no command, and needs [`crate::feature::Feature::UnnamedTypes`].
+    Unnamed(i64),
 }
 
 impl AlarmKind {
-    /// Returns the alarm's name in etcd's messages.
-    pub fn name(self) -> &'static str {
+    /// Returns the kind for a number in etcd's messages.
+    pub fn of_number(number: i64) -> Self {
+        [Self::NoSpace, Self::Corrupt]
+            .into_iter()
+            .find(|kind| kind.number() == number)
+            .unwrap_or(Self::Unnamed(number))
+    }
+
+    /// Returns the kind's number in etcd's messages.
+    pub fn number(self) -> i64 {
         match self {
-            Self::NoSpace => "NOSPACE",
-            Self::Corrupt => "CORRUPT",
+            Self::NoSpace => 1,
+            Self::Corrupt => 2,
+            Self::Unnamed(number) => number,
+        }
+    }
+
+    /// Returns the alarm's name in etcd's messages.
+    pub fn name(self) -> String {
+        match self {
+            Self::NoSpace => "NOSPACE".to_owned(),
+            Self::Corrupt => "CORRUPT".to_owned(),
+            Self::Unnamed(0) => "NONE".to_owned(),
+            Self::Unnamed(number) => number.to_string(),
         }
     }
 }

@@ -17,9 +17,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{
-    AlarmAction, AlarmKind, AuthOp, DeleteRangeRequest, Member, MigrationOp, PutRequest, TxnRequest, V2Op,
+    AlarmAction, AlarmKind, AuthOp, DeleteRangeRequest, Member, MigrationOp, Permission, PermissionKind,
+    PutRequest, TxnRequest, V2Op,
 };
 use crate::caller::Caller;
+use crate::etcd_release::EtcdOrigin;
 use crate::feature::Feature;
 use crate::types::{LeaseId, MemberId};
 
@@ -29,6 +31,11 @@ const FORMAT_BASE: u8 = 1;
 const FORMAT_CALLER: u8 = 2;
 /// The format with etcd's entry.
 const FORMAT_ETCD: u8 = 3;
+/// The tag of the protobuf field in which etcd's entry may begin with its [`EtcdOrigin`]: field 15, with four bytes. Release
+/// 0.2.0 skips the field, but would not recognize an ID with an origin.
+const ORIGIN_TAG: u8 = 15 << 3 | 5;
+/// The bits of a translated command's sequence number that do not hold its origin.
+const SEQ_KIND: u64 = u32::MAX as u64;
 /// The encoded variant number of [`Op::LeaseRevoke`].
 const LEASE_REVOKE: u8 = 5;
 /// The typical encoded size of a command, excluding keys and values.
@@ -61,7 +68,18 @@ impl CommandId {
 
     /// Returns the argument of [`CommandId::of_etcd`].
     pub fn etcd_request(self) -> Option<u64> {
-        (self == Self::of_etcd(self.boot)).then_some(self.boot)
+        (self.origin.is_none() && self.seq & SEQ_KIND == Self::of_etcd(0).seq).then_some(self.boot)
+    }
+
+    /// Adds the origin of the entry to a result of [`CommandId::of_etcd`].
+    #[must_use]
+    pub fn with_etcd_origin(self, origin: EtcdOrigin) -> Self {
+        Self { seq: self.seq & SEQ_KIND | u64::from(origin.bits()) << u32::BITS, ..self }
+    }
+
+    /// Returns the origin of the entry, if the command stands for an entry in etcd's format.
+    pub fn etcd_origin(self) -> Option<EtcdOrigin> {
+        self.etcd_request().and(u32::try_from(self.seq >> u32::BITS).ok()).map(EtcdOrigin::from_bits)
     }
 
     /// Returns the caller implied by this ID, for format 1 entries.
@@ -159,7 +177,15 @@ impl Command {
     /// Returns the features that the command requires. There are none if release 0.1.0 can apply it.
     pub fn features(&self) -> impl Iterator<Item = Feature> + use<> {
         let by_caller = matches!(self.caller, Caller::User(_)).then_some(Feature::Auth);
-        by_caller.into_iter().chain(self.op.feature())
+        let is_unnamed = matches!(
+            self.op,
+            Op::Alarm { alarm: AlarmKind::Unnamed(_), action: AlarmAction::Activate, .. }
+                | Op::Auth(AuthOp::RoleGrantPermission {
+                    permission: Permission { kind: PermissionKind::Unnamed(_), .. },
+                    ..
+                })
+        );
+        by_caller.into_iter().chain(self.op.feature()).chain(is_unnamed.then_some(Feature::UnnamedTypes))
     }
 
     /// Encodes the command in the oldest format that can represent it.
@@ -183,15 +209,22 @@ impl Command {
     /// Encodes the command together with the entry of etcd that it was translated from. A leader passes that entry on
     /// unchanged, because the command omits what only etcd needs.
     pub fn encode_with_etcd_entry(&self, entry: &[u8]) -> Bytes {
-        let mut out = encode(FORMAT_ETCD, self, 2 * entry.len());
+        let id = self.id.etcd_request().map_or(self.id, CommandId::of_etcd);
+        let mut out = encode(FORMAT_ETCD, &(id, &self.caller, &self.op), 2 * entry.len());
+        let start = out.len();
+        if let Some(origin) = self.id.etcd_origin().filter(|_| id != self.id) {
+            out.push(ORIGIN_TAG);
+            out.extend_from_slice(&origin.bits().to_le_bytes());
+        }
         out.extend_from_slice(entry);
-        out.extend_from_slice(&u32::try_from(entry.len()).expect("an entry fits in a message").to_be_bytes());
+        let len = u32::try_from(out.len() - start).expect("an entry fits in a message");
+        out.extend_from_slice(&len.to_be_bytes());
         out.into()
     }
 
     /// Returns the entry of etcd in an encoded command, if it has one.
     pub fn etcd_entry(bytes: &[u8]) -> Option<&[u8]> {
-        split_etcd_entry(bytes.strip_prefix(&[FORMAT_ETCD])?).map(|(_, entry)| entry)
+        split_etcd_entry(bytes.strip_prefix(&[FORMAT_ETCD])?).map(|(.., entry)| entry)
     }
 
     /// Decodes a command of any format.
@@ -207,7 +240,13 @@ impl Command {
             }
             FORMAT_CALLER => decode(body),
             FORMAT_ETCD => {
-                decode(split_etcd_entry(body).ok_or("the command's entry of etcd is truncated")?.0)
+                let (command, origin, _) =
+                    split_etcd_entry(body).ok_or("the command's entry of etcd is truncated")?;
+                let command: Self = decode(command)?;
+                Ok(Self {
+                    id: origin.map_or(command.id, |origin| command.id.with_etcd_origin(origin)),
+                    ..command
+                })
             }
             _ => Err(format!("command format {format}, this version reads up to {FORMAT_ETCD}")),
         }
@@ -245,9 +284,14 @@ fn encode(format: u8, body: &impl Serialize, values: usize) -> Vec<u8> {
     out
 }
 
-fn split_etcd_entry(body: &[u8]) -> Option<(&[u8], &[u8])> {
+/// Returns the command, the origin and the entry.
+fn split_etcd_entry(body: &[u8]) -> Option<(&[u8], Option<EtcdOrigin>, &[u8])> {
     let (both, length) = body.split_last_chunk()?;
-    both.split_at_checked(both.len().checked_sub(u32::from_be_bytes(*length) as usize)?)
+    let (command, entry) = both.split_at(both.len().checked_sub(u32::from_be_bytes(*length) as usize)?);
+    Some(match entry.strip_prefix(&[ORIGIN_TAG]).and_then(<[u8]>::split_first_chunk) {
+        Some((bits, entry)) => (command, Some(EtcdOrigin::from_bits(u32::from_le_bytes(*bits))), entry),
+        None => (command, None, entry),
+    })
 }
 
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {

@@ -25,11 +25,13 @@ pub enum Feature {
     Transition,
     /// No member of etcd is left or can join, and new entries have Cairn's format.
     Converted,
+    /// etcd has stored a permission or an alarm whose type has no name.
+    UnnamedTypes,
 }
 
 impl Feature {
     /// All features that this version supports.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Auth,
         Self::V2,
         Self::Migration,
@@ -37,6 +39,7 @@ impl Feature {
         Self::MigrationSwitch,
         Self::Transition,
         Self::Converted,
+        Self::UnnamedTypes,
     ];
 
     /// Returns the name that members announce and that the database records.
@@ -49,6 +52,7 @@ impl Feature {
             Self::MigrationSwitch => "migration-switch",
             Self::Transition => "transition",
             Self::Converted => "converted",
+            Self::UnnamedTypes => "unnamed-types",
         }
     }
 
@@ -77,7 +81,7 @@ mod tests {
         let all = BTreeSet::from(Feature::ALL);
         assert_eq!(
             Feature::announce(&all),
-            "auth,v2,migration,revision-bump,migration-switch,transition,converted"
+            "auth,v2,migration,revision-bump,migration-switch,transition,converted,unnamed-types"
         );
         assert_eq!(Feature::announced(&Feature::announce(&all)), all);
         assert_eq!(Feature::announced("later, v2"), BTreeSet::from([Feature::V2]));

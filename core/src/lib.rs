@@ -44,6 +44,7 @@ pub mod command;
 mod decode;
 pub mod disk;
 pub mod error;
+pub mod etcd_release;
 pub mod feature;
 pub mod go;
 pub mod lease;

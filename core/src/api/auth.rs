@@ -27,17 +27,37 @@ pub enum PermissionKind {
     Read,
     Write,
     ReadWrite,
+    /// etcd stores any other number too. It grants nothing, and needs [`crate::feature::Feature::UnnamedTypes`].
+    Unnamed(i64),
 }
 
 impl PermissionKind {
+    /// Returns the kind for a number in etcd's messages.
+    pub fn of_number(number: i64) -> Self {
+        [Self::Read, Self::Write, Self::ReadWrite]
+            .into_iter()
+            .find(|kind| kind.number() == number)
+            .unwrap_or(Self::Unnamed(number))
+    }
+
+    /// Returns the kind's number in etcd's messages.
+    pub fn number(self) -> i64 {
+        match self {
+            Self::Read => 0,
+            Self::Write => 1,
+            Self::ReadWrite => 2,
+            Self::Unnamed(number) => number,
+        }
+    }
+
     /// Returns whether this kind allows reading.
     pub fn reads(self) -> bool {
-        self != Self::Write
+        matches!(self, Self::Read | Self::ReadWrite)
     }
 
     /// Returns whether this kind allows writing.
     pub fn writes(self) -> bool {
-        self != Self::Read
+        matches!(self, Self::Write | Self::ReadWrite)
     }
 }
 
@@ -64,8 +84,15 @@ pub struct User {
 /// A role.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Role {
-    /// Sorted by key, with no duplicate ranges.
+    /// Sorted by key. Only etcd adds a range twice.
     pub permissions: Vec<Permission>,
+}
+
+impl Role {
+    /// Returns whether a permission has an unnamed kind.
+    pub fn has_unnamed_kind(&self) -> bool {
+        self.permissions.iter().any(|permission| matches!(permission.kind, PermissionKind::Unnamed(_)))
+    }
 }
 
 /// A change to the users and roles.

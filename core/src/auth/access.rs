@@ -57,6 +57,10 @@ pub(super) struct Grants {
 }
 
 impl Grants {
+    pub(super) fn allows(&self, need: &Need, attached: &dyn Attached) -> Result<bool, Fatal> {
+        Access(Some(self)).allows(need, attached)
+    }
+
     pub(super) fn of<'a>(permissions: impl Iterator<Item = &'a Permission> + Clone) -> Self {
         let reads = permissions.clone().filter(|permission| permission.kind.reads());
         let writes = permissions.filter(|permission| permission.kind.writes());

@@ -11,6 +11,7 @@
 //! - While authentication is enabled, the user `root` exists and has the role `root`.
 
 pub mod access;
+mod etcd;
 pub mod keys;
 mod rows;
 
@@ -164,6 +165,10 @@ impl Auth {
         let user = self.users.get_mut(name).ok_or(Error::UserNotFound)?;
         // As in etcd, a user without a password does not gain one.
         if let Some(current) = &mut user.password {
+            // etcd has logged a hash that it cannot decode.
+            if password.0 == crate::bolt::text::IMPOSSIBLE {
+                return Err(Error::AuthFailed);
+            }
             current.clone_from(password);
         }
         user.since = self.revision + 1;
@@ -216,7 +221,7 @@ impl Auth {
 
     fn grant_permission(&mut self, role: &str, permission: &Permission) -> Result<Vec<AuthRow>, Error> {
         let range = &permission.range;
-        if range.start().is_empty() || range.is_empty() {
+        if etcd::is_degenerate(range) {
             return Err(Error::InvalidAuthManagement);
         }
         let permissions = &mut self.roles.get_mut(role).ok_or(Error::RoleNotFound)?.permissions;

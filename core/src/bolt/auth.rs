@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::message::{Field, fields, put_bytes, put_int};
+use super::text::{bytes as raw, text};
 use crate::api::{Permission, PermissionKind, Secret};
 use crate::auth::{Role, User};
 use crate::types::KeyRange;
@@ -15,11 +16,11 @@ pub const ENABLED: &[u8] = b"authEnabled";
 /// Encodes a value of the `authUsers` bucket.
 pub fn encode_user(name: &str, user: &User) -> Vec<u8> {
     let mut out = Vec::new();
-    put_bytes(&mut out, 1, name.as_bytes());
+    put_bytes(&mut out, 1, &raw(name));
     if let Some(password) = &user.password {
-        put_bytes(&mut out, 2, password.0.as_bytes());
+        put_bytes(&mut out, 2, &raw(&password.0));
     }
-    user.roles.iter().for_each(|role| put_bytes(&mut out, 3, role.as_bytes()));
+    user.roles.iter().for_each(|role| put_bytes(&mut out, 3, &raw(role)));
     let mut options = Vec::new();
     put_int(&mut options, 1, i64::from(user.password.is_none()));
     put_bytes(&mut out, 4, &options);
@@ -29,7 +30,7 @@ pub fn encode_user(name: &str, user: &User) -> Vec<u8> {
 /// Encodes a value of the `authRoles` bucket.
 pub fn encode_role(name: &str, role: &Role) -> Vec<u8> {
     let mut out = Vec::new();
-    put_bytes(&mut out, 1, name.as_bytes());
+    put_bytes(&mut out, 1, &raw(name));
     for permission in &role.permissions {
         let end: &[u8] = match &permission.range {
             KeyRange::Single(_) => &[],
@@ -37,7 +38,7 @@ pub fn encode_role(name: &str, role: &Role) -> Vec<u8> {
             KeyRange::From(_) => &[0],
         };
         let mut row = Vec::new();
-        put_int(&mut row, 1, permission.kind as i64);
+        put_int(&mut row, 1, permission.kind.number());
         put_bytes(&mut row, 2, permission.range.start());
         put_bytes(&mut row, 3, end);
         put_bytes(&mut out, 2, &row);
@@ -51,18 +52,18 @@ pub fn encode_role(name: &str, role: &Role) -> Vec<u8> {
 /// # Errors
 /// The bytes are not a valid user message.
 pub fn decode_user(bytes: &[u8], since: u64) -> Result<(String, User), String> {
-    let (mut name, mut password, mut roles, mut no_password) = (Vec::new(), Vec::new(), Vec::new(), false);
+    let (mut name, mut password, mut roles, mut no_password) =
+        (String::new(), String::new(), BTreeSet::new(), false);
     fields(bytes, |field, value| match (field, value) {
-        (1, Field::Bytes(text)) => name = text.to_vec(),
-        (2, Field::Bytes(text)) => password = text.to_vec(),
-        (3, Field::Bytes(text)) => roles.push(text.to_vec()),
+        (1, Field::Bytes(bytes)) => name = text(bytes),
+        (2, Field::Bytes(bytes)) => password = text(bytes),
+        (3, Field::Bytes(bytes)) => drop(roles.insert(text(bytes))),
         // The options message has a single field, `no_password`.
         (4, Field::Bytes(options)) => no_password = matches!(options, [0x08, 1, ..]),
         _ => {}
     })?;
-    let password = Some(text(password)?).filter(|_| !no_password).map(Secret);
-    let roles = roles.into_iter().map(text).collect::<Result<BTreeSet<_>, _>>()?;
-    Ok((text(name)?, User { password, roles, since }))
+    let password = Some(password).filter(|_| !no_password).map(Secret);
+    Ok((name, User { password, roles, since }))
 }
 
 /// Decodes the output of [`encode_role`] into the name and the role.
@@ -70,35 +71,26 @@ pub fn decode_user(bytes: &[u8], since: u64) -> Result<(String, User), String> {
 /// # Errors
 /// The bytes are not a valid role message.
 pub fn decode_role(bytes: &[u8]) -> Result<(String, Role), String> {
-    let (mut name, mut rows) = (Vec::new(), Vec::new());
+    let (mut name, mut rows) = (String::new(), Vec::new());
     fields(bytes, |field, value| match (field, value) {
-        (1, Field::Bytes(text)) => name = text.to_vec(),
+        (1, Field::Bytes(bytes)) => name = text(bytes),
         (2, Field::Bytes(permission)) => rows.push(permission),
         _ => {}
     })?;
-    let permissions = rows.into_iter().map(decode_permission).collect::<Result<_, _>>()?;
-    Ok((text(name)?, Role { permissions }))
+    let permissions = rows.into_iter().map(decode_permission).collect();
+    Ok((name, Role { permissions }))
 }
 
-fn decode_permission(bytes: &[u8]) -> Result<Permission, String> {
+fn decode_permission(bytes: &[u8]) -> Permission {
     let (mut kind, mut key, mut end) = (0, Bytes::new(), Bytes::new());
-    fields(bytes, |field, value| match (field, value) {
+    // etcd stores the client's message. Its unknown fields come last, and may have any form.
+    let _ = fields(bytes, |field, value| match (field, value) {
         (1, Field::Int(number)) => kind = number,
         (2, Field::Bytes(text)) => key = Bytes::copy_from_slice(text),
         (3, Field::Bytes(text)) => end = Bytes::copy_from_slice(text),
         _ => {}
-    })?;
-    let kind = match kind {
-        0 => PermissionKind::Read,
-        1 => PermissionKind::Write,
-        2 => PermissionKind::ReadWrite,
-        other => return Err(format!("unknown permission kind {other}")),
-    };
-    Ok(Permission { kind, range: KeyRange::new(key, end) })
-}
-
-fn text(bytes: Vec<u8>) -> Result<String, String> {
-    String::from_utf8(bytes).map_err(|error| format!("a name is not UTF-8: {error}"))
+    });
+    Permission { kind: PermissionKind::of_number(kind), range: KeyRange::new(key, end) }
 }
 
 #[cfg(test)]
@@ -107,7 +99,7 @@ mod tests {
 
     #[test]
     fn users_and_roles_round_trip() {
-        for password in [None, Some(Secret(String::new())), Some(Secret("$2a$10$hash".to_owned()))] {
+        for password in [None, Some(Secret(String::new())), Some(Secret(text(b"$2a$10$\xffhash")))] {
             let user = User { password, roles: BTreeSet::from(["a".to_owned(), "b".to_owned()]), since: 5 };
             assert_eq!(decode_user(&encode_user("ann", &user), 5), Ok(("ann".to_owned(), user)));
         }
@@ -116,9 +108,9 @@ mod tests {
             Permission { kind: PermissionKind::Read, range: range(b"a", b"") },
             Permission { kind: PermissionKind::Write, range: range(b"b", b"c") },
             Permission { kind: PermissionKind::ReadWrite, range: range(b"d", b"\0") },
+            Permission { kind: PermissionKind::Unnamed(-7), range: range(b"e", b"") },
         ];
         let role = Role { permissions };
         assert_eq!(decode_role(&encode_role("r", &role)), Ok(("r".to_owned(), role)));
-        assert!(decode_role(b"\x12\x02\x08\x07").is_err(), "an unknown kind of permission");
     }
 }

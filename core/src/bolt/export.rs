@@ -92,10 +92,10 @@ impl Snapshot {
             put("auth", auth_rows::ENABLED, &[u8::from(auth.is_enabled())]);
         }
         for (name, user) in auth.users() {
-            put("authUsers", name.as_bytes(), &auth_rows::encode_user(name, user));
+            put("authUsers", &super::text::bytes(name), &auth_rows::encode_user(name, user));
         }
         for (name, role) in auth.roles() {
-            put("authRoles", name.as_bytes(), &auth_rows::encode_role(name, role));
+            put("authRoles", &super::text::bytes(name), &auth_rows::encode_role(name, role));
         }
         for alarm in decode_alarms(&alarms)? {
             put("alarm", &rows::alarm_key(alarm.member_id, alarm.alarm), &[]);

@@ -17,6 +17,7 @@ pub mod export;
 pub mod message;
 pub mod read;
 pub mod rows;
+pub mod text;
 pub mod v2;
 pub mod write;
 

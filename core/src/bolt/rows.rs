@@ -166,14 +166,14 @@ pub fn decode_lease(bytes: &[u8]) -> Result<LeaseRow, String> {
 pub fn alarm_key(member: MemberId, alarm: AlarmKind) -> Vec<u8> {
     let mut out = Vec::new();
     put_int(&mut out, 1, member.0.cast_signed());
-    put_int(&mut out, 2, if alarm == AlarmKind::NoSpace { 1 } else { 2 });
+    put_int(&mut out, 2, alarm.number());
     out
 }
 
 /// Decodes the output of [`alarm_key`].
 ///
 /// # Errors
-/// The bytes are not a valid protobuf message, or the alarm type is unknown.
+/// The bytes are not a valid protobuf message.
 pub fn parse_alarm_key(key: &[u8]) -> Result<(MemberId, AlarmKind), String> {
     let (mut member, mut alarm) = (0, 0);
     fields(key, |field, value| match (field, value) {
@@ -181,11 +181,7 @@ pub fn parse_alarm_key(key: &[u8]) -> Result<(MemberId, AlarmKind), String> {
         (2, Field::Int(n)) => alarm = n,
         _ => {}
     })?;
-    match alarm {
-        1 => Ok((MemberId(member), AlarmKind::NoSpace)),
-        2 => Ok((MemberId(member), AlarmKind::Corrupt)),
-        other => Err(format!("unknown alarm {other}")),
-    }
+    Ok((MemberId(member), AlarmKind::of_number(alarm)))
 }
 
 /// Encodes a key of the `members` and `members_removed` buckets: lower-case hexadecimal without leading

@@ -279,7 +279,7 @@ fn keys_of_rows_round_trip() {
             Ok((MemberId(u64::MAX - 5), alarm))
         );
     }
-    assert!(rows::parse_alarm_key(b"").is_err());
+    assert!(rows::parse_alarm_key(b"\x08").is_err());
 }
 
 #[test]

@@ -211,7 +211,7 @@ impl Replicated {
     }
 }
 
-fn identity(caller: &Caller) -> Option<Identity<'_>> {
+pub(super) fn identity(caller: &Caller) -> Option<Identity<'_>> {
     match caller {
         Caller::User(user) => Some((&user.name, user.auth_revision)),
         Caller::Anonymous | Caller::Internal => None,

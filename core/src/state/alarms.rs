@@ -40,21 +40,28 @@ impl Alarms {
         if self.0.is_empty() {
             return None;
         }
-        let active = |kind| self.0.iter().any(|alarm| alarm.alarm == kind);
-        let writes = op.stores_data();
+        op.refusal(op.stores_data(), |kind| self.is_active(kind))
+    }
+
+    pub(super) fn is_active(&self, kind: AlarmKind) -> bool {
+        self.0.iter().any(|alarm| alarm.alarm == kind)
+    }
+}
+
+impl Op {
+    /// Returns the error if one of the `active` alarms rejects the command.
+    pub(super) fn refusal(&self, stores_data: bool, active: impl Fn(AlarmKind) -> bool) -> Option<Error> {
         let uses_v3_store =
-            matches!(op, Op::Txn(_) | Op::DeleteRange(_) | Op::Compact { .. } | Op::LeaseRevoke { .. });
-        if (writes || uses_v3_store) && active(AlarmKind::Corrupt) {
+            matches!(self, Op::Txn(_) | Op::DeleteRange(_) | Op::Compact { .. } | Op::LeaseRevoke { .. });
+        if (stores_data || uses_v3_store) && active(AlarmKind::Corrupt) {
             Some(Error::Corrupt)
-        } else if writes && active(AlarmKind::NoSpace) {
+        } else if stores_data && active(AlarmKind::NoSpace) {
             Some(Error::NoSpace)
         } else {
             None
         }
     }
-}
 
-impl Op {
     /// Returns whether the command may add data, so that NOSPACE refuses it.
     pub(crate) fn stores_data(&self) -> bool {
         match self {
@@ -79,10 +86,11 @@ impl Op {
 /// Returns the key of an active alarm's row in [`Table::Alarms`]. The row's value is empty.
 pub fn alarm_key(alarm: AlarmMember) -> Bytes {
     let mut key = alarm.member_id.0.to_be_bytes().to_vec();
-    key.push(match alarm.alarm {
-        AlarmKind::NoSpace => 1,
-        AlarmKind::Corrupt => 2,
-    });
+    match alarm.alarm {
+        AlarmKind::NoSpace => key.push(1),
+        AlarmKind::Corrupt => key.push(2),
+        AlarmKind::Unnamed(number) => key.extend([3].into_iter().chain(number.to_be_bytes())),
+    }
     key.into()
 }
 
@@ -97,6 +105,7 @@ pub fn decode_alarms(rows: &[(Bytes, Bytes)]) -> Result<BTreeSet<AlarmMember>, F
             let alarm = match key.get(8) {
                 Some(1) => Some(AlarmKind::NoSpace),
                 Some(2) => Some(AlarmKind::Corrupt),
+                Some(3) => key[9..].try_into().ok().map(i64::from_be_bytes).map(AlarmKind::Unnamed),
                 _ => None,
             };
             match (member_id, alarm) {

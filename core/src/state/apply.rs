@@ -8,6 +8,7 @@ use crate::backend::Table;
 use crate::caller::Caller;
 use crate::command::{Command, CommandId, MemberChange, Op};
 use crate::error::{Error, Fatal};
+use crate::etcd_release::EtcdRelease;
 use crate::feature::Feature;
 use crate::lease::Lease;
 use crate::mvcc::{Change, Outcome};
@@ -128,15 +129,15 @@ impl Replicated {
             self.use_feature(feature, &mut effects)?;
         }
         let Command { id, caller, mut op } = command;
-        let has_etcd_entry = id.etcd_request().is_some();
-        let permitted = if has_etcd_entry {
-            self.permits_as_etcd(&caller, &mut op)
-        } else {
-            self.permits_op(&caller, &op)
+        let origin = id.etcd_origin();
+        let permitted = match origin {
+            Some(origin) => self.permits_as_etcd(origin, &caller, &mut op),
+            None => self.permits_op(&caller, &op),
         };
-        let refusal = permitted?.err().or_else(|| self.refuses_op(&op)).or_else(|| self.alarms.refuse(&op));
+        let alarm = || if origin.is_some() { self.alarm_as_etcd(&op) } else { self.alarms.refuse(&op) };
+        let refusal = permitted?.err().or_else(|| self.refuses_op(&op)).or_else(alarm);
         if let Some(refusal) = refusal
-            && !((id == CommandId::ETCD || has_etcd_entry) && self.etcd_accepts(&op)?)
+            && !(id == CommandId::ETCD && self.etcd_accepts(&op)?)
         {
             self.applied = at;
             let (changes, events) = Default::default();
@@ -149,7 +150,7 @@ impl Replicated {
         let mut events = Vec::new();
         let outcome = if id == CommandId::ETCD {
             self.apply_translated(op, now, &mut events, &mut effects)
-        } else if has_etcd_entry {
+        } else if origin.is_some() {
             self.apply_as_etcd(op, now, &mut events, &mut effects)
         } else {
             self.apply_op(op, now, &mut events, &mut effects)
@@ -230,7 +231,7 @@ impl Replicated {
             Op::ClusterVersion(version) => self.apply_cluster_version(version, effects),
             // `apply` has already enabled the feature.
             Op::EnableFeature(_) => Ok(ResponseBody::Done),
-            Op::Auth(op) => self.apply_auth(&op, self.applied.index, effects),
+            Op::Auth(op) => self.apply_auth(&op, self.applied.index, None, effects),
             Op::V2(op) => Ok(self.apply_v2(&op, events)?),
             Op::Migrate(op) => self.apply_migration(op, now, effects)?,
         };
@@ -264,14 +265,18 @@ impl Replicated {
         Ok(body)
     }
 
-    /// A new token ends in `index`.
+    /// A new token ends in `index`. `release` selects the rules of etcd.
     pub(super) fn apply_auth(
         &mut self,
         op: &AuthOp,
         index: Index,
+        release: Option<EtcdRelease>,
         effects: &mut Vec<Effect>,
     ) -> Result<ResponseBody, Error> {
-        let rows = self.auth.apply(op)?;
+        let rows = match release {
+            Some(release) => self.auth.apply_as_etcd(op, release)?,
+            None => self.auth.apply(op)?,
+        };
         let changed = !rows.is_empty();
         self.write(rows.into_iter().map(|(key, value)| (Table::Auth, key, value)));
         match op {

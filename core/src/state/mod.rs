@@ -28,6 +28,7 @@
 mod access;
 mod alarms;
 mod apply;
+mod etcd_rules;
 mod large;
 mod maintenance;
 mod migration;
@@ -60,16 +61,18 @@ use crate::wal::LogStart;
 pub use access::AuthUpdate;
 pub use alarms::{alarm_key, decode_alarms};
 pub use apply::{Applied, Changes, Effect, Step};
+pub(crate) use etcd_rules::is_historic_read;
 pub use large::{LargeCommand, LargeCommandDone};
 pub use position::{
     Voters, applied_position, bootstrap_batch, cluster_batch, stored_cluster, stored_position,
 };
+pub(crate) use transition::META_ETCD_VERSION;
 pub use transition::transition_rows;
-pub(crate) use transition::{META_ETCD_VERSION, is_historic_read};
 pub use translated::Replay;
 pub use version::{downgrade_command, parse_version};
 
 use alarms::Alarms;
+use etcd_rules::EtcdRules;
 use migration::Migration;
 use switch::SwitchState;
 
@@ -106,6 +109,7 @@ pub struct Replicated {
     downgrade: Option<String>,
     /// The version of etcd's cluster in a transition.
     etcd_version: Option<String>,
+    etcd_rules: EtcdRules,
     auth: Auth,
     v2: V2Store,
     migration: Option<Migration>,
@@ -133,6 +137,7 @@ impl Replicated {
             features: version::load_features(&store)?,
             downgrade: version::load_downgrade(&store, applied.index)?,
             etcd_version: transition::load_etcd_version(&store)?,
+            etcd_rules: EtcdRules::load(&store)?,
             v2: V2Store::load(&store)?,
             migration: Migration::load(&store)?,
             switch: SwitchState::load(&store)?,

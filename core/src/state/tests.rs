@@ -1,5 +1,6 @@
 //! Commands applied without Raft, clients or timers.
 
+mod etcd;
 mod migration;
 
 use std::collections::BTreeSet;

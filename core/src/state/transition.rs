@@ -1,4 +1,4 @@
-//! The rules by which etcd applies the entries of a transition, and the version of etcd's cluster.
+//! The side effects that etcd gives the entries of a transition, and the version of etcd's cluster.
 //!
 //! The rules follow from a command's ID ([`CommandId::of_etcd`]), so they also hold for an entry that commits after the
 //! transition.
@@ -11,11 +11,10 @@
 use bytes::Bytes;
 
 use super::{AuthUpdate, Effect, Replicated, parse_version};
-use crate::api::{AuthOp, RequestOp, ResponseBody, TxnRequest};
+use crate::api::{AuthOp, ResponseBody};
 use crate::backend::{RowChange, Table};
-use crate::caller::Caller;
 use crate::command::Op;
-use crate::error::{Error, Fatal};
+use crate::error::Fatal;
 use crate::feature::Feature;
 use crate::mvcc::{Outcome, Store};
 use crate::time::Time;
@@ -40,16 +39,6 @@ pub(super) fn load_etcd_version(store: &Store) -> Result<Option<String>, Fatal> 
     Ok(store.get(Table::Meta, META_ETCD_VERSION)?.map(|row| String::from_utf8_lossy(&row).into_owned()))
 }
 
-/// Returns whether an operation of a transaction is a read that a compaction can make fail.
-pub(crate) fn is_historic_read(op: &RequestOp) -> bool {
-    matches!(op, RequestOp::Range(range) if range.revision != 0)
-}
-
-fn remove_ops(txn: &mut TxnRequest, is_removed: fn(&RequestOp) -> bool) {
-    txn.success.retain(|op| !is_removed(op));
-    txn.failure.retain(|op| !is_removed(op));
-}
-
 impl Replicated {
     /// Returns whether members of etcd may belong to the cluster.
     pub fn is_in_transition(&self) -> bool {
@@ -70,25 +59,6 @@ impl Replicated {
         self.etcd_minor() < 7
     }
 
-    /// Authorizes a command as etcd does, and removes the reads that must not make it fail.
-    pub(super) fn permits_as_etcd(&self, caller: &Caller, op: &mut Op) -> Result<Result<(), Error>, Fatal> {
-        match (&mut *op, caller) {
-            // An administrator may revoke a lease with an outdated auth revision. Leases also expire that way.
-            (Op::LeaseRevoke { .. }, Caller::User(user))
-                if self.auth.check_root(Some((&user.name, u64::MAX))).is_ok() =>
-            {
-                Ok(Ok(()))
-            }
-            (Op::Txn(txn), _) if self.etcd_skips_reads() => {
-                remove_ops(txn, is_historic_read);
-                let mut writes = txn.clone();
-                remove_ops(&mut writes, |op| matches!(op, RequestOp::Range(_)));
-                self.permits_op(caller, &Op::Txn(writes))
-            }
-            _ => self.permits_op(caller, op),
-        }
-    }
-
     pub(super) fn apply_as_etcd(
         &mut self,
         op: Op,
@@ -104,16 +74,17 @@ impl Replicated {
             }
             // Since 3.5, a token ends in the index of the preceding entry.
             Op::Auth(op @ AuthOp::IssueToken { .. }) => {
-                self.apply_auth(&op, self.applied.index - u64::from(self.etcd_minor() >= 5), effects)
+                self.apply_auth(&op, self.applied.index - u64::from(self.etcd_minor() >= 5), None, effects)
             }
             Op::Auth(op) => {
                 let previous = self.auth.revision();
-                self.apply_auth(&op, self.applied.index, effects).inspect(|_| {
+                self.apply_auth(&op, self.applied.index, self.etcd_rules.release(), effects).inspect(|_| {
                     let rows = self.auth.revoke_tokens();
                     self.write(rows.into_iter().map(|(key, value)| (Table::Auth, key, value)));
                     effects.push(Effect::Auth(AuthUpdate::Renewed { previous }));
                 })
             }
+            Op::Alarm { .. } => return self.apply_alarm_as_etcd(op, now, effects),
             op => return self.apply_op(op, now, events, effects),
         };
         Ok(Outcome { result, changes: Vec::new() })

@@ -82,7 +82,7 @@ async fn download(transport: &Transport, mut body: BodyDataStream) -> Result<Sna
     let announced = message.snapshot.clone().filter(|_| is_snapshot);
     let announced = announced.ok_or_else(|| broken(&"the message is not a snapshot for this member"))?;
     let from = message.from;
-    let header = message.into_inputs(&*transport.events, 0).pop().unwrap_or_default();
+    let header = message.into_inputs(&*transport.events, None, 0).pop().unwrap_or_default();
 
     let mut file = tokio::fs::File::from_std(transport.events.snapshot_file().map_err(Failure::Local)?);
     let failed = |error: std::io::Error| Failure::Local(format!("cannot store the database: {error}"));

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use cairn_core::caller::Caller;
 use cairn_core::command::{Command, CommandId, MemberChange, Op};
 use cairn_core::error::Error;
+use cairn_core::etcd_release::EtcdRelease;
 use cairn_core::types::{Index, Term};
 use cairn_core::wal::{EntryKind, LogEntry};
 use cairn_net::convert::{etcd_log, etcd_proposal};
@@ -55,7 +56,7 @@ pub fn encode_command(
     };
     let entry = Entry { kind, data: data.into(), ..Entry::default() };
     // The entry has no plain password to hash.
-    entry.command(0).map(|command| entry.with(&command).data).map_err(|(_, why)| Error::Other(why))
+    entry.command(None, 0).map(|command| entry.with(&command).data).map_err(|(_, why)| Error::Other(why))
 }
 
 /// Returns the command for an entry that changes nothing.
@@ -73,10 +74,14 @@ impl Entry {
         }
     }
 
-    /// Translates the entry. etcd 3.4's plain passwords are hashed with `bcrypt_cost`.
-    pub(crate) fn command(&self, bcrypt_cost: u32) -> Result<Command, Unsupported> {
+    /// Translates the entry, which a member with this `release` of etcd has sent. etcd 3.4's plain passwords are hashed with `bcrypt_cost`.
+    pub(crate) fn command(
+        &self,
+        release: Option<EtcdRelease>,
+        bcrypt_cost: u32,
+    ) -> Result<Command, Unsupported> {
         let command = match self.kind {
-            NORMAL => etcd_log::request_in_transition(&self.data, bcrypt_cost),
+            NORMAL => etcd_log::request_in_transition(&self.data, release, bcrypt_cost),
             CONF_CHANGE => etcd_log::conf_change_in_transition(&self.data).map(Some),
             kind => Err(format!("etcd 3.7 writes no entry of type {kind}")),
         };
@@ -87,11 +92,15 @@ impl Entry {
     }
 
     /// Translates a proposal. A downgrade changes nothing in Cairn's state, but would make Cairn's members stop.
-    pub(crate) fn proposed_command(&self, bcrypt_cost: u32) -> Result<Command, Unsupported> {
+    pub(crate) fn proposed_command(
+        &self,
+        release: Option<EtcdRelease>,
+        bcrypt_cost: u32,
+    ) -> Result<Command, Unsupported> {
         if Downgrade::decode(self.data.clone()).is_ok_and(|request| request.info.is_some()) {
             return Err(("Cairn does not support a downgrade of etcd", "a downgrade".to_owned()));
         }
-        self.command(bcrypt_cost)
+        self.command(release, bcrypt_cost)
     }
 
     /// Returns the node's entry at this position.

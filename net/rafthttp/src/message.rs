@@ -3,6 +3,7 @@
 //! The two Raft libraries agree on the message types and on fields 1 to 12. Later fields differ, and are never copied.
 
 use bytes::Bytes;
+use cairn_core::etcd_release::EtcdRelease;
 use cairn_core::node::{EtcdMessage, RaftMessage, SnapshotPosition};
 use cairn_core::state::Voters;
 use cairn_core::types::{Index, MemberId, Term};
@@ -141,7 +142,12 @@ impl Message {
     }
 
     /// Translates a message for the node, and reports the entries of an append.
-    pub(crate) fn into_inputs(self, events: &dyn Events, bcrypt_cost: u32) -> Vec<Bytes> {
+    pub(crate) fn into_inputs(
+        self,
+        events: &dyn Events,
+        release: Option<EtcdRelease>,
+        bcrypt_cost: u32,
+    ) -> Vec<Bytes> {
         let Self {
             kind,
             to,
@@ -162,11 +168,11 @@ impl Message {
             READ_INDEX_REPLY => {
                 entries.map(|entry| EtcdMessage::ReadIndexReply(entry.data, Index(index))).collect()
             }
-            PROPOSE => entries.filter_map(|entry| proposal(&entry, bcrypt_cost)).collect(),
+            PROPOSE => entries.filter_map(|entry| proposal(&entry, release, bcrypt_cost)).collect(),
             _ => {
                 let entries = entries.filter(|_| kind == APPEND).map(|entry| {
                     // A voter must store every entry, or the cluster would lose its quorum.
-                    let command = entry.command(bcrypt_cost).unwrap_or_else(|(reason, why)| {
+                    let command = entry.command(release, bcrypt_cost).unwrap_or_else(|(reason, why)| {
                         events.cannot_follow(reason, format!("entry {}: {why}", entry.index));
                         no_change()
                     });
@@ -195,11 +201,11 @@ impl Message {
 }
 
 /// Drops a proposal that Cairn could not apply. Its client gets a timeout.
-fn proposal(entry: &Entry, bcrypt_cost: u32) -> Option<EtcdMessage> {
+fn proposal(entry: &Entry, release: Option<EtcdRelease>, bcrypt_cost: u32) -> Option<EtcdMessage> {
     let dropped =
         |(reason, detail)| tracing::warn!(reason, detail, "dropped a proposal from a member of etcd");
     entry
-        .proposed_command(bcrypt_cost)
+        .proposed_command(release, bcrypt_cost)
         .map_err(dropped)
         .ok()
         .map(|command| EtcdMessage::Propose(entry.with(&command).data))

@@ -20,7 +20,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 
 use crate::transport::{
     FROM_CAIRN, MESSAGE_PATH, Mode, RAFT_TO, RUNS_CAIRN, SERVER_FROM, SERVER_VERSION, StreamKind, Transport,
-    hex,
+    hex, release_in,
 };
 use crate::{calls, download, upload};
 
@@ -86,9 +86,9 @@ async fn check_sender(State(transport): State<Transport>, request: Request, next
     response
 }
 
-async fn message(State(transport): State<Transport>, body: Body) -> Response {
+async fn message(State(transport): State<Transport>, headers: HeaderMap, body: Body) -> Response {
     let body = to_bytes(body, MESSAGE_BYTES_MAX).await.map_err(|error| error.to_string());
-    match body.and_then(|body| transport.receive(vec![body])) {
+    match body.and_then(|body| transport.receive(vec![body], release_in(&headers))) {
         Ok(()) => StatusCode::NO_CONTENT.into_response(),
         Err(why) => error(StatusCode::BAD_REQUEST, &why),
     }

@@ -17,6 +17,7 @@ use cairn_client::dial::Dialer;
 use cairn_client::peers::CLUSTER_ID;
 use cairn_core::api::Request;
 use cairn_core::command::CommandId;
+use cairn_core::etcd_release::EtcdRelease;
 use cairn_core::mvcc::StoreView;
 use cairn_core::node::EtcdMessage;
 use cairn_core::types::MemberId;
@@ -99,6 +100,11 @@ struct State {
     writers: BTreeMap<(MemberId, StreamKind), mpsc::Sender<Bytes>>,
     /// The calls in progress, which the node repeats while it waits.
     calls: BTreeSet<(MemberId, CommandId)>,
+}
+
+/// Returns the release of the member of etcd that has sent these headers.
+pub(crate) fn release_in(headers: &HeaderMap) -> Option<EtcdRelease> {
+    EtcdRelease::parse(headers.get(SERVER_VERSION)?.to_str().ok()?)
 }
 
 struct Peer {
@@ -291,16 +297,17 @@ impl Transport {
     }
 
     /// Translates encoded messages, and passes them to the node. A follower of etcd also passes on the requests of others.
-    pub(crate) fn receive(&self, encoded: Vec<Bytes>) -> Result<(), String> {
+    pub(crate) fn receive(&self, encoded: Vec<Bytes>, release: Option<EtcdRelease>) -> Result<(), String> {
         let mut inputs = BTreeMap::<MemberId, Vec<Bytes>>::new();
         for message in encoded {
             let message = Message::decode(message).map_err(|error| error.to_string())?;
             // This also skips the heartbeats of the stream itself.
             if MemberId(message.to) == self.options.ids.member_id {
-                inputs
-                    .entry(MemberId(message.from))
-                    .or_default()
-                    .extend(message.into_inputs(&*self.events, self.options.bcrypt_cost));
+                inputs.entry(MemberId(message.from)).or_default().extend(message.into_inputs(
+                    &*self.events,
+                    release,
+                    self.options.bcrypt_cost,
+                ));
             }
         }
         inputs
@@ -366,10 +373,13 @@ impl Transport {
             }
             _ => return Err(format!("the peer responded with status {}", reply.status())),
         };
-        let mut frames = Frames::default();
+        let (mut frames, release) = (Frames::default(), release_in(reply.headers()));
         loop {
             frames.push(&limited(reply.part()).await?.ok_or("the peer closed the stream")?);
-            self.receive(std::iter::from_fn(|| frames.pop().transpose()).collect::<Result<_, _>>()?)?;
+            self.receive(
+                std::iter::from_fn(|| frames.pop().transpose()).collect::<Result<_, _>>()?,
+                release,
+            )?;
         }
     }
 }

@@ -19,15 +19,10 @@ pub(crate) fn permission(wire: authpb::Permission) -> Result<Permission, Error> 
 
 /// Converts a permission to its protobuf message.
 pub(crate) fn wire_permission(permission: Permission) -> authpb::Permission {
-    let kind = match permission.kind {
-        PermissionKind::Read => Type::Read,
-        PermissionKind::Write => Type::Write,
-        PermissionKind::ReadWrite => Type::Readwrite,
-    };
     let (key, range_end) = match permission.range {
         KeyRange::Single(key) => (key, Default::default()),
         KeyRange::HalfOpen(key, end) => (key, end),
         KeyRange::From(key) => (key, vec![0].into()),
     };
-    authpb::Permission { perm_type: kind.into(), key, range_end }
+    authpb::Permission { perm_type: permission.kind.number().try_into().unwrap_or(-1), key, range_end }
 }

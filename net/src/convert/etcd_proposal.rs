@@ -5,8 +5,9 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use cairn_client::proto::{authpb, etcdserverpb as pb};
-use cairn_core::api::{AlarmRequest, AuthOp, Member, Permission, Secret};
+use cairn_core::api::{AlarmRequest, AuthOp, Member, Permission, RequestOp, Secret, TxnRequest};
 use cairn_core::auth::ROOT;
 use cairn_core::bolt::rows::encode_member;
 use cairn_core::caller::Caller;
@@ -16,6 +17,7 @@ use cairn_core::node::unsupported_in_transition as unsupported;
 use prost::Message as _;
 use serde_json::json;
 
+use super::etcd_log::OWN_V2_TIME;
 use super::wire_permission;
 use pb::conf_change::ConfChangeType;
 
@@ -25,6 +27,9 @@ const HASHES_SINCE: u64 = 5;
 const PUBLISHES_IN_V3: u64 = 6;
 /// A lower cluster version says nothing about the members' releases.
 const DECIDED_SINCE: u64 = 4;
+
+/// etcd crashes on a longer name of a user or role, because the name is a key in its database.
+const NAME_BYTES_MAX: usize = 32 << 10;
 
 /// Encodes a membership change.
 pub fn conf_change(change: &MemberChange, id: u64) -> Vec<u8> {
@@ -57,10 +62,13 @@ pub fn request(caller: &Caller, op: Op, id: u64, minor: u64) -> Result<Vec<u8>, 
         Caller::User(user) => (user.name.clone(), user.auth_revision),
     };
     let header = Some(pb::RequestHeader { id, username, auth_revision });
-    let mut request = pb::InternalRaftRequest { header, ..Default::default() };
+    let mut request = pb::InternalRaftRequest { id, header, ..Default::default() };
     match op {
         Op::Put(put) => request.put = Some(put.into()),
         Op::DeleteRange(delete) => request.delete_range = Some(delete.into()),
+        Op::Txn(txn) if may_need_deleted_key(&txn, &mut Vec::new()) => {
+            return Err(unsupported("a transaction that deletes a key and also keeps its value or lease"));
+        }
         Op::Txn(txn) => request.txn = Some(txn.into()),
         Op::Compact { revision } => {
             request.compaction = Some(pb::CompactionRequest { revision, physical: false })
@@ -82,9 +90,15 @@ pub fn request(caller: &Caller, op: Op, id: u64, minor: u64) -> Result<Vec<u8>, 
         Op::Publish { member, name, client_urls } if minor < PUBLISHES_IN_V3 => {
             let path = format!("/0/members/{member:x}/attributes");
             let val = json!({ "name": name, "clientURLs": client_urls }).to_string().into();
-            return Ok(
-                pb::V2Request { id, method: "PUT".into(), path, val, ..Default::default() }.encode_to_vec()
-            );
+            return Ok(pb::V2Request {
+                id,
+                method: "PUT".into(),
+                path,
+                val,
+                time: OWN_V2_TIME,
+                ..Default::default()
+            }
+            .encode_to_vec());
         }
         Op::Publish { member: member_id, name, client_urls } => {
             let member_attributes = Some(pb::MemberAttributes { name, client_urls });
@@ -99,12 +113,38 @@ pub fn request(caller: &Caller, op: Op, id: u64, minor: u64) -> Result<Vec<u8>, 
     Ok(request.encode_to_vec())
 }
 
+/// Returns whether a put may need a key that an earlier operation deletes, on which etcd crashes. The check for duplicate
+/// keys misses a deletion without an end. `deleted` collects the starts of such deletions.
+fn may_need_deleted_key(txn: &TxnRequest, deleted: &mut Vec<Bytes>) -> bool {
+    let before = deleted.len();
+    let mut of_other_branch = Vec::new();
+    let found = [&txn.success, &txn.failure].into_iter().any(|branch| {
+        of_other_branch.extend(deleted.drain(before..));
+        branch.iter().any(|op| match op {
+            RequestOp::Put(put) => {
+                (put.ignore_value || put.ignore_lease) && deleted.iter().any(|start| *start <= put.key)
+            }
+            RequestOp::DeleteRange(delete) => {
+                deleted.extend((*delete.range_end == [0]).then(|| delete.key.clone()));
+                false
+            }
+            RequestOp::Txn(nested) => may_need_deleted_key(nested, deleted),
+            RequestOp::Range(_) => false,
+        })
+    });
+    deleted.append(&mut of_other_branch);
+    found
+}
+
 fn set_auth(request: &mut pb::InternalRaftRequest, op: AuthOp, minor: u64) -> Result<(), Error> {
     let hashed = |Secret(hash)| match minor {
         HASHES_SINCE.. => Ok(STANDARD.encode(hash)),
         _ => Err(unsupported("setting a password in a cluster of etcd 3.4")),
     };
     match op {
+        AuthOp::UserAdd { name, .. } | AuthOp::RoleAdd { name } if name.len() > NAME_BYTES_MAX => {
+            return Err(unsupported("a name of more than 32 KiB"));
+        }
         AuthOp::Enable => request.auth_enable = Some(pb::AuthEnableRequest {}),
         AuthOp::Disable => request.auth_disable = Some(pb::AuthDisableRequest {}),
         AuthOp::UserAdd { name, password } => {

@@ -13,7 +13,7 @@ use pb::alarm_request::AlarmAction as WireAction;
 /// Converts an alarm request.
 ///
 /// # Errors
-/// The action or the alarm type is unknown.
+/// The action is unknown, or the type of an alarm to raise.
 pub fn alarm_request(wire: pb::AlarmRequest) -> Result<AlarmRequest, Error> {
     let action = match WireAction::try_from(wire.action) {
         Ok(WireAction::Get) => AlarmAction::Get,
@@ -25,6 +25,7 @@ pub fn alarm_request(wire: pb::AlarmRequest) -> Result<AlarmRequest, Error> {
         Ok(AlarmType::None) => None,
         Ok(AlarmType::Nospace) => Some(AlarmKind::NoSpace),
         Ok(AlarmType::Corrupt) => Some(AlarmKind::Corrupt),
+        Err(_) if action != AlarmAction::Activate => Some(AlarmKind::Unnamed(wire.alarm.into())),
         Err(_) => return Err(Error::Other(format!("cairn: unknown alarm {}", wire.alarm))),
     };
     Ok(AlarmRequest { action, member_id: MemberId(wire.member_id), alarm })
@@ -34,7 +35,7 @@ pub fn alarm_request(wire: pb::AlarmRequest) -> Result<AlarmRequest, Error> {
 pub fn alarm_members(alarms: Vec<AlarmMember>) -> Vec<pb::AlarmMember> {
     alarms
         .into_iter()
-        .map(|alarm| pb::AlarmMember { member_id: alarm.member_id.0, alarm: alarm_type(alarm.alarm).into() })
+        .map(|alarm| pb::AlarmMember { member_id: alarm.member_id.0, alarm: alarm_type(alarm.alarm) })
         .collect()
 }
 

@@ -94,7 +94,13 @@ fn auth(auth: pb::Auth) -> Result<SourceAuth, Status> {
     let users = users.iter().map(|user| decode_user(user, revision)).collect::<Result<_, _>>();
     let roles = roles.iter().map(|role| decode_role(role)).collect::<Result<_, _>>();
     let (users, roles) = (users.map_err(Status::invalid_argument)?, roles.map_err(Status::invalid_argument)?);
-    Ok(SourceAuth { enabled, revision, users, roles })
+    let auth = SourceAuth { enabled, revision, users, roles };
+    match auth.roles.iter().find(|(_, role)| role.has_unnamed_kind()) {
+        Some((name, _)) => {
+            Err(Status::invalid_argument(format!("the role {name:?} has a permission of an unknown kind")))
+        }
+        None => Ok(auth),
+    }
 }
 
 /// Converts a migration target's progress to its protobuf message.

@@ -144,7 +144,7 @@ fn watch_and_alarm_requests_round_trip() {
         }
     }
     assert!(alarm_request(pb::AlarmRequest { action: 3, ..pb::AlarmRequest::default() }).is_err());
-    assert!(alarm_request(pb::AlarmRequest { alarm: 3, ..pb::AlarmRequest::default() }).is_err());
+    assert!(alarm_request(pb::AlarmRequest { action: 1, alarm: 3, member_id: 0 }).is_err());
 }
 
 #[test]

@@ -136,7 +136,7 @@ impl Probes {
     async fn health(&self, serializable: bool, excluded: &[&str]) -> Result<(), String> {
         let status = self.admission.status().borrow().clone();
         let mut alarms = status.alarms.iter().map(|alarm| alarm.alarm.name());
-        if let Some(name) = alarms.find(|name| !excluded.contains(name)) {
+        if let Some(name) = alarms.find(|name| !excluded.contains(&name.as_str())) {
             tracing::warn!(alarm = name, "serving /health false due to an alarm");
             return Err(format!("ALARM {name}"));
         }

@@ -119,6 +119,7 @@ impl Model {
                 if done {
                     self.grants.retain(|(r, s, e, ..)| (r, s, e) != (role, &start, &end));
                     let (reads, writes) = match permission.kind {
+                        PermissionKind::Unnamed(_) => (false, false),
                         PermissionKind::Read => (true, false),
                         PermissionKind::Write => (false, true),
                         PermissionKind::ReadWrite => (true, true),

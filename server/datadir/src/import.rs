@@ -9,7 +9,7 @@ use std::fs;
 use std::path::Path;
 
 use bytes::Bytes;
-use cairn_core::api::{AlarmMember, Member};
+use cairn_core::api::{AlarmKind, AlarmMember, Member};
 use cairn_core::auth::Auth;
 use cairn_core::backend::tree::TreeBackend;
 use cairn_core::backend::{Backend, Batch, Table};
@@ -242,6 +242,11 @@ pub(crate) fn fill(
         let feature = Bytes::from_static(Feature::Auth.name().as_bytes());
         small.changes.push((Table::Features, feature, Some(Bytes::new())));
         small.changes.extend(auth.rows().into_iter().map(|(key, value)| (Table::Auth, key, value)));
+    }
+    let is_unnamed = |alarm: &AlarmMember| matches!(alarm.alarm, AlarmKind::Unnamed(_));
+    if auth.roles().any(|(_, role)| role.has_unnamed_kind()) || source.alarms()?.iter().any(is_unnamed) {
+        let feature = Bytes::from_static(Feature::UnnamedTypes.name().as_bytes());
+        small.changes.push((Table::Features, feature, Some(Bytes::new())));
     }
     small.changes.sort();
     backend.commit(&small)?;

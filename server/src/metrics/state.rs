@@ -66,8 +66,8 @@ fn encode_labelled(page: &mut Page, status: &Status) {
         page.sample("cairn_server_mode", Kind::Gauge, help, &[("mode", mode)], 1);
     }
     for alarm in &status.alarms {
-        let member = format!("{:x}", alarm.member_id);
-        let labels = [("server_id", member.as_str()), ("alarm_type", alarm.alarm.name())];
+        let (member, name) = (format!("{:x}", alarm.member_id), alarm.alarm.name());
+        let labels = [("server_id", member.as_str()), ("alarm_type", name.as_str())];
         page.sample("etcd_debugging_server_alarms", Kind::Gauge, "Active alarms.", &labels, 1);
     }
     for member in &status.members {

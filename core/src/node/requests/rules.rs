@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::api::{AuthRequest, DowngradeAction, MigrationRequest, Request, V2Request};
+use crate::api::{AlarmKind, AuthRequest, DowngradeAction, MigrationRequest, Request, V2Request};
 use crate::caller::Caller;
 use crate::command::{Command, Op};
 use crate::error::{Error, Fatal};
@@ -60,7 +60,7 @@ fn is_authorized_on_arrival(request: &Request) -> bool {
     // No wildcard: a new request that is served locally would otherwise skip its permission check.
     match request {
         Request::MemberList { linearizable } => !linearizable,
-        Request::Alarm(alarm) => alarm.alarm.is_none(),
+        Request::Alarm(alarm) => !matches!(alarm.alarm, Some(AlarmKind::NoSpace | AlarmKind::Corrupt)),
         Request::LeaseLeases
         | Request::Status
         | Request::Snapshot

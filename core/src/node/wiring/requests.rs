@@ -71,11 +71,21 @@ impl Node {
             | Request::Compact { .. }
             | Request::LeaseGrant { .. }
             | Request::LeaseRevoke { .. }
-            | Request::Alarm(AlarmRequest { alarm: Some(_), .. }) => {
+            | Request::Alarm(AlarmRequest { alarm: Some(AlarmKind::NoSpace | AlarmKind::Corrupt), .. }) => {
                 self.write(id, Pending { caller, request, wait: Wait::Apply, deadline, leader });
             }
-            // Raising or clearing an alarm without a type does nothing.
-            Request::Alarm(_) => self.respond(id, ResponseBody::Alarm { alarms: Vec::new() }),
+            // Only etcd raises an alarm of another type, or of none.
+            &Request::Alarm(AlarmRequest { action, member_id, alarm }) => {
+                let alarm = alarm.unwrap_or(AlarmKind::Unnamed(0));
+                let is_active =
+                    self.replica.state.alarms().any(|it| (it.member_id, it.alarm) == (member_id, alarm));
+                if action == AlarmAction::Deactivate && is_active {
+                    let request = Request::Alarm(AlarmRequest { action, member_id, alarm: Some(alarm) });
+                    self.write(id, Pending { caller, request, wait: Wait::Apply, deadline, leader });
+                } else {
+                    self.respond(id, ResponseBody::Alarm { alarms: Vec::new() });
+                }
+            }
             Request::MemberAdd { .. }
             | Request::MemberRemove { .. }
             | Request::MemberUpdate { .. }

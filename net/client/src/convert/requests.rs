@@ -7,7 +7,6 @@ use cairn_core::api::{
 use cairn_core::types::MemberId;
 
 use crate::proto::etcdserverpb as pb;
-use pb::AlarmType;
 use pb::alarm_request::AlarmAction as WireAction;
 use pb::compare::{CompareResult as WireResult, CompareTarget as WireTarget, TargetUnion};
 use pb::range_request::{SortOrder as WireOrder, SortTarget as WireSort};
@@ -145,7 +144,7 @@ impl From<AlarmRequest> for pb::AlarmRequest {
         Self {
             action: action.into(),
             member_id: request.member_id.0,
-            alarm: request.alarm.map_or(AlarmType::None, alarm_type).into(),
+            alarm: request.alarm.map_or(0, alarm_type),
         }
     }
 }
@@ -163,9 +162,6 @@ impl From<pb::Member> for Member {
 }
 
 /// Converts an alarm kind to its protobuf value.
-pub fn alarm_type(kind: AlarmKind) -> AlarmType {
-    match kind {
-        AlarmKind::NoSpace => AlarmType::Nospace,
-        AlarmKind::Corrupt => AlarmType::Corrupt,
-    }
+pub fn alarm_type(kind: AlarmKind) -> i32 {
+    kind.number().try_into().unwrap_or_default()
 }

@@ -1,6 +1,8 @@
 //! Tests that translate entries as etcd writes them.
 
-use prost::Message;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use prost::Message as _;
 
 use cairn_core::api::PutRequest;
 use cairn_core::types::{Index, MemberId, Term};
@@ -138,4 +140,78 @@ fn entries_of_a_later_version_are_rejected() {
     // Field 1400.
     let error = super::request(POSITION, b"\xc2\x57\x00").unwrap_err();
     assert!(error.contains("1400"), "{error}");
+}
+
+fn field(number: u32, content: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    prost::encoding::bytes::encode(number, &content.to_vec(), &mut out);
+    out
+}
+
+/// Translates the request in the field `number`, as a release of etcd has logged it.
+fn logged(version: &str, number: u32, request: &[u8]) -> Option<Op> {
+    let command = request_in_transition(&field(number, request), EtcdRelease::parse(version), 4);
+    command.unwrap().map(|command| command.op)
+}
+
+#[test]
+fn no_content_of_a_request_makes_the_translation_fail() {
+    let mut rng = cairn_core::rng::Rng::new(1);
+    for number in KNOWN_FIELDS.into_iter().flatten().filter(|number| ![ID, V2].contains(number)) {
+        for _ in 0..50 {
+            let bytes: Vec<u8> = (0..rng.below(12)).map(|_| (rng.below(40) << rng.below(3)) as u8).collect();
+            logged("3.7.1", number as u32, &bytes);
+        }
+    }
+    // Unknown groups that are deep and do not match follow the known fields.
+    let put = [field(1, b"key"), vec![b'{'; 5000], vec![b't'; 5000]].concat();
+    assert_eq!(
+        logged("3.5.33", 4, &put),
+        Some(Op::Put(PutRequest { key: "key".into(), ..Default::default() }))
+    );
+    assert_eq!(logged("3.7.1", 10, b"\x18\x09"), None, "a listing of alarms");
+}
+
+#[test]
+fn an_unknown_comparison_has_the_outcome_that_it_has_in_etcd() {
+    use cairn_core::api::CompareResult::{Equal, Greater};
+    use cairn_core::api::CompareTarget::Version;
+    let (always, never, exists) = ((Greater, Version(-1)), (Equal, Version(-1)), (Greater, Version(0)));
+    for (result, target, expected) in
+        [(4, 0, &always), (4, 3, &exists), (0, 9, &always), (3, 9, &never), (9, 9, &always)]
+    {
+        let compare = pb::Compare { result, target, key: "key".into(), ..Default::default() };
+        let Some(Op::Txn(txn)) = logged("3.7.1", 6, &field(1, &compare.encode_to_vec())) else { panic!() };
+        assert_eq!(&(txn.compare[0].result, txn.compare[0].target.clone()), expected, "{compare:?}");
+    }
+}
+
+#[test]
+fn a_very_deep_transaction_still_needs_its_permissions() {
+    let put = field(2, &field(2, &field(1, b"deep")));
+    let txn = (0..2000).fold(put, |inner, _| field(2, &field(4, &inner)));
+    let Some(Op::Txn(txn)) = logged("3.7.1", 6, &txn) else { panic!() };
+    let mut needs = Vec::new();
+    cairn_core::auth::access::txn_needs(&txn, &mut needs);
+    assert_eq!(
+        needs,
+        [cairn_core::auth::access::Need::Write(cairn_core::types::KeyRange::Single("deep".into()))]
+    );
+}
+
+#[test]
+fn a_password_is_read_as_the_release_reads_it() {
+    use cairn_core::bolt::text::{IMPOSSIBLE, text};
+    let hash = |version, password: &[u8], hashed: &[u8]| {
+        let request = [field(1, b"\xffann"), field(2, password), field(3, hashed)].concat();
+        logged(version, 1103, &request).map(|op| match op {
+            Op::Auth(AuthOp::UserChangePassword { name, password }) if name == text(b"\xffann") => password.0,
+            other => panic!("{other:?}"),
+        })
+    };
+    assert_eq!(hash("3.6.14", b"", b"$2a$10$plain").unwrap(), IMPOSSIBLE);
+    assert_eq!(hash("3.6.14", b"", b"/x\r\n==").unwrap(), text(b"\xff"));
+    assert_eq!(hash("3.6.14", b"", b"").unwrap(), "");
+    assert!(bcrypt::verify("", &hash("3.4.45", b"", b"ignored").unwrap()).unwrap());
+    assert_eq!((hash("3.4.27", &[1; 73], b"").is_some(), hash("3.4.28", &[1; 73], b"")), (true, None));
 }

@@ -35,14 +35,7 @@ pub(super) fn reason(request: &Request, context: &Context<'_>) -> Option<&'stati
         id == *cairn && matches!(urls[..], [url] if url.eq_ignore_ascii_case(cairn_url.as_bytes()));
     Some(match request.method {
         "Txn" => return txn_reason(request, context),
-        "Alarm" if !(0..=2).contains(&message.variant("action")) => "crashes etcd: an unknown alarm action",
-        "Alarm"
-            if release.0 == 5
-                && message.variant("action") == 1
-                && !(0..=2).contains(&message.variant("alarm")) =>
-        {
-            "crashes etcd 3.5: the activation of an unknown alarm"
-        }
+        "Alarm" => return alarm_reason(message, release),
         "UserAdd" | "RoleAdd" if message.bytes("name").len() > BOLT_KEY_BYTES_MAX => {
             "crashes etcd: a new user or role with a name above 32 KiB"
         }
@@ -57,6 +50,17 @@ pub(super) fn reason(request: &Request, context: &Context<'_>) -> Option<&'stati
         "MemberUpdate" if id == facts.learner && !has_taken_url => "makes etcd list a learner as a voter",
         _ => return None,
     })
+}
+
+fn alarm_reason(message: &Message, (minor, _): Release) -> Option<&'static str> {
+    match (message.variant("action"), message.variant("alarm")) {
+        (..=-1 | 3.., _) => Some("crashes etcd: an unknown alarm action"),
+        (1, 0) if minor == 4 && message.int("memberID") == 0 => {
+            Some("crashes etcd 3.4: the activation of the alarm NONE for member 0")
+        }
+        (1, ..=-1 | 3..) if minor == 5 => Some("crashes etcd 3.5: the activation of an unknown alarm"),
+        _ => None,
+    }
 }
 
 fn txn_reason(request: &Request, context: &Context<'_>) -> Option<&'static str> {

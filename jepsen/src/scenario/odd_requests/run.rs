@@ -118,7 +118,7 @@ impl Run {
                 self.compare(Scope::Everything).await?;
             } else if is_undone && method == "LeaseGrant" {
                 self.compare(Scope::Leases).await?;
-            } else if is_undone || self.sent % ROUND == 0 {
+            } else if is_undone || self.sent.is_multiple_of(ROUND) {
                 self.compare(Scope::Summary).await?;
             }
             if is_undone {

@@ -59,6 +59,11 @@ impl Endpoint {
         self.link().is_some()
     }
 
+    pub(super) async fn last_failure(&self) -> Option<String> {
+        let failure = self.dialing.lock().await;
+        failure.as_ref().map(|(_, reason)| format!("cannot connect to {}: {reason}", self.url))
+    }
+
     /// Returns the connection, and dials if there is none. Concurrent callers share the result of one attempt.
     pub(super) async fn connect(
         &self,

@@ -35,6 +35,7 @@ mod limits;
 mod login;
 mod membership;
 mod mode;
+mod response;
 mod rules;
 mod streams;
 #[cfg(test)]
@@ -60,6 +61,7 @@ pub use self::limits::MessageLimits;
 use self::login::Login;
 use self::mode::Mode;
 pub use self::mode::{DialEvent, FailFastOptions, WaitOptions};
+use self::response::{early_status, log_out_on_rejection};
 use self::rules::{Delivery, is_deadline, may_retry};
 use crate::dial::Dialer;
 use crate::error;
@@ -193,6 +195,11 @@ impl Pool {
     /// Returns the endpoints' URLs, starting with the endpoint in use.
     pub fn urls(&self) -> Vec<String> {
         self.endpoints().iter().map(|endpoint| endpoint.url.clone()).collect()
+    }
+
+    /// Returns why the last attempt to connect to an endpoint failed, unless that endpoint is connected.
+    pub async fn dial_error(&self) -> Option<String> {
+        self.current().filter(|endpoint| !endpoint.is_connected())?.last_failure().await
     }
 
     fn endpoints(&self) -> MutexGuard<'_, Vec<Arc<Endpoint>>> {
@@ -340,8 +347,9 @@ impl Pool {
             let request = Request::from_parts(head.clone(), Body::new(Full::new(body.clone())));
             let failure = match connection.send(request).await {
                 Ok(response) => {
-                    // Only a response without messages has its status in the headers.
-                    let Some(status) = Status::from_header_map(response.headers()) else {
+                    let (response, status) = early_status(method, response).await;
+                    let Some(status) = status else {
+                        let response = response.map(|body| log_out_on_rejection(self.login.clone(), body));
                         let response = response.map(|body| self.limits.limit_response(body));
                         return Ok(if caller.is_some() { connection.attach_to(response) } else { response });
                     };

@@ -10,6 +10,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Extensions, Request, Status, Streaming};
 use tower::ServiceExt as _;
 
+use super::response::log_out_on_rejection;
 use super::{Connection, Pool};
 use crate::error::{self, is_refusal};
 use crate::proto::etcdserverpb::lease_client::LeaseClient;
@@ -38,10 +39,10 @@ impl Connection {
         credentials.insert("hasleader", MetadataValue::from_static("true"));
         // hyper resets a stream only after both of its bodies are gone, so the response's body ends the requests.
         let (open, closed) = oneshot::channel::<()>();
-        let open = Arc::new(open);
+        let (open, login) = (Arc::new(open), self.pool.login.clone());
         let channel = self.link.channel.clone().map_response(move |response: http::Response<Body>| {
             response.map(|body| {
-                Body::new(body.map_frame(move |frame| {
+                Body::new(log_out_on_rejection(login, body).map_frame(move |frame| {
                     let _open = &open;
                     frame
                 }))
@@ -90,16 +91,9 @@ impl Pool {
         id: i64,
         credentials: MetadataMap,
     ) -> Result<LeaseKeepAliveResponse, Status> {
-        let renew = async || {
-            let requests = stream::iter([LeaseKeepAliveRequest { id }]);
-            let request = Request::from_parts(credentials.clone(), Extensions::new(), requests);
-            let mut responses = LeaseClient::new(self.clone()).lease_keep_alive(request).await?.into_inner();
-            responses.message().await?.ok_or_else(|| Status::unavailable("the member ended the stream"))
-        };
-        match renew().await {
-            // A lease can outlive the token. A stream reports that in its trailers, which `Pool::send` does not see.
-            Err(status) if self.reset_login_after(&error::of(&status)).await => renew().await,
-            result => result,
-        }
+        let requests = stream::iter([LeaseKeepAliveRequest { id }]);
+        let request = Request::from_parts(credentials, Extensions::new(), requests);
+        let mut responses = LeaseClient::new(self.clone()).lease_keep_alive(request).await?.into_inner();
+        responses.message().await?.ok_or_else(|| Status::unavailable("the member ended the stream"))
     }
 }

@@ -22,8 +22,10 @@ enum Step {
     Token(&'static str),
     /// Responds with the error in the headers.
     Fail(Error),
-    /// Responds with the error in the trailers, as a stream does.
+    /// Responds with the error in the trailers, as a stream and etcd's TLS port do.
     FailLate(Error),
+    /// Responds with an empty message, and then with the error.
+    FailAfterMessage(Error),
     /// Closes the connection after it has received the request.
     HangUp,
     /// Responds at once and never ends the response, as a watch does. Notifies when the client cancels the stream.
@@ -96,6 +98,7 @@ async fn serve(
                 }
                 Step::Fail(error) => status(error).into_http(),
                 Step::FailLate(error) => response(None, &status(error)),
+                Step::FailAfterMessage(error) => response(Some(Vec::new()), &status(error)),
                 Step::StayOpen(canceled) => {
                     let held = (requests, NotifyOnDrop(canceled));
                     let frames = futures::stream::once(async move {
@@ -138,6 +141,7 @@ fn response(message: Option<Vec<u8>>, status: &Status) -> Response<Body> {
 }
 
 const MODES: [bool; 2] = [false, true];
+const FORMS: [fn(Error) -> Step; 2] = [Step::Fail, Step::FailLate];
 
 fn pool(waits: bool, urls: &[&String]) -> Pool {
     let urls = urls.iter().map(|url| (*url).clone()).collect();
@@ -217,8 +221,8 @@ async fn a_read_fails_over_only_if_the_endpoint_is_unavailable() {
 
 #[tokio::test]
 async fn requests_and_logins_skip_learners() {
-    let learner = || Server::start([Step::Fail(Error::NotSupportedForLearner)]);
-    for waits in MODES {
+    for (waits, form) in MODES.into_iter().flat_map(|waits| FORMS.map(|form| (waits, form))) {
+        let learner = || Server::start([form(Error::NotSupportedForLearner)]);
         let (first, voter) = (learner().await, Server::start([]).await);
         put(&pool(waits, &[&first.url, &voter.url])).await.unwrap();
         assert_eq!([first.calls(), voter.calls()], ["Put", "Put"]);
@@ -254,13 +258,24 @@ async fn a_waiting_pool_retries_a_read_a_limited_number_of_times() {
 
 #[tokio::test]
 async fn a_rejected_token_is_replaced_once_per_request() {
-    for waits in MODES {
-        let expired = || Step::Fail(Error::InvalidAuthToken);
+    for (waits, form) in MODES.into_iter().flat_map(|waits| FORMS.map(|form| (waits, form))) {
+        let expired = || form(Error::InvalidAuthToken);
         let server = Server::start([Step::Token("a"), expired(), Step::Token("b"), expired()]).await;
         let status = put(&logged_in(waits, &[&server.url])).await.unwrap_err();
         assert_eq!(error::of(&status), Error::InvalidAuthToken);
         assert_eq!(server.calls(), "Authenticate Put:a Authenticate Put:b");
     }
+}
+
+#[tokio::test]
+async fn a_stream_that_ends_with_a_rejected_token_causes_a_new_login() {
+    let expired = Step::FailAfterMessage(Error::InvalidAuthToken);
+    let server = Server::start([Step::Token("a"), expired, Step::Token("b")]).await;
+    let pool = logged_in(false, &[&server.url]);
+    let request = Request::post("/v3electionpb.Election/Observe").body(Body::empty()).unwrap();
+    pool.clone().send(request).await.unwrap().into_body().collect().await.unwrap();
+    put(&pool).await.unwrap();
+    assert_eq!(server.calls(), "Authenticate Observe:a Authenticate Put:b");
 }
 
 #[tokio::test]

@@ -7,6 +7,7 @@
 //! - [`Member`] is one server's configuration and files. It outlives its processes, so it can be killed,
 //!   reconfigured and restarted.
 //! - [`Process`] is any child process with a log file, such as a proxy. Dropping it kills the process.
+//! - [`Hosts`] stops and starts members for `cairnctl convert run`.
 //! - [`programs`] finds binaries and runs commands. Under cargo it rebuilds `cairn` and `cairnctl` first, so a test
 //!   never runs a stale binary.
 //! - [`grpc`] and [`http`] are the test clients. [`client::Client`] adds timeouts and tells a rejected request from
@@ -25,6 +26,7 @@ mod diff;
 mod error;
 pub mod figures;
 pub mod grpc;
+mod hosts;
 pub mod http;
 mod member;
 mod ports;
@@ -39,6 +41,7 @@ pub use self::binary::Binary;
 pub use self::cluster::{Cluster, Leader};
 pub use self::diff::diff;
 pub use self::error::{Error, Result};
+pub use self::hosts::Hosts;
 pub use self::member::{Member, initial_cluster};
 pub use self::ports::{NESTED_VARIABLE, Ports, free_port, loopback_url};
 pub use self::process::{Process, signal};

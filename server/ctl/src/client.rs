@@ -3,13 +3,13 @@
 //! As in etcdctl, the global flags are validated only at the first connection, so that errors in the
 //! arguments are reported first.
 
-use std::collections::HashMap;
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use cairn_client::Pool;
 use cairn_client::dial::{Dialer, with_scheme};
-use cairn_client::pool::{DialEvent, MessageLimits, WaitOptions};
+use cairn_client::pool::{DialEvent, FailFastOptions, MessageLimits, WaitOptions};
+use cairn_client::{Pool, advertised};
+use cairn_core::types::ClusterId;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Response, Status};
@@ -30,8 +30,6 @@ pub(crate) struct Client {
     prepared: Arc<OnceCell<Prepared>>,
     /// The error of the last failed connection attempt, across all of the command's pools.
     dial_error: Arc<Mutex<Option<String>>>,
-    /// The pools of [`Self::connect_cached`], by their endpoints.
-    cached: Arc<Mutex<HashMap<Vec<String>, Pool>>>,
 }
 
 struct Prepared {
@@ -44,7 +42,7 @@ impl Client {
     /// Creates a client without connecting.
     pub(crate) fn new(global: Global) -> Self {
         let format = Format::named(&global.write_out).unwrap_or(Format::Simple);
-        Self { global, format, prepared: Arc::default(), dial_error: Arc::default(), cached: Arc::default() }
+        Self { global, format, prepared: Arc::default(), dial_error: Arc::default() }
     }
 
     /// Validates the flags once, in the order in which etcdctl reports their errors.
@@ -105,16 +103,29 @@ impl Client {
         self.connect_to(&[endpoint.to_owned()], Some(self.deadline())).await
     }
 
-    /// Returns the same pool for the same endpoints. A command that polls needs this, because each login costs the cluster a
-    /// password check and a log entry.
-    pub(crate) async fn connect_cached(&self, endpoints: &[String]) -> Outcome<Pool> {
-        let cached = || self.cached.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(pool) = cached().get(endpoints) {
-            return Ok(pool.clone());
+    /// Creates a fail-fast pool for the client URLs that a member of `cluster` advertises. A URL gets no request, and so
+    /// no credentials, until it has reported that cluster's ID.
+    pub(crate) async fn advertised(&self, cluster: ClusterId, advertised: &[String]) -> Outcome<Pool> {
+        let Prepared { dialer, credentials, endpoints } = self.prepared().await?;
+        let given = urls(endpoints, self.global.is_secure());
+        let mut usable = advertised.to_vec();
+        usable
+            .retain(|url| credentials.is_none() || given.contains(url) || advertised::is_usable(url, &given));
+        if usable.is_empty() {
+            return Err(CtlError::args(format!(
+                "a member advertises {advertised:?}, which lacks TLS or leads to this host; correct that, or add the URL to \
+                 --endpoints to send the credentials there"
+            )));
         }
-        let pool = self.connect_to(endpoints, Some(self.deadline())).await?;
-        cached().insert(endpoints.to_vec(), pool.clone());
-        Ok(pool)
+        let options =
+            FailFastOptions { dial_timeout: self.global.dial_timeout, ..FailFastOptions::default() };
+        let pool = Pool::fail_fast(dialer.clone(), Vec::new(), options);
+        pool.learn(cluster, &usable);
+        Ok(match credentials.clone() {
+            None => pool,
+            Some(Credentials::Token(token)) => pool.with_token(token),
+            Some(Credentials::Password(name, password)) => pool.logged_in(name, password),
+        })
     }
 
     /// Connects to any of `endpoints`. Without a deadline, only a login is limited in time.

@@ -1,8 +1,8 @@
 //! `cairnctl`, Cairn's command-line client.
 //!
 //! It parses the command line, runs one command on a single-threaded runtime, and turns an error into a line
-//! on stderr and an exit code. Output, messages and exit codes match etcdctl. It keeps no state
-//! between runs.
+//! on stderr and an exit code. Output, messages and exit codes match etcdctl. Only `convert` keeps
+//! state between runs.
 //!
 //! - `compat` says which of etcd's tools and which release the process imitates.
 //! - `cli::Command` lists the commands, and each command group has its own module.

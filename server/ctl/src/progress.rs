@@ -27,6 +27,12 @@ impl Progress {
         Self::styled(ProgressBar::no_length(), &format!("{{spinner}} {{human_pos}} {what} ({{per_sec}})"))
     }
 
+    /// Creates a bar for a few long steps, with a line for a message.
+    pub(crate) fn steps(what: &str) -> Self {
+        let template = format!("{{bar:30}} {{pos}}/{{len}} {what}, {{elapsed}}\n{{spinner}} {{msg}}");
+        Self::styled(ProgressBar::new(0), &template)
+    }
+
     fn styled(bar: ProgressBar, template: &str) -> Self {
         if Tool::current() != Tool::Cairnctl {
             return Self(ProgressBar::hidden());
@@ -44,6 +50,17 @@ impl Progress {
             self.0.set_length(total);
         }
         self.0.set_position(done);
+    }
+
+    /// Shows a message. Returns false if the bar is not drawn.
+    pub(crate) fn show(&self, message: &str) -> bool {
+        self.0.set_message(message.to_owned());
+        !self.0.is_hidden()
+    }
+
+    /// Hides the bar while `action` uses the terminal.
+    pub(crate) fn suspend<T>(&self, action: impl FnOnce() -> T) -> T {
+        self.0.suspend(action)
     }
 
     /// Advances by one item.

@@ -1,20 +1,28 @@
 //! `convert`: replaces the members of a running cluster one at a time, from etcd to Cairn or back.
 //!
-//! The commands keep no state. Each step follows from the member list, so any command can be interrupted and repeated.
+//! `cluster` takes a `survey`, `step` decides what follows from it, and `driver` carries that out. Each step follows from
+//! the member list and the `plan_file`, so any command can be interrupted and repeated.
 
+mod cluster;
+mod driver;
+mod hook;
+mod plan;
+mod plan_file;
 mod replace;
+mod report;
+mod run;
 mod status;
+mod step;
 mod survey;
 mod verdict;
 
 use std::time::Duration;
 
-use cairn_client::proto::migrationpb::FinishConversionRequest;
-use cairn_client::proto::migrationpb::migration_client::MigrationClient;
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
+use self::driver::Driver;
 use self::replace::Replace;
-use self::survey::{Program, Survey};
+use self::run::Run;
 use crate::args::Words;
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
@@ -27,13 +35,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConvertCommand {
     /// Ends the conversion once all members run Cairn; etcd cannot join afterwards
-    Finish(Words),
-    /// Lists the members' programs, checks that the cluster can be converted, and prints the next command
+    Finish(Finish),
+    /// Lists the members' programs, checks that the cluster can be converted, and prints the next commands
     Plan(Words),
     /// Replaces a member by a new member of Cairn or etcd; can be interrupted and repeated
     Replace(Replace),
+    /// Replaces all members on their hosts, by Cairn or by etcd; can be interrupted and repeated
+    Run(Run),
     /// Shows how much the Cairn member at --endpoints has verified; fails if it has stopped
     Status(Words),
+}
+
+/// The arguments of `convert finish`.
+#[derive(Debug, Args)]
+pub(crate) struct Finish {
+    #[command(flatten)]
+    words: Words,
+    /// The number of voters that the cluster is meant to have; an even number needs this confirmation
+    #[arg(long)]
+    voters: Option<usize>,
 }
 
 /// Runs a subcommand.
@@ -42,11 +62,14 @@ pub(crate) async fn run(client: &Client, command: ConvertCommand) -> Outcome {
         ConvertCommand::Status(words) => status::run(client, &words).await,
         _ if client.format != Format::Simple => Err(client.format.unsupported()),
         ConvertCommand::Replace(replace) => replace.run(client).await,
-        ConvertCommand::Plan(words) | ConvertCommand::Finish(words) if !words.args.is_empty() => {
+        ConvertCommand::Run(run) => run.run(client).await,
+        ConvertCommand::Plan(words) | ConvertCommand::Finish(Finish { words, .. })
+            if !words.args.is_empty() =>
+        {
             Err(CtlError::args("convert plan and convert finish take no arguments"))
         }
-        ConvertCommand::Plan(_) => plan(client).await,
-        ConvertCommand::Finish(_) => finish(client).await,
+        ConvertCommand::Plan(_) => plan::run(client).await,
+        ConvertCommand::Finish(Finish { voters, .. }) => finish(client, voters).await,
     }
 }
 
@@ -59,61 +82,12 @@ fn printable(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
-async fn plan(client: &Client) -> Outcome {
-    let survey = Survey::take(client, client.endpoints().await?).await?;
-    print_line(&survey.table())?;
-    if survey.is_converted() {
-        return print_line("The conversion is finished.");
-    }
-    survey.check_voters(None)?;
-    if survey.members.iter().filter(|it| !it.member.is_learner).count() == 2 {
-        print_line(
-            "Warning: two voters tolerate no failure. If a replacement was interrupted, complete it first.",
-        )?;
-    }
-    let shadow = survey.shadow();
-    if shadow.is_none() {
-        survey.check_no_learner()?;
-    }
-    // The leader goes last, which saves changes of the leader.
-    let etcds = survey.members.iter().filter(|it| matches!(it.program, Program::Etcd { .. }));
-    let Some(next) = etcds.min_by_key(|it| it.member.id == survey.leader).map(|it| &it.member) else {
-        return print_line(
-            "All members run Cairn. To give up the way back to etcd, run:\n  cairnctl convert finish",
-        );
-    };
-    survey.check_convertible(client).await?;
-    let new = shadow.unwrap_or(next);
-    let (peer_urls, client_url) =
-        (new.peer_urls.join(","), new.client_urls.first().map_or("SHADOW_CLIENT_URL", String::as_str));
-    let flags =
-        printable(&format!("--name {} --peer-urls {peer_urls} --client-url {client_url}", quoted(&new.name)));
-    let place = match shadow {
-        Some(_) => "by the shadow",
-        None if survey.members.len() > 1 => "on the same host",
-        None => "by one with other URLs than these",
-    };
-    print_line(&format!(
-        "To replace the next member {place}, add your connection flags to this command:\n  cairnctl convert replace {:x} {flags}",
-        next.id
-    ))
-}
-
-/// Quotes a word for a shell, if it needs that.
-fn quoted(word: &str) -> String {
-    let is_plain = word.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
-}
-
-async fn finish(client: &Client) -> Outcome {
-    let survey = Survey::take(client, client.endpoints().await?).await?;
-    if !survey.is_converted() {
-        survey.check_no_learner()?;
-        if let Some(other) = survey.members.iter().find(|it| !matches!(it.program, Program::Cairn { .. })) {
-            return Err(refusal(format!("every member must run Cairn and serve clients, but {other}")));
-        }
-        let pool = client.connect_to(&survey.endpoints(), Some(client.deadline())).await?;
-        client.call(MigrationClient::new(pool).finish_conversion(FinishConversionRequest {})).await?;
+async fn finish(client: &Client, voters: Option<usize>) -> Outcome {
+    let driver = Driver::open(client).await?;
+    if !driver.survey.is_converted() {
+        let open = driver.file.read_open(&driver.survey)?;
+        driver.survey.check_finish(voters.or(open.map(|open| open.voters))).map_err(refusal)?;
+        driver.finish().await?;
     }
     print_line("The conversion is finished.")
 }

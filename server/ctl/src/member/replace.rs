@@ -206,7 +206,7 @@ fn check_urls(members: &[Member], old: MemberId, name: &str, urls: &[String]) ->
 }
 
 /// Rejects a replacement whose new member is an established voter.
-pub(crate) fn check_not_shrinking(members: &[Member], old: MemberId, urls: &[String]) -> Outcome {
+fn check_not_shrinking(members: &[Member], old: MemberId, urls: &[String]) -> Outcome {
     if !only_shrinks(members, old, urls) {
         return Ok(());
     }

@@ -1,12 +1,13 @@
 //! `cairnctl convert` on three hosts that keep their URLs.
 
 use std::path::Path;
+use std::process::Command;
 
 use cairn_client::proto::etcdserverpb as pb;
-use cairn_e2e::ctl::{Tool, ctl, try_ctl};
+use cairn_e2e::ctl::{Tool, ctl, run, try_ctl};
 use cairn_e2e::servers::Side;
 use cairn_e2e::wait::{eventually, wait_until};
-use cairn_harness::{Cluster, Ports, Process, http, initial_cluster};
+use cairn_harness::{Cluster, Hosts, Ports, Process, http, initial_cluster};
 
 use super::site::enable_auth;
 use crate::migration::lives::client::Client;
@@ -18,13 +19,66 @@ const FLAGS: [&str; 4] =
 
 struct Site {
     cluster: Cluster,
+    hosts: Hosts,
     /// The flag with the user, if authentication is on.
     user: String,
 }
 
 impl Site {
+    fn start(etcd: &Path) -> Self {
+        let cluster = Cluster::start(etcd, 3, &FLAGS).unwrap();
+        std::fs::write(cluster.directory().join("login"), ROOT).unwrap();
+        let hosts = Hosts::new(&cluster, &Side::Cairn.binary(), etcd, cairn_flags(&cluster)).unwrap();
+        Self { cluster, hosts, user: String::new() }
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let endpoints = self.cluster.client_urls().join(",");
+        let mut command = Tool::Cairnctl.command_at(&endpoints, &format!("{} {line}", self.user));
+        command.current_dir(self.cluster.directory());
+        command
+    }
+
     fn ctl(&self, line: &str) -> Result<String, String> {
-        try_ctl(&self.cluster.client_urls().join(","), &format!("{} {line}", self.user))
+        run(&mut self.command(line)).into_result()
+    }
+
+    fn spawn_run(&self, flags: &str) -> Process {
+        let mut command = self.command(&format!("convert run {flags}"));
+        Process::spawn(command.arg(self.hosts.flag()), &self.cluster.directory().join("run.log")).unwrap()
+    }
+
+    /// Serves the hook of a `convert run` until that command has succeeded, and returns its output.
+    fn complete(&mut self, mut command: Process) -> String {
+        let status = cairn_harness::poll("convert run to end", || {
+            self.hosts.serve(&mut self.cluster).unwrap();
+            command.exit_status()
+        });
+        assert!(
+            status.is_ok_and(|status| status.success()),
+            "{}\n{}",
+            command.log(),
+            self.cluster.log_tails()
+        );
+        command.log()
+    }
+
+    /// Kills a `convert run` while its hook stops a member, and repeats it.
+    fn run_with_interruption(&mut self) -> String {
+        assert!(self.ctl("convert run").unwrap_err().contains("needs --exec"));
+        assert!(self.ctl("convert run --exec=true").unwrap_err().contains("cairn --version"));
+        let mut command = self.spawn_run("");
+        command.wait_for("a request to stop", |_| self.hosts.has_request().then_some(())).unwrap();
+        assert!(self.ctl("convert run --exec=true").unwrap_err().contains("is changing the cluster"));
+        command.kill();
+
+        let plan = run(&mut self.command("convert plan")).text();
+        assert!(plan.contains("tolerate no failure") && plan.contains("A replacement is open"), "{plan}");
+        let elsewhere = run(self.command("convert run").current_dir(self.cluster.directory().join("hosts")));
+        assert!(elsewhere.stderr.contains("the cluster has 2 voters"), "{}", elsewhere.text());
+        let mut command = self.spawn_run("");
+        command.wait_for_log("Waiting for the command of an earlier run").unwrap();
+        self.complete(command)
     }
 
     /// Returns the command for replacing the member at `index`.
@@ -37,17 +91,14 @@ impl Site {
 
     /// Follows the instructions of `convert replace`, and interrupts that command once.
     fn replace(&mut self, index: usize, binary: &Path) {
-        let line = format!("{} {}", self.user, self.replacement(index));
-        let (endpoints, log) =
-            (self.cluster.client_urls().join(","), self.cluster.directory().join("convert.log"));
-        let start = || Process::spawn(&mut Tool::Cairnctl.command_at(&endpoints, &line), &log).unwrap();
+        let (line, log) = (self.replacement(index), self.cluster.directory().join("convert.log"));
+        let start = || Process::spawn(&mut self.command(&line), &log).unwrap();
         start().wait_for_log("Removed member").unwrap();
         let mut command = start();
         command.wait_for_log("ETCD_INITIAL_CLUSTER_STATE").unwrap();
         let printed = command.log();
 
-        let login = self.cluster.directory().join("login");
-        std::fs::write(&login, ROOT).unwrap();
+        let cairn_flags = cairn_flags(&self.cluster);
         let member = &mut self.cluster.members[index];
         member.kill();
         std::fs::remove_dir_all(&member.data_dir).unwrap();
@@ -56,16 +107,18 @@ impl Site {
         (member.binary, member.existing, member.flags) =
             (binary.into(), true, FLAGS.map(String::from).into());
         if binary == Side::Cairn.binary() {
-            member.flags.extend([
-                "--shadow-check-interval=200ms".into(),
-                format!("--shadow-login-file={}", login.display()),
-            ]);
+            member.flags.extend(cairn_flags);
         }
         member.spawn().unwrap();
         let is_done = command.wait_exit().is_ok_and(|status| status.success());
         assert!(is_done, "{}\n{}", command.log(), self.cluster.log_tails());
         assert!(self.ctl("get key --print-value-only").unwrap().contains("value"));
     }
+}
+
+fn cairn_flags(cluster: &Cluster) -> Vec<String> {
+    let login = cluster.directory().join("login");
+    vec!["--shadow-check-interval=200ms".into(), format!("--shadow-login-file={}", login.display())]
 }
 
 #[test]
@@ -78,7 +131,9 @@ fn a_waiting_replacement_logs_in_once() {
         "--user={ROOT} convert replace {id:x} --name new --peer-urls {peer_url} --client-url {client_url}"
     );
     let log = cluster.directory().join("convert.log");
-    let mut command = Process::spawn(&mut Tool::Cairnctl.command_at(&url, &line), &log).unwrap();
+    let mut command =
+        Process::spawn(Tool::Cairnctl.command_at(&url, &line).current_dir(cluster.directory()), &log)
+            .unwrap();
     command.wait_for_log("Waiting for the new member to join").unwrap();
 
     let calls = |service: &str, method: &str| {
@@ -97,8 +152,7 @@ fn a_waiting_replacement_logs_in_once() {
 #[test]
 fn a_cluster_is_converted_returned_and_finished() {
     for release in Release::all() {
-        let mut site =
-            Site { cluster: Cluster::start(&release.server, 3, &FLAGS).unwrap(), user: String::new() };
+        let mut site = Site::start(&release.server);
         let (cairn, url) = (Side::Cairn.binary(), site.cluster.client_url(0));
         Client::new(url.clone()).must(pb::LeaseGrantRequest { id: 7, ttl: 3600 });
         ctl(&url, "put key value --lease=7");
@@ -122,9 +176,10 @@ fn a_cluster_is_converted_returned_and_finished() {
             format!("{} --{}", next.split_once(" --").unwrap().0, previous.split_once(" --").unwrap().1);
         assert!(site.ctl(&recalled).unwrap_err().contains("would only lose a voter"));
         assert!(site.ctl("convert finish").unwrap_err().contains("every member must run Cairn"));
-        site.replace(1, &cairn);
-        site.replace(2, &cairn);
-        assert!(site.ctl("convert plan").unwrap().contains("All members run Cairn"));
+        assert!(site.run_with_interruption().contains("The conversion is not finished"));
+        let plan = site.ctl("convert plan").unwrap();
+        let way_back = format!("convert run --to etcd --endpoints={}", site.cluster.client_urls().join(","));
+        assert!(plan.contains("All members run Cairn") && plan.contains(&way_back), "{plan}");
         // etcd gets its snapshot from Cairn.
         site.replace(1, &release.server);
         let hashes = |site: &Site| {
@@ -137,10 +192,8 @@ fn a_cluster_is_converted_returned_and_finished() {
                 .len()
         };
         assert_eq!(hashes(&site), 1);
-        site.replace(1, &cairn);
-        for _ in 0..2 {
-            assert_eq!(site.ctl("convert finish").unwrap().trim(), "The conversion is finished.");
-        }
+        assert!(site.complete(site.spawn_run("--finish")).contains("The conversion is finished."));
+        assert_eq!(site.ctl("convert finish").unwrap().trim(), "The conversion is finished.");
         assert!(site.ctl(&site.replacement(0)).unwrap_err().contains("not being converted"));
 
         site.cluster.kill_all();

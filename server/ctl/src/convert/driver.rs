@@ -1,0 +1,292 @@
+//! Carries out the steps of a replacement, and decides how long a failing step is repeated.
+//!
+//! A wait for a member has no time limit. A request that keeps failing in a healthy cluster ends the command.
+
+use std::os::unix::net::UnixDatagram;
+use std::time::Duration;
+
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::migrationpb::FinishConversionRequest;
+use cairn_client::proto::migrationpb::migration_client::MigrationClient;
+use cairn_core::error::Error;
+use cairn_core::types::MemberId;
+use pb::cluster_client::ClusterClient;
+use pb::maintenance_client::MaintenanceClient;
+use tokio::time::{Instant, sleep};
+
+use super::cluster::{Cluster, is_lasting};
+use super::plan_file::{self, Plan, PlanFile};
+use super::report::Report;
+use super::step::{Replacement, Step};
+use super::survey::{Side, Survey, Surveyed};
+use super::verdict::{Verdict, Verification};
+use super::{POLL_INTERVAL, printable, refusal};
+use crate::client::Client;
+use crate::error::{CtlError, Outcome};
+
+/// How long a request may keep failing. A cluster refuses changes for five seconds after a member has connected.
+pub(super) const FAILURE_TIME_MAX: Duration = Duration::from_secs(30);
+/// How long a member must be down before it leaves ahead of its successor, so that a restart does not cause that.
+const ABSENCE_TIME_MIN: Duration = Duration::from_secs(5);
+
+/// The state of a command that changes the members.
+pub(super) struct Driver<'a> {
+    pub(super) cluster: Cluster<'a>,
+    /// The latest survey.
+    pub(super) survey: Survey,
+    pub(super) report: Report,
+    pub(super) file: PlanFile,
+    pub(super) keys_only: bool,
+    /// Whether the caller has a removed member stopped.
+    pub(super) stops_members: bool,
+    verification: Option<(MemberId, Verification)>,
+    failing_since: Option<Instant>,
+    absent_since: Option<Instant>,
+}
+
+impl<'a> Driver<'a> {
+    /// Surveys the cluster at the command's endpoints, or else the cluster of their plan file.
+    pub(super) async fn open(client: &'a Client) -> Outcome<Self> {
+        let (cluster, survey) = match Cluster::open(client).await {
+            Err(error) if !is_lasting(client, &error) => {
+                let plan = Plan::find(client.endpoints().await?).ok_or(error)?;
+                let mut cluster = Cluster::new(client, plan.cluster, plan.voters);
+                let survey = cluster.survey().await?;
+                (cluster, survey)
+            }
+            opened => opened?,
+        };
+        let (file, report) = (PlanFile::of(survey.cluster), Report::default());
+        let (verification, failing_since, absent_since) = (None, None, None);
+        Ok(Self {
+            cluster,
+            survey,
+            report,
+            file,
+            keys_only: false,
+            stops_members: false,
+            verification,
+            failing_since,
+            absent_since,
+        })
+    }
+
+    /// Excludes other commands, and takes a survey that none of them can have outdated.
+    pub(super) async fn lock(&mut self) -> Outcome<Option<UnixDatagram>> {
+        let lock = plan_file::lock(self.survey.cluster)?;
+        self.look().await?;
+        Ok(lock)
+    }
+
+    /// Writes the plan file.
+    pub(super) async fn record(&self, replacement: &Replacement) -> Outcome {
+        let (endpoints, voters) =
+            (self.cluster.client.endpoints().await?.to_vec(), self.cluster.known.clone());
+        self.file.write(&Plan {
+            cluster: self.survey.cluster,
+            endpoints,
+            voters,
+            replacement: replacement.clone(),
+        })
+    }
+
+    /// Takes a new survey, and waits for as long as the cluster does not respond.
+    pub(super) async fn look(&mut self) -> Outcome {
+        loop {
+            match self.cluster.survey().await {
+                Ok(survey) => {
+                    self.survey = survey;
+                    return Ok(());
+                }
+                Err(error) if is_lasting(self.cluster.client, &error) => return Err(error),
+                Err(error) => {
+                    self.failing_since = None;
+                    let text = format!(
+                        "Waiting: {}. No member responds; retrying without a time limit.",
+                        error.text
+                    );
+                    self.report.waiting(&text)?;
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Says what the command waits for, and takes a new survey after a pause.
+    pub(super) async fn wait(&mut self, text: &str) -> Outcome {
+        self.report.waiting(text)?;
+        sleep(POLL_INTERVAL).await;
+        self.look().await
+    }
+
+    /// Waits after a failed request, or returns its error if that lasts.
+    pub(super) async fn retry_after(&mut self, error: CtlError) -> Outcome {
+        let is_late = self.failing_since.get_or_insert_with(Instant::now).elapsed() > FAILURE_TIME_MAX;
+        if is_lasting(self.cluster.client, &error) {
+            return Err(error);
+        } else if is_late {
+            let text = format!(
+                "{} (for {FAILURE_TIME_MAX:?}); remove the cause, and repeat the command",
+                error.text
+            );
+            return Err(CtlError { text: printable(&text), ..error });
+        }
+        self.wait(&format!("Waiting: {}. Retrying for up to {FAILURE_TIME_MAX:?}.", error.text)).await
+    }
+
+    /// Attempts a step other than `Done`, and takes a new survey.
+    pub(super) async fn perform(&mut self, replacement: &Replacement, step: Step) -> Outcome {
+        let absent = self.survey.find(replacement.old).filter(|old| old.is_absent()).map(ToString::to_string);
+        self.absent_since = absent.is_some().then(|| self.absent_since.unwrap_or_else(Instant::now));
+        let may_return = self.absent_since.is_some_and(|since| since.elapsed() < ABSENCE_TIME_MIN)
+            && !replacement.is_in_place
+            && replacement.new_member(&self.survey).is_none();
+        let attempt = match step {
+            Step::Refuse(why) => return Err(refusal(printable(&why))),
+            Step::Done(_) => return Ok(()),
+            Step::Wait(why) => Ok(Attempt::Waiting(format!("Waiting: {why}"))),
+            Step::AwaitService(why) => {
+                Ok(Attempt::Waiting(format!("Waiting for the new member to serve clients. For now, {why}")))
+            }
+            Step::Start(id) => {
+                self.check_not_stopped(replacement, id).await?;
+                self.report.line(&settings(replacement, &self.survey, id))?;
+                sleep(POLL_INTERVAL).await;
+                return self.look().await;
+            }
+            Step::Remove if may_return => Ok(Attempt::Waiting(format!(
+                "Waiting: {}. It leaves first, unless it returns within {ABSENCE_TIME_MIN:?}.",
+                absent.unwrap_or_default()
+            ))),
+            Step::Remove => self.remove(replacement.old).await,
+            Step::Discard(id) => self.remove(id).await,
+            Step::Add => self.add(replacement).await,
+            Step::Promote(id) => self.promote(replacement, id).await,
+            Step::MoveLeader(id) => self.move_leader(id).await,
+        };
+        match attempt {
+            Err(error) => self.retry_after(error).await,
+            Ok(Attempt::Refused(why)) => Err(refusal(why)),
+            Ok(Attempt::Waiting(text)) => {
+                self.failing_since = None;
+                self.wait(&text).await
+            }
+            Ok(Attempt::Changed(text)) => {
+                self.failing_since = None;
+                self.report.line(&text)?;
+                self.look().await
+            }
+            // The leadership may return while the removal fails, so a move does not count as progress.
+            Ok(Attempt::Moved(id)) => {
+                self.report.line(&format!("Moved the leadership to member {id:x}."))?;
+                self.look().await
+            }
+        }
+    }
+
+    /// Fails if the learner `id` is a shadow that has stopped, which can happen before it publishes its name.
+    pub(super) async fn check_not_stopped(&self, replacement: &Replacement, id: MemberId) -> Outcome {
+        let found = self.cluster.shadow_status(id, std::slice::from_ref(&replacement.client_url)).await;
+        match found.as_ref().and_then(|(_, status)| status["stopped"].as_str()) {
+            Some(reason) => Err(refusal(format!(
+                "the new member has stopped: {}. Read its log, and remove it",
+                printable(reason)
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Ends the conversion.
+    pub(super) async fn finish(&self) -> Outcome {
+        let mut migration = MigrationClient::new(self.cluster.leader(&self.survey).await?);
+        self.cluster.client.call(migration.finish_conversion(FinishConversionRequest {})).await.map(drop)
+    }
+
+    async fn add(&self, replacement: &Replacement) -> Outcome<Attempt> {
+        let mut cluster = ClusterClient::new(self.cluster.leader(&self.survey).await?);
+        let request = pb::MemberAddRequest { peer_ur_ls: replacement.peer_urls.clone(), is_learner: true };
+        let added = self.cluster.client.call(cluster.member_add(request)).await?;
+        Ok(Attempt::Changed(format!("Added the learner {:x}.", added.member.unwrap_or_default().id)))
+    }
+
+    async fn promote(&mut self, replacement: &Replacement, id: MemberId) -> Outcome<Attempt> {
+        let (client, mut note) = (self.cluster.client, "");
+        if self.survey.find(id).and_then(Surveyed::side) == Some(Side::Cairn) {
+            self.verification.take_if(|(learner, _)| *learner != id);
+            let new = || (id, Verification::new(id, &replacement.client_url, self.keys_only));
+            // A step promotes a shadow without etcd only if all voters respond, so that none of them can be etcd.
+            let has_etcd = self.survey.has_etcd();
+            let url = std::slice::from_ref(&replacement.client_url);
+            match self.verification.get_or_insert_with(new).1.poll(client).await {
+                Err(error) => {
+                    return Ok(Attempt::Waiting(format!(
+                        "Waiting: {}. The new member does not respond; retrying.",
+                        error.text
+                    )));
+                }
+                Ok(Verdict::Refused(why)) => return Ok(Attempt::Refused(why)),
+                Ok(Verdict::Passed) => {}
+                Ok(Verdict::Waiting(_)) if self.cluster.shadow_status(id, url).await.is_none() => {
+                    return Err(refusal(format!("{} is not the URL of member {id:x}", url[0])));
+                }
+                Ok(Verdict::Waiting(text)) if has_etcd => return Ok(Attempt::Waiting(text)),
+                Ok(Verdict::Waiting(_)) => note = ", without a comparison, because no member of etcd is left",
+            }
+            self.cluster.check_convertible(&self.survey).await?;
+        }
+        let mut cluster = ClusterClient::new(self.cluster.leader(&self.survey).await?);
+        match client.call(cluster.member_promote(pb::MemberPromoteRequest { id: id.0 })).await {
+            Err(error) if error.cause() == Some(Error::LearnerNotReady) => Ok(Attempt::Waiting(format!(
+                "Waiting: {}. The new member must run and catch up.",
+                error.text
+            ))),
+            promoted => promoted.map(|_| Attempt::Changed(format!("Promoted member {id:x}{note}."))),
+        }
+    }
+
+    async fn move_leader(&self, id: MemberId) -> Outcome<Attempt> {
+        let mut maintenance = MaintenanceClient::new(self.cluster.leader(&self.survey).await?);
+        self.cluster.client.call(maintenance.move_leader(pb::MoveLeaderRequest { target_id: id.0 })).await?;
+        Ok(Attempt::Moved(id))
+    }
+
+    async fn remove(&self, id: MemberId) -> Outcome<Attempt> {
+        let mut cluster = ClusterClient::new(self.cluster.leader(&self.survey).await?);
+        self.cluster.client.call(cluster.member_remove(pb::MemberRemoveRequest { id: id.0 })).await?;
+        let advice = if self.stops_members {
+            ""
+        } else {
+            " Keep it from restarting, and move its data directory away."
+        };
+        Ok(Attempt::Changed(format!("Removed member {id:x}.{advice}")))
+    }
+}
+
+/// The result of a step that has not failed.
+enum Attempt {
+    Changed(String),
+    Moved(MemberId),
+    Waiting(String),
+    Refused(String),
+}
+
+/// Returns the value of `--initial-cluster` for the learner `id`.
+pub(super) fn initial_cluster(replacement: &Replacement, survey: &Survey, id: MemberId) -> String {
+    let entries = survey.members.iter().flat_map(|Surveyed { member, .. }| {
+        let name = if member.id == id { &replacement.name } else { &member.name };
+        member.peer_urls.iter().map(move |url| format!("{name}={url}"))
+    });
+    entries.collect::<Vec<_>>().join(",")
+}
+
+/// Returns the instructions for starting the learner `id`, with the variables that `member add` prints.
+fn settings(replacement: &Replacement, survey: &Survey, id: MemberId) -> String {
+    format!(
+        "Start the new member with an empty data directory and these settings:\nETCD_NAME={:?}\n\
+         ETCD_INITIAL_CLUSTER={:?}\nETCD_INITIAL_ADVERTISE_PEER_URLS={:?}\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n\
+         Waiting for the new member to join. If it has exited, read its log and start it again.",
+        replacement.name,
+        initial_cluster(replacement, survey, id),
+        replacement.peer_urls.join(",")
+    )
+}

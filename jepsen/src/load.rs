@@ -79,8 +79,12 @@ pub struct Load {
 impl Load {
     /// Starts the writers, which send their requests to `urls`.
     pub fn start(urls: &[String], plan: &Plan) -> Self {
-        let endpoints = Endpoints::default();
-        endpoints.set(urls);
+        Self::start_with(urls.iter().map(|url| Client::new(url, REQUEST_TIMEOUT)).collect(), plan)
+    }
+
+    /// Like [`Self::start`], through the given clients.
+    pub fn start_with(clients: Vec<Client>, plan: &Plan) -> Self {
+        let endpoints = Endpoints(Arc::new(RwLock::new(clients)));
         let begin = Instant::now();
         let ops = Arc::new(Mutex::new(Vec::new()));
         let (acked, newest_acked_start) = watch::channel(0);

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use cairn_client::dial::Dialer;
 use cairn_client::proto::{etcdserverpb as pb, mvccpb};
 use cairn_core::types::prefix_end;
 use pb::cluster_client::ClusterClient;
@@ -98,7 +99,7 @@ where
     }
 }
 
-/// A plain-text connection to one member. Clones share the connection.
+/// A connection to one member. Clones share the connection.
 #[derive(Clone, Debug)]
 pub struct Client {
     /// The member's client URL.
@@ -115,6 +116,26 @@ impl Client {
     pub fn new(url: &str, timeout: Duration) -> Self {
         let endpoint = grpc::endpoint(url).connect_timeout(Duration::from_millis(500)).tcp_nodelay(true);
         Self { url: url.to_owned(), channel: endpoint.connect_lazy(), timeout }
+    }
+
+    /// Like [`Self::new`], with the TLS settings of `dialer`. Waits for the first connection.
+    ///
+    /// # Errors
+    /// The member accepts no connection within [`TIMEOUT`].
+    pub async fn connect(dialer: &Dialer, url: &str, timeout: Duration) -> Result<Self> {
+        let deadline = Deadline::after(TIMEOUT);
+        loop {
+            match dialer.channel(url, |endpoint| endpoint.connect_timeout(Duration::from_secs(1))).await {
+                Ok(channel) => return Ok(Self { url: url.to_owned(), channel, timeout }),
+                Err(why) => deadline.pause_async(format!("a connection to {url}: {why}")).await?,
+            }
+        }
+    }
+
+    /// Returns a client on the same connection with another timeout.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { timeout, ..self.clone() }
     }
 
     /// Like [`Self::new`], with small HTTP/2 windows, so that the server soon notices when the client stops reading.

@@ -12,9 +12,9 @@ use cairn_harness::figures::Figures;
 use cairn_harness::{Binary, Error, Result};
 use cairn_jepsen::report;
 use cairn_jepsen::scenario::{
-    Accidents, BitFlips, BlockDamage, CheckFile, CorruptLog, CountEvents, Environment, ForceNew, GrowShrink,
-    HalfFailures, KillLeader, KillSingle, Leasing, Mixed, OddRequests, Running, Transition, Upgrade,
-    Watchers, WipedDisk,
+    Accidents, BitFlips, BlockDamage, CheckFile, ConvertRun, CorruptLog, CountEvents, Environment, ForceNew,
+    GrowShrink, HalfFailures, KillLeader, KillSingle, Leasing, Mixed, OddRequests, Running, Transition,
+    Upgrade, Watchers, WipedDisk,
 };
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -70,6 +70,8 @@ enum Command {
     Transition(Transition),
     /// Send generated, odd requests to etcd and to a Cairn voter, and compare their states
     OddRequests(OddRequests),
+    /// Convert three members of etcd with `cairnctl convert run` and back, and kill that command meanwhile
+    ConvertRun(ConvertRun),
     /// Check a recorded history
     Check(CheckFile),
     /// Test a running Cairn or etcd cluster at --endpoints
@@ -160,6 +162,7 @@ async fn run(command: Command, report: &Path) -> Result<Figures> {
         Command::Mixed(scenario) => scenario.run(&binary).await,
         Command::Transition(scenario) => scenario.run(&binary).await,
         Command::OddRequests(scenario) => scenario.run(&binary).await,
+        Command::ConvertRun(scenario) => scenario.run(&binary).await,
         Command::Check(_) | Command::Running(_) | Command::CountEvents(_) => Ok(Figures::default()),
     }
 }

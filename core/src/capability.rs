@@ -20,11 +20,14 @@ pub enum Capability {
     Space,
     /// The leader's reports about the grace period of leases.
     Grace,
+    /// The notice of a member that has stopped serving. Unlike the others, it is also used during a transition.
+    Stop,
 }
 
 impl Capability {
     /// All capabilities of this version.
-    pub const ALL: &[Self] = &[Self::Relay, Self::Condition, Self::Blank, Self::Space, Self::Grace];
+    pub const ALL: &[Self] =
+        &[Self::Relay, Self::Condition, Self::Blank, Self::Space, Self::Grace, Self::Stop];
 
     /// Returns [`Capability::ALL`] as a set.
     pub fn all() -> BTreeSet<Self> {
@@ -39,6 +42,7 @@ impl Capability {
             Self::Blank => "blank",
             Self::Space => "space",
             Self::Grace => "grace",
+            Self::Stop => "stop",
         }
     }
 

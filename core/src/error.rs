@@ -42,6 +42,9 @@ macro_rules! errors {
             /// The cluster's members do not support the request yet, for the given reason.
             #[error("etcdserver: not capable: {0}")]
             NotSupported(String),
+            /// The member cannot follow etcd, for the given reason. Clients retry a read or a stream at another member.
+            #[error("etcdserver: the member has stopped serving: {0}")]
+            Diverged(String),
             /// An error that etcd's table does not list. Its message goes to the client unchanged.
             #[error("{0}")]
             Other(String),
@@ -54,6 +57,7 @@ macro_rules! errors {
                     $(Self::$name => Code::$code,)*
                     $(Self::$new => Code::$new_code,)*
                     Self::NotSupported(_) => Code::FailedPrecondition,
+                    Self::Diverged(_) => Code::Unavailable,
                     Self::Other(_) => Code::Unknown,
                 }
             }

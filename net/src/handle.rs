@@ -157,6 +157,8 @@ pub struct MemberStatus {
     pub term: Term,
     /// The member's modes, from which its duties follow.
     pub condition: Condition,
+    /// Why the member has stopped serving, if it has.
+    pub stop_reason: Option<String>,
     /// Whether members of etcd may belong to the cluster.
     pub is_in_transition: bool,
     /// The cluster version, e.g. `3.7.0`; empty until it is decided.
@@ -177,6 +179,11 @@ impl MemberStatus {
     /// Returns whether the member's condition puts this limit on requests.
     pub fn is_limited(&self, limit: Limit) -> bool {
         self.condition.duties().serve.has(limit)
+    }
+
+    /// Returns the error that names the stop of a member that has stopped serving.
+    pub fn stop_error(&self) -> Option<Error> {
+        self.stop_reason.clone().map(Error::Diverged)
     }
 }
 

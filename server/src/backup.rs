@@ -1,6 +1,7 @@
 //! Scheduled backups: `--backup-dir`, `--backup-schedule`, `--backup-keep` and `--backup-command`.
 //!
-//! Only the leader writes backups, and a new leader continues the schedule. A backup is due when the
+//! The leader writes backups, and a new leader continues the schedule. While etcd leads, the serving Cairn voter with the
+//! lowest ID stands in. A backup is due when the
 //! directory has none since the last scheduled time. A directory that all members share therefore gets each
 //! backup once; with separate directories, a new leader may write an extra backup. A file counts as a backup
 //! only after it has been read back and verified (see [`export`]). Files dated in the future are ignored.
@@ -11,20 +12,31 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use cairn_core::api::Request;
+use cairn_core::node::condition::{Changeover, Limit};
+use cairn_core::types::MemberId;
 use cairn_datadir::snapshot::SnapshotStatus;
 use cairn_datadir::{backups, data_dir, export};
-use cairn_net::handle::Handle;
+use cairn_net::handle::{Handle, MemberStatus};
+use futures::future::join_all;
+use serde_json::Value;
 use tokio::process::Command;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use crate::config::BackupOptions;
+use crate::driver::Peers;
+use crate::driver::peer_calls::peer_report;
+use crate::log::hex;
 use crate::metrics::Metrics;
 
 /// How often to check whether a backup is due.
 const CHECK_PERIOD: Duration = Duration::from_millis(500);
 /// The delay before a failed backup is retried.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
+/// How long a member leaves a backup to another stand-in before it asks again.
+const STAND_IN_PAUSE: Duration = Duration::from_secs(2);
+/// The timeout for another stand-in's report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for `--backup-command`.
 const COMMAND_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 
@@ -32,7 +44,41 @@ const COMMAND_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 pub(crate) struct Backups {
     options: BackupOptions,
     handle: Handle,
+    peers: Arc<Peers>,
     metrics: Arc<Metrics>,
+}
+
+/// A member's part in the schedule.
+#[derive(Debug, PartialEq, Eq)]
+enum Part {
+    None,
+    Leader,
+    /// The member writes the backups, unless one of these voters does.
+    StandIn {
+        after: Vec<MemberId>,
+    },
+}
+
+impl Part {
+    fn of(status: &MemberStatus, runs_etcd: impl Fn(MemberId) -> bool) -> Self {
+        if status.leader.is_none() || status.is_limited(Limit::Shadow) {
+            Self::None
+        } else if status.leader == status.member_id {
+            Self::Leader
+        } else if status.is_in_transition && runs_etcd(status.leader) {
+            let ids = status.members.iter().map(|member| member.id);
+            Self::StandIn { after: ids.filter(|id| *id < status.member_id && !runs_etcd(*id)).collect() }
+        } else {
+            Self::None
+        }
+    }
+}
+
+/// Returns whether the member with this status report can stand in. Release 0.2.0 does not, and reports no modes.
+fn stands_in(report: &Value) -> bool {
+    let modes = report["modes"].as_array().into_iter().flatten();
+    let is_serving_voter = modes.map(Value::as_str).any(|mode| mode == Changeover::Transition.name());
+    is_serving_voter && !report["backup"].is_null() && report["leader"] != hex(MemberId::NONE).as_str()
 }
 
 impl Backups {
@@ -40,6 +86,7 @@ impl Backups {
     pub(crate) fn open(
         options: BackupOptions,
         handle: &Handle,
+        peers: Arc<Peers>,
         metrics: Arc<Metrics>,
     ) -> Result<Self, String> {
         let failed = |error| format!("cannot create --backup-dir {}: {error}", options.directory.display());
@@ -47,7 +94,7 @@ impl Backups {
         let newest = newest_name(&options.directory)?;
         metrics.backups().set_schedule(options.schedule);
         metrics.backups().set_newest(&newest);
-        Ok(Self { handle: handle.clone(), options, metrics })
+        Ok(Self { handle: handle.clone(), options, peers, metrics })
     }
 
     pub(crate) async fn run(self) {
@@ -55,14 +102,16 @@ impl Backups {
         let mut newest = String::new();
         loop {
             sleep(CHECK_PERIOD).await;
-            let is_leader = {
-                let status = self.handle.status();
-                let status = status.borrow();
-                !status.leader.is_none() && status.leader == status.member_id
-            };
+            let part = Part::of(&self.handle.status().borrow(), |id| self.peers.etcd_for(id).is_some());
             let due = backups::name(self.options.schedule.last_due(SystemTime::now()));
             // The upper bound matters when the clock was set back.
-            if !is_leader || (newest >= due && newest <= backups::name(SystemTime::now())) {
+            if part == Part::None || (newest >= due && newest <= backups::name(SystemTime::now())) {
+                continue;
+            }
+            if let Part::StandIn { after } = &part
+                && !self.may_stand_in(after).await
+            {
+                sleep(STAND_IN_PAUSE).await;
                 continue;
             }
             let written = match newest_name(&self.options.directory) {
@@ -89,6 +138,13 @@ impl Backups {
                 }
             }
         }
+    }
+
+    /// Returns whether none of the voters `before` stands in, and this member has applied all acknowledged writes.
+    async fn may_stand_in(&self, before: &[MemberId]) -> bool {
+        let reports = before.iter().map(|id| peer_report(self.peers.transport(), *id, REPORT_TIMEOUT));
+        !join_all(reports).await.iter().flatten().any(stands_in)
+            && self.handle.request(Request::MemberList { linearizable: true }, None).await.is_ok()
     }
 
     /// Writes one backup and returns its name.
@@ -178,4 +234,46 @@ fn rotate(options: &BackupOptions, newest: &str) -> Result<(), String> {
         tracing::info!(names = deleted.join(","), "deleted old backups");
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::api::Member;
+    use cairn_core::node::condition::Condition;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_serving_voter_stands_in_for_a_leader_of_etcd() {
+        let part = |changeover, leader| {
+            let status = MemberStatus {
+                member_id: MemberId(3),
+                leader: MemberId(leader),
+                condition: Condition { changeover, ..Condition::default() },
+                is_in_transition: true,
+                members: (1..=4).map(|id| Member { id: MemberId(id), ..Member::default() }).collect(),
+                ..MemberStatus::default()
+            };
+            Part::of(&status, |id| id == MemberId(1))
+        };
+        let parts = [0, 1, 2, 3].map(|leader| part(Changeover::Transition, leader));
+        assert_eq!(parts, [Part::None, Part::StandIn { after: vec![MemberId(2)] }, Part::None, Part::Leader]);
+        for changeover in [Changeover::Shadow, Changeover::Diverged] {
+            assert_eq!([1, 3].map(|leader| part(changeover, leader)), [Part::None, Part::None]);
+        }
+
+        let able = json!({ "modes": ["transition"], "backup": {}, "leader": "1" });
+        assert!(stands_in(&able));
+        for (field, value) in [
+            ("modes", json!(["diverged"])),
+            ("modes", Value::Null),
+            ("backup", Value::Null),
+            ("leader", json!("0")),
+        ] {
+            let mut report = able.clone();
+            report[field] = value;
+            assert!(!stands_in(&report), "{report}");
+        }
+    }
 }

@@ -28,6 +28,11 @@ pub(crate) fn log(event: &NodeEvent, member_id: MemberId, cluster_id: u64) {
             reason = %reason,
             "the leader's storage does not keep up; transferring leadership"
         ),
+        NodeEvent::SnapshotWithheld { to } => tracing::warn!(
+            "local-member-id" = local,
+            "remote-peer-id" = hex(to),
+            "a member needs a snapshot, but this leader has stopped serving and sends none; start the other members"
+        ),
         NodeEvent::AutoDefragStarted { size } => tracing::info!(
             "current-db-size-bytes" = size.total,
             "current-db-size-in-use-bytes" = size.in_use,

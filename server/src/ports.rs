@@ -213,9 +213,9 @@ impl Listeners {
     }
 
     /// Starts serving the peer ports.
-    pub(crate) fn serve_peers(&mut self, peers: &Peers, handle: &Handle) -> Result<(), String> {
+    pub(crate) fn serve_peers(&mut self, peers: &Peers, services: &ClientServices) -> Result<(), String> {
         let Some(ports) = &mut self.waiting else { return Ok(()) };
-        let table = peer_routes(peers, handle);
+        let table = peer_routes(peers, services);
         let threads = Some(self.peer_thread.clone());
         let options = ListenerOptions { endpoint: "peer", threads, ..self.options.clone() };
         for port in ports.peer.drain(..) {
@@ -320,14 +320,20 @@ impl Listeners {
     }
 }
 
-fn peer_routes(peers: &Peers, handle: &Handle) -> RouteTable {
-    let mut table = peer_port::routes(handle.status());
+fn peer_routes(peers: &Peers, services: &ClientServices) -> RouteTable {
+    let mut table = peer_port::routes(services.handle.status());
     let service = Routes::new(peers.transport().service().into_server());
     table.grpc(PEER_METHODS.map(|path| (path, Policy::Peer)), Kind::PEER, service);
     let upgrade = peers.transport().service().into_upgrade_handler();
     table.http(MESSAGES_PATH, Policy::Peer, Kind::PEER, upgrade);
     if let Some(transport) = peers.etcd() {
-        cairn_rafthttp::routes(&mut table, transport, handle, log::timestamp);
+        cairn_rafthttp::routes(
+            &mut table,
+            transport,
+            &services.handle,
+            &services.http.admission,
+            log::timestamp,
+        );
     }
     table
 }

@@ -52,11 +52,12 @@ pub enum Point {
     AutoDefragmented,
     AlarmCleared,
     TransitionFinished,
+    MajorityWithStoppedVoter,
 }
 
 impl Point {
     /// All variants, in order.
-    pub const ALL: [Self; 39] = [
+    pub const ALL: [Self; 40] = [
         Self::MessageLost,
         Self::MessageDuplicated,
         Self::MessageReordered,
@@ -96,6 +97,7 @@ impl Point {
         Self::AutoDefragmented,
         Self::AlarmCleared,
         Self::TransitionFinished,
+        Self::MajorityWithStoppedVoter,
     ];
 }
 

@@ -46,6 +46,8 @@ pub enum Rule {
     UnexpectedStop,
     /// A member whose database is repaired keeps its vote and its log, and never serves or leads with an older state.
     Repair,
+    /// A member that has stopped serving neither serves nor spreads its state.
+    Stopped,
     /// The cluster recovers after the faults end.
     Liveness,
     /// A healthy majority that is connected within one hop keeps serving during faults.
@@ -82,6 +84,7 @@ impl Rule {
             Self::Upkeep => "upkeep",
             Self::UnexpectedStop => "unexpected stop",
             Self::Repair => "repair",
+            Self::Stopped => "stopped member",
             Self::Liveness => "liveness",
             Self::Availability => "availability",
             Self::Compatibility => "compatibility",

@@ -150,8 +150,8 @@ pub struct Config {
     /// When an undo of a takeover last discarded this member's log, in Unix milliseconds, or 0. Relayed messages of a
     /// peer with an older data directory are dropped.
     pub undone_at: u64,
-    /// Whether an earlier process has received [`Input::Diverged`](super::Input::Diverged).
-    pub has_diverged: bool,
+    /// The reason of the [`Input::Diverged`](super::Input::Diverged) that an earlier process has received, if any.
+    pub stop_reason: Option<String>,
     /// Set if this member founded its cluster alone, in an empty data directory. Its first election waits this long,
     /// so that the peers of a lost data directory can connect.
     pub founder_wait: Option<Duration>,
@@ -205,7 +205,7 @@ impl Config {
             capabilities: Capability::all(),
             created_at: 0,
             undone_at: 0,
-            has_diverged: false,
+            stop_reason: None,
             founder_wait: None,
             etcd_encoder: |_, _, _| Err(unsupported_in_transition("a write")),
         }

@@ -249,6 +249,17 @@ impl Consensus {
         self.raw.raft.election_elapsed = self.raw.raft.election_elapsed.saturating_add(1);
     }
 
+    /// Like [`Consensus::tick`], but a follower waits for one more election timeout before it campaigns.
+    pub(crate) fn tick_patiently(&mut self) {
+        let raft = &self.raw.raft;
+        let patience = raft.randomized_election_timeout() + raft.election_timeout();
+        if raft.state == StateRole::Follower && raft.election_elapsed < patience {
+            self.tick_without_campaign();
+        } else {
+            self.tick();
+        }
+    }
+
     /// Starts an election if this member is a voter. The crate refuses while a configuration change is unapplied. It
     /// would let a removed member campaign, and panic if that member won.
     pub(crate) fn campaign(&mut self) {

@@ -196,6 +196,9 @@ pub enum Input {
     },
     /// The process is about to stop, so transfer the leadership if possible.
     Resign,
-    /// In a transition, this member's state differs from etcd's, or soon will. The member stops serving and leading.
-    Diverged,
+    /// In a transition, this member's state differs from etcd's, or soon will. The member stops serving.
+    Diverged {
+        /// The reason, for any client. It names no key and no user.
+        reason: String,
+    },
 }

@@ -158,6 +158,10 @@ pub enum NodeEvent {
         reason: super::Stall,
         target: MemberId,
     },
+    /// This leader has stopped serving, and its log does not reach back to that of a member.
+    SnapshotWithheld {
+        to: MemberId,
+    },
     AutoDefragStarted {
         size: crate::backend::Size,
     },

@@ -106,6 +106,8 @@ pub(crate) enum PeerMessage {
     Shortage(Shortage),
     /// The leader of `term` reports the time left of each grace period of leases, with the term that started it.
     Graces { term: Term, left: Vec<(Term, Duration)> },
+    /// The sender has stopped serving. It repeats this message at each tick.
+    Stopped,
 }
 
 /// The paths on which the sender hears the receiver.
@@ -143,6 +145,7 @@ pub fn required_capability(message: &[u8]) -> Option<Capability> {
         PeerMessage::Shortage(_) => Some(Capability::Space),
         PeerMessage::RaftFromBlank(_) | PeerMessage::AlreadyBootstrapped => Some(Capability::Blank),
         PeerMessage::Graces { .. } => Some(Capability::Grace),
+        PeerMessage::Stopped => Some(Capability::Stop),
         _ => None,
     }
 }

@@ -34,6 +34,13 @@ pub(crate) struct Retention {
     pub(crate) needed_after: Option<Index>,
 }
 
+impl Retention {
+    /// Keeps as many entries as the maximum size allows.
+    pub(crate) fn by_size_only(self) -> Self {
+        Self { entries: u64::MAX, replicated_bytes: self.bytes, ..self }
+    }
+}
+
 /// The in-memory log, with the Raft state that the crate reads from its storage.
 #[derive(Debug)]
 pub(crate) struct RaftLog {

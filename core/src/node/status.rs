@@ -82,6 +82,8 @@ pub struct Status {
     pub published: bool,
     /// The member's modes, from which [`Condition::duties`] follow.
     pub condition: Condition,
+    /// Why the member has stopped serving, if it has.
+    pub stop_reason: Option<String>,
     /// Whether members of etcd may belong to the cluster.
     pub is_in_transition: bool,
     /// The number of leases that a migration has copied and that must not expire yet.

@@ -46,6 +46,7 @@ mod repair;
 mod slices;
 mod space;
 mod stall;
+mod stopped;
 mod terms;
 mod transition;
 mod translated;

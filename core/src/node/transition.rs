@@ -12,13 +12,14 @@
 use bytes::Bytes;
 
 use super::replica::Replica;
-use crate::api::{AuthOp, AuthRequest, Request, RequestOp};
+use crate::api::{AuthOp, AuthRequest, Member, Request, RequestOp};
 use crate::caller::Caller;
 use crate::command::{Command, CommandId, MemberChange, Op};
 use crate::error::{Error, Fatal};
 use crate::feature::Feature;
 use crate::rng::Rng;
 use crate::state::is_historic_read;
+use crate::wal::EntryKind;
 
 /// etcd's request IDs begin with two bytes of the member's ID. A counter fills the remaining bits.
 const COUNTER_BITS: u32 = 48;
@@ -99,6 +100,35 @@ pub(crate) fn exceeds_learners(replica: &Replica, command: &Command) -> bool {
     matches!(&command.op, Op::Member(MemberChange::Add(member)) if member.is_learner)
         && command.id.etcd_request().is_some()
         && replica.state.cluster().learners().count() >= replica.config.learners_max
+}
+
+/// Turns the promotion of a learner whose addition this member has skipped into the addition of a voter. Only a successful
+/// addition reveals the learner's ID, so etcd has a higher limit of learners than this member. This member would otherwise
+/// count too few voters, and could win an election without a quorum.
+pub(crate) fn keep_quorum(replica: &Replica, command: Command) -> Command {
+    let Op::Member(MemberChange::Promote(id)) = command.op else { return command };
+    if command.id.etcd_request().is_none() || replica.state.cluster().member(id).is_some() {
+        return command;
+    }
+    // etcd also logs the promotion of a mistyped ID, so the addition must be in the log.
+    let log = replica.consensus.log();
+    let entries = log.first().through(replica.applied()).filter_map(|index| log.entry(index));
+    let added =
+        entries.filter(|entry| entry.kind == EntryKind::ConfChange).find_map(|entry| match Command::decode(
+            &entry.data,
+        )
+        .ok()?
+        .op
+        {
+            Op::Member(MemberChange::Add(member)) if member.id == id => Some(member),
+            _ => None,
+        });
+    match added {
+        Some(member) => {
+            Command { op: Op::Member(MemberChange::Add(Member { is_learner: false, ..member })), ..command }
+        }
+        None => command,
+    }
 }
 
 /// Makes the checks that etcd's entries leave to the client's member, once such an entry is applied.

@@ -109,6 +109,11 @@ impl WatchHub {
         assert!(before.is_none(), "watch stream {stream} is opened twice");
     }
 
+    /// Returns the open streams.
+    pub fn stream_ids(&self) -> Vec<u64> {
+        self.streams.keys().copied().collect()
+    }
+
     /// Closes a stream, which receives nothing more. Unknown streams are ignored.
     pub fn close(&mut self, stream: u64) {
         self.deliver();

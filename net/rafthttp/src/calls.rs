@@ -1,5 +1,5 @@
-//! The requests that a follower passes to the leader outside Raft: renewals, queries of leases, and promotions. The
-//! follower has authorized them.
+//! The requests that a follower passes to the leader outside Raft: renewals, queries of leases, and promotions. As in
+//! etcd, the follower authorizes the first two, and the leader checks the client's token for a promotion.
 
 use axum::extract::{Path, State};
 use axum::response::Response;
@@ -9,9 +9,11 @@ use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::{Request, ResponseBody};
 use cairn_core::error::Error;
 use cairn_core::types::MemberId;
+use cairn_net::admission::Admission;
 use cairn_net::handle::Handle;
 use cairn_net::http_response::{JSON, error, respond};
-use http::{HeaderValue, StatusCode};
+use cairn_net::reply::Reply;
+use http::{HeaderMap, HeaderValue, StatusCode};
 use prost::Message as _;
 
 use crate::link::Link;
@@ -36,7 +38,11 @@ struct QueryReply {
 }
 
 /// Sends a request to etcd's leader. Returns `None` if the request should be repeated.
-pub(crate) async fn call(link: &Link, request: Request) -> Option<Result<ResponseBody, Error>> {
+pub(crate) async fn call(
+    link: &Link,
+    request: Request,
+    token: Option<HeaderValue>,
+) -> Option<Result<ResponseBody, Error>> {
     let (path, body) = match request {
         Request::LeaseKeepAlive { id } => {
             (RENEW_PATH.to_owned(), pb::LeaseKeepAliveRequest { id }.encode_to_vec())
@@ -48,7 +54,7 @@ pub(crate) async fn call(link: &Link, request: Request) -> Option<Result<Respons
         Request::MemberPromote { id } => (format!("{PROMOTE_PATH}{id}"), Vec::new()),
         _ => return None,
     };
-    let (status, body) = link.post(&path, body.into()).await.ok()?;
+    let (status, body) = link.post_as(token, &path, body.into()).await.ok()?;
     read_reply(&request, status, body)
 }
 
@@ -83,7 +89,7 @@ pub(crate) fn read_reply(request: &Request, status: u16, body: Bytes) -> Option<
             Err(Error::LearnerNotReady)
         }
         (Request::MemberPromote { .. }, 412) => Err(Error::MemberNotLearner),
-        // With authentication, etcd's leader demands the client's own token.
+        // With authentication, etcd's leader demands a token, which 3.4 and early patches of 3.5 and 3.6 never read.
         (Request::MemberPromote { .. }, _) => Err(Error::NotSupported(
             "the leader runs etcd and has refused the promotion; send the request to the leader".into(),
         )),
@@ -99,23 +105,32 @@ fn is_missing_lease(body: &[u8]) -> bool {
 pub(crate) async fn renew(State(handle): State<Handle>, body: Bytes) -> Response {
     let request =
         pb::LeaseKeepAliveRequest::decode(body).map(|request| Request::LeaseKeepAlive { id: request.id });
-    serve(&handle, request.ok()).await
+    serve_as_member(&handle, request.ok()).await
 }
 
 /// Serves a query of a lease for a member of etcd.
 pub(crate) async fn query(State(handle): State<Handle>, body: Bytes) -> Response {
     let request = Query::decode(body)
         .map(|Query { request }| Request::LeaseTimeToLive { id: request.id, keys: request.keys });
-    serve(&handle, request.ok()).await
+    serve_as_member(&handle, request.ok()).await
 }
 
 /// Serves a promotion for a member of etcd.
-pub(crate) async fn promote(State(handle): State<Handle>, Path(id): Path<MemberId>) -> Response {
-    serve(&handle, Some(Request::MemberPromote { id })).await
+pub(crate) async fn promote(
+    State((handle, admission)): State<(Handle, Admission)>,
+    Path(id): Path<MemberId>,
+    headers: HeaderMap,
+) -> Response {
+    serve(&handle, admission.promote_for_peer(id, &headers)).await
 }
 
-async fn serve(handle: &Handle, request: Option<Request>) -> Response {
+async fn serve_as_member(handle: &Handle, request: Option<Request>) -> Response {
     let Some(request) = request else { return error(StatusCode::BAD_REQUEST, "error unmarshalling request") };
+    serve(handle, async { handle.request(request, None).await }).await
+}
+
+/// Awaits `reply` only if this member leads.
+async fn serve(handle: &Handle, reply: impl Future<Output = Result<Reply, Error>>) -> Response {
     let leads = |status: &cairn_net::handle::MemberStatus| {
         status.is_in_transition && status.leader == status.member_id
     };
@@ -123,7 +138,7 @@ async fn serve(handle: &Handle, request: Option<Request>) -> Response {
         return error(StatusCode::BAD_REQUEST, &Error::NotLeader.to_string());
     }
     let header = Some(pb::ResponseHeader::default());
-    let encoded = match handle.request(request, None).await.map(|reply| reply.response.body) {
+    let encoded = match reply.await.map(|reply| reply.response.body) {
         Ok(
             ResponseBody::LeaseKeepAlive { ttl: 0, .. }
             | ResponseBody::LeaseTimeToLive { granted_ttl: 0, .. },

@@ -19,7 +19,8 @@ use crate::message::{Message, SNAPSHOT};
 use crate::transport::Transport;
 use crate::upload::{PAUSE_MAX, RETRY_DELAY};
 
-/// The member stops after this many snapshots in a row that it could not store.
+/// A learner stops and disconnects after this many snapshots in a row that it could not store, to spare the leader. A voter
+/// keeps trying, because the cluster needs it and its state is merely old.
 const FAILURES_MAX: u32 = 5;
 
 /// Responds only after the import, because the leader keeps its log from the snapshot on until shortly after the response.
@@ -32,7 +33,8 @@ pub(crate) async fn receive(
     // An import cannot be cancelled, so this task keeps the lock even if the leader disconnects.
     let received = tokio::spawn(async move {
         let events = transport.events.clone();
-        let failed = match download(&transport, body.into_data_stream()).await {
+        let mut is_voter = false;
+        let failed = match download(&transport, body.into_data_stream(), &mut is_voter).await {
             Ok(snapshot) => {
                 let imported = tokio::task::spawn_blocking(move || events.snapshot(snapshot)).await;
                 imported.unwrap_or_else(|error| Err(error.to_string())).map_err(Failure::Local)
@@ -48,9 +50,10 @@ pub(crate) async fn receive(
             Err(Failure::Transfer(why)) => (why, false),
         };
         tracing::warn!(error = why, "failed to save incoming database snapshot");
-        *failures += u32::from(is_local);
+        *failures += u32::from(is_local && !is_voter);
         if *failures >= FAILURES_MAX {
             transport.events.cannot_follow("the leader's snapshots cannot be stored", why);
+            transport.stop();
         }
         sleep(RETRY_DELAY).await;
         StatusCode::INTERNAL_SERVER_ERROR
@@ -65,7 +68,12 @@ enum Failure {
     Local(String),
 }
 
-async fn download(transport: &Transport, mut body: BodyDataStream) -> Result<Snapshot, Failure> {
+/// Sets `is_voter` as soon as the snapshot's configuration is known.
+async fn download(
+    transport: &Transport,
+    mut body: BodyDataStream,
+    is_voter: &mut bool,
+) -> Result<Snapshot, Failure> {
     let broken = |why: &dyn ToString| Failure::Transfer(why.to_string());
     let mut next = async || -> Result<Option<Bytes>, Failure> {
         let chunk = timeout(PAUSE_MAX, body.next()).await.map_err(|_| broken(&"the leader is silent"))?;
@@ -81,6 +89,7 @@ async fn download(transport: &Transport, mut body: BodyDataStream) -> Result<Sna
     let is_snapshot = message.kind == SNAPSHOT && MemberId(message.to) == transport.options.ids.member_id;
     let announced = message.snapshot.clone().filter(|_| is_snapshot);
     let announced = announced.ok_or_else(|| broken(&"the message is not a snapshot for this member"))?;
+    *is_voter = announced.position().voters.voters.contains(&transport.options.ids.member_id);
     let from = message.from;
     let header = message.into_inputs(&*transport.events, None, 0).pop().unwrap_or_default();
 

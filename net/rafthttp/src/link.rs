@@ -9,7 +9,7 @@ use bytes::Bytes;
 use cairn_client::dial::Dialer;
 use cairn_client::http1::{Connection, Reply};
 use cairn_net::peer::MESSAGE_BYTES_MAX;
-use http::{HeaderMap, Method};
+use http::{HeaderMap, HeaderValue, Method, header};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -55,17 +55,31 @@ impl Link {
         path: &str,
         body: Body,
     ) -> Result<Reply, String> {
+        Ok(connection.send(self.request(method, path, body)?).await?)
+    }
+
+    fn request(&self, method: Method, path: &str, body: Body) -> Result<http::Request<Body>, String> {
         let mut request = http::Request::builder()
             .method(method)
             .uri(path)
             .body(body)
             .map_err(|error| error.to_string())?;
         request.headers_mut().clone_from(&self.headers);
-        Ok(connection.send(request).await?)
+        Ok(request)
     }
 
     /// Sends a request once, and returns the status and the body of the response.
     pub(crate) async fn post(&self, path: &str, body: Bytes) -> Result<(u16, Bytes), String> {
+        self.post_as(None, path, body).await
+    }
+
+    /// Like [`Self::post`], with a client's token.
+    pub(crate) async fn post_as(
+        &self,
+        token: Option<HeaderValue>,
+        path: &str,
+        body: Bytes,
+    ) -> Result<(u16, Bytes), String> {
         let _permit = self.permits.acquire().await;
         let idle = || self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         idle().retain(|(since, connection)| since.elapsed() < IDLE_MAX && !connection.is_closed());
@@ -75,7 +89,9 @@ impl Link {
             None => self.connect().await?,
         };
         let response = limited(async {
-            let mut reply = self.send(&mut connection, Method::POST, path, body.into()).await?;
+            let mut request = self.request(Method::POST, path, body.into())?;
+            request.headers_mut().extend(token.map(|token| (header::AUTHORIZATION, token)));
+            let mut reply = connection.send(request).await?;
             Ok((reply.status(), reply.read(MESSAGE_BYTES_MAX).await?.into()))
         });
         let response = response.await?;

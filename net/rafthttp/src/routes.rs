@@ -10,7 +10,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, any, get, post};
 use cairn_client::peers::CLUSTER_ID;
 use cairn_core::types::MemberId;
-use cairn_net::admission::Policy;
+use cairn_net::admission::{Admission, Policy};
 use cairn_net::handle::Handle;
 use cairn_net::http::ETCD_VERSION;
 use cairn_net::http_response::{JSON, error, not_found, respond};
@@ -29,8 +29,10 @@ pub fn routes(
     table: &mut RouteTable,
     transport: &Transport,
     handle: &Handle,
+    admission: &Admission,
     timestamp: fn(SystemTime) -> String,
 ) {
+    transport.admission.get_or_init(|| admission.clone());
     let mut add = |path: &str, handler: MethodRouter| table.http(path, Policy::Peer, Port::PEER, handler);
     let checked = |handler: MethodRouter| handler.layer(from_fn_with_state(transport.clone(), check_sender));
     add(MESSAGE_PATH, checked(post(message).with_state(transport.clone())));
@@ -38,7 +40,10 @@ pub fn routes(
     add(upload::PATH, checked(post(download::receive).with_state((transport.clone(), Arc::default()))));
     add(calls::RENEW_PATH, post(calls::renew).with_state(handle.clone()));
     add(calls::QUERY_PATH, post(calls::query).with_state(handle.clone()));
-    add(&format!("{}{{id}}", calls::PROMOTE_PATH), post(calls::promote).with_state(handle.clone()));
+    add(
+        &format!("{}{{id}}", calls::PROMOTE_PATH),
+        post(calls::promote).with_state((handle.clone(), admission.clone())),
+    );
     // A joining Cairn member recognizes a transition by this route.
     let probe = async move |State(transport): State<Transport>| match transport.mode() {
         Mode::Finished => not_found().await,

@@ -271,3 +271,17 @@ fn only_known_releases_are_followed() {
     assert_eq!(["3.4.23", "3.7.0-rc.1"].map(check), [true; 2]);
     assert_eq!(["3.3.27", "3.8.0", "4.5.0", "unknown"].map(check), [false; 4]);
 }
+
+#[tokio::test]
+async fn an_entry_that_a_stopped_leader_has_not_understood_stops_its_follower() {
+    for (kind, data, stops) in [(0, put(), false), (0, Vec::new(), false), (9, put(), true)] {
+        let (sender, events) = (Recorder::default(), Arc::new(Recorder::default()));
+        let options = Options { ids: IDS, urls: Vec::new(), dialer: Dialer::default(), bcrypt_cost: 4 };
+        let transport = Transport::new(options, events.clone(), tokio::runtime::Handle::current());
+        append(kind, data)
+            .into_inputs(&sender, None, 4)
+            .iter()
+            .for_each(|message| transport.examine(message));
+        assert_eq!(events.0.lock().unwrap().len(), usize::from(stops));
+    }
+}

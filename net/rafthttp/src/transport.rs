@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -16,12 +16,13 @@ use bytes::Bytes;
 use cairn_client::dial::Dialer;
 use cairn_client::peers::CLUSTER_ID;
 use cairn_core::api::Request;
-use cairn_core::command::CommandId;
+use cairn_core::command::{Command, CommandId};
 use cairn_core::etcd_release::EtcdRelease;
 use cairn_core::mvcc::StoreView;
 use cairn_core::node::EtcdMessage;
 use cairn_core::types::MemberId;
 use cairn_core::wal::Metadata;
+use cairn_net::admission::Admission;
 use cairn_net::http::ETCD_VERSION;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use prost::Message as _;
@@ -30,6 +31,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use crate::entry::{Entry, no_change};
 use crate::frames::{self, Frames};
 use crate::link::{Link, TIMEOUT, limited};
 use crate::message::Message;
@@ -89,6 +91,8 @@ pub struct Transport {
     pub(crate) events: Arc<dyn Events>,
     runtime: Handle,
     state: Arc<Mutex<State>>,
+    /// Has the tokens for promotions. It is set with the routes, before any client is served.
+    pub(crate) admission: Arc<OnceLock<Admission>>,
 }
 
 #[derive(Default)]
@@ -129,7 +133,7 @@ pub(crate) fn hex(id: impl std::fmt::LowerHex) -> HeaderValue {
 impl Transport {
     /// Creates a transport without peers, whose tasks run on `runtime`.
     pub fn new(options: Options, events: Arc<dyn Events>, runtime: Handle) -> Self {
-        Self { options: Arc::new(options), events, runtime, state: Arc::default() }
+        Self { options: Arc::new(options), events, runtime, state: Arc::default(), admission: Arc::default() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -263,10 +267,14 @@ impl Transport {
         if !state.calls.insert((to, id)) {
             return;
         }
+        let token = match (&request, self.admission.get()) {
+            (Request::MemberPromote { id }, Some(admission)) => admission.promoter_token(*id),
+            _ => None,
+        };
         let transport = self.clone();
         self.runtime.spawn(async move {
             // This limit includes the wait for a connection.
-            let result = timeout(TIMEOUT, calls::call(&link, request)).await.ok().flatten();
+            let result = timeout(TIMEOUT, calls::call(&link, request, token)).await.ok().flatten();
             if let Some(reply) = result.and_then(|result| EtcdMessage::CallReply(id, result).into_input(to)) {
                 transport.events.messages(to, vec![reply]);
             }
@@ -315,6 +323,29 @@ impl Transport {
             .filter(|(_, batch)| !batch.is_empty())
             .for_each(|(from, batch)| self.events.messages(from, batch));
         Ok(())
+    }
+
+    /// Examines a message from a Cairn member. A stopped leader also passes on the entries that it could not translate, as
+    /// commands that change nothing. This member must stop at such an entry, as if etcd had sent it.
+    pub fn examine(&self, message: &[u8]) {
+        if self.mode() == Mode::Finished {
+            return;
+        }
+        let Some(EtcdMessage::Raft(message)) = EtcdMessage::from_output(message) else { return };
+        for stored in message.entries.iter().filter(|entry| Command::decode(&entry.data) == Ok(no_change())) {
+            // Release 0.2.0 may have stored an entry in this way that this release understands.
+            let (reason, why) = match Entry::carried_by(&stored.data)
+                .map(|entry| entry.command(None, self.options.bcrypt_cost))
+            {
+                Some(Err(unsupported)) => unsupported,
+                Some(Ok(command)) if command.op != no_change().op => (
+                    "the leader has not understood an entry of the log",
+                    "it was stored as no change".to_owned(),
+                ),
+                _ => continue,
+            };
+            self.events.cannot_follow(reason, format!("entry {}: {why}", stored.index));
+        }
     }
 
     async fn keep_posting(self, peer: MemberId, link: Arc<Link>, mut queue: mpsc::Receiver<Message>) {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use cairn_core::api::{AlarmAction, AlarmRequest, Request, Secret};
 use cairn_core::caller::Caller;
 use cairn_core::error::Error;
+use cairn_core::node::condition::{Limit, Standing};
 use cairn_core::types::MemberId;
 use futures::future::Either;
 use tokio::sync::watch;
@@ -98,6 +99,16 @@ impl ClientHandle {
     /// # Errors
     /// The node's error, which the audit log records under `method`.
     pub(crate) async fn require(&self, method: &str, root: bool) -> Result<(), Error> {
+        // A shadow that has not applied its own addition does not know yet whether authentication is enabled, and the state
+        // of a stopped member is not trusted.
+        let is_unsure = self.with_status(|status| {
+            status.is_limited(Limit::Stopped)
+                || status.is_limited(Limit::Shadow) && status.condition.standing == Standing::Unlisted
+        });
+        if is_unsure {
+            self.record(method, None, Some(&Error::NotSupportedForLearner));
+            return Err(Error::NotSupportedForLearner);
+        }
         if !self.admission.0.auth.is_enabled() {
             return Ok(());
         }

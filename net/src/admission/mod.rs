@@ -10,6 +10,7 @@
 mod client;
 mod own_reads;
 mod policy;
+mod promotion;
 mod watch_stream;
 
 use std::net::SocketAddr;
@@ -38,6 +39,7 @@ struct Shared {
     auth: Arc<Authenticator>,
     limits: Option<RateLimits>,
     audit: Option<Arc<dyn Audit>>,
+    promoters: promotion::Promoters,
 }
 
 impl std::fmt::Debug for Admission {
@@ -54,7 +56,7 @@ impl Admission {
         limits: Option<RateLimits>,
         audit: Option<Arc<dyn Audit>>,
     ) -> Self {
-        Self(Arc::new(Shared { handle, auth, limits, audit }))
+        Self(Arc::new(Shared { handle, auth, limits, audit, promoters: Default::default() }))
     }
 
     /// Admits a request for `method`.

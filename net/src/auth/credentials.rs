@@ -30,6 +30,16 @@ impl std::fmt::Debug for Credentials {
 }
 
 impl Credentials {
+    /// Returns the credentials that consist of a token only.
+    pub(crate) fn of_token(token: Option<HeaderValue>) -> Self {
+        Self { token, ..Self::default() }
+    }
+
+    /// Returns the token. The header of HTTP basic authentication is a password, and no token.
+    pub(crate) fn token(&self) -> Option<&HeaderValue> {
+        self.token.as_ref().filter(|_| self.basic.is_none())
+    }
+
     /// Extracts the credentials of a gRPC call, which an external JSON gateway may have relayed.
     pub(crate) fn of_grpc(head: &Parts) -> Self {
         Self {

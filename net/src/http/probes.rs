@@ -135,6 +135,9 @@ impl Probes {
     /// Checks the member as `/health` does. An error has etcd's reason.
     async fn health(&self, serializable: bool, excluded: &[&str]) -> Result<(), String> {
         let status = self.admission.status().borrow().clone();
+        if let Some(error) = status.stop_error() {
+            return Err(error.to_string());
+        }
         let mut alarms = status.alarms.iter().map(|alarm| alarm.alarm.name());
         if let Some(name) = alarms.find(|name| !excluded.contains(&name.as_str())) {
             tracing::warn!(alarm = name, "serving /health false due to an alarm");
@@ -157,13 +160,15 @@ impl Probes {
         }
         let (mut lines, mut failed) = (String::new(), false);
         for &(name, test) in checks {
-            let result = match test {
-                Test::SerializableRead => self.read(true).await,
-                Test::LinearizableRead => self.read_if_healthy().await,
-                Test::Status(fails, reason) if fails(&self.admission.status().borrow()) => {
+            let stop = self.admission.with_status(MemberStatus::stop_error);
+            let result = match (stop, test) {
+                (Some(error), _) => Err(error.to_string()),
+                (None, Test::SerializableRead) => self.read(true).await,
+                (None, Test::LinearizableRead) => self.read_if_healthy().await,
+                (None, Test::Status(fails, reason)) if fails(&self.admission.status().borrow()) => {
                     Err(reason.to_owned())
                 }
-                Test::Status(..) => Ok(()),
+                (None, Test::Status(..)) => Ok(()),
             };
             (self.on_result)(HealthCheck::Named { kind, name, healthy: result.is_ok() });
             failed |= result.is_err();

@@ -8,7 +8,7 @@ use axum::body::Body;
 use cairn_client::dial::Dialer;
 use cairn_core::api::{self, AlarmKind, AlarmMember, Header, Member, Request, Response, ResponseBody};
 use cairn_core::error::Error;
-use cairn_core::node::condition::{Condition, Log, Pace, Standing};
+use cairn_core::node::condition::{Changeover, Condition, Log, Pace, Standing};
 use cairn_core::types::MemberId;
 use http_body_util::BodyExt;
 use tokio::sync::watch;
@@ -120,6 +120,27 @@ async fn health_reports_the_reason_for_a_failure() {
     let full = routes(true, MemberStatus { alarms, ..with_leader() }, "*", &[]);
     assert_eq!(get(&full, "/health").await, unhealthy("ALARM NOSPACE"));
     assert_eq!(get(&full, "/health?exclude=NOSPACE").await.0, 200);
+}
+
+#[tokio::test]
+async fn a_stopped_member_fails_every_probe_with_the_reason() {
+    let stopped =
+        routes(true, MemberStatus { stop_reason: Some("a reason".to_owned()), ..with_leader() }, "*", &[]);
+    for path in ["/health", "/health?serializable=true", "/livez", "/readyz", "/readyz/data_corruption"] {
+        let (status, body) = get(&stopped, path).await;
+        assert!(status == 503 && body.contains("has stopped serving: a reason"), "{path}: {body}");
+    }
+    assert_eq!(get(&stopped, "/livez?exclude=serializable_read").await.0, 200);
+}
+
+#[tokio::test]
+async fn a_shadow_that_does_not_know_the_users_refuses_a_log_level() {
+    for (standing, is_refused) in [(Standing::Unlisted, true), (Standing::Learner, false)] {
+        let condition = Condition { standing, changeover: Changeover::Shadow, ..Condition::default() };
+        let shadow = routes(true, MemberStatus { condition, ..with_leader() }, "*", &[]);
+        let (_, _, body) = send(&shadow, "PUT", "/config/local/log", "x").await;
+        assert_eq!(body.contains("not supported for learner"), is_refused, "{body}");
+    }
 }
 
 #[tokio::test]

@@ -90,8 +90,9 @@ impl Cluster for ClusterService {
         request: tonic::Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
         let member = self.0.for_request(&request);
-        let (header, members) =
-            members(&member, Request::MemberPromote { id: MemberId(request.into_inner().id) }).await?;
+        let id = MemberId(request.into_inner().id);
+        let _token = member.handle.lend_token(id);
+        let (header, members) = members(&member, Request::MemberPromote { id }).await?;
         Ok(Response::new(MemberPromoteResponse { header, members }))
     }
 }

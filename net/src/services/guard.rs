@@ -50,6 +50,19 @@ const OPERATORS_SERVICES: [&str; 4] = [
     "/migrationpb.Migration/",
 ];
 
+/// The methods at which a stopped member names its stop. etcd's client repeats them after the code `Unavailable`, and ends
+/// a watch after any other. It repeats a write only after the exact error of a learner, and cairnctl 0.2.0 recognizes a
+/// stopped member by that error, also at a login.
+const NAMING_METHODS: [&str; 7] = [
+    "/etcdserverpb.KV/Range",
+    "/etcdserverpb.KV/RangeStream",
+    "/etcdserverpb.Lease/LeaseKeepAlive",
+    "/etcdserverpb.Watch/Watch",
+    "/grpc.health.v1.Health/Check",
+    "/grpc.health.v1.Health/Watch",
+    "/v3electionpb.Election/Observe",
+];
+
 /// Streaming methods, whose duration is not reported.
 const STREAMS: [&str; 6] = [
     "/etcdserverpb.KV/RangeStream",
@@ -232,6 +245,9 @@ pub(super) fn deadline_exceeded() -> Status {
 
 /// Returns the error for a request that must be rejected before it reaches a service.
 pub(super) fn check_member_state(status: &MemberStatus, path: &str, headers: &HeaderMap) -> Option<Error> {
+    if status.stop_reason.is_some() && NAMING_METHODS.contains(&path) {
+        return status.stop_error();
+    }
     if status.is_limited(Limit::Learner) && !LEARNER_METHODS.contains(&path) {
         return Some(Error::NotSupportedForLearner);
     }
@@ -380,6 +396,25 @@ mod tests {
         let text = "grpc: received message after decompression larger than max 9";
         assert_eq!(unpacked, (Code::ResourceExhausted, text.to_owned()));
         assert_eq!(translate(Status::not_found("etcdserver: x"), "/etcdserverpb.KV/Range"), None);
+    }
+
+    #[test]
+    fn a_stopped_member_refuses_with_errors_that_clients_repeat() {
+        let stopped = MemberStatus {
+            condition: Condition { changeover: Changeover::Diverged, ..Condition::default() },
+            stop_reason: Some("a reason".to_owned()),
+            ..MemberStatus::default()
+        };
+        let refusal = |path| check_member_state(&stopped, path, &HeaderMap::new()).map(convert::status);
+        for path in ["/etcdserverpb.KV/Range", "/etcdserverpb.Watch/Watch", "/grpc.health.v1.Health/Check"] {
+            let status = refusal(path).unwrap();
+            assert_eq!(status.code(), Code::Unavailable);
+            assert_eq!(status.message(), "etcdserver: the member has stopped serving: a reason");
+        }
+        for path in ["/etcdserverpb.KV/Put", "/migrationpb.Migration/Status", LOGIN] {
+            assert_eq!(refusal(path).unwrap().message(), Error::NotSupportedForLearner.to_string());
+        }
+        assert!(refusal("/etcdserverpb.Maintenance/Status").is_none());
     }
 
     #[test]

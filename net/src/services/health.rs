@@ -9,10 +9,11 @@ use tokio_stream::wrappers::WatchStream;
 use tonic::{Response, Status};
 
 use super::Outgoing;
+use crate::handle::MemberStatus;
 
 /// Implements `grpc.health.v1.Health`.
 #[derive(Debug)]
-pub(super) struct HealthService(pub(super) watch::Receiver<bool>);
+pub(super) struct HealthService(pub(super) watch::Receiver<bool>, pub(super) watch::Receiver<MemberStatus>);
 
 fn response(serving: bool) -> HealthCheckResponse {
     let status = if serving { ServingStatus::Serving } else { ServingStatus::NotServing };
@@ -48,6 +49,9 @@ impl Health for HealthService {
         }
         // A stopping member never serves again, so NOT_SERVING is the last response.
         let serving = WatchStream::new(self.0.clone()).take_while(|serving| std::future::ready(*serving));
+        let mut status = self.1.clone();
+        let stopped = async move { status.wait_for(|status| status.stop_reason.is_some()).await.is_ok() };
+        let serving = serving.take_until(Box::pin(stopped));
         let responses = serving.chain(futures::stream::iter([false])).map(|serving| Ok(response(serving)));
         Ok(Response::new(Box::pin(responses)))
     }

@@ -139,7 +139,7 @@ pub fn router(admission: Admission, info: ServerInfo) -> Routes {
     let status = admission.status();
     let serving = info.serving.clone();
     let member = Member { handle: admission.anonymous(), info: Arc::new(info) };
-    let guard = guard::GuardLayer::new(status, member.clone());
+    let guard = guard::GuardLayer::new(status.clone(), member.clone());
     macro_rules! routes {
         ($($server:path => $service:expr;)*) => {
             Routes::builder()
@@ -165,7 +165,7 @@ pub fn router(admission: Admission, info: ServerInfo) -> Routes {
         migrationpb::migration_server::MigrationServer<_> => migration::MigrationService(member.clone());
         v3lockpb::lock_server::LockServer<_> => lock::LockService(member.clone());
         v3electionpb::election_server::ElectionServer<_> => election::ElectionService(member);
-        healthpb::health_server::HealthServer<_> => health::HealthService(serving);
+        healthpb::health_server::HealthServer<_> => health::HealthService(serving, status);
     }
     .add_service(watch);
     let inner = std::mem::take(routes.axum_router_mut());

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Instant;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -218,6 +218,8 @@ pub(crate) struct Receiver {
     pub(crate) metrics: Arc<Metrics>,
     /// Builds the status report that peers can request.
     pub(crate) report: fn(&Metrics) -> serde_json::Value,
+    /// The transport of a transition, which examines the entries that Cairn's members send.
+    pub(crate) etcd: OnceLock<cairn_rafthttp::Transport>,
 }
 
 impl Receiver {
@@ -290,6 +292,9 @@ impl PeerEvents for Receiver {
     fn messages(&self, from: MemberId, messages: Vec<Bytes>) {
         let bytes: usize = messages.iter().map(Bytes::len).sum();
         self.metrics.peer(from).received_bytes.add(bytes as u64);
+        if let Some(etcd) = self.etcd.get() {
+            messages.iter().for_each(|message| etcd.examine(message));
+        }
         let mut messages = messages.into_iter();
         self.events.batch(&mut || {
             messages.by_ref().for_each(|message| self.input(Input::Peer { from, message }));
@@ -525,6 +530,7 @@ mod tests {
             ids: Metadata { cluster_id: 1, member_id },
             roster: Arc::default(),
             report: |_| serde_json::Value::Null,
+            etcd: OnceLock::new(),
             metrics: Arc::new(Metrics::for_tests()),
         };
         (receiver, (lock, root))

@@ -129,7 +129,7 @@ fn node_config(config: &Config, initial_state: &InitialState) -> node::Config {
         cluster_version: CLUSTER_VERSION.to_owned(),
         flush_entries_max: flush_entries_max(ids.member_id),
         damage: initial_state.damage.clone(),
-        has_diverged: initial_state.marker.report().is_some(),
+        stop_reason: initial_state.marker.report().map(|report| report.reason.clone()),
         founder_wait: initial_state.founder_wait,
         etcd_encoder: cairn_rafthttp::encode_command,
         ..node::Config::new(ids.member_id, ids.cluster_id, initial_state.boot, initial_state.boot)

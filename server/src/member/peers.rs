@@ -1,6 +1,6 @@
 //! Connects a member to its peers: Cairn's transport, and etcd's transport during a transition.
 
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use cairn_datadir::takeover::undo;
 use cairn_net::peer::{PeerConfig, Transport};
@@ -41,6 +41,7 @@ impl Network {
             roster: roster.clone(),
             metrics: metrics.clone(),
             report: ui::report,
+            etcd: OnceLock::new(),
         });
         let runtime = tokio::runtime::Handle::current();
         let (created_at, undone_at) = (undo::created_at(dir)?, undo::undone_at(dir, ids.cluster_id));
@@ -55,10 +56,13 @@ impl Network {
         transport.set_own_urls(urls.clone());
         let transition = initial_state.marker.is_in_transition().then(|| {
             let report = initial_state.marker.report().cloned();
-            let shadow = Arc::new(Shadow::new(receiver, transport.clone(), ids.cluster_id, report));
+            let shadow = Arc::new(Shadow::new(receiver.clone(), transport.clone(), ids.cluster_id, report));
             let dialer = security.dialer.clone();
             let options = cairn_rafthttp::Options { ids, urls, dialer, bcrypt_cost: config.bcrypt_cost };
-            (shadow.clone(), cairn_rafthttp::Transport::new(options, shadow, runtime))
+            let etcd = receiver
+                .etcd
+                .get_or_init(|| cairn_rafthttp::Transport::new(options, shadow.clone(), runtime));
+            (shadow, etcd.clone())
         });
         let etcd = transition.as_ref().map(|(_, transport)| transport.clone());
         let peers = Arc::new(Peers::new(transport, inbox.clone(), metrics.clone()).with_etcd(etcd));

@@ -65,6 +65,7 @@ impl Publisher {
             leader: status.leader,
             term: status.term,
             condition: status.condition,
+            stop_reason: status.stop_reason.clone(),
             is_in_transition: status.is_in_transition,
             cluster_version: status.cluster_version.clone().unwrap_or_default(),
             alarms: status.alarms.clone(),

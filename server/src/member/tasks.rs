@@ -47,7 +47,7 @@ impl Tasks {
         let (handle, peers) = (&services.handle, network.peers.clone());
         let mut tasks = vec![
             spawn_comparisons(context, network, &status, handle),
-            tokio::spawn(peer_calls::probe(peers, status.clone(), metrics.clone())),
+            tokio::spawn(peer_calls::probe(peers.clone(), status.clone(), metrics.clone())),
             tokio::spawn(publisher.follow(status, metrics.clone())),
         ];
         if config.jwt.is_some() {
@@ -65,7 +65,7 @@ impl Tasks {
             tasks.push(tokio::spawn(promote::run(handle.clone())));
         }
         if let Some(options) = config.backup.clone() {
-            tasks.push(tokio::spawn(Backups::open(options, handle, metrics.clone())?.run()));
+            tasks.push(tokio::spawn(Backups::open(options, handle, peers, metrics.clone())?.run()));
         }
         Ok(Self { tasks, exporter })
     }

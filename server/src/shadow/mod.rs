@@ -1,8 +1,8 @@
 //! A member in a *transition*: a cluster that has members of etcd. As a learner, it is a *shadow*.
 //!
 //! This module connects etcd's peer protocol ([`cairn_rafthttp`]) to the node, and `verify` compares the state with etcd's.
-//! After a difference or an unsupported entry, the member *stops* for good: it serves only its status and never leads. A
-//! learner also disconnects, whereas a voter keeps voting and storing entries.
+//! After a difference or an unsupported entry, the member *stops* for good: it serves only its status. It stays
+//! connected, also as a learner, because the cluster may have promoted it in an entry that it has not applied yet.
 
 mod compare;
 mod journal;
@@ -61,10 +61,6 @@ impl Shadow {
                 _ = async { reported.wait_for(Option::is_some).await.map(drop) } => {}
                 report = verifier.run(&self.journal) => self.stop(report),
             }
-            // A voter that disconnects may take the quorum with it.
-            if !verifier.is_promoted() {
-                transport.stop();
-            }
             if let Some(Report { reason, details }) = self.report.borrow().clone() {
                 tracing::error!(
                     reason,
@@ -92,12 +88,12 @@ impl Shadow {
 
     /// Stores the first report before the node applies anything further, and stops the node.
     fn stop(&self, report: Report) {
-        let marker = Marker::Stopped(report.clone());
+        let (marker, reason) = (Marker::Stopped(report.clone()), report.reason.clone());
         if self.report.send_if_modified(|first| first.is_none() && first.replace(report).is_none()) {
             if let Err(Fatal { message: error, .. }) = marker.write(&self.receiver.dir) {
                 tracing::warn!(error, "cannot store the report; the next start follows etcd again");
             }
-            self.receiver.input(Input::Diverged);
+            self.receiver.input(Input::Diverged { reason });
         }
     }
 }

@@ -78,11 +78,6 @@ impl Verifier {
         self.status.borrow().db_size_in_use > HASHED_BYTES_MAX
     }
 
-    pub(super) fn is_promoted(&self) -> bool {
-        let status = self.status.borrow();
-        status.members.iter().any(|member| member.id == status.member_id && !member.is_learner)
-    }
-
     /// Returns etcd's voters in the order in which they are asked. The followers take turns, and the leader comes last.
     fn voters(&self, turn: usize) -> Vec<Member> {
         let status = self.status.borrow();

@@ -14,6 +14,7 @@ pub mod raft;
 pub(crate) mod repair;
 pub(crate) mod stall;
 pub(crate) mod state;
+pub(crate) mod stopped;
 mod v2;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,12 +4,13 @@
 use cairn_core::api::{ResponseBody, WatchBatch};
 use cairn_core::error::Error;
 use cairn_core::mvcc::Compaction;
+use cairn_core::node::condition::Limit;
 use cairn_core::node::{Input, Job, NodeEvent, Output, ReadTask};
 use cairn_core::types::MemberId;
 use cairn_core::work;
 
 use super::Cluster;
-use crate::checks::{Checks, is_fatal, stall};
+use crate::checks::{Checks, is_fatal, stall, stopped};
 use crate::coverage::{Activity, Point};
 use crate::disk::{LogJob, StorageJob};
 use crate::history::Reply;
@@ -77,6 +78,7 @@ impl Cluster {
         world.trace.step(Tag::Iteration, &[now, id.0, local.0, inputs]);
         node.set_wall_clock(local, unix(now));
         let (work_before, applied_before) = (work::done(), node.progress().applied);
+        let had_stopped = member.has_stopped && node.duties().serve.has(Limit::Stopped);
         for input in event_loop.inbox.drain(..) {
             checks.note_input(now, observed, &input);
             node.handle(local, input);
@@ -93,6 +95,7 @@ impl Cluster {
         let repair = process.before_repair.filter(|_| !is_fatal(&outputs));
         let checked = stall::check_work(&world.options, id, work, inputs)
             .and_then(|()| repair.map_or(Ok(()), |before| before.check(id, node, &outputs)))
+            .and_then(|()| if had_stopped { stopped::check_outputs(id, &outputs) } else { Ok(()) })
             .and_then(|()| checks.check_iteration(world, id, node, observed, &outputs));
         checked.map(|()| outputs).map_err(|violation| world.fail(violation)).ok()
     }

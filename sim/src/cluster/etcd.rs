@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use cairn_core::command::Command;
-use cairn_core::node::EtcdMessage;
+use cairn_core::node::{EtcdMessage, Input};
 use cairn_core::types::MemberId;
 
 use super::Cluster;
@@ -18,7 +18,18 @@ use crate::world::World;
 /// How often each proposal may still arrive. etcd's connections never duplicate a message.
 pub(super) type Proposals = BTreeMap<(MemberId, MemberId, Bytes), u32>;
 
+pub(super) const STOP_REASON: &str = "the simulator has stopped this member";
+
 impl Cluster {
+    /// Makes a running member stop serving. Its state stays right, so that the checks can still compare it with the model.
+    pub(crate) fn stop_serving(&mut self, world: &mut World, id: MemberId) {
+        let Some(member) = self.members.get_mut(&id) else { return };
+        let Some(boot) = member.process.as_ref().map(|process| process.boot) else { return };
+        member.has_stopped = true;
+        world.log(|| format!("{id:16x} FAULT stops serving"));
+        self.feed(world, id, boot, Input::Diverged { reason: STOP_REASON.to_owned() });
+    }
+
     pub(crate) fn is_etcd(&self, id: MemberId) -> bool {
         self.members.get(&id).is_some_and(|member| member.is_etcd)
     }

@@ -15,6 +15,7 @@ use cairn_core::node::{Damage, Node, Recovered, check_continuity, open_log, tran
 use cairn_core::types::{Index, MemberId};
 use cairn_core::wal::{Append, HardState, LogStart, Metadata, TailReport, Wal};
 
+use super::etcd::STOP_REASON;
 use super::process::{Calls, Clock, EventLoop, Peers};
 use super::storage::Storage;
 use super::{Cluster, Member, Process, disk_rng};
@@ -81,6 +82,7 @@ impl Cluster {
             paused: false,
             is_etcd: false,
             etcd_until: if in_transition { world.now + options.etcd_duration(id) } else { 0 },
+            has_stopped: false,
             removed: false,
             damage: None,
             broken: false,
@@ -161,6 +163,7 @@ impl Cluster {
         }
         let capabilities = config.capabilities.clone();
         config.damage = damage;
+        config.stop_reason = member.has_stopped.then(|| STOP_REASON.to_owned());
         let mut log = LogMirror::new(recovered.log_start.index, recovered.entries.clone());
         world.coverage.add(Point::TornTailCut, u64::from(is_torn));
         world.coverage.add(Point::Replayed, u64::from(!recovered.entries.is_empty()));

@@ -33,6 +33,8 @@ pub(crate) struct Member {
     pub(crate) is_etcd: bool,
     /// A process that starts before this time simulates etcd.
     pub(crate) etcd_until: u64,
+    /// The member has stopped serving, as after a difference from etcd. That lasts across restarts.
+    pub(crate) has_stopped: bool,
     /// The member has left the cluster and is never started again.
     pub(crate) removed: bool,
     /// Damage that the operator has not yet seen repaired.

@@ -68,7 +68,7 @@ fn cut(cluster: &mut Cluster, one: MemberId, other: MemberId, id: u64) {
 }
 
 /// Cuts all links of a member.
-pub(super) fn isolate(cluster: &mut Cluster, member: MemberId, id: u64) {
+pub(crate) fn isolate(cluster: &mut Cluster, member: MemberId, id: u64) {
     for other in cluster.members.ids() {
         cut(cluster, member, other, id);
     }

@@ -11,7 +11,7 @@ pub(crate) mod damage;
 mod detour;
 pub(crate) mod half_failures;
 mod late_proposals;
-mod links;
+pub(crate) mod links;
 mod processes;
 mod rare_states;
 

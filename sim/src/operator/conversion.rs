@@ -1,5 +1,6 @@
 //! A conversion from etcd. Each member that simulates etcd restarts as Cairn at its own time, instead of a replacement.
-//! Meanwhile the operator keeps trying to finish, often together with the addition of a member.
+//! Meanwhile the operator keeps trying to finish, often together with the addition of a member. Some Cairn members
+//! stop serving on the way.
 //!
 //! **Invariant:** a run without a transition draws no random numbers here.
 
@@ -14,6 +15,12 @@ use crate::world::World;
 /// Restarts the members that are due for conversion, and tries to end the transition.
 pub(super) fn advance(world: &mut World, cluster: &mut Cluster, requests: &mut Requests) {
     if !world.options.transition {
+        return;
+    }
+    if world.faults_enabled {
+        stop_members(world, cluster);
+    } else if cluster.members.current().any(|member| member.has_stopped) {
+        // The recovery phase first checks the cluster as it is.
         return;
     }
     for id in cluster.members.running() {
@@ -36,5 +43,15 @@ pub(super) fn advance(world: &mut World, cluster: &mut Cluster, requests: &mut R
     // etcd has no such request.
     if !cluster.is_etcd(id) {
         requests.send_as_operator(world, cluster, id, Request::EnableFeature(Feature::Converted));
+    }
+}
+
+/// Stops the Cairn members that are due, as long as their own transition lasts.
+fn stop_members(world: &mut World, cluster: &mut Cluster) {
+    for (id, status) in cluster.members.statuses() {
+        let is_due = world.options.stop_time(id).is_some_and(|at| world.now >= at);
+        if is_due && status.is_in_transition && !cluster.is_etcd(id) && !cluster.members[&id].has_stopped {
+            cluster.stop_serving(world, id);
+        }
     }
 }

@@ -451,6 +451,14 @@ impl Options {
         if rng.chance(1, 3) { 0 } else { rng.below(self.fault_duration / 2 + 1) }
     }
 
+    /// Returns when a member of a transition stops serving, if it runs Cairn by then. Half of the runs have no
+    /// stop, because a stop delays the finish.
+    pub(crate) fn stop_time(&self, id: MemberId) -> Option<u64> {
+        let rng = &mut Rng::derive(self.seed, &[0x5709, id.0]);
+        let stops = Rng::derive(self.seed, &[0x5709]).chance(1, 2) && rng.chance(2, 3);
+        stops.then(|| rng.below(self.fault_duration + 1))
+    }
+
     pub(crate) fn wal(&self) -> WalOptions {
         WalOptions { segment_bytes: self.segment_bytes, block_bytes: self.block_bytes(), fsync: true }
     }

@@ -4,6 +4,7 @@ mod availability;
 pub(crate) mod experiments;
 mod half_failures;
 mod liveness;
+mod majorities;
 mod recovery;
 mod report;
 #[cfg(test)]

@@ -8,7 +8,7 @@ use cairn_core::api::{AuthRequest, AuthResponse, Request, ResponseBody, V2Reques
 use cairn_core::node::Role;
 use cairn_core::types::MemberId;
 
-use super::{Simulation, half_failures, liveness};
+use super::{Simulation, half_failures, liveness, majorities};
 use crate::checks::convergence;
 use crate::checks::state::all_keys;
 use crate::cluster::{DiskSpeed, Member};
@@ -37,6 +37,10 @@ pub(super) enum Recovery {
 }
 
 pub(super) fn run(sim: &mut Simulation) -> Result<Recovery, Violation> {
+    if sim.cluster.members.current().any(|member| member.has_stopped) {
+        majorities::run(sim)?;
+        revive_stopped_members(sim);
+    }
     let deadline = sim.world.now + CONVERGENCE_TIMEOUT;
     if sim.world.options.members == 1 && !sim.cluster.members.values().all(Member::is_healthy) {
         // The member must still never return a wrong reply, and must name the damaged file when it stops.
@@ -72,6 +76,17 @@ pub(super) fn run(sim: &mut Simulation) -> Result<Recovery, Violation> {
     check_nothing_pending(sim)?;
     check_final_state(sim)?;
     Ok(Recovery::Complete)
+}
+
+/// Lets the stopped members serve again after a restart. That stands for their replacement, which is impossible if all
+/// voters have stopped.
+fn revive_stopped_members(sim: &mut Simulation) {
+    for id in sim.cluster.members.ids() {
+        if sim.cluster.members.get_mut(&id).is_some_and(|member| std::mem::take(&mut member.has_stopped)) {
+            sim.cluster.crash(&mut sim.world, id);
+            sim.cluster.start(&mut sim.world, &sim.checks.model, id);
+        }
+    }
 }
 
 /// Waits until the operator has ended a transition, and all members run and know that.

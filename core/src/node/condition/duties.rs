@@ -49,6 +49,9 @@ pub enum Campaign {
     OnTimeout,
     /// Raft's timer runs, but Raft itself lets a member campaign only while its applied membership lists it as a voter.
     NotVoter,
+    /// The member campaigns an election timeout after the others. It leads only to pass its log on, and hands the
+    /// leadership to the first member that serves and has caught up.
+    Last,
     /// The timer stands still.
     Later,
     /// The timer runs only so that the member grants votes once its leader is silent.
@@ -69,7 +72,7 @@ pub enum Source {
     All,
     /// The whole state, for a repair, and the entries.
     State,
-    /// Only the intact entries of the log, for a repair.
+    /// Only the intact entries of the log. The member sends no snapshot, and proposes no command of its own.
     Entries,
 }
 
@@ -97,6 +100,7 @@ impl Condition {
         use {Campaign::*, Health::*, Limit::*, Source::*, Vote::*};
         const YES: bool = true;
         const NO: bool = false;
+        const STOPPED: &[Limit] = &[Stopped, Learner, Shadow];
         let (log_hung, apply_hung) = (Hung(Stall::LogHangs), Hung(Stall::ApplyHangs));
         let Self { database, log, disk, pace, standing, changeover, step } = self;
 
@@ -143,8 +147,8 @@ impl Condition {
             Changeover::Transition      => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Healthy),
             // A joining member of etcd would fail on an outdated list of members.
             Changeover::Shadow          => row(&[Learner, Shadow], ByLog,     NotVoter,  State,   YES,    YES,   YES,    YES,  YES,       Healthy),
-            // The member keeps voting and storing entries, so that the quorum keeps its size.
-            Changeover::Diverged        => row(&[Learner, Shadow], ByLog,     Never,     Entries, YES,    YES,   YES,    YES,  YES,       Healthy),
+            // The member's log is sound, and may be the only running copy of a committed entry. Its state is not trusted.
+            Changeover::Diverged        => row(STOPPED,            ByLog,     Last,      Entries, YES,    NO,    NO,     YES,  YES,       Healthy),
         };
         let step = match step {
             Step::None                  => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Healthy),
@@ -160,6 +164,11 @@ impl Condition {
 }
 
 impl Duties {
+    /// Returns whether the member may lead but sends no snapshot, so that a follower can catch up only from its log.
+    pub(crate) fn keeps_log(self) -> bool {
+        self.source == Source::Entries && self.vote != Vote::Silent
+    }
+
     /// Returns the stricter answer for each duty.
     #[inline]
     fn and(self, other: Self) -> Self {

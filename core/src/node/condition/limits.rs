@@ -8,6 +8,9 @@ use crate::mvcc;
 /// A limit on the requests that a member serves. A request must pass all limits, in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Limit {
+    /// Only the status is served, also to the member's own tasks. Reads, streams and probes fail with
+    /// [`Error::Diverged`]. Other requests fail as on a learner, because etcd's client repeats a write after no other error.
+    Stopped,
     /// Only serializable ranges, the status and snapshots are served. Every other gRPC method, a watch too, fails with
     /// "rpc not supported for learner" before it reaches the node. The check `non_learner` of `/readyz` fails.
     Learner,
@@ -48,8 +51,17 @@ impl Limits {
     }
 
     /// Returns the error for a request that arrives at the node, if the health or the standing forbids the request.
-    pub(crate) fn refusal(self, caller: &Caller, request: &Request) -> Option<Error> {
-        if self.has(Limit::ReadOnly) && needs_intact_database(request) {
+    pub(crate) fn refusal(
+        self,
+        caller: &Caller,
+        request: &Request,
+        stop_reason: Option<&str>,
+    ) -> Option<Error> {
+        let names_stop =
+            || *caller == Caller::Internal || matches!(request, Request::Range(_) | Request::V2(_));
+        if self.has(Limit::Stopped) && *request != Request::Status && names_stop() {
+            Some(Error::Diverged(stop_reason.unwrap_or_default().to_owned()))
+        } else if self.has(Limit::ReadOnly) && needs_intact_database(request) {
             Some(Error::Corrupt)
         } else if self.has(Limit::Repair) {
             Some(Error::Repairing)

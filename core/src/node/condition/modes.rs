@@ -29,7 +29,8 @@ pub(crate) struct Modes {
     database: Database,
     promise: Option<Promise>,
     departure: Departure,
-    has_diverged: bool,
+    /// Why the member has diverged.
+    stop_reason: Option<String>,
 }
 
 /// The position that a running member's log must reach.
@@ -56,7 +57,7 @@ impl Modes {
             Some(Damage::Lost { .. }) => Database::Lost,
         };
         let promise = promised.map(|position| Promise { position, next_report: Time(0) });
-        Self { database, promise, departure: Departure::None, has_diverged: config.has_diverged }
+        Self { database, promise, departure: Departure::None, stop_reason: config.stop_reason.clone() }
     }
 
     pub(crate) fn database(&self) -> Database {
@@ -99,7 +100,7 @@ impl Modes {
     }
 
     pub(crate) fn changeover(&self, replica: &Replica) -> Changeover {
-        if self.has_diverged {
+        if self.stop_reason.is_some() {
             Changeover::Diverged
         } else if replica.state.is_in_transition() {
             if replica.is_voter() { Changeover::Transition } else { Changeover::Shadow }
@@ -155,7 +156,11 @@ impl Modes {
     }
 
     /// The member's state differs from etcd's.
-    pub(crate) fn diverge(&mut self) {
-        self.has_diverged = true;
+    pub(crate) fn diverge(&mut self, reason: String) {
+        self.stop_reason.get_or_insert(reason);
+    }
+
+    pub(crate) fn stop_reason(&self) -> Option<&str> {
+        self.stop_reason.as_deref()
     }
 }

@@ -6,6 +6,7 @@ use super::*;
 type Rule = (fn(Duties) -> bool, &'static str);
 
 const RULES: &[Rule] = &[
+    (|it| it.serve.has(Limit::Stopped), "diverged"),
     (|it| it.serve.has(Limit::Learner), "learner removed_learner shadow diverged"),
     (|it| it.serve.has(Limit::Migration), "migration_target"),
     (|it| it.serve.has(Limit::ReadOnly), "database_read_only"),
@@ -14,10 +15,10 @@ const RULES: &[Rule] = &[
     (|it| it.serve.has(Limit::NoWrites), "disk_exhausted"),
     (|it| it.vote == Vote::Silent, "database_lost log_under_repair"),
     (|it| it.vote != Vote::ByLog, "database_lost log_under_repair log_incomplete"),
-    (|it| it.campaign == Campaign::Never, "log_incomplete diverged"),
+    (|it| it.campaign == Campaign::Never, "log_incomplete"),
     (
         |it| it.campaign.is_held_back(),
-        "log_incomplete diverged database_lost log_under_repair installing_snapshot recording_snapshot \
+        "log_incomplete database_lost log_under_repair installing_snapshot recording_snapshot \
          listening_for_peers syncing_log replaying_log",
     ),
     (
@@ -28,8 +29,8 @@ const RULES: &[Rule] = &[
     (|it| it.source == Source::Entries, "database_lost diverged"),
     (|it| it.source != Source::All, "database_lost diverged shadow"),
     (|it| !it.propose, "leaving removed removed_learner"),
-    (|it| !it.expire, "database_lost database_read_only log_under_repair migration_target"),
-    (|it| !it.compact, "database_lost database_read_only log_under_repair migration_target"),
+    (|it| !it.expire, "database_lost database_read_only log_under_repair migration_target diverged"),
+    (|it| !it.compact, "database_lost database_read_only log_under_repair migration_target diverged"),
     (|it| !it.flush, "database_read_only installing_snapshot"),
     (|it| !it.defragment, "database_lost database_catching_up database_read_only disk_full disk_exhausted"),
     (|it| it.health == Health::Absent, "database_lost log_under_repair"),

@@ -61,13 +61,14 @@ impl Survey<'_> {
         }
     }
 
-    /// Returns the most up-to-date voter that responds. An unhealthy voter is chosen only if there is no other.
+    /// Returns the most up-to-date voter that responds and serves. An unhealthy voter is chosen only if there is no other.
     pub(crate) fn best_successor(&self) -> Option<MemberId> {
         let own = self.replica.id();
         self.replica
             .voters()
             .into_iter()
             .filter(|id| *id != own && self.peers.is_connected(self.replica, *id))
+            .filter(|id| !self.peers.has_stopped(*id))
             .filter(|id| self.fitness(*id) != Fitness::Silent || self.awaits_evidence())
             .max_by_key(|id| {
                 (
@@ -171,7 +172,9 @@ impl Survey<'_> {
     fn check_evidence(&self, change: &MemberChange) -> Result<(), Error> {
         let voters = self.replica.voters();
         let is_safe = match change {
-            MemberChange::Promote(id) if self.fitness(*id) != Fitness::Healthy => {
+            MemberChange::Promote(id)
+                if self.fitness(*id) != Fitness::Healthy || self.peers.has_stopped(*id) =>
+            {
                 return Err(Error::LearnerNotReady);
             }
             MemberChange::Add(new) if voters.len() > 1 => {

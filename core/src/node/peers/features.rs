@@ -32,10 +32,10 @@ impl Peers {
     }
 
     /// Returns whether both this member and the peer have a capability. It is false until the peer has announced it,
-    /// and during a transition.
+    /// and during a transition for all but [`Capability::Stop`].
     pub(crate) fn supports(&self, replica: &Replica, peer: MemberId, capability: Capability) -> bool {
         replica.config.capabilities.contains(&capability)
-            && !replica.state.is_in_transition()
+            && (capability == Capability::Stop || !replica.state.is_in_transition())
             && self.capabilities.get(&peer).is_some_and(|announced| announced.contains(&capability))
     }
 
@@ -51,6 +51,12 @@ impl Peers {
                 "\"{}\" cannot be used for the first time while a downgrade to {target} is in progress; it ends \
                  with \"downgrade cancel\"",
                 feature.name()
+            )));
+        }
+        // After the finish, no member of etcd could replace such a member.
+        if let Some(id) = self.ids().find(|id| feature == Feature::Converted && self.has_stopped(*id)) {
+            return Err(Error::NotSupported(format!(
+                "member {id:x} has stopped serving: replace it before the conversion is finished"
             )));
         }
         let supports = |id: &MemberId| {

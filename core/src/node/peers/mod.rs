@@ -19,6 +19,9 @@ use crate::feature::Feature;
 use crate::time::Time;
 use crate::types::MemberId;
 
+/// A peer's notice of its stop is valid for this many election timeouts.
+const STOP_NOTICE_TIMEOUTS: usize = 3;
+
 /// The other members, and members that connect before this member has received the membership.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
@@ -32,6 +35,8 @@ pub(crate) struct Peers {
     capabilities: BTreeMap<MemberId, BTreeSet<Capability>>,
     /// The links to the known members, and to other members while their probes arrive.
     links: BTreeMap<MemberId, link::Link>,
+    /// The peers that have stopped serving, with the age of their last notice in ticks.
+    stopped: BTreeMap<MemberId, usize>,
     probes_sent: u64,
     /// The numbers of Raft's append messages since startup.
     pub(crate) appends_sent: u64,
@@ -61,6 +66,7 @@ impl Peers {
             self.connected.remove(&id);
             self.features.remove(&id);
             self.capabilities.remove(&id);
+            self.stopped.remove(&id);
             outbox.emit(Output::RemovePeer { id });
         }
         for member in replica.state.members().into_iter().filter(|member| member.id != replica.id()) {
@@ -95,6 +101,26 @@ impl Peers {
     /// Returns whether a member is this member or a connected peer.
     pub(crate) fn is_connected(&self, replica: &Replica, member: MemberId) -> bool {
         member == replica.id() || self.connected.contains_key(&member)
+    }
+
+    pub(crate) fn record_stop(&mut self, peer: MemberId) {
+        if self.contains(peer) {
+            self.stopped.insert(peer, 0);
+        }
+    }
+
+    /// Returns whether a peer has said that it has stopped serving. Release 0.2.0 does not say so.
+    pub(crate) fn has_stopped(&self, peer: MemberId) -> bool {
+        self.stopped.contains_key(&peer)
+    }
+
+    /// Runs once per tick. A peer that could not store its stop serves again after a restart, so a notice expires while
+    /// its sender is connected.
+    pub(crate) fn age_stops(&mut self, replica: &Replica) {
+        self.stopped.retain(|peer, age| {
+            *age += usize::from(self.connected.contains_key(peer));
+            *age <= STOP_NOTICE_TIMEOUTS * replica.config.election_ticks
+        });
     }
 
     /// Returns whether no peer is known or connected.

@@ -12,13 +12,17 @@ use crate::wal::EntryKind;
 const PROPOSE: i32 = 2;
 const HEARTBEAT: i32 = 8;
 
-fn encode(command: &Command, request_id: u64, _minor: u64) -> Result<Bytes, Error> {
+pub(super) fn encode(command: &Command, request_id: u64, _minor: u64) -> Result<Bytes, Error> {
     Ok(Command { id: CommandId::of_etcd(request_id), ..command.clone() }.encode_with_etcd_entry(b"entry"))
 }
 
 /// Returns a cluster in a transition, its leader and a follower. With `all_cairn`, the members know that none runs etcd.
 fn in_transition(all_cairn: bool) -> (TestCluster, MemberId, MemberId) {
-    let mut cluster = TestCluster::stopped(3, |config| config.etcd_encoder = encode);
+    configured(all_cairn, |config| config.etcd_encoder = encode)
+}
+
+pub(super) fn configured(all_cairn: bool, configure: fn(&mut Config)) -> (TestCluster, MemberId, MemberId) {
+    let mut cluster = TestCluster::stopped(3, configure);
     for member in cluster.membership.clone().members() {
         let backend = Arc::new(MemBackend::new());
         let recovered = bootstrap(&cluster.membership, &*backend);
@@ -33,7 +37,7 @@ fn in_transition(all_cairn: bool) -> (TestCluster, MemberId, MemberId) {
     (cluster, leader, follower)
 }
 
-const FINISH: Request = Request::EnableFeature(Feature::Converted);
+pub(super) const FINISH: Request = Request::EnableFeature(Feature::Converted);
 
 #[test]
 fn a_leader_hands_over_to_etcd_only() {
@@ -70,40 +74,6 @@ fn the_transition_ends_only_if_all_members_run_cairn() {
     cluster.restart(follower);
     cluster.run(Duration::from_secs(1));
     assert!(cluster.members.values().all(|member| !member.node.status().is_in_transition));
-}
-
-#[test]
-fn a_member_that_has_diverged_votes_but_neither_serves_nor_leads() {
-    let (mut cluster, leader, diverged) = in_transition(true);
-    cluster.input(diverged, Input::Diverged);
-    assert_eq!(cluster.call(diverged, get("a")), Err(Error::NotSupportedForLearner));
-    assert!(cluster.call(leader, Request::MoveLeader { target: diverged }).is_err());
-
-    // The other voter needs this member's vote, and comes back only after this member's timeout.
-    let other = cluster.others(leader).into_iter().find(|id| *id != diverged).unwrap();
-    let term = cluster.member(diverged).node.status().term;
-    cluster.members.remove(&leader);
-    cluster.faults.isolated.insert(other);
-    cluster.input(diverged, Input::PeerLost { peer: leader });
-    cluster.run(Duration::from_secs(10));
-    let status = cluster.member(diverged).node.status();
-    assert_eq!((status.role, status.term), (Role::Follower, term));
-    cluster.faults.isolated.clear();
-    cluster.run(Duration::from_secs(5));
-    assert_eq!(cluster.leader(), Some(other));
-}
-
-#[test]
-fn a_member_that_has_diverged_sends_its_state_to_no_repair() {
-    let (mut cluster, leader, diverged) = in_transition(true);
-    let damaged = cluster.others(leader).into_iter().find(|id| *id != diverged).unwrap();
-    cluster.input(diverged, Input::Diverged);
-    for source in [diverged, leader] {
-        let message = PeerMessage::RepairState { index: Index(1) }.encode();
-        cluster.input(source, Input::Peer { from: damaged, message });
-    }
-    let sends = cluster.events.iter().filter(|(_, event)| matches!(event, NodeEvent::SnapshotSending { .. }));
-    assert_eq!(sends.map(|(source, _)| *source).collect::<Vec<_>>(), [leader]);
 }
 
 #[test]

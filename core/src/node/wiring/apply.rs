@@ -2,7 +2,7 @@
 //! responding to the client, informing peers and operators, and leaving after a removal.
 //!
 //! Only [`crate::state`] changes the state. Nothing in this module influences a command's result, except for
-//! etcd's limit of learners in a transition.
+//! etcd's limit of learners in a transition, and the promotion of a learner that this limit has skipped.
 
 use crate::api::{AlarmMember, Request, ResponseBody};
 use crate::command::{Command, CommandId};
@@ -71,6 +71,7 @@ impl Node {
         {
             self.upkeep.space.record_growth();
         }
+        let command = transition::keep_quorum(&self.replica, command);
         let origin = Origin { id, counter_index: apply_counts::counter_index(&command.op) };
         match self.replica.state.apply(at, command, self.replica.now)? {
             Step::Done(applied) => self.handle_applied(origin, applied),
@@ -227,6 +228,7 @@ impl Node {
     fn trim_log(&mut self) {
         let keep =
             self.snapshots.catching_up.retention(&self.replica, &self.peers, self.upkeep.space.size.in_use);
+        let keep = if self.duties().keeps_log() { keep.by_size_only() } else { keep };
         if self.replica.consensus.compact(&keep) {
             self.event(NodeEvent::LogCompacted { index: self.replica.consensus.log().first() });
         }

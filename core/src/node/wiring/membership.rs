@@ -7,7 +7,7 @@ use crate::node::condition::Standing;
 use crate::node::leadership::{Fitness, Survey};
 use crate::node::peer_message::ProposalKind;
 use crate::node::requests::{Pending, Wait};
-use crate::node::{Node, NodeEvent, RaftMessage, Role};
+use crate::node::{Node, NodeEvent, RaftMessage};
 use crate::types::MemberId;
 
 impl Node {
@@ -145,10 +145,10 @@ impl Node {
             return self.reply(id, Err(Error::BadLeaderTransferee));
         }
         // A leader accepts no writes during a transfer, so it starts none that would fail or be undone.
-        if target != self.replica.id()
+        let is_unfit = target != self.replica.id()
             && !self.survey().awaits_evidence()
-            && self.survey().fitness(target) != Fitness::Healthy
-        {
+            && self.survey().fitness(target) != Fitness::Healthy;
+        if is_unfit || self.peers.has_stopped(target) {
             return self.reply(id, Err(Error::Unhealthy));
         }
         let deadline = pending.deadline.min(self.replica.now + self.replica.config.election_timeout());
@@ -186,14 +186,5 @@ impl Node {
             self.event(NodeEvent::LeaderStalled { reason, target });
             self.replica.consensus.transfer_leader(target);
         }
-    }
-
-    /// Stops serving and leading.
-    pub(super) fn handle_diverged(&mut self) {
-        self.modes.diverge();
-        if self.replica.consensus.role() != Role::Follower {
-            self.replica.consensus.step_down();
-        }
-        self.watch.revoke(&|_, _| Err(Error::NotSupportedForLearner));
     }
 }

@@ -3,7 +3,7 @@
 use crate::caller::Caller;
 use crate::capability::Capability;
 use crate::error::Fatal;
-use crate::node::condition::{Log, Vote};
+use crate::node::condition::{Log, Source, Vote};
 use crate::node::peer_message::{PeerMessage, Probe};
 use crate::node::peers::amnesia::{self, Verdict};
 use crate::node::proposals::Proposal;
@@ -60,6 +60,7 @@ impl Node {
             PeerMessage::Relayed { from: sender, message } => self.handle_peer(sender, Some(from), &message),
             PeerMessage::RelayLost { peer } => self.handle_relay_lost(from, peer),
             PeerMessage::Graces { term, left } => self.leases.graces.record(&self.replica, term, left),
+            PeerMessage::Stopped => self.peers.record_stop(from),
         }
     }
 
@@ -118,7 +119,9 @@ impl Node {
         for message in messages {
             let to = message.to;
             self.peers.appends_sent += u64::from(message.is_append());
-            if message.is_snapshot() {
+            if message.is_snapshot() && self.duties().source == Source::Entries {
+                self.withhold_snapshot(to);
+            } else if message.is_snapshot() {
                 let header = self.snapshots.send_to_follower(&self.replica, message);
                 self.send_state(to, &header);
             } else if self.is_blank() && self.peer_supports(to, Capability::Blank) {

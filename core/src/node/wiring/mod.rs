@@ -10,6 +10,7 @@
 //! - `recovery`: snapshots and repairs.
 //! - `storage`: the storage thread's tasks, and disk space.
 //! - `timers`: ticks, deadlines and lease expiry.
+//! - `stop`: a member that has stopped serving.
 //! - `status`: the member's condition, its status and its invariants.
 
 mod apply;
@@ -21,6 +22,7 @@ mod ready;
 mod recovery;
 mod requests;
 mod status;
+mod stop;
 mod storage;
 mod timers;
 
@@ -194,7 +196,7 @@ impl Node {
             Input::SnapshotInstalled { size } => self.handle_snapshot_installed(size),
             Input::JobDone { done } => self.handle_job_done(&done),
             Input::Resign => self.resign(),
-            Input::Diverged => self.handle_diverged(),
+            Input::Diverged { reason } => self.handle_diverged(reason),
         }
     }
 

@@ -7,7 +7,7 @@ use crate::caller::Caller;
 use crate::command::{Command, CommandId, Op};
 use crate::error::Error;
 use crate::feature::Feature;
-use crate::node::condition::Limit;
+use crate::node::condition::{Limit, Source};
 use crate::node::peer_message::{PeerMessage, ProposalKind, Refusal};
 use crate::node::proposals::{Arrival, Proposal};
 use crate::node::requests::rules::{self, op_of, space_needed};
@@ -129,6 +129,9 @@ impl Node {
 
     /// Proposes an internal command. It may be lost, so the caller must retry later.
     pub(super) fn propose_internal(&mut self, op: Op) {
+        if self.duties().source == Source::Entries {
+            return;
+        }
         let seq = self.proposals.next_internal();
         let command = self.replica.command(seq, Caller::Internal, op);
         if !self.replica.leader.is_none()

@@ -26,7 +26,7 @@ impl Node {
         request: Request,
         timeout: Option<Duration>,
     ) {
-        if let Some(error) = self.duties().serve.refusal(&caller, &request) {
+        if let Some(error) = self.duties().serve.refusal(&caller, &request, self.modes.stop_reason()) {
             return match (request, self.unreplicated_alarm()) {
                 (Request::Alarm(AlarmRequest { action: AlarmAction::Get, .. }), Some(alarm)) => {
                     self.respond(id, ResponseBody::Alarm { alarms: vec![alarm] });
@@ -293,10 +293,11 @@ impl Node {
             return;
         }
 
-        // The follower resends the request until a repaired leader serves again.
+        // The follower resends the request until a leader serves again.
         if !forward::is_allowed(&request)
             || !self.replica.is_leader()
             || self.duties().serve.has(Limit::Repair)
+            || self.duties().serve.has(Limit::Stopped)
             || origin.origin != from
         {
             return;

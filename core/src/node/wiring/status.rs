@@ -132,6 +132,7 @@ impl Node {
             v2_changes: self.replica.state.v2().stats(),
             published: self.publish.is_done(),
             condition: self.condition(),
+            stop_reason: self.modes.stop_reason().map(str::to_owned),
             is_in_transition: self.replica.state.is_in_transition(),
             held_leases: self.replica.state.held_leases(),
             cluster_version: self.replica.state.cluster_version().map(str::to_owned),
@@ -158,6 +159,7 @@ impl Node {
         if leader.is_none() {
             errors.push(Error::NoLeader.to_string());
         }
+        errors.extend(self.modes.stop_reason().map(|reason| Error::Diverged(reason.to_owned()).to_string()));
         errors.extend(
             self.replica
                 .state

@@ -67,6 +67,10 @@ impl Node {
             Ok(None) => {}
             Err(fatal) => return self.fail(fatal),
         }
+        // The kept entries must outlast a restart, unless the disk needs their space for new entries.
+        let is_kept =
+            self.duties().keeps_log() && !self.upkeep.space.has_full_disk(&self.replica, self.replica.id());
+        let index = if is_kept { index.min(self.replica.consensus.log().first() - 1) } else { index };
         self.emit(Output::ReleaseLog { index });
     }
 

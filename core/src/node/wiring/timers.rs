@@ -4,7 +4,7 @@
 
 use crate::capability::Capability;
 use crate::command::Op;
-use crate::node::condition::{Campaign, Log};
+use crate::node::condition::{Campaign, Limit, Log};
 use crate::node::{Node, NodeEvent, Wakeup, WakeupReason};
 use crate::time::Time;
 use crate::types::{Index, MemberId};
@@ -88,6 +88,7 @@ impl Node {
     fn tick(&mut self) {
         match self.duties().campaign {
             Campaign::OnTimeout | Campaign::NotVoter => self.replica.consensus.tick(),
+            Campaign::Last => self.replica.consensus.tick_patiently(),
             Campaign::Later => {}
             Campaign::Never => self.replica.consensus.tick_without_campaign(),
         }
@@ -109,9 +110,12 @@ impl Node {
             self.event(event);
         }
         self.resign_if_stalled();
+        self.peers.age_stops(&self.replica);
+        self.announce_stop();
+        let has_stopped = self.duties().serve.has(Limit::Stopped);
         // The handover asks who has responded in the last tick, before the silence grows by this tick.
         if let Some(target) =
-            self.leadership.handover.tick(&self.replica, &self.peers, &self.leadership.silence)
+            self.leadership.handover.tick(&self.replica, &self.peers, &self.leadership.silence, has_stopped)
         {
             self.replica.consensus.transfer_leader(target);
         }

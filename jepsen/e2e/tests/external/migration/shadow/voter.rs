@@ -18,7 +18,8 @@ const CAIRN: usize = 2;
 
 fn start(release: &Release, flags: &[&str]) -> Site {
     let mut site = Site::start(release, 2, flags);
-    site.shadow.flags.extend(["--bcrypt-cost=4".into(), "--enable-v2".into()]);
+    let backups = format!("--backup-dir={}", site.etcd.directory().join("backups").display());
+    site.shadow.flags.extend(["--bcrypt-cost=4".into(), "--enable-v2".into(), backups]);
     let id = site.join();
     site.await_verified();
     site.promote(id);
@@ -56,6 +57,23 @@ fn put_with(url: &str, token: &str) -> u16 {
         .header(::http::header::AUTHORIZATION, token)
         .body("application/json", r#"{"key":"a2V5"}"#);
     http::send(&request).unwrap().status
+}
+
+/// Asks Cairn's peer port, as a follower of etcd does, to promote a member that does not exist.
+fn check_forwarded_promotion(site: &Site) {
+    let url = format!("{}/members/promote/5", site.shadow.peer_url());
+    let login = pb::AuthenticateRequest { name: "ann".into(), password: "secret".into() };
+    let token = site.client(CAIRN).must(login).token;
+    let with_token = Request::new("POST", &url).header(::http::header::AUTHORIZATION, &token);
+    for (request, expected) in
+        [(Request::new("POST", &url), "user name is empty"), (with_token, "ID not found")]
+    {
+        let reply = eventually("Cairn leads", || {
+            site.move_leader(CAIRN);
+            Some(http::send(&request).unwrap().text()).filter(|text| !text.contains("not leader"))
+        });
+        assert!(reply.contains(expected), "{reply}");
+    }
 }
 
 fn check_shared_state(site: &Site, leader: usize) {
@@ -106,6 +124,7 @@ fn tokens_leases_and_alarms_hold_on_both_kinds_of_member() {
         for leader in [1, CAIRN] {
             check_shared_state(&site, leader);
         }
+        check_forwarded_promotion(&site);
         let Some(successor) = release.successor() else { continue };
 
         // Cairn's member follows an upgrade of etcd.
@@ -134,12 +153,22 @@ fn a_write_to_the_v2_api_stops_a_voter_from_serving() {
         eventually("the member responds", || http::send(&Request::new("PUT", &url)).ok()).status
     };
     assert!(write(&site.shadow) >= 400);
+    // etcd has led so far.
+    await_logged(site.shadow.process(), "wrote and verified a backup", 0);
     site.move_leader(0);
     assert_eq!(write(&site.etcd.members[0]), 201);
     await_logged(site.shadow.process(), "this member has stopped serving", 0);
-    wait_until("Cairn refuses clients", || {
-        try_ctl(&site.shadow.client_url(), "get key --command-timeout=1s").is_err()
+    let url = site.shadow.client_url();
+    wait_until("the probe names the stop", || {
+        http::send(&Request::new("GET", &format!("{url}/health"))).unwrap().text().contains("v2 API")
     });
+    let refusal = try_ctl(&url, "endpoint health").unwrap_err();
+    assert!(refusal.contains("v2 API"), "{refusal}");
+
+    // Afterwards Cairn is the only running member that has this write.
     site.etcd.members[1].kill();
     site.client(0).must(put("key", 0));
+    site.etcd.members[0].kill();
+    site.etcd.members[1].start().unwrap();
+    assert_eq!(site.client(1).must(pb::RangeRequest { key: "key".into(), ..Default::default() }).count, 1);
 }

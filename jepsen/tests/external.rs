@@ -6,7 +6,7 @@ mod testbed;
 use std::num::NonZeroU16;
 
 use cairn_harness::Binary;
-use cairn_jepsen::scenario::{Accidents, BlockDamage, Check, Environment, Leasing, Upgrade};
+use cairn_jepsen::scenario::{Accidents, BlockDamage, Check, Environment, Leasing, OddRequests, Upgrade};
 
 use self::support::{MACHINE, binary, check_running_cluster, passes};
 
@@ -28,6 +28,28 @@ async fn leasing_proxies_of_cairn_and_etcd_keep_keys_linearizable() {
     let _shared = MACHINE.read().await;
     let scenario = Leasing { clients: 6, keys: 4, operations: 2_000, seed: 9, alone: false };
     passes(scenario.run(&binary()).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn odd_requests_leave_etcd_and_cairn_with_the_same_state() {
+    let _shared = MACHINE.read().await;
+    let releases = match std::env::var_os("CAIRN_ETCD_RELEASES") {
+        Some(directories) => std::env::split_paths(&directories).map(|it| it.join("etcd")).collect(),
+        None => vec![Binary::etcd().unwrap().path],
+    };
+    for etcd in releases {
+        let scenario = OddRequests {
+            etcd,
+            requests: 2_000,
+            seed: 1,
+            concurrency: NonZeroU16::new(16).unwrap(),
+            check_every: 1_000.try_into().unwrap(),
+            check_from: None,
+            no_auth: false,
+            no_replay: false,
+        };
+        passes(scenario.run(&binary()).await);
+    }
 }
 
 /// Mounts a tmpfs, which requires root.

@@ -6,7 +6,7 @@ use prost::Message as _;
 
 use super::generate::Facts;
 use super::message::{Message, Value};
-use super::request::{CAIRN, Caller, ETCD, Request};
+use super::request::{CAIRN, ETCD, Request};
 
 /// The longest key of etcd's database. The name of a user or a role is such a key.
 const BOLT_KEY_BYTES_MAX: usize = 32_768;
@@ -47,7 +47,11 @@ pub(super) fn reason(request: &Request, context: &Context<'_>) -> Option<&'stati
         "MemberAdd" if message.int("isLearner") == 0 && !urls.is_empty() && !has_taken_url => "adds a voter",
         "MemberRemove" if is_voter => "removes a voter",
         "MemberUpdate" if is_voter && !has_taken_url && !keeps_url => "makes a voter unreachable",
-        "MemberUpdate" if id == facts.learner && !has_taken_url => "makes etcd list a learner as a voter",
+        "MemberUpdate"
+            if id == facts.learner && !has_taken_url && matches!(release, (4, _) | (5, ..31) | (6, ..12)) =>
+        {
+            "corrupts etcd before 3.5.31 and 3.6.12: the update of a learner"
+        }
         _ => return None,
     })
 }
@@ -70,11 +74,6 @@ fn txn_reason(request: &Request, context: &Context<'_>) -> Option<&'static str> 
         Some("crashes etcd: a put with ignore_value or ignore_lease after a deletion from a key onwards")
     } else if context.release < (6, 0) && context.is_for_etcd && sorts_by_unknown_target(&txn) {
         Some("crashes etcd before 3.6: an unknown sort target")
-    } else if context.release < (7, 0)
-        && context.is_for_etcd
-        && writes_and_may_fail_on_read(&txn, request.caller)
-    {
-        Some("splits etcd before 3.7: a transaction that writes and may fail on a read")
     } else {
         None
     }
@@ -120,14 +119,6 @@ fn sorts_by_unknown_target(txn: &pb::TxnRequest) -> bool {
         Op::RequestTxn(inner) => sorts_by_unknown_target(inner),
         _ => false,
     })
-}
-
-/// Only the client's member evaluates the outermost reads, so the other members of etcd apply what it refuses.
-fn writes_and_may_fail_on_read(txn: &pb::TxnRequest, caller: Caller) -> bool {
-    let may_lack_permission = matches!(caller, Caller::User("ann" | "bob"));
-    operations(txn).any(|op| !matches!(op, Op::RequestRange(_)))
-        && operations(txn)
-            .any(|op| matches!(op, Op::RequestRange(range) if range.revision != 0 || may_lack_permission))
 }
 
 fn operations(txn: &pb::TxnRequest) -> impl Iterator<Item = &Op> {

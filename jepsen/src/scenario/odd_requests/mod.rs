@@ -62,14 +62,6 @@ impl OddRequests {
         }
     }
 
-    /// Returns whether the release of etcd checks permissions as Cairn does, and so needs no `--no-auth`.
-    ///
-    /// # Errors
-    /// The binary does not run.
-    pub fn supports_auth(&self) -> Result<bool> {
-        Ok(matches!(self.release()?, (4, 44..) | (5, 30..) | (6, 11..) | (7.., _)))
-    }
-
     fn release(&self) -> Result<Release> {
         let text = programs::output(programs::command(&self.etcd).arg("--version"))?;
         let mut numbers =

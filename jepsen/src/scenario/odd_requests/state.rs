@@ -93,16 +93,18 @@ async fn read(client: &Client, scope: Scope, release: Release) -> Result<Lines> 
         add(&mut lines, "key", &client.must("Range", all).await?.messages("kvs"));
     }
     for name in client.must("UserList", vec![]).await?.strings("users") {
-        let mut user = client.must("UserGet", vec![("name", name.into())]).await?;
-        user.remove("header");
+        let user = client.must("UserGet", vec![("name", name.into())]).await?;
+        let roles: BTreeSet<_> =
+            user.strings("roles").into_iter().map(|role| stored(role).to_string()).collect();
         let mut logins = Vec::new();
-        for password in PASSWORDS {
+        // No client can log in at Cairn or at etcd 3.7 with another name.
+        for password in PASSWORDS.into_iter().filter(|_| name.is_ascii()) {
             logins.push(client.login(name, password).await.is_ok());
         }
-        lines.insert(format!("user {} {user}, logins {logins:?}", Value::from(name)));
+        lines.insert(format!("user {} {roles:?}, logins {logins:?}", stored(name)));
     }
     for name in client.must("RoleList", vec![]).await?.strings("roles") {
-        let label = format!("role {}", Value::from(name));
+        let label = format!("role {}", stored(name));
         let role = client.must("RoleGet", vec![("role", name.into())]).await?;
         // Releases differ in whether they list the stored permissions of `root`, which have no effect.
         if name != b"root" {
@@ -111,6 +113,11 @@ async fn read(client: &Client, scope: Scope, release: Release) -> Result<Lines> 
         lines.insert(label);
     }
     Ok(lines)
+}
+
+/// Returns the bytes of a name. Cairn lists a name that is not UTF-8 in an escaped form.
+fn stored(name: &[u8]) -> Value {
+    str::from_utf8(name).map_or(name.into(), cairn_core::bolt::text::bytes).as_ref().into()
 }
 
 async fn read_leases(client: &Client, lines: &mut Lines) -> Result<()> {

@@ -19,6 +19,8 @@ use crate::work;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Origin {
     pub(crate) id: CommandId,
+    /// The command is applied by etcd's rules.
+    pub(crate) has_etcd_entry: bool,
     /// The command's index in [`super::APPLIED_OPS`], if it is counted.
     pub(crate) counter_index: Option<usize>,
 }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::peer_message::{PeerMessage, ProposalKind, ReadContext};
 use super::raft_types::{RaftMessage, is_conf_change};
 use crate::api::{Request, ResponseBody};
+use crate::caller::Caller;
 use crate::command::{Command, CommandId};
 use crate::error::Error;
 use crate::types::{Index, MemberId, Term};
@@ -50,7 +51,7 @@ impl EtcdMessage {
             Self::ReadIndexReply(context, index) => {
                 PeerMessage::ReadIndexReply { context: ReadContext::from_bytes(&context)?, index }
             }
-            Self::Call(id, request) => PeerMessage::Forward { id, request },
+            Self::Call(id, request) => PeerMessage::ForwardAs { id, caller: Caller::Internal, request },
             Self::CallReply(id, result) => PeerMessage::ForwardReply { id, result },
         };
         Some(message.encode())

@@ -26,6 +26,7 @@ mod amnesia;
 mod auth;
 mod auto_defrag;
 mod blocks;
+mod credentials;
 mod damage;
 mod disk;
 mod downgrade;

@@ -131,18 +131,16 @@ pub(crate) fn keep_quorum(replica: &Replica, command: Command) -> Command {
     }
 }
 
-/// Makes the checks that etcd's entries leave to the client's member, once such an entry is applied.
+/// Makes the checks that etcd's entries leave to the client's member, once such an entry is applied. That may
+/// happen after the end of the transition.
 pub(crate) fn reason_to_withhold(replica: &Replica, caller: &Caller, request: &Request) -> Option<Error> {
-    if !replica.state.uses(Feature::Transition) {
-        return None;
-    }
     match request {
         // The password may have changed since it was verified.
         Request::Auth(AuthRequest::Change(AuthOp::IssueToken { user, checked, .. })) => {
             let is_outdated = replica.state.auth().user(user).is_none_or(|user| *checked < user.since);
             is_outdated.then_some(Error::AuthOldRevision)
         }
-        Request::Txn(txn) if replica.state.is_in_transition() && replica.state.etcd_skips_reads() => {
+        Request::Txn(txn) if replica.state.etcd_skips_reads() => {
             let is_permitted = replica.state.permits_op(caller, &Op::Txn(txn.clone())) == Ok(Ok(()));
             (!is_permitted).then(|| {
                 Error::Other("the transaction was applied, but its user has lost a permission for it".into())

@@ -42,11 +42,6 @@ pub enum AuthUpdate {
         /// The user.
         user: String,
     },
-    /// The simple tokens of an earlier auth revision are valid at the current one.
-    Renewed {
-        /// The earlier revision.
-        previous: u64,
-    },
 }
 
 impl Replicated {
@@ -66,6 +61,8 @@ impl Replicated {
         if !self.auth.is_enabled() || *caller == Caller::Internal {
             return Ok(());
         }
+        let renewed = self.renew_caller(caller, None);
+        let caller = renewed.as_ref().unwrap_or(caller);
         if self.auth.access(identity(caller))?.reads(range) { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
@@ -122,6 +119,8 @@ impl Replicated {
         if !self.auth.is_enabled() || *caller == Caller::Internal {
             return Ok(Ok(()));
         }
+        let renewed = self.renew_caller(caller, Some(request));
+        let caller = renewed.as_ref().unwrap_or(caller);
         let mut needs = Vec::new();
         let privilege = match request {
             Request::Range(range) => {

@@ -7,7 +7,7 @@
 //!
 //! - `apply`: applies a command.
 //! - `large`: commands that visit many rows, which another thread applies to a branch of the store.
-//! - `access`: authorization.
+//! - `access`, `credentials`: authorization, and the callers that stay valid in a transition.
 //! - `migration`, `switch`: the target's side of a live migration.
 //! - `alarms`, `version`: alarms, features, the cluster version and downgrades.
 //! - `position`: the applied position and Raft's configuration.
@@ -28,6 +28,7 @@
 mod access;
 mod alarms;
 mod apply;
+mod credentials;
 mod etcd_rules;
 mod large;
 mod maintenance;
@@ -72,6 +73,7 @@ pub use translated::Replay;
 pub use version::{downgrade_command, parse_version};
 
 use alarms::Alarms;
+use credentials::Renewable;
 use etcd_rules::EtcdRules;
 use migration::Migration;
 use switch::SwitchState;
@@ -111,6 +113,8 @@ pub struct Replicated {
     etcd_version: Option<String>,
     etcd_rules: EtcdRules,
     auth: Auth,
+    /// Not replicated.
+    renewable: Renewable,
     v2: V2Store,
     migration: Option<Migration>,
     switch: SwitchState,
@@ -141,6 +145,7 @@ impl Replicated {
             v2: V2Store::load(&store)?,
             migration: Migration::load(&store)?,
             switch: SwitchState::load(&store)?,
+            renewable: Renewable::default(),
             options,
             backend,
             store,
@@ -168,6 +173,7 @@ impl Replicated {
         }
         next.store.inherit_counts(&self.store);
         next.lessor.inherit_counts(self.lessor.counts());
+        next.renewable = std::mem::take(&mut self.renewable);
         let auth_changed = next.auth != self.auth;
         *self = next;
         Ok(auth_changed)

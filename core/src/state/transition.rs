@@ -10,7 +10,7 @@
 
 use bytes::Bytes;
 
-use super::{AuthUpdate, Effect, Replicated, parse_version};
+use super::{Effect, Replicated, parse_version};
 use crate::api::{AuthOp, ResponseBody};
 use crate::backend::{RowChange, Table};
 use crate::command::Op;
@@ -76,14 +76,9 @@ impl Replicated {
             Op::Auth(op @ AuthOp::IssueToken { .. }) => {
                 self.apply_auth(&op, self.applied.index - u64::from(self.etcd_minor() >= 5), None, effects)
             }
-            Op::Auth(op) => {
-                let previous = self.auth.revision();
-                self.apply_auth(&op, self.applied.index, self.etcd_rules.release(), effects).inspect(|_| {
-                    let rows = self.auth.revoke_tokens();
-                    self.write(rows.into_iter().map(|(key, value)| (Table::Auth, key, value)));
-                    effects.push(Effect::Auth(AuthUpdate::Renewed { previous }));
-                })
-            }
+            Op::Auth(op) => self
+                .apply_auth(&op, self.applied.index, self.etcd_rules.release(), effects)
+                .inspect(|_| self.outdate_credentials()),
             Op::Alarm { .. } => return self.apply_alarm_as_etcd(op, now, effects),
             op => return self.apply_op(op, now, events, effects),
         };

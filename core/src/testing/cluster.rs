@@ -15,7 +15,7 @@ use crate::caller::Caller;
 use crate::capability::Capability;
 use crate::cluster::Cluster;
 use crate::error::{Error, Fatal};
-use crate::node::{Config, Input, NodeEvent, Output, Recovered, Role};
+use crate::node::{AuthUpdate, Config, Input, NodeEvent, Output, Recovered, Role};
 use crate::time::Time;
 use crate::types::MemberId;
 
@@ -76,6 +76,8 @@ pub struct TestCluster<L = MemLog> {
     pub watch_responses: Vec<WatchResponse>,
     /// Every event, with the member that reported it.
     pub events: Vec<(MemberId, NodeEvent)>,
+    /// Every auth update, with the member that reported it.
+    pub auth_updates: Vec<(MemberId, AuthUpdate)>,
     /// The message bytes that each member has received.
     pub bytes_received: BTreeMap<MemberId, usize>,
     last_request_id: u64,
@@ -115,6 +117,7 @@ impl<L: Log> TestCluster<L> {
             replies: BTreeMap::new(),
             watch_responses: Vec::new(),
             events: Vec::new(),
+            auth_updates: Vec::new(),
             bytes_received: BTreeMap::new(),
             last_request_id: 0,
             boots: 0,
@@ -216,11 +219,12 @@ impl<L: Log> TestCluster<L> {
                     }
                 }
                 Output::Event(event) => self.events.push((id, event)),
+                Output::Auth(update) => self.auth_updates.push((id, update)),
                 Output::Fatal(fatal) => {
                     assert!(self.faults.allow_fatal_errors, "member {id:x} failed: {fatal}");
                     self.members.remove(&id);
                 }
-                // The remaining outputs concern connections and credentials, which this cluster does not have.
+                // The remaining outputs concern connections, which this cluster does not have.
                 _ => {}
             }
         }

@@ -15,7 +15,7 @@ use futures::future::Either;
 use tokio::sync::watch;
 
 use super::{Admission, Policy};
-use crate::audit::{Entry, Record};
+use crate::audit::{Entry, Record, is_auth_error};
 use crate::auth::Credentials;
 use crate::handle::{MemberStatus, Submission};
 use crate::reply::Reply;
@@ -82,8 +82,8 @@ impl ClientHandle {
         }
     }
 
-    /// Returns the caller for the next request. A unary call keeps its user, so that a lock can always remove
-    /// its key.
+    /// Returns the caller for the next request. A unary call keeps its caller, so that a wait for a lock outlasts
+    /// its token. The node decides whether a change of users has revoked that caller.
     pub(super) fn current_caller(&self) -> Result<Caller, Error> {
         let auth = &self.admission.0.auth;
         let open = matches!(self.policy, Policy::Watch | Policy::Renewal) || self.caller == Caller::Anonymous;
@@ -91,6 +91,16 @@ impl ClientHandle {
             return auth.identify_now(&self.credentials, self.policy.needs_current_token());
         }
         Ok(self.caller.clone())
+    }
+
+    /// Returns the error for a refused step of a long call. etcd checks the token again for each step, and reports a
+    /// bad token first.
+    pub(crate) fn explain(&self, error: Error) -> Error {
+        let auth = &self.admission.0.auth;
+        if !is_auth_error(&error) || !auth.is_enabled() {
+            return error;
+        }
+        auth.identify_now(&self.credentials, self.policy.needs_current_token()).err().unwrap_or(error)
     }
 
     /// Checks that the caller is a user or, with `root`, has the role `root`. For routes that submit no

@@ -5,8 +5,10 @@
 //! log.
 //!
 //! Invariant: the member's own [`Handle`] never leaves this module, so services and HTTP handlers cannot
-//! choose a caller. `own_reads` lists the few reads that they may perform without a caller.
+//! choose a caller. `own_reads` lists the few reads that they may perform without a caller, and `cleanup` the
+//! writes.
 
+mod cleanup;
 mod client;
 mod own_reads;
 mod policy;

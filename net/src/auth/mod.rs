@@ -99,7 +99,6 @@ impl Authenticator {
             }
             AuthUpdate::Token { user, token } => self.simple.add(&user, token, self.revision()),
             AuthUpdate::Revoked { user } => self.simple.revoke(&user),
-            AuthUpdate::Renewed { previous } => self.simple.renew(previous, self.revision()),
         }
     }
 

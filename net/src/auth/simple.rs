@@ -118,16 +118,6 @@ impl SimpleTokens {
         tokens.by_name.retain(|_, token| token.user != user);
     }
 
-    /// Moves the tokens of the auth revision `previous` to `revision`.
-    pub(super) fn renew(&self, previous: u64, revision: u64) {
-        let mut tokens = self.tokens.write().unwrap_or_else(PoisonError::into_inner);
-        for token in
-            tokens.by_name.values_mut().filter(|token| token.caller == Caller::user(&token.user, previous))
-        {
-            token.caller = Caller::user(&token.user, revision);
-        }
-    }
-
     pub(super) fn clear(&self) {
         self.tokens.write().unwrap_or_else(PoisonError::into_inner).by_name.clear();
     }

@@ -61,7 +61,7 @@ pub(super) struct Contender {
 pub(super) async fn contend(handle: &ClientHandle, contender: Contender) -> Result<HeldKey, Error> {
     let (sender, held) = oneshot::channel();
     tokio::spawn(Source::inherited(run(handle.clone(), contender, sender)));
-    held.await.unwrap_or(Err(Error::Stopped))
+    held.await.unwrap_or(Err(Error::Stopped)).map_err(|error| handle.explain(error))
 }
 
 async fn run(
@@ -235,15 +235,18 @@ pub(super) fn canceled(response: &WatchResponse) -> Result<bool, Error> {
     if !response.canceled {
         return Ok(false);
     }
+    if response.cancel_reason == Error::PermissionDenied.as_status() {
+        return Err(Error::PermissionDenied);
+    }
     if response.compact_revision > 0 { Ok(true) } else { Err(Error::Other(response.cancel_reason.clone())) }
 }
 
-/// Removes a contender from the queue. Failures are ignored, because the lease expires eventually.
+/// Removes a contender from the queue, even if its user has lost the permission for that.
 async fn leave(handle: &ClientHandle, granted: Option<LeaseId>, entry: Option<Entry>) {
     if let Some(id) = granted {
-        let _ = handle.request(Request::LeaseRevoke { id }, None).await;
+        handle.revoke_own_lease(id).await;
     } else if let Some(entry) = entry.filter(|entry| entry.created) {
-        let _ = resign(handle, entry.key, entry.create_revision).await;
+        handle.delete_own_key(entry.key, entry.create_revision).await;
     }
 }
 

@@ -46,7 +46,11 @@ pub(super) fn check_reply(
     let (first, last) = match &op.request {
         Request::Txn(txn) if !cairn_core::mvcc::is_read_only(txn) => return Ok(()),
         // The leader authorizes these requests, possibly more than once before the reply arrives.
-        Request::LeaseKeepAlive { .. } | Request::LeaseTimeToLive { .. } => (known, model.index()),
+        // In a transition, a follower does so too.
+        Request::LeaseKeepAlive { .. } | Request::LeaseTimeToLive { .. } => {
+            let is_local = model.auth.at(op.applied).is_in_transition;
+            (if is_local { known.min(op.applied) } else { known }, model.index())
+        }
         request if is_linearizable(request) => (known.max(*applied.start()), *applied.end()),
         _ => applied.into_inner(),
     };
@@ -54,7 +58,17 @@ pub(super) fn check_reply(
         return Rule::Linearizability
             .fail(format!("a stale read at index {last}, although index {first} was acknowledged"));
     }
-    if first.through(last).any(|index| explains(index, op, &requirements, reply, model)) {
+    // A member renews the caller on arrival and when the read runs. `credentials` checks whether it must.
+    let is_explained = |index| {
+        let arrivals = [model.auth.at(op.applied)].into_iter().chain(model.auth.between(op.applied, index));
+        let renewed = arrivals
+            .map(|state| model.auth.at(index).renew(&state.renew(&op.caller, &op.request), &op.request));
+        [op.caller.clone()]
+            .into_iter()
+            .chain(renewed)
+            .any(|caller| explains(index, op, &caller, &requirements, reply, model))
+    };
+    if first.through(last).any(is_explained) {
         return Ok(());
     }
     Rule::Permission.fail(format!("no state from index {first} to {last} explains this reply"))
@@ -71,10 +85,17 @@ fn is_linearizable(request: &Request) -> bool {
 }
 
 /// Returns whether the state at `index` produces `reply`.
-fn explains(index: Index, op: &Op, requirements: &[Requirement], reply: &Reply, model: &Model) -> bool {
+fn explains(
+    index: Index,
+    op: &Op,
+    caller: &Caller,
+    requirements: &[Requirement],
+    reply: &Reply,
+    model: &Model,
+) -> bool {
     let state = model.auth.at(index);
     let revision = model.at(index).map_or(1, |digest| digest.revision);
-    let authorized = state.authorize(&op.caller, requirements, &|lease| model.attached_at(lease, revision));
+    let authorized = state.authorize(caller, requirements, &|lease| model.attached_at(lease, revision));
     let expected = authorized.and_then(|()| match &op.request {
         Request::Auth(request) => state.respond(request).map(Some),
         _ => Ok(None),

@@ -6,6 +6,7 @@
 
 pub mod auth;
 pub mod convergence;
+mod credentials;
 pub mod durability;
 pub mod history;
 mod lease;
@@ -54,6 +55,8 @@ pub(crate) struct ObservedProcess {
     /// The position that a rebuilt log must regain, until an append reaches it.
     pub(crate) promised: Option<LogStart>,
     pub(crate) snapshots_installed: u64,
+    /// The process has applied every entry after this index itself.
+    witnessed_after: Index,
     /// The index of the last membership change that the process has appended.
     pub(crate) change_index: Index,
     pub(crate) auth_enabled: bool,
@@ -66,7 +69,14 @@ pub(crate) struct ObservedProcess {
 
 impl ObservedProcess {
     pub(crate) fn new(log: LogMirror, promised: Option<LogStart>, applied: Index) -> Self {
-        Self { log, promised, applied_range: (applied, applied), auth_revision: 1, ..Self::default() }
+        Self {
+            log,
+            promised,
+            applied_range: (applied, applied),
+            witnessed_after: applied,
+            auth_revision: 1,
+            ..Self::default()
+        }
     }
 }
 
@@ -95,8 +105,10 @@ impl Checks {
     pub(crate) fn new(options: &Options, base: Index) -> Self {
         // As in etcd, the minimum lease TTL is 1.5 election timeouts, rounded up to seconds.
         let min_ttl = (options.election_timeout() * 3).div_ceil(2 * SECOND);
+        let mut model = Model::new(base, min_ttl as i64);
+        model.auth.set_transition(Index::ZERO, options.transition);
         Self {
-            model: Model::new(base, min_ttl as i64),
+            model,
             raft: RaftChecks::new(base),
             leases: Leases::new(options.drift),
             linearizability: Linearizability::default(),
@@ -196,6 +208,7 @@ impl Checks {
                 observed.log.retain_range(*index + 1, observed.log.last());
                 observed.installing = false;
                 observed.snapshots_installed += 1;
+                observed.witnessed_after = *index;
             }
             Output::Auth(AuthUpdate::State { enabled, revision }) => {
                 (observed.auth_enabled, observed.auth_revision) = (*enabled, *revision);
@@ -281,6 +294,7 @@ impl Checks {
     ) -> Result<(), Violation> {
         let (first, last) = op.authorized_at.unwrap_or(observed.applied_range);
         v2::check_reply(op, reply, &self.model.v2)?;
+        credentials::check_reply(observed.witnessed_after, op, reply, &self.model)?;
         auth::check_reply(first..=last, op, reply, &self.model)?;
         self.linearizability.check_reply(op, reply, &self.model)?;
         lease::check_reply(&mut self.leases, now, op, reply)

@@ -50,7 +50,13 @@ impl Clients {
             add(Box::<V2>::default(), None);
         }
         for number in 0..options.auth_clients {
-            add(auth::client(number), None);
+            add(auth::client(number, options.transition), None);
+        }
+        if options.auth_clients > 0 && options.transition {
+            // A call of the lock service stays at one member.
+            for (home, name) in auth::USERS.into_iter().enumerate().skip(1) {
+                add(auth::contender(name), Some(home));
+            }
         }
         for client in 0..clients.len() {
             world.schedule(100 * MS, Event::ClientNext { client });

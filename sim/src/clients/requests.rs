@@ -119,6 +119,7 @@ impl Requests {
             caller: caller.clone(),
             invoked: world.now,
             known: self.acknowledged,
+            applied: process.node.progress().applied,
             authorized_at: None,
         };
         process.calls.pending.insert(id, op);

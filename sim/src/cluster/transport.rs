@@ -172,8 +172,9 @@ impl Cluster {
             return;
         };
         // Other runs announce no features, so there only a single-member cluster can enable a feature.
-        let are_cairn = world.options.transition && !self.is_etcd(from) && !self.is_etcd(to);
-        if world.options.upgrade || world.options.auth_clients > 0 || are_cairn {
+        let needs_features =
+            world.options.upgrade || world.options.auth_clients > 0 || world.options.transition;
+        if needs_features && !self.is_etcd(from) && !self.is_etcd(to) {
             let input = Input::PeerAnnounced { peer: from, features: sender.features.clone() };
             world.schedule(MS, Event::Feed { member: to, boot: receiver.boot, input });
         }

@@ -31,6 +31,8 @@ pub struct Op {
     pub invoked: u64,
     /// The state that had been acknowledged to any client when the request was sent.
     pub known: Acknowledged,
+    /// The member's applied index when the request was sent.
+    pub applied: Index,
     /// For a background read: the member's applied index before and after the iteration that authorized it.
     pub authorized_at: Option<(Index, Index)>,
 }
@@ -84,5 +86,5 @@ pub fn is_unknown(error: &Error) -> bool {
             | Error::Stopped
             | Error::LeaderChanged
             | Error::CompactedButFull
-    )
+    ) || matches!(error, Error::Other(text) if text.starts_with("the transaction was applied"))
 }

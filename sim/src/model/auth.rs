@@ -15,7 +15,7 @@ use cairn_core::api::{
     AuthOp, AuthRequest, AuthResponse, DeleteRangeRequest, Permission, PermissionKind, PutRequest, Request,
     RequestOp, Secret, TxnRequest,
 };
-use cairn_core::caller::Caller;
+use cairn_core::caller::{Caller, User};
 use cairn_core::command::Op;
 use cairn_core::error::Error;
 use cairn_core::types::{Index, KeyRange};
@@ -46,6 +46,8 @@ pub enum Requirement {
 struct Account {
     password: Option<Secret>,
     since: u64,
+    /// The oldest auth revision that a log entry may carry. By etcd's rules, every change advances it.
+    entry_revision_min: u64,
 }
 
 /// The users, roles and permissions at one log index.
@@ -55,6 +57,8 @@ pub struct State {
     pub enabled: bool,
     /// The auth revision, which counts changes.
     pub revision: u64,
+    /// Whether members of etcd may belong to the cluster.
+    pub is_in_transition: bool,
     accounts: BTreeMap<String, Account>,
     roles: BTreeSet<String>,
     /// Pairs of a user and one of its roles.
@@ -72,7 +76,15 @@ pub struct Auth {
 impl Default for Auth {
     fn default() -> Self {
         let (accounts, roles, members, permissions) = Default::default();
-        let first = State { enabled: false, revision: 1, accounts, roles, members, permissions };
+        let first = State {
+            enabled: false,
+            revision: 1,
+            is_in_transition: false,
+            accounts,
+            roles,
+            members,
+            permissions,
+        };
         Self { states: vec![(Index::ZERO, first)] }
     }
 }
@@ -108,6 +120,21 @@ impl Auth {
         }
         Ok(response)
     }
+
+    /// Outdates the auth revisions of all users, as etcd does in the change at `index`.
+    pub fn outdate(&mut self, index: Index) {
+        let mut next = self.latest().clone();
+        next.accounts.values_mut().for_each(|account| account.entry_revision_min = next.revision);
+        self.states.pop_if(|(from, _)| *from == index);
+        self.states.push((index, next));
+    }
+
+    /// Begins or ends the transition at `index`.
+    pub fn set_transition(&mut self, index: Index, is_in_transition: bool) {
+        if self.latest().is_in_transition != is_in_transition {
+            self.states.push((index, State { is_in_transition, ..self.latest().clone() }));
+        }
+    }
 }
 
 impl State {
@@ -133,7 +160,10 @@ impl State {
                 return Err(Error::UserExists);
             }
             AuthOp::UserAdd { name, password } => {
-                self.accounts.insert(name.clone(), Account { password: password.clone(), since });
+                self.accounts.insert(
+                    name.clone(),
+                    Account { password: password.clone(), since, entry_revision_min: since },
+                );
             }
             AuthOp::UserDelete { name } if self.enabled && name == ROOT => {
                 return Err(Error::InvalidAuthManagement);
@@ -145,7 +175,7 @@ impl State {
             AuthOp::UserChangePassword { name, password } => {
                 let account = self.accounts.get_mut(name).ok_or(Error::UserNotFound)?;
                 let password = account.password.is_some().then(|| password.clone());
-                *account = Account { password, since };
+                *account = Account { password, since, entry_revision_min: since };
             }
             AuthOp::UserGrantRole { user, role } => {
                 self.user(user)?;
@@ -213,7 +243,7 @@ impl State {
         }
         let account = self.user(user).map_err(|_| Error::AuthFailed)?;
         let current = account.password.as_ref().ok_or(Error::AuthFailed)?;
-        if checked < account.since {
+        if checked < account.entry_revision_min {
             return Err(Error::AuthOldRevision);
         }
         // The workload passes the verified password as the token's prefix.
@@ -233,8 +263,36 @@ impl State {
         self.accounts.contains_key(user) && self.members.contains(&(user.to_owned(), role.to_owned()))
     }
 
-    fn is_root(&self, user: &str) -> bool {
+    /// Returns whether a user has the role `root`.
+    pub fn is_root(&self, user: &str) -> bool {
         self.has(user, ROOT)
+    }
+
+    /// Returns whether a user's password was set, or the user was created, after its credentials were verified.
+    pub fn has_revoked(&self, user: &User) -> bool {
+        self.user(&user.name).is_ok_and(|account| user.auth_revision < account.since)
+    }
+
+    /// Returns whether a transition is in progress, and etcd would serve a request whatever the age of its JWT.
+    pub fn ignores_age(&self, user: &User, request: &Request) -> bool {
+        let requirements = match request {
+            Request::Range(_) | Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_) => return false,
+            Request::LeaseRevoke { id } => vec![Requirement::WriteLease(*id)],
+            request => read_requirements(request).unwrap_or_default(),
+        };
+        let has_keys =
+            |it: &Requirement| matches!(it, Requirement::ReadLease(_) | Requirement::WriteLease(_));
+        self.is_in_transition && (self.is_root(&user.name) || !requirements.iter().any(has_keys))
+    }
+
+    /// Returns the caller at this state's revision, if its credentials suffice for a request.
+    pub fn renew(&self, caller: &Caller, request: &Request) -> Caller {
+        match caller {
+            Caller::User(user) if !self.has_revoked(user) || self.ignores_age(user, request) => {
+                Caller::user(&user.name, user.auth_revision.max(self.revision))
+            }
+            _ => caller.clone(),
+        }
     }
 
     /// Checks that the caller meets all requirements. `attached` returns the keys of a lease.
@@ -255,7 +313,7 @@ impl State {
         }
         let Caller::User(user) = caller else { return Err(Error::UserEmpty) };
         let (name, account) = (user.name.as_str(), self.user(&user.name));
-        if account.as_ref().is_ok_and(|account| user.auth_revision < account.since) {
+        if account.as_ref().is_ok_and(|account| user.auth_revision < account.entry_revision_min) {
             return Err(Error::AuthOldRevision);
         }
         let all = |lease: i64, writes| {

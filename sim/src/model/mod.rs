@@ -14,13 +14,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use cairn_checkers::{Change, Replay, Violation};
 use cairn_core::api::{
-    AlarmAction, AlarmKind, Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse,
-    PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseBody, ResponseOp, TxnRequest,
-    TxnResponse, V2Response, V2Result,
+    AlarmAction, AlarmKind, AuthResponse, Compare, CompareResult, CompareTarget, DeleteRangeRequest,
+    DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseBody,
+    ResponseOp, TxnRequest, TxnResponse, V2Response, V2Result,
 };
 use cairn_core::caller::Caller;
 use cairn_core::command::{Command, CommandId, Op};
 use cairn_core::error::Error;
+use cairn_core::feature::Feature;
 use cairn_core::types::{Index, KeyRange, KeyValue, MemberId};
 use cairn_core::v2;
 use cairn_core::wal::LogEntry;
@@ -128,12 +129,20 @@ impl Model {
             Some(Command::decode(Command::etcd_entry(&entry.data).unwrap_or(&entry.data)).map_err(invalid)?)
         };
         if let Some(command) = &command {
-            let denial = self.authorize(&command.caller, &command.op).err();
-            let is_denied = denial.is_some();
-            let result = match denial {
-                Some(denial) => Some(Err(denial)),
-                None => self.command(entry.index, &command.op),
-            };
+            let Command { caller, op, .. } = command;
+            let is_etcds = Command::etcd_entry(&entry.data).is_some();
+            let denial = self.authorize(caller, op).err();
+            let is_denied = denial.is_some() && !(is_etcds && self.etcd_applies(caller, op));
+            let mut result = if is_denied { denial.clone().map(Err) } else { self.command(entry.index, op) };
+            match (op, &result) {
+                // The client must not see the reads that etcd has not authorized.
+                (Op::Txn(_), Some(Ok(_))) if denial.is_some() => result = denial.map(Err),
+                (Op::Auth(_), Some(Ok(ResponseBody::Auth(AuthResponse::Changed)))) if is_etcds => {
+                    self.auth.outdate(entry.index);
+                }
+                (Op::EnableFeature(Feature::Converted), _) => self.auth.set_transition(entry.index, false),
+                _ => {}
+            }
             let applied = Applied { index: entry.index, revision: self.revision, result, is_denied };
             if let Some(before) = self.results.insert(command.id, applied) {
                 return Rule::AtMostOnce.fail(format!(
@@ -157,6 +166,24 @@ impl Model {
             return Ok(());
         }
         state.authorize(caller, &auth::requirements_of(op), &|lease| self.attached_at(lease, self.revision))
+    }
+
+    /// Returns whether etcd applies a command that Cairn's own rules deny. The simulated release is older than 3.7.
+    fn etcd_applies(&self, caller: &Caller, op: &Op) -> bool {
+        match op {
+            Op::LeaseRevoke { id } => {
+                matches!(caller, Caller::User(user) if self.auth.latest().is_root(&user.name))
+                    || self.attached_at(*id, self.revision).is_empty()
+            }
+            Op::Txn(txn) => {
+                let mut writes = txn.clone();
+                for ops in [&mut writes.success, &mut writes.failure] {
+                    ops.retain(|op| !matches!(op, RequestOp::Range(_)));
+                }
+                self.authorize(caller, &Op::Txn(writes)).is_ok()
+            }
+            _ => false,
+        }
     }
 
     /// Returns the keys that were attached to a lease at a revision.

@@ -102,7 +102,8 @@ pub struct Options {
     pub scripts: bool,
     /// The number of v2 clients.
     pub v2_clients: usize,
-    /// The number of clients that exercise authentication. The first is the administrator.
+    /// The number of clients that exercise authentication. The first is the administrator. In a transition,
+    /// contenders for the lock join them.
     pub auth_clients: usize,
     /// The number of watchers.
     pub watchers: usize,
@@ -295,9 +296,8 @@ impl Options {
             auth_clients: if Rng::derive(seed, &[0x6175]).chance(1, 4) { 4 } else { 0 },
         };
         let drawn = if drawn.limits.large_values { drawn.with_large_values() } else { drawn };
-        // A transition repairs no damage, and the model has neither etcd's rules for tokens nor its refusal of v2 writes.
-        let may_convert =
-            drawn.membership_changes && !drawn.upgrade && drawn.v2_clients + drawn.auth_clients == 0;
+        // A transition repairs no damage, and the model lacks its refusal of v2 writes.
+        let may_convert = drawn.membership_changes && !drawn.upgrade && drawn.v2_clients == 0;
         let drawn = Self { transition: may_convert && Rng::derive(seed, &[0xe7cd]).chance(1, 2), ..drawn };
         let rare = Rng::derive(seed, &[0x4a4e]).chance(2, 3);
         if rare && !calm && members > 1 { drawn.with_rare_states() } else { drawn }

@@ -15,6 +15,7 @@ use cairn_core::error::Error;
 use cairn_core::types::{Index, KeyRange};
 
 use super::identity::{Identity, ROOT};
+use super::lock::Lock;
 use super::script::{Completion, Script, ScriptHistory};
 use super::{Generator, lease, register, txn};
 use crate::random::{choose, pick};
@@ -23,14 +24,19 @@ use crate::random::{choose, pick};
 pub const USERS: [&str; 3] = ["ann", "bob", "cat"];
 const ROLES: [&str; 3] = ["r1", "r2", "r3"];
 
-/// Returns the script of a client. Client 0 is the administrator.
-pub fn client(number: usize) -> Box<dyn Script> {
+/// Returns the script of a client. Client 0 is the administrator, who opens the lock to all roles if there are
+/// contenders.
+pub fn client(number: usize, has_contenders: bool) -> Box<dyn Script> {
     match number.checked_sub(1) {
-        None => Box::new(Administrator::new()),
-        Some(at) => {
-            Box::new(User { name: USERS[at % USERS.len()], login: Login::Out, last: None, denials: 0 })
-        }
+        None => Box::new(Administrator::new(has_contenders)),
+        Some(at) => Box::new(User::new(USERS[at % USERS.len()], None)),
     }
+}
+
+/// Returns the script of a user who competes for the lock. Like a call of the lock service, it takes all steps with
+/// the identity from its start.
+pub fn contender(name: &'static str) -> Box<dyn Script> {
+    Box::new(User::new(name, Some(Lock::default())))
 }
 
 fn change(op: AuthOp) -> Request {
@@ -44,10 +50,11 @@ struct Administrator {
     queued: VecDeque<AuthOp>,
     pending: Option<AuthOp>,
     granted: Vec<(&'static str, KeyRange)>,
+    has_contenders: bool,
 }
 
 impl Administrator {
-    fn new() -> Self {
+    fn new(has_contenders: bool) -> Self {
         let mut queued = VecDeque::from(root());
         queued.extend(ROLES.map(|name| AuthOp::RoleAdd { name: name.to_owned() }));
         for (at, name) in USERS.into_iter().enumerate() {
@@ -56,7 +63,7 @@ impl Administrator {
             queued.push_back(AuthOp::UserAdd { name: name.to_owned(), password });
             queued.push_back(grant(name, ROLES[at]));
         }
-        Self { queued, pending: None, granted: Vec::new() }
+        Self { queued, pending: None, granted: Vec::new(), has_contenders }
     }
 
     fn permission(&mut self, generator: &mut Generator<'_>) -> AuthOp {
@@ -119,6 +126,11 @@ impl Script for Administrator {
             return auth_read(generator);
         }
         let op = self.queued.pop_front().unwrap_or_else(|| self.random_change(generator));
+        if let (AuthOp::RoleAdd { name }, true) = (&op, self.has_contenders) {
+            let range = KeyRange::new("lock".into(), "lock0".into());
+            let permission = Permission { kind: PermissionKind::ReadWrite, range };
+            self.queued.push_front(AuthOp::RoleGrantPermission { role: name.clone(), permission });
+        }
         self.pending = Some(op.clone());
         change(op)
     }
@@ -157,7 +169,7 @@ enum Login {
     As(Identity),
 }
 
-/// Logs in, and then sends random requests.
+/// Logs in, and then sends random requests or competes for the lock.
 #[derive(Debug)]
 struct User {
     name: &'static str,
@@ -165,10 +177,18 @@ struct User {
     /// The password and auth revision of the last login. Reusing them simulates a slow or retrying client.
     last: Option<(Secret, u64)>,
     denials: u32,
+    lock: Option<Lock>,
 }
 
 impl User {
-    fn request(&self, generator: &mut Generator<'_>) -> Request {
+    fn new(name: &'static str, lock: Option<Lock>) -> Self {
+        Self { name, login: Login::Out, last: None, denials: 0, lock }
+    }
+
+    fn request(&mut self, generator: &mut Generator<'_>) -> Request {
+        if let Some(lock) = &mut self.lock {
+            return lock.next(generator);
+        }
         match choose(generator.rng, &[8, 3, 6, 3, 5, 4, 1, 1, 1]) {
             0 => register::put(generator),
             1 => register::delete(generator),
@@ -210,7 +230,7 @@ fn nested(generator: &mut Generator<'_>) -> Request {
 
 impl Script for User {
     fn next(&mut self, generator: &mut Generator<'_>) -> Request {
-        if generator.rng.chance(1, 25) {
+        if self.lock.is_none() && generator.rng.chance(1, 25) {
             self.login = match &self.last {
                 Some((password, revision)) if generator.rng.chance(1, 2) => {
                     Login::Checked(password.clone(), *revision)
@@ -235,7 +255,10 @@ impl Script for User {
         }
     }
 
-    fn complete(&mut self, completion: Completion<'_>, _history: &mut ScriptHistory) {
+    fn complete(&mut self, completion: Completion<'_>, history: &mut ScriptHistory) {
+        if let (Some(lock), Login::As(_)) = (&mut self.lock, &self.login) {
+            lock.complete(completion, history);
+        }
         let Some(reply) = completion.reply else { return };
         self.login = match (&self.login, reply) {
             (Login::Out, Ok(response)) => match &response.body {

@@ -72,7 +72,9 @@ impl Generator<'_> {
             0 => (Bytes::from_static(b"k"), Bytes::from_static(b"l")),
             1 => {
                 let end = self.key();
-                (key, end)
+                // The model lacks etcd's rules for the permission of an empty range.
+                let is_unmodelled = end <= key && self.options.transition && self.options.auth_clients > 0;
+                (key, if is_unmodelled { Bytes::new() } else { end })
             }
             2 => (key, Bytes::from_static(b"\0")),
             _ => (key, Bytes::new()),

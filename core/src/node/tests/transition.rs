@@ -120,6 +120,11 @@ fn only_an_administrator_revokes_a_lease_with_an_old_auth_revision() {
 /// etcd before 3.7 authorizes only the writes of a transaction when it applies the entry.
 #[test]
 fn a_lagging_member_withholds_the_reads_that_the_user_may_no_longer_make() {
+    [false, true].into_iter().for_each(check_withheld_reads);
+}
+
+/// With `is_finished`, the lagging member has also missed the end of the transition.
+fn check_withheld_reads(is_finished: bool) {
     let (mut cluster, leader, follower) = in_transition(true);
     let (user, range) = (|| "ann".to_owned(), |key: &'static str| KeyRange::new(key.into(), Bytes::new()));
     let grant = |key| AuthOp::RoleGrantPermission {
@@ -139,6 +144,9 @@ fn a_lagging_member_withholds_the_reads_that_the_user_may_no_longer_make() {
     }
     cluster.run(Duration::from_millis(200));
     cluster.faults.isolated.insert(follower);
+    if is_finished {
+        cluster.call_as(leader, &Caller::Internal, FINISH).unwrap();
+    }
     change(&mut cluster, AuthOp::RoleRevokePermission { role: user(), range: range("secret") });
     cluster.faults.isolated.clear();
 

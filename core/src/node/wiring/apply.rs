@@ -72,7 +72,8 @@ impl Node {
             self.upkeep.space.record_growth();
         }
         let command = transition::keep_quorum(&self.replica, command);
-        let origin = Origin { id, counter_index: apply_counts::counter_index(&command.op) };
+        let has_etcd_entry = command.id.etcd_request().is_some();
+        let origin = Origin { id, has_etcd_entry, counter_index: apply_counts::counter_index(&command.op) };
         match self.replica.state.apply(at, command, self.replica.now)? {
             Step::Done(applied) => self.handle_applied(origin, applied),
             Step::Large(command) => {
@@ -112,6 +113,14 @@ impl Node {
             let done = self.v2.handle_applied(&events, &response.result);
             self.finish_v2(done);
             response.raft_index = self.replica.consensus.committed();
+        }
+        if origin.has_etcd_entry
+            && self.replica.is_own(origin.id)
+            && let Some(pending) = self.requests.get(origin.id.seq)
+            && let Some(reason) =
+                transition::reason_to_withhold(&self.replica, &pending.caller, &pending.request)
+        {
+            result = result.and(Err(reason));
         }
         // The reply comes last, so that the client finds the command's effects in the driver too.
         self.finish_applied(origin.id, result);
@@ -195,9 +204,6 @@ impl Node {
         self.proposals.forget(id.seq);
         // If another leader was elected meanwhile, it counts from the remainder that this renewal resets.
         let still_leader = self.replica.is_leader() && self.replica.state.applied().term == self.replica.term;
-        let withheld = self.requests.get(id.seq).and_then(|pending| {
-            transition::reason_to_withhold(&self.replica, &pending.caller, &pending.request)
-        });
         let Some(pending) = self.requests.get_mut(id.seq) else { return };
         let result = match (&pending.request, result) {
             (Request::Compact { revision, physical: true }, Ok(_)) => {
@@ -207,7 +213,7 @@ impl Node {
             }
             (Request::LeaseKeepAlive { .. }, Ok(_)) if !still_leader => Err(Error::LeaderChanged),
             (&Request::LeaseKeepAlive { id }, Ok(_)) => Ok(self.complete_renewal(id)),
-            (_, result) => result.and_then(|body| withheld.map_or(Ok(body), Err)),
+            (_, result) => result,
         };
         self.finish(id.seq, result);
     }

@@ -97,7 +97,14 @@ impl Node {
 
     /// Brings every component up to the state of the new backend.
     fn adopt_backend(&mut self, index: Index) -> Result<(), Fatal> {
+        let auth = self.replica.state.auth();
+        let (users, revision): (Vec<_>, _) =
+            (auth.users().map(|(name, _)| name.clone()).collect(), auth.revision());
         let auth_changed = self.replica.state.reopen(index)?;
+        // The snapshot may skip a revocation, and in a transition some requests ignore the revision of a token.
+        if self.replica.state.is_in_transition() && self.replica.state.auth().revision() != revision {
+            users.into_iter().for_each(|user| self.publish_auth(AuthUpdate::Revoked { user }));
+        }
         let applied = self.replica.state.applied();
         if self.repair.is_none() {
             // A leader of release 0.2.0 may have announced wrong voters in the snapshot's header.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::api::*;
+use cairn_core::caller::Caller;
 use cairn_core::error::Error;
 use cairn_core::mvcc::StoreView;
 use cairn_core::types::{Event, EventKind, KeyRange, KeyValue, LeaseId, MemberId, Term};
@@ -25,6 +26,8 @@ pub(super) struct State {
     pub(super) leases: BTreeSet<LeaseId>,
     pub(super) requests: Vec<Request>,
     pub(super) fail: Option<Error>,
+    /// The error for all requests of clients.
+    pub(super) denial: Option<Error>,
     pub(super) next_response: Option<ResponseBody>,
     pub(super) streams: BTreeMap<StreamId, mpsc::UnboundedSender<WatchBatch>>,
     pub(super) watchers: BTreeMap<(StreamId, i64), WatchCreateRequest>,
@@ -115,12 +118,13 @@ fn empty_view() -> StoreView {
 impl State {
     fn handle(&mut self, call: Call) {
         match call {
-            Call::Request { request, reply, .. } => {
+            Call::Request { caller, request, reply, .. } => {
                 self.requests.push(request.clone());
                 if let Some(muted) = &mut self.muted {
                     return muted.push(reply);
                 }
-                let body = match (self.fail.take(), self.next_response.take()) {
+                let denial = self.denial.clone().filter(|_| caller != Caller::Internal);
+                let body = match (denial.or_else(|| self.fail.take()), self.next_response.take()) {
                     (Some(error), _) => Err(error),
                     (None, Some(body)) => Ok(body),
                     (None, None) => self.perform(request),

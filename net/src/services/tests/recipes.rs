@@ -66,6 +66,21 @@ async fn a_disconnected_contender_leaves_the_queue() {
 }
 
 #[tokio::test]
+async fn a_contender_whose_user_loses_access_leaves_the_queue() {
+    for (lease, denial) in [(78, Error::AuthOldRevision), (0, Error::PermissionDenied)] {
+        let served = with_leases().await;
+        let mut client = LockClient::new(served.channel.clone());
+        client.lock(lock(77)).await.unwrap();
+        let waiting = tokio::spawn(async move { client.lock(lock(lease)).await });
+        served.member.until(|state| !state.watchers.is_empty()).await;
+        served.member.state.lock().unwrap().denial = Some(denial.clone());
+        served.member.delete("l/4d");
+        assert_eq!(unknown(waiting.await.unwrap()), denial.to_string());
+        served.member.until(|state| state.keys.is_empty() && state.leases.iter().eq(&[77, 78])).await;
+    }
+}
+
+#[tokio::test]
 async fn a_contender_whose_lease_expires_does_not_get_the_lock() {
     let served = with_leases().await;
     let mut client = LockClient::new(served.channel.clone());

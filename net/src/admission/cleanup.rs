@@ -1,0 +1,46 @@
+//! Removes the key or the lease that a failed call of the lock or election service has created.
+//!
+//! The call may have failed because its user lost a password or a permission. Its key would then block the queue
+//! until the lease ends, so the member removes the key with its own privileges.
+//!
+//! Invariant: these are the only writes that the member performs for a client without that client's permission.
+
+use bytes::Bytes;
+use cairn_core::api::{
+    Compare, CompareResult, CompareTarget, DeleteRangeRequest, Request, RequestOp, TxnRequest,
+};
+use cairn_core::caller::Caller;
+use cairn_core::types::LeaseId;
+
+use super::ClientHandle;
+use crate::audit::{Record, is_auth_error};
+use crate::handle::Submission;
+
+impl ClientHandle {
+    /// Revokes a lease that was granted for this call and never returned to the client.
+    pub(crate) async fn revoke_own_lease(&self, id: LeaseId) {
+        self.clean_up(Request::LeaseRevoke { id }).await;
+    }
+
+    /// Deletes a key that this call has created at `create_revision`, unless it has been deleted since.
+    pub(crate) async fn delete_own_key(&self, key: Bytes, create_revision: i64) {
+        let is_own = Compare {
+            result: CompareResult::Equal,
+            target: CompareTarget::Create(create_revision),
+            key: key.clone(),
+            range_end: Bytes::new(),
+        };
+        let delete = RequestOp::DeleteRange(DeleteRangeRequest { key, ..DeleteRangeRequest::default() });
+        let txn = TxnRequest { compare: vec![is_own], success: vec![delete], failure: Vec::new() };
+        self.clean_up(Request::Txn(txn)).await;
+    }
+
+    /// Other failures are ignored, because the lease expires eventually.
+    async fn clean_up(&self, request: Request) {
+        if self.request(request.clone(), None).await.is_err_and(|error| is_auth_error(&error)) {
+            let audit = self.audit(Some(&Caller::Internal), || Record::of_request(&request));
+            let submission = Submission { audit, ..Submission::default() };
+            let _ = self.admission.0.handle.request_as(Caller::Internal, request, submission).await;
+        }
+    }
+}

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | 1 | [`CommandId`], [`Op`] | every command that release 0.1.0 can apply |
 //! | 2 | [`CommandId`], [`Caller`], [`Op`] | commands of a [`Feature`], and callers that the ID does not imply |
-//! | 3 | as format 2, then etcd's entry and its length as a big-endian `u32` | the entries of a transition from etcd |
+//! | 3 | as format 2, then etcd's entry, which may begin with its origin, and their length as a big-endian `u32` | the entries of a transition from etcd |
 //!
 //! Format 2 appears only once every member supports it: a feature needs that support, and only authentication
 //! introduces such callers.

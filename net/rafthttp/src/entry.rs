@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cairn_core::caller::Caller;
 use cairn_core::command::{Command, CommandId, MemberChange, Op};
 use cairn_core::error::Error;
-use cairn_core::etcd_release::EtcdRelease;
+use cairn_core::etcd_release::{EtcdOrigin, EtcdRelease};
 use cairn_core::types::{Index, Term};
 use cairn_core::wal::{EntryKind, LogEntry};
 use cairn_net::convert::{etcd_log, etcd_proposal};
@@ -74,7 +74,8 @@ impl Entry {
         }
     }
 
-    /// Translates the entry, which a member with this `release` of etcd has sent. etcd 3.4's plain passwords are hashed with `bcrypt_cost`.
+    /// Translates the entry, which a member with this `release` of etcd has sent. etcd 3.4's plain passwords are hashed
+    /// with `bcrypt_cost`.
     pub(crate) fn command(
         &self,
         release: Option<EtcdRelease>,
@@ -87,7 +88,12 @@ impl Entry {
         };
         match command.map_err(|why| ("the log has an entry that Cairn does not understand", why))? {
             Some(Command { op: Op::V2(_), .. }) => Err((USES_V2, "a write".to_owned())),
-            command => Ok(command.unwrap_or_else(no_change)),
+            Some(command) => Ok(command),
+            // The release tells this command from the one for an entry that was not understood.
+            None => {
+                let origin = EtcdOrigin { release, ..EtcdOrigin::default() };
+                Ok(Command { id: no_change().id.with_etcd_origin(origin), ..no_change() })
+            }
         }
     }
 

@@ -4,14 +4,12 @@ use std::fmt;
 
 use cairn_core::api::Member;
 use cairn_core::error::Error;
+use cairn_core::etcd_release::EtcdRelease;
 use cairn_core::types::{ClusterId, MemberId};
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
 use super::printable;
-
-/// The minor versions of etcd 3 that Cairn can join, each with the first patch release that checks permissions as Cairn does.
-const RELEASES: [(u64, u64); 4] = [(4, 44), (5, 30), (6, 11), (7, 0)];
 
 /// The two ends of a conversion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
@@ -54,14 +52,16 @@ pub(super) struct Survey {
 
 /// Checks that Cairn can vote beside a release of etcd. The error continues the sentence "member X runs etcd V, ".
 pub(super) fn check_release(version: &str, has_auth: bool) -> Result<(), String> {
-    let numbers = numbers(version);
-    let Some((minor, strict)) = RELEASES.into_iter().find(|(minor, _)| numbers.starts_with(&[3, *minor]))
-    else {
+    let Some(release) = EtcdRelease::parse(version).filter(|release| (4..=7).contains(&release.minor)) else {
         return Err("but Cairn can join only 3.4 to 3.7; upgrade the older of the two".to_owned());
     };
-    if has_auth && numbers.get(2).is_none_or(|patch| *patch < strict) {
+    let mut patches = (release.patch..u8::MAX).map(|patch| EtcdRelease { patch, ..release });
+    if let Some(EtcdRelease { minor, patch }) = patches.find(|it| it.checks_puts_in_transactions())
+        && has_auth
+        && patch > release.patch
+    {
         return Err(format!(
-            "which checks fewer permissions than Cairn; upgrade it to 3.{minor}.{strict} or later"
+            "which checks fewer permissions than Cairn; upgrade it to 3.{minor}.{patch} or later"
         ));
     }
     Ok(())

@@ -106,6 +106,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} reaches member {{ $labels.To }} only through another member."
           description: "Check the routes, firewalls and peer certificates between the two members (docs/guarantees.md)."
+      - alert: CairnConversionUnverified
+        expr: cairn_shadow_unverified == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has no recent, complete comparison with etcd."
+          description: "cairnctl convert status shows the reason (docs/shadow.md)."
       - alert: CairnCertificateExpires
         expr: cairn_tls_certificate_expiry_days < 14
         for: 1h

@@ -50,7 +50,7 @@ pub(crate) use grpc::GrpcMetricsLayer;
 pub(crate) use grpc_proxy::GrpcProxyMetrics;
 pub(crate) use peer::PeerMetrics;
 pub(crate) use proxy::ProxyMetrics;
-pub(crate) use shadow::{Check, Verified};
+pub(crate) use shadow::{Problem, Verified};
 pub(crate) use stages::{Stage as RequestStage, StageCounts};
 pub(crate) use storage::LogTimes;
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::routing::get;
+use axum::routing::{get, post};
 use cairn_client::tls::Acceptor;
 use cairn_core::node::Status;
 use cairn_net::admission::{Admission, Policy};
@@ -338,13 +338,19 @@ fn peer_routes(peers: &Peers, services: &ClientServices) -> RouteTable {
     table
 }
 
-/// Adds the route that shows how much a member in a transition has verified.
+/// Adds the routes that show how much a member in a transition has verified, and that request a comparison.
 fn register_transition(table: &mut RouteTable, client_services: &ClientServices) {
     if client_services.started_in_transition {
         let metrics = client_services.metrics.clone();
         let report =
             move || std::future::ready(respond(StatusCode::OK, JSON, metrics.shadow_report().to_string()));
         table.http("/shadow", Policy::Public, Kind::MONITORING, get(report));
+        let metrics = client_services.metrics.clone();
+        let request = move || {
+            metrics.shadow().request();
+            std::future::ready(StatusCode::ACCEPTED)
+        };
+        table.http("/shadow/compare", Policy::Root, Kind::HTTP, post(request));
     }
 }
 

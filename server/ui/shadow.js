@@ -2,13 +2,13 @@
 
 import { count, duration, el, plural, table } from "./dom.js";
 
-function verdict({ stopped, waiting, etcdVersion, keys, state }) {
+function verdict({ stopped, waiting, isAlone, failure, etcdVersion }) {
   if (stopped) return ["alarm", "Stopped", `${stopped}. The log has the details. Remove this member.`];
-  if (waiting) return ["warning", "Waiting", `${waiting}.`];
+  if (waiting) return [isAlone ? "good" : "warning", "Waiting", `${waiting}.`];
   const following = `this member follows etcd ${etcdVersion}`;
-  return [keys, state].every((check) => check.passed > 0 && !check.problem)
-    ? ["good", "Verified", `${following}, and has found no difference.`]
-    : ["warning", "Partly verified", `${following}, but not every comparison has passed.`];
+  return failure
+    ? ["warning", "Not verified", `${following}, but ${failure}.`]
+    : ["good", "Verified", `${following}, and has found no difference.`];
 }
 
 export function renderShadow(shadow) {

@@ -10,6 +10,7 @@
 //! - `key_count`: the number of keys that a page does not return.
 //! - `slices`: responses too large to hold in memory.
 //! - `browse`, `scan`: queries for the key browser, and scans of the whole store.
+//! - `readable`: the changes that clients can read, for a comparison with another store.
 //! - `compact`: physical removal of old revisions.
 //! - `import`, `external_sort`: building a store from another store's changes.
 //! - `salvage`, `logged_puts`: building a store from a damaged database.
@@ -30,6 +31,7 @@ mod key_count;
 mod large;
 mod logged_puts;
 mod meta;
+mod readable;
 mod record;
 mod salvage;
 mod scan;
@@ -50,6 +52,7 @@ pub use import::{HistoryPass, Import, KeyPass};
 pub use large::has_ranges;
 pub use logged_puts::LoggedPuts;
 pub use meta::{META_COMPACT_REVISION, META_COMPACTED, META_REVISION};
+pub use readable::{EachChange, Inconsistency, Readable};
 pub use salvage::{KeyLoss, SalvagedKeys, Span, compare_history, is_index_leaf, salvage_keys};
 #[cfg(test)]
 pub(crate) use scan::HistoryRow;

@@ -14,7 +14,7 @@ use cairn_jepsen::report;
 use cairn_jepsen::scenario::{
     Accidents, BitFlips, BlockDamage, CheckFile, ConvertRun, CorruptLog, CountEvents, Environment, ForceNew,
     GrowShrink, HalfFailures, KillLeader, KillSingle, Leasing, Mixed, OddRequests, Running, Transition,
-    Upgrade, Watchers, WipedDisk,
+    Upgrade, Verdicts, Watchers, WipedDisk,
 };
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -72,6 +72,8 @@ enum Command {
     OddRequests(OddRequests),
     /// Convert three members of etcd with `cairnctl convert run` and back, and kill that command meanwhile
     ConvertRun(ConvertRun),
+    /// Plant differences in a shadow beside a large etcd, and check that each prevents its promotion
+    Verdicts(Verdicts),
     /// Check a recorded history
     Check(CheckFile),
     /// Test a running Cairn or etcd cluster at --endpoints
@@ -163,6 +165,7 @@ async fn run(command: Command, report: &Path) -> Result<Figures> {
         Command::Transition(scenario) => scenario.run(&binary).await,
         Command::OddRequests(scenario) => scenario.run(&binary).await,
         Command::ConvertRun(scenario) => scenario.run(&binary).await,
+        Command::Verdicts(scenario) => scenario.run(&binary).await,
         Command::Check(_) | Command::Running(_) | Command::CountEvents(_) => Ok(Figures::default()),
     }
 }

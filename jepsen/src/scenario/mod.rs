@@ -19,6 +19,7 @@ mod mixed;
 mod odd_requests;
 mod running;
 mod upgrade;
+mod verdicts;
 mod watchers;
 mod wiped_disk;
 
@@ -39,5 +40,6 @@ pub use mixed::{Mixed, Transition};
 pub use odd_requests::OddRequests;
 pub use running::Running;
 pub use upgrade::Upgrade;
+pub use verdicts::Verdicts;
 pub use watchers::{CountEvents, Watchers};
 pub use wiped_disk::WipedDisk;

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use cairn_core::types::ClusterId;
+use cairn_core::types::{ClusterId, MemberId};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
@@ -17,7 +17,7 @@ use tonic::transport::Channel;
 use crate::dial::{Dialer, Target};
 use crate::proto::etcdserverpb::watch_client::WatchClient;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
-use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use crate::proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest};
 
 /// The timeout for connecting, and again for the server to report its cluster ID.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -57,9 +57,32 @@ pub async fn cluster_at(dialer: &Dialer, url: &str) -> Result<ClusterId, String>
     cluster_of(dialer.channel(url, |endpoint| endpoint.connect_timeout(TIMEOUT)).await?).await
 }
 
-/// Like [`cluster_at`], for an open connection. Creates an invalid watcher, because its rejection has a
-/// response header even without a user or a leader.
+/// Checks that `url` leads to one member of one cluster.
+///
+/// # Errors
+/// The server reported other IDs, or none in time.
+pub async fn check_member_at(
+    dialer: &Dialer,
+    url: &str,
+    cluster: ClusterId,
+    member: MemberId,
+) -> Result<(), String> {
+    let header = header_of(dialer.channel(url, |endpoint| endpoint.connect_timeout(TIMEOUT)).await?).await?;
+    check_cluster(header.cluster_id, cluster)?;
+    if MemberId(header.member_id) == member {
+        Ok(())
+    } else {
+        Err(format!("it leads to member {:x}", header.member_id))
+    }
+}
+
+/// Like [`cluster_at`], for an open connection.
 pub(crate) async fn cluster_of(channel: Channel) -> Result<ClusterId, String> {
+    header_of(channel).await.map(|header| header.cluster_id)
+}
+
+/// Creates an invalid watcher, because its rejection has a response header even without a user or a leader.
+async fn header_of(channel: Channel) -> Result<ResponseHeader, String> {
     let invalid = WatchCreateRequest {
         key: "b".into(),
         range_end: "a".into(),
@@ -73,7 +96,7 @@ pub(crate) async fn cluster_of(channel: Channel) -> Result<ClusterId, String> {
     let response = async { WatchClient::new(channel).watch(requests).await?.into_inner().message().await };
     let response = timeout(TIMEOUT, response).await.map_err(|_| "timed out waiting for a response")?;
     let response = response.map_err(|status| status.message().to_owned())?;
-    Ok(response.and_then(|response| response.header).map_or(0, |header| header.cluster_id))
+    Ok(response.and_then(|response| response.header).unwrap_or_default())
 }
 
 /// Checks that an advertised URL leads to the cluster that advertised it.

@@ -136,6 +136,12 @@ impl Request {
         self
     }
 
+    /// Adds an auth token.
+    #[must_use]
+    pub fn authorization(self, token: &str) -> Self {
+        self.header(header::AUTHORIZATION, token)
+    }
+
     /// Adds basic authentication; `credentials` is `user:password`.
     #[must_use]
     pub fn basic_auth(self, credentials: &str) -> Self {

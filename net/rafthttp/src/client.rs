@@ -1,15 +1,18 @@
 //! Queries to the client port of an etcd member.
 
-use std::fs::File;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use bytes::Bytes;
 use cairn_client::Pool;
+use cairn_client::proto::etcdserverpb::auth_client::AuthClient;
 use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use cairn_client::proto::etcdserverpb::{SnapshotRequest, StatusRequest, WatchCreateRequest};
+use cairn_client::proto::etcdserverpb::{
+    AuthUserListRequest, SnapshotRequest, SnapshotResponse, StatusRequest, WatchCreateRequest,
+};
 use cairn_client::proto::mvccpb;
 use cairn_core::types::{Index, KeyValue, MemberId};
-use tokio::io::AsyncWriteExt as _;
+use tonic::Streaming;
 use tonic::metadata::MetadataMap;
 
 /// How long a member may take for a response, or for a part of a snapshot.
@@ -22,8 +25,6 @@ pub struct Progress {
     pub applied: Index,
     /// The revision of the keys.
     pub revision: i64,
-    /// The size of the database file, and so of a snapshot.
-    pub database_bytes: u64,
 }
 
 /// Returns the progress of the member `id`.
@@ -36,11 +37,7 @@ pub async fn progress(pool: &Pool, id: MemberId) -> Result<Progress, String> {
     if MemberId(header.member_id) != id {
         return Err(format!("its client URL leads to member {:x}", header.member_id));
     }
-    Ok(Progress {
-        applied: Index(status.raft_applied_index),
-        revision: header.revision,
-        database_bytes: status.db_size.unsigned_abs(),
-    })
+    Ok(Progress { applied: Index(status.raft_applied_index), revision: header.revision })
 }
 
 /// Returns the changes of all keys in `revisions`, which the member must have applied. A deletion has the version 0.
@@ -78,20 +75,46 @@ pub async fn changes(pool: &Pool, revisions: RangeInclusive<i64>) -> Result<Vec<
     Ok(changes)
 }
 
-/// Writes a member's snapshot to `file`.
+/// Checks that the pool has the permissions of `root`, which a snapshot needs.
 ///
 /// # Errors
-/// The request failed, or the file cannot be written.
-pub async fn snapshot(pool: &Pool, file: File) -> Result<File, String> {
-    let mut parts =
-        limited(MaintenanceClient::new(pool.clone()).snapshot(SnapshotRequest {})).await?.into_inner();
-    let failed = |error: std::io::Error| format!("cannot store the snapshot: {error}");
-    let mut file = tokio::fs::File::from_std(file);
-    while let Some(part) = limited(parts.message()).await? {
-        file.write_all(&part.blob).await.map_err(failed)?;
+/// The request failed.
+pub async fn check_root(pool: &Pool) -> Result<(), String> {
+    limited(AuthClient::new(pool.clone()).user_list(AuthUserListRequest {})).await.map(drop)
+}
+
+/// A snapshot that a member is sending. The member cannot reuse the pages of its database until the stream ends.
+#[derive(Debug)]
+pub struct SnapshotStream {
+    first: Option<Bytes>,
+    rest: Streaming<SnapshotResponse>,
+    /// The size of the database.
+    pub bytes: u64,
+}
+
+impl SnapshotStream {
+    /// Requests a snapshot. Its contents are fixed when this returns.
+    ///
+    /// # Errors
+    /// The request failed.
+    pub async fn open(pool: &Pool) -> Result<Self, String> {
+        let mut rest =
+            limited(MaintenanceClient::new(pool.clone()).snapshot(SnapshotRequest {})).await?.into_inner();
+        let first = limited(rest.message()).await?.ok_or("its snapshot is empty")?;
+        let bytes = first.remaining_bytes.saturating_add(first.blob.len() as u64);
+        Ok(Self { first: Some(first.blob), rest, bytes })
     }
-    file.flush().await.map_err(failed)?;
-    Ok(file.into_std().await)
+
+    /// Returns the next part of the file, or `None` at its end.
+    ///
+    /// # Errors
+    /// The stream failed.
+    pub async fn part(&mut self) -> Result<Option<Bytes>, String> {
+        match self.first.take() {
+            None => Ok(limited(self.rest.message()).await?.map(|part| part.blob)),
+            first => Ok(first),
+        }
+    }
 }
 
 async fn limited<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> Result<T, String> {

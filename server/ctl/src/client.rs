@@ -83,6 +83,11 @@ impl Client {
         Ok(&self.prepared().await?.endpoints)
     }
 
+    /// Returns the command's credentials.
+    pub(crate) async fn credentials(&self) -> Outcome<Option<&Credentials>> {
+        Ok(self.prepared().await?.credentials.as_ref())
+    }
+
     /// Returns the deadline of a request that starts now.
     pub(crate) fn deadline(&self) -> Instant {
         Instant::now() + self.global.command_timeout

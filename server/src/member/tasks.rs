@@ -103,6 +103,7 @@ fn spawn_comparisons(
             status: status.clone(),
             metrics: metrics.clone(),
             snapshot_bytes: 0.into(),
+            snapshots: 0.into(),
         })
     });
     let checks = Checks { peers: network.peers, status: status.clone(), timeout: config.request_timeout() };

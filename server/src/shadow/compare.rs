@@ -3,31 +3,32 @@
 //! The hash needs only the peer port. The other kinds need the client port, and root's permissions if authentication is
 //! enabled.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use cairn_client::Pool;
 use cairn_client::dial::Dialer;
 use cairn_client::peers::fetch_members;
-use cairn_client::tls::{Connector, TlsOptions};
-use cairn_client::{Pool, advertised};
 use cairn_core::api::{Member, RangeRequest, Request, ResponseBody};
 use cairn_core::mvcc::StoreView;
-use cairn_core::node::Status;
+use cairn_core::node::{Status, applied_position};
 use cairn_core::types::{Index, MemberId, Term};
 use cairn_datadir::data_dir::DataDir;
-use cairn_datadir::shadow::{compare, scratch_file};
-use cairn_datadir::snapshot::SnapshotFile;
+use cairn_datadir::shadow::compare::{self, Comparison, Doubt, Window};
 use cairn_net::handle::Handle;
+use cairn_rafthttp::client::SnapshotStream;
 use cairn_rafthttp::{Transport, client, peer};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::access::{self, try_urls};
+use super::download::Download;
 use super::journal::Journal;
 use crate::config::Config;
 use crate::driver::peer_calls::own_hash;
-use crate::metrics::{Metrics, Verified};
-use crate::startup::read_login;
+use crate::metrics::{Metrics, Problem, Verified};
 
 /// How long a member may take to apply what the shadow has received, and the delay between two queries.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,13 +48,14 @@ pub(super) enum Kind {
 
 /// The result of a comparison.
 pub(super) enum Verdict {
-    Equal(Verified),
+    /// Everything is equal, except perhaps for these passwords.
+    Equal(Verified, BTreeSet<Doubt>),
     Different(Vec<String>),
 }
 
 impl Verdict {
-    fn of(differences: Vec<String>, verified: Verified) -> Self {
-        if differences.is_empty() { Self::Equal(verified) } else { Self::Different(differences) }
+    fn keys_equal(revision: i64) -> Self {
+        Self::Equal(Verified { revision, ..Verified::default() }, BTreeSet::new())
     }
 }
 
@@ -69,6 +71,8 @@ pub(crate) struct Verifier {
     pub(crate) metrics: Arc<Metrics>,
     /// The size of etcd's last snapshot, which includes the free pages of its database.
     pub(crate) snapshot_bytes: AtomicU64,
+    /// The number of snapshots that etcd has begun to send since the last one that passed.
+    pub(crate) snapshots: AtomicU32,
 }
 
 impl Verifier {
@@ -93,22 +97,13 @@ impl Verifier {
         kind: Kind,
         member: &Member,
         journal: &Journal,
-    ) -> Result<Verdict, String> {
+    ) -> Result<Verdict, Problem> {
         let verdict = match kind {
-            Kind::Hash => return self.compare_hash(member).await,
+            Kind::Hash => self.compare_hash(member).await,
             Kind::Changes { after, until } => self.compare_changes(member, after, until).await,
             Kind::Snapshot => self.compare_snapshot(member, journal).await,
         };
-        verdict.map_err(|why| {
-            let needs_root =
-                ["user name is empty", "permission denied", "user name not found", "user not found", "authentication failed"];
-            let hint = if needs_root.iter().any(|text| why.contains(text)) {
-                "; authentication is enabled, so --shadow-login-file must name a user with the role root, and its password"
-            } else {
-                ""
-            };
-            why + hint
-        })
+        verdict.map_err(|why| access::problem(member.id, &why))
     }
 
     async fn compare_hash(&self, member: &Member) -> Result<Verdict, String> {
@@ -132,7 +127,7 @@ impl Verifier {
                 "hash at revision {revision}: etcd has {theirs}, the shadow has {ours}"
             )]))
         } else {
-            Ok(Verdict::Equal(Verified { revision, ..Verified::default() }))
+            Ok(Verdict::keys_equal(revision))
         }
     }
 
@@ -156,18 +151,17 @@ impl Verifier {
             return Ok(revisions_differ("revision", revision, view.revision()));
         }
         let ours = tokio::task::spawn_blocking(move || compare::latest_changes(&view, after, until));
-        let (first, ours) = ours.await.map_err(|error| error.to_string())??;
-        let theirs = client::changes(&pool, first..=until).await?;
-        let verified = Verified { revision: until, ..Verified::default() };
-        Ok(Verdict::of(compare::compare_changes(&ours, &theirs), verified))
+        let (first, ours) = ours.await.map_err(|error| error.to_string())?.map_err(unreadable)?;
+        let differences = compare::compare_changes(&ours, &client::changes(&pool, first..=until).await?);
+        Ok(if differences.is_empty() { Verdict::keys_equal(until) } else { Verdict::Different(differences) })
     }
 
-    /// The member's snapshot lies between the start of the recording and the shadow's view, so the recording has all that
-    /// may differ for that reason.
+    /// Takes the shadow's views right before and after the member begins its snapshot. Few entries lie between them, however
+    /// long the transfer takes.
     async fn compare_snapshot(&self, member: &Member, journal: &Journal) -> Result<Verdict, String> {
         let pool = self.connect(member).await?;
         let recording = journal.record();
-        let (start, our_revision, term) = {
+        let (start, term) = {
             let status = self.status.borrow();
             // The journal sees only the entries that a leader of etcd sends.
             if [MemberId::NONE, status.member_id].contains(&status.leader)
@@ -175,32 +169,50 @@ impl Verifier {
             {
                 return Err("the comparison needs a leader that runs etcd".to_owned());
             }
-            (recording.after.max(status.last), status.revision, status.term)
+            (recording.after.max(status.last), status.term)
         };
-        let client::Progress { revision, database_bytes, .. } = await_applied(&pool, member, start).await?;
-        self.snapshot_bytes.store(database_bytes, Ordering::Relaxed);
-        let file = client::snapshot(&pool, scratch_file(&self.dir, "to-compare")?).await?;
-        let members = fetch_members(&self.dialer, &member.peer_urls, MEMBERS_TIMEOUT).await;
-        let (_, members) = members.map_err(|error| error.to_string())?;
-        let (view, current_term) = self.current_view().await?;
-        let changed = recording.finish().ok_or("a snapshot from the leader interrupted the comparison")?;
-        if current_term != term {
-            return Err("an election interrupted the comparison".to_owned());
-        }
-        // Different revisions are a result already, but only the rows say which request was applied differently.
-        let revisions = (!(our_revision..=view.revision()).contains(&revision))
-            .then(|| revision_difference("revision", revision, view.revision()));
+        let (before, applied) = self.view_from(start).await?;
+        await_applied(&pool, member, applied).await?;
+        let stream = SnapshotStream::open(&pool).await?;
+        self.snapshot_bytes.store(stream.bytes, Ordering::Relaxed);
+        self.snapshots.fetch_add(1, Ordering::Relaxed);
+        let ours = async {
+            let members = fetch_members(&self.dialer, &member.peer_urls, MEMBERS_TIMEOUT).await;
+            let (_, members) = members.map_err(|error| error.to_string())?;
+            let (after, current_term) = self.current_view().await?;
+            let changed =
+                recording.finish().ok_or("a snapshot from the leader interrupted the comparison")?;
+            if current_term != term {
+                return Err("an election interrupted the comparison".to_owned());
+            }
+            Ok((Window { before, after, changed }, members))
+        };
+        let ((window, members), download) = tokio::try_join!(ours, Download::receive(&self.dir, stream))?;
         let compared = tokio::task::spawn_blocking(move || {
-            cairn_background::run(Duration::ZERO, || {
-                let snapshot = SnapshotFile::from_file(file, "its snapshot".into())?;
-                snapshot.verify()?;
-                compare::compare(&view, &snapshot, &members, &changed)
-            })
+            cairn_background::run(Duration::ZERO, || compare::compare(&window, &download.open()?, &members))
         });
-        let compare::Comparison { leases, users, roles, members, differences } =
-            compared.await.map_err(|error| error.to_string())??;
-        let differences = revisions.into_iter().chain(differences).collect();
-        Ok(Verdict::of(differences, Verified { revision, leases, users, roles, members }))
+        let Comparison { revision, leases, users, roles, members, differences, doubts, incomplete } =
+            compared.await.map_err(|error| error.to_string())?.map_err(unreadable)?;
+        match incomplete {
+            _ if !differences.is_empty() => Ok(Verdict::Different(differences)),
+            Some(why) => Err(why.to_owned()),
+            None => Ok(Verdict::Equal(Verified { revision, leases, users, roles, members }, doubts)),
+        }
+    }
+
+    /// Returns a view that includes the entry `index`, and the view's last entry.
+    async fn view_from(&self, index: Index) -> Result<(StoreView, Index), String> {
+        let deadline = Instant::now() + APPLY_TIMEOUT;
+        loop {
+            let (view, _) = self.current_view().await?;
+            let applied = applied_position(&view)?.index;
+            if applied >= index {
+                return Ok((view, applied));
+            } else if Instant::now() >= deadline {
+                return Err(format!("the shadow has not applied entry {index}"));
+            }
+            sleep(APPLY_POLL).await;
+        }
     }
 
     /// Returns a view that includes every entry that is committed by now, and the current term.
@@ -210,38 +222,16 @@ impl Verifier {
         Ok((reply.view.ok_or("the node returned no view")?, reply.response.header.raft_term))
     }
 
-    /// Returns a client of one member. The files are read each time, so that an operator can replace them.
     async fn connect(&self, member: &Member) -> Result<Pool, String> {
-        let TlsOptions { cert_file, key_file, client_cert_file, client_key_file, trusted_ca_file, .. } =
-            self.config.client_tls.options.clone();
-        let tls = TlsOptions {
-            cert_file,
-            key_file,
-            client_cert_file,
-            client_key_file,
-            trusted_ca_file,
-            ..Default::default()
-        };
-        let uses_tls = tls != TlsOptions::default();
-        let dialer = if uses_tls {
-            Connector::open(&tls).map_err(|error| error.to_string())?.into()
-        } else {
-            Dialer::default()
-        };
-        let Some(path) = &self.config.shadow_login_file else {
-            return Ok(Pool::new(dialer, member.client_urls.clone()));
-        };
-        let (name, password) = read_login(path)?;
-        let (urls, cluster) =
-            (advertised::keep_tls(&member.client_urls, uses_tls), self.status.borrow().cluster_id);
-        // The pool checks each of its connections too, but does not tell why it rejects one.
-        let checked = try_urls(&urls, |url| {
-            let found = advertised::cluster_at(&dialer, url);
-            async move { advertised::check_cluster(found.await?, cluster).map(|()| url.to_owned()) }
-        });
-        let url = checked.await.map_err(|why| format!("its client URL is not usable: {why}"))?;
-        Ok(Pool::advertised(dialer, cluster, url).logged_in(name, password))
+        let cluster = self.status.borrow().cluster_id;
+        access::connect(&self.config, cluster, member).await
     }
+}
+
+/// Logs an error that may name a key or a user, and returns a text for the status.
+fn unreadable(error: String) -> String {
+    tracing::warn!(error, "cannot read the data of a comparison with etcd");
+    "the data cannot be read; the shadow's log has the details".to_owned()
 }
 
 /// Waits until the member has applied the entry `index`, and returns its progress after that.
@@ -258,24 +248,5 @@ async fn await_applied(pool: &Pool, member: &Member, index: Index) -> Result<cli
 }
 
 fn revisions_differ(what: &str, theirs: i64, ours: i64) -> Verdict {
-    Verdict::Different(vec![revision_difference(what, theirs, ours)])
-}
-
-fn revision_difference(what: &str, theirs: i64, ours: i64) -> String {
-    format!("{what}: etcd has {theirs}, the shadow has {ours}")
-}
-
-/// Returns the first success, or the last error.
-pub(super) async fn try_urls<'a, T, F>(urls: &'a [String], query: impl Fn(&'a str) -> F) -> Result<T, String>
-where
-    F: Future<Output = Result<T, String>>,
-{
-    let mut result = Err("it has no URL".to_owned());
-    for url in urls {
-        result = query(url).await;
-        if result.is_ok() {
-            break;
-        }
-    }
-    result
+    Verdict::Different(vec![format!("{what}: etcd has {theirs}, the shadow has {ours}")])
 }

@@ -77,7 +77,7 @@ mod tests {
         journal.add_entry(Term(2), Index(8), &revoke(3));
         let recording = journal.record();
         journal.add_entry(Term(3), Index(8), &revoke(2));
-        assert_eq!((recording.after, recording.finish()), (Index(7), Some([Part::Lease(2)].into())));
+        assert_eq!((recording.after, recording.finish()), (Index(7), Some([Part::Revoked(2)].into())));
 
         let recording = journal.record();
         journal.add_snapshot(Index(20));

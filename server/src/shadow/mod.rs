@@ -4,7 +4,10 @@
 //! After a difference or an unsupported entry, the member *stops* for good: it serves only its status. It stays
 //! connected, also as a learner, because the cluster may have promoted it in an entry that it has not applied yet.
 
+mod access;
 mod compare;
+mod download;
+mod findings;
 mod journal;
 mod verify;
 
@@ -24,6 +27,7 @@ use cairn_net::peer::PeerEvents as _;
 use cairn_rafthttp::{Events, Snapshot, USES_V2};
 use tokio::sync::watch;
 
+pub(crate) use self::access::check_access;
 pub(crate) use self::compare::Verifier;
 use self::journal::Journal;
 use crate::driver::Receiver;

@@ -1,81 +1,123 @@
 //! Schedules the comparisons with etcd's members, and decides whether the shadow must stop.
 //!
-//! The keys are compared in every interval. A snapshot reads etcd's whole database, so its interval grows with the size.
+//! Each *round* compares the keys. A snapshot reads etcd's whole database, so its interval grows with the size, unless a
+//! command has requested one.
 //!
-//! Invariant: the shadow stops only if a difference with a majority of etcd's voters appears twice in a row, and no
-//! member agrees with the shadow.
+//! Invariant: the shadow stops only if it differs from a majority of etcd's voters, no member agrees with it, and the
+//! difference appears again after a pause.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use cairn_core::api::Member;
+use cairn_core::state::parse_version;
 use cairn_datadir::shadow::Report;
 use cairn_rafthttp::peer;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use super::compare::{Kind, Verdict, Verifier, try_urls};
+use super::access::try_urls;
+use super::compare::{Kind, Verdict, Verifier};
+use super::findings::Findings;
 use super::journal::Journal;
-use crate::metrics::{Check, Verified};
+use crate::metrics::{Problem, Verified};
+use crate::startup::read_login;
 
 /// The longest delay before a failed attempt is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// A member of etcd applies no writes while it computes a hash, which takes about 4 ms per megabyte.
+/// A member of etcd applies no writes while it computes a hash, which takes about 4 ms per megabyte. The larger limit
+/// holds while the shadow gets no snapshots.
 const HASHED_BYTES_MAX: u64 = 32 << 20;
+const HASHED_BESIDE_SNAPSHOTS_BYTES_MAX: u64 = 4 << 20;
+/// Each multiple of this size adds an interval between two snapshots, and a second to the time that one may take.
+const INTERVAL_BYTES: u64 = 8 << 20;
+/// A result is overdue after this many of its intervals, plus this time, plus the time for a snapshot.
+const OVERDUE_INTERVALS: u32 = 3;
+const OVERDUE_MARGIN: Duration = Duration::from_secs(60);
+
+/// What the comparisons of one round share.
+struct Round<'a> {
+    journal: &'a Journal,
+    /// The number of etcd's voters.
+    voters: usize,
+    /// The voters that respond.
+    members: Vec<Member>,
+    /// Whether a hash would delay etcd's clients.
+    is_large: bool,
+}
 
 impl Verifier {
     /// Runs until the shadow has to stop.
     pub(super) async fn run(&self, journal: &Journal) -> Report {
-        let interval = self.config.shadow_check_interval;
-        let mut last_snapshot = None::<Instant>;
-        let mut turn = 0;
+        if let Some(Err(error)) = self.config.shadow_login_file.as_deref().map(read_login) {
+            tracing::warn!(error, "the shadow cannot log in to etcd until the file is corrected");
+        }
+        let (interval, metrics) = (self.config.shadow_check_interval, self.metrics.shadow());
+        let (mut findings, mut turn) = (Findings::default(), 0);
+        // The end of the last attempt at a snapshot, and whether it has passed.
+        let (mut last_snapshot, mut has_passed) = (None::<Instant>, false);
         loop {
-            let is_alone = || {
-                self.voters(0)
-                    .is_empty()
-                    .then(|| "no voter runs etcd, so there is nothing to compare".to_owned())
-            };
-            let waiting = self.catch_up().await.err().or_else(is_alone);
-            self.metrics.shadow().update(|status| status.waiting.clone_from(&waiting));
+            if metrics.begin_round() {
+                last_snapshot = None;
+            }
+            let behind = self.catch_up().await.err();
+            let voters = self.voters(turn);
+            let is_alone = behind.is_none() && voters.is_empty();
+            let waiting = behind.or_else(|| {
+                is_alone.then(|| "no voter runs etcd, so there is nothing to compare".to_owned())
+            });
+            metrics.update(|status| (status.waiting, status.is_alone) = (waiting.clone(), is_alone));
             if waiting.is_some() {
                 sleep(RETRY_DELAY.min(interval)).await;
                 continue;
             }
-            let voters = self.voters(turn);
             let members = match self.check_members(&voters).await {
                 Ok(members) => members,
                 Err(reason) => return Report::new(reason),
             };
             turn += 1;
-            if let Err(report) = self.check(self.keys_comparison(), &members, voters.len(), journal).await {
+            findings.retain(&voters);
+            let hashed_max = if has_passed { HASHED_BESIDE_SNAPSHOTS_BYTES_MAX } else { HASHED_BYTES_MAX };
+            let is_large = self.status.borrow().db_size_in_use > hashed_max;
+            let round = Round { journal, voters: voters.len(), members, is_large };
+            if let Err(report) = self.check(self.keys_comparison(&round), &round, &mut findings).await {
                 return report;
             }
-            if last_snapshot.is_none_or(|last| last.elapsed() >= self.snapshot_interval()) {
-                if let Err(report) = self.check(Kind::Snapshot, &members, voters.len(), journal).await {
-                    return report;
-                }
+            has_passed &= findings.dissent().is_none();
+            if last_snapshot.is_none_or(|last| last.elapsed() >= self.snapshot_delay(has_passed)) {
+                has_passed = match self.check(Kind::Snapshot, &round, &mut findings).await {
+                    Ok(has_passed) => has_passed,
+                    Err(report) => return report,
+                };
                 last_snapshot = Some(Instant::now());
             }
-            sleep(interval).await;
+            let _ = timeout(interval, metrics.requested()).await;
         }
     }
 
     /// Chooses how to compare the keys. The revisions are fixed here, so that each attempt covers the same changes.
-    fn keys_comparison(&self) -> Kind {
-        if !self.is_large() {
+    fn keys_comparison(&self, round: &Round<'_>) -> Kind {
+        if !round.is_large {
             return Kind::Hash;
         }
         let after = self.metrics.shadow().update(|status| status.keys.verified.revision);
         Kind::Changes { after, until: self.status.borrow().revision }
     }
 
-    fn snapshot_interval(&self) -> Duration {
-        let intervals = (self.snapshot_bytes.load(Ordering::Relaxed) / (8 << 20)).max(3);
-        self.config.shadow_check_interval.saturating_mul(u32::try_from(intervals).unwrap_or(u32::MAX))
+    /// Returns the pause between two snapshots. After a failure, it is short, and doubles with each snapshot that etcd has
+    /// sent in vain.
+    fn snapshot_delay(&self, has_passed: bool) -> Duration {
+        let regular = u32::try_from(self.snapshot_size()).unwrap_or(u32::MAX).max(3);
+        let retry = 2_u32.saturating_pow(self.snapshots.load(Ordering::Relaxed).saturating_sub(1));
+        self.config.shadow_check_interval.saturating_mul(if has_passed {
+            regular
+        } else {
+            retry.min(regular)
+        })
     }
 
-    /// Returns whether a hash would delay etcd's clients.
-    fn is_large(&self) -> bool {
-        self.status.borrow().db_size_in_use > HASHED_BYTES_MAX
+    /// Returns the size of a snapshot in units of [`INTERVAL_BYTES`].
+    fn snapshot_size(&self) -> u64 {
+        self.snapshot_bytes.load(Ordering::Relaxed).max(self.status.borrow().db_size_in_use) / INTERVAL_BYTES
     }
 
     /// Returns etcd's voters in the order in which they are asked. The followers take turns, and the leader comes last.
@@ -105,74 +147,111 @@ impl Verifier {
         Ok(responding)
     }
 
-    /// Compares with one of `members` after the other until one agrees. etcd has `voters` voters.
-    async fn check(
-        &self,
-        kind: Kind,
-        members: &[Member],
-        voters: usize,
-        journal: &Journal,
-    ) -> Result<(), Report> {
-        let mut report = None;
-        for _ in 0..2 {
-            if report.take().is_some() {
-                sleep(RETRY_DELAY.min(self.config.shadow_check_interval)).await;
+    /// Compares with one member after the other until one agrees, and returns whether the comparison has passed.
+    async fn check(&self, kind: Kind, round: &Round<'_>, findings: &mut Findings) -> Result<bool, Report> {
+        let mut members: Vec<&Member> = round.members.iter().collect();
+        members.sort_by_key(|member| !findings.dissents(member.id));
+        let (mut agreed, mut differing, mut obstacle, mut doubts) = (None, Vec::new(), None, None);
+        for member in members {
+            if agreed.is_some() && doubts.is_none() && !findings.dissents(member.id) {
+                break;
             }
-            let mut problem = members.is_empty().then(|| "no member of etcd responds".to_owned());
-            let mut differing = 0;
-            for member in members {
-                let name = format!("member {:x}", member.id);
-                match self.compare(kind, member, journal).await {
-                    Ok(Verdict::Equal(verified)) => {
-                        let disagrees = |Report { reason, details }| {
-                            tracing::warn!(reason, details = details.join("; "), "etcd's members disagree");
-                            format!("{reason}, but agrees with {name}")
-                        };
-                        self.record(kind, Some(verified), report.map(disagrees));
-                        return Ok(());
+            match self.compare(kind, member, round.journal).await {
+                Ok(Verdict::Equal(verified, found)) => {
+                    findings.agrees(member.id, kind);
+                    if agreed.is_none() || doubts.is_some() {
+                        doubts = findings.narrow(doubts, found, self.salts_differ());
                     }
-                    Ok(Verdict::Different(details)) => {
-                        differing += 1;
-                        report.get_or_insert(Report {
-                            reason: format!("the shadow differs from {name}"),
-                            details,
-                        });
-                    }
-                    Err(why) => problem = problem.or(Some(format!("{name}: {why}"))),
+                    agreed = Some(verified);
                 }
-            }
-            if differing <= voters / 2 {
-                let unconfirmed =
-                    report.map(|report| format!("{}, but too few members could confirm that", report.reason));
-                self.record(kind, None, unconfirmed.or(problem));
-                return Ok(());
+                Ok(Verdict::Different(details)) => {
+                    let reason = format!("the shadow differs from member {:x}", member.id);
+                    tracing::warn!(
+                        reason,
+                        details = details.join("; "),
+                        "a comparison with etcd found a difference"
+                    );
+                    let problem = findings.differs(member.id, kind);
+                    self.metrics.shadow().update(|status| status.dispute(&problem));
+                    differing.push((member, Report { reason, details }));
+                }
+                Err(problem) => obstacle = obstacle.or(Some(problem)),
             }
         }
+        let is_majority = differing.len() > round.voters / 2;
+        if let Some((member, report)) = differing.into_iter().next() {
+            if agreed.is_some() {
+                tracing::warn!(
+                    reason = report.reason,
+                    details = report.details.join("; "),
+                    "etcd's members disagree"
+                );
+            } else if is_majority {
+                self.confirm(kind, member, round.journal, report).await?;
+            }
+        }
+        let doubt = doubts.map(|doubts| {
+            let users: Vec<String> = doubts.into_iter().map(|doubt| doubt.user).collect();
+            tracing::warn!(users = users.join(", "), "the hashes of passwords differ from etcd's");
+            Problem::lasting("the hash of a password differs from etcd's; the log names the user, whose password must be set again")
+        });
+        let result = match (findings.dissent().or(doubt), agreed) {
+            (Some(problem), _) => Err(problem),
+            (None, Some(verified)) => Ok(verified),
+            (None, None) => Err(obstacle.unwrap_or_else(|| Problem::transient("no member of etcd responds"))),
+        };
+        self.record(kind, round, &result);
+        Ok(result.is_ok())
+    }
+
+    /// Returns the report as the error if the difference appears again.
+    async fn confirm(
+        &self,
+        kind: Kind,
+        member: &Member,
+        journal: &Journal,
+        mut report: Report,
+    ) -> Result<(), Report> {
+        sleep(RETRY_DELAY.min(self.config.shadow_check_interval)).await;
+        let Ok(Verdict::Different(details)) = self.compare(kind, member, journal).await else {
+            return Ok(());
+        };
+        report.details = details;
         // A hash does not say which key differs.
-        if let (Kind::Hash, Some(report), Some(member)) = (kind, &mut report, members.first())
+        if matches!(kind, Kind::Hash)
             && let Ok(Verdict::Different(details)) = self.compare(Kind::Snapshot, member, journal).await
         {
             report.details.extend(details);
             report.details.dedup();
         }
-        report.map_or(Ok(()), Err)
+        Err(report)
     }
 
-    fn record(&self, kind: Kind, verified: Option<Verified>, problem: Option<String>) {
-        if matches!(kind, Kind::Snapshot) && self.is_large() {
-            self.record(Kind::Hash, verified, problem.clone());
-        }
-        self.metrics.shadow().update(|status| {
-            let (kind, check): (_, &mut Check) = match kind {
-                // The latest changes say nothing about older keys, until a hash or a snapshot has covered those.
-                Kind::Changes { .. } if verified.is_some() && status.keys.passed == 0 => return,
-                Kind::Hash | Kind::Changes { .. } => ("keys", &mut status.keys),
-                Kind::Snapshot => ("state", &mut status.state),
-            };
-            if let Some(problem) = problem.as_ref().filter(|_| check.problem != problem) {
-                tracing::warn!(kind, problem, "a comparison with etcd did not succeed");
+    /// Returns whether the leader runs etcd 3.4, whose members each hash a password with their own salt.
+    fn salts_differ(&self) -> bool {
+        self.metrics.shadow().update(|status| parse_version(&status.etcd_version).is_ok_and(|it| it < (3, 5)))
+    }
+
+    fn record(&self, kind: Kind, round: &Round<'_>, result: &Result<Verified, Problem>) {
+        let margin = OVERDUE_MARGIN + Duration::from_secs(self.snapshot_size());
+        let due = |interval: Duration| {
+            Instant::now().checked_add(interval.saturating_mul(OVERDUE_INTERVALS).saturating_add(margin))
+        };
+        let (keys_due, state_due) = (due(self.config.shadow_check_interval), due(self.snapshot_delay(true)));
+        self.metrics.shadow().update(|status| match (kind, result) {
+            (Kind::Hash, Ok(verified)) => status.keys.pass(*verified, status.round, keys_due),
+            // The latest changes say nothing about older keys, so they only extend the result of a hash or a snapshot.
+            (Kind::Changes { .. }, Ok(_)) if status.keys.passed == 0 => status.keys.problem = None,
+            (Kind::Changes { .. }, Ok(verified)) => status.keys.pass(*verified, status.keys.round, keys_due),
+            (Kind::Snapshot, Ok(verified)) => {
+                self.snapshots.store(0, Ordering::Relaxed);
+                status.state.pass(*verified, status.round, state_due);
+                if round.is_large || status.keys.problem.is_some() {
+                    status.keys.pass(*verified, status.round, keys_due);
+                }
             }
-            check.record(verified, problem);
+            (Kind::Snapshot, Err(problem)) => status.state.fail("state", problem),
+            (_, Err(problem)) => status.keys.fail("keys", problem),
         });
     }
 }

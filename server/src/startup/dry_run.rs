@@ -168,13 +168,12 @@ async fn check_new_member(report: &mut Report, config: &Config, dialer: &Dialer)
                     Verdict::Unchecked,
                     "whether the cluster has keys of the v2 API, and the space for its snapshots",
                 );
-                if let Some(Err(error)) = config.shadow_login_file.as_deref().map(super::read_login) {
-                    report.add(Verdict::Warning, error);
+                match crate::shadow::check_access(config, &described.cluster).await {
+                    Ok(()) => report.add(Verdict::Passed, "the shadow may fetch snapshots from etcd"),
+                    Err(why) => {
+                        report.add(Verdict::Warning, format!("the shadow cannot fetch snapshots: {why}"))
+                    }
                 }
-                report.add(
-                    Verdict::Unchecked,
-                    "whether the shadow may fetch snapshots from etcd's client ports",
-                );
             }
             Ok(())
         }

@@ -127,7 +127,7 @@ fn join(config: &Config, dir: &DataDir, disk: FsDisk, described: Described) -> R
 
 /// A running cluster, as a joining member finds it.
 pub(super) struct Described {
-    cluster: Cluster,
+    pub(super) cluster: Cluster,
     own: MemberId,
     pub(super) runs_etcd: bool,
 }

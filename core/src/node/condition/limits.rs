@@ -23,7 +23,7 @@ pub enum Limit {
     /// `/readyz` fail too, but `/livez` passes, because a restart would only begin the repair again. A watch stream is
     /// closed at once: a client reopens a closed stream on another member, whereas it gives up on a canceled watcher.
     Repair,
-    /// Only the status and the member's own requests are served. A watch stream is closed at once.
+    /// Only the status, the check for `root` and the member's own requests are served. A watch stream is closed at once.
     Shadow,
     /// Writes fail with the error of a full disk.
     NoWrites,
@@ -65,7 +65,7 @@ impl Limits {
             Some(Error::Corrupt)
         } else if self.has(Limit::Repair) {
             Some(Error::Repairing)
-        } else if self.has(Limit::Shadow) && *caller != Caller::Internal && *request != Request::Status {
+        } else if self.has(Limit::Shadow) && *caller != Caller::Internal && !is_for_shadow(request) {
             Some(Error::NotSupportedForLearner)
         } else {
             None
@@ -84,6 +84,14 @@ impl Limits {
         }
         // Watchers share their reads of the history, so one of them cannot fail alone.
         (self.has(Limit::ReadOnly) && reads_history).then_some(Error::Corrupt)
+    }
+}
+
+/// Returns whether a shadow serves a client's request. An alarm without a type changes nothing, and only checks for `root`.
+fn is_for_shadow(request: &Request) -> bool {
+    match request {
+        Request::Alarm(alarm) => alarm.action == AlarmAction::Deactivate && alarm.alarm.is_none(),
+        request => *request == Request::Status,
     }
 }
 

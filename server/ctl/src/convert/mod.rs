@@ -42,7 +42,7 @@ pub(crate) enum ConvertCommand {
     Replace(Replace),
     /// Replaces all members on their hosts, by Cairn or by etcd; can be interrupted and repeated
     Run(Run),
-    /// Shows how much the Cairn member at --endpoints has verified; fails if it has stopped
+    /// Shows how much the Cairn member at --endpoints has verified; fails without a recent, complete comparison
     Status(Words),
 }
 

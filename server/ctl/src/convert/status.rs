@@ -10,6 +10,8 @@ use crate::error::{CtlError, EXIT_BAD_CONNECTION, EXIT_ERROR, Outcome};
 use crate::output::{Format, print_line};
 
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// The kinds of comparisons: their fields in the status, and what they cover.
+pub(super) const CHECKS: [(&str, &str); 2] = [("keys", "the keys"), ("state", "the whole state")];
 
 pub(super) async fn run(client: &Client, words: &Words) -> Outcome {
     let urls = urls(client.endpoints().await?, client.global.is_secure());
@@ -30,22 +32,44 @@ pub(super) async fn run(client: &Client, words: &Words) -> Outcome {
         Format::Json => print_line(&status.to_string())?,
         format => return Err(format.unsupported()),
     }
-    if status["stopped"].is_null() { Ok(()) } else { Err(CtlError::silent(EXIT_ERROR)) }
+    failure(&status).map_or(Ok(()), |why| Err(CtlError::new(EXIT_ERROR, why)))
+}
+
+/// Returns why an operator cannot rely on the member.
+pub(super) fn failure(status: &Value) -> Option<String> {
+    let text = |value: &Value| value.as_str().map(printable);
+    if let Some(failure) = status.get("failure") {
+        return text(failure);
+    }
+    // Release 0.2.0 does not judge itself, and tells only by its text that no etcd is left.
+    match (text(&status["stopped"]), text(&status["waiting"])) {
+        (Some(reason), _) => Some(format!("the member has stopped: {reason}")),
+        (_, Some(reason)) => Some(reason).filter(|reason| !reason.starts_with("no voter runs etcd")),
+        _ => CHECKS.into_iter().find_map(|(check, what)| match text(&status[check]["problem"]) {
+            Some(problem) => Some(format!("the comparison of {what} fails: {problem}")),
+            None => (status[check]["passed"] == 0).then(|| format!("no comparison of {what} has passed yet")),
+        }),
+    }
 }
 
 /// Returns a page of a member, or null if the page is not JSON.
 pub(super) async fn fetch_json(client: &Client, url: &str, path: &str) -> Outcome<Value> {
+    let request = Request::new("GET", &format!("{}{path}", url.trim_end_matches('/')));
+    send(client, url, &request).await.map(|(_, body)| body)
+}
+
+/// Sends a request to the member at `url`. Returns the status code, and the body if that is JSON.
+pub(super) async fn send(client: &Client, url: &str, request: &Request) -> Outcome<(u16, Value)> {
     let dialer = client.global.tls.dialer()?;
     let fetch = async {
-        let mut reply =
-            send_once(&dialer, &Request::new("GET", &format!("{}{path}", url.trim_end_matches('/')))).await?;
-        reply.read(RESPONSE_BYTES_MAX).await
+        let mut reply = send_once(&dialer, request).await?;
+        reply.read(RESPONSE_BYTES_MAX).await.map(|body| (reply.status(), body))
     };
-    let body = tokio::time::timeout_at(client.deadline(), fetch)
+    let reply = tokio::time::timeout_at(client.deadline(), fetch)
         .await
         .unwrap_or_else(|_| Err(SendError::timed_out().into()));
-    let body = body.map_err(|why| CtlError::new(EXIT_BAD_CONNECTION, format!("{url}: {why}")))?;
-    Ok(serde_json::from_slice(&body).unwrap_or_default())
+    let (code, body) = reply.map_err(|why| CtlError::new(EXIT_BAD_CONNECTION, format!("{url}: {why}")))?;
+    Ok((code, serde_json::from_slice(&body).unwrap_or_default()))
 }
 
 fn describe(status: &Value) -> String {

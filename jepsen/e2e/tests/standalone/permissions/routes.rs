@@ -54,6 +54,7 @@ impl Routes {
     fn assert_monitoring_only(&self) {
         let monitors = |path: &String| {
             ["/metrics", "/health", "/livez", "/readyz"].iter().any(|part| path.contains(part))
+                || path == "/shadow"
         };
         assert!(
             self.http.contains("/metrics") && self.http.iter().all(monitors) && self.grpc.is_empty(),
@@ -84,6 +85,8 @@ fn expected(path: &str, v2: bool) -> Vec<(&'static str, Caller)> {
         }
         "/ui/api/status" => vec![("GET", Limited)],
         "/ui/api/groups" | "/ui/api/changes" => vec![("POST", Root)],
+        "/shadow" => vec![("GET", Anonymous)],
+        "/shadow/compare" => vec![("POST", Root)],
         "/config/local/log" => vec![("PUT", Root)],
         "/v2/machines" | "/v2/stats/self" | "/v2/stats/leader" | "/v2/stats/store" => vec![("GET", reader)],
         "/v2/members" if path.ends_with('}') => {
@@ -281,12 +284,17 @@ async fn every_route_of_a_member_with_all_options() {
     let Ports { client: port, peer: metrics } = Ports::free();
     let member = &mut server.cluster.members[0];
     member.kill();
+    // This marker adds the routes of a member in a conversion.
+    std::fs::write(member.data_dir.join("member/snap/db.shadow"), "").unwrap();
     member.flags.extend(["--enable-v2".to_owned(), "--enable-pprof".to_owned()]);
     member.flags.push(format!("--listen-client-http-urls=http://127.0.0.1:{port}"));
     member.flags.push(format!("--listen-metrics-urls=http://127.0.0.1:{metrics}"));
     member.spawn().unwrap();
     let all = server.routes("ClientHttp");
-    assert!(all.http.contains("/v2/keys") && all.http.contains("/debug/pprof/"), "{all:?}");
+    assert!(
+        ["/v2/keys", "/debug/pprof/", "/shadow/compare"].iter().all(|path| all.http.contains(*path)),
+        "{all:?}"
+    );
     server.routes("Metrics").assert_monitoring_only();
     server.log_in().await;
     server.v2 = true;

@@ -6,6 +6,7 @@
 mod convert;
 mod load;
 mod site;
+mod verdict;
 mod voter;
 
 use std::collections::BTreeMap;
@@ -269,7 +270,8 @@ fn etcd_changes_its_members_beside_a_shadow() {
         assert_eq!((own.id, own.is_learner, own.client_ur_ls), (id, true, Vec::new()));
         let url = site.shadow.client_url();
         site.shadow.wait_healthy().unwrap();
-        assert!(ctl(&url, "convert status").contains("Whole state: verified"));
+        let status = || eventually("the status succeeds", || try_ctl(&url, "convert status").ok());
+        assert!(status().contains("Whole state: verified"));
         // With two voters, the learner may belong to an interrupted replacement.
         assert!(try_ctl(&site.etcd.client_url(0), "convert plan").unwrap_err().contains("is a learner"));
         assert!(try_ctl(&url, "get key --consistency=s --command-timeout=1s").is_err());
@@ -294,7 +296,7 @@ fn etcd_changes_its_members_beside_a_shadow() {
 
         // With four voters, the two surviving members of etcd need the shadow's vote and acknowledgements.
         site.promote(id);
-        assert!(ctl(&url, "convert status").contains("Voter:"));
+        assert!(status().contains("Voter:"));
         site.etcd.members[2].kill();
         client.must(pb::PutRequest { key: "key".into(), ..Default::default() });
         site.etcd.members[2].start().unwrap();
@@ -344,16 +346,11 @@ fn a_shadow_works_with_mutual_tls_and_authentication() {
         shadow.existing = true;
         shadow.flags.push("--shadow-check-interval=100ms".into());
         let shows = |shadow: &Member, texts: [&str; 2]| {
+            let line = format!("--cacert={ca_file} --cert={cert} --key={key} convert status");
+            let status = || run(&mut Tool::Cairnctl.command_at(&shadow.client_url(), &line)).text();
             let shows = |status: String| texts.iter().all(|text| status.contains(text));
-            let status = || call(&shadow.client_url(), "convert status");
-            let shown = poll(texts[1], || status().is_ok_and(shows).then_some(()));
-            assert!(
-                shown.is_ok(),
-                "{:?}
-{}",
-                status(),
-                shadow.log_tail()
-            );
+            let shown = poll(texts[1], || shows(status()).then_some(()));
+            assert!(shown.is_ok(), "{}\n{}", status(), shadow.log_tail());
         };
         shadow.spawn().unwrap();
         shows(&shadow, ["Keys:        verified", "--shadow-login-file must name a user"]);

@@ -1,0 +1,272 @@
+//! Plants differences in a shadow beside a large etcd, and checks that each prevents the promotion.
+//!
+//! etcd is filled once and the shadow joins once. Each difference is written to the stopped shadow's database, and taken
+//! back afterwards. The scenario also measures what the comparisons cost etcd's clients.
+
+mod data;
+mod latency;
+mod plant;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use cairn_core::rng::Rng;
+use cairn_harness::client::{member_id, retry};
+use cairn_harness::figures::{Figures, mib, ms};
+use cairn_harness::http::{self, Request};
+use cairn_harness::{
+    Binary, Cluster, Deadline, Error, Member, Ports, Process, Result, initial_cluster, programs,
+};
+use serde_json::Value;
+
+use self::data::{Age, Data};
+use self::plant::{Difference, Kind};
+use crate::control;
+
+const ETCD_FLAGS: [&str; 4] = [
+    "--snapshot-count=1000",
+    "--quota-backend-bytes=17179869184",
+    "--strict-reconfig-check=false",
+    "--bcrypt-cost=4",
+];
+/// The limit for a step that handles all data.
+const TIMEOUT: Duration = Duration::from_secs(600);
+/// One of this many trials lasts until the shadow stops, which takes four snapshots. The others end once the command reports
+/// the difference.
+const TRIALS_PER_STOP: usize = 12;
+/// The bound on the clients' p99 beside a shadow, as a multiple of that beside a learner of etcd.
+const LATENCY_FACTOR_MAX: u32 = 2;
+
+/// The flags of `verdicts`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Verdicts {
+    /// The etcd binary.
+    #[arg(long, value_name = "FILE")]
+    pub etcd: PathBuf,
+    /// Size of the values in etcd.
+    #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u64).range(1..=8000))]
+    pub megabytes: u64,
+    /// Number of differences to plant.
+    #[arg(long, default_value_t = 50)]
+    pub differences: usize,
+    /// Seed of the data and of the differences.
+    #[arg(long, default_value_t = 1)]
+    pub seed: u64,
+}
+
+struct Site {
+    /// Declared first, so that it exits before the cluster's directory is deleted.
+    shadow: Member,
+    etcd: Cluster,
+    data: Data,
+}
+
+impl Verdicts {
+    /// Runs the scenario.
+    ///
+    /// # Errors
+    /// A difference goes unnoticed, the intact shadow is not promoted, or the comparisons delay etcd's clients too much.
+    pub async fn run(&self, binary: &Binary) -> Result<Figures> {
+        let etcd = control::start_cluster(&Binary::at(self.etcd.clone())?, 3, &ETCD_FLAGS)?;
+        let data = Data::fill(&etcd, self.megabytes, self.seed).await?;
+        let shadow = Member::new(&binary.path, etcd.directory(), "shadow", Ports::free());
+        let mut site = Site { shadow, etcd, data };
+        let outcome = self.examine(&mut site).await;
+        outcome.map_err(|error| error.with(format!("seed: {}\n{}", self.seed, site.shadow.log_tail())))
+    }
+
+    async fn examine(&self, site: &mut Site) -> Result<Figures> {
+        let mut figures = Figures::default();
+        let status = site.etcd.client(0).status().await.or_fail("read the status")?;
+        figures
+            .add("etcd's database", format!("{} ({})", mib(status.db_size.unsigned_abs()), status.version));
+        let duration = Duration::from_secs((self.megabytes / 20).max(10));
+        let beside_etcd = site.measure_beside_learner(duration).await?;
+        let id = site.join().await?;
+        let (beside_shadow, comparisons) = site.measure_beside_shadow(duration).await?;
+        figures.add("p99 beside a learner of etcd", ms(beside_etcd));
+        figures
+            .add("p99 beside a comparing shadow", format!("{} ({comparisons} snapshots)", ms(beside_shadow)));
+        print!("{figures}");
+
+        site.data.add_recent(&site.etcd).await?;
+        site.await_verified().await?;
+        // The stop writes all entries to the database.
+        site.shadow.terminate()?;
+        // etcd 3.4 gives each member its own hash of a password.
+        let kinds = Kind::ALL
+            .into_iter()
+            .filter(|kind| *kind != Kind::Password || !status.version.starts_with("3.4."));
+        let (kinds, mut rng): (Vec<Kind>, _) = (kinds.collect(), Rng::new(self.seed));
+        let (first, compaction) = (rng.below(kinds.len() as u64) as usize, self.differences / 2);
+        for trial in 0..self.differences {
+            let (round, position) = ((first + trial) / kinds.len(), (first + trial) % kinds.len());
+            let age = if (round + position) % 2 == 0 { Age::Old } else { Age::Recent };
+            let (kind, age) =
+                if trial == compaction { (Kind::SurplusKey, Age::Old) } else { (kinds[position], age) };
+            let difference =
+                Difference::plant(kind, age, &site.shadow, &site.etcd, &site.data, &mut rng).await?;
+            if trial == compaction {
+                site.data.compact(&site.etcd).await?;
+            }
+            let phase = if trial < compaction { "before" } else { "after" };
+            let name = format!("difference {}: {kind:?}, {age:?}, {phase} the compaction", trial + 1);
+            let (started, must_stop) =
+                (Deadline::after(TIMEOUT), trial % TRIALS_PER_STOP == 0 && kind != Kind::Password);
+            let end =
+                site.try_promotion(id, &difference, must_stop).await.map_err(|error| error.with(&name))?;
+            println!("{name}: {end} in {:.1?}", started.elapsed());
+            difference.take_back(&site.shadow)?;
+        }
+        figures.add("differences that prevented the promotion", self.differences);
+        figures.add("promotion without a difference", ms(site.promote().await?));
+        if beside_shadow > beside_etcd * LATENCY_FACTOR_MAX {
+            return Err(Error::new("the comparisons have more than doubled the clients' p99").with(figures));
+        }
+        Ok(figures)
+    }
+}
+
+impl Site {
+    async fn add_learner(etcd: &Cluster, member: &mut Member) -> Result<u64> {
+        let (client, url) = (etcd.client(0), member.peer_url());
+        let added = retry("add a learner", || client.member_add(&url, true)).await?;
+        (member.initial_cluster, member.existing) =
+            (initial_cluster(etcd.members.iter().chain([&*member])), true);
+        member.spawn()?;
+        Ok(added.member.unwrap_or_default().id)
+    }
+
+    async fn measure_beside_learner(&mut self, duration: Duration) -> Result<Duration> {
+        let mut learner = control::new_member(&self.etcd, "learner");
+        let id = Self::add_learner(&self.etcd, &mut learner).await?;
+        self.etcd.members.push(learner);
+        self.etcd.wait_caught_up(3, 0, TIMEOUT).await?;
+        let p99 = latency::p99(&self.etcd.client_urls()[..3], duration).await?;
+        let client = self.etcd.client(0);
+        retry("remove the learner", || client.member_remove(id)).await?;
+        let mut learner = self.etcd.members.remove(3);
+        learner.kill();
+        std::fs::remove_dir_all(&learner.data_dir)?;
+        Ok(p99)
+    }
+
+    async fn join(&mut self) -> Result<u64> {
+        self.shadow.flags.push(ETCD_FLAGS[1].to_owned());
+        let id = Self::add_learner(&self.etcd, &mut self.shadow).await?;
+        self.await_verified().await.map(|()| id)
+    }
+
+    /// Keeps the shadow comparing all the time. Also returns the number of comparisons of the whole state.
+    async fn measure_beside_shadow(&mut self, duration: Duration) -> Result<(Duration, u64)> {
+        let request = Request::new("POST", &format!("{}/shadow/compare", self.shadow.client_url()));
+        let requests = async {
+            loop {
+                let _ = http::send_async(&request, TIMEOUT).await;
+                tokio::time::sleep(Duration::from_millis(300)).await;
+            }
+        };
+        let (before, urls) = (self.passed().await, self.etcd.client_urls());
+        let p99 = tokio::select! { p99 = latency::p99(&urls, duration) => p99?, never = requests => never };
+        match self.passed().await - before {
+            0 => Err(Error::new(format!("no comparison has passed under load: {}", self.status().await))),
+            comparisons => Ok((p99, comparisons)),
+        }
+    }
+
+    /// Returns null while the shadow does not respond.
+    async fn status(&self) -> Value {
+        let request = Request::new("GET", &format!("{}/shadow", self.shadow.client_url()));
+        let response = http::send_async(&request, TIMEOUT).await;
+        response.ok().and_then(|response| serde_json::from_slice(&response.body).ok()).unwrap_or_default()
+    }
+
+    async fn passed(&self) -> u64 {
+        self.status().await["state"]["passed"].as_u64().unwrap_or_default()
+    }
+
+    /// Waits until the shadow has applied all entries, and has a result.
+    async fn await_verified(&mut self) -> Result<()> {
+        let applied = self.etcd.client(0).status().await.or_fail("read the status")?.raft_index;
+        let deadline = Deadline::after(TIMEOUT);
+        loop {
+            let status = self.status().await;
+            self.shadow.process().check_running()?;
+            if status["stopped"].is_string() {
+                return Err(Error::new(format!("the intact shadow has stopped: {status}")));
+            } else if status["failure"].is_null() && status["applied"].as_u64() >= Some(applied) {
+                return Ok(());
+            }
+            deadline.pause_async(format!("the shadow to be verified: {status}")).await?;
+        }
+    }
+
+    /// Starts the command that replaces a follower by the shadow.
+    async fn replace(&self) -> Result<Process> {
+        let follower = (self.etcd.leader_async().await?.index + 1) % 3;
+        let old = member_id(&self.etcd.client(follower).status().await.or_fail("read the status")?.header);
+        let line = format!(
+            "--endpoints={} convert replace {old:x} --name=shadow --peer-urls={} --client-url={}",
+            self.etcd.client_urls().join(","),
+            self.shadow.peer_url(),
+            self.shadow.client_url()
+        );
+        Process::start(
+            &programs::cairnctl()?,
+            self.etcd.directory(),
+            "replace",
+            &line.split(' ').collect::<Vec<_>>(),
+        )
+    }
+
+    /// Starts the shadow and the command, and returns how the command has reacted.
+    async fn try_promotion(
+        &mut self,
+        id: u64,
+        difference: &Difference,
+        must_stop: bool,
+    ) -> Result<&'static str> {
+        self.shadow.spawn()?;
+        let (mut command, deadline) = (self.replace().await?, Deadline::after(TIMEOUT));
+        let end = loop {
+            let (exit, output) = (command.exit_status(), command.log());
+            match exit {
+                Some(exit) if exit.code() == Some(1) && output.contains("the shadow differs") => {
+                    break "refused";
+                }
+                Some(exit) => {
+                    return Err(Error::new(format!("the command has ended with {exit}")).with(output));
+                }
+                None if !must_stop && output.contains(difference.problem) => break "held back",
+                None => self.shadow.process().check_running()?,
+            }
+            deadline.pause_async(format!("the command to report the difference:\n{output}")).await?;
+        };
+        command.kill();
+        // A hash names no key, so the details of a small database come later.
+        let is_named = |process: &Process| process.log().contains(&difference.detail).then_some(());
+        self.shadow.process().wait_for(&format!("the log to name {}", difference.detail), is_named)?;
+        self.shadow.kill();
+        let members = self.etcd.client(0).member_list().await.or_fail("list the members")?.members;
+        if members.len() != 4 || !members.iter().any(|member| member.id == id && member.is_learner) {
+            return Err(Error::new(format!("the members have changed: {members:?}")).with(command.log()));
+        }
+        Ok(end)
+    }
+
+    /// Returns how long the command takes with a verified shadow, which it must ask for another comparison.
+    async fn promote(&mut self) -> Result<Duration> {
+        self.shadow.spawn()?;
+        self.await_verified().await?;
+        let (mut command, deadline) = (self.replace().await?, Deadline::after(TIMEOUT));
+        loop {
+            match command.exit_status() {
+                Some(exit) if exit.success() && self.status().await["isPromoted"] == true => {
+                    return Ok(deadline.elapsed());
+                }
+                Some(_) => return Err(Error::new("the intact shadow was not promoted").with(command.log())),
+                None => deadline.pause_async(format!("the promotion:\n{}", command.log())).await?,
+            }
+        }
+    }
+}

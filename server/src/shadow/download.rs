@@ -1,0 +1,81 @@
+//! Stores etcd's snapshot for a comparison, without delaying etcd or the other users of this host's disk.
+//!
+//! The snapshot's digest is not checked, which saves a pass over the file. Damage can only make the comparison fail, and a
+//! difference must appear twice.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::time::Duration;
+
+use cairn_datadir::data_dir::DataDir;
+use cairn_datadir::shadow::scratch_file;
+use cairn_datadir::snapshot::SnapshotFile;
+use cairn_rafthttp::client::SnapshotStream;
+use tokio::time::{Instant, sleep_until};
+
+/// One step of this size in this time makes 125 MiB/s. A faster transfer takes the CPU from etcd's clients. During a slower
+/// one, etcd's file grows for longer, and etcd warns below 100 MiB/s.
+const STEP_BYTES: usize = 256 << 10;
+const STEP_TIME: Duration = Duration::from_millis(2);
+/// How much lost time the following steps may make up for.
+const CATCH_UP_MAX: Duration = Duration::from_millis(10);
+/// A file up to this size is not synced, because it is usually deleted before the kernel writes it. A larger file is synced
+/// after every few steps, so that the kernel's writes never delay a log for long.
+const UNSYNCED_BYTES_MAX: u64 = 1 << 30;
+const SYNC_STEPS: u64 = 16;
+/// How much of the file is freed at once. The kernel does not yield the CPU while it drops the cached pages.
+const SHRINK_BYTES: u64 = 1 << 20;
+
+/// A snapshot in a file without a name. Dropping it frees the space in the background.
+pub(super) struct Download(File);
+
+impl Download {
+    pub(super) async fn receive(dir: &DataDir, mut stream: SnapshotStream) -> Result<Self, String> {
+        let failed = |error: io::Error| format!("cannot store the snapshot: {error}");
+        let (mut download, mut buffer) = (Self(scratch_file(dir, "to-compare")?), Vec::new());
+        let mut due = Instant::now();
+        for step in 1.. {
+            while buffer.len() < STEP_BYTES
+                && let Some(part) = stream.part().await?
+            {
+                buffer.extend_from_slice(&part);
+            }
+            let is_last = buffer.len() < STEP_BYTES;
+            let syncs = stream.bytes > UNSYNCED_BYTES_MAX && step % SYNC_STEPS == 0;
+            let written = tokio::task::spawn_blocking(move || {
+                download.0.write_all(&buffer)?;
+                if syncs {
+                    download.0.sync_data()?;
+                }
+                buffer.clear();
+                Ok((download, buffer))
+            });
+            (download, buffer) = written.await.map_err(|error| error.to_string())?.map_err(failed)?;
+            if is_last {
+                break;
+            }
+            due = (due + CATCH_UP_MAX).max(Instant::now()) + STEP_TIME - CATCH_UP_MAX;
+            sleep_until(due).await;
+        }
+        Ok(download)
+    }
+
+    pub(super) fn open(&self) -> Result<SnapshotFile, String> {
+        let file = self.0.try_clone().map_err(|error| error.to_string())?;
+        Ok(SnapshotFile::from_file(file, "its snapshot".into())?)
+    }
+}
+
+impl Drop for Download {
+    fn drop(&mut self) {
+        let Ok(file) = self.0.try_clone() else { return };
+        let mut bytes = file.metadata().map_or(0, |metadata| metadata.len());
+        // After any failure, closing the file frees the rest.
+        let _ = cairn_background::spawn("shadow-cleanup", move || {
+            while bytes > SHRINK_BYTES && file.set_len(bytes - SHRINK_BYTES).is_ok() {
+                bytes -= SHRINK_BYTES;
+                cairn_background::pause();
+            }
+        });
+    }
+}

@@ -219,3 +219,21 @@ pub(crate) fn urls(endpoints: &[String], secure: bool) -> Vec<String> {
     let given = endpoints.iter().filter(|endpoint| !endpoint.is_empty());
     given.map(|endpoint| with_scheme(endpoint, secure)).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+    use crate::cli::Cli;
+
+    #[tokio::test]
+    async fn credentials_go_only_to_advertised_urls_that_keep_tls_and_prove_their_cluster() {
+        let client =
+            Client::new(Cli::parse_from(["ctl", "--endpoints=https://a:1", "--user=u:p", "version"]).global);
+        let advertised = ["http://b:1", "https://localhost:1", "https://b:2"].map(String::from);
+        let pool = client.advertised(7, &advertised).await.unwrap();
+        assert_eq!((pool.urls(), pool.trusted_urls()), (advertised[2..].to_vec(), Vec::new()));
+        assert!(client.advertised(7, &advertised[..2]).await.is_err());
+    }
+}

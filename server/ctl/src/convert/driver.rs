@@ -40,7 +40,8 @@ pub(super) struct Driver<'a> {
     /// Whether the caller has a removed member stopped.
     pub(super) stops_members: bool,
     verification: Option<(MemberId, Verification)>,
-    failing_since: Option<Instant>,
+    /// The times of the first and the last of a series of failed requests.
+    failures: Option<(Instant, Instant)>,
     absent_since: Option<Instant>,
 }
 
@@ -57,7 +58,7 @@ impl<'a> Driver<'a> {
             opened => opened?,
         };
         let (file, report) = (PlanFile::of(survey.cluster), Report::default());
-        let (verification, failing_since, absent_since) = (None, None, None);
+        let (verification, failures, absent_since) = (None, None, None);
         Ok(Self {
             cluster,
             survey,
@@ -66,7 +67,7 @@ impl<'a> Driver<'a> {
             keys_only: false,
             stops_members: false,
             verification,
-            failing_since,
+            failures,
             absent_since,
         })
     }
@@ -100,7 +101,7 @@ impl<'a> Driver<'a> {
                 }
                 Err(error) if is_lasting(self.cluster.client, &error) => return Err(error),
                 Err(error) => {
-                    self.failing_since = None;
+                    self.failures = None;
                     let text = format!(
                         "Waiting: {}. No member responds; retrying without a time limit.",
                         error.text
@@ -121,10 +122,13 @@ impl<'a> Driver<'a> {
 
     /// Waits after a failed request, or returns its error if that lasts.
     pub(super) async fn retry_after(&mut self, error: CtlError) -> Outcome {
-        let is_late = self.failing_since.get_or_insert_with(Instant::now).elapsed() > FAILURE_TIME_MAX;
+        // After a long pause, such as for a hook, a new series begins.
+        let series = self.failures.filter(|(_, last)| last.elapsed() < FAILURE_TIME_MAX / 2);
+        let first = series.map_or_else(Instant::now, |(first, _)| first);
+        self.failures = Some((first, Instant::now()));
         if is_lasting(self.cluster.client, &error) {
             return Err(error);
-        } else if is_late {
+        } else if first.elapsed() > FAILURE_TIME_MAX {
             let text = format!(
                 "{} (for {FAILURE_TIME_MAX:?}); remove the cause, and repeat the command",
                 error.text
@@ -168,11 +172,11 @@ impl<'a> Driver<'a> {
             Err(error) => self.retry_after(error).await,
             Ok(Attempt::Refused(why)) => Err(refusal(why)),
             Ok(Attempt::Waiting(text)) => {
-                self.failing_since = None;
+                self.failures = None;
                 self.wait(&text).await
             }
             Ok(Attempt::Changed(text)) => {
-                self.failing_since = None;
+                self.failures = None;
                 self.report.line(&text)?;
                 self.look().await
             }

@@ -280,13 +280,8 @@ impl Conversion<'_> {
         self.driver.report.waiting(&format!("Checking the host of {name}."))?;
         let output = hook.run("check", member, "").await?;
         let version = |label: &str| output.lines().find_map(|line| line.strip_prefix(label)).map(str::trim);
-        let running = self.driver.survey.voters().filter_map(|it| match &it.program {
-            Program::Etcd { version, .. } => Some(version),
-            _ => None,
-        });
-        let oldest = running.min_by_key(|version| numbers(version));
-        let is_older =
-            |version| oldest.is_some_and(|oldest| numbers(version).get(..2) < numbers(oldest).get(..2));
+        let release = self.etcd_release().await;
+        let is_older = |version| numbers(version).get(..2) < release.get(..2);
         let problem = match (side, version("Cairn Version:"), version("etcd Version:")) {
             (Side::Cairn, Some(_), _) => return Ok(()),
             (_, None, None) => {
@@ -302,6 +297,26 @@ impl Conversion<'_> {
             _ => format!("it would start another program than {side}"),
         };
         Err(refusal(printable(&format!("the command of --exec failed to check {name}: {problem}"))))
+    }
+
+    /// Returns the oldest release of etcd that a voter runs or has last compared with, or nothing if none is known.
+    async fn etcd_release(&self) -> Vec<u64> {
+        let mut releases = Vec::new();
+        for Surveyed { member, program } in self.driver.survey.voters() {
+            releases.push(match program {
+                Program::Etcd { version, .. } => numbers(version),
+                _ => {
+                    let (_, status) = self
+                        .driver
+                        .cluster
+                        .shadow_status(member.id, &member.client_urls)
+                        .await
+                        .unwrap_or_default();
+                    numbers(status["etcdVersion"].as_str().unwrap_or_default())
+                }
+            });
+        }
+        releases.into_iter().filter(|release| !release.is_empty()).min().unwrap_or_default()
     }
 
     /// Has the host's member stopped, and its data moved away.

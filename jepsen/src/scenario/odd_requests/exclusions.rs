@@ -46,6 +46,9 @@ pub(super) fn reason(request: &Request, context: &Context<'_>) -> Option<&'stati
         "Downgrade" if message.variant("action") == 1 => "starts a downgrade",
         "MemberAdd" if message.int("isLearner") == 0 && !urls.is_empty() && !has_taken_url => "adds a voter",
         "MemberRemove" if is_voter => "removes a voter",
+        "MemberUpdate" if id == facts.learner && urls.is_empty() && context.is_for_etcd => {
+            "crashes etcd: the update of a member without URLs"
+        }
         "MemberUpdate" if is_voter && !has_taken_url && !keeps_url => "makes a voter unreachable",
         "MemberUpdate"
             if id == facts.learner && !has_taken_url && matches!(release, (4, _) | (5, ..31) | (6, ..12)) =>

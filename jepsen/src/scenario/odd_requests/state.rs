@@ -42,8 +42,14 @@ pub(super) async fn compare(pair: &mut Pair, scope: Scope, release: Release) -> 
         if scope >= Scope::Leases {
             // A follower forwards a question about a lease, so each member is asked while it leads.
             for member in [CAIRN, ETCD] {
-                pair.settle(member).await?;
-                read_leases(&pair.clients[member], &mut states[member]).await?;
+                let deadline = Deadline::after(5 * PATIENCE);
+                // Cairn returns the leadership to etcd after a while, which interrupts a request.
+                while let Err(error) = {
+                    pair.settle(member).await?;
+                    read_leases(&pair.clients[member], &mut states[member]).await
+                } {
+                    deadline.pause_async(format!("the leases ({error})")).await?;
+                }
             }
         }
         if states[ETCD] == states[CAIRN] {
@@ -92,7 +98,7 @@ async fn read(client: &Client, scope: Scope, release: Release) -> Result<Lines> 
         let all = vec![("key", "\0".into()), ("range_end", "\0".into())];
         add(&mut lines, "key", &client.must("Range", all).await?.messages("kvs"));
     }
-    for name in client.must("UserList", vec![]).await?.strings("users") {
+    for name in client.must("UserList", vec![]).await?.strings("users").into_iter().filter(is_listed) {
         let user = client.must("UserGet", vec![("name", name.into())]).await?;
         let roles: BTreeSet<_> =
             user.strings("roles").into_iter().map(|role| stored(role).to_string()).collect();
@@ -103,7 +109,7 @@ async fn read(client: &Client, scope: Scope, release: Release) -> Result<Lines> 
         }
         lines.insert(format!("user {} {roles:?}, logins {logins:?}", stored(name)));
     }
-    for name in client.must("RoleList", vec![]).await?.strings("roles") {
+    for name in client.must("RoleList", vec![]).await?.strings("roles").into_iter().filter(is_listed) {
         let label = format!("role {}", stored(name));
         let role = client.must("RoleGet", vec![("role", name.into())]).await?;
         // Releases differ in whether they list the stored permissions of `root`, which have no effect.
@@ -118,6 +124,11 @@ async fn read(client: &Client, scope: Scope, release: Release) -> Result<Lines> 
 /// Returns the bytes of a name. Cairn lists a name that is not UTF-8 in an escaped form.
 fn stored(name: &[u8]) -> Value {
     str::from_utf8(name).map_or(name.into(), cairn_core::bolt::text::bytes).as_ref().into()
+}
+
+/// etcd stores a name that begins with the byte 0xff, but its listings may end before that byte.
+fn is_listed(name: &&[u8]) -> bool {
+    !matches!(stored(name), Value::Bytes(bytes) if bytes.starts_with(&[0xff]))
 }
 
 async fn read_leases(client: &Client, lines: &mut Lines) -> Result<()> {

@@ -141,7 +141,11 @@ impl Site {
         let mut learner = control::new_member(&self.etcd, "learner");
         let id = Self::add_learner(&self.etcd, &mut learner).await?;
         self.etcd.members.push(learner);
-        self.etcd.wait_caught_up(3, 0, TIMEOUT).await?;
+        // After a snapshot, a member of etcd starts to serve only once it has applied a further entry.
+        while self.etcd.wait_caught_up(3, 0, Duration::from_secs(1)).await.is_err() {
+            self.etcd.members[3].process().check_running()?;
+            drop(self.etcd.client(0).revoke(-1).await);
+        }
         let p99 = latency::p99(&self.etcd.client_urls()[..3], duration).await?;
         let client = self.etcd.client(0);
         retry("remove the learner", || client.member_remove(id)).await?;
@@ -167,11 +171,18 @@ impl Site {
             }
         };
         let (before, urls) = (self.passed().await, self.etcd.client_urls());
-        let p99 = tokio::select! { p99 = latency::p99(&urls, duration) => p99?, never = requests => never };
-        match self.passed().await - before {
-            0 => Err(Error::new(format!("no comparison has passed under load: {}", self.status().await))),
-            comparisons => Ok((p99, comparisons)),
-        }
+        let measure = async {
+            // On a busy host, a comparison may outlast the load.
+            let mut p99 = Duration::ZERO;
+            for _ in 0..4 {
+                p99 = p99.max(latency::p99(&urls, duration).await?);
+                if let comparisons @ 1.. = self.passed().await - before {
+                    return Ok((p99, comparisons));
+                }
+            }
+            Err(Error::new(format!("no comparison has passed under load: {}", self.status().await)))
+        };
+        tokio::select! { result = measure => result, never = requests => never }
     }
 
     /// Returns null while the shadow does not respond.

@@ -11,6 +11,7 @@ use cairn_client::proto::migrationpb::migration_client::MigrationClient;
 use cairn_core::error::Error;
 use cairn_core::types::MemberId;
 use pb::cluster_client::ClusterClient;
+use pb::kv_client::KvClient;
 use pb::maintenance_client::MaintenanceClient;
 use tokio::time::{Instant, sleep};
 
@@ -28,6 +29,7 @@ use crate::error::{CtlError, Outcome};
 pub(super) const FAILURE_TIME_MAX: Duration = Duration::from_secs(30);
 /// How long a member must be down before it leaves ahead of its successor, so that a restart does not cause that.
 const ABSENCE_TIME_MIN: Duration = Duration::from_secs(5);
+const ADVANCE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The state of a command that changes the members.
 pub(super) struct Driver<'a> {
@@ -43,6 +45,7 @@ pub(super) struct Driver<'a> {
     /// The times of the first and the last of a series of failed requests.
     failures: Option<(Instant, Instant)>,
     absent_since: Option<Instant>,
+    advanced: Instant,
 }
 
 impl<'a> Driver<'a> {
@@ -69,6 +72,7 @@ impl<'a> Driver<'a> {
             verification,
             failures,
             absent_since,
+            advanced: Instant::now(),
         })
     }
 
@@ -97,6 +101,7 @@ impl<'a> Driver<'a> {
             match self.cluster.survey().await {
                 Ok(survey) => {
                     self.survey = survey;
+                    self.advance_log().await;
                     return Ok(());
                 }
                 Err(error) if is_lasting(self.cluster.client, &error) => return Err(error),
@@ -110,6 +115,24 @@ impl<'a> Driver<'a> {
                 }
             }
             sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Appends an entry that changes nothing, while a member has not joined. After a snapshot, a new member of etcd takes
+    /// itself for overloaded until it applies an entry, so it would never join an idle cluster.
+    async fn advance_log(&mut self) {
+        if self.survey.members.iter().all(|it| !it.member.name.is_empty()) {
+            self.advanced = Instant::now();
+        } else if self.advanced.elapsed() > ADVANCE_INTERVAL
+            && let Ok(leader) = self.cluster.leader(&self.survey).await
+        {
+            // A transaction without comparisons never takes its second branch.
+            let delete = pb::DeleteRangeRequest { key: "cairnctl convert".into(), ..Default::default() };
+            let failure =
+                vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestDeleteRange(delete)) }];
+            let request = pb::TxnRequest { failure, ..Default::default() };
+            drop(self.cluster.client.call(KvClient::new(leader).txn(request)).await);
+            self.advanced = Instant::now();
         }
     }
 

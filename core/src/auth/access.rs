@@ -54,6 +54,9 @@ pub trait Attached {
 pub(super) struct Grants {
     read: KeySet,
     write: KeySet,
+    /// Set if a permission has no start or no keys, which only old releases of etcd store. It grants nothing in etcd, but Cairn 0.2.0
+    /// counts one without a start from the first key on, and all releases must apply an entry alike.
+    for_entries: Option<Box<Self>>,
 }
 
 impl Grants {
@@ -62,11 +65,19 @@ impl Grants {
     }
 
     pub(super) fn of<'a>(permissions: impl Iterator<Item = &'a Permission> + Clone) -> Self {
+        let is_regular = |permission: &Permission| !super::etcd::is_degenerate(&permission.range);
+        let for_entries =
+            (!permissions.clone().all(is_regular)).then(|| Box::new(Self::union(permissions.clone())));
+        Self { for_entries, ..Self::union(permissions.filter(|permission| is_regular(permission))) }
+    }
+
+    fn union<'a>(permissions: impl Iterator<Item = &'a Permission> + Clone) -> Self {
         let reads = permissions.clone().filter(|permission| permission.kind.reads());
         let writes = permissions.filter(|permission| permission.kind.writes());
         Self {
             read: KeySet::union(reads.map(|permission| &permission.range)),
             write: KeySet::union(writes.map(|permission| &permission.range)),
+            for_entries: None,
         }
     }
 }
@@ -79,6 +90,11 @@ impl Access<'_> {
     /// Returns whether the caller has full access, so that requests need no checking.
     pub fn is_full(&self) -> bool {
         self.0.is_none()
+    }
+
+    /// Returns the access by which a committed command is applied, if it differs from this access.
+    pub(crate) fn for_entries(self) -> Option<Self> {
+        self.0?.for_entries.as_deref().map(|grants| Self(Some(grants)))
     }
 
     /// Returns whether the caller may read every key in the range.

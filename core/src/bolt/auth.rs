@@ -20,7 +20,9 @@ pub fn encode_user(name: &str, user: &User) -> Vec<u8> {
     if let Some(password) = &user.password {
         put_bytes(&mut out, 2, &raw(&password.0));
     }
-    user.roles.iter().for_each(|role| put_bytes(&mut out, 3, &raw(role)));
+    // etcd searches the roles in the order of their bytes.
+    let roles: BTreeSet<_> = user.roles.iter().map(|role| raw(role)).collect();
+    roles.iter().for_each(|role| put_bytes(&mut out, 3, role));
     let mut options = Vec::new();
     put_int(&mut options, 1, i64::from(user.password.is_none()));
     put_bytes(&mut out, 4, &options);
@@ -96,6 +98,13 @@ fn decode_permission(bytes: &[u8]) -> Permission {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_roles_of_a_user_are_sorted_by_their_bytes() {
+        let roles = BTreeSet::from([text(b"\x80"), text(b"\xc3\xa9")]);
+        let encoded = encode_user("", &User { password: None, roles, since: 0 });
+        assert!(encoded.windows(7).any(|part| part == b"\x1a\x01\x80\x1a\x02\xc3\xa9"));
+    }
 
     #[test]
     fn users_and_roles_round_trip() {

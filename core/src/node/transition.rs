@@ -90,9 +90,11 @@ fn first_counter(replica: &Replica) -> u64 {
     Rng::derive(replica.id().0, &[replica.config.boot]).next_u64()
 }
 
-/// Authorizes a write before it is proposed, because etcd authorizes only a part of it when it applies the entry.
+/// Authorizes a write before it is proposed, because etcd authorizes only a part of it when it applies the entry. After the
+/// transition, only a permission without a start still needs this check.
 pub(crate) fn permits(replica: &Replica, caller: &Caller, op: &Op) -> Result<Result<(), Error>, Fatal> {
-    if replica.state.is_in_transition() { replica.state.permits_op(caller, op) } else { Ok(Ok(())) }
+    let is_needed = replica.state.is_in_transition() || replica.state.trusts_entries_more(caller);
+    if is_needed { replica.state.permits_op(caller, op) } else { Ok(Ok(())) }
 }
 
 /// Returns whether etcd refuses a committed addition of a learner. Cairn checks that limit before it proposes.

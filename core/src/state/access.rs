@@ -66,8 +66,22 @@ impl Replicated {
         if self.auth.access(identity(caller))?.reads(range) { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
-    /// Checks that the caller may have a committed command applied.
+    /// Returns whether [`Self::permits_entry`] may allow a caller more than [`Self::permits_op`] does.
+    pub(crate) fn trusts_entries_more(&self, caller: &Caller) -> bool {
+        self.auth.access(identity(caller)).is_ok_and(|access| access.for_entries().is_some())
+    }
+
+    /// Checks that the caller may propose a command.
     pub(crate) fn permits_op(&self, caller: &Caller, op: &Op) -> Result<Verdict, Fatal> {
+        self.authorize_op(caller, op, false)
+    }
+
+    /// Checks that the caller may have a committed command applied.
+    pub(super) fn permits_entry(&self, caller: &Caller, op: &Op) -> Result<Verdict, Fatal> {
+        self.authorize_op(caller, op, true)
+    }
+
+    fn authorize_op(&self, caller: &Caller, op: &Op, is_entry: bool) -> Result<Verdict, Fatal> {
         if !self.auth.is_enabled() || *caller == Caller::Internal {
             return Ok(Ok(()));
         }
@@ -104,7 +118,7 @@ impl Replicated {
             // The v2 store has its own users.
             Op::V2(_) => Privilege::Public,
         };
-        self.authorize(caller, privilege, &needs)
+        self.authorize(caller, privilege, &needs, is_entry)
     }
 
     /// Checks that a request may be served from this member's state. Requests that become commands are
@@ -174,7 +188,7 @@ impl Replicated {
             | Request::Migrate(_)
             | Request::Downgrade { .. } => Privilege::Root,
         };
-        self.authorize(caller, privilege, &needs)
+        self.authorize(caller, privilege, &needs, false)
     }
 
     /// Checks that the caller may make this auth API request.
@@ -191,7 +205,13 @@ impl Replicated {
         }
     }
 
-    fn authorize(&self, caller: &Caller, privilege: Privilege, needs: &[Need]) -> Result<Verdict, Fatal> {
+    fn authorize(
+        &self,
+        caller: &Caller,
+        privilege: Privilege,
+        needs: &[Need],
+        is_entry: bool,
+    ) -> Result<Verdict, Fatal> {
         let user = identity(caller);
         let granted = match privilege {
             Privilege::Public => Ok(()),
@@ -204,7 +224,9 @@ impl Replicated {
         }
         match self.auth.access(user) {
             Ok(access) if access.is_full() => Ok(Ok(())),
-            Ok(access) => access.check(needs, &self.store.view()),
+            Ok(access) => {
+                access.for_entries().filter(|_| is_entry).unwrap_or(access).check(needs, &self.store.view())
+            }
             Err(refusal) => Ok(Err(refusal)),
         }
     }

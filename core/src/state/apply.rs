@@ -132,7 +132,7 @@ impl Replicated {
         let origin = id.etcd_origin();
         let permitted = match origin {
             Some(origin) => self.permits_as_etcd(origin, &caller, &mut op),
-            None => self.permits_op(&caller, &op),
+            None => self.permits_entry(&caller, &op),
         };
         let alarm = || if origin.is_some() { self.alarm_as_etcd(&op) } else { self.alarms.refuse(&op) };
         let refusal = permitted?.err().or_else(|| self.refuses_op(&op)).or_else(alarm);

@@ -53,10 +53,6 @@ impl EtcdRules {
     pub(super) fn release(self) -> Option<EtcdRelease> {
         self.0.map(|(release, _)| release)
     }
-
-    fn get(self) -> (EtcdRelease, Checks) {
-        self.0.unwrap_or((EtcdRelease::NEWEST, Checks::All))
-    }
 }
 
 /// Returns whether an operation of a transaction is a read that a compaction can make fail.
@@ -83,6 +79,22 @@ fn txn_needs(txn: &TxnRequest, release: EtcdRelease, checks_reads: bool, needs: 
 }
 
 impl Replicated {
+    /// Returns the rules in force. Reduced checks need their alarm, because release 0.2.0 disarms it without updating the row.
+    fn current_etcd_rules(&self) -> (EtcdRelease, Checks) {
+        let (release, checks) = self.etcd_rules.0.unwrap_or((EtcdRelease::NEWEST, Checks::All));
+        let has_alarm = match checks {
+            Checks::All => false,
+            Checks::Permissions => self.active_alarms().contains(&true),
+            Checks::NoSpace => self.alarms.is_active(AlarmKind::NoSpace),
+            Checks::Corrupt => self.alarms.is_active(AlarmKind::Corrupt),
+        };
+        (release, if has_alarm { checks } else { Checks::All })
+    }
+
+    fn active_alarms(&self) -> [bool; 2] {
+        [AlarmKind::NoSpace, AlarmKind::Corrupt].map(|kind| self.alarms.is_active(kind))
+    }
+
     fn set_etcd_rules(&mut self, release: EtcdRelease, checks: Checks) {
         if self.etcd_rules.0.replace((release, checks)) != Some((release, checks)) {
             let row = vec![FORMAT, release.minor, release.patch, checks as u8];
@@ -105,7 +117,7 @@ impl Replicated {
         {
             self.set_etcd_rules(release, Checks::All);
         }
-        let (release, checks) = self.etcd_rules.get();
+        let (release, checks) = self.current_etcd_rules();
         // If etcd's members may differ, Cairn sides with the member that has told the client the result.
         let checks_reads = origin.is_proposed_by_etcd || !self.etcd_skips_reads();
         if let (Op::Txn(txn), false) = (&mut *op, checks_reads) {
@@ -148,7 +160,7 @@ impl Replicated {
 
     /// Returns the error if etcd refuses a command because of an alarm.
     pub(super) fn alarm_as_etcd(&self, op: &Op) -> Option<Error> {
-        let (release, checks) = self.etcd_rules.get();
+        let (release, checks) = self.current_etcd_rules();
         let stores_data = match op {
             Op::Txn(txn) if !release.counts_nested_puts() => {
                 txn.success.iter().chain(&txn.failure).any(|op| matches!(op, RequestOp::Put(_)))
@@ -169,14 +181,13 @@ impl Replicated {
         now: Time,
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Fatal> {
-        let active =
-            |it: &Self| [AlarmKind::NoSpace, AlarmKind::Corrupt].map(|kind| it.alarms.is_active(kind));
-        let before = active(self);
+        let before = self.active_alarms();
         let outcome = self.apply_op(op, now, &mut Vec::new(), effects)?;
-        let checks = match (before, active(self)) {
+        let checks = match (before, self.active_alarms()) {
             ([false, _], [true, _]) => Checks::NoSpace,
             ([_, false], [_, true]) => Checks::Corrupt,
             (_, after) if after == before => return Ok(outcome),
+            (_, [false, false]) => Checks::All,
             _ => Checks::Permissions,
         };
         if let Some(release) = self.etcd_rules.release().filter(|release| release.has_exclusive_alarms()) {

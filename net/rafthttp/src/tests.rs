@@ -285,3 +285,21 @@ async fn an_entry_that_a_stopped_leader_has_not_understood_stops_its_follower() 
         assert_eq!(events.0.lock().unwrap().len(), usize::from(stops));
     }
 }
+
+#[tokio::test]
+async fn the_disarming_that_an_older_leader_has_skipped_stops_nobody() {
+    let alarm = Some(pb::AlarmRequest { action: 2, ..Default::default() });
+    let disarm = pb::InternalRaftRequest { alarm, ..Default::default() }.encode_to_vec();
+    for (data, stops) in [(disarm, false), (put(), true)] {
+        let events = Arc::new(Recorder::default());
+        let options = Options { ids: IDS, urls: Vec::new(), dialer: Dialer::default(), bcrypt_cost: 4 };
+        let transport = Transport::new(options, events.clone(), tokio::runtime::Handle::current());
+        let message = append(0, data);
+        let skipped = message.entries[0].with(&crate::entry::no_change());
+        let input = message.into_inputs(&Recorder::default(), None, 4).remove(0);
+        let Some(EtcdMessage::Raft(mut raft)) = EtcdMessage::from_output(&input) else { panic!("no append") };
+        raft.entries[0].data = skipped.data;
+        transport.examine(&EtcdMessage::Raft(raft).into_input(MemberId(1)).unwrap());
+        assert_eq!(events.0.lock().unwrap().len(), usize::from(stops));
+    }
+}

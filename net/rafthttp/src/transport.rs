@@ -15,8 +15,8 @@ use axum::body::Body;
 use bytes::Bytes;
 use cairn_client::dial::Dialer;
 use cairn_client::peers::CLUSTER_ID;
-use cairn_core::api::Request;
-use cairn_core::command::{Command, CommandId};
+use cairn_core::api::{AlarmKind, Request};
+use cairn_core::command::{Command, CommandId, Op};
 use cairn_core::etcd_release::EtcdRelease;
 use cairn_core::mvcc::StoreView;
 use cairn_core::node::EtcdMessage;
@@ -338,6 +338,8 @@ impl Transport {
                 .map(|entry| entry.command(None, self.options.bcrypt_cost))
             {
                 Some(Err(unsupported)) => unsupported,
+                // Release 0.2.0 understands the disarming of an alarm without a type, and rightly skips it.
+                Some(Ok(Command { op: Op::Alarm { alarm: AlarmKind::Unnamed(0), .. }, .. })) => continue,
                 Some(Ok(command)) if command.op != no_change().op => (
                     "the leader has not understood an entry of the log",
                     "it was stored as no change".to_owned(),

@@ -50,9 +50,6 @@ impl Auth {
         let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
         let permissions = roles.flat_map(|role| &role.permissions);
         let is_irregular = permissions.clone().any(|permission| is_degenerate(&permission.range));
-        let regular = is_irregular.then(|| {
-            super::Grants::of(permissions.clone().filter(|permission| !is_degenerate(&permission.range)))
-        });
         let index = |writes: bool| {
             let applies = |it: &&Permission| if writes { it.kind.writes() } else { it.kind.reads() };
             Index::of(
@@ -69,7 +66,7 @@ impl Auth {
                 Need::Write(range) if is_irregular || range.is_empty() => {
                     writes.get_or_insert_with(|| index(true)).covers(range)
                 }
-                _ => regular.as_ref().unwrap_or(grants).allows(need, attached)?,
+                _ => grants.allows(need, attached)?,
             };
             if !is_allowed {
                 return Ok(false);

@@ -1,7 +1,7 @@
 //! Entries of a transition, under the rules of several releases of etcd.
 
 use super::*;
-use crate::api::RangeRequest;
+use crate::api::{RangeRequest, Request};
 use crate::etcd_release::{EtcdOrigin, EtcdRelease};
 
 struct Site {
@@ -140,4 +140,35 @@ fn a_hash_that_etcd_cannot_decode_changes_only_a_user_without_a_password() {
         Op::Auth(AuthOp::UserChangePassword { name: name.to_owned(), password: password.clone() })
     };
     assert_eq!((site.root(change("ann")), site.root(change("bob"))), (false, true));
+}
+
+#[test]
+fn the_checks_return_if_an_older_release_has_disarmed_the_alarm() {
+    let mut site = Site::new("3.5.33");
+    let apply_without_rules = |site: &mut Site, action| {
+        site.state
+            .apply_op(alarm(action, AlarmKind::NoSpace), Time(0), &mut Vec::new(), &mut Vec::new())
+            .unwrap();
+    };
+    site.root(alarm(AlarmAction::Activate, AlarmKind::NoSpace));
+    apply_without_rules(&mut site, AlarmAction::Deactivate);
+    assert_eq!((site.ann(put("own", 0)), site.ann(everything())), (true, false));
+    site.root(alarm(AlarmAction::Activate, AlarmKind::NoSpace));
+    site.root(alarm(AlarmAction::Deactivate, AlarmKind::NoSpace));
+    apply_without_rules(&mut site, AlarmAction::Activate);
+    assert!(!site.ann(put("own", 0)));
+}
+
+#[test]
+fn a_permission_without_a_start_grants_a_client_nothing() {
+    let mut site = Site::new("3.5.0");
+    assert!(site.root(grant(PermissionKind::ReadWrite, "", "\0")) && !site.ann(put("other", 0)));
+    let (state, denied) = (&site.state, Err(Error::PermissionDenied));
+    let ann = Caller::user("ann", state.auth().revision());
+    let read = Request::Range(RangeRequest { key: "other".into(), ..RangeRequest::default() });
+    assert_eq!(state.permits_request(&ann, &read).unwrap(), denied);
+    assert_eq!(state.permits_watch(&ann, &KeyRange::Single("other".into())), denied);
+    assert_eq!(state.permits_op(&ann, &put("other", 0)).unwrap(), denied);
+    // Release 0.2.0 proposes such a write, and applies it.
+    assert!(state.trusts_entries_more(&ann) && state.permits_entry(&ann, &put("other", 0)).unwrap().is_ok());
 }

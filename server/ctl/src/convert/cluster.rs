@@ -100,7 +100,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    async fn inspect_all(&mut self, members: Vec<Member>) -> Outcome<Survey> {
+    async fn inspect_all(&mut self, mut members: Vec<Member>) -> Outcome<Survey> {
+        sort_client_urls(&mut members, &urls(self.client.endpoints().await?, self.client.global.is_secure()));
         let inspected = join_all(members.into_iter().map(|member| self.inspect(member))).await;
         let (members, terms): (Vec<_>, Vec<_>) = inspected.into_iter().collect::<Outcome<_>>()?;
         let claims = members.iter().zip(terms).filter_map(|(it, term)| Some((term?, it.member.id)));
@@ -227,6 +228,17 @@ impl<'a> Cluster<'a> {
     }
 }
 
+/// Puts the client URL first that is most likely to reach each member safely: its own URL, and at best a `given` one.
+fn sort_client_urls(members: &mut [Member], given: &[String]) {
+    let all: Vec<String> = members.iter().flat_map(|member| member.client_urls.clone()).collect();
+    for member in members {
+        member.client_urls.sort_by_key(|url| {
+            let is_shared = all.iter().filter(|other| *other == url).count() > 1;
+            (is_shared, !given.contains(url), !advertised::is_usable(url, given))
+        });
+    }
+}
+
 /// Returns the cluster's ID and its current members.
 async fn list(client: &Client, pool: &Pool) -> Outcome<(ClusterId, Vec<Member>)> {
     // etcd 3.4 ignores `linearizable` below, so a read brings the member up to date first.
@@ -259,4 +271,25 @@ async fn first_success<T>(
         }
     }
     Err(failure.unwrap_or_else(|| CtlError::args("no endpoint is given")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_is_reached_at_a_url_of_its_own() {
+        let urls = |line: &str| line.split(' ').map(String::from).collect::<Vec<_>>();
+        let mut members = [
+            "https://127.0.0.1:1 https://a:1",
+            "https://127.0.0.1:1 https://b:1 https://b:2",
+            "http://c:1 https://c:2",
+        ]
+        .map(|line| Member { client_urls: urls(line), ..Member::from(pb::Member::default()) });
+        sort_client_urls(&mut members, &urls("https://127.0.0.1:1 https://b:2"));
+        assert_eq!(
+            members.map(|it| it.client_urls[0].clone()),
+            ["https://a:1", "https://b:2", "https://c:2"]
+        );
+    }
 }

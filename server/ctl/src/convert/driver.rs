@@ -41,11 +41,33 @@ pub(super) struct Driver<'a> {
     pub(super) keys_only: bool,
     /// Whether the caller has a removed member stopped.
     pub(super) stops_members: bool,
+    /// How long the new member's comparisons may keep failing. A refused login has the limit of any refusal.
+    pub(super) problem_time_max: Duration,
     verification: Option<(MemberId, Verification)>,
-    /// The times of the first and the last of a series of failed requests.
-    failures: Option<(Instant, Instant)>,
+    failures: Option<Failures>,
+    problem_since: Option<Instant>,
     absent_since: Option<Instant>,
     advanced: Instant,
+}
+
+/// The times of the first and the last of a series of failed requests.
+#[derive(Clone, Copy)]
+struct Failures {
+    first: Instant,
+    last: Instant,
+}
+
+impl Failures {
+    /// Adds the failure of a request that may have taken `timeout`. After a long pause, such as for a hook, a new series
+    /// begins.
+    fn extend(series: Option<Self>, now: Instant, timeout: Duration) -> Self {
+        let series = series.filter(|it| (now - it.last).saturating_sub(timeout) < FAILURE_TIME_MAX / 2);
+        Self { first: series.map_or(now, |it| it.first), last: now }
+    }
+
+    fn is_too_long(self) -> bool {
+        self.last - self.first > FAILURE_TIME_MAX
+    }
 }
 
 impl<'a> Driver<'a> {
@@ -69,8 +91,10 @@ impl<'a> Driver<'a> {
             file,
             keys_only: false,
             stops_members: false,
+            problem_time_max: Duration::MAX,
             verification,
             failures,
+            problem_since: None,
             absent_since,
             advanced: Instant::now(),
         })
@@ -145,13 +169,12 @@ impl<'a> Driver<'a> {
 
     /// Waits after a failed request, or returns its error if that lasts.
     pub(super) async fn retry_after(&mut self, error: CtlError) -> Outcome {
-        // After a long pause, such as for a hook, a new series begins.
-        let series = self.failures.filter(|(_, last)| last.elapsed() < FAILURE_TIME_MAX / 2);
-        let first = series.map_or_else(Instant::now, |(first, _)| first);
-        self.failures = Some((first, Instant::now()));
+        let timeout = self.cluster.client.global.command_timeout;
+        let failures = Failures::extend(self.failures, Instant::now(), timeout);
+        self.failures = Some(failures);
         if is_lasting(self.cluster.client, &error) {
             return Err(error);
-        } else if first.elapsed() > FAILURE_TIME_MAX {
+        } else if failures.is_too_long() {
             let text = format!(
                 "{} (for {FAILURE_TIME_MAX:?}); remove the cause, and repeat the command",
                 error.text
@@ -244,7 +267,13 @@ impl<'a> Driver<'a> {
             // A step promotes a shadow without etcd only if all voters respond, so that none of them can be etcd.
             let has_etcd = self.survey.has_etcd();
             let url = std::slice::from_ref(&replacement.client_url);
-            match self.verification.get_or_insert_with(new).1.poll(client).await {
+            let (_, verification) = self.verification.get_or_insert_with(new);
+            let verdict = verification.poll(client).await;
+            let problem = verification.problem.clone().filter(|_| has_etcd);
+            if let Some(why) = self.endure(problem) {
+                return Ok(Attempt::Refused(why));
+            }
+            match verdict {
                 Err(error) => {
                     return Ok(Attempt::Waiting(format!(
                         "Waiting: {}. The new member does not respond; retrying.",
@@ -269,6 +298,19 @@ impl<'a> Driver<'a> {
             ))),
             promoted => promoted.map(|_| Attempt::Changed(format!("Promoted member {id:x}{note}."))),
         }
+    }
+
+    /// Returns an error message once the new member's comparisons have had a problem for too long.
+    fn endure(&mut self, problem: Option<String>) -> Option<String> {
+        self.problem_since = problem.is_some().then(|| self.problem_since.unwrap_or_else(Instant::now));
+        let (problem, since) = problem.zip(self.problem_since)?;
+        let limit =
+            if problem.contains("--shadow-login-file") { FAILURE_TIME_MAX } else { self.problem_time_max };
+        (since.elapsed() > limit).then(|| {
+            format!(
+                "the new member cannot be verified: {problem} (for {limit:?}); remove the cause, and repeat the command"
+            )
+        })
     }
 
     async fn move_leader(&self, id: MemberId) -> Outcome<Attempt> {
@@ -297,15 +339,6 @@ enum Attempt {
     Refused(String),
 }
 
-/// Returns the value of `--initial-cluster` for the learner `id`.
-pub(super) fn initial_cluster(replacement: &Replacement, survey: &Survey, id: MemberId) -> String {
-    let entries = survey.members.iter().flat_map(|Surveyed { member, .. }| {
-        let name = if member.id == id { &replacement.name } else { &member.name };
-        member.peer_urls.iter().map(move |url| format!("{name}={url}"))
-    });
-    entries.collect::<Vec<_>>().join(",")
-}
-
 /// Returns the instructions for starting the learner `id`, with the variables that `member add` prints.
 fn settings(replacement: &Replacement, survey: &Survey, id: MemberId) -> String {
     format!(
@@ -313,7 +346,28 @@ fn settings(replacement: &Replacement, survey: &Survey, id: MemberId) -> String 
          ETCD_INITIAL_CLUSTER={:?}\nETCD_INITIAL_ADVERTISE_PEER_URLS={:?}\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n\
          Waiting for the new member to join. If it has exited, read its log and start it again.",
         replacement.name,
-        initial_cluster(replacement, survey, id),
+        replacement.initial_cluster(survey, id),
         replacement.peer_urls.join(",")
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the first of the failures, in seconds, that ends a command with the given timeout.
+    fn ends_at(timeout: u64, seconds: &[u64]) -> Option<u64> {
+        let (start, timeout, mut series) = (Instant::now(), Duration::from_secs(timeout), None);
+        seconds.iter().copied().find(|second| {
+            series = Some(Failures::extend(series, start + Duration::from_secs(*second), timeout));
+            series.is_some_and(Failures::is_too_long)
+        })
+    }
+
+    #[test]
+    fn a_lasting_refusal_ends_a_command_even_if_each_request_is_slow() {
+        assert_eq!(ends_at(5, &Vec::from_iter(0..99)), Some(31));
+        assert_eq!(ends_at(5, &[0, 10, 60, 70, 80, 91]), Some(91));
+        assert_eq!(ends_at(20, &[0, 21, 42, 63]), Some(42));
+    }
 }

@@ -1,4 +1,7 @@
 //! `convert plan`: describes the cluster, and prints the complete next command for each direction.
+//!
+//! Invariant: the standard output has at most one command, as its last line, and that command leads towards Cairn or
+//! completes an open replacement. Scripts run it. Alternatives and the way back go to the standard error.
 
 use super::driver::Driver;
 use super::step::{Choice, Replacement, choose};
@@ -36,7 +39,7 @@ pub(super) async fn run(client: &Client) -> Outcome {
         print_line(&format!(
             "A replacement is open. To complete it, repeat \"convert run\", or run:\n{command}"
         ))?;
-        print_line(&format!("To abandon it, remove its learner, and delete {path}."))?;
+        eprintln!("To abandon it, remove its learner, and delete {path}.");
         let has_shadow = voters % 2 == 1 && survey.learners().all(|it| it.side() == Some(Side::Cairn));
         return if has_shadow { Ok(()) } else { survey.check_no_learner().map_err(refusal) };
     }
@@ -67,9 +70,7 @@ pub(super) async fn run(client: &Client) -> Outcome {
         _ => {
             for shadow in survey.learners().filter(|it| it.side() == Some(Side::Cairn) && voters % 2 == 1) {
                 let id = shadow.member.id;
-                print_line(&format!(
-                    "To return to etcd, remove the shadow:\n  cairnctl member remove {id:x}{flags}"
-                ))?;
+                eprintln!("To return to etcd, remove the shadow:\n  cairnctl member remove {id:x}{flags}");
             }
         }
     }
@@ -115,13 +116,15 @@ fn print_proposal(survey: &Survey, side: Side, next: &Replacement, flags: &str) 
         Side::Cairn => ("To replace the next member", "To convert all members", ""),
         Side::Etcd => ("To return the next member to etcd", "To return all members to etcd", " --to etcd"),
     };
-    print_line(&format!("{one} {place}, run:\n{}", replace_command(next, flags)))?;
-    if is_alone {
-        return Ok(());
+    let proposal = format!("{one} {place}, run:\n{}", replace_command(next, flags));
+    match side {
+        Side::Cairn => print_line(&proposal)?,
+        Side::Etcd => eprintln!("{proposal}"),
     }
-    print_line(&format!(
-        "{all}, with prompts or with --exec COMMAND, run:\n  cairnctl convert run{to}{flags}"
-    ))
+    if !is_alone {
+        eprintln!("{all}, with prompts or with --exec COMMAND, run:\n  cairnctl convert run{to}{flags}");
+    }
+    Ok(())
 }
 
 fn replace_command(replacement: &Replacement, flags: &str) -> String {

@@ -12,7 +12,7 @@ use clap::Args;
 use pb::auth_client::AuthClient;
 use tokio::time::Instant;
 
-use super::driver::{Driver, FAILURE_TIME_MAX, initial_cluster};
+use super::driver::{Driver, FAILURE_TIME_MAX};
 use super::hook::Hook;
 use super::status::fetch_json;
 use super::step::{Choice, Replacement, Step, choose, host};
@@ -30,7 +30,7 @@ pub(crate) struct Run {
     /// A shell command that checks, stops or starts a member, as the CONVERT_* variables say; without it, you are prompted
     #[arg(long, value_name = "COMMAND")]
     exec: Option<String>,
-    /// How long that command may run, and how long a member that it has started may stay silent
+    /// How long that command may run, and how long a new member may stay silent or fail its comparisons
     #[arg(long, default_value = "5m", value_parser = crate::parse::duration)]
     exec_timeout: Duration,
     /// Finish the conversion without asking; etcd cannot join afterwards
@@ -69,7 +69,7 @@ impl Run {
             ));
         }
         let mut driver = Driver::open(client).await?;
-        driver.keys_only = self.keys_only;
+        (driver.keys_only, driver.problem_time_max) = (self.keys_only, self.exec_timeout);
         let _lock = driver.lock().await?;
         let (side, log) = (self.to, driver.file.path.with_extension("log"));
         let hook =
@@ -86,10 +86,8 @@ impl Conversion<'_> {
         self.prepare_hook().await?;
         // The removal of a member that is still listed may be under way, so its replacement goes on.
         let survey = &self.driver.survey;
-        let mut next = self.driver.file.read()?.filter(|it| {
-            let is_due = |old: &Surveyed| old.side() != Some(self.side) && survey.learners().next().is_none();
-            it.is_open(survey) || it.is_in_place && survey.find(it.old).is_some_and(is_due)
-        });
+        let mut next =
+            self.driver.file.read()?.filter(|it| it.is_open(survey) || it.is_due(survey, self.side));
         let mut patience = Some(Instant::now() + FAILURE_TIME_MAX);
         loop {
             if let Some(replacement) = next.take() {
@@ -207,7 +205,12 @@ impl Conversion<'_> {
                         None => self.driver.perform(&replacement, step).await?,
                     }
                 }
-                step => self.driver.perform(&replacement, step).await?,
+                step => {
+                    if let (Step::AwaitService(_), Some(launch)) = (&step, &mut launch) {
+                        self.keep_running(&replacement, launch).await?;
+                    }
+                    self.driver.perform(&replacement, step).await?;
+                }
             }
         }
     }
@@ -354,7 +357,7 @@ impl Conversion<'_> {
         let name = printable(&member.name);
         if !launch.has_started {
             self.driver.report.line(&format!("Starting {} for {name}.", self.side))?;
-            hook.run("start", member, &initial_cluster(member, &self.driver.survey, launch.id)).await?;
+            hook.run("start", member, &member.initial_cluster(&self.driver.survey, launch.id)).await?;
             (launch.has_started, launch.last_sign) = (true, Instant::now());
         } else if launch.last_sign.elapsed() > hook.timeout {
             return Err(refusal(printable(&format!(

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::printable;
 use super::status::{CHECKS, failure, fetch_json, send};
-use crate::client::Client;
+use crate::client::{Client, urls};
 use crate::error::Outcome;
 use crate::login::Credentials;
 
@@ -37,6 +37,8 @@ pub(super) struct Verification {
     polls: u64,
     /// The result of the last request for a comparison.
     requested: Option<Result<(), String>>,
+    /// The lasting problem that has made a comparison fail since the first poll, and that prevents the promotion.
+    pub(super) problem: Option<String>,
 }
 
 /// What the member had begun at the first poll.
@@ -45,6 +47,7 @@ struct Baseline {
     /// The member's process; null in release 0.2.0.
     run: Value,
     round: u64,
+    incomplete: [u64; 2],
     /// For release 0.2.0, which counts only the comparisons that passed: the last counts, and those that prove a fresh one.
     passed: [u64; 2],
     needed: [u64; 2],
@@ -52,11 +55,20 @@ struct Baseline {
 
 impl Verification {
     pub(super) fn new(id: MemberId, client_url: &str, keys_only: bool) -> Self {
-        Self { id, client_url: client_url.to_owned(), keys_only, baseline: None, polls: 0, requested: None }
+        Self {
+            id,
+            client_url: client_url.to_owned(),
+            keys_only,
+            baseline: None,
+            polls: 0,
+            requested: None,
+            problem: None,
+        }
     }
 
     /// Looks at the member once, and asks it for a comparison if necessary. An error means that it has not responded.
     pub(super) async fn poll(&mut self, client: &Client) -> Outcome<Verdict> {
+        self.problem = None;
         let status = fetch_json(client, &self.client_url, "/shadow").await?;
         let verdict = self.judge(&status);
         // The request follows the baseline, so the comparison that it causes counts.
@@ -93,7 +105,9 @@ impl Verification {
                 "the new member has stopped: {reason}. Read its log, and remove it"
             ));
         }
-        let [has_keys, has_state] = self.baseline.get_or_insert_with(|| Baseline::of(status)).fresh(status);
+        let baseline = self.baseline.get_or_insert_with(|| Baseline::of(status));
+        let [has_keys, has_state] = baseline.fresh(status);
+        let has_failed = counts(status, "incomplete") != baseline.incomplete;
         // Once it has had a snapshot, release 0.2.0 may count a comparison of the latest changes as one of all keys.
         let needs_state = !self.keys_only || (status["run"].is_null() && status["state"]["passed"] != 0);
         let [of_keys, of_state] = CHECKS.map(|(check, _)| text(&status[check]["problem"]));
@@ -107,6 +121,8 @@ impl Verification {
         } else {
             ("the keys", None)
         };
+        let is_lasting = |why: &String| failure(status).is_some_and(|failure| failure.ends_with(why));
+        self.problem = why.clone().filter(|why| has_failed && is_lasting(why));
         let why = text(&status["waiting"]).or(why).map(|why| format!(" ({why})"));
         Verdict::Waiting(format!("Waiting for the new member to verify {what}{}.", why.unwrap_or_default()))
     }
@@ -115,7 +131,8 @@ impl Verification {
     async fn request(&self, client: &Client) -> Result<(), String> {
         let url = &self.client_url;
         let request = Request::new("POST", &format!("{}/shadow/compare", url.trim_end_matches('/')));
-        let is_safe = !client.global.is_secure() || Target::parse(url).is_ok_and(|target| target.is_tls());
+        let given = urls(client.endpoints().await.map_err(|error| error.text)?, client.global.is_secure());
+        let is_safe = keeps_tls(url, &given, client.global.is_secure());
         let request = match client.credentials().await.map_err(|error| error.text)?.filter(|_| is_safe) {
             Some(Credentials::Password(name, password)) => request.basic_auth(&format!("{name}:{password}")),
             Some(Credentials::Token(token)) => request.authorization(token.to_str().unwrap_or_default()),
@@ -128,20 +145,28 @@ impl Verification {
     }
 }
 
-fn passed(status: &Value) -> [u64; 2] {
-    CHECKS.map(|(check, _)| status[check]["passed"].as_u64().unwrap_or_default())
+/// Returns whether `url` has TLS, or the command uses TLS neither by its flags nor by its `given` endpoints.
+fn keeps_tls(url: &str, given: &[String], is_secure: bool) -> bool {
+    let is_tls = |url: &str| Target::parse(url).is_ok_and(|target| target.is_tls());
+    is_tls(url) || !(is_secure || given.iter().any(|url| is_tls(url)))
+}
+
+/// Returns how many comparisons of each kind have had a result.
+fn counts(status: &Value, result: &str) -> [u64; 2] {
+    CHECKS.map(|(check, _)| status[check][result].as_u64().unwrap_or_default())
 }
 
 impl Baseline {
     fn of(status: &Value) -> Self {
-        let (round, passed) = (status["round"].as_u64().unwrap_or_default(), passed(status));
+        let (round, passed) = (status["round"].as_u64().unwrap_or_default(), counts(status, "passed"));
+        let incomplete = counts(status, "incomplete");
         // The next comparison to pass may have begun already.
-        Self { run: status["run"].clone(), round, passed, needed: passed.map(|count| count + 2) }
+        Self { run: status["run"].clone(), round, incomplete, passed, needed: passed.map(|count| count + 2) }
     }
 
     /// Returns for each kind of comparison whether one has passed that began after the baseline.
     fn fresh(&mut self, status: &Value) -> [bool; 2] {
-        let passed = passed(status);
+        let passed = counts(status, "passed");
         // Every comparison of a later process is fresh.
         if status["run"] != self.run || (0..2).any(|kind| passed[kind] < self.passed[kind]) {
             (self.round, self.needed) = (0, [1, 1]);
@@ -199,6 +224,27 @@ mod tests {
         assert!(
             matches!(verification.judge(&status("a", 1, [1, 1])), Verdict::Waiting(text) if text.contains("not the URL"))
         );
+    }
+
+    #[test]
+    fn only_a_lasting_problem_of_a_new_comparison_can_end_the_wait() {
+        let mut verification = Verification::new(MemberId(7), "http://host", false);
+        let mut later = status("a", 5, [5, 0]);
+        later["state"]["problem"] = "no login".into();
+        for (incomplete, failure, ends) in
+            [(3, "fails: no login", false), (4, "not yet", false), (5, "fails: no login", true)]
+        {
+            (later["state"]["incomplete"], later["failure"]) = (incomplete.into(), failure.into());
+            verification.judge(&later);
+            assert_eq!(verification.problem.is_some(), ends, "{incomplete}");
+        }
+    }
+
+    #[test]
+    fn endpoints_with_tls_keep_the_password_from_a_plain_url() {
+        let [plain, tls] = ["http://a:1", "https://a:1"].map(|url| [url.to_owned()]);
+        assert!(keeps_tls("http://b:1", &plain, false) && keeps_tls("https://b:1", &tls, true));
+        assert!(!keeps_tls("http://b:1", &tls, false) && !keeps_tls("http://b:1", &plain, true));
     }
 
     #[test]

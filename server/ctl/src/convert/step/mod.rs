@@ -20,6 +20,9 @@ use super::survey::{Program, Side, Survey, Surveyed};
 pub(super) const FINISHED: &str =
     "the cluster is not being converted; use \"member replace\", or restore a snapshot with etcd";
 
+/// The characters that structure the value of `--initial-cluster`.
+const SEPARATORS: [char; 2] = [',', '='];
+
 /// The replacement of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Replacement {
@@ -135,6 +138,25 @@ impl Replacement {
         }
     }
 
+    /// Returns whether the old member's removal, which may be under way, still fits the cluster and the way to `side`.
+    pub(super) fn is_due(&self, survey: &Survey, side: Side) -> bool {
+        let fits = |old: &Surveyed| old.side() != Some(side) && self.has_new_urls(&old.member);
+        survey.find(self.old).is_some_and(fits)
+            && survey.learners().next().is_none()
+            && survey.voters().count() == self.voters
+    }
+
+    /// Returns a member that has other peer URLs, but that a stop of the replacement's host would hit.
+    fn occupant<'a>(&self, survey: &'a Survey) -> Option<&'a Surveyed> {
+        survey.members.iter().filter(|it| !self.has_new_urls(&it.member)).find(
+            |Surveyed { member, .. }| {
+                member.id == self.old
+                    || member.client_urls.contains(&self.client_url)
+                    || member.name == self.name && host(&member.peer_urls) == host(&self.peer_urls)
+            },
+        )
+    }
+
     /// Checks a replacement that the operator has described, and determines the cluster's size. `open` is the open
     /// replacement of the plan file, and `is_removed` confirms an old member that the cluster does not have.
     pub(super) fn admit(
@@ -187,7 +209,15 @@ impl Replacement {
 
     /// Like [`Self::next`], for a new member that must run the program of `side`.
     pub(super) fn next_towards(&self, survey: &Survey, side: Side) -> Step {
-        match self.new_member(survey).filter(|new| new.member.is_learner) {
+        let new = self.new_member(survey);
+        if let Some(occupant) = self.occupant(survey).filter(|_| self.is_in_place && new.is_none()) {
+            return Step::Refuse(format!(
+                "{occupant}, and a stop of {:?} could hit that member; delete the plan file if it is outdated, or use \
+                 \"convert replace\"",
+                self.name
+            ));
+        }
+        match new.filter(|new| new.member.is_learner) {
             // An unstarted learner's host may still run the old member, or a program of the other side.
             Some(new) if self.is_in_place && new.side().or(self.vacated_for) != Some(side) => {
                 Step::Discard(new.member.id)
@@ -207,9 +237,15 @@ impl Replacement {
         match new {
             Some(new) if !new.member.is_learner => return self.complete(survey, new),
             Some(new) if new.member.name.is_empty() => return Step::Start(new.member.id),
+            None if self.name.contains(SEPARATORS) => {
+                let name = &self.name;
+                return Step::Refuse(format!(
+                    "the name {name:?} does not fit into --initial-cluster; give \"convert replace\" another name"
+                ));
+            }
             _ => {}
         }
-        if let Err(why) = survey.check_voters(Some(self.old)) {
+        if let Err(why) = self.check_others(survey) {
             return Step::Wait(why);
         }
         match (old, new) {
@@ -227,6 +263,32 @@ impl Replacement {
         }
     }
 
+    /// Checks the voters that stay. None of them can be replaced while this replacement is open.
+    fn check_others(&self, survey: &Survey) -> Result<(), String> {
+        match survey.voters().find(|it| it.is_absent() && it.member.id != self.old) {
+            Some(absent) if self.is_open(survey) => Err(format!(
+                "{absent}; start it, or run \"member remove {:x}\" and replace it afterwards",
+                absent.member.id
+            )),
+            _ => survey.check_voters(Some(self.old)),
+        }
+    }
+
+    /// Returns the value of `--initial-cluster` for the learner `id`. That value merges members with one name, and only
+    /// the learner's own name matters, so another member's ID stands in for a name that is ambiguous.
+    pub(super) fn initial_cluster(&self, survey: &Survey, id: MemberId) -> String {
+        let name_of = |member: &Member| if member.id == id { self.name.clone() } else { member.name.clone() };
+        let entries = survey.members.iter().flat_map(|Surveyed { member, .. }| {
+            let mut name = name_of(member);
+            let is_shared = survey.members.iter().filter(|it| name_of(&it.member) == name).count() > 1;
+            if member.id != id && (is_shared || name.contains(SEPARATORS)) {
+                name = format!("{:x}", member.id);
+            }
+            member.peer_urls.iter().map(move |url| format!("{name}={url}"))
+        });
+        entries.collect::<Vec<_>>().join(",")
+    }
+
     /// Returns the step that follows once the new member votes.
     fn complete(&self, survey: &Survey, new: &Surveyed) -> Step {
         let has_old = survey.find(self.old).is_some();
@@ -240,9 +302,7 @@ impl Replacement {
         match &new.program {
             Program::Unknown(_) => Step::AwaitService(new.to_string()),
             Program::Stopped => Step::Refuse(new.to_string()),
-            _ if has_old => {
-                survey.check_voters(Some(self.old)).map_or_else(Step::Wait, |()| self.remove(survey))
-            }
+            _ if has_old => self.check_others(survey).map_or_else(Step::Wait, |()| self.remove(survey)),
             _ => self.check_size(survey).unwrap_or_else(|| Step::Done(new.to_string())),
         }
     }

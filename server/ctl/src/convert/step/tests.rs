@@ -313,3 +313,51 @@ fn a_shadow_replaces_the_member_on_its_host() {
     );
     assert_eq!(choose(&survey, Side::Etcd, None), Choice::Done);
 }
+
+/// Returns three members of etcd on the hosts 0 to 2, and the replacement of the first in place.
+fn three() -> (Survey, Replacement) {
+    let mut model =
+        Model { nodes: Vec::new(), leader: MemberId(3), last_id: 0, file: None, rng: Rng::new(1) };
+    (0..3).for_each(|host| model.push(host, Side::Etcd, State::Up, false));
+    let survey = model.survey();
+    let Choice::Replace(first) = choose(&survey, Side::Cairn, None) else { panic!() };
+    (survey, first)
+}
+
+#[test]
+fn an_outdated_plan_stops_no_member() {
+    let (survey, plan) = three();
+    assert!(plan.is_due(&survey, Side::Cairn));
+    assert!(!Replacement { voters: 5, ..plan.clone() }.is_due(&survey, Side::Cairn));
+    // The host's member has other peer URLs, and has kept its ID, its client URL or its name.
+    for kept in 0..3 {
+        let mut survey = survey.clone();
+        survey.members[0].member = Member {
+            id: if kept == 0 { plan.old } else { MemberId(9) },
+            client_urls: vec![url(if kept == 1 { 0 } else { 9 })],
+            name: if kept == 2 { "m0" } else { "m9" }.to_owned(),
+            peer_urls: vec!["https://h0:1".to_owned()],
+            is_learner: false,
+        };
+        assert!(!plan.is_due(&survey, Side::Cairn));
+        assert!(matches!(plan.next_towards(&survey, Side::Cairn), Step::Refuse(_)), "{kept}");
+    }
+}
+
+#[test]
+fn odd_names_cost_no_voter() {
+    let (mut survey, plan) = three();
+    assert!(matches!(Replacement { name: "a,b".into(), ..plan.clone() }.next(&survey), Step::Refuse(_)));
+    assert_eq!(plan.initial_cluster(&survey, plan.old), "m0=http://h0:1,m1=http://h1:1,m2=http://h2:1");
+    (survey.members[1].member.name, survey.members[2].member.name) = ("m0".into(), "a=b".into());
+    assert_eq!(plan.initial_cluster(&survey, plan.old), "m0=http://h0:1,2=http://h1:1,3=http://h2:1");
+}
+
+#[test]
+fn the_advice_for_a_second_failure_needs_no_second_replacement() {
+    let (mut survey, plan) = three();
+    survey.members[1].program = Program::Unknown("does not serve".to_owned());
+    assert!(matches!(plan.next(&survey), Step::Wait(why) if why.ends_with("replace it first")));
+    survey.members.remove(0);
+    assert!(matches!(plan.next(&survey), Step::Wait(why) if why.contains("member remove 2")));
+}

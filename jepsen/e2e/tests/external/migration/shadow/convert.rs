@@ -177,9 +177,12 @@ fn a_cluster_is_converted_returned_and_finished() {
         assert!(site.ctl(&recalled).unwrap_err().contains("would only lose a voter"));
         assert!(site.ctl("convert finish").unwrap_err().contains("every member must run Cairn"));
         assert!(site.run_with_interruption().contains("The conversion is not finished"));
-        let plan = site.ctl("convert plan").unwrap();
+        let plan = run(&mut site.command("convert plan"));
         let way_back = format!("convert run --to etcd --endpoints={}", site.cluster.client_urls().join(","));
-        assert!(plan.contains("All members run Cairn") && plan.contains(&way_back), "{plan}");
+        assert!(plan.stderr.contains(&way_back), "{}", plan.text());
+        // A script that runs the last line must not get the way back.
+        let plan = plan.into_result().unwrap();
+        assert!(plan.lines().last().unwrap().contains("convert finish"), "{plan}");
         // etcd gets its snapshot from Cairn.
         site.replace(1, &release.server);
         let hashes = |site: &Site| {

@@ -184,6 +184,28 @@ impl Cluster {
         }
     }
 
+    /// Like [`Cluster::apply`], for a change that etcd has logged. etcd stores the URLs as they are, and compares them as text.
+    pub(crate) fn apply_as_etcd(&mut self, change: &MemberChange) -> Result<Vec<RowChange>, Error> {
+        let (id, urls) = match change {
+            MemberChange::Add(member) => (member.id, &member.peer_urls),
+            MemberChange::Update(id, urls) => (*id, urls),
+            MemberChange::Remove(_) | MemberChange::Promote(_) => return self.apply(change),
+        };
+        let is_taken =
+            |other: &Member| other.id != id && other.peer_urls.iter().any(|url| urls.contains(url));
+        match (change, self.members.contains_key(&id)) {
+            (MemberChange::Add(_), true) => Err(Error::MemberExists),
+            (MemberChange::Add(_), _) if id.is_none() || self.is_removed(id) => Err(Error::MemberNotFound),
+            (MemberChange::Update(..), false) => Err(Error::MemberNotFound),
+            _ if self.members.values().any(is_taken) => Err(Error::PeerUrlExists),
+            (MemberChange::Add(member), _) => {
+                self.members.insert(id, member.clone());
+                Ok(self.member_row(id))
+            }
+            _ => self.edit(id, |member| member.peer_urls.clone_from(urls)),
+        }
+    }
+
     /// Records the name and client URLs that a member publishes at every start. Returns no rows if the member
     /// was removed.
     pub fn publish(&mut self, id: MemberId, name: &str, client_urls: &[String]) -> Vec<RowChange> {

@@ -4,8 +4,9 @@ use super::{AuthUpdate, LargeCommand, Replicated};
 use crate::api::{
     AlarmAction, AlarmMember, AuthOp, AuthResponse, ResponseBody, Secret, V2Op, V2Response, V2Result,
 };
-use crate::backend::Table;
+use crate::backend::{RowChange, Table};
 use crate::caller::Caller;
+use crate::cluster::Cluster;
 use crate::command::{Command, CommandId, MemberChange, Op};
 use crate::error::{Error, Fatal};
 use crate::etcd_release::EtcdRelease;
@@ -221,7 +222,7 @@ impl Replicated {
                 }
                 Ok(ResponseBody::Alarm { alarms: if changed || active { vec![alarm] } else { Vec::new() } })
             }
-            Op::Member(change) => self.apply_member(change, effects),
+            Op::Member(change) => self.apply_member(change, Cluster::apply, effects),
             Op::Publish { member, name, client_urls } => {
                 let rows = self.cluster.publish(member, &name, &client_urls);
                 self.write(rows);
@@ -247,12 +248,13 @@ impl Replicated {
         self.store.revoke_lease(id)
     }
 
-    fn apply_member(
+    pub(super) fn apply_member(
         &mut self,
         change: MemberChange,
+        apply: fn(&mut Cluster, &MemberChange) -> Result<Vec<RowChange>, Error>,
         effects: &mut Vec<Effect>,
     ) -> Result<ResponseBody, Error> {
-        let rows = self.cluster.apply(&change)?;
+        let rows = apply(&mut self.cluster, &change)?;
         self.write(rows);
         let members = self.members();
         let body = match &change {

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use super::{Effect, Replicated, parse_version};
 use crate::api::{AuthOp, ResponseBody};
 use crate::backend::{RowChange, Table};
+use crate::cluster::Cluster;
 use crate::command::Op;
 use crate::error::Fatal;
 use crate::feature::Feature;
@@ -79,6 +80,7 @@ impl Replicated {
             Op::Auth(op) => self
                 .apply_auth(&op, self.applied.index, self.etcd_rules.release(), effects)
                 .inspect(|_| self.outdate_credentials()),
+            Op::Member(change) => self.apply_member(change, Cluster::apply_as_etcd, effects),
             Op::Alarm { .. } => return self.apply_alarm_as_etcd(op, now, effects),
             op => return self.apply_op(op, now, events, effects),
         };

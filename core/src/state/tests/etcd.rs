@@ -172,3 +172,12 @@ fn a_permission_without_a_start_grants_a_client_nothing() {
     // Release 0.2.0 proposes such a write, and applies it.
     assert!(state.trusts_entries_more(&ann) && state.permits_entry(&ann, &put("other", 0)).unwrap().is_ok());
 }
+
+#[test]
+fn the_urls_of_members_are_compared_as_text() {
+    let mut site = Site::new("3.7.1");
+    let ids: Vec<_> = site.state.members().iter().map(|member| member.id).collect();
+    let taken = site.state.members()[1].peer_urls[0].clone();
+    let update = |url: String| Op::Member(MemberChange::Update(ids[0], vec![url]));
+    assert!(site.root(update(taken.replace("http", "HTTP"))) && !site.root(update(taken)));
+}

@@ -59,7 +59,13 @@ pub(super) async fn compare(pair: &mut Pair, scope: Scope, release: Release) -> 
             deadline = Some(Deadline::after(PATIENCE));
             continue;
         };
-        deadline.pause_async("equal states").await.map_err(|_| difference(&states))?;
+        if deadline.pause_async("equal states").await.is_err() {
+            // The users and keys often show the cause.
+            for (state, client) in states.iter_mut().zip(&pair.clients) {
+                state.extend(read(client, Scope::Everything, release).await.unwrap_or_default());
+            }
+            return Err(difference(&states));
+        }
     }
 }
 

@@ -89,6 +89,8 @@ pub struct Status {
     /// The number of leases that a migration has copied and that must not expire yet.
     pub held_leases: usize,
     pub cluster_version: Option<String>,
+    /// The version of etcd's cluster in a transition.
+    pub etcd_version: Option<String>,
     pub alarms: Vec<AlarmMember>,
     /// The features that the cluster uses.
     pub features: Vec<Feature>,

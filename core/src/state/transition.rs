@@ -46,6 +46,11 @@ impl Replicated {
         self.uses(Feature::Transition) && !self.uses(Feature::Converted)
     }
 
+    /// Returns the version of etcd's cluster, once etcd has decided it.
+    pub(crate) fn etcd_version(&self) -> Option<&str> {
+        self.etcd_version.as_deref()
+    }
+
     /// Returns the minor number of the version of etcd's cluster. It is 0 until etcd has decided the version.
     pub(crate) fn etcd_minor(&self) -> u64 {
         self.etcd_version

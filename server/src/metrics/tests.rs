@@ -65,6 +65,7 @@ fn status() -> Status {
         knows_all_members: false,
         held_leases: 0,
         cluster_version: Some("3.7.0".to_owned()),
+        etcd_version: None,
         alarms: vec![AlarmMember { member_id: MemberId(0xcd), alarm: AlarmKind::NoSpace }],
         members: vec![member(MemberId(0xab)), member(MemberId(0xcd))],
         auth_revision: 1,

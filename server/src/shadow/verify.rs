@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use cairn_core::api::Member;
+use cairn_core::node::Status;
 use cairn_core::state::parse_version;
 use cairn_datadir::shadow::Report;
 use cairn_rafthttp::peer;
@@ -59,13 +60,21 @@ impl Verifier {
             if metrics.begin_round() {
                 last_snapshot = None;
             }
-            let behind = self.catch_up().await.err();
+            // The status is published a little later than the state that it describes.
+            let is_listed =
+                |status: &Status| status.members.iter().any(|member| member.id == status.member_id);
+            let unlisted = (!is_listed(&self.status.borrow()))
+                .then(|| "the shadow has not caught up with the leader".to_owned());
+            let behind = self.catch_up().await.err().or(unlisted);
             let voters = self.voters(turn);
             let is_alone = behind.is_none() && voters.is_empty();
             let waiting = behind.or_else(|| {
                 is_alone.then(|| "no voter runs etcd, so there is nothing to compare".to_owned())
             });
             metrics.update(|status| (status.waiting, status.is_alone) = (waiting.clone(), is_alone));
+            if is_alone {
+                metrics.update(|status| (status.keys.problem, status.state.problem) = (None, None));
+            }
             if waiting.is_some() {
                 sleep(RETRY_DELAY.min(interval)).await;
                 continue;

@@ -135,6 +135,7 @@ impl Node {
             stop_reason: self.modes.stop_reason().map(str::to_owned),
             is_in_transition: self.replica.state.is_in_transition(),
             held_leases: self.replica.state.held_leases(),
+            etcd_version: self.replica.state.etcd_version().map(str::to_owned),
             cluster_version: self.replica.state.cluster_version().map(str::to_owned),
             alarms: self.replica.state.alarms().chain(self.unreplicated_alarm()).collect(),
             auth_revision: self.replica.state.auth().revision(),

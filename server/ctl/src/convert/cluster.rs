@@ -45,7 +45,11 @@ pub(super) struct Cluster<'a> {
 pub(super) fn is_lasting(client: &Client, error: &CtlError) -> bool {
     // A rejected login has only its message.
     match error.cause().unwrap_or_else(|| cairn_client::error::parse(&error.text)) {
-        Error::PermissionDenied | Error::UserEmpty | Error::AuthFailed | Error::MemberBadUrls => true,
+        Error::PermissionDenied
+        | Error::UserEmpty
+        | Error::UserNotFound
+        | Error::AuthFailed
+        | Error::MemberBadUrls => true,
         Error::InvalidAuthToken | Error::AuthOldRevision => !client.global.login.auth_jwt_token.is_empty(),
         _ => error.code == EXIT_BAD_ARGS,
     }

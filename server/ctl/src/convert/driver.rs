@@ -2,12 +2,14 @@
 //!
 //! A wait for a member has no time limit. A request that keeps failing in a healthy cluster ends the command.
 
+use std::collections::BTreeSet;
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::migrationpb::FinishConversionRequest;
 use cairn_client::proto::migrationpb::migration_client::MigrationClient;
+use cairn_core::api::Member;
 use cairn_core::error::Error;
 use cairn_core::types::MemberId;
 use pb::cluster_client::ClusterClient;
@@ -19,7 +21,7 @@ use super::cluster::{Cluster, is_lasting};
 use super::plan_file::{self, Plan, PlanFile};
 use super::report::Report;
 use super::step::{Replacement, Step};
-use super::survey::{Side, Survey, Surveyed};
+use super::survey::{Program, Side, Survey, Surveyed};
 use super::verdict::{Verdict, Verification};
 use super::{POLL_INTERVAL, printable, refusal};
 use crate::client::Client;
@@ -44,6 +46,8 @@ pub(super) struct Driver<'a> {
     /// How long the new member's comparisons may keep failing. A refused login has the limit of any refusal.
     pub(super) problem_time_max: Duration,
     verification: Option<(MemberId, Verification)>,
+    /// The Cairn members that have passed a comparison during the current replacement.
+    verified: BTreeSet<MemberId>,
     failures: Option<Failures>,
     problem_since: Option<Instant>,
     absent_since: Option<Instant>,
@@ -93,6 +97,7 @@ impl<'a> Driver<'a> {
             stops_members: false,
             problem_time_max: Duration::MAX,
             verification,
+            verified: BTreeSet::new(),
             failures,
             problem_since: None,
             absent_since,
@@ -191,7 +196,12 @@ impl<'a> Driver<'a> {
         let may_return = self.absent_since.is_some_and(|since| since.elapsed() < ABSENCE_TIME_MIN)
             && !replacement.is_in_place
             && replacement.new_member(&self.survey).is_none();
+        let objection = match step {
+            Step::Remove | Step::MoveLeader(_) => self.verify_voters(replacement.old).await,
+            _ => None,
+        };
         let attempt = match step {
+            _ if let Some(objection) = objection => Ok(objection),
             Step::Refuse(why) => return Err(refusal(printable(&why))),
             Step::Done(_) => return Ok(()),
             Step::Wait(why) => Ok(Attempt::Waiting(format!("Waiting: {why}"))),
@@ -281,7 +291,7 @@ impl<'a> Driver<'a> {
                     )));
                 }
                 Ok(Verdict::Refused(why)) => return Ok(Attempt::Refused(why)),
-                Ok(Verdict::Passed) => {}
+                Ok(Verdict::Passed) => drop(self.verified.insert(id)),
                 Ok(Verdict::Waiting(_)) if self.cluster.shadow_status(id, url).await.is_none() => {
                     return Err(refusal(format!("{} is not the URL of member {id:x}", url[0])));
                 }
@@ -313,15 +323,50 @@ impl<'a> Driver<'a> {
         })
     }
 
+    /// Has each Cairn voter verified before the last member of etcd leaves, because nothing can be compared afterwards.
+    async fn verify_voters(&mut self, old: MemberId) -> Option<Attempt> {
+        let etcds = self.survey.voters().filter(|it| matches!(it.program, Program::Etcd { .. }));
+        if !etcds.map(|it| it.member.id).eq([old]) {
+            return None;
+        }
+        let cairns = self.survey.voters().filter(|it| matches!(it.program, Program::Cairn { .. }));
+        let Member { id, client_urls, .. } =
+            cairns.map(|it| &it.member).find(|it| !self.verified.contains(&it.id))?.clone();
+        if self.verification.as_ref().is_none_or(|(member, _)| *member != id) {
+            let Some((url, status)) = self.cluster.shadow_status(id, &client_urls).await else {
+                return Some(Attempt::Waiting(format!("Waiting for the status of member {id:x}.")));
+            };
+            // The member may have been promoted with --keys-only.
+            let keys_only = self.keys_only || status["state"]["passed"] == 0;
+            self.verification = Some((id, Verification::new(id, &url, keys_only)));
+        }
+        let (_, verification) = self.verification.as_mut()?;
+        let (verdict, problem) = (verification.poll(self.cluster.client).await, verification.problem.clone());
+        let named = |text: String| text.replace("the new member", &format!("member {id:x}"));
+        Some(match (self.endure(problem), verdict) {
+            (Some(why), _) | (_, Ok(Verdict::Refused(why))) => Attempt::Refused(named(why)),
+            (_, Ok(Verdict::Waiting(text))) => Attempt::Waiting(named(text)),
+            (_, Err(error)) => Attempt::Waiting(format!("Waiting: {}. Retrying.", error.text)),
+            (_, Ok(Verdict::Passed)) => {
+                self.verified.insert(id);
+                Attempt::Changed(format!(
+                    "Verified member {id:x} again, because the last member of etcd leaves."
+                ))
+            }
+        })
+    }
+
     async fn move_leader(&self, id: MemberId) -> Outcome<Attempt> {
         let mut maintenance = MaintenanceClient::new(self.cluster.leader(&self.survey).await?);
         self.cluster.client.call(maintenance.move_leader(pb::MoveLeaderRequest { target_id: id.0 })).await?;
         Ok(Attempt::Moved(id))
     }
 
-    async fn remove(&self, id: MemberId) -> Outcome<Attempt> {
+    async fn remove(&mut self, id: MemberId) -> Outcome<Attempt> {
         let mut cluster = ClusterClient::new(self.cluster.leader(&self.survey).await?);
         self.cluster.client.call(cluster.member_remove(pb::MemberRemoveRequest { id: id.0 })).await?;
+        self.verified.clear();
+        self.verification = None;
         let advice = if self.stops_members {
             ""
         } else {

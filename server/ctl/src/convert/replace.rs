@@ -34,6 +34,9 @@ pub(crate) struct Replace {
     /// Continue although MEMBER_ID is not a member, and the result is an even number of voters
     #[arg(long)]
     removed: bool,
+    /// The number of voters that the cluster is meant to have; needed to replace one of two voters on its own URLs
+    #[arg(long)]
+    voters: Option<usize>,
 }
 
 impl Replace {
@@ -53,6 +56,14 @@ impl Replace {
         let replacement =
             described.admit(survey, open.as_ref(), self.removed).map_err(|why| refusal(printable(&why)))?;
         // The way back to etcd has fewer preconditions, because it is the remedy for the others.
+        let has_old = survey.find(replacement.old).is_some();
+        // Two voters are usually the rest of three, and only one of them would remain.
+        if has_old
+            && (self.voters.is_some() || replacement.is_in_place && replacement.voters == 2)
+            && !replacement.is_open(survey)
+        {
+            survey.check_size(self.voters).map_err(refusal)?;
+        }
         let is_promoted = replacement.new_member(survey).is_some_and(|new| !new.member.is_learner);
         if !is_promoted && survey.find(replacement.old).and_then(Surveyed::side) == Some(Side::Etcd) {
             driver.cluster.check_convertible(survey).await?;
@@ -61,6 +72,12 @@ impl Replace {
         loop {
             let step = replacement.next(&driver.survey);
             if let Step::Done(new) = step {
+                if !has_old && !is_recorded {
+                    eprintln!(
+                        "Warning: the cluster has no member {:x}, so this command has changed nothing.",
+                        self.old
+                    );
+                }
                 if driver.file.read_open(&driver.survey)?.is_none() {
                     driver.file.delete();
                 }

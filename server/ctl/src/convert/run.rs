@@ -168,7 +168,7 @@ impl Conversion<'_> {
             Some(old) => format!("Next: {old}, and is replaced by {name} with {side}."),
             None => format!("Next: completing the new member {name} with {side}."),
         })?;
-        let (mut launch, mut has_vacated) = (None, false);
+        let (mut launch, mut has_vacated, mut has_prompted) = (None, false, false);
         loop {
             self.count();
             let step = replacement.next_towards(&self.driver.survey, side);
@@ -206,6 +206,9 @@ impl Conversion<'_> {
                     }
                 }
                 step => {
+                    if matches!(step, Step::Start(_)) && !std::mem::replace(&mut has_prompted, true) {
+                        self.driver.report.line(&format!("The new member {name} must run {side}."))?;
+                    }
                     if let (Step::AwaitService(_), Some(launch)) = (&step, &mut launch) {
                         self.keep_running(&replacement, launch).await?;
                     }
@@ -283,15 +286,17 @@ impl Conversion<'_> {
         self.driver.report.waiting(&format!("Checking the host of {name}."))?;
         let output = hook.run("check", member, "").await?;
         let version = |label: &str| output.lines().find_map(|line| line.strip_prefix(label)).map(str::trim);
-        let release = self.etcd_release().await;
-        let is_older = |version| numbers(version).get(..2) < release.get(..2);
+        let releases = self.etcd_releases().await;
+        let is_other = |version| {
+            !releases.is_empty() && releases.iter().all(|it| it.get(..2) != numbers(version).get(..2))
+        };
         let problem = match (side, version("Cairn Version:"), version("etcd Version:")) {
             (Side::Cairn, Some(_), _) => return Ok(()),
             (_, None, None) => {
                 format!("it must print the output of \"{} --version\" on that host", side.binary())
             }
-            (Side::Etcd, None, Some(version)) if is_older(version) => {
-                format!("it would start etcd {version}, which is older than the cluster")
+            (Side::Etcd, None, Some(version)) if is_other(version) => {
+                format!("it would start etcd {version}, but the cluster has run 3.{}", releases[0][1])
             }
             (Side::Etcd, None, Some(version)) => match check_release(version, hook.has_auth) {
                 Ok(()) => return Ok(()),
@@ -302,8 +307,8 @@ impl Conversion<'_> {
         Err(refusal(printable(&format!("the command of --exec failed to check {name}: {problem}"))))
     }
 
-    /// Returns the oldest release of etcd that a voter runs or has last compared with, or nothing if none is known.
-    async fn etcd_release(&self) -> Vec<u64> {
+    /// Returns the releases of etcd that the voters run, or have last followed.
+    async fn etcd_releases(&self) -> Vec<Vec<u64>> {
         let mut releases = Vec::new();
         for Surveyed { member, program } in self.driver.survey.voters() {
             releases.push(match program {
@@ -319,7 +324,7 @@ impl Conversion<'_> {
                 }
             });
         }
-        releases.into_iter().filter(|release| !release.is_empty()).min().unwrap_or_default()
+        releases.into_iter().filter(|release| release.get(1).is_some_and(|minor| *minor >= 4)).collect()
     }
 
     /// Has the host's member stopped, and its data moved away.

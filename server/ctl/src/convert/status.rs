@@ -76,6 +76,9 @@ fn describe(status: &Value) -> String {
     let text = |name: &str| status[name].as_str().map(printable);
     let state = match (text("stopped"), text("waiting")) {
         (Some(reason), _) => format!("stopped: {reason}. The member's log has the details"),
+        (_, Some(reason)) if status["isAlone"] == true => {
+            format!("waiting: {reason}. The cluster has run etcd {}", text("etcdVersion").unwrap_or_default())
+        }
         (_, Some(reason)) => format!("waiting: {reason}"),
         _ => format!("following etcd {}", text("etcdVersion").unwrap_or_default()),
     };

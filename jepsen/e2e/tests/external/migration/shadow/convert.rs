@@ -92,8 +92,12 @@ impl Site {
     /// Follows the instructions of `convert replace`, and interrupts that command once.
     fn replace(&mut self, index: usize, binary: &Path) {
         let (line, log) = (self.replacement(index), self.cluster.directory().join("convert.log"));
+        let other = self.replacement((index + 1) % 3);
         let start = || Process::spawn(&mut self.command(&line), &log).unwrap();
         start().wait_for_log("Removed member").unwrap();
+        let elsewhere = tempfile::tempdir().unwrap();
+        let second = run(self.command(&other).current_dir(&elsewhere)).text();
+        assert!(second.contains("--voters 2") || second.contains("is a learner"), "{second}");
         let mut command = start();
         command.wait_for_log("ETCD_INITIAL_CLUSTER_STATE").unwrap();
         let printed = command.log();
@@ -195,7 +199,11 @@ fn a_cluster_is_converted_returned_and_finished() {
                 .len()
         };
         assert_eq!(hashes(&site), 1);
-        assert!(site.complete(site.spawn_run("--finish")).contains("The conversion is finished."));
+        let output = site.complete(site.spawn_run("--finish"));
+        assert!(
+            output.matches("Verified member").count() == 2 && output.contains("The conversion is finished."),
+            "{output}"
+        );
         assert_eq!(site.ctl("convert finish").unwrap().trim(), "The conversion is finished.");
         assert!(site.ctl(&site.replacement(0)).unwrap_err().contains("not being converted"));
 

@@ -19,6 +19,7 @@ mod env;
 mod gates;
 mod help;
 mod initial_cluster;
+mod login;
 mod schedule;
 mod services;
 mod syntax;
@@ -51,6 +52,7 @@ use cairn_net::trace::TraceOptions;
 
 pub use self::document::decode as decode_text;
 pub use self::gates::{FeatureGates, Stage};
+pub(crate) use self::login::read_login;
 pub use self::schedule::Schedule;
 pub use self::services::{BackupOptions, Discovery, ProxyMode, ProxyOptions, RegistryOptions};
 pub(crate) use self::syntax::parse_go_integer;

@@ -10,9 +10,8 @@ use cairn_core::cluster::Cluster;
 use cairn_core::types::{ClusterId, MemberId};
 use cairn_rafthttp::client;
 
-use crate::config::Config;
+use crate::config::{Config, read_login};
 use crate::metrics::Problem;
-use crate::startup::read_login;
 
 const LOGIN_FLAG: &str = "--shadow-login-file";
 /// The texts by which etcd's releases refuse a caller.

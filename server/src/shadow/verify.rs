@@ -20,8 +20,8 @@ use super::access::try_urls;
 use super::compare::{Kind, Verdict, Verifier};
 use super::findings::Findings;
 use super::journal::Journal;
+use crate::config::read_login;
 use crate::metrics::{Problem, Verified};
-use crate::startup::read_login;
 
 /// The longest delay before a failed attempt is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

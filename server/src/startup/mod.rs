@@ -45,7 +45,6 @@ pub(crate) use self::defrag::defragment_above;
 pub(crate) use self::dry_run::dry_run;
 pub(crate) use self::first_start::{discard, removed_message};
 pub(crate) use self::founder::record_refusal;
-pub(crate) use self::shadow::read_login;
 pub(crate) use self::takeover::take_over;
 
 /// The storage and identity that a node starts from.

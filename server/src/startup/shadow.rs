@@ -1,6 +1,5 @@
 //! Decides whether a member is a shadow, and refuses what a shadow cannot do.
 
-use std::path::Path;
 use std::time::Duration;
 
 use cairn_client::dial::Dialer;
@@ -8,8 +7,6 @@ use cairn_client::peers::{PeerKind, probe_peers};
 use cairn_core::api::Member;
 use cairn_core::cluster::Cluster;
 use cairn_rafthttp::peer;
-
-use crate::config::decode_text;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -40,13 +37,4 @@ pub(super) async fn joins_etcd(
     let urls = cluster.members().filter(|member| member.id != own.id).flat_map(|member| &member.peer_urls);
     let releases = futures::future::join_all(urls.map(|url| peer::release(dialer, url))).await;
     releases.iter().flatten().try_for_each(|release| release.check()).map(|()| true)
-}
-
-/// Returns the user and the password in `--shadow-login-file`.
-pub(crate) fn read_login(path: &Path) -> Result<(String, String), String> {
-    let failed = |why: &dyn std::fmt::Display| format!("--shadow-login-file {}: {why}", path.display());
-    let text = std::fs::read(path).and_then(decode_text).map_err(|error| failed(&error))?;
-    let login = text.lines().find(|line| !line.trim().is_empty()).and_then(|line| line.split_once(':'));
-    let (name, password) = login.ok_or_else(|| failed(&"expected one line with USER:PASSWORD"))?;
-    Ok((name.trim().to_owned(), password.to_owned()))
 }

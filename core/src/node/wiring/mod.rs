@@ -7,10 +7,9 @@
 //! - `requests`, `proposals`, `reads`: the paths of requests.
 //! - `ready`, `apply`: Raft's work, and the local consequences of applied entries.
 //! - `membership`: changes of the members and of the leader.
-//! - `recovery`: snapshots and repairs.
+//! - `recovery`: snapshots, repairs, and the stop after a difference from etcd.
 //! - `storage`: the storage thread's tasks, and disk space.
 //! - `timers`: ticks, deadlines and lease expiry.
-//! - `stop`: a member that has stopped serving.
 //! - `status`: the member's condition, its status and its invariants.
 
 mod apply;
@@ -22,7 +21,6 @@ mod ready;
 mod recovery;
 mod requests;
 mod status;
-mod stop;
 mod storage;
 mod timers;
 

@@ -54,6 +54,11 @@ impl EtcdRelease {
         self.has([25, 8, 0, 0])
     }
 
+    /// Returns whether the deletion of a role also affects the users whose names begin with the byte 0xff.
+    pub fn visits_all_users(self) -> bool {
+        self.has([20, 5, 0, 0])
+    }
+
     /// Returns whether the index of a user's permissions also orders them by their ends.
     pub fn orders_permissions_by_end(self) -> bool {
         self.minor >= 7

@@ -97,7 +97,7 @@ impl Auth {
             AuthOp::UserGrantRole { user, role } => self.grant_role(user, role),
             AuthOp::UserRevokeRole { user, role } => self.revoke_role(user, role),
             AuthOp::RoleAdd { name } => self.add_role(name),
-            AuthOp::RoleDelete { name } => self.delete_role(name),
+            AuthOp::RoleDelete { name } => self.delete_role(name, |_| true),
             AuthOp::RoleGrantPermission { role, permission } => self.grant_permission(role, permission),
             AuthOp::RoleRevokePermission { role, range } => self.revoke_permission(role, range),
             AuthOp::IssueToken { user, checked, .. } => self.check_password_current(user, *checked),
@@ -207,13 +207,14 @@ impl Auth {
         Ok(self.changed_role(name))
     }
 
-    fn delete_role(&mut self, name: &str) -> Result<Vec<AuthRow>, Error> {
+    fn delete_role(&mut self, name: &str, affects: impl Fn(&str) -> bool) -> Result<Vec<AuthRow>, Error> {
         if self.enabled && name == ROOT {
             return Err(Error::InvalidAuthManagement);
         }
         self.roles.remove(name).ok_or(Error::RoleNotFound)?;
         let had = |(user, state): (&String, &mut User)| state.roles.remove(name).then(|| user.clone());
-        let users: Vec<String> = self.users.iter_mut().filter_map(had).collect();
+        let users: Vec<String> =
+            self.users.iter_mut().filter(|(user, _)| affects(user)).filter_map(had).collect();
         let mut rows = self.changed(users.iter().map(String::as_str));
         rows.push(self.role_row(name));
         Ok(rows)

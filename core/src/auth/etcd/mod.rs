@@ -9,6 +9,7 @@ mod sort;
 use super::access::{Attached, Need};
 use super::{Auth, AuthRow};
 use crate::api::{AuthOp, Permission};
+use crate::bolt::text;
 use crate::error::{Error, Fatal};
 use crate::etcd_release::EtcdRelease;
 use crate::types::KeyRange;
@@ -22,7 +23,13 @@ pub(super) fn is_degenerate(range: &KeyRange) -> bool {
 impl Auth {
     /// Like [`Auth::apply`], by the rules of a release of etcd.
     pub(crate) fn apply_as_etcd(&mut self, op: &AuthOp, release: EtcdRelease) -> Result<Vec<AuthRow>, Error> {
-        let AuthOp::RoleGrantPermission { role, permission } = op else { return self.apply(op) };
+        let (role, permission) = match op {
+            AuthOp::RoleGrantPermission { role, permission } => (role, permission),
+            AuthOp::RoleDelete { name } if !release.visits_all_users() => {
+                return self.delete_role(name, |user| !text::bytes(user).starts_with(&[0xff]));
+            }
+            _ => return self.apply(op),
+        };
         if release.checks_permission_ranges() && is_degenerate(&permission.range) {
             return Err(Error::InvalidAuthManagement);
         }

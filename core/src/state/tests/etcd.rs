@@ -181,3 +181,18 @@ fn the_urls_of_members_are_compared_as_text() {
     let update = |url: String| Op::Member(MemberChange::Update(ids[0], vec![url]));
     assert!(site.root(update(taken.replace("http", "HTTP"))) && !site.root(update(taken)));
 }
+
+#[test]
+fn an_old_release_leaves_a_deleted_role_with_a_user_that_it_does_not_list() {
+    let (user, role) = (crate::bolt::text::text(b"\xff"), "ann".to_owned());
+    for (version, remains) in [("3.4.19", true), ("3.4.20", false), ("3.5.4", true), ("3.5.5", false)] {
+        let mut site = Site::new(version);
+        site.root(Op::Auth(AuthOp::UserAdd { name: user.clone(), password: None }));
+        assert!(site.root(Op::Auth(AuthOp::UserGrantRole { user: user.clone(), role: role.clone() })));
+        assert!(site.root(Op::Auth(AuthOp::RoleDelete { name: role.clone() })));
+        let mut revoke = |user: &str| {
+            site.root(Op::Auth(AuthOp::UserRevokeRole { user: user.into(), role: role.clone() }))
+        };
+        assert_eq!((revoke(&user), revoke("ann")), (remains, false), "{version}");
+    }
+}

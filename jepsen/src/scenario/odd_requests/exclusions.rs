@@ -46,8 +46,11 @@ pub(super) fn reason(request: &Request, context: &Context<'_>) -> Option<&'stati
         "Downgrade" if message.variant("action") == 1 => "starts a downgrade",
         "MemberAdd" if message.int("isLearner") == 0 && !urls.is_empty() && !has_taken_url => "adds a voter",
         "MemberRemove" if is_voter => "removes a voter",
-        "MemberUpdate" if id == facts.learner && urls.is_empty() && context.is_for_etcd => {
-            "crashes etcd: the update of a member without URLs"
+        "MemberUpdate" if id == facts.learner && context.is_for_etcd && !are_valid(&urls) => {
+            "crashes etcd: the update of a member with invalid URLs or without URLs"
+        }
+        "Compact" if facts.recreations.contains(&message.int("revision")) => {
+            "corrupts etcd: a compaction at the revision in which a transaction has deleted and put a key"
         }
         "MemberUpdate" if is_voter && !has_taken_url && !keeps_url => "makes a voter unreachable",
         "MemberUpdate"
@@ -57,6 +60,19 @@ pub(super) fn reason(request: &Request, context: &Context<'_>) -> Option<&'stati
         }
         _ => return None,
     })
+}
+
+/// Returns whether etcd accepts a list of the generator's URLs.
+fn are_valid(urls: &[&[u8]]) -> bool {
+    let is_valid =
+        |url: &&[u8]| url.trim_ascii().to_ascii_lowercase().starts_with(b"http") && !url.ends_with(b"/path");
+    !urls.is_empty() && urls.iter().all(is_valid)
+}
+
+/// Returns whether a request may delete a key and then put it. etcd's index takes that key for deleted when it computes a
+/// hash or compacts at this revision.
+pub(super) fn may_recreate_key(request: &Request) -> bool {
+    request.method == "Txn" && puts_deleted_key(&decode_txn(request), &mut Vec::new(), &|_| true)
 }
 
 fn alarm_reason(message: &Message, (minor, _): Release) -> Option<&'static str> {
@@ -70,10 +86,14 @@ fn alarm_reason(message: &Message, (minor, _): Release) -> Option<&'static str> 
     }
 }
 
-fn txn_reason(request: &Request, context: &Context<'_>) -> Option<&'static str> {
+fn decode_txn(request: &Request) -> pb::TxnRequest {
     let txn = pb::TxnRequest::decode(&without_fixed_fields(request.message.clone()).encode()[..]);
-    let txn = txn.expect("the remaining fields have their declared wire types");
-    if keeps_part_of_deleted_key(&txn, &mut Vec::new()) {
+    txn.expect("the remaining fields have their declared wire types")
+}
+
+fn txn_reason(request: &Request, context: &Context<'_>) -> Option<&'static str> {
+    let txn = decode_txn(request);
+    if puts_deleted_key(&txn, &mut Vec::new(), &|put| put.ignore_value || put.ignore_lease) {
         Some("crashes etcd: a put with ignore_value or ignore_lease after a deletion from a key onwards")
     } else if context.release < (6, 0) && context.is_for_etcd && sorts_by_unknown_target(&txn) {
         Some("crashes etcd before 3.6: an unknown sort target")
@@ -93,7 +113,11 @@ fn without_fixed_fields(message: Message) -> Message {
 }
 
 /// etcd's check for duplicate keys misses a deletion without an end. `deleted` has the starts of those so far.
-fn keeps_part_of_deleted_key<'a>(txn: &'a pb::TxnRequest, deleted: &mut Vec<&'a [u8]>) -> bool {
+fn puts_deleted_key<'a>(
+    txn: &'a pb::TxnRequest,
+    deleted: &mut Vec<&'a [u8]>,
+    counts: &impl Fn(&pb::PutRequest) -> bool,
+) -> bool {
     let before = deleted.clone();
     [&txn.success, &txn.failure].into_iter().any(|branch| {
         let mut starts = before.clone();
@@ -102,10 +126,8 @@ fn keeps_part_of_deleted_key<'a>(txn: &'a pb::TxnRequest, deleted: &mut Vec<&'a 
                 starts.push(&delete.key);
                 false
             }
-            Some(Op::RequestPut(put)) => {
-                (put.ignore_value || put.ignore_lease) && starts.iter().any(|start| **start <= put.key[..])
-            }
-            Some(Op::RequestTxn(inner)) => keeps_part_of_deleted_key(inner, &mut starts),
+            Some(Op::RequestPut(put)) => counts(put) && starts.iter().any(|start| **start <= put.key[..]),
+            Some(Op::RequestTxn(inner)) => puts_deleted_key(inner, &mut starts, counts),
             _ => false,
         });
         deleted.extend(&starts[before.len()..]);

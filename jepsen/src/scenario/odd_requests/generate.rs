@@ -5,6 +5,8 @@
 //!
 //! Invariant: a peer URL is invalid or names a loopback port of this run, because the members dial such URLs.
 
+use std::collections::BTreeSet;
+
 use cairn_core::rng::Rng;
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 
@@ -51,6 +53,8 @@ pub(super) struct Facts {
     pub(super) revision: i64,
     /// The revision of the last comparison. A compaction beyond it could erase a difference, and so is rare.
     pub(super) compared_revision: i64,
+    /// The revisions in which a transaction may have deleted a key and put it again.
+    pub(super) recreations: BTreeSet<i64>,
     /// The IDs and peer URLs of etcd's voter and Cairn's.
     pub(super) voters: [(i64, String); 2],
     /// The ID of the latest learner, which may have been removed.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use cairn_harness::{Binary, Cluster, Deadline, Error, Ports, Result, TIMEOUT, http};
 
 use super::client::Client;
+use super::exclusions::Release;
 use super::message::Message;
 use super::request::{CAIRN, ETCD, MEMBER_NAMES};
 
@@ -26,13 +27,17 @@ pub(super) struct Pair {
 }
 
 impl Pair {
-    pub(super) async fn start(etcd: &Path, binary: &Binary) -> Result<Self> {
+    pub(super) async fn start(etcd: &Path, release: Release, binary: &Binary) -> Result<Self> {
         let memory = Path::new("/dev/shm");
         let fits = rustix::fs::statvfs(memory).is_ok_and(|it| it.f_bavail * it.f_frsize >= MEMORY_BYTES_MIN);
         let parent = if fits { memory.to_owned() } else { std::env::temp_dir() };
         let mut cluster = Cluster::new_in(&parent, etcd, &[Ports::free()], &FLAGS)?;
         // With its other logger, etcd 3.4 ignores the level.
         cluster.members[ETCD].flags.push("--logger=zap".to_owned());
+        if release.0 == 5 {
+            // After a larger batch, etcd 3.5 may check a permission against an outdated user in its read buffer.
+            cluster.members[ETCD].flags.push("--backend-batch-limit=1".to_owned());
+        }
         cluster.start_all()?;
         let member = cluster.add_member(Ports::free());
         member.binary.clone_from(&binary.path);

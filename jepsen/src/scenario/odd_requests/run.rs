@@ -55,7 +55,7 @@ struct Counts {
 
 impl Run {
     pub(super) async fn start(flags: OddRequests, release: Release, binary: &Binary) -> Result<Self> {
-        let pair = Pair::start(&flags.etcd, binary).await?;
+        let pair = Pair::start(&flags.etcd, release, binary).await?;
         let facts =
             Facts { voters: pair.voters.clone(), unused_port: free_port(), learner: 6, ..Facts::default() };
         Ok(Self {
@@ -103,11 +103,20 @@ impl Run {
             }
             let request = self.generate(number);
             let (method, disturbs) = (request.method, request.disturbs(self.phase.alarm.is_some()));
-            let is_alone = disturbs || request.changes_members();
+            let recreates = exclusions::may_recreate_key(&request);
+            let is_alone = disturbs || recreates || request.changes_members();
             self.drain_to(if is_alone { 0 } else { usize::from(concurrency.get()) - 1 }).await?;
             self.send(request);
             if is_alone || concurrency.get() == 1 {
                 self.drain_to(0).await?;
+            }
+            if recreates
+                && let Some((request, Ok(response))) = self.recent.last()
+                && request.has_changed(response)
+            {
+                self.facts
+                    .recreations
+                    .extend(response.messages("header").iter().map(|it| it.int("revision")));
             }
             let is_undone = disturbs && self.recent.last().is_some_and(|(_, response)| response.is_ok());
             if is_undone && method.starts_with("Auth") {
@@ -215,7 +224,7 @@ impl Run {
 
     async fn compare(&mut self, scope: Scope) -> Result<()> {
         self.drain_to(0).await?;
-        state::compare(&mut self.pair, scope, self.release).await?;
+        state::compare(&mut self.pair, scope, self.release, &self.facts).await?;
         self.recent.clear();
         if scope == Scope::Everything {
             self.verified = self.sent;

@@ -9,7 +9,7 @@ use cairn_harness::{Deadline, Error, Result};
 
 use super::client::Client;
 use super::exclusions::Release;
-use super::generate::PASSWORDS;
+use super::generate::{Facts, PASSWORDS};
 use super::message::{Message, Value};
 use super::pair::Pair;
 use super::request::{CAIRN, ETCD, MEMBER_NAMES};
@@ -32,12 +32,13 @@ pub(super) enum Scope {
 }
 
 /// Fails if the members differ. No request may be in flight.
-pub(super) async fn compare(pair: &mut Pair, scope: Scope, release: Release) -> Result<()> {
+pub(super) async fn compare(pair: &mut Pair, scope: Scope, release: Release, facts: &Facts) -> Result<()> {
     let mut deadline = None;
     loop {
         pair.settle(ETCD).await?;
         let [etcd, cairn] = &pair.clients;
-        let (etcd, cairn) = tokio::join!(read(etcd, scope, release), read(cairn, scope, release));
+        let (etcd, cairn) =
+            tokio::join!(read(etcd, scope, release, facts), read(cairn, scope, release, facts));
         let mut states = [etcd.map_err(|it| it.with("at etcd"))?, cairn.map_err(|it| it.with("at Cairn"))?];
         if scope >= Scope::Leases {
             // A follower forwards a question about a lease, so each member is asked while it leads.
@@ -62,7 +63,7 @@ pub(super) async fn compare(pair: &mut Pair, scope: Scope, release: Release) -> 
         if deadline.pause_async("equal states").await.is_err() {
             // The users and keys often show the cause.
             for (state, client) in states.iter_mut().zip(&pair.clients) {
-                state.extend(read(client, Scope::Everything, release).await.unwrap_or_default());
+                state.extend(read(client, Scope::Everything, release, facts).await.unwrap_or_default());
             }
             return Err(difference(&states));
         }
@@ -79,11 +80,13 @@ fn difference(states: &[Lines; 2]) -> Error {
     error
 }
 
-async fn read(client: &Client, scope: Scope, release: Release) -> Result<Lines> {
+async fn read(client: &Client, scope: Scope, release: Release, facts: &Facts) -> Result<Lines> {
     let hash = client.must("HashKV", vec![]).await?;
     let revision = hash.messages("header").first().map_or(0, |header| header.int("revision"));
-    let (compacted, hash) = (hash.int("compact_revision"), hash.int("hash"));
-    let mut lines = Lines::from([format!("revision {revision}, compacted {compacted}, hash {hash}")]);
+    // etcd's hash can be wrong at such a revision. The next comparison covers the same rows.
+    let has_hash = !facts.recreations.contains(&revision);
+    let (compacted, hash) = (hash.int("compact_revision"), has_hash.then(|| hash.int("hash")));
+    let mut lines = Lines::from([format!("revision {revision}, compacted {compacted}, hash {hash:?}")]);
     let alarms = client.must("Alarm", vec![]).await?;
     add(&mut lines, "alarm", &alarms.messages("alarms"));
     add(&mut lines, "member", &client.must("MemberList", vec![]).await?.messages("members"));

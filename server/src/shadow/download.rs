@@ -13,16 +13,17 @@ use cairn_datadir::snapshot::SnapshotFile;
 use cairn_rafthttp::client::SnapshotStream;
 use tokio::time::{Instant, sleep_until};
 
-/// One step of this size in this time makes 125 MiB/s. A faster transfer takes the CPU from etcd's clients. During a slower
-/// one, etcd's file grows for longer, and etcd warns below 100 MiB/s.
+/// One step of this size in this time makes 62 MiB/s. A faster transfer takes the CPU from etcd's clients. During a slower
+/// one, etcd's file grows for longer.
 const STEP_BYTES: usize = 256 << 10;
-const STEP_TIME: Duration = Duration::from_millis(2);
+const STEP_TIME: Duration = Duration::from_millis(4);
+/// A larger snapshot is read twice as fast, because etcd warns about a transfer below 100 MiB/s after 30 seconds.
+const SLOW_BYTES_MAX: u64 = 3 << 29;
 /// How much lost time the following steps may make up for.
 const CATCH_UP_MAX: Duration = Duration::from_millis(10);
-/// A file up to this size is not synced, because it is usually deleted before the kernel writes it. A larger file is synced
-/// after every few steps, so that the kernel's writes never delay a log for long.
-const UNSYNCED_BYTES_MAX: u64 = 1 << 30;
-const SYNC_STEPS: u64 = 16;
+/// The kernel would write the file in one burst, which delays every log on the same disk. So each step is handed to the disk at
+/// once, and after this many steps the transfer waits for the disk.
+const SYNC_STEPS: u64 = 64;
 /// How much of the file is freed at once. The kernel does not yield the CPU while it drops the cached pages.
 const SHRINK_BYTES: u64 = 1 << 20;
 
@@ -33,18 +34,20 @@ impl Download {
     pub(super) async fn receive(dir: &DataDir, mut stream: SnapshotStream) -> Result<Self, String> {
         let failed = |error: io::Error| format!("cannot store the snapshot: {error}");
         let (mut download, mut buffer) = (Self(scratch_file(dir, "to-compare")?), Vec::new());
-        let mut due = Instant::now();
+        let (mut due, step_time) =
+            (Instant::now(), if stream.bytes > SLOW_BYTES_MAX { STEP_TIME / 2 } else { STEP_TIME });
+        let mut offset = 0;
         for step in 1.. {
             while buffer.len() < STEP_BYTES
                 && let Some(part) = stream.part().await?
             {
                 buffer.extend_from_slice(&part);
             }
-            let is_last = buffer.len() < STEP_BYTES;
-            let syncs = stream.bytes > UNSYNCED_BYTES_MAX && step % SYNC_STEPS == 0;
+            let (is_last, end) = (buffer.len() < STEP_BYTES, offset + buffer.len() as u64);
             let written = tokio::task::spawn_blocking(move || {
                 download.0.write_all(&buffer)?;
-                if syncs {
+                start_writing(&download.0, offset);
+                if step % SYNC_STEPS == 0 {
                     download.0.sync_data()?;
                 }
                 buffer.clear();
@@ -54,7 +57,8 @@ impl Download {
             if is_last {
                 break;
             }
-            due = (due + CATCH_UP_MAX).max(Instant::now()) + STEP_TIME - CATCH_UP_MAX;
+            offset = end;
+            due = (due + CATCH_UP_MAX).max(Instant::now()) + step_time - CATCH_UP_MAX;
             sleep_until(due).await;
         }
         Ok(download)
@@ -65,6 +69,16 @@ impl Download {
         Ok(SnapshotFile::from_file(file, "its snapshot".into())?)
     }
 }
+
+/// Starts to write the pages from `offset` on. Linux keeps them cached, because they are still dirty.
+#[cfg(target_os = "linux")]
+fn start_writing(file: &File, offset: u64) {
+    // After a failure, the next sync writes the pages.
+    let _ = rustix::fs::fadvise(file, offset, None, rustix::fs::Advice::DontNeed);
+}
+
+#[cfg(not(target_os = "linux"))]
+fn start_writing(_: &File, _: u64) {}
 
 impl Drop for Download {
     fn drop(&mut self) {

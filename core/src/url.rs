@@ -113,7 +113,20 @@ impl Url {
 
     /// Returns whether only processes of the same host can connect to this URL.
     pub fn is_local(&self) -> bool {
-        self.is_unix() || self.host == "localhost" || self.ip().is_some_and(|ip| ip.is_loopback())
+        self.is_unix()
+            || self.host == "localhost"
+            || self.ip().is_some_and(|ip| ip.to_canonical().is_loopback())
+    }
+
+    /// Returns the URL with one spelling of its host and port. It is only for comparisons outside the replicated state,
+    /// because member IDs and the effect of log entries depend on the given spelling.
+    #[must_use]
+    pub fn normalized(&self) -> Self {
+        if self.is_unix() {
+            return self.clone();
+        }
+        let port = self.port_number().map_or_else(|| self.port.clone(), |port| port.to_string());
+        Self { host: normalize_host(&self.host), port, ..self.clone() }
     }
 
     /// Returns the port number, if it is valid.
@@ -170,6 +183,21 @@ pub fn parse_urls<S: AsRef<str>>(urls: &[S]) -> Result<Vec<String>, UrlError> {
     let mut out = urls.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
     out.sort_unstable();
     Ok(out)
+}
+
+/// Returns whether `urls` has `url` in any spelling. See [`Url::normalized`].
+pub fn has_url(urls: &[String], url: &str) -> bool {
+    let normalized =
+        |text: &str| Url::parse(text).map_or_else(|_| text.to_owned(), |url| url.normalized().to_string());
+    urls.iter().any(|other| normalized(other) == normalized(url))
+}
+
+/// Returns the shortest form of an address, or a name in lower case. An IPv6 zone stays as it is.
+pub fn normalize_host(host: &str) -> String {
+    let (address, zone) = host.split_at(host.find('%').unwrap_or(host.len()));
+    address
+        .parse::<IpAddr>()
+        .map_or_else(|_| host.to_ascii_lowercase(), |ip| format!("{}{zone}", ip.to_canonical()))
 }
 
 /// Splits off the scheme and lower-cases it. The scheme is empty if the URL has none.

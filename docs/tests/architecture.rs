@@ -489,3 +489,29 @@ fn the_scanner_ignores_comments_and_strings() {
                     [target.'cfg(y)'.dependencies]\nc = \"1\"\n[dev-dependencies.d]\nx = 1\n[lints]\ne = 1\n";
     assert_eq!(dependencies(manifest), ["a", "b", "c", "d"]);
 }
+
+#[test]
+fn only_the_dialer_opens_connections() {
+    let mut product: BTreeMap<_, _> = ["net", "server"].into_iter().flat_map(sources).collect();
+    product.retain(|file, _| !file.starts_with("net/client/src/dial") && !file.contains("tests"));
+    for text in product.values_mut() {
+        text.truncate(text.find("#[cfg(test)]\nmod tests {").unwrap_or(text.len()));
+    }
+    let connects = [
+        "TcpStream::connect",
+        "TcpStream::connect_timeout",
+        "TcpSocket",
+        "UnixStream::connect",
+        "HttpConnector",
+        "Endpoint::from_shared",
+        "Endpoint::from_static",
+        "Endpoint::try_from",
+        "Channel::builder",
+        "Channel::from_shared",
+        "Channel::from_static",
+        "connect_lazy",
+        "connect_with_connector",
+        "connect_with_connector_lazy",
+    ];
+    assert_none("outgoing connections use cairn_client::dial::Dialer", &places(&product, &connects));
+}

@@ -26,8 +26,7 @@ use crate::driver::Peers;
 use crate::driver::peer_calls::{Hash, other_members, own_hash, peer_hash};
 use crate::log::hex;
 
-/// How long the initial check retries an unreachable peer.
-const REACH_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause before the initial check retries an unreachable peer.
 const REACH_RETRY: Duration = Duration::from_millis(50);
 
 /// The handles that the corruption checks use.
@@ -52,7 +51,7 @@ impl Checks {
 
     /// Compares this member's initial state with its peers'. Unreachable peers do not prevent the start,
     /// because the whole cluster may be starting.
-    pub(crate) async fn initial(&self, view: &StoreView) -> Result<(), String> {
+    pub(crate) async fn initial(&self, view: &StoreView, dial_timeout: Duration) -> Result<(), String> {
         let local = hex(self.status.borrow().member_id);
         tracing::info!("local-member-id" = local, "starting initial corruption check");
         let failed = |what: String| format!("{local} failed to fetch hash ({what})");
@@ -60,7 +59,11 @@ impl Checks {
             .hash_kv(0)
             .map_err(|fatal| failed(fatal.message))?
             .map_err(|error| failed(error.to_string()))?;
-        let deadline = Instant::now() + REACH_TIMEOUT;
+        let urls: Vec<String> =
+            self.status.borrow().members.iter().flat_map(|member| member.peer_urls.clone()).collect();
+        let dialer = cairn_client::dial::Dialer::default();
+        join_all(urls.iter().map(|url| dialer.look_up(url))).await;
+        let deadline = Instant::now() + dial_timeout;
         let mut hashes = self.peer_hashes(own.hash_revision).await;
         while hashes.iter().any(|(_, result)| result.is_err()) && Instant::now() < deadline {
             tokio::time::sleep(REACH_RETRY).await;

@@ -55,7 +55,8 @@ impl Security {
                 true => Dialer::default(),
                 false => Dialer::from(Connector::open(&peer).map_err(|error| error.to_string())?),
             }
-            .with_source(config.peer_source()),
+            .with_source(config.peer_source())
+            .with_peer_timeout(config.peer_dial_timeout()),
         };
         for (message, options, acceptor) in [
             ("starting with peer TLS", &peer, &security.peer),

@@ -5,6 +5,7 @@
 
 use crate::api::Member;
 use crate::types::MemberId;
+use crate::url::has_url;
 
 /// The next step of a replacement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +26,7 @@ pub enum Step {
 /// member is removed first.
 pub fn next_step(members: &[Member], old: MemberId, peer_urls: &[String], refused: bool) -> Step {
     let is_new =
-        |member: &&Member| member.id != old && member.peer_urls.iter().any(|url| peer_urls.contains(url));
+        |member: &&Member| member.id != old && member.peer_urls.iter().any(|url| has_url(peer_urls, url));
     let has_old = members.iter().any(|member| member.id == old);
     match members.iter().find(is_new) {
         None if refused && has_old => Step::Remove,

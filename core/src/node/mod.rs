@@ -73,6 +73,7 @@ pub use reads::ReadTask;
 pub use recovery::{
     Recovered, apply_offline, check_continuity, diagnose, force_new_cluster, open_log, unapplied_log,
 };
+pub use replica::BOOTSTRAP_TERM;
 pub use status::{Progress, Role, Status, Summary, WORK_KINDS, Wakeup, WakeupReason};
 pub use transition::{EtcdEncoder, unsupported_in_transition};
 

@@ -15,7 +15,7 @@ use crate::types::{Index, MemberId, Term};
 use crate::wal::LogStart;
 
 /// The term of a new cluster's initial state. The first election is for the next term.
-pub(crate) const BOOTSTRAP_TERM: Term = Term(1);
+pub const BOOTSTRAP_TERM: Term = Term(1);
 /// The approximate memory overhead of a row, in addition to its key and value.
 const ROW_BYTES: usize = 200;
 

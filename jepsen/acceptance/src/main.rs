@@ -10,6 +10,7 @@ mod clients;
 mod debian;
 mod image;
 mod kubernetes;
+mod leases;
 mod patroni;
 mod release;
 mod support;
@@ -67,6 +68,12 @@ const SCENARIOS: &[Scenario] = &[
         about: "the requests of an old flannel on port 4001",
         short: true,
         run: clients::flannel,
+    },
+    Scenario {
+        name: "leases",
+        about: "etcd's Go client keeps 200,000 leases alive at a follower, through a change of leader",
+        short: false,
+        run: leases::run,
     },
     Scenario {
         name: "patroni-v2",

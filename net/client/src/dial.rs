@@ -2,29 +2,44 @@
 //!
 //! The URL's scheme selects TCP or a Unix socket, and plain text or TLS; an unknown scheme is an error. A
 //! dialer without TLS options trusts the system's CAs.
+//!
+//! Invariant: a timeout for connecting starts when the host's addresses are known.
 
+pub(crate) mod names;
 mod target;
+mod tcp;
+#[cfg(test)]
+mod tests;
 
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::time::error::Elapsed;
+use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 
+pub use self::names::addresses;
 use self::target::Address;
 pub use self::target::{Target, with_scheme};
+pub(crate) use self::tcp::STAGGER;
 use crate::tls::{Connector, Protocol};
 
 /// HTTP/2's largest window, so that an unread stream does not block the others on its connection. The HTTP/2 library also
 /// derives from this window how many small frames may be unread before it closes the connection.
 const CONNECTION_WINDOW_BYTES: u32 = u32::MAX >> 1;
+/// grpc-go's limit. An error message travels in a header, and may quote the request.
+const HEADER_BYTES_MAX: u32 = 16 << 20;
+/// The time that etcd allows for a TLS handshake with a peer.
+const PEER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Opens connections. Clones share the TLS configuration.
 #[derive(Clone, Debug, Default)]
@@ -32,6 +47,8 @@ pub struct Dialer {
     tls: Option<Connector>,
     /// The source address of TCP connections; `None` leaves the choice to the kernel.
     source: Option<IpAddr>,
+    /// The timeout of TCP's handshake with a peer.
+    peer_timeout: Option<Duration>,
     network: Option<Arc<dyn Network>>,
 }
 
@@ -68,6 +85,12 @@ impl Dialer {
         Self { source, ..self }
     }
 
+    /// Limits every connection as etcd does between peers: TCP gets `limit`, and TLS ten more seconds.
+    #[must_use]
+    pub fn with_peer_timeout(self, limit: Duration) -> Self {
+        Self { peer_timeout: Some(limit), ..self }
+    }
+
     /// Opens connections through `network` instead of TCP.
     #[must_use]
     pub fn with_network(self, network: Arc<dyn Network>) -> Self {
@@ -79,36 +102,63 @@ impl Dialer {
         self.tls.as_ref()
     }
 
-    /// Opens a connection, including the TLS handshake if the target uses TLS.
-    pub(crate) async fn connect(&self, target: &Target, protocol: Protocol) -> io::Result<Stream> {
-        let stream = match &target.address {
-            Address::Port(_) if let Some(network) = &self.network => {
-                Stream::Boxed(network.connect(&target.host).await?)
-            }
-            Address::Port(port) => {
-                let stream = self.connect_tcp(&target.host, *port).await?;
-                stream.set_nodelay(true)?;
-                Stream::Plain(stream)
-            }
-            Address::Socket(path) => Stream::Boxed(Box::new(UnixStream::connect(path).await?)),
-        };
-        self.secure(target, protocol, stream).await
+    /// Waits for the look-up of the host in `url`, so that a connection that follows need not. Returns false if the look-up
+    /// failed; that connection reports the reason.
+    pub async fn look_up(&self, url: &str) -> bool {
+        match Target::parse(url) {
+            Ok(target) if target.is_unix() || self.network.is_some() => true,
+            Ok(target) => addresses(&target.host, 0).await.is_ok(),
+            Err(_) => false,
+        }
     }
 
-    async fn connect_tcp(&self, host: &str, port: u16) -> io::Result<TcpStream> {
-        let Some(source) = self.source else { return TcpStream::connect((host, port)).await };
-        let mut failure = io::Error::other(format!("{host} has no address of the same family as {source}"));
-        for address in
-            lookup_host((host, port)).await?.filter(|address| address.is_ipv4() == source.is_ipv4())
-        {
-            let socket = if source.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-            socket.bind((source, 0).into())?;
-            match socket.connect(address).await {
-                Ok(stream) => return Ok(stream),
-                Err(error) => failure = error,
-            }
-        }
-        Err(failure)
+    /// Runs `call`, which connects to `url`, with a timeout that starts after the look-up.
+    ///
+    /// # Errors
+    /// The call took longer than `limit`.
+    pub async fn timeout<F: Future>(
+        &self,
+        url: &str,
+        limit: Duration,
+        call: F,
+    ) -> Result<F::Output, Elapsed> {
+        self.look_up(url).await;
+        timeout(limit, call).await
+    }
+
+    /// Opens a TCP connection to `host:port`. `limit` starts after the look-up.
+    ///
+    /// # Errors
+    /// The look-up failed, or no address accepted the connection in time.
+    pub async fn tcp(&self, address: &str, limit: Duration) -> io::Result<TcpStream> {
+        let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+        let (host, port) = parts.ok_or_else(|| io::Error::other("invalid socket address"))?;
+        let found = addresses(host.trim_matches(['[', ']']), port).await?;
+        timeout(limit, tcp::connect(host, found, self.source)).await?
+    }
+
+    /// Opens a connection, including the TLS handshake if the target uses TLS.
+    pub(crate) fn connect<'a>(
+        &'a self,
+        target: &'a Target,
+        protocol: Protocol,
+    ) -> BoxFuture<'a, io::Result<Stream>> {
+        Box::pin(async move {
+            let (host, limit) = (&target.host, self.peer_timeout);
+            let stream = match &target.address {
+                Address::Port(_) if let Some(network) = &self.network => {
+                    Stream::Boxed(within(limit, network.connect(host)).await?)
+                }
+                Address::Port(port) => {
+                    let found = addresses(host, *port).await?;
+                    Stream::Plain(within(limit, tcp::connect(host, found, self.source)).await?)
+                }
+                Address::Socket(path) => {
+                    Stream::Boxed(Box::new(within(limit, UnixStream::connect(path)).await?))
+                }
+            };
+            within(limit.and(Some(PEER_HANDSHAKE_TIMEOUT)), self.secure(target, protocol, stream)).await
+        })
     }
 
     /// Performs the TLS handshake on an open connection, if the target uses TLS.
@@ -129,7 +179,9 @@ impl Dialer {
                 &system
             }
         };
-        let secured = tls.connect(&target.host, protocol, stream).await;
+        // A certificate has no IPv6 zone.
+        let name = target.host.split('%').next().unwrap_or_default();
+        let secured = tls.connect(name, protocol, stream).await;
         secured.map(|stream| Stream::Boxed(Box::new(stream))).map_err(|why| io::Error::other(why.to_string()))
     }
 
@@ -142,7 +194,7 @@ impl Dialer {
     }
 
     /// Opens a gRPC channel to `url`, with the options that `configure` sets. The connect timeout includes
-    /// the TLS handshake.
+    /// the TLS handshake, but not the look-up.
     ///
     /// # Errors
     /// The connection failed.
@@ -166,20 +218,37 @@ impl Dialer {
         let scheme = if target.is_tls() { "https" } else { "http" };
         let endpoint = Endpoint::from_shared(format!("{scheme}://{}", target.authority()));
         let endpoint = endpoint.map_err(|error| format!("bad URL: {error}"))?;
-        let endpoint = configure(endpoint.initial_connection_window_size(CONNECTION_WINDOW_BYTES));
+        let endpoint = endpoint
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .http2_max_header_list_size(HEADER_BYTES_MAX)
+            // The library counts responses that cross a cancellation as errors, over the connection's whole life.
+            .http2_max_local_error_reset_streams(None);
+        let mut endpoint = configure(endpoint);
+        let limit = endpoint.get_connect_timeout();
+        if let Some(limit) = limit {
+            // tonic's own timer includes the look-up.
+            endpoint = endpoint.connect_timeout(limit.saturating_add(names::TIMEOUT));
+        }
+        let url = url.to_owned();
         let (dialer, mut may_connect) = (self.clone(), true);
         let connector = tower::service_fn(move |_: Uri| {
-            let (dialer, target) = (dialer.clone(), target.clone());
+            let (dialer, target, url) = (dialer.clone(), target.clone(), url.clone());
             let may_connect = std::mem::replace(&mut may_connect, reconnects);
             async move {
                 if !may_connect {
                     return Err(io::Error::from(io::ErrorKind::NotConnected));
                 }
-                dialer.connect(&target, Protocol::Http2).await.map(TokioIo::new)
+                dialer.look_up(&url).await;
+                within(limit, dialer.connect(&target, Protocol::Http2)).await.map(TokioIo::new)
             }
         });
         endpoint.connect_with_connector(connector).await.map_err(|error| innermost(&error))
     }
+}
+
+async fn within<T>(limit: Option<Duration>, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let Some(limit) = limit else { return step.await };
+    timeout(limit, step).await.map_err(|elapsed| io::Error::new(io::ErrorKind::TimedOut, elapsed))?
 }
 
 /// Returns the root cause of an error. tonic's outer error is only "transport error".
@@ -244,20 +313,5 @@ impl AsyncWrite for Stream {
             Self::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
             Self::Boxed(stream) => Pin::new(stream).poll_shutdown(cx),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_connection_comes_from_the_source_address() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let target = Target::parse(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
-        let source = IpAddr::from([127, 0, 0, 9]);
-        let _stream =
-            Dialer::default().with_source(Some(source)).connect(&target, Protocol::Http2).await.unwrap();
-        assert_eq!(listener.accept().await.unwrap().1.ip(), source);
     }
 }

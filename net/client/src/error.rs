@@ -35,6 +35,8 @@ pub fn is_refusal(status: &Status) -> bool {
 pub fn is_endpoint_failure(status: &Status) -> bool {
     match status.code() {
         Code::Unavailable | Code::Internal | Code::Cancelled => true,
+        // HTTP/2 has closed the connection with ENHANCE_YOUR_CALM. A new connection starts with new counts.
+        Code::ResourceExhausted => is_transport_failure(status),
         // The lock and election services send every error with this code. A repeated call gets a new token.
         Code::Unknown => match of(status) {
             Error::Other(_) | Error::InvalidAuthToken | Error::AuthOldRevision => true,

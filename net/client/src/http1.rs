@@ -19,7 +19,6 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use tokio::time::timeout;
 
 use crate::dial::{Dialer, Target};
 use crate::tls::Protocol;
@@ -90,6 +89,11 @@ impl Request {
         }
     }
 
+    /// Returns the URL to which the request connects: the proxy's, or else its own.
+    pub fn first_hop(&self) -> &str {
+        self.proxy.as_ref().unwrap_or(&self.url)
+    }
+
     /// Replaces all headers. The `Host` header always comes from the URL.
     #[must_use]
     pub fn headers(mut self, headers: HeaderMap) -> Self {
@@ -106,7 +110,7 @@ impl Request {
         self
     }
 
-    /// Sets the timeout for connecting; zero means no timeout.
+    /// Sets the timeout for connecting, which starts after the look-up; zero means no timeout.
     #[must_use]
     pub fn connect_timeout(mut self, limit: Duration) -> Self {
         self.connect_timeout = (!limit.is_zero()).then_some(limit);
@@ -267,7 +271,10 @@ pub fn send_once<'a>(dialer: &'a Dialer, request: &'a Request) -> BoxFuture<'a, 
             }
         };
         let connected = match request.connect_timeout {
-            Some(limit) => timeout(limit, connected).await.map_err(|_| dial_failure(&host, "i/o timeout"))?,
+            Some(limit) => dialer
+                .timeout(request.first_hop(), limit, connected)
+                .await
+                .map_err(|_| dial_failure(&host, "i/o timeout"))?,
             None => connected.await,
         };
         let stream = connected.map_err(|error| match error.kind() {

@@ -105,7 +105,7 @@ fn ask_all<'a>(
 ) -> FuturesUnordered<BoxFuture<'a, Result<MemberList, String>>> {
     let ask = |url: &'a String| -> BoxFuture<'a, _> {
         Box::pin(async move {
-            let result = tokio::time::timeout(timeout, members_at(dialer, url)).await;
+            let result = dialer.timeout(url, timeout, members_at(dialer, url)).await;
             result.unwrap_or_else(|_| Err("timed out waiting for a response".to_owned())).map_err(|reason| {
                 tracing::warn!(url, reason, "cannot get the cluster's members from a peer");
                 format!("{url}: {reason}")
@@ -134,7 +134,7 @@ pub fn probe_peers<'a>(
     timeout: Duration,
 ) -> BoxFuture<'a, Vec<(&'a String, PeerKind)>> {
     let probe = move |url: &'a String| async move {
-        let kind = match tokio::time::timeout(timeout, get(dialer, url, "/raft/probing")).await {
+        let kind = match dialer.timeout(url, timeout, get(dialer, url, "/raft/probing")).await {
             Ok(Ok(response)) if response.status() / 100 == 2 => PeerKind::Etcd,
             Ok(Ok(_)) => PeerKind::Other,
             Ok(Err(reason)) => PeerKind::Silent(reason),

@@ -37,11 +37,11 @@ impl Link {
         Self { urls, dialer, headers, failures: AtomicUsize::new(0), idle: Mutex::default(), permits }
     }
 
-    /// Opens a connection. After a failure, the next URL has its turn.
+    /// Opens a connection within the dialer's timeouts. After a failure, the next URL has its turn.
     pub(crate) async fn connect(&self) -> Result<Connection<Body>, String> {
         let turn = self.failures.load(Ordering::Relaxed);
         let url = turn.checked_rem(self.urls.len()).map(|at| &self.urls[at]).ok_or("the peer has no URL")?;
-        let opened = limited(async { Ok(Connection::open(&self.dialer, url).await?) }).await;
+        let opened = Connection::open(&self.dialer, url).await;
         opened.map_err(|why| {
             self.failures.store(turn.wrapping_add(1), Ordering::Relaxed);
             format!("{url}: {why}")

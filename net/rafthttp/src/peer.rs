@@ -110,5 +110,5 @@ async fn query<T: DeserializeOwned>(dialer: &Dialer, request: Request, limit: Du
             status => Err(format!("status {status}: {:.200}", String::from_utf8_lossy(&body).trim())),
         }
     };
-    tokio::time::timeout(limit, query).await.map_err(|_| "timed out waiting for a response")?
+    dialer.timeout(request.first_hop(), limit, query).await.map_err(|_| "timed out waiting for a response")?
 }

@@ -13,13 +13,13 @@ const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 pub(super) async fn dial(config: &PeerConfig, url: &str) -> Result<Channel, Status> {
     let configure = |endpoint: Endpoint| {
         endpoint
-            .connect_timeout(config.dial_timeout)
             .http2_keep_alive_interval(config.keepalive_interval)
             .keep_alive_timeout(config.keepalive_timeout)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
     };
-    let connected = config.dialer.channel(url, configure).await;
+    let connected =
+        config.dialer.clone().with_peer_timeout(config.dial_timeout).channel(url, configure).await;
     connected.map_err(|error| Status::unavailable(format!("cannot dial {url}: {error}")))
 }
 

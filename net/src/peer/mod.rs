@@ -129,7 +129,7 @@ pub struct PeerConfig {
     pub queue_messages_max: usize,
     /// The maximum number of queued bytes per peer and lane. An empty lane accepts a message of any size.
     pub queue_bytes_max: usize,
-    /// The timeout of a connection attempt.
+    /// The timeout of TCP's handshake. The look-up and TLS have their own.
     pub dial_timeout: Duration,
     /// The initial delay between connection attempts. It doubles after each failure.
     pub backoff_min: Duration,

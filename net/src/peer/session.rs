@@ -82,7 +82,7 @@ impl LaneStream {
             let headers = route.clone().into_headers();
             let upgrade =
                 cairn_client::http1::upgrade(&config.dialer, url, wire::PATH, wire::PROTOCOL, headers);
-            let (response, stream) = timeout(2 * config.dial_timeout, upgrade).await??;
+            let (response, stream) = config.dialer.timeout(url, 2 * config.dial_timeout, upgrade).await??;
             let sender = wire::Sender::new(stream, lane.clone());
             io::Result::Ok((Self::Framed(sender), MetadataMap::from_headers(response)))
         };

@@ -343,6 +343,7 @@ impl Link {
                 continue;
             }
             let url = &targets[rotation % targets.len()];
+            let started = Instant::now();
             let opened = tokio::select! {
                 opened = self.open(url) => opened,
                 // The peer was removed or its URLs changed, so this attempt may be obsolete.
@@ -351,6 +352,8 @@ impl Link {
                     Err(_) => return,
                 },
             };
+            // A failed attempt counts towards the delay, so that a silent host is dialled without a gap.
+            let waited = if opened.is_ok() { Duration::ZERO } else { started.elapsed() };
             let mut gone = false;
             let status = match opened {
                 Ok(mut session) => {
@@ -400,7 +403,7 @@ impl Link {
             }
             if !delay.is_zero() {
                 tokio::select! {
-                    () = tokio::time::sleep(delay) => {}
+                    () = tokio::time::sleep(delay.saturating_sub(waited)) => {}
                     () = redial_signal.notified() => {}
                     changed = urls.changed() => if changed.is_err() { return },
                 }

@@ -13,6 +13,7 @@ use cairn_client::proto::etcdserverpb::{
 use cairn_core::api::{Request, ResponseBody};
 use cairn_core::error::Error;
 use futures::{FutureExt, Stream, StreamExt};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::{Response, Status, Streaming};
 
 use super::{Member, Outgoing, expect_body, guard};
@@ -20,8 +21,14 @@ use crate::convert;
 use crate::reply::Reply;
 use crate::wake_flag::WakeFlag;
 
-/// The maximum number of renewals in flight on one stream. Responses keep the order of the requests.
-const RENEWALS_CONCURRENT: usize = 32;
+/// The number of renewals that every stream may have in flight. Responses keep the order of the requests.
+const RENEWALS_GUARANTEED: usize = 32;
+/// The number of further renewals that all streams share. Each renewal waits for two round trips at a follower, so this
+/// sustains 20,000 a second up to 50 ms between members. It is half of what a peer's queue holds.
+const RENEWALS_SHARED: usize = 2048;
+
+/// The free part of [`RENEWALS_SHARED`], for all ports of the member. Without a permit, a stream reads no further request.
+static SHARED_PERMITS: Semaphore = Semaphore::const_new(RENEWALS_SHARED);
 
 /// Implements `etcdserverpb.Lease`.
 #[derive(Debug)]
@@ -100,13 +107,19 @@ fn renewals(
     // A renewal is submitted when it is queued, so only the oldest renewal needs to be polled.
     let mut waiting = VecDeque::new();
     futures::stream::poll_fn(move |cx| {
-        while waiting.len() < RENEWALS_CONCURRENT
+        while waiting.len() < RENEWALS_SHARED
+            && let Ok(permit) =
+                (waiting.len() >= RENEWALS_GUARANTEED).then(|| SHARED_PERMITS.try_acquire()).transpose()
             && let Poll::Ready(Some(request)) = arrived.poll(cx, |cx| requests.poll_next_unpin(cx))
         {
             waiting.push_back(match request {
                 Ok(LeaseKeepAliveRequest { id }) => {
                     let reply = member.handle.request(Request::LeaseKeepAlive { id }, None);
-                    renewal_response(member.clone(), id, reply).boxed()
+                    let response = renewal_response(member.clone(), id, reply).boxed();
+                    match permit {
+                        Some(permit) => release_after(response, permit).boxed(),
+                        None => response,
+                    }
                 }
                 Err(status) => std::future::ready(Err(guard::too_large(&status).unwrap_or(status))).boxed(),
             });
@@ -118,6 +131,15 @@ fn renewals(
         waiting.pop_front();
         Poll::Ready(Some(response))
     })
+}
+
+/// Completes a renewal in a task of its own, so that a client that reads no responses holds no permits.
+fn release_after(
+    response: impl Future<Output = Result<LeaseKeepAliveResponse, Status>> + Send + 'static,
+    permit: SemaphorePermit<'static>,
+) -> impl Future<Output = Result<LeaseKeepAliveResponse, Status>> {
+    tokio::spawn(response.inspect(|_| drop(permit)))
+        .map(|ended| ended.unwrap_or_else(|_| Err(convert::status(Error::Stopped))))
 }
 
 /// Awaits a reply that only the leader can give. After a leader change, the request is submitted once more

@@ -8,6 +8,7 @@ use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use cairn_client::dial::{Dialer, Target};
 use cairn_client::proto::otlp::any_value::Value;
 use cairn_client::proto::otlp::trace_service_client::TraceServiceClient;
 use cairn_client::proto::otlp::{
@@ -36,7 +37,8 @@ pub struct Exporter {
     traces: mpsc::Receiver<Vec<Span>>,
     /// The tracer whose counter of dropped traces is updated.
     tracer: Weak<Shared>,
-    collector: Endpoint,
+    /// The channel reconnects by itself once it has been opened.
+    collector: Option<Channel>,
     warned: Option<Instant>,
 }
 
@@ -46,9 +48,8 @@ impl Exporter {
         traces: mpsc::Receiver<Vec<Span>>,
         tracer: Weak<Shared>,
     ) -> Result<Self, String> {
-        let endpoint = Endpoint::from_shared(format!("http://{}", options.address))
+        Target::parse(&format!("http://{}", options.address))
             .map_err(|_| format!("{:?} is not a valid collector address", options.address))?;
-        let endpoint = endpoint.connect_timeout(TIMEOUT).timeout(TIMEOUT);
         let named = [("service.instance.id", &options.instance_id), ("service.name", &options.service_name)];
         let attributes = named.into_iter().filter(|(_, value)| !value.is_empty()).map(|(key, value)| {
             let value = Some(Value::StringValue(value.clone()));
@@ -59,7 +60,7 @@ impl Exporter {
             resource: Resource { attributes: attributes.collect() },
             traces,
             tracer,
-            collector: endpoint,
+            collector: None,
             warned: None,
         })
     }
@@ -67,10 +68,9 @@ impl Exporter {
     /// Exports traces until `stopped` completes, and then exports the remaining traces.
     pub fn run(mut self, mut stopped: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let mut collector = TraceServiceClient::new(self.collector.connect_lazy());
             let (mut batch, mut open) = (Vec::new(), true);
             while self.receive(&mut batch, &mut open, stopped.as_mut()).await {
-                self.send(&mut collector, std::mem::take(&mut batch)).await;
+                self.send(std::mem::take(&mut batch)).await;
             }
         })
     }
@@ -109,13 +109,24 @@ impl Exporter {
         !batch.is_empty()
     }
 
-    async fn send(&mut self, collector: &mut TraceServiceClient<Channel>, traces: Vec<Vec<Span>>) {
+    async fn connect(&mut self) -> Result<Channel, tonic::Status> {
+        if let Some(channel) = &self.collector {
+            return Ok(channel.clone());
+        }
+        let configure = |endpoint: Endpoint| endpoint.connect_timeout(TIMEOUT).timeout(TIMEOUT);
+        let opened = Dialer::default().channel(&format!("http://{}", self.address), configure).await;
+        Ok(self.collector.insert(opened.map_err(tonic::Status::unavailable)?).clone())
+    }
+
+    async fn send(&mut self, traces: Vec<Vec<Span>>) {
         let count = traces.len() as u64;
         let scope = InstrumentationScope { name: "cairn".into(), version: env!("CARGO_PKG_VERSION").into() };
         let scope_spans =
             vec![ScopeSpans { scope: Some(scope), spans: traces.into_iter().flatten().collect() }];
         let resource_spans = vec![ResourceSpans { resource: Some(self.resource.clone()), scope_spans }];
-        let error = match collector.export(ExportTraceServiceRequest { resource_spans }).await {
+        let request = ExportTraceServiceRequest { resource_spans };
+        let exported = async { TraceServiceClient::new(self.connect().await?).export(request).await };
+        let error = match exported.await {
             Ok(response) => match response.into_inner().partial_success {
                 Some(partial) if partial.rejected_spans > 0 => partial.error_message,
                 _ => return,

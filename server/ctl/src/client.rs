@@ -10,6 +10,7 @@ use cairn_client::dial::{Dialer, with_scheme};
 use cairn_client::pool::{DialEvent, FailFastOptions, MessageLimits, WaitOptions};
 use cairn_client::{Pool, advertised};
 use cairn_core::types::ClusterId;
+use cairn_core::url::has_url;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Response, Status};
@@ -103,6 +104,13 @@ impl Client {
         self.connect_to(self.endpoints().await?, Some(deadline)).await
     }
 
+    /// Waits for the look-ups of `endpoints`, so that a short deadline does not take a slow name server for a dead member.
+    pub(crate) async fn look_up(&self, endpoints: &[String]) {
+        for url in urls(endpoints, self.global.is_secure()) {
+            Dialer::default().look_up(&url).await;
+        }
+    }
+
     /// Connects to a single endpoint.
     pub(crate) async fn connect_one(&self, endpoint: &str) -> Outcome<Pool> {
         self.connect_to(&[endpoint.to_owned()], Some(self.deadline())).await
@@ -114,8 +122,9 @@ impl Client {
         let Prepared { dialer, credentials, endpoints } = self.prepared().await?;
         let given = urls(endpoints, self.global.is_secure());
         let mut usable = advertised.to_vec();
-        usable
-            .retain(|url| credentials.is_none() || given.contains(url) || advertised::is_usable(url, &given));
+        usable.retain(|url| {
+            credentials.is_none() || has_url(&given, url) || advertised::is_usable(url, &given)
+        });
         if usable.is_empty() {
             return Err(CtlError::args(format!(
                 "a member advertises {advertised:?}, which lacks TLS or leads to this host; correct that, or add the URL to \

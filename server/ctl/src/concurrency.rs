@@ -90,7 +90,13 @@ impl Session {
     /// Prints a key and its value.
     async fn show(&self, client: &Client, key: Bytes) -> Outcome {
         let request = pb::RangeRequest { key, ..Default::default() };
-        kv::show_get(client, &client.call(KvClient::new(self.pool.clone()).range(request)).await?, false)
+        kv::show_get(
+            client,
+            &client
+                .call(KvClient::new(self.pool.clone()).max_decoding_message_size(usize::MAX).range(request))
+                .await?,
+            false,
+        )
     }
 
     /// Revokes the lease, which releases the lock or the leadership.
@@ -197,7 +203,11 @@ async fn observe(client: &Client, name: Bytes) -> Outcome {
         let mut shown = 0;
         loop {
             let request = LeaderRequest { name: name.clone() };
-            let mut leaders = match ElectionClient::new(pool.clone()).observe(request).await {
+            let mut leaders = match ElectionClient::new(pool.clone())
+                .max_decoding_message_size(usize::MAX)
+                .observe(request)
+                .await
+            {
                 Ok(leaders) => Some(leaders.into_inner()),
                 Err(status) if is_endpoint_failure(&status) => None,
                 Err(status) => return Err(status.into()),

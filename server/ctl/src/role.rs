@@ -87,7 +87,7 @@ pub(crate) async fn run(client: &Client, command: RoleCommand) -> Outcome {
     match command {
         RoleCommand::Add(words) => {
             let name = words.only("role add command requires role name as its argument")?;
-            let mut auth = AuthClient::new(client.connect().await?);
+            let mut auth = AuthClient::new(client.connect().await?).max_decoding_message_size(usize::MAX);
             let reply = client.call(auth.role_add(pb::AuthRoleAddRequest { name: name.clone() })).await?;
             output::print_done(
                 client.format,
@@ -99,7 +99,7 @@ pub(crate) async fn run(client: &Client, command: RoleCommand) -> Outcome {
         }
         RoleCommand::Delete(words) => {
             let role = words.only("role delete command requires role name as its argument")?;
-            let mut auth = AuthClient::new(client.connect().await?);
+            let mut auth = AuthClient::new(client.connect().await?).max_decoding_message_size(usize::MAX);
             let reply =
                 client.call(auth.role_delete(pb::AuthRoleDeleteRequest { role: role.clone() })).await?;
             output::print_done(
@@ -131,7 +131,7 @@ async fn grant(client: &Client, args: KeyArgs) -> Outcome {
     let (key, range_end) = args.range(2)?;
     let name = args.words.text(0);
     let perm = Permission { perm_type: kind.into(), key: key.into(), range_end: range_end.into() };
-    let mut auth = AuthClient::new(client.connect().await?);
+    let mut auth = AuthClient::new(client.connect().await?).max_decoding_message_size(usize::MAX);
     let request = pb::AuthRoleGrantPermissionRequest { name: name.clone(), perm: Some(perm) };
     let reply = client.call(auth.role_grant_permission(request)).await?;
     output::print_done(
@@ -157,7 +157,7 @@ async fn revoke(client: &Client, args: KeyArgs) -> Outcome {
         [0] => format!("Permission of range [{given}, <open ended> is revoked from role {role}"),
         end => format!("Permission of range [{given}, {}) is revoked from role {role}", text(end)),
     };
-    let mut auth = AuthClient::new(client.connect().await?);
+    let mut auth = AuthClient::new(client.connect().await?).max_decoding_message_size(usize::MAX);
     let request = pb::AuthRoleRevokePermissionRequest { role, key: key.into(), range_end: end.into() };
     let reply = client.call(auth.role_revoke_permission(request)).await?;
     output::print_done(client.format, client.global.hex, &reply.header, &reply, &line)
@@ -165,7 +165,7 @@ async fn revoke(client: &Client, args: KeyArgs) -> Outcome {
 
 async fn get(client: &Client, words: &Words) -> Outcome {
     let role = words.only("role get command requires role name as its argument")?;
-    let mut auth = AuthClient::new(client.connect().await?);
+    let mut auth = AuthClient::new(client.connect().await?).max_decoding_message_size(usize::MAX);
     let reply = client.call(auth.role_get(pb::AuthRoleGetRequest { role: role.clone() })).await?;
     show(client, &role, &reply)
 }
@@ -204,7 +204,7 @@ async fn list(client: &Client, words: &Words) -> Outcome {
     if !words.args.is_empty() {
         return Err(CtlError::args("role list command requires no arguments"));
     }
-    let mut auth = AuthClient::new(client.connect().await?);
+    let mut auth = AuthClient::new(client.connect().await?).max_decoding_message_size(usize::MAX);
     let reply = client.call(auth.role_list(pb::AuthRoleListRequest {})).await?;
     match client.format {
         Format::Simple => {

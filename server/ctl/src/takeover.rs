@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
+use cairn_client::dial::Dialer;
 use cairn_client::peers::{PeerKind, probe_peers};
 use cairn_core::url::Url;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::takeover::undo::{Loss, Undo};
 use clap::{Args, Subcommand};
-use tokio::net::TcpStream;
 
 use crate::args::Words;
 use crate::client::Client;
@@ -136,7 +136,7 @@ async fn check_cluster(client: &Client, loss: &Loss, whole_cluster: bool) -> Out
 /// Returns whether a process listens at a URL. This check needs no certificate.
 async fn accepts_connections(url: &str) -> bool {
     let Ok(url) = Url::parse(url) else { return false };
-    matches!(tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(url.host_port())).await, Ok(Ok(_)))
+    Dialer::default().tcp(&url.host_port(), PROBE_TIMEOUT).await.is_ok()
 }
 
 fn confirm() -> Outcome {

@@ -116,7 +116,7 @@ pub(crate) async fn auth(client: &Client, command: AuthCommand) -> Outcome {
     if !words.args.is_empty() {
         return Err(CtlError::args(format!("auth {name} command does not accept any arguments")));
     }
-    let mut auth = AuthClient::new(client.connect().await?);
+    let mut auth = AuthClient::new(client.connect().await?).max_decoding_message_size(usize::MAX);
     match command {
         AuthCommand::Enable(_) => {
             enable(client, &mut auth).await?;
@@ -170,7 +170,7 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Outcome {
         UserCommand::Add(args) => add(client, args).await,
         UserCommand::Delete(words) => {
             let name = words.only("user delete command requires user name as its argument")?;
-            let mut auth = AuthClient::new(client.connect().await?);
+            let mut auth = AuthClient::new(client.connect().await?).max_decoding_message_size(usize::MAX);
             let reply =
                 client.call(auth.user_delete(pb::AuthUserDeleteRequest { name: name.clone() })).await?;
             output::print_done(
@@ -186,7 +186,7 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Outcome {
             if !words.args.is_empty() {
                 return Err(CtlError::args("user list command requires no arguments"));
             }
-            let mut auth = AuthClient::new(client.connect().await?);
+            let mut auth = AuthClient::new(client.connect().await?).max_decoding_message_size(usize::MAX);
             let reply = client.call(auth.user_list(pb::AuthUserListRequest {})).await?;
             match client.format {
                 Format::Simple => {
@@ -206,7 +206,7 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Outcome {
         UserCommand::Passwd(args) => {
             let name = args.words.only("user passwd command requires user name as its argument")?;
             let password = new_password(&name, &args.interactive)?;
-            let mut auth = AuthClient::new(client.connect().await?);
+            let mut auth = AuthClient::new(client.connect().await?).max_decoding_message_size(usize::MAX);
             let change = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
             let reply = client.call(auth.user_change_password(change)).await?;
             output::print_done(client.format, client.global.hex, &reply.header, &reply, "Password updated")
@@ -214,7 +214,7 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Outcome {
         UserCommand::GrantRole(words) => {
             let message = "user grant command requires user name and role name as its argument";
             let (user, role) = pair(&words, message)?;
-            let mut auth = AuthClient::new(client.connect().await?);
+            let mut auth = AuthClient::new(client.connect().await?).max_decoding_message_size(usize::MAX);
             let grant = pb::AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() };
             let reply = client.call(auth.user_grant_role(grant)).await?;
             output::print_done(
@@ -228,7 +228,7 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Outcome {
         UserCommand::RevokeRole(words) => {
             let message = "user revoke-role requires user name and role name as its argument";
             let (name, role) = pair(&words, message)?;
-            let mut auth = AuthClient::new(client.connect().await?);
+            let mut auth = AuthClient::new(client.connect().await?).max_decoding_message_size(usize::MAX);
             let revoke = pb::AuthUserRevokeRoleRequest { name: name.clone(), role: role.clone() };
             let reply = client.call(auth.user_revoke_role(revoke)).await?;
             output::print_done(
@@ -264,7 +264,7 @@ async fn add(client: &Client, args: AddArgs) -> Outcome {
         let password = new_password(&given, &args.interactive)?;
         (given, password)
     };
-    let mut auth = AuthClient::new(client.connect().await?);
+    let mut auth = AuthClient::new(client.connect().await?).max_decoding_message_size(usize::MAX);
     let request =
         pb::AuthUserAddRequest { name: name.clone(), password, options: Some(options), ..Default::default() };
     let reply = client.call(auth.user_add(request)).await?;
@@ -291,7 +291,7 @@ fn new_password(name: &str, how: &Interactive) -> Outcome<String> {
 
 async fn get(client: &Client, args: GetArgs) -> Outcome {
     let name = args.words.only("user get command requires user name as its argument")?;
-    let mut auth = AuthClient::new(client.connect().await?);
+    let mut auth = AuthClient::new(client.connect().await?).max_decoding_message_size(usize::MAX);
     let reply = client.call(auth.user_get(pb::AuthUserGetRequest { name: name.clone() })).await?;
     if args.detail {
         output::print_line(&format!("User: {name}"))?;

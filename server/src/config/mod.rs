@@ -261,6 +261,11 @@ impl Config {
         found.filter(|_| self.gates.enabled("SetMemberLocalAddr"))
     }
 
+    /// Returns the time that etcd allows for connecting to a peer: one second plus the election timeout.
+    pub(crate) fn peer_dial_timeout(&self) -> Duration {
+        Duration::from_secs(1) + Duration::from_millis(self.election_ms)
+    }
+
     /// Returns the time that etcd allows a request: five seconds plus two election timeouts.
     pub(crate) fn request_timeout(&self) -> Duration {
         Duration::from_secs(5) + 2 * Duration::from_millis(self.election_ms)

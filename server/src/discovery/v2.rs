@@ -222,6 +222,7 @@ impl Discovery {
         if !self.proxy.is_empty() {
             request = request.through(&self.proxy);
         }
+        self.dialer.look_up(request.first_hop()).await;
         let future = async {
             let mut reply = send(&self.dialer, request).await?;
             let index = reply.header("x-etcd-index").and_then(|text| text.parse().ok()).unwrap_or(0);

@@ -77,7 +77,7 @@ impl LoadedNode {
             timeout: context.config.request_timeout(),
         };
         let store = Store::open(initial_state.backend.clone());
-        checks.initial(&store?.view()).await
+        checks.initial(&store?.view(), context.config.peer_dial_timeout()).await
     }
 
     /// Starts the read threads and the event loop. Returns the loop's notices and its thread.

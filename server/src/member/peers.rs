@@ -47,6 +47,7 @@ impl Network {
         let (created_at, undone_at) = (undo::created_at(dir)?, undo::undone_at(dir, ids.cluster_id));
         let peer_config = PeerConfig {
             dialer: security.dialer.clone(),
+            dial_timeout: config.peer_dial_timeout(),
             created_at,
             undone_at,
             ..PeerConfig::new(ids.cluster_id, ids.member_id)

@@ -265,17 +265,16 @@ async fn connect(
         };
         let dial = async {
             checked.map_err(std::io::Error::other)?;
-            TcpStream::connect(&address).await
+            Dialer::default().tcp(&address, DIAL_TIMEOUT).await
         };
-        let why = match timeout(DIAL_TIMEOUT, dial).await {
-            Ok(Ok(mut member)) => {
+        let why = match dial.await {
+            Ok(mut member) => {
                 let _ = (client.set_nodelay(true), member.set_nodelay(true));
                 // Either side may close or reset the connection.
                 let _ = copy_bidirectional(&mut client, &mut member).await;
                 return;
             }
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => "timed out".to_owned(),
+            Err(error) => error.to_string(),
         };
         eprintln!("deactivated endpoint [{address}] due to {why} for {retry_delay:?}");
         lock().deactivate(&address, Instant::now() + retry_delay);

@@ -14,7 +14,6 @@ use cairn_core::types::ClusterId;
 use serde::Deserialize;
 use tokio::net::lookup_host;
 use tokio::sync::Mutex;
-use tokio::time::timeout;
 
 /// The timeout for fetching the member list.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,7 +52,7 @@ pub(super) async fn is_own(address: &str, own: SocketAddr) -> bool {
     found.filter(|found| found.port() == own.port()).any(|found| match own.ip().is_unspecified() {
         // Only an address of this host can be bound.
         true => UdpSocket::bind((found.ip(), 0)).is_ok(),
-        false => found.ip() == own.ip() || found.ip().is_unspecified(),
+        false => found.ip().to_canonical() == own.ip().to_canonical() || found.ip().is_unspecified(),
     })
 }
 
@@ -77,5 +76,5 @@ pub(super) async fn list_members(dialer: &Dialer, url: &str) -> Option<(ClusterI
         // A member of an older release lists nothing while it has no state.
         urls.iter().any(|urls| !urls.is_empty()).then_some((cluster, urls))
     };
-    timeout(LIST_TIMEOUT, list).await.ok()?
+    dialer.timeout(url, LIST_TIMEOUT, list).await.ok()?
 }

@@ -20,7 +20,7 @@ use cairn_core::types::MemberId;
 use cairn_core::wal::{END_FILE, LogStart, Metadata};
 use cairn_datadir::backend_file::FileState;
 use cairn_datadir::data_dir::DataDir;
-use cairn_datadir::peer_urls::same_urls;
+use cairn_datadir::peer_urls::{same_urls, same_without_lookup};
 use cairn_datadir::reserve::Reserve;
 use cairn_datadir::shadow::Marker;
 use cairn_datadir::wal_disk::FsDisk;
@@ -28,8 +28,8 @@ use cairn_datadir::wal_disk::FsDisk;
 use super::{InitialState, configured_cluster, create_wal, database, founder, shadow};
 use crate::config::{ClusterState, Config};
 
-/// The timeout for fetching the member list from one peer.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for fetching the member list from one peer, as in etcd.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same timeout when a cluster is created. It is short because the members start together: each has bound
 /// its peer port, but serves it only after it has queried the others.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -143,7 +143,11 @@ async fn describe_cluster(cluster: &Cluster, local: &Member, dialer: &Dialer) ->
         for url in urls {
             match fetch_members(dialer, std::slice::from_ref(url), FETCH_TIMEOUT).await {
                 Err(error) => last_error = error.to_string(),
-                Ok((id, members)) => match cluster.join(id, &members, same_urls) {
+                // Comparing each member with each other one would take two look-ups per pair.
+                Ok((id, members)) => match cluster
+                    .join(id, &members, same_without_lookup)
+                    .or_else(|_| cluster.join(id, &members, same_urls))
+                {
                     Ok(cluster) => {
                         let own = cluster.members().find(|member| member.peer_urls == local.peer_urls);
                         let own = own.ok_or("this member's peer URLs are not among the cluster's members")?;

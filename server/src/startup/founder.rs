@@ -8,18 +8,21 @@
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use cairn_client::dial::Dialer;
 use cairn_datadir::data_dir::{DataDir, REFUSED, private_file, sync_parent};
 
 use crate::config::{Config, Url};
 
 const FOUNDED: &str = "founded";
 
-/// How long a founder waits before its first election: twice the longest pause between a peer's dials.
+/// The shortest time that a founder waits before its first election: twice the longest pause between a peer's dials.
 const WAIT: Duration = Duration::from_secs(1);
 /// The same wait if all peers must be on this host, where they dial five times as often.
 const LOCAL_WAIT: Duration = Duration::from_millis(250);
+/// How long a founder waits for its own name. The resolver skips a silent name server after five seconds.
+const LOOKUP_MAX: Duration = Duration::from_secs(6);
 
 /// Records that this member founds its cluster alone.
 pub(super) fn record(dir: &DataDir) -> Result<(), String> {
@@ -46,8 +49,23 @@ pub(super) fn clear(dir: &DataDir) -> Result<(), String> {
 /// A peer has refused this member.
 pub(super) fn check(config: &Config, dir: &DataDir) -> Result<Option<Duration>, String> {
     dir.check_not_refused()?;
-    let wait = if config.initial_advertise_peer_urls.iter().all(Url::is_local) { LOCAL_WAIT } else { WAIT };
+    // The timeout of a dial grows with the election timeout, and so do the gaps between TCP's attempts to reach a silent host.
+    let remote_wait = WAIT.max(Duration::from_millis(config.election_ms));
+    let wait =
+        if config.initial_advertise_peer_urls.iter().all(Url::is_local) { LOCAL_WAIT } else { remote_wait };
     Ok(dir.backend_with_suffix(FOUNDED).exists().then_some(wait))
+}
+
+/// Returns how much later a peer may arrive because of slow name servers: it ends an outdated look-up of this member, makes
+/// another one, and has the name in its certificate looked up.
+pub(super) async fn lookup_delay(config: &Config, dialer: &Dialer) -> Duration {
+    let urls: Vec<String> = config.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
+    let start = Instant::now();
+    let lookups = futures::future::join_all(urls.iter().map(|url| dialer.look_up(url)));
+    match tokio::time::timeout(LOOKUP_MAX, lookups).await {
+        Ok(found) if found.contains(&true) => 3 * start.elapsed(),
+        _ => Duration::ZERO,
+    }
 }
 
 fn set(dir: &DataDir, suffix: &str, exists: bool) -> Result<(), String> {

@@ -28,7 +28,7 @@ use cairn_core::backend::Table;
 use cairn_core::backend::tree::TreeBackend;
 use cairn_core::cluster::Cluster;
 use cairn_core::mvcc::Store;
-use cairn_core::node::{Damage, Recovered, applied_position, force_new_cluster};
+use cairn_core::node::{BOOTSTRAP_TERM, Damage, Recovered, applied_position, force_new_cluster};
 use cairn_core::types::MemberId;
 use cairn_core::wal::{Append, HardState, LogStart, Metadata, Wal, WalOptions};
 use cairn_datadir::backend_file::FileState;
@@ -113,9 +113,9 @@ pub(crate) async fn open_member(
     if config.force_new_cluster {
         founder::clear(dir)?;
     }
-    if exists {
+    let mut state = if exists {
         let founder_wait = founder::check(config, dir)?;
-        Ok(InitialState { marker, founder_wait, ..restart(config, dir, disk)? })
+        InitialState { marker, founder_wait, ..restart(config, dir, disk)? }
     } else {
         if let Some(found) = missing_wal::clear(dir)? {
             if config.force_new_cluster {
@@ -132,8 +132,15 @@ pub(crate) async fn open_member(
         Marker::Absent.write(dir)?;
         founder::clear(dir)?;
         let state = first_start::start(config, dir, disk, dialer).await?;
-        Ok(InitialState { founder_wait: founder::check(config, dir)?, ..state })
+        InitialState { founder_wait: founder::check(config, dir)?, ..state }
+    };
+    // A founder waits only until it has led once.
+    if let Some(wait) = &mut state.founder_wait
+        && state.recovered.last().term <= BOOTSTRAP_TERM
+    {
+        *wait += founder::lookup_delay(config, dialer).await;
     }
+    Ok(state)
 }
 
 /// Returns the directory's marker, unless a transition forbids the flags.

@@ -8,7 +8,7 @@ use cairn_core::api::Member;
 use cairn_core::cluster::Cluster;
 use cairn_rafthttp::peer;
 
-const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns whether `own` joins a cluster of etcd, or one in a transition. `url` is the peer that has described the cluster.
 ///

@@ -70,7 +70,7 @@ impl Target {
         };
         let authority = uri.authority().ok_or_else(|| format!("{url}: the URL has no host"))?;
         let target = Self {
-            host: authority.host().trim_matches(['[', ']']).to_owned(),
+            host: authority.host().trim_matches(['[', ']']).replacen("%25", "%", 1),
             address: Address::Port(uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 })),
             authority: authority.as_str().rsplit('@').next().unwrap_or_default().to_owned(),
             is_tls,
@@ -132,6 +132,7 @@ mod tests {
             ("a:1", "a", Address::Port(1), false),
             (":1", "localhost", Address::Port(1), false),
             ("https://[::1]", "::1", Address::Port(443), true),
+            ("[fe80::1%25lo]:1", "fe80::1%lo", Address::Port(1), false),
             ("unix:a:1", "a", socket("a:1"), false),
             ("unixs://127.0.0.1:2379", "127.0.0.1", socket("127.0.0.1:2379"), true),
             ("unixs:///run/etcd.sock", "etcd.sock", socket("/run/etcd.sock"), true),

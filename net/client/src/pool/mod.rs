@@ -46,7 +46,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use cairn_core::error::Error;
+use futures::StreamExt as _;
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use tokio::sync::Notify;
@@ -63,7 +65,7 @@ use self::mode::Mode;
 pub use self::mode::{DialEvent, FailFastOptions, WaitOptions};
 use self::response::{early_status, log_out_on_rejection};
 use self::rules::{Delivery, is_deadline, may_retry};
-use crate::dial::Dialer;
+use crate::dial::{Dialer, STAGGER};
 use crate::error;
 
 /// A waiting pool's pause after every endpoint has failed to connect.
@@ -300,6 +302,10 @@ impl Pool {
     ) -> Result<Result<Connection, String>, Status> {
         let Shared { dialer, mode, configured, .. } = &*self.shared;
         let owner = caller.map_or_else(|| endpoint.clone(), |caller| endpoint.dedicated_to(caller));
+        if !owner.is_connected() && self.is_overtaken(endpoint, search).await {
+            self.demote(endpoint);
+            return Ok(Err("the look-up timed out".to_owned()));
+        }
         let link = match owner.connect(dialer, mode, configured.len() > 1).await {
             Ok(link) => link,
             Err(reason) => {
@@ -328,6 +334,26 @@ impl Pool {
             }
             Err(status) => Err(status),
         }
+    }
+
+    /// Waits for the look-up of an endpoint. Returns true if it outlasts both the dial timeout and the look-up of an endpoint
+    /// that the search can still try.
+    fn is_overtaken<'a>(&'a self, endpoint: &'a Endpoint, search: &'a Search) -> BoxFuture<'a, bool> {
+        let Shared { dialer, mode, .. } = &*self.shared;
+        let has_alternative = async move {
+            let patience = sleep(mode.dial_timeout());
+            sleep(STAGGER).await;
+            let lookups: FuturesUnordered<_> =
+                search.untried.as_slice().iter().map(|other| dialer.look_up(&other.url)).collect();
+            tokio::join!(lookups.any(std::future::ready), patience).0
+        };
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                _ = dialer.look_up(&endpoint.url) => false,
+                true = has_alternative => true,
+            }
+        })
     }
 
     /// Sends a request, and retries it according to the module's rules.

@@ -66,16 +66,24 @@ impl Mode {
         matches!(self, Self::Waiting(_))
     }
 
+    pub(super) fn dial_timeout(&self) -> Duration {
+        match self {
+            Self::FailFast(options) if options.dial_timeout.is_zero() => FAIL_FAST_DIAL_TIMEOUT,
+            Self::FailFast(options) => options.dial_timeout,
+            Self::Waiting(options) => options.dial_timeout,
+        }
+    }
+
     pub(super) fn configure(&self, endpoint: transport::Endpoint) -> transport::Endpoint {
         let or = |given: Duration, default: Duration| if given.is_zero() { default } else { given };
         match self {
             Self::FailFast(options) => endpoint
-                .connect_timeout(or(options.dial_timeout, FAIL_FAST_DIAL_TIMEOUT))
+                .connect_timeout(self.dial_timeout())
                 .http2_keep_alive_interval(options.keepalive_time.max(KEEPALIVE_TIME_MIN))
                 .keep_alive_timeout(or(options.keepalive_timeout, FAIL_FAST_KEEPALIVE_TIMEOUT))
                 .keep_alive_while_idle(options.keepalive_while_idle),
             Self::Waiting(options) => endpoint
-                .connect_timeout(options.dial_timeout)
+                .connect_timeout(self.dial_timeout())
                 .http2_keep_alive_interval(options.keepalive_time.max(KEEPALIVE_TIME_MIN))
                 .keep_alive_timeout(options.keepalive_timeout),
         }

@@ -1,12 +1,20 @@
 //! Checks that a peer's certificate is valid for the address that it connects from, as etcd does.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
 
 use super::certificate::Certificate;
 use super::reject::{Fault, wrong_host};
+use crate::dial::names::{Lookups, addresses};
 use crate::resolver::Resolver;
+
+/// The head start of each look-up over the next one. One certificate often names all members, and slow look-ups in turn
+/// would outlast the handshake.
+const STAGGER: Duration = Duration::from_millis(50);
 
 /// Checks that the certificate lists the address, or that one of its DNS names matches by forward or reverse lookup. A
 /// certificate without addresses and names is valid for any address.
@@ -23,15 +31,18 @@ pub(super) async fn check(
     if names.is_empty() {
         return Err(wrong_host(certificate, &remote.to_string()));
     }
-    for name in names.iter().filter(|name| !name.starts_with("*.")) {
-        if addresses_of(name).await.contains(&remote) {
-            return Ok(());
+    // The reverse look-up comes after the last name.
+    let (addresses_of, names_of) = (&addresses_of, &names_of);
+    let matches = |index: usize| async move {
+        match names.get(index) {
+            Some(name) => !name.starts_with("*.") && addresses_of(name).await.contains(&remote),
+            None => names_of(remote).await.iter().any(|host| covers(names, host.trim_end_matches('.'))),
         }
-    }
-    for host in names_of(remote).await {
-        let host = host.trim_end_matches('.');
-        // As in etcd, `*` matches any number of labels here.
-        if names.iter().any(|name| name == host || (name.starts_with("*.") && host.ends_with(&name[1..]))) {
+    };
+    let (mut untried, mut running) = (0..=names.len(), FuturesUnordered::new());
+    while !(untried.is_empty() && running.is_empty()) {
+        running.extend(untried.next().map(&matches));
+        if tokio::time::timeout(STAGGER, running.next()).await == Ok(Some(true)) {
             return Ok(());
         }
     }
@@ -40,15 +51,29 @@ pub(super) async fn check(
     Err(Fault::WrongHost(text))
 }
 
-/// Returns the addresses of a name.
-pub(super) async fn addresses_of(name: &str) -> Vec<IpAddr> {
-    let found = tokio::net::lookup_host((name, 0)).await;
-    found.map(|found| found.map(|found| found.ip().to_canonical()).collect()).unwrap_or_default()
+/// As in etcd, `*` matches any number of labels here.
+fn covers(names: &[String], host: &str) -> bool {
+    names.iter().any(|name| name == host || (name.starts_with("*.") && host.ends_with(&name[1..])))
 }
 
-/// Returns all names of an address. The C library returns only one name, and the resolver library answers for loopback
-/// addresses itself, so this function reads the hosts file and asks the name servers.
+/// Returns the addresses of a name.
+pub(super) async fn addresses_of(name: &str) -> Vec<IpAddr> {
+    addresses(name, 0).await.unwrap_or_default().iter().map(|found| found.ip().to_canonical()).collect()
+}
+
+/// Returns all names of an address.
 pub(super) async fn names_of(address: IpAddr) -> Vec<String> {
+    static NAMES: Lookups<Vec<String>> = Lookups::new();
+    let key = address.to_string();
+    let found = NAMES.find(&key, |reply| {
+        tokio::spawn(async move { reply.send(Ok(look_up_names(address).await)) });
+    });
+    found.await.unwrap_or_default()
+}
+
+/// The C library returns only one name, and the resolver library answers for loopback addresses itself, so this function
+/// reads the hosts file and asks the name servers.
+async fn look_up_names(address: IpAddr) -> Vec<String> {
     let hosts = tokio::fs::read("/etc/hosts").await.unwrap_or_default();
     let listed = names_in_hosts_file(&String::from_utf8_lossy(&hosts), address);
     if !listed.is_empty() {

@@ -168,6 +168,16 @@ async fn keepalive_responses_are_in_order_and_an_unknown_lease_gets_ttl_zero() {
 }
 
 #[tokio::test]
+async fn a_burst_of_renewals_does_not_wait_for_earlier_responses() {
+    let served = serve().await;
+    served.member.mute();
+    let requests = tokio_stream::iter((1..=2000).map(|id| pb::LeaseKeepAliveRequest { id }));
+    let _responses = LeaseClient::new(served.channel.clone()).lease_keep_alive(requests).await.unwrap();
+    let submitted = served.member.until(|state| state.requests.len() == 2000);
+    tokio::time::timeout(std::time::Duration::from_secs(60), submitted).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_keepalive_stream_survives_a_leader_change() {
     let served = serve().await;
     served.member.state.lock().unwrap().leases.extend([1]);

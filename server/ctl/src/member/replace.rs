@@ -13,6 +13,7 @@ use cairn_core::api::Member;
 use cairn_core::cluster::replace::{Step, next_step, only_shrinks};
 use cairn_core::error::Error;
 use cairn_core::types::MemberId;
+use cairn_core::url::has_url;
 use clap::Args;
 use pb::cluster_client::ClusterClient;
 use pb::maintenance_client::MaintenanceClient;
@@ -95,7 +96,7 @@ pub(crate) async fn run(client: &Client, args: &ReplaceArgs) -> Outcome {
                     && let Some(old) = members.iter().find(|member| member.id == old)
                 {
                     refused = is_down(client, old).await;
-                    if !refused && old.peer_urls.iter().any(|url| urls.contains(url)) {
+                    if !refused && old.peer_urls.iter().any(|url| has_url(&urls, url)) {
                         let advice = "the old member still has these URLs: stop it first, or use other URLs";
                         return Err(CtlError::new(EXIT_ERROR, format!("{}; {advice}", error.text)));
                     }
@@ -194,7 +195,7 @@ fn find(members: &[Member], old: &str) -> Outcome<MemberId> {
 fn check_urls(members: &[Member], old: MemberId, name: &str, urls: &[String]) -> Outcome {
     let voters = members.iter().filter(|member| member.id != old && !member.is_learner);
     for other in voters.filter(|member| !member.name.is_empty() && member.name != name) {
-        if let Some(url) = other.peer_urls.iter().find(|url| urls.contains(url)) {
+        if let Some(url) = other.peer_urls.iter().find(|url| has_url(urls, url)) {
             let advice = "use other peer URLs, or that member's name if it is the new member";
             return Err(CtlError::new(
                 EXIT_ERROR,
@@ -222,6 +223,7 @@ async fn is_down(client: &Client, member: &Member) -> bool {
     if member.client_urls.is_empty() {
         return true;
     }
+    client.look_up(&member.client_urls).await;
     let deadline = Instant::now() + client.global.dial_timeout;
     let urls = advertised::keep_tls(&member.client_urls, client.global.is_secure());
     let Ok(connection) = client.connect_to(&urls, Some(deadline)).await else { return true };

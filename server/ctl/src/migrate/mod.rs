@@ -45,6 +45,8 @@ const POLL_PERIOD: Duration = Duration::from_secs(1);
 const REPORT_PERIOD: Duration = Duration::from_secs(10);
 /// The interval between hash comparisons, which read both databases.
 const COMPARE_PERIOD: Duration = Duration::from_secs(600);
+/// How long the copy waits for a target that does not respond. Unlike during the switch, no client waits with it.
+const COPY_RETRY_TIMEOUT: Duration = Duration::from_secs(300);
 /// The largest lag, in revisions, at which the hashes are compared and the switch may start.
 const LAG_MAX: i64 = 1000;
 /// The capacity of the queue of watch responses.
@@ -243,12 +245,16 @@ impl Migration {
         if target.revision > 0 {
             print_line(&format!("Going on behind revision {}", target.revision))?;
         }
+        let switch_timeout = std::mem::replace(&mut target.retry_timeout, COPY_RETRY_TIMEOUT);
         loop {
             if target.revision == 0 {
                 self.copy_snapshot(target).await?;
             }
             match self.follow(target).await? {
-                FollowOutcome::Ready(changes) => return Ok(changes),
+                FollowOutcome::Ready(changes) => {
+                    target.retry_timeout = switch_timeout;
+                    return Ok(changes);
+                }
                 FollowOutcome::Compacted => {
                     print_line("The source has compacted changes that are missing: the copy begins anew")?;
                     target.clear().await?;
@@ -318,7 +324,7 @@ impl Migration {
                     if behind > LAG_MAX {
                         continue;
                     }
-                    if is_due(compared, COMPARE_PERIOD) && retry(async || self.compare(target.revision, target).await).await? {
+                    if is_due(compared, COMPARE_PERIOD) && retry::retry_for(COPY_RETRY_TIMEOUT, async || self.compare(target.revision, target).await).await? {
                         compared = Some(Instant::now());
                     }
                     if self.switch && compared.is_some() {

@@ -1,6 +1,6 @@
 //! Timeouts and retries for the requests of a migration, all of which are idempotent.
 //!
-//! The switch retries through its state machine; the other phases use [`retry`] with the same limits.
+//! The switch retries through its state machine; the other phases use [`retry`].
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -33,14 +33,20 @@ pub(super) fn now() -> Time {
 }
 
 /// Repeats a call while its failures are transient.
-pub(super) async fn retry<T>(mut call: impl AsyncFnMut() -> AttemptResult<T>) -> Outcome<T> {
+pub(super) async fn retry<T>(call: impl AsyncFnMut() -> AttemptResult<T>) -> Outcome<T> {
+    retry_for(RETRY_TIMEOUT, call).await
+}
+
+/// Like [`retry`], with another limit.
+pub(super) async fn retry_for<T>(
+    limit: Duration,
+    mut call: impl AsyncFnMut() -> AttemptResult<T>,
+) -> Outcome<T> {
     let mut since = None;
     loop {
         match call().await {
             Ok(value) => return Ok(value),
-            Err(Failure::Transient(_))
-                if since.get_or_insert_with(Instant::now).elapsed() < RETRY_TIMEOUT =>
-            {
+            Err(Failure::Transient(_)) if since.get_or_insert_with(Instant::now).elapsed() < limit => {
                 sleep(RETRY_PAUSE).await;
             }
             Err(Failure::Transient(text) | Failure::Permanent(text)) => {

@@ -24,7 +24,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
-use super::retry::{AttemptResult, failure, retry, while_responding, within};
+use super::retry::{AttemptResult, failure, retry_for, while_responding, within};
 use crate::args::Global;
 use crate::client::Client;
 use crate::error::Outcome;
@@ -47,6 +47,8 @@ pub(super) struct Target {
     /// The flags for connecting to the target.
     pub(super) global: Global,
     pool: Pool,
+    /// How long [`Self::send`] retries.
+    pub(super) retry_timeout: Duration,
     /// The target has all changes up to this revision.
     pub(super) revision: i64,
     last: migration::Position,
@@ -59,6 +61,7 @@ pub(super) struct Target {
 impl Target {
     pub(super) async fn connect(global: Global) -> Outcome<Self> {
         Ok(Self {
+            retry_timeout: cairn_core::switch::RETRY_TIMEOUT,
             pool: Client::new(global.clone()).connect().await?,
             global,
             revision: 0,
@@ -82,7 +85,7 @@ impl Target {
 
     /// Sends a step, with retries.
     pub(super) async fn send(&mut self, step: Step) -> Outcome<MigrationStatus> {
-        let status = retry(async || self.apply(step.clone()).await).await?;
+        let status = retry_for(self.retry_timeout, async || self.apply(step.clone()).await).await?;
         self.revision = status.revision;
         self.last = migration::Position { main: status.last.main, sub: status.last.sub };
         Ok(status)
@@ -206,7 +209,11 @@ impl Target {
         let client = Client::new(Global { login: Login::default(), ..self.global.clone() });
         let mut probes = JoinSet::new();
         for url in urls {
-            probes.spawn(timeout(PROBE_TIMEOUT, probe(client.clone(), url)));
+            let client = client.clone();
+            probes.spawn(async move {
+                let _ = timeout(PROBE_TIMEOUT, client.look_up(std::slice::from_ref(&url))).await;
+                timeout(PROBE_TIMEOUT, probe(client, url)).await
+            });
         }
         probes.join_all().await;
     }

@@ -149,6 +149,8 @@ impl Client {
         if let Some(credentials) = &self.credentials {
             message = message.basic_auth(credentials);
         }
+        // A name that hangs must leave time for the next endpoint.
+        let _ = timeout(self.timeout, self.dialer.look_up(message.first_hop())).await;
         let response = async {
             let reply = http1::send(&self.dialer, message).await?;
             read(reply).await.map_err(EndpointFailure::Response)

@@ -12,6 +12,7 @@ mod tests;
 
 use cairn_core::api::Member;
 use cairn_core::types::MemberId;
+use cairn_core::url::{has_url, normalize_host};
 use serde::{Deserialize, Serialize};
 
 use super::survey::{Program, Side, Survey, Surveyed};
@@ -86,7 +87,7 @@ pub(super) fn choose(survey: &Survey, side: Side, size: Option<usize>) -> Choice
     };
     // A stopped member goes first, and the leader last, which saves changes of the leader.
     let old = survey.voters().filter(|it| it.side() != Some(side)).min_by_key(|it| {
-        let shares_host = learner.is_some_and(|new| host(&new.peer_urls) == host(&it.member.peer_urls));
+        let shares_host = learner.is_some_and(|new| same_host(&new.peer_urls, &it.member.peer_urls));
         (it.program != Program::Stopped, !shares_host, it.member.id == survey.leader)
     });
     let replacement = |old: MemberId, new: &Member, voters| Replacement {
@@ -120,9 +121,13 @@ pub(super) fn host(urls: &[String]) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
 }
 
+fn same_host(a: &[String], b: &[String]) -> bool {
+    normalize_host(host(a)) == normalize_host(host(b))
+}
+
 impl Replacement {
     fn has_new_urls(&self, member: &Member) -> bool {
-        member.peer_urls.iter().any(|url| self.peer_urls.contains(url))
+        member.peer_urls.iter().any(|url| has_url(&self.peer_urls, url))
     }
 
     pub(super) fn new_member<'a>(&self, survey: &'a Survey) -> Option<&'a Surveyed> {
@@ -151,8 +156,8 @@ impl Replacement {
         survey.members.iter().filter(|it| !self.has_new_urls(&it.member)).find(
             |Surveyed { member, .. }| {
                 member.id == self.old
-                    || member.client_urls.contains(&self.client_url)
-                    || member.name == self.name && host(&member.peer_urls) == host(&self.peer_urls)
+                    || has_url(&member.client_urls, &self.client_url)
+                    || member.name == self.name && same_host(&member.peer_urls, &self.peer_urls)
             },
         )
     }

@@ -490,13 +490,31 @@ fn the_scanner_ignores_comments_and_strings() {
     assert_eq!(dependencies(manifest), ["a", "b", "c", "d"]);
 }
 
-#[test]
-fn only_the_dialer_opens_connections() {
+/// Returns the code of the programs, without tests and without the files under `owner`.
+fn product_outside(owner: &str) -> BTreeMap<String, String> {
     let mut product: BTreeMap<_, _> = ["net", "server"].into_iter().flat_map(sources).collect();
-    product.retain(|file, _| !file.starts_with("net/client/src/dial") && !file.contains("tests"));
+    product.retain(|file, _| !file.starts_with(owner) && !file.contains("tests"));
     for text in product.values_mut() {
         text.truncate(text.find("#[cfg(test)]\nmod tests {").unwrap_or(text.len()));
     }
+    product
+}
+
+#[test]
+fn every_port_has_the_guards_of_its_process() {
+    let mut product = product_outside("net/src/listener");
+    assert_none(
+        "only cairn_net::listener accepts connections",
+        &places(&product, &["TcpListener", "UnixListener"]),
+    );
+    product.remove("server/src/guards.rs");
+    let constructors = ["Slots::new", "ListenerOptions::new", "ListenerOptions::for_test"];
+    assert_none("connection limits come from server/src/guards.rs", &places(&product, &constructors));
+}
+
+#[test]
+fn only_the_dialer_opens_connections() {
+    let product = product_outside("net/client/src/dial");
     let connects = [
         "TcpStream::connect",
         "TcpStream::connect_timeout",

@@ -12,16 +12,20 @@
 //!   one share in total. Stalled connections beyond that are closed, so a single stalled connection is never
 //!   closed.
 //!
+//! The listener counts every large response that has no claim as [`Unread`], so no handler can avoid the budget.
+//!
 //! Invariant: no claim is granted that would raise the sum of the charges above the budget.
 
 #[cfg(test)]
 mod interleavings;
 #[cfg(test)]
 mod tests;
+mod unread;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -29,8 +33,12 @@ use cairn_core::error::Error;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use self::unread::Ledger;
+pub use self::unread::Unread;
 use crate::fair::Source;
 
+/// The budget of a proxy.
+const DEFAULT_BYTES: usize = 64 << 20;
 /// Responses up to this size need no claim.
 pub const UNCLAIMED_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of waiting claims of one connection.
@@ -47,7 +55,10 @@ const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A memory budget for large responses. Clones share the budget.
 #[derive(Clone)]
-pub struct Budget(Arc<Mutex<State>>);
+pub struct Budget {
+    state: Arc<Mutex<State>>,
+    unread: Arc<Ledger>,
+}
 
 #[derive(Default)]
 struct State {
@@ -105,11 +116,18 @@ impl fmt::Debug for Budget {
     }
 }
 
+impl Default for Budget {
+    fn default() -> Self {
+        Self::new(DEFAULT_BYTES)
+    }
+}
+
 impl Budget {
     /// Creates a budget of `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> Self {
         let bytes_max = bytes_max.max(8);
-        Self(Arc::new(Mutex::new(State { bytes_max, share: bytes_max / 8 * 3, ..State::default() })))
+        let state = State { bytes_max, share: bytes_max / 8 * 3, ..State::default() };
+        Self { state: Arc::new(Mutex::new(state)), unread: Ledger::new(bytes_max) }
     }
 
     /// Claims bytes for `source` if they fit into its share and the budget, and no other claim is waiting for
@@ -123,7 +141,8 @@ impl Budget {
 
     /// Claims bytes for the current connection regardless of the limits. For memory that is already
     /// allocated.
-    pub fn take(&self, bytes: usize) -> Claim {
+    #[cfg(test)]
+    pub(crate) fn take(&self, bytes: usize) -> Claim {
         self.grant(&mut self.state(), Source::current(), bytes)
     }
 
@@ -153,9 +172,45 @@ impl Budget {
         })
     }
 
+    /// Runs a read whose size is known only afterwards, and claims the memory of a large result. If that memory is not
+    /// free, the result is dropped, and `read` runs again once the claim is granted.
+    ///
+    /// # Errors
+    /// As [`Self::claim`].
+    pub async fn read<F: Future>(
+        &self,
+        client_timeout: Option<Duration>,
+        read: impl Fn() -> F,
+        size: fn(&F::Output) -> usize,
+    ) -> Result<(F::Output, Option<Claim>), Error> {
+        let first = read().await;
+        let bytes = size(&first);
+        if bytes <= UNCLAIMED_BYTES_MAX {
+            return Ok((first, None));
+        }
+        let mut claim = Box::pin(self.claim(bytes, client_timeout));
+        if let Poll::Ready(claim) = futures::poll!(&mut claim) {
+            return Ok((first, Some(claim?)));
+        }
+        drop(first);
+        let claim = claim.await?;
+        Ok((read().await, Some(claim)))
+    }
+
+    /// Counts bytes that wait for the client of `source`, and that could not wait for a claim.
+    pub fn unread(&self, source: &Source, bytes: usize) -> Unread {
+        self.unread.add(source, bytes)
+    }
+
+    /// Like [`Self::unread`], for the current connection, if the bytes are a large response.
+    pub(crate) fn unread_if_large(&self, bytes: usize) -> Option<Unread> {
+        (bytes > UNCLAIMED_BYTES_MAX).then(Source::current)?.map(|source| self.unread(&source, bytes))
+    }
+
     /// Returns the usage statistics.
     pub fn usage(&self) -> Usage {
-        self.state().usage
+        let ((unread, closed), usage) = (self.unread.usage(), self.state().usage);
+        Usage { claimed: usage.claimed + unread, closed: usage.closed + closed, ..usage }
     }
 
     /// Appends a claim to the connection's queue; `None` if the queue is full.
@@ -215,21 +270,25 @@ impl Budget {
         state.usage.closed += stalled.len() as u64;
         drop(state);
         for (_, source, bytes) in stalled {
-            source.close();
-            let remote = source.address().map(tracing::field::display);
-            tracing::warn!(
-                remote,
-                bytes,
-                "closed a connection that does not read its responses; other clients need the memory"
-            );
+            close_unread(&source, bytes);
         }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         #[cfg(test)]
         interleavings::switch_threads();
-        crate::panics::lock(&self.0)
+        crate::panics::lock(&self.state)
     }
+}
+
+fn close_unread(source: &Source, bytes: usize) {
+    source.close();
+    let remote = source.address().map(tracing::field::display);
+    tracing::warn!(
+        remote,
+        bytes,
+        "closed a connection that does not read its responses; other clients need the memory"
+    );
 }
 
 fn key(source: Option<&Source>) -> u64 {
@@ -316,7 +375,7 @@ impl Claim {
         Self { budget: self.budget.clone(), source: self.source.clone(), bytes }
     }
 
-    /// Claims additional bytes for the same connection regardless of the limits; see [`Budget::take`].
+    /// Claims additional bytes for the same connection regardless of the limits. For memory that is already allocated.
     pub fn more(&self, bytes: usize) -> Self {
         self.budget.grant(&mut self.budget.state(), self.source.clone(), bytes)
     }
@@ -333,7 +392,7 @@ impl Claim {
     }
 
     /// Makes the listener keep this claim until `response` has been sent.
-    pub(crate) fn attach<T>(self, mut response: tonic::Response<T>) -> tonic::Response<T> {
+    pub fn attach<T>(self, mut response: tonic::Response<T>) -> tonic::Response<T> {
         response.extensions_mut().insert(Arc::new(self));
         response
     }

@@ -44,5 +44,6 @@ pub mod routes;
 pub mod row_frames;
 pub mod services;
 pub mod stages;
+pub mod timeout;
 pub mod trace;
 mod wake_flag;

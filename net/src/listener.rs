@@ -10,12 +10,15 @@
 //! Invariant: neither a connection nor a failing `accept` stops the listener, and a connection that sends
 //! nothing is closed after [`ListenerOptions::header_timeout`].
 
+mod accept;
 mod backpressure;
 mod bind;
 mod body;
 mod calls;
 mod coalesce;
+mod grpc;
 mod headers;
+mod http1;
 mod running;
 mod slots;
 #[cfg(test)]
@@ -30,43 +33,43 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cairn_client::dial::Io;
 use cairn_client::prefixed;
 use cairn_client::tls::{Accepted, Acceptor, PeerCertificate, plain_text};
 use futures::stream::{FuturesUnordered, StreamExt};
-use http::{Request, Response, Version, header};
+use http::{Request, Response, StatusCode, Version, header};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tonic::transport::server::TcpConnectInfo;
 use tower::ServiceExt;
 
-use self::body::OutBody;
+use self::body::{Content, OutBody};
+use crate::budget::Budget;
 use crate::connection_threads::ConnectionThreads;
-use crate::fair::{Counts, Source};
-use crate::http2::{authority, pings};
+use crate::fair::Counts;
+use crate::http2::{authority, pings, small_frames};
 use crate::routes::{Encrypted, Grpc, HttpRouter};
 use crate::services::{Direct, Method};
+use crate::timeout;
 
-pub use bind::{BindError, SocketOptions};
-pub use slots::{Slot, Slots};
+pub use accept::RawListener;
+pub use bind::{BindError, SocketOptions, bind_udp};
+pub use slots::{Busy, Slot, Slots, WhenFull};
 
-/// The minimum interval between warnings that the connection limit is reached.
-const FULL_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of streams per connection that the client has reset before the server accepted them.
 /// The HTTP/2 library keeps such streams until they are accepted. The limit exceeds any normal burst of
 /// cancellations; at the limit, the streams use about 60 MB.
 const CANCELLED_UNSERVED_MAX: usize = 1 << 16;
 /// The send buffer of one stream. Further data waits at its producer until the client reads.
 const SEND_BYTES_MAX: usize = 64 << 10;
-
-/// The delay before `accept` is retried after an error such as "too many open files".
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// The maximum number of TLS handshakes in progress. Beyond it, the oldest handshake is aborted.
+const HANDSHAKES_MAX: usize = 8192;
 
 /// Whether connections are encrypted.
 #[derive(Clone, Debug, Default)]
@@ -98,8 +101,6 @@ pub struct ListenerOptions {
     /// The timeout for the TLS handshake, for the first bytes, and for the first HTTP/1.1 request. After
     /// that, the connection may be idle indefinitely, as in etcd.
     pub header_timeout: Duration,
-    /// The maximum number of TLS handshakes in progress. Beyond it, the oldest handshake is aborted.
-    pub handshakes_max: usize,
     /// The HTTP/2 flow-control window of one stream.
     pub stream_window_bytes: u32,
     /// The HTTP/2 flow-control window of one connection. The HTTP/2 library charges each unread frame as 256 bytes, and
@@ -108,19 +109,24 @@ pub struct ListenerOptions {
     pub connection_window_bytes: u32,
     /// The largest HTTP/2 frame that is accepted.
     pub frame_bytes_max: u32,
-    /// Limits the number of connections, with one permit each. Listeners may share the semaphore. While no
-    /// permit is available, new connections wait in the socket's backlog.
-    pub connections: Option<Arc<Semaphore>>,
-    /// A connection limit that closes idle connections to make room, for ports without long-lived requests.
-    pub slots: Option<Arc<Slots>>,
+    /// The connection limit.
+    pub slots: Arc<Slots>,
+    /// The memory for large responses. HTTP handlers find it in the extensions of their request.
+    pub budget: Budget,
     /// The threads that serve connections; `None` to use the accepting runtime.
     pub threads: Option<ConnectionThreads>,
     /// Counts how often connections are throttled.
     pub throttled: Option<Arc<Counts>>,
 }
 
-impl Default for ListenerOptions {
-    fn default() -> Self {
+impl ListenerOptions {
+    /// Returns options for a test, with guards that no other listener shares.
+    pub fn for_test() -> Self {
+        Self::new(Slots::new(1024, WhenFull::Wait), Budget::default())
+    }
+
+    /// Returns the default options with these guards.
+    pub fn new(slots: Arc<Slots>, budget: Budget) -> Self {
         Self {
             encryption: Encryption::Off,
             endpoint: "client",
@@ -129,12 +135,11 @@ impl Default for ListenerOptions {
             keepalive_timeout: Duration::from_secs(20),
             keepalive_min_time: None,
             header_timeout: Duration::from_secs(10),
-            handshakes_max: 8192,
             stream_window_bytes: 2 << 20,
             connection_window_bytes: 256 << 20,
             frame_bytes_max: 64 << 10,
-            connections: None,
-            slots: None,
+            slots,
+            budget,
             threads: None,
             throttled: None,
         }
@@ -214,12 +219,7 @@ impl Listener {
             Socket::Tcp(socket) => {
                 let socket = TcpListener::from_std(socket)?;
                 tokio::spawn(serve.accept(async move || {
-                    let (stream, remote_addr) = socket.accept().await?;
-                    bind::tune(&stream);
-                    let info = TcpConnectInfo {
-                        local_addr: stream.local_addr().ok(),
-                        remote_addr: Some(remote_addr),
-                    };
+                    let (stream, info) = accept::tcp(&socket).await?;
                     let stream = stream.into_std()?;
                     Ok((move || TcpStream::from_std(stream), info))
                 }));
@@ -303,9 +303,7 @@ struct Serve {
 /// An accepted connection.
 struct Client {
     info: TcpConnectInfo,
-    source: Source,
-    permit: Option<OwnedSemaphorePermit>,
-    slot: Option<Arc<Slot>>,
+    slot: Arc<Slot>,
     is_encrypted: bool,
 }
 
@@ -325,62 +323,29 @@ async fn no_request_within(has_request: Arc<AtomicBool>, timeout: Duration) {
 impl Serve {
     /// Accepts connections until shutdown. `accept` returns a function that creates the stream, because a
     /// stream must be created on the runtime that serves it.
-    async fn accept<S, O, A>(self: Arc<Self>, mut accept: A)
+    async fn accept<S, O, A>(self: Arc<Self>, accept: A)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
         O: FnOnce() -> io::Result<S> + Send + 'static,
         A: AsyncFnMut() -> io::Result<(O, TcpConnectInfo)>,
     {
         let mut phases = self.phases.clone();
-        let mut warned: Option<Instant> = None;
-        loop {
-            let permit = match &self.options.connections {
-                None => None,
-                Some(connections) => {
-                    let full = connections.available_permits() == 0;
-                    if full && warned.is_none_or(|at| at.elapsed() >= FULL_WARNING_INTERVAL) {
-                        warned = Some(Instant::now());
-                        tracing::warn!(
-                            "client connections have reached the limit on open files; new connections wait until \
-                             others close"
-                        );
-                    }
-                    tokio::select! {
-                        () = wait_for_phase(&mut phases, Phase::Draining) => return,
-                        permit = connections.clone().acquire_owned() => permit.ok(),
-                    }
+        let start = |open: O, info, slot: Arc<Slot>| {
+            let serve = self.clone();
+            let connection = slot.source().clone().serve(async move {
+                match open() {
+                    Ok(stream) => serve.secure(stream, Client { info, slot, is_encrypted: false }).await,
+                    Err(error) => tracing::warn!(%error, "cannot serve a connection"),
                 }
-            };
-            let accepted = tokio::select! {
-                () = wait_for_phase(&mut phases, Phase::Draining) => return,
-                accepted = accept() => accepted,
-            };
-            match accepted {
-                Ok((open, info)) => {
-                    let serve = self.clone();
-                    let source = Source::new(info.remote_addr.map(|address| address.ip()));
-                    let slot = match &self.options.slots {
-                        Some(slots) => Some(slots.take(source.clone()).await),
-                        None => None,
-                    };
-                    let client = Client { info, source: source.clone(), permit, slot, is_encrypted: false };
-                    let connection = source.serve(async move {
-                        match open() {
-                            Ok(stream) => serve.secure(stream, client).await,
-                            Err(error) => tracing::warn!(%error, "cannot serve a connection"),
-                        }
-                    });
-                    match &self.options.threads {
-                        Some(threads) => threads.serve(connection),
-                        None => drop(tokio::spawn(connection)),
-                    }
-                }
-                Err(error) => {
-                    // Errors such as EMFILE persist until connections close. The delay avoids a busy loop.
-                    tracing::warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-                }
+            });
+            match &self.options.threads {
+                Some(threads) => threads.serve(connection),
+                None => drop(tokio::spawn(connection)),
             }
+        };
+        tokio::select! {
+            () = wait_for_phase(&mut phases, Phase::Draining) => {}
+            () = accept::run(&self.options.slots, accept, start) => {}
         }
     }
 
@@ -403,7 +368,11 @@ impl Serve {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let mut phases = self.phases.clone();
-        let (timeout, max) = (self.options.header_timeout, self.options.handshakes_max);
+        // Stalled handshakes must not use up all connections.
+        let slots = &self.options.slots;
+        let max =
+            if slots.closes_idle() { HANDSHAKES_MAX } else { HANDSHAKES_MAX.min(slots.count().div_ceil(2)) };
+        let timeout = self.options.header_timeout;
         let accepted = tokio::select! {
             () = wait_for_phase(&mut phases, Phase::Draining) => return,
             accepted = tls.accept(stream, client.info.remote_addr, timeout, max) => accepted,
@@ -431,7 +400,8 @@ impl Serve {
         };
         let Ok(Ok(stream)) = prefixed else { return };
         let is_http2 = stream.is_http2();
-        let Client { info, source, permit, slot, is_encrypted } = client;
+        let Client { info, slot, is_encrypted } = client;
+        let source = slot.source().clone();
         // `FuturesUnordered` polls the future only when it was woken, rather than on every read.
         let mut draining: FuturesUnordered<_> =
             std::iter::once(wait_for_phase(&mut phases, Phase::Draining)).collect();
@@ -443,9 +413,12 @@ impl Serve {
         let mut closing = self.phases.clone();
         let stream = throttle::ThrottledStream::new(stream, source.clone(), self.options.throttled.clone());
         let stream = pings::PingLimited::new(
-            backpressure::Backpressure::new(stream, permit),
+            backpressure::Backpressure::new(stream, Some(slot.clone())),
             self.options.keepalive_min_time.filter(|_| is_http2),
         );
+        let stream = small_frames::JoinedStream::new(stream, is_http2);
+        let stream = http1::LenientStream::new(stream, (!is_http2).then(|| slot.clone()));
+        let slot = (!is_http2 || self.options.slots.closes_idle()).then_some(slot);
         let stream =
             coalesce::CoalescedStream::new(authority::RepairedStream::new(stream, is_http2), is_http2);
         let out = stream.clone();
@@ -464,8 +437,13 @@ impl Serve {
                 executor.run_next_inline(method.is_some() || is_grpc && Direct::renews_leases(&request));
                 let busy = slot.clone().map(Slot::busy);
                 async move {
-                    let _busy = busy;
-                    serve.respond(request, is_grpc, method, info, certificate).await
+                    let response = serve.respond(request, is_grpc, method, info, certificate).await;
+                    if let (Some(busy), StatusCode::SWITCHING_PROTOCOLS) = (&busy, response.status()) {
+                        busy.upgrade();
+                    }
+                    Ok::<_, Infallible>(
+                        response.map(|content| OutBody::new(content, &serve.options.budget, busy)),
+                    )
                 }
             })
         };
@@ -498,9 +476,10 @@ impl Serve {
         method: Option<Method>,
         info: TcpConnectInfo,
         certificate: Option<PeerCertificate>,
-    ) -> Result<Response<OutBody>, Infallible> {
-        if let Some(refusal) = headers::check_field_count(request.headers(), is_grpc) {
-            return Ok(refusal.map(|body| OutBody::Routed(body, None)));
+    ) -> Response<Content> {
+        let refusal = headers::check_field_count(request.headers(), is_grpc);
+        if let Some(refusal) = refusal.or_else(|| is_grpc.then(|| grpc::check(&request))?) {
+            return refusal.map(|body| Content::Routed(body, None));
         }
         if let Some(certificate) = certificate {
             request.extensions_mut().insert(certificate);
@@ -508,7 +487,7 @@ impl Serve {
         let mut request = match (&self.direct, method) {
             // Boxed, because hyper moves this future several times before polling it.
             (Some(direct), Some(method)) => match Box::pin(direct.respond(method, request, &info)).await {
-                Ok(response) => return Ok(response.map(OutBody::Direct)),
+                Ok(response) => return response.map(Content::Direct),
                 Err(request) => request,
             },
             _ => request.map(axum::body::Body::new),
@@ -517,13 +496,25 @@ impl Serve {
         if request.headers().contains_key(header::UPGRADE) {
             request.extensions_mut().insert(self.closed.clone());
         }
-        let request = if is_grpc { request.map(headers::clear_trailers) } else { request };
-        let router = if is_grpc { self.grpc.clone() } else { self.http.clone() };
         // Boxed, to keep the future of a direct call small.
-        Box::pin(router.oneshot(request)).await.map(|mut response| {
-            let claim = response.extensions_mut().remove();
-            response.map(|body| OutBody::Routed(body, claim))
-        })
+        let mut response = Box::pin(self.route(request, is_grpc)).await;
+        let claim = response.extensions_mut().remove();
+        response.map(|body| Content::Routed(body, claim))
+    }
+
+    async fn route(&self, mut request: axum::extract::Request, is_grpc: bool) -> axum::response::Response {
+        if !is_grpc {
+            request.extensions_mut().insert(self.options.budget.clone());
+            let Ok(response) = self.http.clone().oneshot(request).await;
+            return response;
+        }
+        let deadline = timeout::of(request.headers()).map(|timeout| tokio::time::Instant::now() + timeout);
+        let request = grpc::end_after_message(request.map(headers::clear_trailers));
+        let Ok(response) = self.grpc.clone().oneshot(request).await;
+        match deadline {
+            Some(deadline) => response.map(|body| grpc::reset_at(deadline, body)),
+            None => response,
+        }
     }
 
     fn builder(&self, executor: calls::Executor) -> auto::Builder<calls::Executor> {
@@ -531,7 +522,12 @@ impl Serve {
         let mut builder = auto::Builder::new(executor);
         // Some tools expect Go's capitalization of headers. hyper's header timeout would also close idle
         // connections, so `no_request_within` replaces it.
-        builder.http1().title_case_headers(true).header_read_timeout(None);
+        builder
+            .http1()
+            .title_case_headers(true)
+            .header_read_timeout(None)
+            .max_headers(headers::HTTP1_FIELDS_MAX)
+            .max_buf_size(headers::HTTP1_BYTES_MAX);
         builder
             .http2()
             .timer(TokioTimer::new())

@@ -11,7 +11,9 @@ pub(crate) mod admit;
 use std::sync::Arc;
 
 use axum::Router;
+use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::MethodRouter;
+use http::Uri;
 use tonic::service::Routes;
 
 use crate::admission::{Admission, Policy};
@@ -149,7 +151,7 @@ impl RouteTable {
 
     /// Builds what a listener serves.
     pub fn for_port(&self, port: Port) -> (HttpRouter, Grpc) {
-        let (mut router, mut listed) = (Router::new().fallback(not_found), Vec::new());
+        let (mut router, mut listed) = (Router::new().fallback(redirect_or_not_found), Vec::new());
         for route in self.http.iter().filter(|route| route.ports.contains(&port)) {
             router = router.route(&route.path, route.handler.clone());
             listed.push(format!("HTTP {} {:?}", route.path, route.policy));
@@ -167,4 +169,24 @@ impl RouteTable {
             grpc.map_or_else(|| Routes::default().into(), |grpc| grpc.services.clone()),
         )
     }
+}
+
+/// Redirects a path with empty or dot segments to its clean form, as Go's router does.
+async fn redirect_or_not_found(uri: Uri) -> Response {
+    let mut segments = Vec::new();
+    for segment in uri.path().split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => drop(segments.pop()),
+            segment => segments.push(segment),
+        }
+    }
+    segments.extend(uri.path().ends_with('/').then_some(""));
+    let clean = format!("/{}", segments.join("/"));
+    if clean == uri.path() || !uri.path().starts_with('/') {
+        return not_found().await.into_response();
+    }
+    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    // A browser would take a backslash after the first slash for the start of a host name.
+    Redirect::temporary(&(clean.replace('\\', "%5C") + &query)).into_response()
 }

@@ -30,7 +30,7 @@ mod discovery;
 mod dns;
 mod driver;
 mod events;
-mod fd_limit;
+mod guards;
 mod lifecycle;
 mod log;
 mod member;

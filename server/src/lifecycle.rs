@@ -14,6 +14,7 @@ use crate::discovery::{self, Found};
 use crate::dns::Dns;
 use crate::driver::Notice;
 use crate::events;
+use crate::guards::{Guards, Role};
 use crate::log::hex;
 use crate::member::Member;
 use crate::ports::{Listeners, Ports};
@@ -82,7 +83,8 @@ async fn start(mut config: Config) -> Result<End, String> {
             }
         },
     };
-    let mut listeners = Listeners::new(ports, &config, security.clone())?;
+    let mut listeners =
+        Listeners::new(ports, &config, security.clone(), Guards::new(Role::Member, dns.is_some()))?;
     let initial_state = startup::open_member(&config, &dir, &security.dialer).await?;
     tracing::info!(
         "local-member-id" = hex(initial_state.metadata.member_id),

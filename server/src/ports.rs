@@ -12,6 +12,7 @@ use axum::routing::{get, post};
 use cairn_client::tls::Acceptor;
 use cairn_core::node::Status;
 use cairn_net::admission::{Admission, Policy};
+use cairn_net::budget::Budget;
 use cairn_net::connection_threads::ConnectionThreads;
 use cairn_net::handle::Handle;
 use cairn_net::http::client_port::{self, ClientHttp, Scraper};
@@ -19,20 +20,20 @@ use cairn_net::http::gateway;
 use cairn_net::http::peer_port;
 use cairn_net::http::v2::{MessageStats, V2Http};
 use cairn_net::http_response::{JSON, respond};
-use cairn_net::listener::{Encryption, Listener, ListenerOptions, Serving, Slots, SocketOptions};
+use cairn_net::listener::{Encryption, Listener, ListenerOptions, Serving, SocketOptions};
 use cairn_net::peer::MESSAGES_PATH;
 use cairn_net::routes::{Grpc, HttpRouter, Port as Kind, RouteTable};
 use cairn_net::services::{self, Direct, ServerInfo};
 use futures::future::join_all;
 use http::StatusCode;
 use tokio::runtime;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tonic::service::Routes;
 
 use crate::config::{Config, Url};
 use crate::debug_vars;
 use crate::driver::Peers;
-use crate::fd_limit;
+use crate::guards::Guards;
 use crate::log;
 use crate::metrics::Metrics;
 use crate::profile;
@@ -43,9 +44,6 @@ use crate::ui::Ui;
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// gRPC's default for the minimum time between a client's pings.
 const PINGS_MIN_TIME: Duration = Duration::from_secs(5 * 60);
-
-/// The connection limit of the metrics ports, which comes out of the reserved file descriptors.
-const METRICS_CONNECTIONS_MAX: usize = 40;
 
 /// The gRPC methods of the peer port.
 const PEER_METHODS: [&str; 3] =
@@ -108,7 +106,9 @@ impl Ports {
         let bind = |urls: &[Url]| -> Result<Vec<Port>, String> {
             // The same address with both schemes is one port that accepts both.
             let mut ports = BTreeMap::<String, Port>::new();
-            for url in urls {
+            // `0.0.0.0` comes last, because it would also take the IPv6 addresses that other URLs name.
+            let (last, first): (Vec<_>, Vec<_>) = urls.iter().partition(|url| url.host == "0.0.0.0");
+            for url in first.into_iter().chain(last) {
                 let address = format!("{}{}", url.host_port(), url.path);
                 if let Some(port) = ports.get_mut(&address) {
                     port.plain |= !url.is_tls();
@@ -133,16 +133,17 @@ impl Ports {
 pub(crate) fn serve_pages(
     config: &Config,
     security: &Security,
+    guards: &Guards,
     table: &RouteTable,
 ) -> Result<Vec<Serving>, String> {
     let only_clients = Config { listen_peer_urls: Vec::new(), ..config.clone() };
     let Ports { client, http, metrics, .. } = Ports::bind(&only_clients)?;
-    let options = ListenerOptions::default();
+    let budget = Budget::new(config.response_bytes_max);
     let acceptor = security.client.clone().or_else(|| security.metrics.clone());
     let mut serving = Vec::new();
     for (ports, kind) in [(client, Kind::Client), (http, Kind::ClientHttp), (metrics, Kind::Metrics)] {
         for port in ports {
-            serving.push(port.serve(&acceptor, table.for_port(kind), &options)?);
+            serving.push(port.serve(&acceptor, table.for_port(kind), &guards.options(kind, &budget))?);
         }
     }
     Ok(serving)
@@ -163,13 +164,14 @@ pub(crate) struct ClientServices {
 /// The member's listeners, both waiting and being served.
 pub(crate) struct Listeners {
     waiting: Option<Ports>,
-    options: ListenerOptions,
+    pub(crate) guards: Guards,
+    max_concurrent_streams: u32,
+    keepalive_interval: Option<Duration>,
+    keepalive_timeout: Duration,
     /// The threads that serve the client and metrics ports.
     threads: ConnectionThreads,
     /// Serves the peer ports. A multi-threaded runtime would wake a second thread for each message.
     peer_thread: ConnectionThreads,
-    /// The limit on client connections, over all ports.
-    connections_max: usize,
     security: Security,
     pings_min_time: Duration,
     /// The JSON gateway's request size limit, or `None` if the gateway is disabled.
@@ -181,7 +183,12 @@ pub(crate) struct Listeners {
 }
 
 impl Listeners {
-    pub(crate) fn new(ports: Ports, config: &Config, security: Security) -> Result<Self, String> {
+    pub(crate) fn new(
+        ports: Ports,
+        config: &Config,
+        security: Security,
+        guards: Guards,
+    ) -> Result<Self, String> {
         let chosen = config.grpc_keepalive_min_time;
         // Use at least two threads, because one may be blocked in an inline WAL write.
         let threads = std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2));
@@ -193,14 +200,11 @@ impl Listeners {
             threads,
             peer_thread,
             waiting: Some(ports),
-            options: ListenerOptions {
-                max_concurrent_streams: config.max_concurrent_streams,
-                keepalive_interval: (!config.grpc_keepalive_interval.is_zero())
-                    .then_some(config.grpc_keepalive_interval),
-                keepalive_timeout: config.grpc_keepalive_timeout,
-                ..ListenerOptions::default()
-            },
-            connections_max: fd_limit::connections_max(),
+            guards,
+            max_concurrent_streams: config.max_concurrent_streams,
+            keepalive_interval: (!config.grpc_keepalive_interval.is_zero())
+                .then_some(config.grpc_keepalive_interval),
+            keepalive_timeout: config.grpc_keepalive_timeout,
             security,
             gateway_bytes_max: config
                 .enable_grpc_gateway
@@ -214,11 +218,10 @@ impl Listeners {
 
     /// Starts serving the peer ports.
     pub(crate) fn serve_peers(&mut self, peers: &Peers, services: &ClientServices) -> Result<(), String> {
-        let Some(ports) = &mut self.waiting else { return Ok(()) };
         let table = peer_routes(peers, services);
         let threads = Some(self.peer_thread.clone());
-        let options = ListenerOptions { endpoint: "peer", threads, ..self.options.clone() };
-        for port in ports.peer.drain(..) {
+        let options = ListenerOptions { endpoint: "peer", threads, ..self.options(Kind::Peer, services) };
+        for port in self.waiting.iter_mut().flat_map(|ports| ports.peer.drain(..)) {
             tracing::info!(address = port.address(), "serving peer traffic");
             self.peers.push(port.serve(&self.security.peer, table.for_port(Kind::Peer), &options)?);
         }
@@ -230,12 +233,7 @@ impl Listeners {
         let runtimes = self.threads.runtimes().chain(self.peer_thread.runtimes()).cloned();
         let runtimes = runtimes.chain([runtime::Handle::current()]);
         client_services.metrics.count_tasks(runtimes);
-        // These ports have their own limit, so that monitoring works when clients hold all their connections.
-        let options = ListenerOptions {
-            slots: Some(Arc::new(Slots::new(METRICS_CONNECTIONS_MAX))),
-            handshakes_max: METRICS_CONNECTIONS_MAX / 2,
-            ..self.client_options(client_services)
-        };
+        let options = self.client_options(Kind::Metrics, client_services);
         let mut table = client_port::routes(client_services.http.clone());
         register_transition(&mut table, client_services);
         for port in self.waiting.iter_mut().flat_map(|ports| ports.metrics.drain(..)) {
@@ -248,17 +246,15 @@ impl Listeners {
     /// Starts serving the client ports, unless they are already being served.
     pub(crate) fn serve_clients(&mut self, client_services: &ClientServices) -> Result<(), String> {
         let Some(ports) = self.waiting.take() else { return Ok(()) };
-        let options = ListenerOptions {
-            connections: Some(Arc::new(Semaphore::new(self.connections_max.min(Semaphore::MAX_PERMITS)))),
-            // Stalled TLS handshakes must not use up all connections.
-            handshakes_max: self.options.handshakes_max.min(self.connections_max / 2),
-            ..self.client_options(client_services)
-        };
+        let options = self.client_options(Kind::Client, client_services);
         let mut table = self.client_routes(client_services);
         register_transition(&mut table, client_services);
         let kind = if ports.http.is_empty() { Kind::Client } else { Kind::ClientGrpc };
         for port in ports.client {
             port.log();
+            // etcd serves a TLS port that also has HTTP routes through Go's HTTP server, which does not limit pings.
+            let keepalive_min_time = (kind == Kind::ClientGrpc || !port.tls).then_some(self.pings_min_time);
+            let options = ListenerOptions { keepalive_min_time, ..options.clone() };
             self.clients.push(port.serve(&self.security.client, table.for_port(kind), &options)?);
         }
         for port in ports.http {
@@ -271,13 +267,22 @@ impl Listeners {
         Ok(())
     }
 
-    /// Returns the options that the client and metrics ports share.
-    fn client_options(&self, client_services: &ClientServices) -> ListenerOptions {
+    fn options(&self, kind: Kind, services: &ClientServices) -> ListenerOptions {
+        let Self { max_concurrent_streams, keepalive_interval, keepalive_timeout, .. } = *self;
         ListenerOptions {
-            keepalive_min_time: Some(self.pings_min_time),
+            max_concurrent_streams,
+            keepalive_interval,
+            keepalive_timeout,
+            ..self.guards.options(kind, &services.info.budget)
+        }
+    }
+
+    /// Returns the options that the client and metrics ports share.
+    fn client_options(&self, kind: Kind, client_services: &ClientServices) -> ListenerOptions {
+        ListenerOptions {
             threads: Some(self.threads.clone()),
             throttled: Some(client_services.metrics.held_back().clone()),
-            ..self.options.clone()
+            ..self.options(kind, client_services)
         }
     }
 

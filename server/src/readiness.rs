@@ -155,8 +155,9 @@ impl Gate {
                 Step::ServeDns => {
                     if let Some(bound) = self.bound_dns.take() {
                         let handle = member.client_services.handle.clone();
-                        self.dns =
-                            Some(bound.serve(|prefix, out| follow::member(handle, prefix.into(), out))?);
+                        self.dns = Some(bound.serve(&listeners.guards, |prefix, out| {
+                            follow::member(handle, prefix.into(), out)
+                        })?);
                     }
                 }
                 Step::LogShadow => tracing::info!(

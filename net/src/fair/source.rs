@@ -155,12 +155,16 @@ impl Source {
 
     /// Records that a chunk of a large response is waiting for the current connection's client.
     pub(crate) fn unsent() -> Option<Unsent> {
-        let source = Self::current()?;
-        match &mut *panics::lock(&source.0.unsent) {
+        Self::current().as_ref().map(Self::mark_unsent)
+    }
+
+    /// Like [`Self::unsent`], for this connection.
+    pub(crate) fn mark_unsent(&self) -> Unsent {
+        match &mut *panics::lock(&self.0.unsent) {
             none @ (0, _) => *none = (1, Instant::now()),
             (chunks, _) => *chunks += 1,
         }
-        Some(Unsent(source))
+        Unsent(self.clone())
     }
 
     /// Returns how long the client has not read from its large responses; `None` if no chunk is waiting.
@@ -190,6 +194,7 @@ impl Source {
 }
 
 /// Marks a chunk of a large response as unsent until it is dropped.
+#[derive(Debug)]
 pub(crate) struct Unsent(Source);
 
 impl Unsent {

@@ -231,7 +231,7 @@ async fn a_joining_member_fetches_what_a_peer_serves() {
     assert_eq!(body, expected);
     let listener = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
     let good = format!("http://{}", listener.local_addr().unwrap());
-    let _serving = listener.serve(router, Routes::default(), ListenerOptions::default()).unwrap();
+    let _serving = listener.serve(router, Routes::default(), ListenerOptions::for_test()).unwrap();
     let bad = "http://127.0.0.1:1".to_owned();
     // A peer that has bound its port but does not serve it must not delay the response of another peer.
     let bound = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
@@ -241,7 +241,7 @@ async fn a_joining_member_fetches_what_a_peer_serves() {
     let listener = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
     let empty = [format!("http://{}", listener.local_addr().unwrap())];
     let older = Router::new().fallback(async || ([(cairn_client::peers::CLUSTER_ID, "babc")], "[]"));
-    let _older = listener.serve(older, Routes::default(), ListenerOptions::default()).unwrap();
+    let _older = listener.serve(older, Routes::default(), ListenerOptions::for_test()).unwrap();
     let error = cairn_client::peers::fetch_members(&Dialer::default(), &empty, wait).await.unwrap_err();
     assert!(error.reasons[0].contains("no state"), "{:?}", error.reasons);
     let found =

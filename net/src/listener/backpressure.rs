@@ -8,10 +8,12 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::OwnedSemaphorePermit;
+
+use super::slots::Slot;
 
 /// How much is read from a client while writes to it are blocked.
 const READ_BYTES_MAX: usize = 4 << 20;
@@ -24,12 +26,12 @@ pub(super) struct Backpressure<S> {
     /// The reader to wake when a write succeeds.
     reader: Option<Waker>,
     /// Counts the connection for as long as the socket is open, also after an upgrade to a WebSocket.
-    _permit: Option<OwnedSemaphorePermit>,
+    _slot: Option<Arc<Slot>>,
 }
 
 impl<S> Backpressure<S> {
-    pub(super) fn new(stream: S, permit: Option<OwnedSemaphorePermit>) -> Self {
-        Self { stream, blocked: None, reader: None, _permit: permit }
+    pub(super) fn new(stream: S, slot: Option<Arc<Slot>>) -> Self {
+        Self { stream, blocked: None, reader: None, _slot: slot }
     }
 
     fn wrote<T>(&mut self, written: Poll<T>) -> Poll<T> {

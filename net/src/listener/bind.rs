@@ -2,18 +2,15 @@
 //! scripts search for it.
 
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
-use std::time::Duration;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 
 use cairn_core::url::Url;
-use socket2::{Domain, Protocol, SockRef, Socket as Socket2, TcpKeepalive, Type};
+use socket2::{Domain, Socket as Socket2, Type};
 
 use super::Socket;
 
 /// The listen backlog. The kernel caps it at its own limit.
 const BACKLOG: i32 = 4096;
-/// How long an accepted connection is idle before the kernel probes it; Go's default.
-const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
 
 /// Options that must be set before the socket is bound.
 #[derive(Clone, Copy, Debug)]
@@ -56,7 +53,7 @@ pub(super) fn bind(url: &str, options: &SocketOptions) -> Result<Socket, BindErr
     bind_tcp(&url.host_port(), options).map(Socket::Tcp)
 }
 
-fn bind_tcp(address: &str, options: &SocketOptions) -> Result<std::net::TcpListener, BindError> {
+pub(super) fn bind_tcp(address: &str, options: &SocketOptions) -> Result<std::net::TcpListener, BindError> {
     // No host means every address of the machine, in both families.
     let wildcard = format!("[::]{address}");
     let target = if address.starts_with(':') { wildcard.as_str() } else { address };
@@ -74,18 +71,45 @@ fn bind_tcp(address: &str, options: &SocketOptions) -> Result<std::net::TcpListe
 }
 
 fn open_tcp(address: SocketAddr, options: &SocketOptions) -> io::Result<std::net::TcpListener> {
-    let socket = Socket2::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    socket.set_reuse_address(options.reuse_address)?;
-    if options.reuse_port {
-        SockRef::from(&socket).set_reuse_port(true)?;
-    }
-    if address.is_ipv6() {
-        socket.set_only_v6(!address.ip().is_unspecified())?;
-    }
-    socket.bind(&address.into())?;
+    let socket = open(address, Type::STREAM, options)?;
     socket.listen(BACKLOG)?;
-    socket.set_nonblocking(true)?;
     Ok(socket.into())
+}
+
+/// Binds a non-blocking UDP socket.
+///
+/// # Errors
+/// The address cannot be bound.
+pub fn bind_udp(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
+    open(address, Type::DGRAM, &SocketOptions { reuse_address: false, reuse_port: false }).map(Into::into)
+}
+
+/// As in Go, either wildcard address stands for both families, or for IPv4 on a kernel without IPv6.
+fn open(address: SocketAddr, kind: Type, options: &SocketOptions) -> io::Result<Socket2> {
+    let bind = |address: SocketAddr| {
+        let socket = Socket2::new(Domain::for_address(address), kind, None)?;
+        socket.set_reuse_address(options.reuse_address)?;
+        if options.reuse_port {
+            socket.set_reuse_port(true)?;
+        }
+        if address.is_ipv6() {
+            socket.set_only_v6(false)?;
+        }
+        socket.bind(&address.into())?;
+        socket.set_nonblocking(true)?;
+        Ok(socket)
+    };
+    if !address.ip().is_unspecified() {
+        return bind(address);
+    }
+    let both: io::Result<_> = bind((Ipv6Addr::UNSPECIFIED, address.port()).into());
+    match both {
+        // `0.0.0.0` also keeps to IPv4 if another socket has the port on an IPv6 address.
+        Err(error) if address.is_ipv4() || error.kind() != io::ErrorKind::AddrInUse => {
+            bind((Ipv4Addr::UNSPECIFIED, address.port()).into())
+        }
+        both => both,
+    }
 }
 
 fn bind_unix(path: &str) -> Result<std::os::unix::net::UnixListener, BindError> {
@@ -106,11 +130,4 @@ fn reason(error: &io::Error) -> String {
     let text = text.split(" (os error").next().unwrap_or_default();
     let mut letters = text.chars();
     letters.next().map(|first| first.to_lowercase().chain(letters).collect()).unwrap_or_default()
-}
-
-/// Disables Nagle's algorithm and enables TCP keepalive. Failures are harmless and ignored.
-pub(super) fn tune(stream: &tokio::net::TcpStream) {
-    let _ = stream.set_nodelay(true);
-    let keepalive = TcpKeepalive::new().with_time(TCP_KEEPALIVE).with_interval(TCP_KEEPALIVE);
-    let _ = SockRef::from(stream).set_tcp_keepalive(&keepalive);
 }

@@ -1,6 +1,6 @@
 //! The response body that is handed to the HTTP library.
 //!
-//! Invariant: while the library holds bytes of a large response, their memory stays claimed, and the
+//! Invariant: while the library holds bytes of a large response, the budget counts them, and the
 //! connection tracks when the client last read any of them ([`Source::stalled_for`]).
 
 use std::pin::Pin;
@@ -10,15 +10,33 @@ use std::task::{Context, Poll};
 use bytes::{Buf, Bytes};
 use hyper::body::{Body, Frame, SizeHint};
 
-use crate::budget::Claim;
+use super::slots::Busy;
+use crate::budget::{Budget, Claim, Unread};
 use crate::fair::{Source, Unsent};
 use crate::services::ReplyBody;
 
-pub(super) enum OutBody {
+pub(super) struct OutBody {
+    content: Content,
+    /// Counts large chunks without a claim. `None` for a response that is known to have no such chunk.
+    budget: Option<Budget>,
+    _busy: Option<Busy>,
+}
+
+pub(super) enum Content {
     Direct(ReplyBody),
     /// A body from the router, with the claim of a large response. The chunks share the claim, because they
     /// outlive the body.
     Routed(axum::body::Body, Option<Arc<Claim>>),
+}
+
+impl OutBody {
+    pub(super) fn new(content: Content, budget: &Budget, busy: Option<Busy>) -> Self {
+        let is_counted = match &content {
+            Content::Direct(body) => body.is_large() && !body.is_claimed(),
+            Content::Routed(_, claim) => claim.is_none(),
+        };
+        Self { content, budget: is_counted.then(|| budget.clone()), _busy: busy }
+    }
 }
 
 impl Body for OutBody {
@@ -29,25 +47,32 @@ impl Body for OutBody {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Chunk>, axum::Error>>> {
-        let (is_large, claim, frame) = match self.get_mut() {
-            Self::Direct(body) => (body.is_large(), None, Pin::new(body).poll_frame(context)),
-            Self::Routed(body, claim) => (claim.is_some(), claim.clone(), Pin::new(body).poll_frame(context)),
+        let OutBody { content, budget, .. } = self.get_mut();
+        let (is_claimed, claim, frame) = match content {
+            Content::Direct(body) => (body.is_claimed(), None, Pin::new(body).poll_frame(context)),
+            Content::Routed(body, claim) => {
+                (claim.is_some(), claim.clone(), Pin::new(body).poll_frame(context))
+            }
         };
-        let chunk = |bytes| Chunk { bytes, unsent: is_large.then(Source::unsent).flatten(), _claim: claim };
+        let chunk = |bytes: Bytes| {
+            let unread = budget.as_ref().and_then(|budget| budget.unread_if_large(bytes.len()));
+            let unsent = (is_claimed || unread.is_some()).then(Source::unsent).flatten();
+            Chunk { bytes, unsent, _claim: claim, _unread: unread.map(Box::new) }
+        };
         frame.map_ok(|frame| frame.map_data(chunk))
     }
 
     fn is_end_stream(&self) -> bool {
-        match self {
-            Self::Direct(body) => body.is_end_stream(),
-            Self::Routed(body, _) => body.is_end_stream(),
+        match &self.content {
+            Content::Direct(body) => body.is_end_stream(),
+            Content::Routed(body, _) => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
-        match self {
-            Self::Direct(body) => body.size_hint(),
-            Self::Routed(body, _) => body.size_hint(),
+        match &self.content {
+            Content::Direct(body) => body.size_hint(),
+            Content::Routed(body, _) => body.size_hint(),
         }
     }
 }
@@ -57,6 +82,7 @@ pub(super) struct Chunk {
     bytes: Bytes,
     unsent: Option<Unsent>,
     _claim: Option<Arc<Claim>>,
+    _unread: Option<Box<Unread>>,
 }
 
 impl Buf for Chunk {

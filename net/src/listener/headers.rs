@@ -12,8 +12,12 @@ use tonic::Status;
 
 /// The decoded size of an HTTP/2 request's headers; grpc-go's limit.
 pub(super) const BYTES_MAX: u32 = 16 << 20;
-/// The maximum number of header fields in an HTTP/2 request. hyper limits HTTP/1.1 requests to 100.
+/// The maximum number of header fields in an HTTP/2 request.
 const FIELDS_MAX: usize = 4096;
+/// The size of an HTTP/1 request's head; Go's limit.
+pub(super) const HTTP1_BYTES_MAX: usize = (1 << 20) + 4096;
+/// hyper allocates room for this many fields for each HTTP/1 request.
+pub(super) const HTTP1_FIELDS_MAX: usize = 1024;
 
 /// Returns an error response if a request has too many header fields.
 pub(super) fn check_field_count(headers: &HeaderMap, is_grpc: bool) -> Option<Response> {

@@ -1,10 +1,11 @@
-//! A small connection limit that closes idle connections to make room for new ones.
+//! The connection limit of a kind of port. Every accepted socket holds a [`Slot`] for as long as it is open.
 //!
 //! A connection is idle while the server is not working on one of its requests. The client may have sent
 //! nothing or half a request, or may not be reading its response.
 //!
 //! Invariant: a connection is closed only when all slots are taken and another connection is waiting.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
@@ -18,12 +19,27 @@ use crate::panics::lock;
 const IDLE_MIN: Duration = Duration::from_millis(500);
 /// How often a waiting connection checks for an idle connection to close.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// The minimum interval between warnings that the limit is reached.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A fixed number of connection slots.
+/// What happens to a new connection while all slots are taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WhenFull {
+    /// It waits until another connection closes, as at etcd's client ports.
+    Wait,
+    /// It replaces the connection that has been idle longest.
+    CloseIdle,
+}
+
+/// A fixed number of connection slots, which listeners may share.
 #[derive(Debug)]
 pub struct Slots {
+    count: usize,
+    when_full: WhenFull,
     free: Arc<Semaphore>,
+    /// The connections that may be closed.
     taken: Mutex<Vec<Weak<Slot>>>,
+    warned: Mutex<Option<Instant>>,
 }
 
 /// The slot of one connection, which is freed on drop.
@@ -32,20 +48,39 @@ pub struct Slot {
     source: Source,
     /// The number of requests in progress, and when the last request ended.
     requests: Mutex<(usize, Instant)>,
+    /// An upgraded connection carries another protocol, and is never idle.
+    is_upgraded: AtomicBool,
     _permit: OwnedSemaphorePermit,
 }
 
+/// Marks a connection as busy until it is dropped.
+#[derive(Debug)]
+pub struct Busy(Arc<Slot>);
+
 impl Slots {
-    /// Creates `count` slots.
-    pub fn new(count: usize) -> Self {
-        Self { free: Arc::new(Semaphore::new(count)), taken: Mutex::default() }
+    /// Creates `count` slots, and at least one.
+    pub fn new(count: usize, when_full: WhenFull) -> Arc<Self> {
+        let count = count.clamp(1, Semaphore::MAX_PERMITS);
+        let free = Arc::new(Semaphore::new(count));
+        Arc::new(Self { count, when_full, free, taken: Mutex::default(), warned: Mutex::default() })
     }
 
-    /// Waits for a slot. If none is free, closes the connection that has been idle longest.
-    pub async fn take(&self, source: Source) -> Arc<Slot> {
+    /// Returns the number of slots.
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    pub(super) fn closes_idle(&self) -> bool {
+        self.when_full == WhenFull::CloseIdle
+    }
+
+    /// Waits for a slot.
+    pub(super) async fn take(&self, source: Source) -> Arc<Slot> {
         let _permit = loop {
-            if self.free.available_permits() == 0 {
-                self.close_idle();
+            match self.when_full {
+                _ if self.free.available_permits() > 0 => {}
+                WhenFull::Wait => self.warn(),
+                WhenFull::CloseIdle => self.close_idle(),
             }
             if let Ok(Ok(permit)) =
                 tokio::time::timeout(RETRY_INTERVAL, self.free.clone().acquire_owned()).await
@@ -53,17 +88,30 @@ impl Slots {
                 break permit;
             }
         };
-        let slot = Arc::new(Slot { source, requests: Mutex::new((0, Instant::now())), _permit });
-        let mut taken = lock(&self.taken);
-        taken.retain(|slot| slot.strong_count() > 0);
-        taken.push(Arc::downgrade(&slot));
+        let requests = Mutex::new((0, Instant::now()));
+        let slot = Arc::new(Slot { source, requests, is_upgraded: AtomicBool::new(false), _permit });
+        if self.closes_idle() {
+            let mut taken = lock(&self.taken);
+            taken.retain(|slot| slot.strong_count() > 0);
+            taken.push(Arc::downgrade(&slot));
+        }
         slot
+    }
+
+    fn warn(&self) {
+        let mut warned = lock(&self.warned);
+        if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *warned = Some(Instant::now());
+            tracing::warn!(
+                "client connections have reached the limit on open files; new connections wait until others close"
+            );
+        }
     }
 
     fn close_idle(&self) {
         let taken = lock(&self.taken);
-        let idlest = taken.iter().filter_map(Weak::upgrade).min_by_key(|slot| *lock(&slot.requests));
-        if let Some(slot) = idlest
+        let open = taken.iter().filter_map(Weak::upgrade).filter(|slot| !slot.is_upgraded());
+        if let Some(slot) = open.min_by_key(|slot| *lock(&slot.requests))
             && let (0, since) = *lock(&slot.requests)
             && since.elapsed() >= IDLE_MIN
         {
@@ -73,16 +121,35 @@ impl Slots {
 }
 
 impl Slot {
-    /// Marks the connection as busy until the result is dropped.
-    pub fn busy(self: Arc<Self>) -> impl Send {
-        struct BusyGuard(Arc<Slot>);
-        impl Drop for BusyGuard {
-            fn drop(&mut self) {
-                let mut requests = lock(&self.0.requests);
-                *requests = (requests.0 - 1, Instant::now());
-            }
-        }
+    /// Marks the connection as busy.
+    pub fn busy(self: Arc<Self>) -> Busy {
         lock(&self.requests).0 += 1;
-        BusyGuard(self)
+        Busy(self)
+    }
+
+    pub(super) fn source(&self) -> &Source {
+        &self.source
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        lock(&self.requests).0 > 0
+    }
+
+    pub(super) fn is_upgraded(&self) -> bool {
+        self.is_upgraded.load(Ordering::Relaxed)
+    }
+}
+
+impl Busy {
+    /// Records that the response upgrades the connection.
+    pub(super) fn upgrade(&self) {
+        self.0.is_upgraded.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Busy {
+    fn drop(&mut self) {
+        let mut requests = lock(&self.0.requests);
+        *requests = (requests.0 - 1, Instant::now());
     }
 }

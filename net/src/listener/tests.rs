@@ -20,7 +20,7 @@ async fn http1_and_grpc_share_a_port() {
     let listener = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
     let address = listener.local_addr().unwrap();
     // A gRPC server without services responds to every method with the status "unimplemented".
-    let serving = listener.serve(hello(), Routes::default(), ListenerOptions::default()).unwrap();
+    let serving = listener.serve(hello(), Routes::default(), ListenerOptions::for_test()).unwrap();
     let mut plain = TcpStream::connect(address).await.unwrap();
     plain.write_all(GET).await.unwrap();
     let mut response = String::new();
@@ -56,7 +56,7 @@ async fn a_response_keeps_its_memory_claimed_until_it_is_sent() {
     let listener = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
     let address = listener.local_addr().unwrap();
     let routes = axum::Router::new().route("/hello", large);
-    let _serving = listener.serve(routes, Routes::default(), ListenerOptions::default()).unwrap();
+    let _serving = listener.serve(routes, Routes::default(), ListenerOptions::for_test()).unwrap();
     let mut client = TcpStream::connect(address).await.unwrap();
     client.write_all(GET).await.unwrap();
     client.read_exact(&mut [0; 1000]).await.unwrap();
@@ -122,7 +122,7 @@ impl RawClient {
 async fn cancelled_and_malformed_calls_do_not_close_the_connection() {
     let listener = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
     let mut client = RawClient::connect(listener.local_addr().unwrap()).await;
-    let _serving = listener.serve(hello(), Routes::default(), ListenerOptions::default()).unwrap();
+    let _serving = listener.serve(hello(), Routes::default(), ListenerOptions::for_test()).unwrap();
     let mut next = (1..).step_by(2);
     let cancelled = next.by_ref().take(2000).flat_map(|stream| {
         let cancel = http2_frame(RST_STREAM, 0, stream, &8_u32.to_be_bytes());
@@ -142,7 +142,7 @@ async fn cancelled_and_malformed_calls_do_not_close_the_connection() {
 async fn a_request_may_have_a_mebibyte_of_metadata() {
     let listener = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
     let mut client = RawClient::connect(listener.local_addr().unwrap()).await;
-    let _serving = listener.serve(hello(), Routes::default(), ListenerOptions::default()).unwrap();
+    let _serving = listener.serve(hello(), Routes::default(), ListenerOptions::for_test()).unwrap();
     // A literal header "a" of 2^20 + 127 bytes.
     let block = [HELLO, b"\x00\x01a\x7f\x80\x80\x40", &vec![b'x'; (1 << 20) + 127]].concat();
     let (first, rest) = block.split_at(16 << 10);
@@ -159,7 +159,8 @@ async fn a_request_may_have_a_mebibyte_of_metadata() {
 async fn a_connection_that_was_used_may_be_idle() {
     let listener = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
     let address = listener.local_addr().unwrap();
-    let options = ListenerOptions { header_timeout: Duration::from_millis(50), ..Default::default() };
+    let options =
+        ListenerOptions { header_timeout: Duration::from_millis(50), ..ListenerOptions::for_test() };
     let _serving = listener.serve(hello(), Routes::default(), options).unwrap();
     let mut used = TcpStream::connect(address).await.unwrap();
     let mut response = Vec::new();
@@ -181,7 +182,8 @@ async fn a_connection_that_was_used_may_be_idle() {
 async fn a_silent_client_is_closed() {
     let listener = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
     let address = listener.local_addr().unwrap();
-    let options = ListenerOptions { header_timeout: Duration::from_millis(50), ..Default::default() };
+    let options =
+        ListenerOptions { header_timeout: Duration::from_millis(50), ..ListenerOptions::for_test() };
     let _serving = listener.serve(hello(), Routes::default(), options).unwrap();
     for start in [&b""[..], b"PRI * HT", b"GET /hello HTTP/1.1\r\nHost"] {
         let mut stream = TcpStream::connect(address).await.unwrap();
@@ -206,7 +208,7 @@ async fn unix_sockets_serve_too() {
     let path = std::env::temp_dir().join(format!("cairn-listener-{}.sock", std::process::id()));
     let url = format!("unix://{}", path.display());
     let listener = Listener::bind(&url, &SocketOptions::default()).unwrap();
-    let _serving = listener.serve(hello(), Routes::default(), ListenerOptions::default()).unwrap();
+    let _serving = listener.serve(hello(), Routes::default(), ListenerOptions::for_test()).unwrap();
     let mut stream = UnixStream::connect(&path).await.unwrap();
     stream.write_all(GET).await.unwrap();
     let mut response = String::new();
@@ -219,7 +221,7 @@ async fn unix_sockets_serve_too() {
 async fn an_authority_with_a_scheme_is_served() {
     let listener = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
     let address = listener.local_addr().unwrap();
-    let _serving = listener.serve(hello(), Routes::default(), ListenerOptions::default()).unwrap();
+    let _serving = listener.serve(hello(), Routes::default(), ListenerOptions::for_test()).unwrap();
     let mut stream = TcpStream::connect(address).await.unwrap();
     // The preface, empty settings, and GET /hello with an authority that is added to the dynamic table; then
     // the same request, encoded from the table.
@@ -241,18 +243,40 @@ async fn an_authority_with_a_scheme_is_served() {
 }
 
 #[tokio::test]
-async fn a_client_may_fill_the_window_of_an_unread_stream_with_small_messages() {
+async fn a_client_may_fill_the_windows_of_unread_streams_with_small_messages() {
     let listener = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
-    let (address, options) = (listener.local_addr().unwrap(), ListenerOptions::default());
+    let (address, options) = (listener.local_addr().unwrap(), ListenerOptions::for_test());
     let never_reads =
         axum::routing::post(async |_unread: axum::body::Body| std::future::pending::<()>().await);
-    let renewal = http2_frame(0, 0, 1, &[0; 15]);
-    let renewals = renewal.repeat(options.stream_window_bytes as usize / 15);
+    let streams = [1, 3, 5, 7, 9];
+    let round = streams.map(|stream| http2_frame(0, 0, stream, &[0; 15])).concat();
+    let renewals =
+        [round, http2_frame(0, 0, 1, &[])].concat().repeat(options.stream_window_bytes as usize / 15);
     let _serving = listener.serve(hello().route("/pause", never_reads), Routes::default(), options).unwrap();
     let mut client = RawClient::connect(address).await;
     // The server's settings take effect when the client acknowledges them.
     client.0.readable().await.unwrap();
     let acknowledgement = http2_frame(4, 1, 0, &[]);
-    let post = http2_frame(HEADERS, END_HEADERS, 1, b"\x83\x86\x44\x06/pause\x41\x02ab");
-    client.expect_response_after([acknowledgement, post, renewals].concat(), 3).await;
+    let posts =
+        streams.map(|stream| http2_frame(HEADERS, END_HEADERS, stream, b"\x83\x86\x44\x06/pause\x41\x02ab"));
+    client.expect_response_after([acknowledgement, posts.concat(), renewals].concat(), 11).await;
+}
+
+#[tokio::test]
+async fn either_wildcard_address_serves_every_family_of_the_host() {
+    let remote = async |info: axum::Extension<TcpConnectInfo>| info.remote_addr().unwrap().ip().to_string();
+    for wildcard in ["0.0.0.0", "[::]"] {
+        let listener = Listener::bind(&format!("http://{wildcard}:0"), &SocketOptions::default()).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let routes = axum::Router::new().route("/hello", axum::routing::get(remote));
+        let _serving = listener.serve(routes, Routes::default(), ListenerOptions::for_test()).unwrap();
+        for host in
+            ["127.0.0.1", "::1"].into_iter().filter(|host| std::net::UdpSocket::bind((*host, 0)).is_ok())
+        {
+            let (mut client, mut response) = (TcpStream::connect((host, port)).await.unwrap(), String::new());
+            client.write_all(GET).await.unwrap();
+            client.read_to_string(&mut response).await.unwrap();
+            assert_eq!(response.lines().last(), Some(host));
+        }
+    }
 }

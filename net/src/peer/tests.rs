@@ -140,7 +140,7 @@ impl Node {
         let listener = Listener::bind(url, &SocketOptions::default()).unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let routes = Routes::new(self.transport.service().into_server());
-        let serving = listener.serve(http, routes, ListenerOptions::default()).unwrap();
+        let serving = listener.serve(http, routes, ListenerOptions::for_test()).unwrap();
         (serving, url)
     }
 
@@ -477,7 +477,7 @@ async fn a_snapshot_resumes_after_an_interruption() {
             let cut = b.member.cut_at.lock().unwrap().is_none();
             if cut && let Ok(listener) = Listener::bind(&url, &SocketOptions::default()) {
                 let http = axum::Router::new();
-                return listener.serve(http, Routes::new(service), ListenerOptions::default()).unwrap();
+                return listener.serve(http, Routes::new(service), ListenerOptions::for_test()).unwrap();
             }
             tokio::task::yield_now().await;
         }

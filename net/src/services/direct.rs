@@ -29,12 +29,13 @@ use super::kv::{self, RangeReply};
 use super::report::ActiveCall;
 use super::{GRPC_OVERHEAD_BYTES, Member, ServerInfo, guard};
 use crate::admission::Admission;
-use crate::budget::{Budget, Claim, UNCLAIMED_BYTES_MAX};
+use crate::budget::{Claim, UNCLAIMED_BYTES_MAX};
 use crate::call_report::Contents;
 use crate::convert;
 use crate::framing::{PREFIX_BYTES, put_prefix};
 use crate::row_frames::RowFrames;
 use crate::stages::{self, Timing};
+use crate::timeout;
 
 static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 const PATHS: [&str; 4] = [
@@ -121,17 +122,17 @@ impl Direct {
     ) -> Result<Response<ReplyBody>, Request<axum::body::Body>> {
         let (parts, mut body) = request.into_parts();
         let started = Instant::now();
-        let client_timeout = guard::deadline(&parts.headers);
+        let client_timeout = timeout::of(&parts.headers);
         let Some(first) = with_timeout(client_timeout, read(&mut body, self.0.receive_bytes_max)).await
         else {
-            return Ok(error_response(guard::deadline_exceeded()));
+            return Ok(error_response(timeout::exceeded()));
         };
         let decoded = match first {
             Read::Whole(message) => match decode(method, message.slice(PREFIX_BYTES..)) {
                 Some(decoded) => Ok((message, decoded)),
-                None => Err(vec![Frame::data(message)]),
+                None => Err(Some(message)),
             },
-            Read::Other(frames) => Err(frames),
+            Read::Other(data) => Err(data),
         };
         let (message, decoded) = match decoded {
             Ok(decoded) => decoded,
@@ -160,7 +161,7 @@ impl Direct {
                     perform(member, decoded, left).await
                 });
                 let response = with_timeout(left, stages::timed(response)).await;
-                response.unwrap_or_else(|| (Err(guard::deadline_exceeded()), None))
+                response.unwrap_or_else(|| (Err(timeout::exceeded()), None))
             }
         };
         Ok(match result {
@@ -201,12 +202,9 @@ async fn perform(member: &Member, call: Call, client_timeout: Option<Duration>) 
         },
         Call::Txn(txn) => {
             let (response, claim) = kv::txn(member, txn, client_timeout).await?;
-            encode(&response).map(|reply| reply.claimed(claim, &member.info.budget))
+            encode(&response).map(|reply| reply.claimed(claim))
         }
-        Call::DeleteRange(delete) => {
-            let response = kv::delete_range(member, delete).await?;
-            encode(&response).map(|reply| reply.claimed(None, &member.info.budget))
-        }
+        Call::DeleteRange(delete) => encode(&kv::delete_range(member, delete).await?),
     }
 }
 
@@ -226,30 +224,18 @@ fn with_timeout<T>(
 enum Read {
     /// Exactly one uncompressed message with its prefix.
     Whole(Bytes),
-    /// Any other body, with the frames read so far.
-    Other(Vec<Frame<Bytes>>),
+    /// Any other body, with the data read so far.
+    Other(Option<Bytes>),
 }
 
+/// Reads the first frame. As in etcd, a call does not wait for the end of its request.
 async fn read(body: &mut Incoming, bytes_max: usize) -> Read {
-    let mut first = Bytes::new();
-    while !body.is_end_stream() {
-        match body.frame().await {
-            Some(Ok(frame)) => match frame.into_data() {
-                // The end of a stream may arrive as a separate empty frame.
-                Ok(data) if data.is_empty() => {}
-                Ok(data) if first.is_empty() => first = data,
-                Ok(data) => return Read::Other(vec![Frame::data(first), Frame::data(data)]),
-                Err(frame) => return Read::Other(vec![Frame::data(first), frame]),
-            },
-            // The general path will get the same error when it reads the stream.
-            Some(Err(_)) => return Read::Other(vec![Frame::data(first)]),
-            None => break,
-        }
-        if first.len() >= PREFIX_BYTES && !is_message(&first, bytes_max) {
-            return Read::Other(vec![Frame::data(first)]);
-        }
+    match body.frame().await.map(|frame| frame.map(Frame::into_data)) {
+        Some(Ok(Ok(data))) if is_message(&data, bytes_max) => Read::Whole(data),
+        Some(Ok(Ok(data))) => Read::Other(Some(data)),
+        // The general path reports the missing message.
+        _ => Read::Other(None),
     }
-    if is_message(&first, bytes_max) { Read::Whole(first) } else { Read::Other(vec![Frame::data(first)]) }
 }
 
 /// Returns whether `data` is exactly one uncompressed message within the size limit.
@@ -274,27 +260,27 @@ fn decode(method: Method, message: Bytes) -> Option<Call> {
 enum Reply {
     /// A message with its prefix.
     Message(Bytes),
+    /// The same, with a claim that lives as long as the bytes.
+    Claimed(Bytes),
     /// A message whose values are still being read.
     Rows(Box<RowFrames>),
 }
 
 impl Reply {
-    /// Keeps the memory of a large response claimed until it is sent. A write has no claim yet, because its
-    /// response was built first, so its memory is claimed here.
-    fn claimed(self, claim: Option<Claim>, budget: &Budget) -> Self {
-        match self {
-            Self::Message(message) if message.len() > UNCLAIMED_BYTES_MAX => {
-                let mut claim = claim.unwrap_or_else(|| budget.take(message.len()));
-                Self::Message(claim.split(message.len()).hold(message))
+    /// Keeps the memory of a large read claimed until its response is sent.
+    fn claimed(self, claim: Option<Claim>) -> Self {
+        match (self, claim) {
+            (Self::Message(message), Some(mut claim)) => {
+                Self::Claimed(claim.split(message.len()).hold(message))
             }
-            reply => reply,
+            (reply, _) => reply,
         }
     }
 
     /// Returns the length of the message, excluding its prefix.
     fn len(&self) -> usize {
         match self {
-            Self::Message(message) => message.len() - PREFIX_BYTES,
+            Self::Message(message) | Self::Claimed(message) => message.len() - PREFIX_BYTES,
             Self::Rows(frames) => frames.message_len(),
         }
     }
@@ -302,7 +288,7 @@ impl Reply {
     /// Polls for the message's next bytes; `None` at its end.
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, axum::Error>>> {
         match self {
-            Self::Message(message) => {
+            Self::Message(message) | Self::Claimed(message) => {
                 let message = Some(std::mem::take(message)).filter(|message| !message.is_empty());
                 Poll::Ready(message.map(Ok))
             }
@@ -374,7 +360,7 @@ impl<'a> CallRecorder<'a> {
     /// Summarizes the request and its response.
     fn contents(&self, reply: Option<&Reply>) -> Contents {
         let response = match reply {
-            Some(Reply::Message(message)) => &message[PREFIX_BYTES..],
+            Some(Reply::Message(message) | Reply::Claimed(message)) => &message[PREFIX_BYTES..],
             _ => &[],
         };
         let exchange = match self.method.0 {
@@ -402,6 +388,11 @@ pub(crate) struct ReplyBody {
 
 impl ReplyBody {
     /// Returns whether the response has claimed memory.
+    pub(crate) fn is_claimed(&self) -> bool {
+        matches!(self.reply, Some(Reply::Claimed(_) | Reply::Rows(_)))
+    }
+
+    /// Returns whether the budget must count the response.
     pub(crate) fn is_large(&self) -> bool {
         match &self.reply {
             Some(Reply::Message(message)) => message.len() > UNCLAIMED_BYTES_MAX,
@@ -450,9 +441,9 @@ impl Body for ReplyBody {
     }
 }
 
-/// A request body that replays the frames that have already been read.
+/// A request body that replays the data that has already been read.
 struct ReplayedBody {
-    first: Vec<Frame<Bytes>>,
+    first: Option<Bytes>,
     rest: Incoming,
 }
 
@@ -465,13 +456,13 @@ impl Body for ReplayedBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         let this = self.get_mut();
-        if this.first.is_empty() {
-            return Pin::new(&mut this.rest).poll_frame(context);
+        match this.first.take() {
+            Some(data) => Poll::Ready(Some(Ok(Frame::data(data)))),
+            None => Pin::new(&mut this.rest).poll_frame(context),
         }
-        Poll::Ready(Some(Ok(this.first.remove(0))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.first.is_empty() && self.rest.is_end_stream()
+        self.first.is_none() && self.rest.is_end_stream()
     }
 }

@@ -7,14 +7,14 @@
 
 use std::net::SocketAddr;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use cairn_core::error::Error;
 use cairn_core::node::condition::Limit;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::request::Parts;
-use http::{Extensions, HeaderMap, HeaderName, Request, Response};
+use http::{Extensions, HeaderMap, Request, Response};
 use tokio::sync::watch;
 use tonic::transport::server::TcpConnectInfo;
 use tonic::{Code, Status};
@@ -27,10 +27,10 @@ use crate::auth::Credentials;
 use crate::convert;
 use crate::handle::{MemberStatus, Phase};
 use crate::stages::{self, Timing};
+use crate::timeout;
 
 /// The metadata key by which a client asks to be rejected while the member has no leader.
 pub(super) const REQUIRE_LEADER: &str = "hasleader";
-static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// The methods that a learner serves. Ranges must also be serializable.
 const LEARNER_METHODS: [&str; 4] = [
@@ -130,7 +130,7 @@ where
         }
         let mut reporter = CallReporter::new(&self.member, &request);
         mirror_compression(request.headers_mut());
-        let deadline = deadline(request.headers());
+        let deadline = timeout::of(request.headers());
         let (member, mut inner) = (self.member.clone(), self.inner.clone());
         std::mem::swap(&mut inner, &mut self.inner);
         let (mut parts, body) = request.into_parts();
@@ -153,7 +153,7 @@ where
                     Ok(timed) => timed,
                     Err(_) => {
                         reporter.end(Code::DeadlineExceeded, None);
-                        return Ok(deadline_exceeded().into_http());
+                        return Ok(timeout::exceeded().into_http());
                     }
                 },
             };
@@ -233,16 +233,6 @@ pub(super) fn address(extensions: &Extensions) -> Option<SocketAddr> {
     extensions.get::<TcpConnectInfo>()?.remote_addr()
 }
 
-/// Returns the client's timeout, if it sent one.
-pub(super) fn deadline(headers: &HeaderMap) -> Option<Duration> {
-    headers.get(&TIMEOUT).and_then(|value| parse_timeout(value.to_str().ok()?))
-}
-
-/// Returns the error for an expired deadline.
-pub(super) fn deadline_exceeded() -> Status {
-    Status::deadline_exceeded("context deadline exceeded")
-}
-
 /// Returns the error for a request that must be rejected before it reaches a service.
 pub(super) fn check_member_state(status: &MemberStatus, path: &str, headers: &HeaderMap) -> Option<Error> {
     if status.stop_reason.is_some() && NAMING_METHODS.contains(&path) {
@@ -271,24 +261,6 @@ pub(super) fn check_member_state(status: &MemberStatus, path: &str, headers: &He
         Phase::Stopping => Some(Error::Stopped),
         Phase::Starting | Phase::Running => Some(Error::NoLeader),
     }
-}
-
-/// Parses a `grpc-timeout`: at most eight digits and a unit.
-fn parse_timeout(value: &str) -> Option<Duration> {
-    let (digits, unit) = value.split_at_checked(value.len().checked_sub(1)?)?;
-    if digits.len() > 8 || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
-        return None;
-    }
-    let number: u64 = digits.parse().ok()?;
-    Some(match unit {
-        "H" => Duration::from_secs(number * 3600),
-        "M" => Duration::from_secs(number * 60),
-        "S" => Duration::from_secs(number),
-        "m" => Duration::from_millis(number),
-        "u" => Duration::from_micros(number),
-        "n" => Duration::from_nanos(number),
-        _ => return None,
-    })
 }
 
 /// Returns grpc-go's equivalent of an error that tonic itself produced, rather than a service. tonic exposes
@@ -320,7 +292,7 @@ fn unknown_encoding(status: &Status) -> Option<Status> {
 }
 
 /// Translates tonic's errors for an oversized request into grpc-go's wording.
-pub(super) fn too_large(status: &Status) -> Option<Status> {
+pub fn too_large(status: &Status) -> Option<Status> {
     if let Some(rest) = status.message().strip_prefix("Error decompressing: size limit, of ") {
         let (limit, _) = rest.split_once(" bytes, exceeded")?;
         let text = format!("grpc: received message after decompression larger than max {limit}");
@@ -356,17 +328,6 @@ mod tests {
     use cairn_core::types::MemberId;
 
     use super::*;
-
-    #[test]
-    fn timeouts_follow_the_grpc_grammar() {
-        assert_eq!(parse_timeout("5S"), Some(Duration::from_secs(5)));
-        assert_eq!(parse_timeout("250m"), Some(Duration::from_millis(250)));
-        assert_eq!(parse_timeout("1H"), Some(Duration::from_secs(3600)));
-        assert_eq!(parse_timeout("99999999n"), Some(Duration::from_nanos(99_999_999)));
-        for bad in ["", "S", "5", "5x", "123456789S", "-1S", "1\u{e9}"] {
-            assert_eq!(parse_timeout(bad), None, "{bad:?}");
-        }
-    }
 
     #[test]
     fn a_response_of_two_gibibytes_is_rejected() {

@@ -2,7 +2,9 @@
 
 use cairn_client::proto::health::health_check_response::ServingStatus;
 use cairn_client::proto::health::health_server::Health;
-use cairn_client::proto::health::{HealthCheckRequest, HealthCheckResponse};
+use cairn_client::proto::health::{
+    HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse,
+};
 use futures::StreamExt;
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
@@ -30,6 +32,15 @@ impl Health for HealthService {
             return Err(Status::not_found("unknown service"));
         }
         Ok(Response::new(response(*self.0.borrow())))
+    }
+
+    async fn list(
+        &self,
+        _: tonic::Request<HealthListRequest>,
+    ) -> Result<Response<HealthListResponse>, Status> {
+        Ok(Response::new(HealthListResponse {
+            statuses: [(String::new(), response(*self.0.borrow()))].into(),
+        }))
     }
 
     type WatchStream = Outgoing<HealthCheckResponse>;

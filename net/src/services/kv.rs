@@ -13,11 +13,12 @@ use cairn_core::node::condition::Limit;
 use futures::TryFutureExt;
 use tonic::{Response, Status};
 
-use super::{Member, Outgoing, expect_body, guard, range_stream};
+use super::{Member, Outgoing, expect_body, range_stream, response_with_claim};
 use crate::budget::Claim;
 use crate::convert;
 use crate::reply::{LargeReply, Reply};
 use crate::row_frames::RowFrames;
+use crate::timeout;
 
 /// Implements `etcdserverpb.KV`.
 #[derive(Debug)]
@@ -54,15 +55,6 @@ fn claim(reply: &mut Reply) -> Option<Claim> {
     match reply.large.take() {
         Some(LargeReply::Claimed(claim)) => Some(claim),
         _ => None,
-    }
-}
-
-/// Builds a response whose claim, if any, the listener keeps until the response is sent.
-fn response_with_claim<T>(message: T, claim: Option<Claim>) -> Response<T> {
-    let response = Response::new(message);
-    match claim {
-        Some(claim) => claim.attach(response),
-        None => response,
     }
 }
 
@@ -115,7 +107,7 @@ pub(super) async fn txn(
 impl Kv for KvService {
     async fn range(&self, request: tonic::Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
         let member = self.0.for_request(&request);
-        let client_timeout = guard::deadline(request.metadata().as_ref());
+        let client_timeout = timeout::of(request.metadata().as_ref());
         let range = readable(&member, request.into_inner())?;
         let mut reply = submit(&member, Request::Range(range), client_timeout, false).await?;
         let claim = claim(&mut reply);
@@ -132,7 +124,7 @@ impl Kv for KvService {
         let member = self.0.for_request(&request);
         let (metadata, _, wire) = request.into_parts();
         let range = readable(&member, wire)?;
-        let client_timeout = guard::deadline(metadata.as_ref());
+        let client_timeout = timeout::of(metadata.as_ref());
         range_stream::check(&range)?;
         if range.sort_target != SortTarget::Key {
             let mut reply = submit(&member, Request::Range(range), client_timeout, false).await?;
@@ -160,7 +152,7 @@ impl Kv for KvService {
 
     async fn txn(&self, request: tonic::Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         let member = self.0.for_request(&request);
-        let client_timeout = guard::deadline(request.metadata().as_ref());
+        let client_timeout = timeout::of(request.metadata().as_ref());
         let (response, claim) = txn(&member, request.into_inner(), client_timeout).await?;
         Ok(response_with_claim(response, claim))
     }

@@ -19,6 +19,7 @@ use tonic::{Response, Status, Streaming};
 use super::{Member, Outgoing, expect_body, guard};
 use crate::convert;
 use crate::reply::Reply;
+use crate::timeout;
 use crate::wake_flag::WakeFlag;
 
 /// The number of renewals that every stream may have in flight. Responses keep the order of the requests.
@@ -74,16 +75,20 @@ impl Lease for LeaseService {
         request: tonic::Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
         let member = self.0.for_request(&request);
+        let client_timeout = timeout::of(request.metadata().as_ref());
         let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
-        let request = || Request::LeaseTimeToLive { id, keys };
-        let first = member.handle.request(request(), None);
-        let reply = retry_after_leader_change(&member, first, request).await.map_err(convert::status)?;
-        let (header, (id, ttl, granted_ttl, keys)) = expect_body!(
-            reply,
-            ResponseBody::LeaseTimeToLive { id, ttl, granted_ttl, keys } => (id, ttl, granted_ttl, keys)
-        );
-        let header = Some(convert::header(header));
-        Ok(Response::new(LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys }))
+        let read = || async {
+            let request = || Request::LeaseTimeToLive { id, keys };
+            let first = member.handle.request(request(), None);
+            let reply = retry_after_leader_change(&member, first, request).await.map_err(convert::status)?;
+            let (header, (id, ttl, granted_ttl, keys)) = expect_body!(
+                reply,
+                ResponseBody::LeaseTimeToLive { id, ttl, granted_ttl, keys } => (id, ttl, granted_ttl, keys)
+            );
+            let header = Some(convert::header(header));
+            Ok(LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys })
+        };
+        member.read_within_budget(client_timeout, read).await
     }
 
     async fn lease_leases(
@@ -91,10 +96,13 @@ impl Lease for LeaseService {
         request: tonic::Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
         let member = self.0.for_request(&request);
-        let reply = member.request(Request::LeaseLeases).await?;
-        let (header, leases) = expect_body!(reply, ResponseBody::LeaseLeases { leases } => leases);
-        let header = Some(convert::header(header));
-        Ok(Response::new(LeaseLeasesResponse { header, leases: convert::leases(leases) }))
+        let read = || async {
+            let reply = member.request(Request::LeaseLeases).await?;
+            let (header, leases) = expect_body!(reply, ResponseBody::LeaseLeases { leases } => leases);
+            let header = Some(convert::header(header));
+            Ok(LeaseLeasesResponse { header, leases: convert::leases(leases) })
+        };
+        member.read_within_budget(timeout::of(request.metadata().as_ref()), read).await
     }
 }
 

@@ -61,6 +61,7 @@ pub const METHODS: &[(&str, Policy)] = &[
     ("/migrationpb.Migration/Apply", Policy::Root),
     ("/migrationpb.Migration/FinishConversion", Policy::Root),
     ("/grpc.health.v1.Health/Check", Policy::Public),
+    ("/grpc.health.v1.Health/List", Policy::Public),
     ("/grpc.health.v1.Health/Watch", Policy::Public),
 ];
 

@@ -48,7 +48,7 @@ use tonic::{Response, Status};
 
 use crate::admission::{Admission, ClientHandle};
 use crate::auth::Authenticator;
-use crate::budget::Budget;
+use crate::budget::{Budget, Claim};
 use crate::convert;
 use crate::handle::MemberStatus;
 use crate::reply::Reply;
@@ -56,6 +56,7 @@ use crate::wake_flag::WakeFlag;
 
 pub use direct::{CallMetrics, Direct};
 pub(crate) use direct::{Method, ReplyBody};
+pub use guard::too_large;
 pub use methods::METHODS;
 pub use report::{CallLog, Reports, WatchResponses};
 
@@ -196,6 +197,18 @@ impl Member {
         self.handle.request(request, None).map_err(convert::status)
     }
 
+    /// Responds with the result of a read that the node builds as a whole; see [`Budget::read`].
+    async fn read_within_budget<T: prost::Message, F: Future<Output = Result<T, Status>>>(
+        &self,
+        client_timeout: Option<Duration>,
+        read: impl Fn() -> F,
+    ) -> Result<Response<T>, Status> {
+        let read =
+            self.info.budget.read(client_timeout, read, |result| result.as_ref().map_or(0, T::encoded_len));
+        let (message, claim) = read.await.map_err(convert::status)?;
+        Ok(response_with_claim(message?, claim))
+    }
+
     /// Builds a header from the member's published status, for messages that get no header from the core.
     fn header(&self, revision: i64) -> Header {
         let status = self.handle.status();
@@ -239,6 +252,15 @@ impl Member {
             stream.as_mut().poll_next(cx)
         });
         Response::new(Box::pin(bounded))
+    }
+}
+
+/// Builds a response whose claim, if any, the listener keeps until the response is sent.
+fn response_with_claim<T>(message: T, claim: Option<Claim>) -> Response<T> {
+    let response = Response::new(message);
+    match claim {
+        Some(claim) => claim.attach(response),
+        None => response,
     }
 }
 

@@ -43,7 +43,8 @@ struct WatchService(Member);
 pub(super) fn server(member: Member, receive_bytes_max: usize) -> WatchServerWrapper {
     let service = WatchServer::new(WatchService(member))
         .max_decoding_message_size(receive_bytes_max)
-        .accept_compressed(CompressionEncoding::Gzip);
+        .accept_compressed(CompressionEncoding::Gzip)
+        .send_compressed(CompressionEncoding::Gzip);
     WatchServerWrapper(service)
 }
 
@@ -108,6 +109,9 @@ impl Service<http::Request<Body>> for WatchServerWrapper {
             let slot = response.extensions_mut().remove::<ResponseBodySlot>();
             let body = slot.and_then(|body| body.0.lock().unwrap_or_else(PoisonError::into_inner).take());
             Ok(match body {
+                Some(body) if response.headers().contains_key("grpc-encoding") => {
+                    response.map(|_| Body::new(body.compressed()))
+                }
                 Some(body) => response.map(|_| Body::new(body)),
                 None => response,
             })

@@ -115,7 +115,7 @@ async fn run_member(network: Network, cluster: Cluster, host: &str, peer_host: &
         Admission::new(Handle::new(Arc::new(submit), status.subscribe()), auth.clone(), None, None);
     let routes = services::router(admission, server_info(auth));
     let _client_port =
-        network.listen(host).serve(HttpRouter::default(), routes, ListenerOptions::default()).unwrap();
+        network.listen(host).serve(HttpRouter::default(), routes, ListenerOptions::for_test()).unwrap();
 
     loop {
         let wakeup = event_loop.driver.node.next_wakeup().unwrap().at;
@@ -146,7 +146,7 @@ pub(crate) fn start_proxy(network: &Network, host: &str, leasing_prefix: &'stati
     };
     let proxy = GrpcProxy::new(pool.clone(), pool, options);
     tokio::spawn(proxy.clone().own_keys());
-    network.listen(host).serve(HttpRouter::default(), proxy.routes(), ListenerOptions::default()).unwrap()
+    network.listen(host).serve(HttpRouter::default(), proxy.routes(), ListenerOptions::for_test()).unwrap()
 }
 
 /// Repeats a request until it succeeds. After the faults, that must happen within a minute.

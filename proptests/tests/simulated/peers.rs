@@ -141,7 +141,7 @@ pub(crate) fn serve(
     }
     let (http, _) = routes.for_port(Port::Peer);
     let grpc = Routes::new(transport.service().into_server());
-    (transport, network.listen(host).serve(http, grpc, ListenerOptions::default()).unwrap())
+    (transport, network.listen(host).serve(http, grpc, ListenerOptions::for_test()).unwrap())
 }
 
 impl Process {

@@ -1,6 +1,6 @@
 //! Dispatches client requests.
 //!
-//! The proxy decodes only the methods that it rewrites or coalesces. All other methods, including those of
+//! The proxy decodes only the methods that it rewrites, coalesces or budgets. All other methods, including those of
 //! later etcd versions, are forwarded as bytes.
 
 use std::sync::Arc;
@@ -10,8 +10,9 @@ use axum::extract::Request as HttpRequest;
 use cairn_client::codec::MessageCodec;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::{v3electionpb as election, v3lockpb as lock};
+use cairn_net::budget::UNCLAIMED_BYTES_MAX;
 use futures::stream::BoxStream;
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use prost::Message;
 use tokio::time::Instant;
@@ -21,8 +22,11 @@ use tonic::server::Grpc;
 use tonic::{Request, Response, Status};
 use tower::{Service as _, service_fn};
 
+use super::leasing::writes;
+use super::reads::Reads;
 use super::{GrpcProxy, credentials};
 use pb::kv_client::KvClient;
+use pb::lease_client::LeaseClient;
 use pb::request_op::Request as Op;
 use pb::response_op::Response as OpResponse;
 
@@ -50,8 +54,9 @@ impl GrpcProxy {
             "/etcdserverpb.Lease/LeaseKeepAlive" => {
                 self.renewals.serve(&self.pool, request, self.options.receive_bytes_max).await
             }
-            _ if self.namespace.0.is_empty() => self.pass(request).await,
             "/etcdserverpb.Lease/LeaseTimeToLive" => self.unary(request, Self::time_to_live).await,
+            "/etcdserverpb.Lease/LeaseLeases" => self.unary(request, Self::leases).await,
+            _ if self.namespace.0.is_empty() => self.pass(request).await,
             "/v3lockpb.Lock/Lock" => self.unary(request, Self::lock).await,
             "/v3lockpb.Lock/Unlock" => self.unary(request, Self::unlock).await,
             "/v3electionpb.Election/Campaign" => self.unary(request, Self::campaign).await,
@@ -62,7 +67,10 @@ impl GrpcProxy {
             "/v3electionpb.Election/Observe" => self.stream(request, Self::observe).await,
             _ => self.pass(request).await,
         };
-        response.map(axum::body::Body::new)
+        match Status::from_header_map(response.headers()).as_ref().and_then(cairn_net::services::too_large) {
+            Some(status) => status.into_http(),
+            None => response.map(axum::body::Body::new),
+        }
     }
 
     /// Forwards a request without decoding it.
@@ -140,6 +148,33 @@ impl GrpcProxy {
             .max_encoding_message_size(usize::MAX)
     }
 
+    fn reads(&self) -> Reads {
+        Reads { pool: self.pool.clone(), budget: self.options.budget.clone() }
+    }
+
+    fn kv_reads(&self) -> KvClient<Reads> {
+        KvClient::new(self.reads()).max_decoding_message_size(usize::MAX)
+    }
+
+    fn lease_reads(&self) -> LeaseClient<Reads> {
+        LeaseClient::new(self.reads()).max_decoding_message_size(usize::MAX)
+    }
+
+    /// Serves a range from the cache, unless its encoding would have to wait for memory.
+    fn cached(
+        &self,
+        user: &[u8],
+        range: &pb::RangeRequest,
+        now: Instant,
+    ) -> Option<Response<pb::RangeResponse>> {
+        let found = self.cache().find(user, range, now)?;
+        let (bytes, response) = (found.encoded_len(), Response::new(found));
+        if bytes <= UNCLAIMED_BYTES_MAX {
+            return Some(response);
+        }
+        Some(self.options.budget.claim(bytes, None).now_or_never()?.ok()?.attach(response))
+    }
+
     pub(crate) async fn range(
         self: Arc<Self>,
         mut request: Request<pb::RangeRequest>,
@@ -154,9 +189,9 @@ impl GrpcProxy {
         let range = range.clone();
         let start = Instant::now();
         if range.serializable
-            && let Some(found) = self.cache().find(&user, &range, start)
+            && let Some(found) = self.cached(&user, &range, start)
         {
-            return Ok(Response::new(found));
+            return Ok(found);
         }
         if let Some(found) = self.acquire(&user, &original).await {
             return Ok(Response::new(found));
@@ -166,12 +201,14 @@ impl GrpcProxy {
             *again.metadata_mut() = request.metadata().clone();
             again
         });
-        let mut reply = self.kv().range(request).await?;
+        let mut reply = self.kv_reads().range(request).await?;
         if let Some(again) = again
             && range.serializable
             && revision(&reply) < self.seen_revision.load(Relaxed)
         {
-            reply = self.kv().range(again).await?;
+            // The first response may hold the memory that the second needs.
+            drop(reply);
+            reply = self.kv_reads().range(again).await?;
         }
         self.seen_revision.fetch_max(revision(&reply), Relaxed);
         self.namespace.strip_range(reply.get_mut());
@@ -234,7 +271,8 @@ impl GrpcProxy {
     pub(crate) async fn transact(&self, mut request: Request<pb::TxnRequest>) -> Reply<pb::TxnResponse> {
         self.namespace.prefix_txn(request.get_mut());
         let txn = request.get_ref().clone();
-        let reply = self.kv().txn(request).await;
+        let reply =
+            if writes(&txn) { self.kv().txn(request).await } else { self.kv_reads().txn(request).await };
         self.cache().invalidate_txn(&txn);
         let mut reply = reply?;
         self.namespace.strip_txn(reply.get_mut());
@@ -248,10 +286,16 @@ impl GrpcProxy {
         self: Arc<Self>,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Reply<pb::LeaseTimeToLiveResponse> {
-        let mut client = pb::lease_client::LeaseClient::new(self.pool.clone());
-        let mut reply = client.lease_time_to_live(request).await?;
+        let mut reply = self.lease_reads().lease_time_to_live(request).await?;
         self.namespace.strip_keys(&mut reply.get_mut().keys);
         Ok(reply)
+    }
+
+    async fn leases(
+        self: Arc<Self>,
+        request: Request<pb::LeaseLeasesRequest>,
+    ) -> Reply<pb::LeaseLeasesResponse> {
+        self.lease_reads().lease_leases(request).await
     }
 
     async fn lock(self: Arc<Self>, mut request: Request<lock::LockRequest>) -> Reply<lock::LockResponse> {

@@ -31,6 +31,7 @@ use self::client::Client;
 use super::WatchCounts;
 use super::feed::{Feed, Watcher, revision};
 use super::namespace::Namespace;
+use super::outbox::Outbox;
 
 /// The interval between progress requests, which keep idle feeds from falling behind a compaction.
 const PROGRESS_PERIOD: Duration = Duration::from_secs(60);
@@ -48,7 +49,7 @@ const NO_WATCHER: i64 = -1;
 pub(crate) enum Command {
     Open {
         client: u64,
-        out: mpsc::Sender<Result<WatchResponse, Status>>,
+        out: Outbox,
         needs_leader: bool,
     },
     /// Creates a watcher that has passed its checks. Its range already has the namespace prefix.
@@ -387,12 +388,12 @@ impl Hub {
     }
 
     fn await_capacity(&self, client: u64) {
-        let Some(out) = self.clients.get(&client).map(|client| client.out.clone()) else { return };
-        let commands = self.commands.clone();
+        let Some(state) = self.clients.get(&client) else { return };
+        let (out, commands) = (state.out.clone(), self.commands.clone());
+        let bytes = state.backlog.front().map_or(0, WatchResponse::encoded_len);
         tokio::spawn(async move {
-            if out.reserve().await.is_ok() {
-                let _ = commands.send(Command::Unblocked { client });
-            }
+            out.room_for(bytes).await;
+            let _ = commands.send(Command::Unblocked { client });
         });
     }
 
@@ -455,8 +456,8 @@ impl Hub {
 
     /// Ends a client's stream with an error, after the responses that are already in its channel.
     fn fail(&mut self, client: u64, status: Status) {
-        let Some(out) = self.clients.get(&client).map(|client| client.out.clone()) else { return };
-        tokio::spawn(async move { out.send(Err(status)).await });
+        let Some(state) = self.clients.get(&client) else { return };
+        state.out.fail(status);
         self.handle_command(Command::Close { client });
     }
 

@@ -72,12 +72,15 @@ impl Renewals {
 
     fn slot(&self, key: Key) -> Arc<Slot> {
         let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if slots.len() >= SLOT_EVICTION_THRESHOLD {
+        // Searching only a full table, and then leaving room for as many slots again, costs a constant time per renewal.
+        if slots.len() >= SLOT_EVICTION_THRESHOLD.max(slots.capacity()) {
             let now = Instant::now();
             slots.retain(|_, slot| {
                 let idle = |last: &LastRenewal| last.as_ref().is_none_or(|(at, _)| now > *at + SHARED_MAX);
                 Arc::strong_count(slot) > 1 || !slot.last.try_lock().is_ok_and(|last| idle(&last))
             });
+            let kept = slots.len();
+            slots.reserve(kept);
         }
         slots.entry(key).or_default().clone()
     }

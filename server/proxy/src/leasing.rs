@@ -200,7 +200,7 @@ fn collect_targets(op: &Op, targets: &mut BTreeSet<(Bytes, Bytes)>) {
 }
 
 /// Returns whether a transaction contains a write.
-fn writes(txn: &pb::TxnRequest) -> bool {
+pub(crate) fn writes(txn: &pb::TxnRequest) -> bool {
     let mut ops = txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref());
     ops.any(|op| match op {
         Op::RequestRange(_) => false,

@@ -22,7 +22,9 @@ mod leasing;
 mod members;
 mod message_log;
 mod namespace;
+mod outbox;
 mod owned;
+mod reads;
 mod session;
 mod watch;
 mod watch_check;
@@ -39,6 +41,7 @@ use cairn_client::proto::etcdserverpb::RangeRequest;
 use cairn_client::proto::etcdserverpb::kv_client::KvClient;
 use cairn_client::{Pool, error};
 use cairn_core::error::Error;
+use cairn_net::budget::Budget;
 use cairn_net::fair::Source;
 use tonic::Code;
 use tonic::metadata::MetadataMap;
@@ -72,6 +75,8 @@ pub struct ProxyOptions {
     pub serializable_ordering: bool,
     /// The maximum request size.
     pub receive_bytes_max: usize,
+    /// The memory for large responses, which the listeners share.
+    pub budget: Budget,
 }
 
 /// The state of a gRPC proxy.
@@ -106,7 +111,7 @@ impl GrpcProxy {
         Arc::new(Self {
             namespace: Namespace(options.namespace.clone()),
             cache: Mutex::default(),
-            watches: Watches::new(pool.clone(), Namespace(options.namespace.clone())),
+            watches: Watches::new(pool.clone(), Namespace(options.namespace.clone()), options.budget.clone()),
             renewals: Renewals::default(),
             leasing: Leasing::new(&options.leasing_prefix),
             seen_revision: AtomicI64::new(0),

@@ -13,11 +13,12 @@ use cairn_client::error::is_refusal;
 use cairn_client::pool::Connection;
 use cairn_client::proto::etcdserverpb::watch_request::RequestUnion;
 use cairn_client::proto::etcdserverpb::{WatchRequest, WatchResponse};
+use cairn_net::budget::Budget;
 use cairn_net::fair::Source;
 use futures::FutureExt as _;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
-use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
+use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
 use tonic::metadata::MetadataMap;
@@ -27,14 +28,15 @@ use tower::service_fn;
 
 use super::hub::{Command, Hub, Upstream};
 use super::namespace::Namespace;
+use super::outbox::Outbox;
 use super::watch_check::WatchCheck;
 use super::{Pool, WatchCounts, credentials, token_metadata};
 
-/// The capacity of a client's response queue. When it overflows, the client's watchers are detached from
-/// their feeds.
+/// The places in a client's [`Outbox`], which hold 4 MiB. When it overflows, the client's watchers are detached
+/// from their feeds.
 const RESPONSES_QUEUED: usize = 256;
 /// The capacity of the queue from the member to the hub.
-const UPSTREAM_QUEUED: usize = 64;
+const UPSTREAM_QUEUED: usize = 8;
 /// The pause before a new stream is opened after a stream has ended.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The pause doubles up to this limit while streams keep failing.
@@ -45,15 +47,16 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 pub(crate) struct Watches {
     pool: Pool,
     namespace: Namespace,
+    budget: Budget,
     counts: Arc<WatchCounts>,
     hubs: Mutex<HashMap<Vec<u8>, mpsc::UnboundedSender<Command>>>,
     next_client: AtomicU64,
 }
 
 impl Watches {
-    pub(crate) fn new(pool: Pool, namespace: Namespace) -> Self {
+    pub(crate) fn new(pool: Pool, namespace: Namespace, budget: Budget) -> Self {
         let (counts, hubs, next_client) = (Arc::default(), Mutex::default(), AtomicU64::new(1));
-        Self { pool, namespace, counts, hubs, next_client }
+        Self { pool, namespace, budget, counts, hubs, next_client }
     }
 
     pub(crate) fn counts(&self) -> &WatchCounts {
@@ -71,13 +74,14 @@ impl Watches {
                 namespace: self.namespace.clone(),
                 metadata: token_metadata(&metadata),
             };
+            let (out, responses) = Outbox::new(RESPONSES_QUEUED, self.budget.clone());
             async move {
-                let (out, responses) = mpsc::channel(RESPONSES_QUEUED);
                 let needs_leader = metadata.get("hasleader").is_some_and(|value| value == "true");
                 let open = Command::Open { client, out: out.clone(), needs_leader };
                 hub.send(open).map_err(|_| Status::unavailable("the proxy is busy, try again"))?;
-                let to_hub = hub.clone();
-                let reading = Source::inherited(async move { read(requests, client, &check, &to_hub).await });
+                let (to_hub, outbox) = (hub.clone(), out.clone());
+                let reading =
+                    Source::inherited(async move { read(requests, client, &check, &outbox, &to_hub).await });
                 tokio::spawn(async move {
                     tokio::select! {
                         // A panic closes the connection, and the hub must still remove the client.
@@ -86,7 +90,7 @@ impl Watches {
                     }
                     let _ = hub.send(Command::Close { client });
                 });
-                Ok::<_, Status>(Response::new(ReceiverStream::new(responses)))
+                Ok::<_, Status>(Response::new(responses))
             }
         });
         Grpc::new(MessageCodec::<WatchResponse, WatchRequest>::default())
@@ -118,9 +122,12 @@ async fn read(
     mut requests: Streaming<WatchRequest>,
     client: u64,
     check: &WatchCheck,
+    out: &Outbox,
     hub: &mpsc::UnboundedSender<Command>,
 ) {
     while let Ok(Some(request)) = requests.message().await {
+        // Each request adds a response, so a client that does not read must wait.
+        out.room_for(0).await;
         let command = match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => match check.admit(request).await {
                 Ok(request) => Command::Create { client, request },

@@ -29,6 +29,7 @@ use self::answer::Zones;
 use self::forwarder::Forwarder;
 use self::server::Sockets;
 use self::table::Table;
+use crate::guards::Guards;
 
 /// The capacity of the queue from the watch to the table.
 const CHANGES_QUEUED: usize = 1024;
@@ -72,6 +73,7 @@ impl Dns {
     /// Starts serving. `follow` must watch the given key prefix and send its changes to the channel.
     pub(crate) fn serve<F>(
         self,
+        guards: &Guards,
         follow: impl FnOnce(String, mpsc::Sender<Change>) -> F,
     ) -> Result<Serving, String>
     where
@@ -94,7 +96,7 @@ impl Dns {
                 table.change(change);
             }
         });
-        sockets.serve(Arc::new(zones), Arc::new(Forwarder::new(options.forward)), &mut tasks)?;
+        sockets.serve(Arc::new(zones), Arc::new(Forwarder::new(options.forward)), guards, &mut tasks)?;
         Ok(Serving { _tasks: tasks, _threads: threads })
     }
 }

@@ -10,11 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_net::fair::Source;
-use cairn_net::listener::{BindError, Slot, Slots};
+use cairn_net::listener::{BindError, RawListener, Slot};
+use futures::FutureExt as _;
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, ResponseCode};
 use hickory_proto::rr::{DNSClass, Record};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -23,11 +24,8 @@ use super::answer::{Answer, Item, Zones};
 use super::forwarder::Forwarder;
 use super::options::Transport;
 use super::udp;
+use crate::guards::Guards;
 
-/// The maximum number of UDP queries waiting for upstream name servers.
-const FORWARDED_MAX: usize = 2048;
-/// The maximum number of TCP connections. Idle connections are closed to make room for new ones.
-const CONNECTIONS_MAX: usize = 512;
 /// The idle timeout of a TCP connection.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// The timeout for all upstream lookups of one section of an answer.
@@ -41,7 +39,7 @@ const HEADER_BYTES: usize = 12;
 #[derive(Debug)]
 pub(super) struct Sockets {
     udp: Vec<std::net::UdpSocket>,
-    tcp: Vec<std::net::TcpListener>,
+    tcp: Vec<RawListener>,
 }
 
 /// The state that all listeners share.
@@ -66,16 +64,10 @@ impl Sockets {
         let mut sockets = Self { udp: Vec::new(), tcp: Vec::new() };
         for (transport, address) in addresses {
             let bound = match transport {
-                Transport::Udp => udp::bind(address).and_then(|socket| {
-                    socket.set_nonblocking(true)?;
-                    sockets.udp.push(socket);
-                    Ok(())
-                }),
-                Transport::Tcp => std::net::TcpListener::bind(address).and_then(|socket| {
-                    socket.set_nonblocking(true)?;
-                    sockets.tcp.push(socket);
-                    Ok(())
-                }),
+                Transport::Udp => udp::bind(address).map(|socket| sockets.udp.push(socket)),
+                Transport::Tcp => RawListener::bind(&address.to_string())
+                    .map(|socket| sockets.tcp.push(socket))
+                    .map_err(|error| io::Error::new(error.kind, error)),
             };
             bound.map_err(|error| BindError {
                 kind: error.kind(),
@@ -89,9 +81,10 @@ impl Sockets {
         self,
         zones: Arc<Zones>,
         forwarder: Arc<Forwarder>,
+        guards: &Guards,
         tasks: &mut JoinSet<()>,
     ) -> Result<(), String> {
-        let forwarded = Arc::new(Semaphore::new(FORWARDED_MAX));
+        let forwarded = Arc::new(Semaphore::new(guards.dns_forwarded));
         let server = Arc::new(Server { zones, forwarder, forwarded });
         let wrong = |error: io::Error| error.to_string();
         for socket in self.udp {
@@ -104,10 +97,12 @@ impl Sockets {
             }
         }
         for socket in self.tcp {
-            let socket = TcpListener::from_std(socket).map_err(wrong)?;
             let address = socket.local_addr().map_err(wrong)?;
             tracing::info!(%address, "answering DNS queries over TCP");
-            tasks.spawn(server.clone().serve_tcp(socket));
+            let server = server.clone();
+            // An error means that the client disconnected or timed out.
+            let serve = move |stream, slot| server.clone().serve_connection(stream, slot).map(drop);
+            tasks.spawn(socket.serve(guards.dns.clone(), serve).map_err(wrong)?);
         }
         Ok(())
     }
@@ -136,23 +131,7 @@ impl Server {
         }
     }
 
-    async fn serve_tcp(self: Arc<Self>, listener: TcpListener) {
-        let slots = Slots::new(CONNECTIONS_MAX);
-        loop {
-            let Ok((stream, client)) = listener.accept().await else {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-                continue;
-            };
-            let (server, source) = (self.clone(), Source::new(Some(client.ip())));
-            let slot = slots.take(source.clone()).await;
-            tokio::spawn(source.serve(async move {
-                // An error means that the client disconnected or timed out.
-                let _ = server.serve_connection(stream, slot).await;
-            }));
-        }
-    }
-
-    async fn serve_connection(&self, mut stream: TcpStream, slot: Arc<Slot>) -> io::Result<()> {
+    async fn serve_connection(self: Arc<Self>, mut stream: TcpStream, slot: Arc<Slot>) -> io::Result<()> {
         loop {
             let packet = async {
                 let mut packet = vec![0; stream.read_u16().await?.into()];
@@ -184,6 +163,10 @@ impl Server {
             return refuse(query.metadata, ResponseCode::NotImp);
         }
         let [question] = &query.queries[..] else { return refuse(query.metadata, ResponseCode::FormErr) };
+        // RFC 6891, section 6.1.3.
+        if query.edns.as_ref().is_some_and(|edns| edns.version() > 0) {
+            return refuse_question(&query, ResponseCode::BADVERS, over_udp);
+        }
         let class = question.query_class;
         match self.zones.zone(&question.name) {
             Some(zone) if matches!(class, DNSClass::IN | DNSClass::ANY) => {
@@ -280,7 +263,8 @@ fn encode(
     let mut response = Message::response(query.metadata.id, query.metadata.op_code);
     response.metadata = Metadata::response_from_request(&query.metadata);
     response.metadata.response_code = code;
-    response.metadata.authoritative = code != ResponseCode::Refused && code != ResponseCode::ServFail;
+    response.metadata.authoritative =
+        !matches!(code, ResponseCode::Refused | ResponseCode::ServFail | ResponseCode::BADVERS);
     response.metadata.recursion_available = true;
     response.queries = query.queries.clone();
     response.answers = answers;

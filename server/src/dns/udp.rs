@@ -27,14 +27,14 @@ impl Route {
     pub(super) fn client(&self) -> Option<IpAddr> {
         let client = self.client.as_ref()?;
         let v4 = client.as_sockaddr_in().map(|address| Ipv4Addr::from(address.ip()).into());
-        v4.or_else(|| Some(client.as_sockaddr_in6()?.ip().into()))
+        v4.or_else(|| Some(client.as_sockaddr_in6()?.ip().to_canonical()))
     }
 }
 
 /// Binds a socket that records the destination of each datagram.
 pub(super) fn bind(address: &std::net::SocketAddr) -> io::Result<std::net::UdpSocket> {
-    let socket = std::net::UdpSocket::bind(address)?;
-    if address.is_ipv4() {
+    let socket = cairn_net::listener::bind_udp(*address)?;
+    if socket.local_addr()?.is_ipv4() {
         setsockopt(socket.as_raw_fd(), sockopt::Ipv4PacketInfo, &true)?;
     } else {
         // This covers IPv4 clients of a dual-stack socket, as mapped addresses.

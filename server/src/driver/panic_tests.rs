@@ -49,7 +49,7 @@ fn request(handler: impl Fn() + Clone + Send + Sync + 'static) {
     let listener = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
     let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let routes = Routes::from(axum::Router::new().fallback(move || async move { handler() }));
-    let _serving = listener.serve(HttpRouter::default(), routes, ListenerOptions::default()).unwrap();
+    let _serving = listener.serve(HttpRouter::default(), routes, ListenerOptions::for_test()).unwrap();
     client.set_read_timeout(Some(TIMEOUT)).unwrap();
     client.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
     client.write_all(b"\0\0\x18\x01\x05\0\0\0\x01\x83\x86\x84\x41\x01x\x5f\x10application/grpc").unwrap();

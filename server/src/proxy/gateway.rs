@@ -14,13 +14,16 @@ use cairn_client::advertised;
 use cairn_client::dial::Dialer;
 use cairn_client::srv::{self, Record};
 use cairn_client::tls::{Connector, TlsOptions};
+use cairn_net::listener::RawListener;
 use tokio::io::copy_bidirectional;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::flags::GatewayOptions;
 use super::learned::{AdvertisedUrl, is_own, list_members};
+use crate::guards::{Guards, Role};
+use crate::log::{self, LogConfig, LogFormat, LogLevel, LogOutput};
 use crate::sd_notify;
 use crate::signals::Signals;
 
@@ -123,13 +126,13 @@ pub(super) async fn run(options: GatewayOptions) -> ExitCode {
 }
 
 async fn start(options: GatewayOptions) -> Result<(), String> {
+    let outputs = vec![LogOutput::Stderr];
+    log::init(&LogConfig { level: LogLevel::Warn, format: LogFormat::Json, outputs, rotation: None })?;
     for argument in &options.stray {
         eprintln!("ignoring the argument {argument:?}, which is not a flag");
     }
     let found = endpoints(&options).await?;
-    let listener = TcpListener::bind(&options.listen_addr)
-        .await
-        .map_err(|error| format!("listen tcp {}: {error}", options.listen_addr))?;
+    let listener = RawListener::bind(&options.listen_addr).map_err(|error| error.message)?;
     let own = listener.local_addr().map_err(|error| error.to_string())?;
     let mut urls = Vec::new();
     for (url, backend) in found {
@@ -159,23 +162,13 @@ async fn start(options: GatewayOptions) -> Result<(), String> {
             Err(error) => eprintln!("not following the member list: {error}"),
         }
     }
+    let forward = move |client, _| connect(balancer.clone(), client, options.retry_delay, outdated.clone());
+    let serving = listener.serve(Guards::new(Role::Proxy, false).clients, forward);
+    tokio::spawn(serving.map_err(|error| error.to_string())?);
     eprintln!("ready to proxy client requests to [{}]", addresses.join(" "));
     sd_notify::ready();
-    loop {
-        tokio::select! {
-            _ = signals.next() => return Ok(()),
-            accepted = listener.accept() => match accepted {
-                Ok((client, _)) => {
-                    tokio::spawn(connect(balancer.clone(), client, options.retry_delay, outdated.clone()));
-                }
-                // For example, too many open files. Retry after some connections have closed.
-                Err(error) => {
-                    eprintln!("cannot accept a connection: {error}");
-                    tokio::time::sleep(Duration::from_millis(50)).await;
-                }
-            },
-        }
-    }
+    signals.next().await;
+    Ok(())
 }
 
 /// Returns the members' URLs and addresses, from SRV records or from `--endpoints`.
@@ -269,7 +262,7 @@ async fn connect(
         };
         let why = match dial.await {
             Ok(mut member) => {
-                let _ = (client.set_nodelay(true), member.set_nodelay(true));
+                let _ = member.set_nodelay(true);
                 // Either side may close or reset the connection.
                 let _ = copy_bidirectional(&mut client, &mut member).await;
                 return;

@@ -18,6 +18,7 @@ use cairn_client::pool::{FailFastOptions, MessageLimits};
 use cairn_client::tls::{Acceptor, Connector, TlsOptions, Version, create_self_signed};
 use cairn_core::go::format_duration;
 use cairn_net::admission::Policy;
+use cairn_net::budget::Budget;
 use cairn_net::listener::{Encryption, Listener, ListenerOptions, Serving, SocketOptions};
 use cairn_net::routes::{Port, RouteTable};
 use cairn_net::services::METHODS;
@@ -28,6 +29,7 @@ use tokio::time::timeout;
 use super::flags::GrpcProxyOptions;
 use super::gateway::discovered;
 use crate::dns::{Dns, DnsOptions};
+use crate::guards::{Guards, Role};
 use crate::log::{self, LogConfig, LogFormat, LogLevel, LogOutput};
 use crate::metrics::GrpcProxyMetrics;
 use crate::signals::Signals;
@@ -86,6 +88,7 @@ async fn start(options: GrpcProxyOptions) -> Result<(), String> {
         url => Some((bind(url)?, url.starts_with("https://"))),
     };
     let dns = Dns::bind(&dns_options(&options)?).map_err(|error| error.message)?;
+    let (guards, budget) = (Guards::new(Role::Proxy, dns.is_some()), Budget::default());
     let mut signals = Signals::new()?;
     let connection = FailFastOptions {
         keepalive_time: options.dial_keepalive_time,
@@ -117,6 +120,7 @@ async fn start(options: GrpcProxyOptions) -> Result<(), String> {
             namespace: options.namespace.clone().into(),
             advertise_client_url: options.advertise_client_url.clone(),
             name: host_name(),
+            budget: budget.clone(),
             leasing_prefix: options.experimental_leasing_prefix.clone().into(),
             resolver_prefix: options.resolver_prefix.clone(),
             serializable_ordering: options.experimental_serializable_ordering,
@@ -127,23 +131,24 @@ async fn start(options: GrpcProxyOptions) -> Result<(), String> {
         },
     );
     // The DNS server ignores the namespace, so it sees the same keys as a DNS server on a member.
-    let _dns =
-        dns.map(|dns| dns.serve(|prefix, out| follow::cluster(own, prefix.into(), out))).transpose()?;
+    let _dns = dns
+        .map(|dns| dns.serve(&guards, |prefix, out| follow::cluster(own, prefix.into(), out)))
+        .transpose()?;
     let pages = Pages { proxy: proxy.clone(), pool, metrics: GrpcProxyMetrics::new() };
     let table = routes(Arc::new(pages), &options);
-    let listener_options = listener_options(&options, encryption.clone());
     let mut serving = Vec::new();
-    let mut serve = |listener: Listener, port: Port, options| -> Result<(), String> {
+    let mut serve = |listener: Listener, port: Port, encryption| -> Result<(), String> {
+        let options = listener_options(&options, encryption, guards.options(port, &budget));
         let (pages, grpc) = table.for_port(port);
         let served: Result<Serving, _> = listener.serve(pages, grpc, options);
         serving.push(served.map_err(|error| error.to_string())?);
         Ok(())
     };
-    serve(listener, Port::Client, listener_options.clone())?;
+    serve(listener, Port::Client, encryption.clone())?;
     if let Some((listener, secure)) = metrics {
         tracing::info!(address = options.metrics_addr, "gRPC proxy listening for metrics");
         let encryption = if secure { encryption } else { Encryption::Off };
-        serve(listener, Port::Metrics, ListenerOptions { encryption, ..listener_options })?;
+        serve(listener, Port::Metrics, encryption)?;
         tracing::info!("gRPC proxy server metrics URL serving");
     }
     if !options.resolver_prefix.is_empty() {
@@ -160,9 +165,12 @@ async fn start(options: GrpcProxyOptions) -> Result<(), String> {
     Ok(())
 }
 
-fn listener_options(options: &GrpcProxyOptions, encryption: Encryption) -> ListenerOptions {
+fn listener_options(
+    options: &GrpcProxyOptions,
+    encryption: Encryption,
+    default: ListenerOptions,
+) -> ListenerOptions {
     let given = |duration: Duration| (!duration.is_zero()).then_some(duration);
-    let default = ListenerOptions::default();
     ListenerOptions {
         encryption,
         max_concurrent_streams: match options.max_concurrent_streams {
@@ -245,14 +253,11 @@ fn dialer(options: &GrpcProxyOptions) -> Result<Dialer, String> {
         cert_file: path(&options.cert),
         key_file: path(&options.key),
         trusted_ca_file: path(&options.cacert),
+        refuse_common_name: true,
         skip_verification: options.insecure_skip_tls_verify,
         ..TlsOptions::default()
     };
-    let connector = Connector::open(&tls).map_err(|error| error.to_string())?;
-    match connector.certificate().map(|certificate| certificate.common_name) {
-        Some(name) if !name.is_empty() => Err(format!("cert has non empty Common Name ({name})")),
-        _ => Ok(connector.into()),
-    }
+    Connector::open(&tls).map(Dialer::from).map_err(|error| error.to_string())
 }
 
 async fn endpoints(options: &GrpcProxyOptions) -> Result<Vec<String>, String> {

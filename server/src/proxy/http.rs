@@ -24,8 +24,9 @@ use cairn_datadir::data_dir::DataDir;
 use cairn_net::admission::Policy;
 use cairn_net::routes::{Port, RouteTable};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use http_body_util::BodyExt as _;
 use serde_json::json;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::{sleep, timeout};
 use tonic::transport::server::TcpConnectInfo;
 
@@ -33,6 +34,7 @@ use super::peers_file::PeersFile;
 use crate::config::{Config, ProxyMode, parse_cluster};
 use crate::discovery::Discovery;
 use crate::dns::Dns;
+use crate::guards::{Guards, Role};
 use crate::metrics::ProxyMetrics;
 use crate::ports;
 use crate::sd_notify;
@@ -70,6 +72,8 @@ struct Endpoint {
 struct Proxy {
     endpoints: Mutex<Vec<Endpoint>>,
     turn: AtomicUsize,
+    /// One permit for each connection to a member. An HTTP/2 client can have many requests in progress.
+    upstream: Arc<Semaphore>,
     readonly: bool,
     dial_timeout: Duration,
     read_timeout: Duration,
@@ -96,9 +100,12 @@ pub(crate) async fn run(config: &Config, members: Option<String>) -> Result<i32,
     tracing::info!("peer-urls" = peer_urls.join(","), "proxy using peer URLS");
     let dialer = client_dialer(config, &security)?;
     let pool = Pool::new(dialer.clone(), Vec::new());
+    let dns = Dns::bind(&config.dns).map_err(|error| error.message)?;
+    let guards = Guards::new(Role::Proxy, dns.is_some());
     let proxy = Arc::new(Proxy {
         endpoints: Mutex::default(),
         turn: AtomicUsize::new(0),
+        upstream: Arc::new(Semaphore::new(guards.clients.count())),
         readonly: config.proxy.mode == ProxyMode::Readonly,
         dial_timeout: config.proxy.dial_timeout,
         read_timeout: config.proxy.read_timeout,
@@ -109,14 +116,14 @@ pub(crate) async fn run(config: &Config, members: Option<String>) -> Result<i32,
         metrics: ProxyMetrics::default(),
     });
     let mut signals = Signals::new()?;
-    let serving = ports::serve_pages(config, &security, &routes(&proxy))?;
-    let dns = Dns::bind(&config.dns).map_err(|error| error.message)?;
+    let serving = ports::serve_pages(config, &security, &guards, &routes(&proxy))?;
     let pool = match &config.proxy.dns_user {
         Some((name, password)) => pool.logged_in(name.clone(), password.clone()),
         None => pool,
     };
-    let _dns =
-        dns.map(|dns| dns.serve(|prefix, out| follow::cluster(pool, prefix.into(), out))).transpose()?;
+    let _dns = dns
+        .map(|dns| dns.serve(&guards, |prefix, out| follow::cluster(pool, prefix.into(), out)))
+        .transpose()?;
     tokio::spawn(refresh(proxy, file, peer_urls, security.dialer.clone(), config.proxy.refresh_interval));
     sd_notify::ready();
     let signal = signals.next().await;
@@ -302,7 +309,7 @@ fn routes(proxy: &Arc<Proxy>) -> RouteTable {
         add(path, Policy::Forwarded, &[Port::Metrics], get(forward));
     }
     for path in ["/", "/{*path}"] {
-        add(path, Policy::Forwarded, Port::HTTP, any(forward));
+        add(path, Policy::Forwarded, Port::HTTP, any(forward_within_limit));
     }
     table
 }
@@ -314,6 +321,19 @@ async fn metrics(State(proxy): State<Arc<Proxy>>) -> Response {
 async fn list_endpoints(State(proxy): State<Arc<Proxy>>) -> Response {
     let endpoints: Vec<String> = proxy.lock().iter().map(|endpoint| endpoint.url.clone()).collect();
     page("application/json", json!({ "endpoints": endpoints }).to_string())
+}
+
+/// Forwards a client's request, if the limit on open files has room for its connection to a member.
+async fn forward_within_limit(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
+    let Ok(permit) = proxy.upstream.clone().try_acquire_owned() else {
+        return error_response(StatusCode::SERVICE_UNAVAILABLE, "too many requests");
+    };
+    // Unlike `map_frame`, `map_err` keeps the body's length.
+    let hold = move |error| {
+        let _permit = &permit;
+        error
+    };
+    forward(State(proxy), request).await.map(|body| Body::new(body.map_err(hold)))
 }
 
 /// Forwards one request.

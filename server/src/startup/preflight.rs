@@ -134,7 +134,10 @@ impl Report {
         ] {
             let addresses: BTreeMap<_, _> =
                 urls.iter().map(|url| (format!("{}{}", url.host_port(), url.path), url)).collect();
-            for (address, url) in addresses {
+            // The start binds them in this order too.
+            let (last, first): (Vec<_>, Vec<_>) =
+                addresses.into_iter().partition(|(_, url)| url.host == "0.0.0.0");
+            for (address, url) in first.into_iter().chain(last) {
                 if url.is_unix() {
                     // Binding would replace the socket of the running server.
                     self.check_file("socket", Path::new(address.trim_end_matches('/')));

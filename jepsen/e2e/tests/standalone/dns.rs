@@ -99,6 +99,9 @@ fn malformed_packets_do_no_harm() {
     assert_eq!(code(&changed(2, 0x29)), Some(4), "an update is not implemented");
     assert_eq!(code(&changed(12, 0xc0)), Some(1), "a name that points to itself");
     assert_eq!(code(&changed(5, 2)), Some(1), "a missing question");
+    let edns_1 = [&changed(11, 1)[..], &[0, 0, 41, 4, 0, 0, 1, 0, 0, 0, 0]].concat();
+    let answer = send(port, &edns_1, Duration::from_secs(30)).unwrap();
+    assert!(answer[7] == 0 && answer.ends_with(&[1, 0, 0, 0, 0, 0]), "BADVERS with version 0: {answer:?}");
     for seed in 0..2000_u32 {
         let noise: Vec<u8> =
             (0..64).map(|at| (seed.wrapping_mul(2_654_435_761) >> (at % 24)) as u8 ^ at).collect();

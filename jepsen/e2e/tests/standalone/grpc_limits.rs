@@ -11,7 +11,7 @@ use crate::http2::{Connection, field, metadata};
 const TXN: &str = "/etcdserverpb.KV/Txn";
 
 /// Encodes a put of the key `k` inside `levels` nested transactions.
-fn nested(levels: usize) -> Vec<u8> {
+pub(crate) fn nested(levels: usize) -> Vec<u8> {
     let put = [field(1, b"k"), field(2, levels.to_string().as_bytes())].concat();
     (1..levels).fold(field(2, &field(2, &put)), |inner, _| field(2, &field(4, &inner)))
 }

@@ -65,7 +65,15 @@ impl Connector {
         };
         let identity = match own {
             Some((cert, key)) => {
-                Some(Reloaded::open(vec![cert.clone(), key.clone()], move || identity(&cert, &key))?)
+                let refuse_common_name = options.refuse_common_name;
+                Some(Reloaded::open(vec![cert.clone(), key.clone()], move || {
+                    let identity = identity(&cert, &key)?;
+                    let name = &identity.certificate.common_name;
+                    if refuse_common_name && !name.is_empty() {
+                        return Err(TlsError(format!("cert has non empty Common Name ({name})")));
+                    }
+                    Ok(identity)
+                })?)
             }
             None => None,
         };

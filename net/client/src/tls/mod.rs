@@ -86,6 +86,8 @@ pub struct TlsOptions {
     /// Whether outgoing connections accept any certificate. Needed for self-signed certificates, which cannot
     /// be verified.
     pub skip_verification: bool,
+    /// Whether a certificate for outgoing connections is refused if it has a common name, which names a user.
+    pub refuse_common_name: bool,
     /// The minimum TLS version.
     pub version_min: Version,
     /// The maximum TLS version.

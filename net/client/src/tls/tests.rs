@@ -338,3 +338,21 @@ async fn a_peer_certificate_must_match_the_remote_address() {
         assert_eq!(found.err().map(|fault| fault.to_string()).as_deref(), error, "{hosts:?}");
     }
 }
+
+#[tokio::test]
+async fn a_reload_refuses_a_common_name_as_the_start_does() {
+    let (directory, ca) = (tempfile::tempdir().unwrap(), TestCa::new("ca"));
+    let issue =
+        |name| TlsOptions { refuse_common_name: true, ..ca.options(directory.path(), name, &["a"], 1) };
+    let (nameless, named) = (issue(""), issue("root"));
+    assert_eq!(Connector::open(&named).unwrap_err().0, "cert has non empty Common Name (root)");
+    let acceptor = Acceptor::open(&named, false).unwrap();
+    let strict = Connector::open(&nameless).unwrap();
+    let lenient = Connector::open(&TlsOptions { refuse_common_name: false, ..nameless.clone() }).unwrap();
+    for (from, to) in [(named.cert_file, nameless.cert_file), (named.key_file, nameless.key_file)] {
+        std::fs::copy(from.unwrap(), to.unwrap()).unwrap();
+    }
+    let presented = async |connector| handshake(&acceptor, connector, "a").await.0.unwrap().0.unwrap();
+    while presented(&lenient).await.common_name() != "root" {}
+    assert_eq!(presented(&strict).await.common_name(), "");
+}

@@ -21,6 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::Gateway;
 use super::call::{Call, frame, result};
 use super::json::{self, ParseError};
+use crate::budget::Budget;
 use crate::fair::Source;
 use crate::http_response::Failure;
 
@@ -150,6 +151,8 @@ async fn forward_responses(
     let mut call = Call::open(grpc, method, body, head).await?;
     while let Some(message) = call.next().await? {
         let _unsent = call.claim().and_then(|_| Source::unsent());
+        let budget = head.extensions.get::<Budget>().filter(|_| call.claim().is_none());
+        let _unread = budget.and_then(|budget| budget.unread_if_large(message.len()));
         send_text(responses, if method.is_server_streaming() { result(&message) } else { message }).await;
     }
     Ok(())

@@ -4,6 +4,7 @@
 //! member forgets a poll whose client has disconnected. A stream repeats the poll from the index after the
 //! last event: it misses no event, and ends if that index has left the history.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
@@ -17,10 +18,12 @@ use cairn_core::v2::{Action, Code, Command, Event, V2Error, Watch};
 use futures::stream;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, StatusCode, header};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::auth::{Access, Sender, is_reserved};
 use super::form::{Form, KeysRequest, decode, unescape};
 use super::{CLUSTER_ID, StoreReply, V2Call, json};
+use crate::budget::Budget;
 use crate::clock::now;
 use crate::http::body::{self, BodyError};
 use crate::http_response::{JSON, error, reject_method, respond};
@@ -29,6 +32,8 @@ const PREFIX: &str = "/v2/keys";
 const FORM: &str = "application/x-www-form-urlencoded";
 /// Go's size limit for a form.
 const BODY_BYTES_MAX: usize = 10 << 20;
+/// The pause of a long poll for which the node has no room.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const ETCD_INDEX: HeaderName = HeaderName::from_static("x-etcd-index");
 const RAFT_INDEX: HeaderName = HeaderName::from_static("x-raft-index");
 const RAFT_TERM: HeaderName = HeaderName::from_static("x-raft-term");
@@ -97,7 +102,7 @@ pub(super) async fn keys(state: V2Call, request: Request) -> Response {
             v2_error_reply(&V2Error::refusal(Code::Unauthorized, "Insufficient credentials")).into()
         }
         Ok(KeysRequest::Wait { watch, stream }) => state.wait(watch, stream).await,
-        Ok(parsed) => state.serve(&parts.method, parsed).await.into(),
+        Ok(parsed) => state.serve(&parts, parsed).await,
         Err(error) => v2_error_reply(&error).into(),
     };
     response.headers_mut().insert(CLUSTER_ID, state.cluster_id());
@@ -155,9 +160,9 @@ fn counted_as(method: &Method, parsed: &KeysRequest) -> &'static str {
 
 impl V2Call {
     /// Serves a request other than a long poll, and reports its metrics.
-    async fn serve(&self, method: &Method, parsed: KeysRequest) -> Reply {
+    async fn serve(&self, head: &Parts, parsed: KeysRequest) -> Response {
         let start = Instant::now();
-        let method = counted_as(method, &parsed);
+        let method = counted_as(&head.method, &parsed);
         let (request, quiet, recursive) = match parsed {
             KeysRequest::Get { path, recursive, quorum } => {
                 (V2Request::Get { path, recursive, quorum, now: now() }, false, Some(recursive))
@@ -167,19 +172,28 @@ impl V2Call {
             }
             KeysRequest::Wait { .. } => unreachable!("a long poll is served by `wait`"),
         };
-        let reply = self.run(request, quiet).await;
+        let reads = matches!(request, V2Request::Get { .. });
+        let (reply, claim) = match head.extensions.get::<Budget>().filter(|_| reads) {
+            Some(budget) => {
+                let read = budget.read(None, || self.run(request.clone(), quiet), |reply| reply.body.len());
+                read.await.unwrap_or_else(|error| (internal_error_reply(&error), None))
+            }
+            None => (self.run(request, quiet).await, None),
+        };
+        if reads {
+            self.gets.count(reply.status.is_success());
+        }
         let served = KeysServed { method, status: reply.status, took: start.elapsed(), recursive };
         (self.observer)(KeysEvent::Served(served));
-        reply
+        let mut response = Response::from(reply);
+        if let Some(claim) = claim {
+            response.extensions_mut().insert(Arc::new(claim));
+        }
+        response
     }
 
     async fn run(&self, request: V2Request, quiet: bool) -> Reply {
-        let reads = matches!(request, V2Request::Get { .. });
-        let stored = self.submit(request).await;
-        if reads {
-            self.gets.count(matches!(&stored, Ok(StoreReply { result: V2Result::Event(_), .. })));
-        }
-        let stored = match stored {
+        let stored = match self.submit(request).await {
             Ok(stored) => stored,
             Err(error) => return internal_error_reply(&error),
         };
@@ -202,6 +216,9 @@ impl V2Call {
     /// Serves a long poll. An error is returned immediately; otherwise the headers are sent at once, and
     /// events follow as they occur.
     async fn wait(&self, watch: Watch, stream: bool) -> Response {
+        let Ok(_permit) = self.polls.clone().try_acquire_owned() else {
+            return internal_error_reply(&Error::TooManyRequests).into();
+        };
         let stored = match self.submit(V2Request::Find(watch.clone())).await {
             Ok(stored) => stored,
             Err(error) => return internal_error_reply(&error).into(),
@@ -213,7 +230,8 @@ impl V2Call {
         };
         let since = watch.since.max(stored.index + 1);
         (self.observer)(KeysEvent::PollBegan);
-        let poll = Poll { state: self.clone(), watch: Watch { since, ..watch }, stream, ended: false };
+        let poll =
+            Poll { state: self.clone(), watch: Watch { since, ..watch }, stream, ended: false, _permit };
         let events = stream::unfold((poll, first), |(mut poll, first)| async move {
             let event = match first {
                 Some(event) => event,
@@ -234,6 +252,7 @@ struct Poll {
     watch: Watch,
     stream: bool,
     ended: bool,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Drop for Poll {
@@ -253,6 +272,8 @@ impl Poll {
                 Ok(StoreReply { result: V2Result::Nothing, index, .. }) => {
                     self.watch.since = self.watch.since.max(index + 1);
                 }
+                // The node still holds polls whose clients have left. The history keeps the events meanwhile.
+                Err(Error::TooManyRequests) => tokio::time::sleep(RETRY_PAUSE).await,
                 Ok(_) | Err(_) => self.ended = true,
             }
         }

@@ -22,7 +22,9 @@ use axum::routing::{MethodRouter, any};
 use cairn_core::api::{ResponseBody, V2Request, V2Result};
 use cairn_core::error::Error;
 use cairn_core::types::{Index, Term};
+use cairn_core::v2::WAITERS_MAX;
 use http::{HeaderName, HeaderValue, StatusCode};
+use tokio::sync::Semaphore;
 
 use crate::admission::{Admission, Policy};
 use crate::http_response::{JSON, respond};
@@ -46,6 +48,8 @@ pub struct V2Http {
     messages: Messages,
     observer: Arc<dyn Fn(KeysEvent) + Send + Sync>,
     auth: Arc<auth::Store>,
+    /// One permit for each long poll.
+    polls: Arc<Semaphore>,
 }
 
 impl std::fmt::Debug for V2Http {
@@ -83,6 +87,7 @@ impl V2Http {
             messages,
             observer: Arc::new(|_| ()),
             auth: Arc::default(),
+            polls: Arc::new(Semaphore::new(WAITERS_MAX)),
         }
     }
 

@@ -117,7 +117,7 @@ async fn serve() -> Served {
     let Services { grpc, member, status, serving, calls } = member();
     let listener = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
     let address = listener.local_addr().unwrap();
-    let _listening = listener.serve(axum::Router::new(), grpc, ListenerOptions::default()).unwrap();
+    let _listening = listener.serve(axum::Router::new(), grpc, ListenerOptions::for_test()).unwrap();
     let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
     Served { channel, member, status, serving, calls, address, _listening }
 }

@@ -8,6 +8,7 @@
 //! Invariant: each frame contains whole responses, except that large events follow in a frame of their own.
 
 use std::collections::VecDeque;
+use std::io::Read as _;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Instant;
@@ -17,6 +18,8 @@ use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::{Header, WatchBatch, WatchResponse};
 use cairn_core::error::Error;
 use cairn_core::types::Event;
+use flate2::Compression;
+use flate2::bufread::GzEncoder;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::HeaderMap;
@@ -58,6 +61,7 @@ pub(super) struct Responses {
     /// A partly written batch, and the index of its next watcher.
     partial: Option<(EncodedBatch, usize)>,
     frames: VecDeque<Bytes>,
+    is_compressed: bool,
     ended: bool,
 }
 
@@ -100,6 +104,18 @@ impl EncodedBatch {
     }
 }
 
+/// Replaces the response that starts at `offset`, and that `events` would complete, with its compressed form.
+fn compress(frame: &mut Vec<u8>, offset: usize, events: &[u8]) {
+    let (message, mut packed) = (frame[offset + PREFIX_BYTES..].chain(events), Vec::new());
+    GzEncoder::new(message, Compression::fast())
+        .read_to_end(&mut packed)
+        .expect("reading memory cannot fail");
+    frame.truncate(offset);
+    put_prefix(frame, u32::try_from(packed.len()).expect("a response is smaller than 4 GiB"));
+    frame[offset] = 1;
+    frame.append(&mut packed);
+}
+
 fn kind_of(response: &WatchResponse) -> WatchResponses {
     match response.events.len() {
         0 if response.created || response.canceled => WatchResponses::Control,
@@ -129,8 +145,14 @@ impl Responses {
             end,
             partial: None,
             frames: VecDeque::new(),
+            is_compressed: false,
             ended: false,
         }
+    }
+
+    /// Compresses each response with gzip.
+    pub(super) fn compressed(self) -> Self {
+        Self { is_compressed: true, ..self }
     }
 
     /// Returns the status with which the stream must end now, if any.
@@ -171,8 +193,11 @@ impl Responses {
                 && self.frames.is_empty()
                 && let Some(&watch_id) = encoded.batch.watch_ids.get(at)
             {
+                let offset = frame.len();
                 encoded.write(watch_id, &mut frame);
-                if shared {
+                if self.is_compressed {
+                    compress(&mut frame, offset, &encoded.events);
+                } else if shared {
                     self.frames.push_back(std::mem::take(&mut frame).into());
                     self.frames.push_back(encoded.events.clone());
                 } else {

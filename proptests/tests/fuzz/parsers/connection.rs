@@ -28,8 +28,10 @@ impl Server {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let url = format!("unix://{}/socket", dir.path().display());
         let listener = Listener::bind(&url, &SocketOptions::default()).unwrap();
-        let options =
-            ListenerOptions { keepalive_min_time: Some(Duration::from_secs(5)), ..Default::default() };
+        let options = ListenerOptions {
+            keepalive_min_time: Some(Duration::from_secs(5)),
+            ..ListenerOptions::for_test()
+        };
         Self { _serving: runtime.block_on(async { serve(listener, options) }), runtime, dir }
     }
 

@@ -3,16 +3,14 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use cairn_client::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
-use tokio::sync::mpsc;
-use tokio::sync::mpsc::error::TrySendError;
-use tonic::Status;
 
 use super::super::feed::Watcher;
+use super::super::outbox::Outbox;
 
 /// A client's watch stream.
 #[derive(Debug)]
 pub(super) struct Client {
-    pub(super) out: mpsc::Sender<Result<WatchResponse, Status>>,
+    pub(super) out: Outbox,
     pub(super) needs_leader: bool,
     /// The feed ID of each watcher; 0 while a watcher has no feed.
     pub(super) watchers: BTreeMap<i64, i64>,
@@ -23,7 +21,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(out: mpsc::Sender<Result<WatchResponse, Status>>, needs_leader: bool) -> Self {
+    pub(super) fn new(out: Outbox, needs_leader: bool) -> Self {
         let (watchers, backlog, parked) = (BTreeMap::new(), VecDeque::new(), Vec::new());
         Self { out, needs_leader, watchers, next_id: 0, backlog, parked }
     }
@@ -35,8 +33,7 @@ impl Client {
             self.backlog.push_back(response);
             return false;
         }
-        // A disconnected client is removed by its own task.
-        let Err(TrySendError::Full(Ok(response))) = self.out.try_send(Ok(response)) else { return false };
+        let Some(response) = self.out.offer(response) else { return false };
         self.backlog.push_back(response);
         true
     }
@@ -44,7 +41,7 @@ impl Client {
     /// Sends the backlog. Returns false if the client has stopped reading again.
     pub(super) fn catch_up(&mut self) -> bool {
         while let Some(response) = self.backlog.pop_front() {
-            if let Err(TrySendError::Full(Ok(response))) = self.out.try_send(Ok(response)) {
+            if let Some(response) = self.out.offer(response) {
                 self.backlog.push_front(response);
                 return false;
             }

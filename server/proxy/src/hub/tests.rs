@@ -1,4 +1,7 @@
 use cairn_client::proto::mvccpb::{Event, KeyValue};
+use cairn_net::budget::Budget;
+use futures::stream::BoxStream;
+use futures::{FutureExt as _, StreamExt as _};
 
 use super::*;
 
@@ -6,7 +9,7 @@ use super::*;
 struct Fixture {
     hub: Hub,
     member: mpsc::UnboundedReceiver<WatchRequest>,
-    clients: Vec<mpsc::Receiver<Result<WatchResponse, Status>>>,
+    clients: Vec<BoxStream<'static, Result<WatchResponse, Status>>>,
     _commands: mpsc::UnboundedReceiver<Command>,
 }
 
@@ -21,9 +24,9 @@ impl Fixture {
         let (to_member, member) = mpsc::unbounded_channel();
         hub.handle_upstream(Upstream::Up(to_member));
         let clients = (0..clients as u64).map(|client| {
-            let (out, responses) = mpsc::channel(queue);
+            let (out, responses) = Outbox::new(queue, Budget::default());
             hub.handle_command(Command::Open { client, out, needs_leader: false });
-            responses
+            responses.boxed()
         });
         let clients = clients.collect();
         Self { hub, member, clients, _commands: command_rx }
@@ -77,7 +80,7 @@ impl Fixture {
     /// Returns the responses to a client: `c` for created, `x` for canceled, and the revisions of events.
     fn received(&mut self, client: usize) -> String {
         let mut received = Vec::new();
-        while let Ok(response) = self.clients[client].try_recv() {
+        while let Some(Some(response)) = self.clients[client].next().now_or_never() {
             let response = response.unwrap();
             if response.created {
                 received.push("c".to_owned());
@@ -216,5 +219,5 @@ async fn a_client_reconnects_if_its_token_has_expired_before_a_failover() {
     fixture.hub.handle_upstream(Upstream::Up(mpsc::unbounded_channel().0));
     let cancel_reason = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token".to_owned();
     fixture.respond(WatchResponse { created: true, canceled: true, cancel_reason, ..Default::default() });
-    assert_eq!(fixture.clients[0].recv().await.unwrap().unwrap_err().code(), tonic::Code::Unavailable);
+    assert_eq!(fixture.clients[0].next().await.unwrap().unwrap_err().code(), tonic::Code::Unavailable);
 }

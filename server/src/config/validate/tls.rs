@@ -52,6 +52,7 @@ fn side(values: &Values, prefix: &str, notices: &mut Vec<Notice>) -> Result<Tls,
     let version =
         |name: &str| Version::parse(values.str(name)).map_err(|error| config_error(values, name, error));
     let options = TlsOptions {
+        refuse_common_name: false,
         cert_file: file("cert-file"),
         key_file: file("key-file"),
         client_cert_file: file("client-cert-file"),

@@ -2,7 +2,9 @@ use std::convert::Infallible;
 
 use cairn_client::proto::health::health_check_response::ServingStatus;
 use cairn_client::proto::health::health_server::{Health, HealthServer};
-use cairn_client::proto::health::{HealthCheckRequest, HealthCheckResponse};
+use cairn_client::proto::health::{
+    HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse,
+};
 use futures::FutureExt as _;
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use tower::service_fn;
@@ -39,6 +41,13 @@ struct Serving;
 
 #[tonic::async_trait]
 impl Health for Serving {
+    async fn list(
+        &self,
+        _: tonic::Request<HealthListRequest>,
+    ) -> Result<tonic::Response<HealthListResponse>, tonic::Status> {
+        Ok(tonic::Response::new(HealthListResponse::default()))
+    }
+
     async fn check(
         &self,
         request: tonic::Request<HealthCheckRequest>,

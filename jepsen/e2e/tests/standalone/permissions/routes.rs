@@ -149,6 +149,7 @@ impl Server {
             ),
             ("migrationpb.Migration/Status", Vec::new(), Need::Root),
             ("migrationpb.Migration/FinishConversion", Vec::new(), Need::Root),
+            ("grpc.health.v1.Health/List", Vec::new(), Need::Nothing),
             ("grpc.health.v1.Health/Check", Vec::new(), Need::Nothing),
             ("grpc.health.v1.Health/Watch", Vec::new(), Need::Nothing),
             ("cairn.peer.Peer/Messages", Vec::new(), Need::Nothing),

@@ -136,6 +136,9 @@ impl V2Http {
             if matches!(found, Ok(V2Result::Nothing)) {
                 continue;
             }
+            if found.is_err() {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
             // An error usually means that the history no longer reaches back to `index`. The cache is
             // reloaded either way.
             match self.reload().await {

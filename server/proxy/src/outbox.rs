@@ -1,0 +1,79 @@
+//! The queue of a client's watch responses, which is bounded in number and in bytes.
+
+use std::sync::Arc;
+
+use cairn_client::proto::etcdserverpb::WatchResponse;
+use cairn_net::budget::{Budget, Unread};
+use cairn_net::fair::Source;
+use futures::{Stream, StreamExt as _};
+use prost::Message as _;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::Status;
+
+/// A response takes one place in the queue for each of these units, and at most the whole queue.
+const PLACE_BYTES: usize = 16 << 10;
+/// The budget counts a larger response while it is queued.
+const UNCOUNTED_BYTES_MAX: usize = 1 << 10;
+
+type Queued = Result<(WatchResponse, OwnedSemaphorePermit, Option<Unread>), Status>;
+
+/// The sending side of the queue.
+#[derive(Clone, Debug)]
+pub(crate) struct Outbox {
+    queue: mpsc::UnboundedSender<Queued>,
+    places: Arc<Semaphore>,
+    capacity: usize,
+    budget: Budget,
+    source: Option<Source>,
+}
+
+impl Outbox {
+    /// Creates a queue with `capacity` places for the current connection.
+    pub(crate) fn new(
+        capacity: usize,
+        budget: Budget,
+    ) -> (Self, impl Stream<Item = Result<WatchResponse, Status>>) {
+        let (queue, queued) = mpsc::unbounded_channel();
+        let outbox = Self {
+            queue,
+            places: Arc::new(Semaphore::new(capacity)),
+            capacity,
+            budget,
+            source: Source::current(),
+        };
+        (outbox, UnboundedReceiverStream::new(queued).map(|queued| queued.map(|(response, ..)| response)))
+    }
+
+    fn places_of(&self, bytes: usize) -> u32 {
+        bytes.div_ceil(PLACE_BYTES).clamp(1, self.capacity) as u32
+    }
+
+    /// Queues a response, or returns it if the queue has no room for it.
+    pub(crate) fn offer(&self, response: WatchResponse) -> Option<WatchResponse> {
+        let bytes = response.encoded_len();
+        let Ok(places) = self.places.clone().try_acquire_many_owned(self.places_of(bytes)) else {
+            return Some(response);
+        };
+        let source = self.source.as_ref().filter(|_| bytes > UNCOUNTED_BYTES_MAX);
+        // A disconnected client is removed by its own task.
+        let _ =
+            self.queue.send(Ok((response, places, source.map(|source| self.budget.unread(source, bytes)))));
+        None
+    }
+
+    /// Ends the stream with an error, after the queued responses.
+    pub(crate) fn fail(&self, status: Status) {
+        let _ = self.queue.send(Err(status));
+    }
+
+    /// Completes when a response of this size fits. A disconnected client's queue is empty.
+    pub(crate) async fn room_for(&self, bytes: usize) {
+        drop(self.places.acquire_many(self.places_of(bytes)).await);
+    }
+
+    /// Completes when the client has gone.
+    pub(crate) async fn closed(&self) {
+        self.queue.closed().await;
+    }
+}

@@ -23,8 +23,8 @@ use crate::wake_flag::WakeFlag;
 
 /// The number of renewals that every stream may have in flight. Responses keep the order of the requests.
 const RENEWALS_GUARANTEED: usize = 32;
-/// The number of further renewals that all streams share. Each renewal waits for two round trips at a follower, so this
-/// sustains 20,000 a second up to 50 ms between members. It is half of what a peer's queue holds.
+/// The number of further renewals that all streams share. Each renewal waits for two round trips at a follower, so a
+/// client with many leases needs many in flight. This is half of what a peer's queue holds.
 const RENEWALS_SHARED: usize = 2048;
 
 /// The free part of [`RENEWALS_SHARED`], for all ports of the member. Without a permit, a stream reads no further request.

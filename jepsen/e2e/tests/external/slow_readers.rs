@@ -1,6 +1,6 @@
-//! `watch`, `make-mirror` and `migrate` survive a reader that pauses while many small events arrive.
+//! `watch`, `make-mirror` and `migrate` survive a reader that pauses while events arrive.
 //!
-//! The pause lasts until all events are written. `CAIRN_PAUSE_SECONDS=60` extends it by a minute.
+//! The pause lasts until all events are written. `CAIRN_PAUSE_SECONDS=60` extends it by a minute, with many more events.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
@@ -12,8 +12,10 @@ use cairn_harness::{Cluster, Process, grpc, usage};
 use rustix::process::Signal;
 use tokio::task::JoinSet;
 
+/// The number of events and the size of their values: enough to fill a stream's window.
+const SHORT_LOAD: (usize, usize) = (800, 4096);
 /// With a frame each, these events exceed what the HTTP/2 library leaves unread by default.
-const EVENTS: usize = 16_000;
+const LONG_LOAD: (usize, usize) = (16_000, 13);
 const WRITERS: usize = 50;
 const MEMORY_BYTES_MAX: u64 = 128 << 20;
 
@@ -28,6 +30,8 @@ fn of_cairn() {
 }
 
 fn pause_readers(side: Side) {
+    let seconds = std::env::var("CAIRN_PAUSE_SECONDS").map_or(0, |text| text.parse().unwrap());
+    let (events, value_bytes) = if seconds == 0 { SHORT_LOAD } else { LONG_LOAD };
     let start = |side: Side| side.start(1, &["--unsafe-no-fsync"]);
     let (source, mut mirrored, mut migrated) = (start(side), start(Side::Cairn), start(Side::Cairn));
     let (from, log) = (source.client_url(0), |name| source.directory().join(name));
@@ -53,15 +57,14 @@ fn pause_readers(side: Side) {
         migrated.members[0].process().signal(signal);
     };
     signal_targets(Signal::STOP);
-    write(&from);
+    write(&from, events, value_bytes);
     ctl(&from, "put key last");
-    let seconds = std::env::var("CAIRN_PAUSE_SECONDS").map_or(0, |text| text.parse().unwrap());
     std::thread::sleep(Duration::from_secs(seconds));
     signal_targets(Signal::CONT);
 
     let reader = std::thread::spawn(move || (values.position(|value| value == "last"), values));
     watch.wait_for("the last event", |_| reader.is_finished().then_some(())).unwrap();
-    assert_eq!(reader.join().unwrap().0, Some(EVENTS));
+    assert_eq!(reader.join().unwrap().0, Some(events));
     // The mirror writes one revision at a time, so each step has its own timeout.
     let last = revision(&source);
     for step in (0..last).step_by(2000).chain([last]) {
@@ -80,12 +83,12 @@ async fn revision(cluster: &Cluster) -> i64 {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn write(url: &str) {
+async fn write(url: &str, events: usize, value_bytes: usize) {
     let (channel, mut writers) = (grpc::connect(url).await.unwrap(), JoinSet::new());
     for channel in vec![channel; WRITERS] {
         writers.spawn(async move {
-            for _ in 0..EVENTS / WRITERS {
-                grpc::put(&channel, "key", "a small value").await.unwrap();
+            for _ in 0..events / WRITERS {
+                grpc::put(&channel, "key", &"v".repeat(value_bytes)).await.unwrap();
             }
         });
     }

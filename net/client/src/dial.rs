@@ -5,7 +5,6 @@
 //!
 //! Invariant: a timeout for connecting starts when the host's addresses are known.
 
-pub(crate) mod names;
 mod target;
 mod tcp;
 #[cfg(test)]
@@ -27,10 +26,10 @@ use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 
-pub use self::names::addresses;
 use self::target::Address;
 pub use self::target::{Target, with_scheme};
 pub(crate) use self::tcp::STAGGER;
+use crate::names::{self, addresses};
 use crate::tls::{Connector, Protocol};
 
 /// HTTP/2's largest window, so that an unread stream does not block the others on its connection. The HTTP/2 library also

@@ -19,6 +19,7 @@ pub mod escape;
 pub mod follow;
 mod forward;
 pub mod http1;
+mod names;
 pub mod nesting;
 pub mod peers;
 pub mod pool;

@@ -9,7 +9,7 @@ use hickory_resolver::proto::rr::{Name, RData, RecordType};
 
 use super::certificate::Certificate;
 use super::reject::{Fault, wrong_host};
-use crate::dial::names::{Lookups, addresses};
+use crate::names::{Lookups, addresses};
 use crate::resolver::Resolver;
 
 /// The head start of each look-up over the next one. One certificate often names all members, and slow look-ups in turn

@@ -17,7 +17,7 @@ use futures::future::Shared;
 use tokio::time::timeout;
 
 /// The longest wait for a look-up. The system's resolver usually gives up sooner.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 /// A look-up that takes longer is slow. An answer also counts as current for this long.
 const PATIENCE: Duration = Duration::from_millis(100);
 /// How long an answer can stand in for a slow look-up.
@@ -27,7 +27,7 @@ const AGE_MAX: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// The name is unknown, or no name server responded.
-pub async fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+pub(crate) async fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     static ADDRESSES: Lookups<Vec<SocketAddr>> = Lookups::new();
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![(ip, port).into()]);

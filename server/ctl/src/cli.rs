@@ -122,6 +122,9 @@ pub(crate) enum Command {
     /// Converts a running cluster between etcd and Cairn, one member at a time
     #[command(subcommand, override_usage = "<subcommand>", display_order = BEYOND_ETCDCTL)]
     Convert(crate::convert::ConvertCommand),
+    /// Commands for the containers of a Kubernetes StatefulSet
+    #[command(subcommand, override_usage = "<subcommand>", display_order = BEYOND_ETCDCTL)]
+    Pod(crate::pod::PodCommand),
     /// Commands for a data directory that was taken over from etcd
     #[command(subcommand, override_usage = "<subcommand>", display_order = BEYOND_ETCDCTL)]
     Takeover(crate::takeover::TakeoverCommand),

@@ -1,7 +1,7 @@
 //! `cairnctl`, Cairn's command-line client.
 //!
 //! It parses the command line, runs one command on a single-threaded runtime, and turns an error into a line
-//! on stderr and an exit code. Output, messages and exit codes match etcdctl. Only `convert` keeps
+//! on stderr and an exit code. Output, messages and exit codes match etcdctl. Only `convert` and `pod` keep
 //! state between runs.
 //!
 //! - `compat` says which of etcd's tools and which release the process imitates.
@@ -36,6 +36,7 @@ mod migrate;
 mod mirror;
 mod output;
 mod parse;
+mod pod;
 mod progress;
 mod role;
 mod salvage;
@@ -161,6 +162,7 @@ async fn dispatch(mut cli: Cli, line: &[OsString]) -> Outcome {
         Command::MakeMirror(args) => mirror::run(&client, &args).await,
         Command::Migrate(args) => migrate::run(&client, &args).await,
         Command::Convert(command) => convert::run(&client, command).await,
+        Command::Pod(command) => pod::run(&client, command).await,
         Command::Takeover(command) => takeover::run(&client, command).await,
         Command::Check(command) => check::run(&client, command).await,
         Command::Lock(args) => concurrency::lock(&client, args).await,

@@ -66,7 +66,10 @@ impl FsDisk {
     }
 
     /// Opens an existing directory whose files are only read.
-    pub(crate) fn read_only(path: &Path) -> io::Result<Self> {
+    ///
+    /// # Errors
+    /// The directory cannot be opened.
+    pub fn read_only(path: &Path) -> io::Result<Self> {
         let directory = File::open(path)?;
         Ok(Self { path: path.to_owned(), directory, writable: false, times: Arc::default() })
     }

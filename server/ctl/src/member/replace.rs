@@ -62,7 +62,7 @@ pub(crate) async fn run(client: &Client, args: &ReplaceArgs) -> Outcome {
     loop {
         let step = next_step(&members, old, &urls, refused);
         let outcome = match step {
-            Step::Add => add(client, &urls).await,
+            Step::Add => add(client, &urls).await.map(drop),
             Step::Promote(id) => {
                 if !std::mem::replace(&mut explained, true) {
                     explain(&members, id, &name)?;
@@ -127,11 +127,13 @@ fn is_transient(error: &CtlError) -> bool {
         || is_transport_failure(status)
 }
 
-async fn add(client: &Client, urls: &[String]) -> Outcome {
+/// Adds a learner, and returns all members.
+pub(crate) async fn add(client: &Client, urls: &[String]) -> Outcome<Vec<Member>> {
     let mut cluster = ClusterClient::new(client.connect().await?);
     let request = pb::MemberAddRequest { peer_ur_ls: urls.to_vec(), is_learner: true };
-    let id = client.call(cluster.member_add(request)).await?.member.unwrap_or_default().id;
-    output::print_line(&format!("Member {id:x} added as a learner"))
+    let response = client.call(cluster.member_add(request)).await?;
+    output::print_line(&format!("Member {:x} added as a learner", response.member.unwrap_or_default().id))?;
+    Ok(response.members.into_iter().map(Member::from).collect())
 }
 
 /// Promotes the learner, or pauses if it has not caught up yet. Catching up has no time limit.
@@ -145,7 +147,8 @@ async fn promote(client: &Client, id: MemberId) -> Outcome {
     Ok(())
 }
 
-async fn remove(client: &Client, members: &[Member], id: MemberId) -> Outcome {
+/// Removes one of `members`.
+pub(crate) async fn remove(client: &Client, members: &[Member], id: MemberId) -> Outcome {
     let mut cluster = ClusterClient::new(client.connect().await?);
     if let Err(error) = client.call(cluster.member_remove(pb::MemberRemoveRequest { id: id.0 })).await {
         // A member that removes itself may stop before it responds.

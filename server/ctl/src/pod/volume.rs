@@ -1,0 +1,35 @@
+//! The data directory in a pod's volume.
+
+use std::fs;
+
+use cairn_core::wal::{Metadata, Wal};
+use cairn_datadir::data_dir::{DataDir, sync_dir};
+use cairn_datadir::wal_disk::FsDisk;
+
+use crate::error::Outcome;
+
+/// Returns whether the server would restart from a log instead of starting as a new member.
+pub(super) fn has_log(dir: &DataDir) -> Outcome<bool> {
+    Ok(dir.wal().try_exists()? && Wal::exists(&FsDisk::read_only(dir.wal())?)?)
+}
+
+/// Returns the IDs in the log.
+pub(super) fn owner(dir: &DataDir) -> Outcome<Metadata> {
+    Ok(cairn_datadir::verify::read_log(dir)?.metadata)
+}
+
+/// Moves a removed member's files, if there are any, to `removed/member`. They replace those of an earlier member.
+pub(super) fn set_aside(dir: &DataDir) -> Outcome {
+    if !has_log(dir)? && !dir.backend().try_exists()? {
+        return Ok(());
+    }
+    let _lock = dir.open_existing()?;
+    let aside = dir.root().join("removed");
+    if aside.try_exists()? {
+        fs::remove_dir_all(&aside)?;
+    }
+    fs::create_dir(&aside)?;
+    fs::rename(dir.root().join("member"), aside.join("member"))?;
+    eprintln!("moved the data of a removed member to {}", aside.display());
+    Ok(sync_dir(&aside).and_then(|()| sync_dir(dir.root()))?)
+}

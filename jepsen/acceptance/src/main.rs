@@ -116,6 +116,30 @@ const SCENARIOS: &[Scenario] = &[
         short: false,
         run: kubernetes::convert,
     },
+    Scenario {
+        name: "kubeadm",
+        about: "kubeadm on the image: init, joins, upgrade, certificate renewal, reset",
+        short: false,
+        run: kubernetes::life_cycle::operate,
+    },
+    Scenario {
+        name: "kubeadm-conversion",
+        about: "a kubeadm cluster that began on etcd is converted to the image and upgraded",
+        short: false,
+        run: kubernetes::life_cycle::convert,
+    },
+    Scenario {
+        name: "statefulset",
+        about: "the StatefulSet with TLS: restarts, scaling, lost volumes and a lost quorum",
+        short: false,
+        run: kubernetes::stateful_set::with_tls,
+    },
+    Scenario {
+        name: "statefulset-plain",
+        about: "the StatefulSet with a password adopts a static cluster and replaces a lost volume",
+        short: false,
+        run: kubernetes::stateful_set::plain,
+    },
 ];
 
 /// Tests Cairn with client libraries, Kubernetes, Patroni, a browser, dpkg and runc.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairn_harness::http::{self, Request};
-use cairn_harness::{Process, free_port, loopback_url, programs};
+use cairn_harness::{Process, free_port, loopback_url};
 use serde_json::{Value, json};
 
 use super::kubeadm::Kubeadm;
@@ -23,7 +23,6 @@ pub(super) struct List {
 
 /// The client. Its methods retry until the API server responds, except for [`Api::expect_status`].
 pub(super) struct Api {
-    kubeadm: Kubeadm,
     url: String,
     _proxy: Process,
 }
@@ -33,7 +32,7 @@ impl Api {
         let port = free_port();
         let proxy =
             kubeadm.spawn(kubeadm.command("kubectl").args(["proxy", &format!("--port={port}")]), "proxy");
-        Self { kubeadm: kubeadm.clone(), url: loopback_url(port), _proxy: proxy }
+        Self { url: loopback_url(port), _proxy: proxy }
     }
 
     /// Sends one GET request, and fails unless the response has `status`.
@@ -60,14 +59,6 @@ impl Api {
     pub(super) fn patch(&self, path: &str, patch: &Value) {
         let request = self.request("PATCH", path).body("application/merge-patch+json", patch.to_string());
         wait_for(path, || send(&request, &[200]));
-    }
-
-    /// Creates the objects of a YAML file. An unknown field is an error.
-    pub(super) fn apply(&self, manifest: &str) {
-        let mut command = self.kubeadm.command("kubectl");
-        let finished =
-            programs::run_with_input(command.args(["create", "--validate=strict", "-f", "-"]), manifest);
-        finished.expect("kubectl starts").into_result().expect("the manifest is valid");
     }
 
     pub(super) fn define_widgets(&self) {

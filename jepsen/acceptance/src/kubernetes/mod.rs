@@ -3,13 +3,18 @@
 //! The API server, the controller manager and the scheduler are real. There is no kubelet: the scenarios start
 //! the processes themselves, and pods are bound to a node but never run. The programs come from the directories
 //! that [`KUBERNETES`], [`ARCHIVE`] and [`ETCD`] name. The checks use only exit codes and JSON.
+//!
+//! The scenarios in [`life_cycle`] and [`stateful_set`] instead run the image, on the nodes of a [`testbed`].
 
 mod api;
 mod control_plane;
 mod informer;
 mod kubeadm;
+pub(crate) mod life_cycle;
 mod probes;
+pub(crate) mod stateful_set;
 mod store;
+mod testbed;
 mod wait;
 
 use std::fs;
@@ -55,7 +60,6 @@ pub(crate) fn operate() {
     let [kubernetes, archive] = locate([KUBERNETES, ARCHIVE]);
     assert!(is_cairn(&archive), "{} has etcd instead of Cairn", ARCHIVE.0);
     let mut site = Site::start(&kubernetes, &archive, SHORT_INTERVALS);
-    site.check_manual();
     let event = json!({ "metadata": { "name": "expiring" }, "involvedObject": { "namespace": "default" } });
     site.api.create(EVENTS, &event);
     let old_revision = site.api.list(PODS).revision;
@@ -198,14 +202,6 @@ impl Site {
             if count == replicas { Ok(()) } else { Err(format!("there are {count}")) }
         });
         self.store.await_equal_hashes();
-    }
-
-    /// Checks that the API server accepts the manual's StatefulSet, and that all its pods are created at once.
-    fn check_manual(&self) {
-        let blocks = include_str!("../../../../docs/kubernetes.md").split("```");
-        let mut manifests = blocks.filter_map(|block| block.strip_prefix("yaml"));
-        self.api.apply(manifests.find(|text| text.contains("kind: StatefulSet")).expect("the page has one"));
-        wait_for("the StatefulSet's last pod", || self.api.expect_status(&format!("{PODS}/cairn-2"), 200));
     }
 
     /// Kills the leader three times between writes. The watch must deliver each write once and in order, and the

@@ -1,0 +1,176 @@
+//! Supervises the containers of a pod as the kubelet does: restarts, probes, the `preStop` hook and the grace period.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use cairn_harness::Process;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::api::{items, text};
+use super::container::{Container, Running};
+use super::network;
+use super::worker::Worker;
+
+const RESTART_DELAY: Duration = Duration::from_secs(2);
+
+/// Dropping a pod kills its containers, as the failure of a node does.
+pub(super) struct Pod {
+    /// The first container, for further commands.
+    pub(super) main: Container,
+    grace: Duration,
+    containers: Vec<(Arc<State>, Worker)>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The end of the grace period, once the pod must stop.
+    deadline: OnceLock<Instant>,
+    is_ready: AtomicBool,
+    has_stopped: AtomicBool,
+}
+
+impl Pod {
+    /// Starts `containers`, which correspond to those of `spec`. Their logs are `PREFIX.NAME.log`.
+    pub(super) fn start(spec: &Value, containers: Vec<Container>, prefix: &Path) -> Self {
+        assert!(spec["initContainers"].is_null(), "the stand-in has no init containers");
+        let main = containers[0].clone();
+        let start = |(container, spec): (Container, &Value)| {
+            let state = Arc::<State>::default();
+            let mut supervisor = Supervisor {
+                container,
+                spec: spec.clone(),
+                log: prefix.with_extension(format!("{}.log", text(&spec["name"]))),
+                state: state.clone(),
+                process: None,
+                hook: None,
+                is_signalled: false,
+                probe: "startupProbe",
+                alive_at: None,
+            };
+            (state, Worker::start(move || supervisor.step()))
+        };
+        let grace = Duration::from_secs(spec["terminationGracePeriodSeconds"].as_u64().unwrap_or(30));
+        Self {
+            main,
+            grace,
+            containers: containers.into_iter().zip(items(&spec["containers"])).map(start).collect(),
+        }
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.containers.iter().all(|(state, _)| state.is_ready.load(SeqCst))
+    }
+
+    /// Returns the patch that reports the pod's status.
+    pub(super) fn status(&self) -> Value {
+        let ready = json!({ "type": "Ready", "status": if self.is_ready() { "True" } else { "False" } });
+        let address = &self.main.address;
+        json!({ "status": { "phase": "Running", "conditions": [ready], "podIP": address, "podIPs": [{ "ip": address }] } })
+    }
+
+    /// Begins a graceful stop, and returns whether it is complete.
+    pub(super) fn stop(&self) -> bool {
+        for (state, _) in &self.containers {
+            state.deadline.get_or_init(|| Instant::now() + self.grace);
+        }
+        self.containers.iter().all(|(state, _)| state.has_stopped.load(SeqCst))
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.containers[0].0.deadline.get().is_some()
+    }
+}
+
+struct Supervisor {
+    container: Container,
+    spec: Value,
+    log: PathBuf,
+    state: Arc<State>,
+    process: Option<Running>,
+    hook: Option<Running>,
+    is_signalled: bool,
+    /// The probe that can kill the container.
+    probe: &'static str,
+    /// When the container last started or passed that probe.
+    alive_at: Option<Instant>,
+}
+
+impl Supervisor {
+    fn step(&mut self) {
+        self.process.take_if(Running::has_exited);
+        let silence = self.alive_at.map_or(Duration::MAX, |time| time.elapsed());
+        let mut is_ready = false;
+        if let Some(deadline) = self.state.deadline.get() {
+            self.stop(*deadline);
+        } else if self.process.is_none() {
+            if silence > RESTART_DELAY {
+                let words = items(&self.spec["command"]).iter().chain(items(&self.spec["args"]));
+                let words: Vec<_> = words.map(|word| self.container.expand(text(word))).collect();
+                self.process = Some(self.spawn(words.iter().map(String::as_str)));
+                (self.probe, self.alive_at) = ("startupProbe", Some(Instant::now()));
+            }
+        } else if self.passes(self.probe) {
+            (self.probe, self.alive_at) = ("livenessProbe", Some(Instant::now()));
+            is_ready = self.passes("readinessProbe");
+        } else {
+            let setting = |name, default| self.spec[self.probe][name].as_u64().unwrap_or(default);
+            if silence.as_secs() > setting("periodSeconds", 10) * setting("failureThreshold", 3) {
+                println!("{}: killed by the {}", self.log.display(), self.probe);
+                self.process = None;
+            }
+        }
+        self.state.is_ready.store(is_ready, SeqCst);
+    }
+
+    fn stop(&mut self, deadline: Instant) {
+        if self.process.take_if(|_| Instant::now() > deadline).is_some() {
+            println!("{}: killed after the grace period", self.log.display());
+        }
+        let Some(process) = &self.process else {
+            self.hook = None;
+            return self.state.has_stopped.store(true, SeqCst);
+        };
+        let hook = items(&self.spec["lifecycle"]["preStop"]["exec"]["command"]);
+        if self.hook.is_none() && !hook.is_empty() {
+            self.hook = Some(self.spawn(hook.iter().map(text)));
+        }
+        if self.hook.as_mut().is_none_or(Running::has_exited)
+            && !std::mem::replace(&mut self.is_signalled, true)
+        {
+            process.signal(Signal::TERM);
+        }
+    }
+
+    fn spawn<'a>(&self, words: impl Iterator<Item = &'a str>) -> Running {
+        Running(Process::spawn(&mut self.container.command(words), &self.log).expect("nsenter is installed"))
+    }
+
+    /// Runs a probe. Only Kubernetes' own components have probes with TLS, and those are left out.
+    fn passes(&self, probe: &str) -> bool {
+        let (probe, get) = (&self.spec[probe], &self.spec[probe]["httpGet"]);
+        if probe.is_null() || get["scheme"] == "HTTPS" {
+            return true;
+        }
+        let named = items(&self.spec["ports"]).iter().find(|port| port["name"] == get["port"]);
+        let port = named.map_or(&get["port"], |port| &port["containerPort"]);
+        let target = format!("{}:{port}", get["host"].as_str().unwrap_or(&self.container.address));
+        network::enter(&self.container.address);
+        let mut response = String::new();
+        let exchange = TcpStream::connect(&target).and_then(|mut stream| {
+            stream
+                .set_read_timeout(Some(Duration::from_secs(probe["timeoutSeconds"].as_u64().unwrap_or(1))))?;
+            write!(
+                stream,
+                "GET {} HTTP/1.1\r\nHost: {target}\r\nConnection: close\r\n\r\n",
+                text(&get["path"])
+            )?;
+            stream.read_to_string(&mut response)
+        });
+        exchange.is_ok() && response.starts_with("HTTP/1.1 200")
+    }
+}

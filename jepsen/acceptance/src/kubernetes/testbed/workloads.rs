@@ -1,0 +1,223 @@
+//! Runs the pods of the namespace `default`, and stands in for their scheduler, volume provisioner and DNS.
+//!
+//! Each start of a pod has a new address. A shared `/etc/hosts` has the names from the real endpoint slices.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::fs;
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _, chown};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use cairn_harness::programs;
+use serde_json::{Value, json};
+
+use super::api::{get, items, send, text};
+use super::container::Container;
+use super::image::Images;
+use super::network;
+use super::node::Node;
+use super::pod::Pod;
+use super::worker::Worker;
+
+const NAMESPACE: &str = "/api/v1/namespaces/default";
+
+#[derive(Clone)]
+pub(crate) struct Workloads {
+    kubelet: Arc<Mutex<Kubelet>>,
+    _worker: Arc<Worker>,
+}
+
+struct Kubelet {
+    directory: PathBuf,
+    node: String,
+    api_address: String,
+    images: Arc<Images>,
+    pods: BTreeMap<String, Pod>,
+    /// The pods whose node is down.
+    failed: BTreeSet<String>,
+}
+
+impl Workloads {
+    pub(super) fn start(directory: &Path, node: &Node, images: &Arc<Images>) -> Self {
+        let kubelet = Arc::new(Mutex::new(Kubelet {
+            directory: directory.into(),
+            node: node.name.clone(),
+            api_address: node.address.clone(),
+            images: images.clone(),
+            pods: BTreeMap::new(),
+            failed: BTreeSet::new(),
+        }));
+        let (shared, log) = (kubelet.clone(), directory.join("workloads.log"));
+        let worker = Worker::start(move || {
+            if let Ok(Err(error)) = shared.lock().map(|mut kubelet| kubelet.step()) {
+                let _ = fs::write(&log, error);
+            }
+        });
+        Self { kubelet, _worker: Arc::new(worker) }
+    }
+
+    /// Kills a pod without its hook, and keeps it down until [`Self::resume`].
+    pub(crate) fn fail(&self, pod: &str) {
+        let mut kubelet = self.kubelet();
+        kubelet.failed.insert(pod.into());
+        kubelet.remove(pod);
+    }
+
+    pub(crate) fn resume(&self, pod: &str) {
+        self.kubelet().failed.remove(pod);
+    }
+
+    /// Returns for each running pod whether it is ready.
+    pub(crate) fn readiness(&self) -> Vec<bool> {
+        self.kubelet().pods.values().map(Pod::is_ready).collect()
+    }
+
+    /// Runs a command as `kubectl exec` does.
+    pub(crate) fn exec(&self, pod: &str, line: &str) -> Result<String, String> {
+        let container =
+            self.kubelet().pods.get(pod).map(|pod| pod.main.clone()).ok_or("the pod does not run")?;
+        programs::run(&mut container.command(line.split(' '))).expect("nsenter starts").into_result()
+    }
+
+    fn kubelet(&self) -> MutexGuard<'_, Kubelet> {
+        self.kubelet.lock().expect("no worker has failed")
+    }
+}
+
+impl Kubelet {
+    fn step(&mut self) -> Result<(), String> {
+        self.write_hosts()?;
+        for object in items(&get(&format!("{NAMESPACE}/pods"))?["items"]) {
+            let (metadata, name) = (&object["metadata"], text(&object["metadata"]["name"]));
+            let path = format!("{NAMESPACE}/pods/{name}");
+            if !metadata["deletionTimestamp"].is_null() {
+                if self.pods.get(name).is_none_or(Pod::stop) {
+                    self.remove(name);
+                    send(
+                        "DELETE",
+                        &path,
+                        &json!({ "gracePeriodSeconds": 0, "preconditions": { "uid": metadata["uid"] } }),
+                    )?;
+                }
+            } else if object["spec"]["nodeName"].is_null() {
+                let binding = json!({ "metadata": { "name": name }, "target": { "name": self.node } });
+                send("POST", &format!("{path}/binding"), &binding)?;
+            } else if let Some(status) = self.pods.get(name).map(Pod::status) {
+                let fields = ["/status/podIP", "/status/conditions/0/status"];
+                if fields.iter().any(|field| object.pointer(field) != status.pointer(field)) {
+                    send("PATCH", &format!("{path}/status"), &status)?;
+                }
+            } else if !self.failed.contains(name) {
+                let pod = self.start(name, object)?;
+                self.pods.insert(name.into(), pod);
+            }
+        }
+        Ok(())
+    }
+
+    fn remove(&mut self, name: &str) {
+        if let Some(pod) = self.pods.remove(name) {
+            network::disconnect(&pod.main.address);
+        }
+    }
+
+    fn write_hosts(&self) -> Result<(), String> {
+        let mut hosts = String::from("127.0.0.1 localhost\n");
+        for slice in items(&get("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices")?["items"]) {
+            let service = text(&slice["metadata"]["labels"]["kubernetes.io/service-name"]);
+            for endpoint in items(&slice["endpoints"]).iter().filter(|it| it["conditions"]["ready"] == true) {
+                let Some(host) = endpoint["hostname"].as_str() else { continue };
+                let address = text(&endpoint["addresses"][0]);
+                let _ =
+                    writeln!(hosts, "{address} {host}.{service}.default.svc.cluster.local {host}.{service}");
+            }
+        }
+        // The containers have mounted this file, so it is overwritten in place, and never empty.
+        let file =
+            fs::File::options().write(true).create(true).truncate(false).open(self.directory.join("hosts"));
+        file.and_then(|file| file.write_all_at(format!("{hosts:\n<1000}").as_bytes(), 0))
+            .map_err(|error| error.to_string())
+    }
+
+    fn start(&self, name: &str, object: &Value) -> Result<Pod, String> {
+        let (spec, mut volumes, mut containers) = (&object["spec"], BTreeMap::new(), Vec::new());
+        for volume in items(&spec["volumes"]) {
+            volumes.insert(text(&volume["name"]), self.provide(name, spec, volume)?);
+        }
+        let address = network::add_host();
+        for wanted in items(&spec["containers"]) {
+            let mut container = Container::new(&self.images[text(&wanted["image"])], name, &address);
+            container.user = spec["securityContext"]["runAsUser"].as_u64().unwrap_or(container.user);
+            container.group = spec["securityContext"]["runAsGroup"].as_u64().unwrap_or(container.group);
+            container.has_read_only_root = wanted["securityContext"]["readOnlyRootFilesystem"] == true;
+            container.mount(&self.directory.join("hosts"), "/etc/hosts", true);
+            for mount in items(&wanted["volumeMounts"]) {
+                container.mount(
+                    &volumes[text(&mount["name"])],
+                    text(&mount["mountPath"]),
+                    mount["readOnly"] == true,
+                );
+            }
+            container.variables.insert("KUBERNETES_SERVICE_HOST".into(), self.api_address.clone());
+            container.variables.insert("KUBERNETES_SERVICE_PORT".into(), "6443".into());
+            for source in items(&wanted["envFrom"]) {
+                let (kind, source) = source
+                    .get("secretRef")
+                    .map_or(("configmaps", &source["configMapRef"]), |it| ("secrets", it));
+                container.variables.extend(data(kind, text(&source["name"]), source["optional"] == true)?);
+            }
+            for variable in items(&wanted["env"]) {
+                let value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
+                    Some(path) => text(path.split('.').fold(object, |value, key| &value[key])).to_owned(),
+                    None => container.expand(text(&variable["value"])),
+                };
+                container.variables.insert(text(&variable["name"]).into(), value);
+            }
+            containers.push(container);
+        }
+        Ok(Pod::start(spec, containers, &self.directory.join(name)))
+    }
+
+    /// Returns the directory of a volume: a claim, a secret, or the files of the service account.
+    fn provide(&self, pod: &str, spec: &Value, volume: &Value) -> Result<PathBuf, String> {
+        let path = self.directory.join(format!("volumes/{}-{pod}", text(&volume["name"])));
+        fs::create_dir_all(&path).expect("the directory is writable");
+        if let Some(group) = spec["securityContext"]["fsGroup"].as_u64() {
+            chown(&path, None, group.try_into().ok()).expect("the scenario runs as root");
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o2775)).expect("the directory exists");
+        }
+        let mut files = Vec::new();
+        if let Some(secret) = volume["secret"]["secretName"].as_str() {
+            files = data("secrets", secret, false)?;
+        } else if volume["projected"].is_object() {
+            let account = text(&spec["serviceAccountName"]);
+            let token = send(
+                "POST",
+                &format!("{NAMESPACE}/serviceaccounts/{account}/token"),
+                &json!({ "spec": {} }),
+            )?;
+            files = data("configmaps", "kube-root-ca.crt", false)?;
+            files.push(("token".into(), text(&token["status"]["token"]).into()));
+            files.push(("namespace".into(), "default".into()));
+        }
+        for (name, content) in files {
+            fs::write(path.join(name), content).expect("the directory is writable");
+        }
+        Ok(path)
+    }
+}
+
+/// Returns the entries of a ConfigMap or a secret.
+fn data(kind: &str, name: &str, is_optional: bool) -> Result<Vec<(String, String)>, String> {
+    let list = get(&format!("{NAMESPACE}/{kind}?fieldSelector=metadata.name%3D{name}"))?;
+    let Some(entries) = list["items"][0]["data"].as_object() else {
+        return if is_optional { Ok(Vec::new()) } else { Err(format!("{kind}/{name} does not exist")) };
+    };
+    let decode = |value: &str| match kind {
+        "secrets" => String::from_utf8_lossy(&BASE64_STANDARD.decode(value).expect("base64")).into_owned(),
+        _ => value.to_owned(),
+    };
+    Ok(entries.iter().map(|(key, value)| (key.clone(), decode(text(value)))).collect())
+}

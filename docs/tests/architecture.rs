@@ -25,10 +25,11 @@ const USES: &[(&str, &[&str])] = &[
     ("net/client", &["core", "x509"]),
     ("net/rafthttp", &["background", "client", "core", "net"]),
     ("net/x509", &[]),
-    ("server", &["allocator", "background", "client", "core", "datadir", "net", "proxy", "rafthttp"]),
+    ("server", &["allocator", "background", "client", "core", "datadir", "net", "nss", "proxy", "rafthttp"]),
     ("server/allocator", &[]),
-    ("server/ctl", &["client", "core", "datadir"]),
+    ("server/ctl", &["client", "core", "datadir", "nss"]),
     ("server/datadir", &["background", "core"]),
+    ("server/nss", &[]),
     ("server/proxy", &["client", "core", "net"]),
     ("sim", &["checkers", "core"]),
     ("sim/bugs", &[]),
@@ -258,7 +259,7 @@ fn versions_and_lints_are_set_by_the_workspace() {
         let manifest = manifest(&package);
         // The workspace forbids `unsafe`, and a package cannot override that.
         if !manifest.contains("[lints]\nworkspace = true")
-            && !["net/x509", "server/allocator"].contains(&&*package)
+            && !["net/x509", "server/allocator", "server/nss"].contains(&&*package)
         {
             broken.push(format!("{package} does not take the workspace's lints"));
         }
@@ -352,7 +353,7 @@ fn the_core_depends_on_its_inputs_alone() {
 }
 
 #[test]
-fn unsafe_code_is_only_in_the_allocator_and_the_x509_bindings() {
+fn unsafe_code_is_only_in_the_allocator_and_the_c_bindings() {
     let mut found = Vec::new();
     for (file, text) in all_sources().into_iter().filter(|(file, _)| file != "net/x509/src/lib.rs") {
         for (number, line) in code(&text).lines().enumerate() {
@@ -361,8 +362,10 @@ fn unsafe_code_is_only_in_the_allocator_and_the_x509_bindings() {
             }
         }
     }
-    assert_eq!(found.len(), 2, "{found:?}");
-    assert!(found.iter().all(|place| place.starts_with("server/allocator/src/lib.rs")), "{found:?}");
+    assert_eq!(found.len(), 4, "{found:?}");
+    for file in ["server/allocator/src/lib.rs", "server/nss/src/lib.rs"] {
+        assert_eq!(found.iter().filter(|place| place.starts_with(file)).count(), 2, "{found:?}");
+    }
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! coming from a build variable, so that `cargo install` produces the same server as a checkout. The
 //! environment variable `_RJEM_MALLOC_CONF` still overrides them at run time.
 //!
-//! This is the only package that may use `unsafe`, and only to export that symbol.
+//! This package uses `unsafe` only to export that symbol.
 
 /// jemalloc returns unused memory to the system, whereas glibc's allocator keeps the memory of a large
 /// response.

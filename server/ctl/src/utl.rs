@@ -343,8 +343,10 @@ fn hash_of(path: &Path, revision: i64) -> Result<HashKv, String> {
         let root = if root.as_os_str().is_empty() { Path::new(".") } else { root };
         return hash_of_member(&DataDir::new(&text(root)?, None), revision);
     }
-    let directory =
-        tempfile::tempdir().map_err(|error| format!("cannot create a temporary directory: {error}"))?;
+    // In a container with a read-only root, only the snapshot's volume may be writable.
+    let directory = tempfile::tempdir()
+        .or_else(|error| tempfile::tempdir_in(path.with_file_name(".")).map_err(|_| error))
+        .map_err(|error| format!("cannot create a temporary directory: {error}"))?;
     let data_dir = directory.path().join("restored");
     let options = RestoreOptions {
         snapshot: path.to_owned(),

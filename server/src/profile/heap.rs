@@ -12,6 +12,7 @@ use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use jemalloc_pprof::PROF_CTL;
+use rustix::fs::{Access, access};
 
 /// The variable with jemalloc's settings, which jemalloc reads before `main`.
 const VARIABLE: &str = "_RJEM_MALLOC_CONF";
@@ -39,6 +40,10 @@ pub(crate) fn restart_with_profiles() -> io::Result<()> {
     let mut command = Command::new(std::env::current_exe()?);
     if let Some(name) = arguments.next() {
         command.arg0(name);
+    }
+    // jemalloc dumps a profile to a temporary file. A container with a read-only root still has shared memory.
+    if access(std::env::temp_dir(), Access::WRITE_OK).is_err() {
+        command.env("TMPDIR", "/dev/shm");
     }
     Err(command.args(arguments).env(VARIABLE, settings).exec())
 }

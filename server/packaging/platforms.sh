@@ -1,0 +1,55 @@
+# Sourced by the scripts that compile or run programs for a platform. ARCH is amd64 or arm64, as in Go and Debian.
+repository=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../..")
+# With a directory of their own, the static builds can use another compiler than the ordinary builds.
+static=$(realpath -m "${CARGO_TARGET_DIR:-$repository/target}/static")
+
+fail() { echo "$*" >&2; exit 1; }
+
+# Usage: machine ARCH. Prints the name that the kernel, the compilers and QEMU use.
+machine() {
+    case $1 in
+    amd64) echo x86_64 ;;
+    arm64) echo aarch64 ;;
+    *) fail "unknown architecture \"$1\": use amd64 or arm64" ;;
+    esac
+}
+
+is_native() { [ "$(machine "$1")" = "$(uname -m)" ]; }
+
+# Usage: emulator ARCH. Prints nothing for this machine's architecture.
+emulator() { is_native "$1" || echo "qemu-$(machine "$1")"; }
+
+# Usage: tool ARCH NAME. Prints the name of gcc or of one of the binutils.
+tool() { if is_native "$1"; then echo "$2"; else echo "$(machine "$1")-linux-gnu-$2"; fi; }
+
+# Usage: built ARCH. Prints the directory in which `cargo_static` creates `release` and `debug`.
+built() { echo "$static/$(machine "$1")-unknown-linux-gnu"; }
+
+# Usage: require_toolchain ARCH
+require_toolchain() {
+    local target program
+    target=$(machine "$1")-unknown-linux-gnu
+    for program in $(tool "$1" gcc) $(emulator "$1"); do
+        command -v "$program" >/dev/null || fail "$1 needs $program: see docs/installation.md"
+    done
+    [ -d "$("${RUSTC:-rustc}" --print target-libdir --target "$target")" ] ||
+        fail "$1 needs Rust's library for $target: see docs/installation.md"
+    # An older glibc loads the host's modules even for /etc/hosts and DNS.
+    printf '#include <features.h>\n#if !__GLIBC_PREREQ(2, 34)\n#error a static build needs glibc 2.34 or later\n#endif\n' |
+        "$(tool "$1" gcc)" -E - >/dev/null
+}
+
+# Usage: cargo_static ARCH COMMAND [ARGUMENT...]. Runs cargo with static linking.
+cargo_static() (
+    target=$(machine "$1")-unknown-linux-gnu
+    options=(--locked --target "$target" --target-dir "$static")
+    is_native "$1" ||
+        options+=(--config "target.$target.linker='$(tool "$1" gcc)'" --config "target.$target.runner='$(emulator "$1")'")
+    # Cargo finds .cargo/config.toml, which sets the page size for arm64, only from inside the checkout.
+    cd "$repository"
+    # The variable replaces that file's flags.
+    RUSTFLAGS="--cfg tokio_unstable -C target-feature=+crt-static ${RUSTFLAGS:-}" cargo "$2" "${options[@]}" "${@:3}"
+)
+
+# Usage: compile_release ARCH
+compile_release() { cargo_static "$1" build --release -p cairn-server -p cairn-ctl; }

@@ -42,9 +42,11 @@ require_toolchain() {
 # Usage: cargo_static ARCH COMMAND [ARGUMENT...]. Runs cargo with static linking.
 cargo_static() (
     target=$(machine "$1")-unknown-linux-gnu
+    linker=$(tool "$1" gcc)
     options=(--locked --target "$target" --target-dir "$static")
-    is_native "$1" ||
-        options+=(--config "target.$target.linker='$(tool "$1" gcc)'" --config "target.$target.runner='$(emulator "$1")'")
+    [ "$1" != arm64 ] || linker=$repository/server/packaging/link-arm64
+    [ "$linker" = gcc ] || options+=(--config "target.$target.linker='$linker'")
+    is_native "$1" || options+=(--config "target.$target.runner='$(emulator "$1")'")
     # Cargo finds .cargo/config.toml, which sets the page size for arm64, only from inside the checkout.
     cd "$repository"
     # The variable replaces that file's flags.

@@ -151,18 +151,18 @@ fn check_hop(
     let (from, to) = (MemberId(field(FROM, 16)?), MemberId(field(receiver, 16)?));
     // The recipient does not matter: the peers may have replaced this member since it lost its data.
     let is_stranger = ![MemberId::NONE, config.member_id].contains(&from) && events.refuses_stranger(from);
-    if to != config.member_id {
+    // Nor does it matter for a removed sender, which must learn of its removal even if all its peers were replaced.
+    let is_removed = events.is_removed(from);
+    if to != config.member_id && !is_removed {
         // Start scripts discard this member's data when they find this line, so a removed sender must not
         // cause it.
-        if !events.is_removed(from) {
-            tracing::warn!(
-                "local-member-id" = format!("{:x}", config.member_id),
-                "remote-peer-id-header" = format!("{to:x}"),
-                "remote-peer-id-from" = format!("{from:x}"),
-                "cluster-id" = format!("{cluster:x}"),
-                "ignored streaming request; ID mismatch"
-            );
-        }
+        tracing::warn!(
+            "local-member-id" = format!("{:x}", config.member_id),
+            "remote-peer-id-header" = format!("{to:x}"),
+            "remote-peer-id-from" = format!("{from:x}"),
+            "cluster-id" = format!("{cluster:x}"),
+            "ignored streaming request; ID mismatch"
+        );
         return Err(Status::failed_precondition(format!(
             "member ID mismatch: message for {to:x}, local {:x}",
             config.member_id
@@ -180,7 +180,7 @@ fn check_hop(
             return Err(missed_undo(to, from));
         }
     }
-    if events.is_removed(from) {
+    if is_removed {
         return Err(removed());
     }
     if is_stranger {

@@ -456,6 +456,15 @@ async fn a_removed_member_is_notified_even_on_an_open_stream() {
     a.until(|event| *event == Event::Removed).await;
 }
 
+#[tokio::test]
+async fn a_removed_member_is_notified_by_the_successor_of_its_peer() {
+    let (mut a, b) = (node(A), node(B));
+    let (_serving, url) = b.serve(ANY);
+    b.member.removed.lock().unwrap().insert(A);
+    a.transport.set_peer(MemberId(3), vec![url]);
+    a.until(|event| *event == Event::Removed).await;
+}
+
 fn pieces(count: u8) -> Vec<Bytes> {
     (0..count).map(|number| Bytes::from(vec![number; 100_000])).collect()
 }

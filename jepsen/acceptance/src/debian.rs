@@ -19,6 +19,7 @@ use crate::support::{build, output, until, version_and_commit};
 
 const UNIT: &str = "usr/lib/systemd/system/cairn.service";
 const SETTINGS: &str = "etc/default/cairn";
+const DEFAULTS: &str = "etc/systemd/system/cairn.service.d/00-installation.conf";
 const DATA: &str = "var/lib/cairn/default.etcd/member";
 
 /// Runs the scenario.
@@ -32,7 +33,10 @@ pub(crate) fn run() {
     check_files(&debian);
     let service = Service::start(&debian);
     debian.run("etcdctl put greeting hello");
+    assert!(service.process.log().contains("ETCD_AUTO_DEFRAG"), "{}", service.process.log());
     service.stop();
+    // Earlier releases did not create this file, and an upgrade must not change their behaviour.
+    fs::remove_file(debian.path(DEFAULTS)).expect("a new installation has defaults");
 
     // The administrator's settings and the data must survive an upgrade.
     let settings = fs::read_to_string(debian.path(SETTINGS)).expect("the settings are installed");
@@ -45,7 +49,9 @@ pub(crate) fn run() {
     assert_eq!(debian.run("etcdctl get greeting --print-value-only"), "hello\n");
     let member = || debian.run("etcdctl member list");
     until("the address from the settings", || member().contains("http://127.0.0.1:2379").then_some(()));
+    assert!(!service.process.log().contains("ETCD_AUTO_DEFRAG"), "{}", service.process.log());
     service.stop();
+    check_upgrade_without_quorum(&debian);
 
     debian.run("apt-get remove -y cairn");
     for gone in ["usr/bin/cairn", "usr/bin/etcd", "usr/bin/etcdctl", "usr/bin/etcdutl", UNIT] {
@@ -67,6 +73,24 @@ pub(crate) fn run() {
         fs::read(debian.path("usr/bin/etcd")).expect("the other package's file is kept"),
         b"another server"
     );
+    debian.run("apt-get purge -y cairn");
+    assert!(!debian.path(DEFAULTS).exists());
+}
+
+/// Installs the package again, with a `systemctl` that acts as systemd's does while a service never reports readiness.
+fn check_upgrade_without_quorum(debian: &Debian) {
+    let systemctl = r#"#!/bin/sh
+        case $* in
+        *is-enabled*) echo enabled ;;
+        *is-active*) echo activating; exit 3 ;;
+        *start*) echo "$*" >/run/job; exec sleep infinity ;;
+        esac"#;
+    fs::write(debian.path("usr/bin/systemctl"), systemctl).expect("the system's directory is writable");
+    debian.run("chmod +x /usr/bin/systemctl; mkdir -p /run/systemd/system");
+    let printed = debian.run("timeout 100 dpkg --install /root/package.deb 2>&1");
+    assert!(printed.contains("waiting for a quorum"), "{printed}");
+    assert!(debian.run("cat /run/job").ends_with(" restart cairn.service\n"));
+    debian.run("rm -r /usr/bin/systemctl /run/systemd/system");
 }
 
 /// Rebuilds `package` with another name and version. If `trees` is not empty, its files replace the package's
@@ -207,7 +231,9 @@ impl Service {
         assert_eq!(unit["Type"], "notify");
         let settings = unit["EnvironmentFile"].trim_start_matches(['-', '/']);
         let settings = fs::read_to_string(debian.path(settings)).expect("the package has settings");
-        let variables = settings.lines().filter(|line| line.starts_with("ETCD_"));
+        let defaults = fs::read_to_string(debian.path(DEFAULTS)).unwrap_or_default();
+        let defaults = defaults.lines().filter_map(|line| line.strip_prefix("Environment="));
+        let variables = defaults.chain(settings.lines().filter(|line| line.starts_with("ETCD_")));
 
         let socket_path = debian.path("run/notify");
         let _ = fs::remove_file(&socket_path);

@@ -1,5 +1,5 @@
 //! Tests the container image under runc as an unprivileged user, with the server as the container's init
-//! process.
+//! process and a read-only root.
 //!
 //! The archive is unpacked by following its OCI index, as a container engine does. The command line is the
 //! usual one for etcd's image, with the same binary path, flags and data volume.
@@ -45,6 +45,7 @@ pub(crate) fn run() {
     let labels = ["version", "revision"]
         .map(|name| &container.config["Labels"][format!("org.opencontainers.image.{name}")]);
     assert_eq!(json!(labels), json!(version_and_commit()));
+    assert_eq!(container.config["User"], "0");
     container.start(&FLAGS);
     until("a put", || container.exec(&["/usr/local/bin/etcdctl", "put", "greeting", "hello"]));
     let version = container.exec(&["/usr/local/bin/etcdctl", "version"]).expect("etcdctl runs");
@@ -54,13 +55,15 @@ pub(crate) fn run() {
         assert!(path.is_file() && !path.is_symlink(), "`docker cp` cannot copy {name} out of the image");
     }
     container.check_reaps_orphans();
+    container.has_shell = false;
     let status = container.stop();
     assert!(status.success(), "{status}\n{}", container.log());
 
     // The default addresses must work too, and the data must still exist.
-    container.start(&["--data-dir=/etcd-data", "--name=etcd-reg"]);
+    container.start(&["--data-dir=/etcd-data", "--name=etcd-reg", "--enable-pprof"]);
     let get = ["/usr/local/bin/etcdctl", "get", "greeting", "--print-value-only"];
     assert_eq!(until("a get", || container.exec(&get)), "hello\n");
+    container.check_needs_no_temporary_directory();
     container.stop();
 
     // Without `--data-dir`, the data must be on a volume at the working directory of etcd's image.
@@ -90,6 +93,8 @@ struct Container {
     /// The image's runtime configuration.
     config: Value,
     volume: PathBuf,
+    /// Whether the next start mounts the host's shell and C library.
+    has_shell: bool,
     process: Option<Process>,
 }
 
@@ -126,7 +131,7 @@ impl Container {
         let volume = bundle.join("volume");
         fs::create_dir(&volume).expect("a new directory");
         output(Command::new("chown").arg("-R").arg(format!("{USER}:{USER}")).arg(&bundle));
-        Self { bundle, config, volume, process: None }
+        Self { bundle, config, volume, has_shell: true, process: None }
     }
 
     /// Returns a command that runs runc as the unprivileged user.
@@ -163,7 +168,7 @@ impl Container {
         spec["process"]["env"] = self.config["Env"].clone();
         spec["process"]["cwd"] = json!(self.config["WorkingDir"].as_str().unwrap_or("/"));
         spec["process"]["terminal"] = json!(false);
-        spec["root"]["readonly"] = json!(false);
+        spec["root"]["readonly"] = json!(true);
         let mut spaces = list(&spec["linux"]["namespaces"]);
         spaces.push(json!({ "type": "network" }));
         spec["linux"]["namespaces"] = spaces.into();
@@ -176,9 +181,11 @@ impl Container {
         };
         bind(&self.volume, "/etcd-data");
         bind(&self.volume, "/var/lib/etcd");
-        // The image has no shell, but `check_reaps_orphans` needs a shell.
-        for program in ["/bin/sh", "/bin/sleep"] {
-            bind(&fs::canonicalize(program).expect("the program is installed"), program);
+        // The image has no shell, but `check_reaps_orphans` needs one, with its libraries.
+        let libraries = output(Command::new("ldd").arg("/bin/sh"));
+        let libraries = libraries.split_whitespace().filter(|word| word.starts_with('/'));
+        for file in libraries.chain(["/bin/sh", "/bin/sleep"]).filter(|_| self.has_shell) {
+            bind(&fs::canonicalize(file).expect("the file is installed"), file);
         }
         spec["mounts"] = mounts.into();
         fs::write(&path, spec.to_string()).expect("the bundle is writable");
@@ -192,11 +199,29 @@ impl Container {
         done.status.success().then(|| String::from_utf8_lossy(&done.stdout).into_owned())
     }
 
-    /// Checks that the server, as the init process, reaps orphaned processes.
-    fn check_reaps_orphans(&self) {
+    /// Returns the host's ID of the container's init process.
+    fn pid(&self) -> u64 {
         let state: Value =
             serde_json::from_str(&output(self.runtime().args(["state", "cairn"]))).expect("JSON");
-        let first = state["pid"].as_u64().expect("the container is running");
+        state["pid"].as_u64().expect("the container is running")
+    }
+
+    /// Runs the operations for which Cairn, unlike etcd, writes temporary files.
+    fn check_needs_no_temporary_directory(&self) {
+        self.exec(&["etcdctl", "snapshot", "save", "saved.db"]).expect("the snapshot is saved");
+        for args in
+            [&["snapshot", "status"][..], &["snapshot", "restore", "--data-dir=restored"], &["hashkv"]]
+        {
+            output(self.runtime().args(["exec", "cairn", "etcdutl"]).args(args).arg("saved.db"));
+        }
+        let mut curl = Command::new("nsenter");
+        curl.args(["--net", "--target", &self.pid().to_string(), "curl", "-fsS", "-o", "/dev/null"]);
+        output(curl.arg("http://127.0.0.1:2379/debug/pprof/heap"));
+    }
+
+    /// Checks that the server, as the init process, reaps orphaned processes.
+    fn check_reaps_orphans(&self) {
+        let first = self.pid();
         let names = || -> Vec<String> {
             let children =
                 fs::read_to_string(format!("/proc/{first}/task/{first}/children")).unwrap_or_default();

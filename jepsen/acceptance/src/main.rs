@@ -11,6 +11,7 @@ mod debian;
 mod image;
 mod kubernetes;
 mod patroni;
+mod platforms;
 mod release;
 mod support;
 mod ui;
@@ -91,6 +92,12 @@ const SCENARIOS: &[Scenario] = &[
         about: "the image under runc: signals, orphans, volumes",
         short: false,
         run: image::run,
+    },
+    Scenario {
+        name: "platforms",
+        about: "the static release for amd64 and arm64: lookups, profiles, clusters, moved data",
+        short: false,
+        run: platforms::run,
     },
     Scenario {
         name: "release",

@@ -90,7 +90,9 @@ fn a_panic_in_a_request_ends_its_connection_and_any_other_aborts() {
     // Core dumps go to this directory.
     let directory = tempfile::tempdir().unwrap();
     for place in ["request", "node", "storage"] {
-        let mut child = Command::new(std::env::current_exe().unwrap());
+        // The kernel cannot execute a program of another architecture.
+        let mut child = Command::new(std::env::var("CAIRN_TEST_EMULATOR").as_deref().unwrap_or("env"));
+        child.arg(std::env::current_exe().unwrap());
         child.args(["driver::panic_tests::", "--nocapture"]).env(CHILD, place).current_dir(&directory);
         let output = child.output().unwrap();
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();

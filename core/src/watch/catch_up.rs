@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::stream::Part;
 use super::watcher::Interest;
-use super::{Change, HistoryLimits, HistoryReader, WatchOptions, event_size};
+use super::{Change, HistoryLimits, HistoryReader, JOINED_BYTES_MAX, WatchOptions, event_size};
 use crate::error::Fatal;
 use crate::types::{Event, KeyRange, KeyValue, Revision};
 use crate::work;
@@ -167,8 +167,8 @@ impl Window {
         }
     }
 
-    /// Returns a group's events starting at `next`, up to about `bytes_max`, and the cost of this call. The
-    /// cost is one per event built plus one per KiB.
+    /// Returns a group's events starting at `next`, and the cost of this call. Only a single revision exceeds
+    /// `bytes_max`. The cost is one per event built plus one per KiB.
     pub(super) fn batch(
         &mut self,
         group: u64,
@@ -216,15 +216,19 @@ impl Window {
             }
         }
         hits.sort_unstable();
-        let (mut events, mut bytes, mut main) = (Vec::new(), 0, 0);
+        let (mut events, mut bytes, mut main, mut earlier) = (Vec::new(), 0, 0, 0);
         for i in hits {
             let change_main = self.changes[i as usize].revision.main;
-            if bytes >= bytes_max && change_main != main {
-                return Ok((events, change_main));
+            if change_main != main {
+                earlier = events.len();
             }
             main = change_main;
             let event = self.events.event(&self.changes, i, interest.prev_kv, store)?;
             bytes += event_size(&event);
+            if earlier > 0 && bytes > bytes_max.min(JOINED_BYTES_MAX) {
+                events.truncate(earlier);
+                return Ok((events, main));
+            }
             events.push(event);
         }
         Ok((events, self.to + 1))

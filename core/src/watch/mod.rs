@@ -34,6 +34,10 @@ pub use crate::mvcc::{Change, Changes, HistoryLimits};
 pub use catch_up::{Window, WindowTask};
 pub use interval::RangeIndex;
 
+/// Revisions share a response only up to this size, which is well below the 4 MiB that gRPC clients accept by default. A
+/// client that can receive each revision can therefore receive every response (etcd #19441).
+const JOINED_BYTES_MAX: usize = 2 << 20;
+
 /// The part of the store that the hub reads.
 pub trait HistoryReader {
     /// Returns the current main revision.

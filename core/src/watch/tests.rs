@@ -590,6 +590,31 @@ fn ten_thousand_watchers_of_one_key_and_of_ten_thousand_prefixes() {
 }
 
 #[test]
+fn revisions_that_each_fit_a_clients_limit_are_not_joined_beyond_it() {
+    for fragment_bytes_max in [2 << 20, 32 << 20] {
+        let mut fixture = Fixture::new(WatchOptions { fragment_bytes_max, ..options() });
+        fixture.create(1, &on("a"));
+        for bytes in [30_000, 30_000, (4 << 20) - 1000] {
+            fixture.txn_in_batch(&[("a", Some(&"v".repeat(bytes)))]);
+        }
+        let live = fixture.drain(1);
+        fixture.create(1, &from("a", 2));
+        for responses in [live, fixture.drain(1)] {
+            assert_eq!(responses[1..].chunks(1).map(revisions).collect::<Vec<_>>(), [vec![2, 3], vec![4]]);
+        }
+    }
+}
+
+#[test]
+fn every_response_with_history_has_the_stores_revision() {
+    let mut fixture = Fixture::new(options());
+    (0..25).for_each(|_| fixture.put("a", "v"));
+    fixture.create(1, &from("a", 2));
+    let responses = fixture.drain(1).into_iter().map(|response| (response.events.len(), response.revision));
+    assert_eq!(responses.collect::<Vec<_>>(), [(0, 26), (10, 26), (10, 26), (5, 26)]);
+}
+
+#[test]
 fn large_values_are_read_once_and_a_few_at_a_time() {
     let value = "v".repeat(1000);
     let mut fixture = Fixture::new(WatchOptions { fragment_bytes_max: 3000, stream_credit: 1, ..options() });

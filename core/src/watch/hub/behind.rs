@@ -205,9 +205,8 @@ impl WatchHub {
             state.unsynced.insert((batch.next, watch_id));
         }
         if !batch.whole[0].events.is_empty() {
-            // Report the revision up to which the watcher is complete. This matches etcd when one batch
-            // suffices.
-            let revision = batch.next - 1;
+            // As in etcd, the header has the store's revision, so a client can tell that it is still behind.
+            let revision = store.revision();
             state.push_events(watch_id, revision, batch.parts(subgroup.1, bytes_max), &mut self.in_flight);
             self.mark_ready(stream);
         }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use super::super::catch_up::Events;
 use super::super::stream::Part;
-use super::super::{Change, HistoryReader, event_size};
+use super::super::{Change, HistoryReader, JOINED_BYTES_MAX, event_size};
 use super::WatchHub;
 use crate::error::Fatal;
 use crate::types::Event;
@@ -37,21 +37,29 @@ impl WatchHub {
             changes.iter().all(|change| change.revision.main == main),
             "all changes must belong to one revision"
         );
-        self.revision = self.revision.max(main);
         let mut matched: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
         for (i, change) in (0..).zip(changes) {
             self.groups
                 .matching(&change.kv.key, change.kind, |group| matched.entry(group).or_default().push(i));
         }
-        let mut source = Events::default();
-        for (group, hits) in matched {
+        let (mut source, mut built, mut bytes) = (Events::default(), Vec::new(), 0);
+        for (&group, hits) in &matched {
             let prev_kv = self.groups.interest(group).prev_kv;
-            let events = self.pending.by_group.entry(group).or_default();
-            for i in hits {
+            for &i in hits {
                 let event = source.event(changes, i, prev_kv, store)?;
-                self.pending.bytes += event_size(&event);
-                events.push(event);
+                bytes += event_size(&event);
+                built.push(event);
             }
+        }
+        if self.pending.bytes + bytes > JOINED_BYTES_MAX {
+            // The header of the earlier events must not have this revision yet.
+            self.deliver();
+        }
+        self.revision = self.revision.max(main);
+        self.pending.bytes += bytes;
+        let mut built = built.into_iter();
+        for (group, hits) in matched {
+            self.pending.by_group.entry(group).or_default().extend(built.by_ref().take(hits.len()));
         }
         if self.pending.bytes >= PENDING_BYTES_MAX {
             self.deliver();

@@ -1,7 +1,8 @@
 //! The client side of one watch stream, which checks every response against the history.
 //!
 //! For each watcher the client tracks the first revision that it has not seen. A response must contain exactly the
-//! matching changes from that revision up to the response's revision. This covers seven of the guarantees: filter,
+//! matching changes from that revision up to its last event, or to its header if it has no events.
+//! This covers seven of the guarantees: filter,
 //! ordered, unique, atomic, bookmarkable, resumable and reliable. Each event is also checked for prevKV and isCreate.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -41,7 +42,9 @@ impl Watcher {
     /// Checks a response that carries events or reports progress.
     fn advance(&mut self, response: &WatchResponse, history: &History, coverage: &Coverage) {
         assert!(self.next <= response.revision + 1, "{self:?} moves backwards: {response:?}");
-        let expected = self.missing(history, response.revision);
+        let last = response.events.last().map_or(response.revision, |event| event.kv.mod_revision);
+        assert!(last <= response.revision, "the header is behind the events: {response:?}");
+        let expected = self.missing(history, last);
         assert_eq!(response.events.len(), expected.len(), "{self:?} expects {expected:?}, got {response:?}");
         for (event, change) in response.events.iter().zip(&expected) {
             assert_eq!((event.kind, &event.kv), (change.kind, &change.kv));
@@ -58,7 +61,7 @@ impl Watcher {
             }
         }
         coverage.add("event", expected.len());
-        self.next = response.revision + 1;
+        self.next = last + 1;
     }
 }
 

@@ -1,4 +1,4 @@
-//! Go's text formats for durations and quoted strings, which etcd uses in flags, messages and output.
+//! Go's text formats for durations, sizes and quoted strings, which etcd uses in flags, messages and output.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -114,6 +114,26 @@ pub fn quote(text: &(impl AsRef<[u8]> + ?Sized)) -> String {
     out
 }
 
+/// Formats a size as etcd does: in decimal units, with one decimal place for values below ten.
+pub fn format_size(bytes: u64) -> String {
+    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
+    if bytes < 10 {
+        return format!("{bytes} B");
+    }
+    let mut exponent = 0;
+    let mut scale = 1u64;
+    while exponent + 1 < UNITS.len() && bytes / scale >= 1000 {
+        scale *= 1000;
+        exponent += 1;
+    }
+    let value = (bytes as f64 / scale as f64 * 10.0 + 0.5).floor() / 10.0;
+    if value < 10.0 {
+        format!("{value:.1} {}", UNITS[exponent])
+    } else {
+        format!("{value:.0} {}", UNITS[exponent])
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -160,5 +180,13 @@ mod tests {
     fn strings_are_quoted_as_in_go() {
         assert_eq!(quote("a\"b\\\n\u{1}"), "\"a\\\"b\\\\\\n\\x01\"");
         assert_eq!(quote(b"a\xff\x00\"\\\n\t\xc3\xa9"), "\"a\\xff\\x00\\\"\\\\\\n\\t\u{e9}\"");
+    }
+
+    #[test]
+    fn sizes_have_one_digit_below_ten() {
+        assert_eq!(format_size(20_480), "20 kB");
+        assert_eq!(format_size(32_992), "33 kB");
+        assert_eq!(format_size(1_500), "1.5 kB");
+        assert_eq!(format_size(9), "9 B");
     }
 }

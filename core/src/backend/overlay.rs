@@ -388,6 +388,11 @@ impl Overlay {
         Pending { entries: self.entries, bytes: self.bytes, flushing: self.view.frozen.is_some() }
     }
 
+    /// Returns the size of the rows that the backend lacks, including those of a flush in progress.
+    pub(crate) fn unflushed_bytes(&self) -> usize {
+        self.bytes + if self.view.frozen.is_some() { self.frozen_bytes } else { 0 }
+    }
+
     /// Freezes the active layer for the backend to write. Returns `None` if a flush is in progress or there
     /// is nothing to write.
     pub fn take_flush(&mut self) -> Option<Flush> {

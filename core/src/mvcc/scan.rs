@@ -1,7 +1,8 @@
-//! Operations on the whole store: history scans, a checksum of all rows, and the compaction status.
+//! Operations on the whole store: history scans, a checksum of the data, and the compaction status.
 
 use std::ops::{Bound, ControlFlow};
 
+use super::meta::{META_COMPACT_REVISION, META_REVISION};
 use super::record::{RecordRef, corrupt};
 use super::{Store, StoreView};
 use crate::backend::Table;
@@ -58,7 +59,8 @@ impl StoreView {
         rows
     }
 
-    /// Returns a checksum of every row. Equal views have equal checksums.
+    /// Returns a checksum of the data. It leaves out what changes without a write: the applied position and other
+    /// bookkeeping, and the rows of leases apart from their IDs, because checkpoints rewrite those rows.
     ///
     /// # Errors
     /// The backend could not be read.
@@ -66,10 +68,15 @@ impl StoreView {
         let mut hash = crc32fast::Hasher::new();
         for row in self.rows(None) {
             let (table, key, value) = row?;
+            if table == Table::Meta && key != META_REVISION && key != META_COMPACT_REVISION {
+                continue;
+            }
             hash.update(&[table as u8]);
             hash.update(&(key.len() as u64).to_be_bytes());
             hash.update(&key);
-            hash.update(&value);
+            if table != Table::Leases {
+                hash.update(&value);
+            }
         }
         Ok(hash.finalize())
     }

@@ -402,6 +402,11 @@ impl Store {
         self.overlay.pending()
     }
 
+    /// Returns the size of the rows that the backend lacks, including those of a flush in progress.
+    pub(crate) fn unflushed_bytes(&self) -> u64 {
+        self.overlay.unflushed_bytes() as u64
+    }
+
     /// Freezes the writes since the last flush, together with the store's revisions, for the backend. Returns
     /// `None` if a flush is in progress or there is nothing to write.
     pub fn take_flush(&mut self) -> Option<Flush> {

@@ -8,10 +8,13 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
+
 use super::appends::Appends;
 use super::replica::Replica;
 use super::{AppliedOps, Config};
 use crate::command::CommandId;
+use crate::time::Time;
 use crate::wal::{EntryKind, LogEntry};
 use crate::work;
 
@@ -25,6 +28,16 @@ pub(crate) struct Origin {
     pub(crate) counter_index: Option<usize>,
 }
 
+/// The command that took the most work among some applied commands. A warning about slowness names it.
+#[derive(Debug)]
+pub struct CostliestCommand {
+    /// The encoded command.
+    pub data: Bytes,
+    /// When the command was handed to another thread, if it was.
+    pub offloaded_at: Option<Time>,
+    work: u64,
+}
+
 /// The entries that are committed but not applied.
 #[derive(Debug, Default)]
 pub(crate) struct ApplyQueue {
@@ -36,6 +49,9 @@ pub(crate) struct ApplyQueue {
     /// The value of the work counter at which the current slice ends.
     slice_end: u64,
     counts: AppliedOps,
+    costliest: Option<CostliestCommand>,
+    /// Becomes the costliest command when the other thread has finished.
+    running: Option<CostliestCommand>,
 }
 
 impl ApplyQueue {
@@ -95,7 +111,22 @@ impl ApplyQueue {
     /// Resumes the queue after that command. Returns `None` if a snapshot that was installed meanwhile already contains
     /// the command's effect.
     pub(crate) fn resume(&mut self, number: u64) -> Option<Origin> {
-        self.offloaded.take_if(|(offloaded, _)| *offloaded == number).map(|(_, origin)| origin)
+        let (_, origin) = self.offloaded.take_if(|(offloaded, _)| *offloaded == number)?;
+        self.costliest = self.running.take();
+        Some(origin)
+    }
+
+    /// Records the entry that was just applied or offloaded.
+    pub(crate) fn record_cost(&mut self, data: Bytes, work: u64, now: Time) {
+        if self.is_offloaded() {
+            self.running = Some(CostliestCommand { data, offloaded_at: Some(now), work: u64::MAX });
+        } else if self.costliest.as_ref().is_none_or(|other| other.work < work) {
+            self.costliest = Some(CostliestCommand { data, offloaded_at: None, work });
+        }
+    }
+
+    pub(crate) fn take_costliest(&mut self) -> Option<CostliestCommand> {
+        self.costliest.take()
     }
 
     pub(crate) fn count(&mut self, origin: Origin, has_succeeded: bool) {

@@ -13,6 +13,7 @@
 //! - `appends`, `apply_queue`: entries on their way to the disk and to [`crate::state`].
 //! - `snapshots`, `repair`: a member that is far behind or damaged.
 //! - `upkeep`: flushes, compactions, defragmentations and disk space.
+//! - `logins`: which logins in the log still yield a token.
 //! - `publish`: this member's name and URLs.
 //! - `transition`, `etcd_message`: a cluster with members of etcd.
 //! - `recovery`: the examination of a member's files before a node starts.
@@ -35,6 +36,7 @@ mod input;
 mod job;
 mod leadership;
 mod leases;
+mod logins;
 mod outbox;
 mod output;
 mod peer_message;
@@ -61,6 +63,7 @@ use crate::time::Time;
 use crate::watch::WatchHub;
 
 pub use apply_counts::{APPLIED_OPS, AppliedOps};
+pub use apply_queue::CostliestCommand;
 pub use condition::Stall;
 pub use config::{AutoCompaction, AutoDefrag, Config, Damage};
 pub use etcd_message::EtcdMessage;
@@ -97,6 +100,7 @@ pub struct Node {
     proposals: proposals::Proposals,
     reads: reads::Reads,
     leases: leases::Leases,
+    logins: logins::Logins,
     watch: WatchHub,
     v2: v2::V2,
 

@@ -79,6 +79,7 @@ pub fn is_unknown(error: &Error) -> bool {
     matches!(
         error,
         Error::Timeout
+            | Error::NoLeader
             | Error::TimeoutLeaderFail
             | Error::TimeoutConnectionLost
             | Error::TimeoutLeaderTransfer

@@ -8,6 +8,7 @@ use crate::api::{
 };
 use crate::caller::Caller;
 
+use crate::state::AuthUpdate;
 use crate::types::KeyRange;
 
 fn change(op: AuthOp) -> Request {
@@ -169,4 +170,40 @@ fn a_refused_request_enables_no_feature_and_raises_no_alarm() {
         cluster.run(Duration::from_secs(1));
         assert_eq!(cluster.members[&leader].node.status().alarms.len(), alarms);
     }
+}
+
+/// Logs in at a member, and returns how many members accept the token.
+fn log_in(cluster: &mut TestCluster, at: MemberId) -> usize {
+    let checked = cluster.member(at).node.status().auth_revision;
+    let login = AuthOp::IssueToken { user: "ann".into(), prefix: Secret("p".into()), checked };
+    cluster.call_as(at, &Caller::Internal, change(login)).unwrap();
+    cluster.run(Duration::from_millis(200));
+    take_tokens(cluster)
+}
+
+fn take_tokens(cluster: &mut TestCluster) -> usize {
+    cluster.auth_updates.drain(..).filter(|(_, update)| matches!(update, AuthUpdate::Token { .. })).count()
+}
+
+#[test]
+fn a_replayed_login_yields_no_token() {
+    let mut cluster = TestCluster::new(1, |_| {});
+    let id = cluster.enable_auth();
+    assert_eq!(log_in(&mut cluster, id), 1);
+    cluster.restart(id);
+    cluster.run(Duration::from_secs(3));
+    assert_eq!(take_tokens(&mut cluster), 0);
+    assert_eq!(log_in(&mut cluster, id), 1);
+}
+
+#[test]
+fn a_login_during_a_members_downtime_yields_no_token_there() {
+    let mut cluster = TestCluster::new(3, |_| {});
+    let (leader, follower) = (cluster.enable_auth(), cluster.follower());
+    let stopped = cluster.members.remove(&follower).unwrap();
+    assert_eq!(log_in(&mut cluster, leader), 2);
+    cluster.start(follower, stopped.log, stopped.backend);
+    cluster.run(Duration::from_secs(3));
+    assert_eq!(take_tokens(&mut cluster), 0);
+    assert_eq!(log_in(&mut cluster, leader), 3);
 }

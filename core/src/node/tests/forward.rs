@@ -34,3 +34,13 @@ fn the_many_keys_of_a_lease_are_listed_through_a_follower() {
     let ResponseBody::LeaseTimeToLive { keys, .. } = response else { panic!("{response:?}") };
     assert_eq!(keys, names);
 }
+
+#[test]
+fn a_forwarded_request_whose_leader_is_gone_fails_with_no_leader() {
+    let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});
+    cluster.call(leader, Request::LeaseGrant { id: 7, ttl: 60 }).unwrap();
+    cluster.faults.isolated.insert(follower);
+    for request in [Request::LeaseKeepAlive { id: 7 }, Request::LeaseTimeToLive { id: 7, keys: false }] {
+        assert_eq!(cluster.call(follower, request), Err(Error::NoLeader));
+    }
+}

@@ -1,4 +1,4 @@
-//! `HashKV` at the revision of the last compaction.
+//! `Hash`, and `HashKV` at the revision of the last compaction.
 
 use super::*;
 use crate::api::DeleteRangeRequest;
@@ -59,4 +59,22 @@ fn a_request_waits_for_the_hash_of_the_last_of_many_compactions() {
         cluster.input(id, input);
     }
     assert_eq!(cluster.take_reply(pending).unwrap().unwrap(), before);
+}
+
+#[test]
+fn the_hash_changes_with_writes_but_not_with_restarts_or_checkpoints() {
+    let (mut cluster, id) = with_deletion();
+    let hash = |cluster: &mut TestCluster| cluster.call(id, Request::Hash).unwrap();
+    let without_lease = hash(&mut cluster);
+    cluster.call(id, Request::LeaseGrant { id: 7, ttl: 1000 }).unwrap();
+    let before = hash(&mut cluster);
+    assert_ne!(before, without_lease);
+    cluster.restart(id);
+    cluster.run(Duration::from_secs(5));
+    let applied = cluster.member(id).node.progress().applied;
+    cluster.run(Duration::from_secs(700));
+    assert!(cluster.member(id).node.progress().applied > applied, "the lease has a checkpoint");
+    assert_eq!(hash(&mut cluster), before);
+    cluster.put(id, "k", "5").unwrap();
+    assert_ne!(hash(&mut cluster), before);
 }

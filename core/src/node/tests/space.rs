@@ -213,6 +213,19 @@ fn a_member_enforces_its_quota_on_the_writes_of_other_members() {
     assert!(alarmed_members(&cluster, leader).is_empty());
 }
 
+#[test]
+fn the_reported_size_includes_writes_before_and_during_their_flush() {
+    let (mut cluster, id) = TestCluster::single(|_| {});
+    cluster.run(Duration::from_secs(3));
+    cluster.stall(id, Task::Flush);
+    for (count, key) in [(1, "a"), (2, "b")] {
+        cluster.put(id, key, &"v".repeat(110_000)).unwrap();
+        let Ok(ResponseBody::Status(status)) = cluster.call(id, Request::Status) else { panic!("no status") };
+        assert_eq!([status.db_size / 100_000, status.db_size_in_use / 100_000], [count; 2]);
+        cluster.run(Duration::from_secs(1));
+    }
+}
+
 fn knows_of_full_disk(cluster: &TestCluster, at: MemberId, member: MemberId) -> bool {
     let node = &cluster.members[&at].node;
     node.upkeep.space.has_full_disk(&node.replica, member)

@@ -163,9 +163,17 @@ impl Space {
         }
     }
 
+    /// Returns the size for clients and metrics. Like the quota, it counts unflushed changes, but only in whole pages, so
+    /// that an idle member reports the size of its file.
+    pub(crate) fn reported_size(&self, replica: &Replica) -> Size {
+        let unflushed = replica.state.store().unflushed_bytes();
+        let in_use = self.size.in_use + unflushed - unflushed % crate::bolt::PAGE_SIZE as u64;
+        Size { total: self.size.total.max(in_use), in_use }
+    }
+
     /// Returns whether `cost` more bytes fit in the quota, counting unflushed changes.
     pub(crate) fn fits(&self, replica: &Replica, cost: u64) -> bool {
-        let used = self.size.in_use + replica.state.store().pending().bytes as u64;
+        let used = self.size.in_use + replica.state.store().unflushed_bytes();
         replica.config.quota_bytes.is_none_or(|quota| used + cost <= quota)
     }
 

@@ -24,9 +24,11 @@ impl Node {
         self.apply_queue.push(entries);
         let before = self.replica.applied();
         while let Some(entry) = self.apply_queue.pop(&self.replica, &self.appends) {
+            let work_before = work::done();
             if let Err(fatal) = self.apply_entry(&entry) {
                 return self.fail(fatal);
             }
+            self.apply_queue.record_cost(entry.data, work::done() - work_before, self.replica.now);
         }
         // Entries that wait for the disk resume when the flush or append completes.
         self.drain.has_leftover |= self.apply_queue.is_ready(&self.replica, &self.appends);
@@ -37,6 +39,9 @@ impl Node {
 
     fn record_applied(&mut self) {
         let last = self.replica.state.applied();
+        if self.replica.is_leader() {
+            self.logins.record_leadership();
+        }
         self.proposals.applied_term(last.term);
         self.replica.consensus.applied(last);
     }
@@ -107,7 +112,12 @@ impl Node {
             Changes::InHistory => self.watch.handle_restore(&self.replica.state.store().view()),
         }
         for effect in effects {
-            self.handle_effect(effect)?;
+            let is_old_login = matches!(effect, Effect::Auth(AuthUpdate::Token { .. }))
+                && !self.replica.is_own(origin.id)
+                && self.logins.is_old(self.replica.state.applied());
+            if !is_old_login {
+                self.handle_effect(effect)?;
+            }
         }
         if let Ok(ResponseBody::V2(response)) = &mut result {
             let done = self.v2.handle_applied(&events, &response.result);

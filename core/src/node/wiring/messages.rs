@@ -93,6 +93,9 @@ impl Node {
         self.leadership.silence.reset(from);
         self.leadership.evidence.record_message(&message);
         self.peers.appends_received += u64::from(message.is_append());
+        if message.is_append() && message.term >= term {
+            self.logins.record_append(message.commit);
+        }
         // Raft accepts a snapshot before the next poll begins to install it.
         if message.may_elect() && duties.campaign.is_held_back()
             || message.is_transfer() && self.replica.consensus.has_snapshot()

@@ -33,6 +33,7 @@ use super::consensus::Consensus;
 use super::job::Done;
 use super::leadership::Leadership;
 use super::leases::Leases;
+use super::logins::Logins;
 use super::outbox::Outbox;
 use super::peer_message::PeerMessage;
 use super::peers::Peers;
@@ -87,6 +88,7 @@ impl Node {
             state.cluster().members().map(|member| member.id).eq([config.member_id]);
         let (recovered, first_append) =
             if lacks_state { (recovered, None) } else { recover_log(recovered, applied)? };
+        let logins = Logins::new(&recovered.entries);
         let modes = Modes::at_start(&config, recovered.promised);
         let (log, repair) = if lacks_state || !recovered.damaged.is_empty() {
             let repair = Repair::new(recovered, config.damage.as_ref(), now);
@@ -114,6 +116,7 @@ impl Node {
             proposals: Proposals::default(),
             reads: Reads::default(),
             leases: Leases::default(),
+            logins,
             watch: WatchHub::new(watch_options, replica.config.seed ^ replica.config.boot),
             v2: V2::default(),
             appends: Appends::default(),

@@ -5,7 +5,7 @@ use crate::capability::Capability;
 use crate::error::Error;
 use crate::feature::Feature;
 use crate::node::condition::{Condition, Database, Duties, Limit, Log, Step};
-use crate::node::{AppliedOps, Node, Progress, Status, Summary};
+use crate::node::{AppliedOps, CostliestCommand, Node, Progress, Status, Summary};
 use crate::state::Voters;
 use crate::types::MemberId;
 
@@ -89,6 +89,11 @@ impl Node {
         self.apply_queue.counts()
     }
 
+    /// Returns the costliest of the commands that were applied since the last call.
+    pub fn take_costliest_command(&mut self) -> Option<CostliestCommand> {
+        self.apply_queue.take_costliest()
+    }
+
     /// Returns the role and the log positions.
     pub fn progress(&self) -> Progress {
         Progress {
@@ -103,6 +108,7 @@ impl Node {
 
     /// Returns the full status.
     pub fn status(&self) -> Status {
+        let size = self.upkeep.space.reported_size(&self.replica);
         let watch = self.watch.stats();
         Status {
             cluster_id: self.replica.config.cluster_id,
@@ -118,8 +124,8 @@ impl Node {
             revision: self.replica.state.store().revision(),
             compact_revision: self.replica.state.store().compact_revision(),
             requests: self.requests.len(),
-            db_size: self.upkeep.space.size.total,
-            db_size_in_use: self.upkeep.space.size.in_use,
+            db_size: size.total,
+            db_size_in_use: size.in_use,
             quota_bytes: self.quota(),
             watch_streams: watch.streams,
             watchers: watch.watchers,
@@ -167,10 +173,11 @@ impl Node {
                 .alarms()
                 .map(|alarm| format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm.name())),
         );
+        let size = self.upkeep.space.reported_size(&self.replica);
         let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         StatusResponse {
-            db_size: signed(self.upkeep.space.size.total),
-            db_size_in_use: signed(self.upkeep.space.size.in_use),
+            db_size: signed(size.total),
+            db_size_in_use: signed(size.in_use),
             db_size_quota: self.quota(),
             leader,
             raft_index: self.replica.consensus.committed(),

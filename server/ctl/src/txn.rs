@@ -1,10 +1,12 @@
 //! `txn`: reads the comparisons, the success requests and the failure requests from stdin. An empty line ends
-//! each list.
+//! each list. Unlike in etcdctl, the end of a file ends the remaining lists, because shells and templates drop final line
+//! ends.
 //!
 //! Each request is a command line of `put`, `get` or `del`.
 
+use std::collections::VecDeque;
 use std::fmt::Write as _;
-use std::io::BufRead;
+use std::io::{BufRead, IsTerminal as _};
 
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -48,7 +50,7 @@ pub(crate) async fn txn(client: &Client, args: TxnArgs) -> Outcome {
     }
     client.check().await?;
     // Read before connecting, because the server would close a connection that is idle while the user types.
-    let request = read(&mut std::io::stdin().lock(), args.interactive)?;
+    let request = read(&mut std::io::stdin().lock(), args.interactive, std::io::stdin().is_terminal())?;
     let mut kv = KvClient::new(client.connect().await?).max_decoding_message_size(usize::MAX);
     let response = client.call(kv.txn(request)).await?;
     match client.format {
@@ -60,22 +62,23 @@ pub(crate) async fn txn(client: &Client, args: TxnArgs) -> Outcome {
     }
 }
 
-fn read(input: &mut dyn BufRead, interactive: bool) -> Outcome<pb::TxnRequest> {
+fn read(input: &mut dyn BufRead, interactive: bool, is_terminal: bool) -> Outcome<pb::TxnRequest> {
+    let mut input = Lines { input, ready: VecDeque::new(), has_started: false };
+    let mut is_cut_short = false;
     let mut list = |prompt: &str| -> Outcome<Vec<String>> {
         if interactive {
             output::print_line(prompt)?;
         }
         let mut lines = Vec::new();
-        loop {
-            let mut line = String::new();
-            if input.read_line(&mut line)? == 0 {
-                return Err(invalid("EOF"));
+        while let Some(line) = input.read()? {
+            if line.is_empty() {
+                return Ok(lines);
             }
-            match line.trim() {
-                "" => return Ok(lines),
-                line => lines.push(line.to_owned()),
-            }
+            lines.push(line);
         }
+        is_cut_short = true;
+        // On a terminal, the end of the input cancels the transaction.
+        if is_terminal { Err(invalid("EOF")) } else { Ok(lines) }
     };
     let compares = list("compares:")?;
     let compare = compares.iter().map(|line| compare(line).map_err(invalid)).collect::<Outcome<_>>()?;
@@ -83,7 +86,32 @@ fn read(input: &mut dyn BufRead, interactive: bool) -> Outcome<pb::TxnRequest> {
         |prompt| -> Outcome<Vec<pb::RequestOp>> { list(prompt)?.iter().map(|line| request(line)).collect() };
     let success = requests("success requests (get, put, del):")?;
     let failure = requests("failure requests (get, put, del):")?;
+    if is_cut_short && success.is_empty() && failure.is_empty() {
+        return Err(invalid("EOF"));
+    }
     Ok(pb::TxnRequest { compare, success, failure })
+}
+
+/// The trimmed lines of the input.
+struct Lines<'a> {
+    input: &'a mut dyn BufRead,
+    ready: VecDeque<String>,
+    has_started: bool,
+}
+
+impl Lines<'_> {
+    fn read(&mut self) -> Outcome<Option<String>> {
+        if self.ready.is_empty() {
+            let mut text = String::new();
+            self.input.read_line(&mut text)?;
+            // CR ends lines only in an input without LF. Elsewhere it may be a part of a value.
+            let end = if self.has_started || text.ends_with('\n') { '\n' } else { '\r' };
+            self.has_started = true;
+            let lines = text.trim_start_matches('\u{feff}').split_terminator(end);
+            self.ready.extend(lines.map(|line| line.trim().to_owned()));
+        }
+        Ok(self.ready.pop_front())
+    }
 }
 
 fn invalid(text: impl Into<String>) -> CtlError {
@@ -216,7 +244,7 @@ mod tests {
     #[test]
     fn lists_end_with_an_empty_line() {
         let input = "mod(\"a\") > \"0\"\n\nput a \"x y\"\nget a --limit=1\n\ndel \"\\x01\" --prefix\n\n";
-        let request = read(&mut input.as_bytes(), false).unwrap();
+        let request = read(&mut input.as_bytes(), false, false).unwrap();
         assert_eq!((request.compare.len(), request.success.len(), request.failure.len()), (1, 2, 1));
         let Some(Request::RequestPut(put)) = &request.success[0].request else { panic!("{request:?}") };
         assert_eq!(put.value, "x y");
@@ -228,7 +256,7 @@ mod tests {
 
     #[test]
     fn errors_quote_the_invalid_line() {
-        let text = |input: &str| read(&mut input.as_bytes(), false).unwrap_err().text;
+        let text = |input: &str| read(&mut input.as_bytes(), false, false).unwrap_err().text;
         assert_eq!(text("xyz\n\n"), "malformed comparison: xyz");
         assert_eq!(
             text("foo(\"a\") = \"b\"\n\n"),
@@ -237,6 +265,24 @@ mod tests {
         assert_eq!(text("mod(\"a\") = \"b\"\n\n"), "invalid txn compare request: mod(\"a\") = \"b\"");
         assert_eq!(text("\nfoo\n\n"), "invalid txn compare request: foo");
         assert_eq!(text("\nfoo a\n\n"), "invalid txn request: foo a");
-        assert_eq!(text("\nput a b\n"), "EOF");
+        assert_eq!([text(""), text("\n"), text("mod(\"a\") > \"0\"\n")], ["EOF"; 3]);
+    }
+
+    #[test]
+    fn line_ends_do_not_change_a_transaction() {
+        let parse = |input: &str| read(&mut input.as_bytes(), false, false).unwrap();
+        for whole in ["mod(\"a\") > \"0\"\n\nput a 1\nget a\n\nput b 2\n\n", "\nput a 1\n\n\n"] {
+            for input in [whole, &whole[..whole.len() - 1], whole.trim_end(), &format!("\u{feff}{whole}")] {
+                for end in ["\n", "\r\n", "\r"] {
+                    assert_eq!(parse(&input.replace('\n', end)), parse(whole), "{input:?} with {end:?}");
+                }
+            }
+        }
+        assert_eq!(parse("\nput a \"1\r2\""), parse("\nput a \"1\\r2\"\n\n\n"));
+    }
+
+    #[test]
+    fn the_end_of_a_terminals_input_cancels() {
+        assert_eq!(read(&mut &b"\nput a b\n"[..], true, true).unwrap_err().text, "EOF");
     }
 }

@@ -558,7 +558,7 @@ fn yaml_1_1_forms_are_accepted() {
     ] {
         assert_eq!(loaded(text).name, name, "{text}");
     }
-    for refused in ["\"4000\"", "4.5", "1e30", "-1", "true", "[1]"] {
+    for refused in ["'4.5'", "'-1'", "''", "'4 GB'", "4.5", "1e30", "-1", "true", "[1]"] {
         let file = format!("snapshot-count: {refused}");
         let (code, _, stderr) = exit(run_env(&["--config-file=f"], &[], &[("f", &file)]));
         assert!(
@@ -618,5 +618,23 @@ fn a_zero_progress_interval_means_the_default() {
             config(run_env(&[flag], &[], &[])).0.watch_progress_notify_interval,
             Duration::from_secs(600)
         );
+    }
+}
+
+#[test]
+fn quotes_do_not_change_a_number_or_a_boolean() {
+    let loaded = |text: &str| format!("{:?}", config(run_env(&["--config-file=f"], &[], &[("f", text)])).0);
+    for (key, value) in [
+        ("snapshot-count", "4000"),
+        ("quota-backend-bytes", "8.589934592e+09"),
+        ("quota-backend-bytes", "-1"),
+        ("max-concurrent-streams", "7"),
+        ("warning-apply-duration", "5000000"),
+        ("pre-vote", "false"),
+        ("enable-pprof", "True"),
+    ] {
+        let plain = loaded(&format!("{key}: {value}"));
+        assert_ne!(plain, loaded(""), "{key}");
+        assert_eq!(loaded(&format!("{key}: \"{value}\"")), plain);
     }
 }

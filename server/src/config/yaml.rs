@@ -7,7 +7,7 @@
 use cairn_core::go::{parse_duration, quote};
 use serde_yaml_ng::{Mapping, Value};
 
-use super::syntax::parse_int;
+use super::syntax::{parse_bool, parse_int};
 use super::table::{FLAGS, Flag, Kind};
 use super::values::{Source, Values};
 use super::{ConfigError, Notice, document, yaml_keys};
@@ -135,11 +135,11 @@ fn convert(flag: &Flag, key: &str, value: &Value, path: &str) -> Result<String, 
     match flag.kind {
         Kind::Bool => match value {
             Value::Bool(on) => Ok(on.to_string()),
-            // YAML 1.1 words, which etcd's parser reads as booleans.
+            // YAML 1.1 words, which etcd's parser reads as booleans, and the values that a template has quoted.
             Value::String(word) => match word.to_ascii_lowercase().as_str() {
                 "yes" | "on" | "y" => Ok("true".to_owned()),
                 "no" | "off" | "n" => Ok("false".to_owned()),
-                _ => Err(wrong("bool")),
+                word => parse_bool(word).map(|on| on.to_string()).ok_or_else(|| wrong("bool")),
             },
             _ => Err(wrong("bool")),
         },
@@ -167,7 +167,7 @@ fn convert(flag: &Flag, key: &str, value: &Value, path: &str) -> Result<String, 
 }
 
 /// Parses an integer in any form that YAML 1.1 and templates produce: `1_000`, `010`, `0b1`, `8.58e+09`,
-/// `100.0`. A plain decimal that arrives as a string was quoted, which etcd rejects.
+/// `100.0`. Unlike in etcd, each form may be quoted.
 fn integer(value: &Value) -> Option<String> {
     match value {
         Value::Number(number) if !number.is_f64() => Some(number.to_string()),
@@ -175,11 +175,10 @@ fn integer(value: &Value) -> Option<String> {
             let number = number.as_f64().filter(|number| number.fract() == 0.0 && number.abs() < 1e21)?;
             Some(format!("{number:.0}"))
         }
-        Value::String(text) => {
-            let digits = text.trim_start_matches(['+', '-']);
-            let other_form = digits.contains('_') || (digits.len() > 1 && digits.starts_with('0'));
-            parse_int(text).ok().filter(|_| other_form).map(|number| number.to_string())
-        }
+        Value::String(text) => match parse_int(text) {
+            Ok(number) => Some(number.to_string()),
+            Err(_) => integer(&Value::Number(text.parse().ok()?)),
+        },
         _ => None,
     }
 }

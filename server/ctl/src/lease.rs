@@ -10,8 +10,11 @@ use cairn_client::proto::etcdserverpb::lease_client::LeaseClient;
 use cairn_core::error::Error;
 use clap::{Args, Subcommand};
 use prost::Message;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
+use tonic::{Status, Streaming};
 
 use crate::args::Words;
 use crate::client::Client;
@@ -245,10 +248,11 @@ pub(crate) async fn keep(
     mut on_renewal: impl FnMut(&pb::LeaseKeepAliveResponse) -> Outcome,
 ) -> Outcome {
     let mut end = Instant::now() + ttl;
+    let mut stream = None;
     while Instant::now() < end {
         let pause = (ttl / 3).max(RETRY_PAUSE);
         // The timeout keeps a hung endpoint from letting the lease expire.
-        match timeout(pause, pool.renew_lease(id, MetadataMap::new())).await {
+        match timeout(pause, renew(pool, id, &mut stream)).await {
             Ok(Ok(result)) if result.ttl <= 0 => return Ok(()),
             Ok(Ok(result)) => {
                 ttl = Duration::from_secs(u64::try_from(result.ttl).unwrap_or(1));
@@ -264,4 +268,34 @@ pub(crate) async fn keep(
         }
     }
     Ok(())
+}
+
+type RenewalStream = (mpsc::Sender<pb::LeaseKeepAliveRequest>, Streaming<pb::LeaseKeepAliveResponse>);
+
+/// Renews a lease on a stream that stays open, as etcdctl does, because dashboards count these streams. Only a stream
+/// that has responded is kept.
+async fn renew(
+    pool: &Pool,
+    id: i64,
+    stream: &mut Option<RenewalStream>,
+) -> Result<pb::LeaseKeepAliveResponse, Status> {
+    let request = pb::LeaseKeepAliveRequest { id };
+    let open = match stream.take() {
+        Some(open) => open.0.try_send(request).is_ok().then_some(open),
+        None => {
+            let (requests, queue) = mpsc::channel(1);
+            // The request comes first, because etcd sends its headers only with a response.
+            requests.try_send(request).expect("a new channel has room");
+            let responses = pool.connect().await?.keep_alive(ReceiverStream::new(queue)).await;
+            responses.ok().map(|responses| (requests, responses))
+        }
+    };
+    if let Some((requests, mut responses)) = open
+        && let Ok(Some(response)) = responses.message().await
+    {
+        *stream = Some((requests, responses));
+        return Ok(response);
+    }
+    // For a single renewal, the pool logs in again or moves to another endpoint.
+    pool.renew_lease(id, MetadataMap::new()).await
 }

@@ -13,7 +13,7 @@ use crate::args::Words;
 use crate::compat::{Compat, SINCE_3_5};
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::log;
-use crate::output::{self, Format, json::Object, table};
+use crate::output::{self, Format, json, json::Object, table};
 use crate::progress::Progress;
 
 /// The flags of `snapshot restore`.
@@ -205,6 +205,18 @@ pub(crate) fn restore(args: RestoreArgs) -> Outcome {
         None => {}
     }
     if Compat::V3_4.applies() {
+        for member in &restored.members {
+            let mut fields = vec![
+                ("cluster-id", json::string(&format!("{:x}", restored.cluster_id))),
+                ("local-member-id", json::string("0")),
+                ("added-peer-id", json::string(&format!("{:x}", member.id))),
+                ("added-peer-peer-urls", json::list(&member.peer_urls, |url| json::string(url))),
+            ];
+            fields.extend(
+                Compat::V3_5.applies().then(|| ("added-peer-is-learner", member.is_learner.to_string())),
+            );
+            log::offline_json("info", "added member", &fields);
+        }
         log_step("restored snapshot");
         return Ok(());
     }

@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use cairn_core::mvcc::{HashKv, Store};
 use cairn_core::node::applied_position;
 use cairn_datadir::data_dir::DataDir;
-use cairn_datadir::restore::{RestoreOptions, restore};
+use cairn_datadir::import::Source;
 use cairn_datadir::snapshot::SnapshotFile;
-use cairn_datadir::{copy, verify};
+use cairn_datadir::{copy, hash, verify};
 use clap::{Args, Parser, Subcommand};
 
 use crate::args::Words;
@@ -334,7 +334,8 @@ fn hash_of(path: &Path, revision: i64) -> Result<HashKv, String> {
             _ => hash_of_member(&dir, revision),
         };
     }
-    if let Some(view) = SnapshotFile::open(path)?.cairn_view()? {
+    let file = SnapshotFile::open(path)?;
+    if let Some(view) = file.cairn_view()? {
         // A member's database is at `member/snap/db` in its data directory.
         let root = path.ancestors().nth(3).filter(|_| path.ends_with("member/snap/db"));
         let Some(root) = root.filter(|root| root.join("member/wal").exists()) else {
@@ -343,23 +344,7 @@ fn hash_of(path: &Path, revision: i64) -> Result<HashKv, String> {
         let root = if root.as_os_str().is_empty() { Path::new(".") } else { root };
         return hash_of_member(&DataDir::new(&text(root)?, None), revision);
     }
-    let directory =
-        tempfile::tempdir().map_err(|error| format!("cannot create a temporary directory: {error}"))?;
-    let data_dir = directory.path().join("restored");
-    let options = RestoreOptions {
-        snapshot: path.to_owned(),
-        skip_hash_check: true,
-        name: "default".to_owned(),
-        data_dir: data_dir.clone(),
-        wal_dir: None,
-        initial_cluster: "default=http://localhost:2380".to_owned(),
-        initial_cluster_token: "etcd-cluster".to_owned(),
-        initial_advertise_peer_urls: "http://localhost:2380".to_owned(),
-        bump_revision: 0,
-        mark_compacted: false,
-    };
-    restore(&options, &mut |_, _| {})?;
-    hash_of_member(&DataDir::new(&text(&data_dir)?, None), revision)
+    hash::hash_kv(&Source::open(&file)?, revision)?.map_err(|error| error.to_string())
 }
 
 fn hash_of_member(dir: &DataDir, revision: i64) -> Result<HashKv, String> {

@@ -26,6 +26,7 @@ pub mod copy_on_write;
 pub mod data_dir;
 pub mod etcd;
 pub mod export;
+pub mod hash;
 pub mod import;
 mod lock;
 mod member_files;

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_core::api::Member;
 use cairn_core::backend::tree::{TreeBackend, TreeOptions};
 use cairn_core::backend::{Backend as _, Batch, Table};
 use cairn_core::bolt::v2;
@@ -73,6 +74,8 @@ pub struct RestoreSummary {
     pub cluster_id: u64,
     /// This member's new ID.
     pub member_id: MemberId,
+    /// The new cluster's members.
+    pub members: Vec<Member>,
 }
 
 /// Restores a snapshot.
@@ -131,7 +134,8 @@ pub(crate) fn restore_from(
     let hard_state = HardState { term: start.term, vote: MemberId::NONE, commit: start.index };
     member
         .finish(ids, &Append { log_start: Some(start), hard_state: Some(hard_state), ..Append::default() })?;
-    Ok(RestoreSummary { data, v2, cluster_id: ids.cluster_id, member_id })
+    let members = cluster.members().cloned().collect();
+    Ok(RestoreSummary { data, v2, cluster_id: ids.cluster_id, member_id, members })
 }
 
 /// Returns the cluster that the options describe, and this member's ID.

@@ -71,6 +71,44 @@ fn a_stopped_member_is_verified_defragmented_and_backed_up() {
 }
 
 #[test]
+fn a_snapshot_is_hashed_without_a_temporary_directory_like_its_restored_copy() {
+    let cluster = Side::Cairn.start(1, &[]);
+    let utl = |line: &str| {
+        let mut command = Tool::Cairnctl.command(&format!("utl {line}"));
+        run(command.current_dir(cluster.directory()).env("TMPDIR", "missing").env("CAIRNCTL_COMPAT", "3.7"))
+    };
+    let save = format!("snapshot save {}/saved.db", cluster.directory().display());
+    for line in [
+        "put a 1",
+        "put b 1",
+        "put a 2",
+        "put c 1",
+        "del c",
+        "compact 6",
+        "put b 2",
+        "del a z",
+        "put d 1",
+        &save,
+    ] {
+        try_ctl(&cluster.client_url(0), line).unwrap();
+    }
+    let log = utl("snapshot restore saved.db --data-dir restored").stderr;
+    // etcdutl 3.7.1 logs this line, and scripts wait for it.
+    let added = concat!(
+        "added member\t",
+        r#"{"cluster-id": "cdf818194e3a8c32", "local-member-id": "0", "added-peer-id": "8e9e05c52164694d", "#,
+        r#""added-peer-peer-urls": ["http://localhost:2380"], "added-peer-is-learner": false}"#
+    );
+    assert!(log.contains(added), "{log}");
+    for revision in [-1, 0, 5, 6, 7, 8, 9, 10] {
+        let [file, restored] =
+            ["saved.db", "restored"].map(|path| utl(&format!("hashkv {path} --rev={revision}")));
+        assert_eq!(file.success(), ![5, 10].contains(&revision), "{file:?}");
+        assert_eq!((file.stdout, file.stderr), (restored.stdout, restored.stderr), "revision {revision}");
+    }
+}
+
+#[test]
 fn a_recovery_chooses_among_directories_and_exports() {
     let mut cluster = Side::Cairn.start(3, &["--heartbeat-interval=50", "--election-timeout=500"]);
     let url = cluster.client_url(0);

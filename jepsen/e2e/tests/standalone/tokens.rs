@@ -1,6 +1,7 @@
 //! Long-running commands continue after their token has become invalid, and fail without permission.
 
 use cairn_e2e::ctl::{Tool, ctl, enable_auth, invalidate_tokens};
+use cairn_e2e::metrics::scrape;
 use cairn_e2e::servers::Side;
 use cairn_harness::Process;
 
@@ -15,6 +16,15 @@ fn cairnctl_logs_in_again_to_renew_a_lease() {
     let log = cluster.directory().join("client.log");
     let mut client = Process::spawn(&mut Tool::Cairnctl.command_at(&url, &line), &log).unwrap();
     client.wait_for_log("keepalived").unwrap();
+    client
+        .wait_for("a second renewal", |client| client.log().matches("keepalived").nth(1).map(drop))
+        .unwrap();
+    let page = scrape(&url);
+    let streams = |name| {
+        let lines = page.lines().filter(|line| line.starts_with(name) && line.contains("LeaseKeepAlive"));
+        lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum::<u64>()
+    };
+    assert_eq!(streams("grpc_server_started") - streams("grpc_server_handled"), 1, "the stream stays open");
 
     invalidate_tokens(&url);
     let renewals = |client: &Process| client.log().matches("keepalived").count();

@@ -53,6 +53,21 @@ impl Connection {
         Ok(client.watch(request).await?.into_inner())
     }
 
+    /// Opens a stream of lease renewals, which ends with `requests`.
+    ///
+    /// # Errors
+    /// The connection failed, or the member refused the stream.
+    pub async fn keep_alive(
+        &self,
+        requests: impl Stream<Item = LeaseKeepAliveRequest> + Send + 'static,
+    ) -> Result<Streaming<LeaseKeepAliveResponse>, Status> {
+        let mut request = Request::new(requests);
+        if let Some(token) = &self.token {
+            request.metadata_mut().insert("token", token.clone());
+        }
+        Ok(LeaseClient::new(self.link.channel.clone()).lease_keep_alive(request).await?.into_inner())
+    }
+
     /// Closes the connection after a stream has failed with `status`, unless the caller caused the error.
     pub fn stream_failed(&self, status: &Status) {
         if !is_refusal(status) && !matches!(status.code(), Code::ResourceExhausted | Code::OutOfRange) {

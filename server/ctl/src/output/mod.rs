@@ -10,7 +10,7 @@ use std::io::Write as _;
 
 use cairn_client::proto::etcdserverpb::ResponseHeader;
 use cairn_client::proto::mvccpb::KeyValue;
-pub(crate) use cairn_core::go::quote;
+pub(crate) use cairn_core::go::{format_size as size, quote};
 use prost::Message;
 
 use crate::compat::Compat;
@@ -145,37 +145,4 @@ pub(crate) fn lease_field(id: i64, hex: bool) -> String {
 /// Formats a name or a message for the `fields` format. Unlike etcdctl, the default mode quotes it.
 pub(crate) fn text_field(text: &str) -> String {
     if Compat::V3_4.applies() { text.to_owned() } else { quote(text) }
-}
-
-/// Formats a size as etcdctl does: in decimal units, with one decimal place for values below ten.
-pub(crate) fn size(bytes: u64) -> String {
-    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    if bytes < 10 {
-        return format!("{bytes} B");
-    }
-    let mut exponent = 0;
-    let mut scale = 1u64;
-    while exponent + 1 < UNITS.len() && bytes / scale >= 1000 {
-        scale *= 1000;
-        exponent += 1;
-    }
-    let value = (bytes as f64 / scale as f64 * 10.0 + 0.5).floor() / 10.0;
-    if value < 10.0 {
-        format!("{value:.1} {}", UNITS[exponent])
-    } else {
-        format!("{value:.0} {}", UNITS[exponent])
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sizes_have_one_digit_below_ten() {
-        assert_eq!(size(20_480), "20 kB");
-        assert_eq!(size(32_992), "33 kB");
-        assert_eq!(size(1_500), "1.5 kB");
-        assert_eq!(size(9), "9 B");
-    }
 }

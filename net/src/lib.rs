@@ -29,6 +29,7 @@ pub mod call_report;
 mod clock;
 pub mod connection_threads;
 pub mod convert;
+pub mod excerpt;
 pub mod fair;
 pub mod follow;
 mod framing;

@@ -19,7 +19,7 @@ pub(crate) struct Credentials {
     /// The user name and password of HTTP basic authentication.
     pub(super) basic: Option<(String, String)>,
     pub(super) certificate: Option<PeerCertificate>,
-    /// The request was relayed on behalf of another client, so the certificate names no v3 user.
+    /// The request was relayed on behalf of another client, so the certificate names no user.
     pub(super) relayed: bool,
 }
 

@@ -158,15 +158,16 @@ impl Authenticator {
 
     /// Returns the v3 user that the certificate names.
     pub(crate) fn certificate_caller(&self, credentials: &Credentials) -> Caller {
-        let name = self.certificate_name(credentials).filter(|_| !credentials.relayed);
+        let name = self.certificate_name(credentials);
         // A certificate does not depend on the password, so it is valid at every auth revision.
         name.map_or(Caller::Anonymous, |name| Caller::user(name, u64::MAX))
     }
 
-    /// Returns the certificate's common name, if `--client-cert-auth` makes it a user name.
+    /// Returns the certificate's common name, if `--client-cert-auth` makes it a user name and the request is the
+    /// holder's own.
     pub(crate) fn certificate_name<'a>(&self, credentials: &'a Credentials) -> Option<&'a str> {
         let name = credentials.certificate.as_ref()?.common_name();
-        (self.certificate_names && !name.is_empty()).then_some(name)
+        (self.certificate_names && !credentials.relayed && !name.is_empty()).then_some(name)
     }
 
     /// Checks a password and issues a token.
@@ -244,6 +245,6 @@ pub(crate) fn parse_client_hash(text: &str) -> Option<Secret> {
 }
 
 fn auth_failed(user: &str) -> Error {
-    tracing::warn!("user-name" = user, "invalid authentication was requested");
+    tracing::warn!("user-name" = crate::excerpt::name(user), "invalid authentication was requested");
     Error::AuthFailed
 }

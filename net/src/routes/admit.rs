@@ -55,7 +55,12 @@ async fn admit(admission: &Admission, policy: Policy, head: &Parts) -> Result<Cl
     };
     let method = audited_method(head);
     let address = head.extensions.get().and_then(TcpConnectInfo::remote_addr);
-    let client = admission.admit(&method, policy, address, Credentials::of_http(head)).await?;
+    let credentials = match policy {
+        // Over HTTP, only a token gives access to keys, as in the JSON gateway.
+        Policy::Keys => Credentials::of_token(head.headers.get(http::header::AUTHORIZATION).cloned()),
+        _ => Credentials::of_http(head),
+    };
+    let client = admission.admit(&method, policy, address, credentials).await?;
     if matches!(policy, Policy::User | Policy::Root) {
         client.require(&method, policy == Policy::Root).await?;
     }

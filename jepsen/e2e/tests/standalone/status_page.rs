@@ -75,6 +75,12 @@ fn the_api_reports_members_and_keys_to_permitted_users() {
         assert_eq!(found["groups"].is_array(), allowed, "{prefix}: {found}");
         assert_eq!(found["message"] == "etcdserver: permission denied", !allowed, "{prefix}: {found}");
     }
+    for (path, body) in
+        [("status", None), ("groups", Some(json!({}))), ("changes", Some(json!({ "key": "L2I=" })))]
+    {
+        let with_password = request(&url, &format!("/ui/api/{path}"), "root:r", body);
+        assert_eq!(with_password["message"], "etcdserver: invalid auth token", "{path}");
+    }
     let refused = request(&url, "/ui/api/changes", &ann, Some(json!({ "key": "L2I=" })));
     assert_eq!(refused["message"], "etcdserver: permission denied");
     assert!(

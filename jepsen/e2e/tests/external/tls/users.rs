@@ -78,6 +78,12 @@ fn the_last_common_name_is_the_user_even_for_streams_opened_before_auth_enable()
     assert!(!ended.log().contains("after"));
     assert!(!run_in(Tool::Etcdctl.binary(), directory, &words(&line("alice", "user list"))).success());
 
+    for path in ["status", "groups -d {}", r#"changes -d {"key":"aw=="}"#] {
+        curl(directory, "root", &format!("-H Content-Type:application/json {url}/ui/api/{path}"));
+        let body = std::fs::read_to_string(directory.join("body")).unwrap();
+        assert!(body.contains("user name is empty") || body.contains("CommonName"), "{path}: {body}");
+    }
+
     let set_level = |user, rest: &str| {
         curl(directory, user, &format!(r#"-XPUT -d {{"Level":"INFO"}} {url}/config/local/log {rest}"#))
     };
@@ -96,5 +102,8 @@ fn a_certificate_names_a_v2_user_only_with_client_cert_auth() {
         assert_eq!(send(r#"users/root -XPUT -d {"user":"root","password":"pw"}"#), "201");
         assert_eq!(send("enable -XPUT"), "200");
         assert_eq!(send("users"), expected, "--client-cert-auth={flag}");
+        for relayed in ["-H X-Forwarded-For:127.0.0.1", "-H Origin:http://localhost"] {
+            assert_eq!(send(&format!("users {relayed}")), "401", "{relayed}");
+        }
     }
 }

@@ -3,7 +3,7 @@
 //! All writes and all rejected requests are recorded. Recording never blocks: the [`Audit`] sink accepts a
 //! record or drops it.
 //!
-//! Invariant: a [`Record`] contains no value, password, hash or token.
+//! Invariant: a [`Record`] contains no value, password, hash or token, and the sink receives only excerpts of long texts.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,6 +17,8 @@ use cairn_core::caller::Caller;
 use cairn_core::error::{Code, Error};
 use cairn_core::types::{KeyRange, MemberId};
 use cairn_core::v2::Command;
+
+use crate::excerpt;
 
 /// The maximum number of key ranges that a record lists. Further ranges are only counted.
 const RANGES_MAX: usize = 16;
@@ -77,6 +79,33 @@ impl Record {
         let more_ranges = ranges.len().saturating_sub(RANGES_MAX);
         ranges.truncate(RANGES_MAX);
         (Self { ranges, more_ranges, ..Self::new(method, subject) }, writes)
+    }
+
+    /// Bounds every text that a client can choose.
+    fn cut(&mut self) {
+        if let Caller::User(user) = &self.caller {
+            self.caller = Caller::user(&excerpt::name(&user.name), user.auth_revision);
+        }
+        for text in [&mut self.method].into_iter().chain(&mut self.subject).chain(&mut self.error) {
+            *text = excerpt::name(text);
+        }
+        let mut bytes = 0;
+        for range in std::mem::take(&mut self.ranges) {
+            // Anybody can send a request that fails, so the keys of such a request also share a bound.
+            if self.error.is_some() && bytes >= excerpt::NAME_BYTES_MAX {
+                self.more_ranges += 1;
+                continue;
+            }
+            let mut cut = |key: &[u8]| {
+                bytes += key.len();
+                excerpt::key(key).into()
+            };
+            self.ranges.push(match range {
+                KeyRange::Single(key) => KeyRange::Single(cut(&key)),
+                KeyRange::HalfOpen(from, to) => KeyRange::HalfOpen(cut(&from), cut(&to)),
+                KeyRange::From(from) => KeyRange::From(cut(&from)),
+            });
+        }
     }
 }
 
@@ -143,6 +172,7 @@ impl Drop for Entry {
             self.record.error = Some(Error::Stopped.to_string());
         }
         if self.kept {
+            self.record.cut();
             let record = std::mem::replace(&mut self.record, Record::new("", None));
             self.log.record(Record { duration: self.started.elapsed(), ..record });
         }

@@ -135,9 +135,8 @@ pub(crate) fn log(event: &NodeEvent, member_id: MemberId, cluster_id: u64) {
         NodeEvent::CompactionScheduled { revision } => {
             tracing::info!("compact-revision" = revision, "store.index: compact");
         }
-        NodeEvent::CompactionFinished { revision } => {
-            tracing::info!("compact-revision" = revision, "finished scheduled compaction");
-        }
+        // The storage thread logs the details.
+        NodeEvent::CompactionFinished { .. } => {}
         NodeEvent::SnapshotInstalled { index } => {
             tracing::info!("snapshot-index" = index.0, "applied snapshot");
         }

@@ -309,9 +309,6 @@ impl Metrics {
             NodeEvent::MemberPromoted { .. } if self.leads() => self.promotions.inc(),
             NodeEvent::SnapshotInstalled { .. } => self.installs.set(0),
             NodeEvent::DatabaseRepaired { .. } => self.damage.repaired(),
-            NodeEvent::MemberRemoved { id } => {
-                self.peers.lock().unwrap_or_else(PoisonError::into_inner).remove(id);
-            }
             _ => {}
         }
     }
@@ -373,7 +370,13 @@ impl Metrics {
         if let Some(status) = &status {
             state::encode(&mut page, status);
         }
-        let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        // A removed member may still call, and a removal that arrives in a snapshot causes no event.
+        let removed = status.map(|status| status.removed_members).unwrap_or_default();
+        let peers = {
+            let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+            peers.retain(|id, _| !removed.contains(id));
+            peers.clone()
+        };
         for (id, peer) in peers {
             peer.encode(&mut page, &format!("{local:x}"), &format!("{id:x}"));
         }

@@ -1,4 +1,4 @@
-//! Summarizes a KV request in the format of etcd's log: keys and sizes, but never values.
+//! Summarizes a request in the format of etcd's log: keys and sizes, but never values.
 
 use std::fmt::Write as _;
 
@@ -8,14 +8,51 @@ use cairn_client::proto::etcdserverpb::{
     Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, RangeResponse, RequestOp,
     TxnRequest, TxnResponse,
 };
+use cairn_core::command::Op;
 use prost::Message;
 
 use crate::call_report::Contents;
+use crate::excerpt;
 
 /// The maximum number of comparisons and operations listed for a transaction. The rest are only counted.
 const PARTS_MAX: usize = 16;
 /// Larger responses are not decoded again just to obtain a count.
 const REREAD_BYTES_MAX: usize = 16 << 20;
+/// The length at which a summary is cut.
+const SUMMARY_BYTES_MAX: usize = 4096;
+
+/// Summarizes a replicated command under etcd's name for it.
+pub fn summarize_command(op: Op) -> String {
+    let mut text = String::new();
+    let name = match op {
+        Op::Put(request) => {
+            put(&mut text, &request.into());
+            "put"
+        }
+        Op::DeleteRange(request) => {
+            delete_range(&mut text, &request.into());
+            "delete_range"
+        }
+        Op::Txn(request) => {
+            txn(&mut text, &request.into());
+            "txn"
+        }
+        Op::Compact { revision } => return format!("compaction:<revision:{revision}>"),
+        Op::LeaseGrant { id, ttl } => return format!("lease_grant:<ttl:{ttl}-second id:{id:016x}>"),
+        Op::LeaseRevoke { id } => return format!("lease_revoke:<id:{id:016x}>"),
+        Op::LeaseCheckpoint(_) => "lease_checkpoint",
+        Op::Alarm { .. } => "alarm",
+        Op::Publish { .. } => "cluster_member_attr_set",
+        Op::ClusterVersion(_) => "cluster_version_set",
+        Op::V2(_) => "v2",
+        // etcd has no single name for these.
+        Op::Auth(_) => "auth",
+        Op::Member(_) => "member",
+        Op::EnableFeature(_) => "enable_feature",
+        Op::Migrate(_) => "migrate",
+    };
+    format!("{name}:<{}>", excerpt::text(&text, SUMMARY_BYTES_MAX))
+}
 
 /// The kind of a call, with its encoded response if the summary needs it. The response is empty if the call
 /// failed.
@@ -53,7 +90,8 @@ impl Exchange<'_> {
             }
         }
         let request_bytes = request.len();
-        Contents { request: text, request_count, request_bytes, response_count, response_bytes }
+        let request = excerpt::text(&text, SUMMARY_BYTES_MAX).into_owned();
+        Contents { request, request_count, request_bytes, response_count, response_bytes }
     }
 }
 
@@ -69,9 +107,9 @@ fn fields(out: &mut String, fields: &[(&str, i64)]) {
 }
 
 fn keys(out: &mut String, key: &[u8], range_end: &[u8]) {
-    let _ = write!(out, "key:\"{}\"", key.escape_ascii());
+    let _ = write!(out, "key:\"{}\"", excerpt::key(key).escape_ascii());
     if !range_end.is_empty() {
-        let _ = write!(out, " range_end:\"{}\"", range_end.escape_ascii());
+        let _ = write!(out, " range_end:\"{}\"", excerpt::key(range_end).escape_ascii());
     }
 }
 

@@ -54,6 +54,7 @@ use crate::handle::MemberStatus;
 use crate::reply::Reply;
 use crate::wake_flag::WakeFlag;
 
+pub use contents::summarize_command;
 pub use direct::{CallMetrics, Direct};
 pub(crate) use direct::{Method, ReplyBody};
 pub use methods::METHODS;

@@ -81,6 +81,7 @@ impl Reports {
         let logged = (slow || tracing::enabled!(tracing::Level::DEBUG)) && self.log.wants(slow);
         if logged || call.sampled.is_some() {
             let (path, address, contents) = describe();
+            let path = crate::excerpt::name(&path);
             let breakdown = timing.map(|timing| Breakdown {
                 received: timing.at.saturating_duration_since(call.started),
                 stages: timing.stages,

@@ -362,7 +362,7 @@ impl Machine for Driver {
         let now = self.now();
         self.batch = None;
         self.timeline.end(|| self.node.progress().applied);
-        self.workers.slowness.batch(self.node.applied_ops(), now.since(started_at));
+        self.workers.slowness.batch(&mut self.node, started_at, now);
         if self.status_due || now.since(self.status_at) >= STATUS_INTERVAL {
             self.timeline.publish();
             self.publish_status(now);

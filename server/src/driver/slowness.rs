@@ -4,7 +4,10 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use cairn_core::node::{AppliedOps, Role, Status};
+use cairn_core::command::Command;
+use cairn_core::node::{AppliedOps, Node, Role, Status};
+use cairn_core::time::Time;
+use cairn_net::services::summarize_command;
 use cairn_net::stages::Stages;
 
 use crate::config::Config;
@@ -62,14 +65,21 @@ impl SlownessMonitor {
         }
     }
 
-    /// Records a batch's duration. `applied` holds the total counts of applied commands.
-    pub(super) fn batch(&mut self, applied: &AppliedOps, took: Duration) {
+    /// Records a batch's duration. A batch that completes a command from another thread includes the time there.
+    pub(super) fn batch(&mut self, node: &mut Node, started_at: Time, now: Time) {
+        let Some(costliest) = node.take_costliest_command() else { return };
+        let applied = node.applied_ops();
         if *applied != self.applied {
+            let took = now.since(costliest.offloaded_at.unwrap_or(started_at));
             let slow = took > self.slow_apply;
             if slow {
+                let request =
+                    || Command::decode(&costliest.data).map(|command| summarize_command(command.op));
                 tracing::warn!(
                     "took" = format!("{took:?}"),
                     "expected-duration" = format!("{:?}", self.slow_apply),
+                    "prefix" = "",
+                    "request" = request().unwrap_or_default(),
                     "apply request took too long"
                 );
             }

@@ -5,6 +5,7 @@
 //! install interrupts it, because the data is about to be replaced. A shutdown interrupts it too, because the
 //! WAL has everything that is not flushed.
 
+mod log;
 mod space;
 
 use std::collections::VecDeque;
@@ -159,7 +160,15 @@ impl Worker {
                 let started = Instant::now();
                 self.storage.metrics.defragment_started();
                 self.lend_reserve();
+                let (path, before) = (self.storage.dir.backend(), self.storage.backend.size());
+                log::defragmenting(&path, before);
                 let result = self.defragment()?;
+                match &result {
+                    Ok(()) => {
+                        log::defragmented(&path, before, self.storage.backend.size(), started.elapsed())
+                    }
+                    Err(error) => tracing::warn!(error, "failed to defragment"),
+                }
                 self.storage.metrics.defragmented(started.elapsed());
                 self.reclaim()?;
                 Input::Defragmented { result, size: self.storage.backend.size() }
@@ -226,6 +235,7 @@ impl Worker {
     fn compact(&mut self, from: i64, to: i64) -> Result<(), Interrupt> {
         let started = Instant::now();
         let mut pass = Compaction { from, to }.start();
+        let mut keys = 0;
         loop {
             let step_started = Instant::now();
             let rows_max = compact_rows(self.storage.compaction_rows_max, self.storage.backend.size().total);
@@ -237,6 +247,7 @@ impl Worker {
             if let Some(batch) = &batch {
                 let gone = batch.changes.iter().filter(|change| change.0 == Table::History).count();
                 self.storage.metrics.compacted_batch(step_started.elapsed(), gone as u64);
+                keys += gone as u64;
             }
             if pass.is_finished() {
                 break;
@@ -252,6 +263,7 @@ impl Worker {
             }
         }
         self.storage.metrics.compacted(started.elapsed());
+        log::compacted(to, keys, self.storage.backend.size(), started.elapsed());
         Ok(())
     }
 

@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Instant, SystemTime};
 
+use cairn_net::excerpt;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
@@ -158,6 +159,8 @@ struct Record {
 pub(crate) const SAMPLED: &str = "sampled";
 /// The number of samplers. Call sites are hashed to them, so two call sites may share a sampler.
 const SAMPLERS: usize = 1024;
+/// The length at which a message or a field is cut, because either may quote a client.
+const FIELD_BYTES_MAX: usize = 16 << 10;
 
 /// The global logger's level, which can change at run time.
 static THRESHOLD: OnceLock<Arc<AtomicU8>> = OnceLock::new();
@@ -330,7 +333,9 @@ fn caller(file: Option<&str>, line: Option<u32>) -> String {
 impl Record {
     fn push(&mut self, field: &Field, value: serde_json::Value) {
         match (field.name(), &value) {
-            ("message", serde_json::Value::String(text)) => self.msg.clone_from(text),
+            ("message", serde_json::Value::String(text)) => {
+                self.msg = excerpt::text(text, FIELD_BYTES_MAX).into()
+            }
             ("zap_level", serde_json::Value::String(text)) => {
                 self.level = LogLevel::parse(text).map_or(self.level, |level| level.max(self.level));
             }
@@ -338,6 +343,9 @@ impl Record {
                 if let Ok(pairs) = serde_json::from_str::<Vec<(String, serde_json::Value)>>(text) {
                     self.fields.extend(pairs);
                 }
+            }
+            (name, serde_json::Value::String(text)) => {
+                self.fields.push((name.to_owned(), excerpt::text(text, FIELD_BYTES_MAX).into()));
             }
             (name, _) => self.fields.push((name.to_owned(), value)),
         }

@@ -171,3 +171,12 @@ fn file_output_appends_and_a_bad_path_is_an_error() {
     let error = ZapLayer::open(&config("/nodir/x")).expect_err("no such directory");
     assert_eq!(error, "open sink \"/nodir/x\": open /nodir/x: no such file or directory");
 }
+
+#[test]
+fn long_messages_and_fields_are_cut_between_characters() {
+    let long = "\u{20ac}".repeat(100_000);
+    let lines =
+        logged(LogLevel::Info, LogFormat::Json, || tracing::warn!(plain = long, shown = %long, "{long}"));
+    assert_eq!(lines[0].matches("\u{20ac}...(300000 bytes)").count(), 3);
+    assert!(lines[0].len() < 4 * FIELD_BYTES_MAX);
+}

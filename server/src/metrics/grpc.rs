@@ -77,6 +77,8 @@ const HANDLING_SECONDS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1
 
 /// The maximum number of distinct client versions. Further versions count as unknown.
 const CLIENT_VERSIONS_MAX: usize = 32;
+/// A longer version counts as unknown too.
+const CLIENT_VERSION_BYTES_MAX: usize = 64;
 const UNKNOWN_VERSION: &str = "unknown";
 static CLIENT_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 
@@ -162,7 +164,8 @@ impl GrpcMetrics {
         }
         drop(known);
         let mut known = self.clients.write().unwrap_or_else(PoisonError::into_inner);
-        let version = if known.len() < CLIENT_VERSIONS_MAX { version } else { UNKNOWN_VERSION };
+        let fits = known.len() < CLIENT_VERSIONS_MAX && version.len() <= CLIENT_VERSION_BYTES_MAX;
+        let version = if fits { version } else { UNKNOWN_VERSION };
         known.entry(version.to_owned()).or_default()[usize::from(streams)].inc();
     }
 

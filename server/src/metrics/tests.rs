@@ -313,7 +313,9 @@ fn peer_metrics_are_exported_until_the_peer_is_removed() {
     ] {
         assert!(page.lines().any(|found| found == line), "{line} is not in\n{page}");
     }
-    metrics.event(&NodeEvent::MemberRemoved { id: MemberId(0xcd) });
+    metrics.observe(&Status { removed_members: vec![MemberId(0xcd)], ..status() });
+    assert!(!metrics.encode().contains("etcd_network_active_peers"));
+    metrics.peer(MemberId(0xcd)).unreachable();
     assert!(!metrics.encode().contains("etcd_network_active_peers"));
 }
 

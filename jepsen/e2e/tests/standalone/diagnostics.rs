@@ -6,14 +6,16 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use cairn_client::proto::etcdserverpb::kv_client::KvClient;
-use cairn_client::proto::etcdserverpb::{PutRequest, RangeRequest};
+use cairn_client::proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, request_op};
 use cairn_client::proto::otlp::any_value::Value;
 use cairn_client::proto::otlp::trace_service_server::{TraceService, TraceServiceServer};
 use cairn_client::proto::otlp::{
     ExportTraceServiceRequest, ExportTraceServiceResponse, KeyValue, ResourceSpans, Span,
 };
+use cairn_e2e::ctl::{ctl, enable_auth};
+use cairn_e2e::metrics::scrape;
 use cairn_e2e::servers::Side;
-use cairn_e2e::wait::wait_until;
+use cairn_e2e::wait::{eventually, wait_until};
 use cairn_harness::{Cluster, Deadline, TIMEOUT, grpc, http};
 use serde_json::Value as Json;
 use tokio::net::TcpListener;
@@ -94,6 +96,71 @@ async fn fast_requests_are_logged_only_at_debug_level() {
     assert_eq!(send_json(&url, "PUT", "/config/local/log", "", r#"{"Level":"DEBUG"}"#).status, 204);
     kv.put(put("watched")).await.unwrap();
     assert_eq!(request_stats(&cluster, "watched").len(), 1);
+}
+
+fn txn(keys: impl Iterator<Item = String>) -> TxnRequest {
+    let op = |key: String| RequestOp { request: Some(request_op::Request::RequestPut(put(&key))) };
+    TxnRequest { success: keys.map(op).collect(), ..TxnRequest::default() }
+}
+
+#[tokio::test]
+async fn slow_applies_and_maintenance_are_logged_with_etcds_fields() {
+    let (cluster, url) = start(&["--warning-apply-duration=1ns", "--max-txn-ops=10000"]);
+    // The deletion of so many keys runs on another thread.
+    client(&cluster).await.txn(txn((0..10_000).map(|number| format!("k/{number}")))).await.unwrap();
+    for line in ["del k/ --prefix", "put a secret", "compact 4 --physical", "defrag"] {
+        ctl(&url, line);
+    }
+    let line = |text: &str| -> Json {
+        eventually(text, || {
+            serde_json::from_str(cluster.members[0].log().lines().find(|line| line.contains(text))?).ok()
+        })
+    };
+    assert_eq!(line("txn:<")["msg"], "apply request took too long");
+    assert_eq!(line("delete_range:<")["request"], r#"delete_range:<key:"k/" range_end:"k0">"#);
+    assert_eq!(line("put:<")["request"], r#"put:<key:"a" value_size:6>"#);
+    let finished = ["finished scheduled compaction", "finished defragmenting directory"].map(line);
+    assert_eq!(finished[0]["number-of-keys-compacted"], 20_000);
+    for line in finished {
+        assert!(line["took"].is_string() && line["current-db-size-in-use-bytes"].is_u64(), "{line}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn logs_traces_and_metrics_keep_only_the_start_of_a_clients_text() {
+    let (address, mut collected) = collector().await;
+    let audit = tempfile::NamedTempFile::new().unwrap();
+    let (cluster, url) = start(&[
+        "--bcrypt-cost=4",
+        "--warning-unary-request-duration=1ns",
+        "--enable-distributed-tracing",
+        &format!("--distributed-tracing-address={address}"),
+        &format!("--audit-log={}", audit.path().display()),
+    ]);
+    enable_auth(&url);
+    let long = "x".repeat(10_000);
+    // Only a request that fits one HTTP/2 frame has a summary.
+    let mut request = Request::new(txn((0..20).map(|number| format!("{number:x>700}"))));
+    let parent = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+    request.metadata_mut().insert("traceparent", parent.parse().unwrap());
+    request.metadata_mut().insert("client-api-version", long.parse().unwrap());
+    client(&cluster).await.txn(request).await.unwrap_err();
+    send_json(&url, "POST", "/v3/auth/authenticate", "", &format!(r#"{{"name":"{long}"}}"#));
+    send_json(&url, "GET", &format!("/v2/members/{long}"), "", "");
+
+    let longest_line = |text: &str| text.lines().map(str::len).max().unwrap();
+    let audited = eventually("the refusals are audited", || {
+        std::fs::read_to_string(audit.path()).ok().filter(|text| text.contains("/v2/members"))
+    });
+    assert!(longest_line(&audited) < 1000);
+    for text in ["x...(700 bytes)", r#""more_keys":19"#, "user xxx"] {
+        assert!(audited.contains(text), "{text}: {audited}");
+    }
+    wait_until("the login is logged", || cluster.members[0].log().contains("invalid authentication"));
+    assert!(longest_line(&cluster.members[0].log()) < 5000);
+    assert!(longest_line(&scrape(&url)) < 1000);
+    let traced = tokio::time::timeout(TIMEOUT, collected.recv()).await.unwrap().unwrap();
+    assert!((1000..5000).contains(&attribute(&traced.scope_spans[0].spans[0].attributes, "request").len()));
 }
 
 /// A mock trace collector.

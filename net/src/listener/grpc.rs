@@ -80,7 +80,7 @@ impl hyper::body::Body for SingleMessage {
         }
         let frame = ready!(Pin::new(&mut this.body).poll_frame(cx)?);
         let Some(mut data) = frame.and_then(|frame| frame.into_data().ok()) else {
-            let status = Status::unknown(if this.seen == 0 { "EOF" } else { "unexpected EOF" });
+            let status = Status::unknown(if this.seen < PREFIX_BYTES { "EOF" } else { "unexpected EOF" });
             return Poll::Ready(Some(Err(axum::Error::new(status))));
         };
         this.prefix.iter_mut().skip(this.seen).zip(&data).for_each(|(to, from)| *to = *from);

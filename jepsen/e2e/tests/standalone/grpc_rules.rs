@@ -37,7 +37,7 @@ fn calls_follow_the_rules_of_grpc_go() {
         for path in [RANGE, "/etcdserverpb.Maintenance/Status"] {
             assert_eq!(begin(path, &[]).data(1, 0, &key).status(), Code::Ok, "{path} without an end");
             assert_eq!(begin(path, &[]).data(1, 0, &key[..3]).data(1, 0, &key[3..]).status(), Code::Ok);
-            for (len, text) in [(0, "EOF"), (3, "unexpected EOF"), (6, "unexpected EOF")] {
+            for (len, text) in [(0, "EOF"), (3, "EOF"), (6, "unexpected EOF")] {
                 assert_eq!(begin(path, &[]).data(1, END_STREAM, &key[..len]).status(), Code::Unknown);
                 let found = begin(path, &[]).data(1, END_STREAM, &key[..len]).next_header("grpc-message");
                 assert_eq!(found.replace("%20", " "), text, "{path} with {len} bytes");

@@ -24,6 +24,16 @@ pub struct Reply {
     pub large: Option<LargeReply>,
 }
 
+impl Reply {
+    /// Takes the memory claim of a large response.
+    pub(crate) fn take_claim(&mut self) -> Option<Claim> {
+        match self.large.take() {
+            Some(LargeReply::Claimed(claim)) => Some(claim),
+            _ => None,
+        }
+    }
+}
+
 /// Returns the error for a reply whose body does not match its request, which is a bug in the driver.
 pub(crate) fn unexpected_reply() -> Error {
     Error::Other("cairn: unexpected reply".to_owned())

@@ -50,14 +50,6 @@ fn submit(
     member.handle.request_large(request, client_timeout, in_frames).map_err(convert::status)
 }
 
-/// Takes the memory claim out of a reply.
-fn claim(reply: &mut Reply) -> Option<Claim> {
-    match reply.large.take() {
-        Some(LargeReply::Claimed(claim)) => Some(claim),
-        _ => None,
-    }
-}
-
 /// Reads keys. A large response may be returned as frames.
 pub(super) async fn range_in_frames(
     member: &Member,
@@ -98,7 +90,7 @@ pub(super) async fn txn(
 ) -> Result<(TxnResponse, Option<Claim>), Status> {
     let txn = convert::txn_request(wire).map_err(convert::status)?;
     let mut reply = submit(member, Request::Txn(txn), client_timeout, false).await?;
-    let claim = claim(&mut reply);
+    let claim = reply.take_claim();
     let (header, body) = expect_body!(reply, ResponseBody::Txn(body) => body);
     Ok((convert::txn_response(header, body), claim))
 }
@@ -110,7 +102,7 @@ impl Kv for KvService {
         let client_timeout = timeout::of(request.metadata().as_ref());
         let range = readable(&member, request.into_inner())?;
         let mut reply = submit(&member, Request::Range(range), client_timeout, false).await?;
-        let claim = claim(&mut reply);
+        let claim = reply.take_claim();
         let (header, rows) = expect_body!(reply, ResponseBody::Range(body) => body);
         Ok(response_with_claim(convert::range_response(header, rows), claim))
     }
@@ -128,7 +120,7 @@ impl Kv for KvService {
         range_stream::check(&range)?;
         if range.sort_target != SortTarget::Key {
             let mut reply = submit(&member, Request::Range(range), client_timeout, false).await?;
-            let claim = claim(&mut reply);
+            let claim = reply.take_claim();
             let (header, rows) = expect_body!(reply, ResponseBody::Range(body) => body);
             let chunks = futures::stream::iter(range_stream::split(&member, header, rows));
             return Ok(response_with_claim(member.streaming(&metadata, chunks).into_inner(), claim));

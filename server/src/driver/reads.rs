@@ -10,10 +10,11 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
-use cairn_core::api::{Header, RangeResponse, Response, ResponseBody};
+use cairn_core::api::{Header, RangeResponse, Response, ResponseBody, V2Result};
 use cairn_core::error::{Error, Fatal};
 use cairn_core::mvcc::{Bounded, Planned};
 use cairn_core::node::{Input, Job, ReadTask};
+use cairn_core::v2::KeyNode;
 use cairn_net::budget::{Budget, Claim, UNCLAIMED_BYTES_MAX};
 use cairn_net::fair::Source;
 use cairn_net::reply::{DeferredReply, LargeReply, Reply, ReplySender};
@@ -64,6 +65,13 @@ fn whole_reply(response: Response) -> Reply {
 fn large_reply(header: Header, large: LargeReply) -> Reply {
     let body = ResponseBody::Range(RangeResponse::default());
     Reply { large: Some(large), ..whole_reply(Response { header, body }) }
+}
+
+/// Returns the memory of a v2 node with its descendants.
+fn listing_bytes(node: &KeyNode) -> usize {
+    let own =
+        size_of::<KeyNode>() + node.key.as_bytes().len() + node.value.as_ref().map_or(0, |value| value.len());
+    own + node.nodes.iter().map(listing_bytes).sum::<usize>()
 }
 
 impl ReadJob {
@@ -205,7 +213,7 @@ impl ReadPool {
 
     /// Runs a read whose response is built in one piece. A large response first waits for its memory.
     fn run_whole(&self, job: ReadJob) -> Result<Result<(), Stopped>, Fatal> {
-        let (claim, sender) =
+        let (mut claim, sender) =
             job.granted.map(|(claim, sender)| (Some(claim), Some(sender))).unwrap_or_default();
         let bytes_max = if claim.is_some() { usize::MAX } else { UNCLAIMED_BYTES_MAX };
         let result = match job.task.run_within(bytes_max)? {
@@ -214,6 +222,20 @@ impl ReadPool {
                 return Ok(self.wait_for_memory(job, BODY_COPIES * bytes));
             }
             Ok(Bounded::Complete(response)) => {
+                // The size of a v2 listing is known only after the read.
+                if let ResponseBody::V2(found) = &response.body
+                    && let V2Result::Event(event) = &found.result
+                    && let bytes = listing_bytes(&event.node)
+                    && bytes > bytes_max
+                    && job.source.is_some()
+                {
+                    claim = self.0.budget.try_claim(job.source.as_ref(), BODY_COPIES * bytes);
+                    if claim.is_none() {
+                        return Ok(
+                            self.wait_for_memory(ReadJob { granted: None, ..job }, BODY_COPIES * bytes)
+                        );
+                    }
+                }
                 Ok(Reply { large: claim.map(LargeReply::Claimed), ..whole_reply(response) })
             }
             Err(error) => Err(error),

@@ -23,7 +23,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::auth::{Access, Sender, is_reserved};
 use super::form::{Form, KeysRequest, decode, unescape};
 use super::{CLUSTER_ID, StoreReply, V2Call, json};
-use crate::budget::Budget;
+use crate::budget::Claim;
 use crate::clock::now;
 use crate::http::body::{self, BodyError};
 use crate::http_response::{JSON, error, reject_method, respond};
@@ -72,11 +72,17 @@ pub(super) struct Reply {
     raft: Option<(Index, Term)>,
     /// The JSON body.
     body: Vec<u8>,
+    /// The memory of a large listing.
+    claim: Option<Claim>,
 }
 
 impl From<Reply> for Response {
     fn from(reply: Reply) -> Self {
-        response(reply.status, reply.index, reply.raft, reply.body)
+        let mut response = response(reply.status, reply.index, reply.raft, reply.body);
+        if let Some(claim) = reply.claim {
+            response.extensions_mut().insert(Arc::new(claim));
+        }
+        response
     }
 }
 
@@ -102,7 +108,7 @@ pub(super) async fn keys(state: V2Call, request: Request) -> Response {
             v2_error_reply(&V2Error::refusal(Code::Unauthorized, "Insufficient credentials")).into()
         }
         Ok(KeysRequest::Wait { watch, stream }) => state.wait(watch, stream).await,
-        Ok(parsed) => state.serve(&parts, parsed).await,
+        Ok(parsed) => state.serve(&parts.method, parsed).await.into(),
         Err(error) => v2_error_reply(&error).into(),
     };
     response.headers_mut().insert(CLUSTER_ID, state.cluster_id());
@@ -160,9 +166,9 @@ fn counted_as(method: &Method, parsed: &KeysRequest) -> &'static str {
 
 impl V2Call {
     /// Serves a request other than a long poll, and reports its metrics.
-    async fn serve(&self, head: &Parts, parsed: KeysRequest) -> Response {
+    async fn serve(&self, method: &Method, parsed: KeysRequest) -> Reply {
         let start = Instant::now();
-        let method = counted_as(&head.method, &parsed);
+        let method = counted_as(method, &parsed);
         let (request, quiet, recursive) = match parsed {
             KeysRequest::Get { path, recursive, quorum } => {
                 (V2Request::Get { path, recursive, quorum, now: now() }, false, Some(recursive))
@@ -172,28 +178,19 @@ impl V2Call {
             }
             KeysRequest::Wait { .. } => unreachable!("a long poll is served by `wait`"),
         };
-        let reads = matches!(request, V2Request::Get { .. });
-        let (reply, claim) = match head.extensions.get::<Budget>().filter(|_| reads) {
-            Some(budget) => {
-                let read = budget.read(None, || self.run(request.clone(), quiet), |reply| reply.body.len());
-                read.await.unwrap_or_else(|error| (internal_error_reply(&error), None))
-            }
-            None => (self.run(request, quiet).await, None),
-        };
-        if reads {
-            self.gets.count(reply.status.is_success());
-        }
+        let reply = self.run(request, quiet).await;
         let served = KeysServed { method, status: reply.status, took: start.elapsed(), recursive };
         (self.observer)(KeysEvent::Served(served));
-        let mut response = Response::from(reply);
-        if let Some(claim) = claim {
-            response.extensions_mut().insert(Arc::new(claim));
-        }
-        response
+        reply
     }
 
     async fn run(&self, request: V2Request, quiet: bool) -> Reply {
-        let stored = match self.submit(request).await {
+        let reads = matches!(request, V2Request::Get { .. });
+        let stored = self.submit(request).await;
+        if reads {
+            self.gets.count(matches!(&stored, Ok(StoreReply { result: V2Result::Event(_), .. })));
+        }
+        let stored = match stored {
             Ok(stored) => stored,
             Err(error) => return internal_error_reply(&error),
         };
@@ -206,6 +203,7 @@ impl V2Call {
                     index: stored.index,
                     raft: Some((stored.raft_index, stored.raft_term)),
                     body: json::event(event, quiet && writes),
+                    claim: stored.claim,
                 }
             }
             V2Result::Error(error) => v2_error_reply(error),
@@ -294,7 +292,7 @@ fn response(status: StatusCode, index: u64, raft: Option<(Index, Term)>, body: i
 
 fn v2_error_reply(error: &V2Error) -> Reply {
     let status = StatusCode::from_u16(error.code.status()).expect("the table has valid statuses");
-    Reply { status, index: error.index, raft: None, body: json::error(error) }
+    Reply { status, index: error.index, raft: None, body: json::error(error), claim: None }
 }
 
 /// Builds the response to an error that occurred before the request reached the v2 store.

@@ -27,6 +27,7 @@ use http::{HeaderName, HeaderValue, StatusCode};
 use tokio::sync::Semaphore;
 
 use crate::admission::{Admission, Policy};
+use crate::budget::Claim;
 use crate::http_response::{JSON, respond};
 use crate::reply::Reply;
 use crate::routes::{Port, RouteTable};
@@ -64,15 +65,17 @@ struct StoreReply {
     index: u64,
     raft_index: Index,
     raft_term: Term,
+    claim: Option<Claim>,
 }
 
 impl From<Reply> for StoreReply {
-    fn from(Reply { response, .. }: Reply) -> Self {
+    fn from(mut reply: Reply) -> Self {
+        let (claim, response) = (reply.take_claim(), reply.response);
         let ResponseBody::V2(found) = response.body else {
             unreachable!("unexpected response to a v2 request: {:?}", response.body)
         };
         let raft_term = response.header.raft_term;
-        Self { result: found.result, index: found.index, raft_index: found.raft_index, raft_term }
+        Self { result: found.result, index: found.index, raft_index: found.raft_index, raft_term, claim }
     }
 }
 

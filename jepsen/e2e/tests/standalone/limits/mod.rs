@@ -1,11 +1,14 @@
 //! Tries each row of `docs/limits.md` on each port of each role, with 1,024 open files and a cap on memory.
 //!
 //! The ports come from the programs' help and the rows from the page, so a new port is tried without a change here, and
-//! a new row fails until it has a trial. `CAIRN_FULL_LIMITS=1` gives the floods their full size.
+//! a new row fails until it has a trial. `CAIRN_FULL_LIMITS=1` gives the floods their full size, and
+//! `CAIRN_LIMIT=TEXT` selects the rows that contain a text.
 
 mod floods;
 mod requests;
 mod site;
+
+use std::time::Instant;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -59,12 +62,13 @@ fn every_limit_holds_on_every_port_of_every_role() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
 
-    let mut site = Site::start();
+    let (start, mut site) = (Instant::now(), Site::start());
     site.members().into_iter().for_each(requests::fill);
-    for (row, applies, trial) in ROWS {
+    let selected = std::env::var("CAIRN_LIMIT").unwrap_or_default();
+    for (row, applies, trial) in ROWS.iter().filter(|(row, ..)| row.contains(&selected)) {
         assert!(site.ports.iter().any(applies), "no port has the limit on {row}");
         for port in site.ports.iter().filter(|port| applies(port)) {
-            println!("{row}: {} --{}", port.role, port.flag);
+            println!("{:.1?} {row}: {} --{}", start.elapsed(), port.role, port.flag);
             trial(&site, port);
         }
         site.check();

@@ -19,7 +19,7 @@ use crate::json::send_json;
 pub(super) const OPEN_FILES: usize = 1024;
 /// The cap on each process's resident memory. The kernel caps its heap, with reserved addresses, at eight times as much.
 const MEMORY_BYTES_MAX: u64 = 512 << 20;
-const MEMBER: &str = "--enable-v2 --quota-backend-bytes=40000000 --max-txn-ops=300";
+const MEMBER: &str = "--enable-v2 --quota-backend-bytes=80000000 --max-txn-ops=300";
 
 /// A TCP port, and what it was found to serve.
 #[derive(Debug)]

@@ -34,7 +34,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use self::unread::Ledger;
-pub use self::unread::Unread;
+pub use self::unread::{Held, Unread};
 use crate::fair::Source;
 
 /// The budget of a proxy.
@@ -198,13 +198,15 @@ impl Budget {
     }
 
     /// Counts bytes that wait for the client of `source`, and that could not wait for a claim.
-    pub fn unread(&self, source: &Source, bytes: usize) -> Unread {
-        self.unread.add(source, bytes)
+    pub fn unread(&self, source: &Source, held: Held) -> Unread {
+        self.unread.add(source, held)
     }
 
     /// Like [`Self::unread`], for the current connection, if the bytes are a large response.
-    pub(crate) fn unread_if_large(&self, bytes: usize) -> Option<Unread> {
-        (bytes > UNCLAIMED_BYTES_MAX).then(Source::current)?.map(|source| self.unread(&source, bytes))
+    pub(crate) fn unread_if_large<T>(&self, holder: &T, bytes: &[u8]) -> Option<Unread> {
+        let source = (bytes.len() > UNCLAIMED_BYTES_MAX).then(Source::current)??;
+        let holder = std::ptr::from_ref(holder).addr();
+        Some(self.unread(&source, Held { holder, buffer: bytes.as_ptr().addr(), bytes: bytes.len() }))
     }
 
     /// Returns the usage statistics.

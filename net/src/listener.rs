@@ -435,12 +435,15 @@ impl Serve {
                 }
                 let method = serve.direct.as_ref().and(Direct::method(&request)).filter(|_| is_grpc);
                 executor.run_next_inline(method.is_some() || is_grpc && Direct::renews_leases(&request));
-                let busy = slot.clone().map(Slot::busy);
+                let busy = slot.clone().map(|slot| http1::start_request(slot, request.uri().path()));
                 async move {
                     let response = serve.respond(request, is_grpc, method, info, certificate).await;
                     if let (Some(busy), StatusCode::SWITCHING_PROTOCOLS) = (&busy, response.status()) {
                         busy.upgrade();
                     }
+                    // A finished response does not keep its slot for a client that does not read it; a stream does.
+                    let busy =
+                        busy.filter(|_| !serve.options.slots.closes_idle() || response.body().is_stream());
                     Ok::<_, Infallible>(
                         response.map(|content| OutBody::new(content, &serve.options.budget, busy)),
                     )

@@ -1,11 +1,9 @@
 //! Counts the large responses that could not wait for memory: the results of writes, and watch events.
 //!
-//! These responses exist already, and many connections may share their bytes, so they delay no other response.
-//! Instead, stalled connections may hold the size of the budget in total, and those beyond it are closed.
-//!
-//! Invariant: a connection whose client keeps reading is never closed.
+//! These responses exist already, so they delay no other response. Instead, stalled connections may hold the size of the
+//! budget in total, and those beyond it are closed. Bytes that several connections share count once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -13,11 +11,19 @@ use super::{STALL_CHECK_INTERVAL, STALLED_AFTER, close_unread};
 use crate::fair::{Source, Unsent};
 use crate::panics::lock;
 
-/// Above this many budgets, a connection counts as stalled after [`STALLED_AFTER_URGENT`].
-const URGENT_BUDGETS: usize = 4;
-const STALLED_AFTER_URGENT: Duration = Duration::from_secs(1);
-/// One stream has at most this many chunks in the HTTP/2 library. A single paused stream is kept, whatever its size.
-const STREAM_CHUNKS_MAX: usize = 3;
+/// A stream has a body and, at a proxy, a queue. A single paused stream is kept, whatever its size.
+const STREAM_HOLDERS_MAX: usize = 2;
+
+/// Bytes that wait for a client. The two addresses serve only as identities.
+#[derive(Clone, Copy, Debug)]
+pub struct Held {
+    /// The address of the body or queue that has the bytes.
+    pub holder: usize,
+    /// The address of the bytes.
+    pub buffer: usize,
+    /// The size.
+    pub bytes: usize,
+}
 
 /// The unread responses of all connections.
 #[derive(Debug)]
@@ -28,26 +34,20 @@ pub(super) struct Ledger {
 
 #[derive(Debug, Default)]
 struct State {
-    accounts: BTreeMap<u64, Account>,
+    entries: BTreeMap<u64, (Source, Held)>,
+    next_entry: u64,
+    /// The sum of the entries, whether they share their bytes or not.
     bytes: usize,
     closed: u64,
     /// Whether a task is looking for stalled connections.
     is_watched: bool,
 }
 
-#[derive(Debug)]
-struct Account {
-    source: Source,
-    bytes: usize,
-    chunks: usize,
-}
-
 /// Counts bytes as unread by a connection's client until it is dropped.
 #[derive(Debug)]
 pub struct Unread {
     ledger: Arc<Ledger>,
-    connection: u64,
-    bytes: usize,
+    entry: u64,
     unsent: Unsent,
 }
 
@@ -56,51 +56,55 @@ impl Ledger {
         Arc::new(Self { bytes_max, state: Mutex::default() })
     }
 
-    pub(super) fn add(self: &Arc<Self>, source: &Source, bytes: usize) -> Unread {
+    pub(super) fn add(self: &Arc<Self>, source: &Source, held: Held) -> Unread {
         let mut state = lock(&self.state);
-        let new = || Account { source: source.clone(), bytes: 0, chunks: 0 };
-        let account = state.accounts.entry(source.number()).or_insert_with(new);
-        account.bytes += bytes;
-        account.chunks += 1;
-        state.bytes += bytes;
+        let entry = state.next_entry;
+        state.next_entry += 1;
+        state.entries.insert(entry, (source.clone(), held));
+        state.bytes += held.bytes;
         if state.bytes > self.bytes_max && !std::mem::replace(&mut state.is_watched, true) {
             let ledger = self.clone();
             tokio::spawn(async move {
-                while ledger.close_stalled() {
+                while ledger.close_stalled(STALLED_AFTER) {
                     tokio::time::sleep(STALL_CHECK_INTERVAL).await;
                 }
             });
         }
-        Unread { ledger: self.clone(), connection: source.number(), bytes, unsent: source.mark_unsent() }
+        Unread { ledger: self.clone(), entry, unsent: source.mark_unsent() }
     }
 
     /// Returns the unread bytes, and the number of closed connections.
     pub(super) fn usage(&self) -> (usize, u64) {
         let state = lock(&self.state);
-        (state.bytes, state.closed)
+        let buffers: BTreeMap<_, _> =
+            state.entries.values().map(|(_, held)| (held.buffer, held.bytes)).collect();
+        (buffers.values().sum(), state.closed)
     }
 
-    /// Closes the stalled connections that hold the most. Returns whether the budget was still exceeded.
-    fn close_stalled(&self) -> bool {
+    /// Closes the stalled connections that hold the most. Returns whether another check is needed.
+    fn close_stalled(&self, stalled_min: Duration) -> bool {
         let mut state = lock(&self.state);
-        let is_urgent = state.bytes / URGENT_BUDGETS > self.bytes_max;
-        let stalled_min = if is_urgent { STALLED_AFTER_URGENT } else { STALLED_AFTER };
-        let is_stalled = |source: &Source| !source.is_closed() && source.stalled_for() >= Some(stalled_min);
-        let mut stalled: Vec<_> =
-            state.accounts.values().filter(|account| is_stalled(&account.source)).collect();
-        stalled.sort_by_key(|account| account.bytes);
-        let (mut bytes, mut chunks, mut excess) = (0, 0, Vec::new());
-        for account in stalled {
-            (bytes, chunks) = (bytes + account.bytes, chunks + account.chunks);
-            if bytes > self.bytes_max && chunks > STREAM_CHUNKS_MAX {
-                excess.push((account.source.clone(), account.bytes));
-            }
-        }
-        state.closed += excess.len() as u64;
         let is_exceeded = state.bytes > self.bytes_max;
         state.is_watched = is_exceeded;
+        let is_stalled = |source: &Source| !source.is_closed() && source.stalled_for() >= Some(stalled_min);
+        let mut stalled: Vec<_> =
+            state.entries.values().filter(|(source, _)| is_stalled(source)).cloned().collect();
         drop(state);
-        excess.iter().for_each(|(source, bytes)| close_unread(source, *bytes));
+        stalled.sort_by_key(|(source, _)| source.number());
+        let total = |entries: &[(Source, Held)]| entries.iter().map(|(_, held)| held.bytes).sum::<usize>();
+        let mut connections: Vec<_> = stalled.chunk_by(|a, b| a.0.number() == b.0.number()).collect();
+        connections.sort_by_cached_key(|entries| total(entries));
+        let (mut bytes, mut buffers, mut holders) = (0, BTreeSet::new(), BTreeSet::new());
+        for entries in connections {
+            for (_, held) in entries {
+                bytes += if buffers.insert(held.buffer) { held.bytes } else { 0 };
+                holders.insert(held.holder);
+            }
+            if bytes > self.bytes_max && holders.len() > STREAM_HOLDERS_MAX {
+                lock(&self.state).closed += 1;
+                close_unread(&entries[0].0, total(entries));
+            }
+        }
         is_exceeded
     }
 }
@@ -109,12 +113,31 @@ impl Drop for Unread {
     fn drop(&mut self) {
         self.unsent.note_progress();
         let mut state = lock(&self.ledger.state);
-        state.bytes -= self.bytes;
-        let account = state.accounts.get_mut(&self.connection).expect("an account outlives its chunks");
-        account.bytes -= self.bytes;
-        account.chunks -= 1;
-        if account.chunks == 0 {
-            state.accounts.remove(&self.connection);
-        }
+        let (_, held) = state.entries.remove(&self.entry).expect("only this guard removes its entry");
+        state.bytes -= held.bytes;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Adds ten entries of 30 bytes to a budget of 100. `entry` returns the connection, holder and buffer of each.
+    fn closed(entry: fn(usize) -> [usize; 3]) -> usize {
+        let (ledger, sources) = (Ledger::new(100), [(); 10].map(|()| Source::new(None)));
+        let add = |[source, holder, buffer]: [usize; 3]| {
+            ledger.add(&sources[source], Held { holder, buffer, bytes: 30 })
+        };
+        let _unread: Vec<_> = (0..10).map(entry).map(add).collect();
+        ledger.close_stalled(Duration::ZERO);
+        sources.iter().filter(|source| source.is_closed()).count()
+    }
+
+    #[tokio::test]
+    async fn only_memory_beyond_the_budget_closes_connections() {
+        assert_eq!(closed(|n| [n, n, n]), 7, "separate responses");
+        assert_eq!(closed(|n| [n, n, 0]), 0, "one shared event");
+        assert_eq!(closed(|n| [0, n % 2, n]), 0, "one paused stream");
+        assert_eq!(closed(|n| [0, n, n]), 1, "many streams of one connection");
     }
 }

@@ -18,6 +18,8 @@ use crate::fair::Source;
 
 /// The delay before `accept` is retried after an error such as "too many open files".
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// The kernel would otherwise queue megabytes, and a client that reads them slowly would look stalled.
+const UNSENT_BYTES_MAX: u32 = 256 << 10;
 /// How long an accepted connection is idle before the kernel probes it; Go's default.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
 
@@ -87,6 +89,7 @@ pub(super) async fn tcp(socket: &TcpListener) -> io::Result<(TcpStream, TcpConne
     let (stream, remote) = socket.accept().await?;
     // The connection also works without these options.
     let _ = stream.set_nodelay(true);
+    let _ = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
     let keepalive = TcpKeepalive::new().with_time(TCP_KEEPALIVE).with_interval(TCP_KEEPALIVE);
     let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
     let local_addr = stream.local_addr().ok().map(canonical);

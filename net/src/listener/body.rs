@@ -29,6 +29,12 @@ pub(super) enum Content {
     Routed(axum::body::Body, Option<Arc<Claim>>),
 }
 
+impl Content {
+    pub(super) fn is_stream(&self) -> bool {
+        matches!(self, Self::Routed(body, _) if body.size_hint().exact().is_none())
+    }
+}
+
 impl OutBody {
     pub(super) fn new(content: Content, budget: &Budget, busy: Option<Busy>) -> Self {
         let is_counted = match &content {
@@ -55,7 +61,7 @@ impl Body for OutBody {
             }
         };
         let chunk = |bytes: Bytes| {
-            let unread = budget.as_ref().and_then(|budget| budget.unread_if_large(bytes.len()));
+            let unread = budget.as_ref().and_then(|budget| budget.unread_if_large(content, &bytes));
             let unsent = (is_claimed || unread.is_some()).then(Source::unsent).flatten();
             Chunk { bytes, unsent, _claim: claim, _unread: unread.map(Box::new) }
         };

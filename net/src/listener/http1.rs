@@ -9,13 +9,14 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-use super::slots::Slot;
+use super::slots::{Busy, Slot};
 
 /// How long a response may make no progress after the client has closed its sending side.
 const LINGER: Duration = Duration::from_secs(1);
@@ -54,6 +55,13 @@ impl<S> LenientStream<S> {
     }
 }
 
+/// Marks the start of a request. A client that has left must not acquire a lock or win an election.
+pub(super) fn start_request(slot: Arc<Slot>, path: &str) -> Busy {
+    slot.is_acquiring
+        .store(path.ends_with("/lock/lock") || path.ends_with("/election/campaign"), Ordering::Relaxed);
+    slot.busy()
+}
+
 /// Joins the folded lines in a part of a head. Returns the number of bytes that are final.
 fn unfold(line: &mut Line, bytes: &mut [u8]) -> usize {
     for at in 0..bytes.len() {
@@ -89,7 +97,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for LenientStream<S> {
             if buf.filled().len() == start + this.held.len() {
                 buf.set_filled(start);
                 ready!(read)?;
-                if this.is_unanswered || slot.is_busy() {
+                if (this.is_unanswered || slot.is_busy()) && !slot.is_acquiring.load(Ordering::Relaxed) {
                     ready!(this.linger.get_or_insert_with(|| Box::pin(sleep(LINGER))).as_mut().poll(cx));
                 }
                 break;
@@ -149,7 +157,25 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for LenientStream<S> {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
+    use tokio::io::AsyncReadExt as _;
+
+    use super::super::slots::{Slots, WhenFull};
     use super::*;
+    use crate::fair::Source;
+
+    #[tokio::test]
+    async fn only_a_wait_for_a_lock_ends_at_once_when_its_client_leaves() {
+        for (path, ends) in [("/health", false), ("/v3/lock/lock", true), ("/v3beta/election/campaign", true)]
+        {
+            let slot = Slots::new(1, WhenFull::Wait).take(Source::new(None)).await;
+            let _busy = start_request(slot.clone(), path);
+            assert_eq!(
+                LenientStream::new(&b""[..], Some(slot)).read(&mut [0; 9]).now_or_never().is_some(),
+                ends
+            );
+        }
+    }
 
     #[test]
     fn only_the_head_is_unfolded_wherever_a_read_ends() {

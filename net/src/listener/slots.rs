@@ -50,6 +50,8 @@ pub struct Slot {
     requests: Mutex<(usize, Instant)>,
     /// An upgraded connection carries another protocol, and is never idle.
     is_upgraded: AtomicBool,
+    /// Whether the latest request must end as soon as its client leaves.
+    pub(super) is_acquiring: AtomicBool,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -89,7 +91,13 @@ impl Slots {
             }
         };
         let requests = Mutex::new((0, Instant::now()));
-        let slot = Arc::new(Slot { source, requests, is_upgraded: AtomicBool::new(false), _permit });
+        let slot = Arc::new(Slot {
+            source,
+            requests,
+            is_upgraded: AtomicBool::new(false),
+            is_acquiring: AtomicBool::new(false),
+            _permit,
+        });
         if self.closes_idle() {
             let mut taken = lock(&self.taken);
             taken.retain(|slot| slot.strong_count() > 0);

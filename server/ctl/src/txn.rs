@@ -77,8 +77,8 @@ fn read(input: &mut dyn BufRead, interactive: bool, is_terminal: bool) -> Outcom
             lines.push(line);
         }
         is_cut_short = true;
-        // On a terminal, the end of the input cancels the transaction.
-        if is_terminal { Err(invalid("EOF")) } else { Ok(lines) }
+        // For a user who types, the end of the input cancels the transaction.
+        if interactive || is_terminal { Err(invalid("EOF")) } else { Ok(lines) }
     };
     let compares = list("compares:")?;
     let compare = compares.iter().map(|line| compare(line).map_err(invalid)).collect::<Outcome<_>>()?;
@@ -283,6 +283,8 @@ mod tests {
 
     #[test]
     fn the_end_of_a_terminals_input_cancels() {
-        assert_eq!(read(&mut &b"\nput a b\n"[..], true, true).unwrap_err().text, "EOF");
+        for interactive in [true, false] {
+            assert_eq!(read(&mut &b"\nput a b\n"[..], interactive, !interactive).unwrap_err().text, "EOF");
+        }
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cairn_client::proto::etcdserverpb::WatchResponse;
-use cairn_net::budget::{Budget, Unread};
+use cairn_net::budget::{Budget, Held, Unread};
 use cairn_net::fair::Source;
 use futures::{Stream, StreamExt as _};
 use prost::Message as _;
@@ -55,10 +55,18 @@ impl Outbox {
         let Ok(places) = self.places.clone().try_acquire_many_owned(self.places_of(bytes)) else {
             return Some(response);
         };
-        let source = self.source.as_ref().filter(|_| bytes > UNCOUNTED_BYTES_MAX);
+        // The watchers of a feed share the keys and values of its events.
+        let first = response
+            .events
+            .first()
+            .and_then(|event| event.kv.as_ref())
+            .filter(|_| bytes > UNCOUNTED_BYTES_MAX);
+        let unread = self.source.as_ref().zip(first).map(|(source, first)| {
+            let (holder, buffer) = (Arc::as_ptr(&self.places).addr(), first.key.as_ptr().addr());
+            self.budget.unread(source, Held { holder, buffer, bytes })
+        });
         // A disconnected client is removed by its own task.
-        let _ =
-            self.queue.send(Ok((response, places, source.map(|source| self.budget.unread(source, bytes)))));
+        let _ = self.queue.send(Ok((response, places, unread)));
         None
     }
 

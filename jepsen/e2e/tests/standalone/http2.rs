@@ -107,6 +107,12 @@ impl Connection {
         self
     }
 
+    /// Leaves the server no room for the body of any response.
+    pub(crate) fn shut_windows(&mut self) -> &mut Self {
+        self.socket.write_all(&frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0])).expect("the server reads");
+        self
+    }
+
     /// Returns once the server has handled all earlier frames.
     pub(crate) fn ping(&mut self) {
         self.socket.write_all(&frame(PING, 0, 0, &[0; 8])).expect("the server reads");

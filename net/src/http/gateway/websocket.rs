@@ -152,7 +152,7 @@ async fn forward_responses(
     while let Some(message) = call.next().await? {
         let _unsent = call.claim().and_then(|_| Source::unsent());
         let budget = head.extensions.get::<Budget>().filter(|_| call.claim().is_none());
-        let _unread = budget.and_then(|budget| budget.unread_if_large(message.len()));
+        let _unread = budget.and_then(|budget| budget.unread_if_large(&call, message.as_bytes()));
         send_text(responses, if method.is_server_streaming() { result(&message) } else { message }).await;
     }
     Ok(())

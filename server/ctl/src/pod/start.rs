@@ -5,8 +5,11 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
+use std::time::Duration;
 
+use cairn_client::dial::Dialer;
 use cairn_core::api::Member;
+use cairn_core::url::Url;
 use cairn_core::wal::Metadata;
 
 use super::context::{Context, RETRY_PAUSE};
@@ -14,6 +17,9 @@ use super::plan::{Record, Spec, Step, next_step};
 use super::volume;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::member::replace;
+
+/// The time after which another pod counts as silent.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How the server starts.
 enum Start {
@@ -94,7 +100,12 @@ async fn without_data(context: &mut Context) -> Outcome<Option<Start>> {
     let record = context.api.record().await?;
     let step = next_step(&context.pod, spec, record, running.as_ref().map(|it| (it.id, &it.members[..])));
     match (step.map_err(|reason| CtlError::new(EXIT_ERROR, reason))?, running) {
-        (Step::Found, _) => Ok(Some(Start::Found)),
+        (Step::Found, _) => {
+            for ordinal in others(context.pod.ordinal, spec) {
+                require_silence(&context.pod.client_url_of(ordinal)).await?;
+            }
+            Ok(Some(Start::Found))
+        }
         (Step::Remove(old), Some(running)) => {
             replace::remove(&running.client, &running.members, old).await.map(|()| None)
         }
@@ -110,4 +121,26 @@ async fn without_data(context: &mut Context) -> Outcome<Option<Start>> {
 
 fn others(own: u32, spec: Spec) -> impl Iterator<Item = u32> {
     (0..spec.replicas).filter(move |ordinal| *ordinal != own)
+}
+
+/// Fails if a pod listens. It then has data, even if it lacks a quorum or refuses this pod's credentials.
+async fn require_silence(url: &str) -> Outcome {
+    let address = Url::parse(url).map_err(|error| CtlError::args(error.to_string()))?.host_port();
+    match Dialer::default().tcp(&address, DIAL_TIMEOUT).await {
+        Ok(_) => Err(CtlError::new(EXIT_ERROR, format!("{url} accepts connections, so a cluster may exist"))),
+        Err(_) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_pod_that_listens_without_responding_prevents_a_new_cluster() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+        assert!(require_silence(&format!("https://127.0.0.1:{port}")).await.is_err());
+        assert!(require_silence(&format!("https://127.0.0.2:{port}")).await.is_ok());
+    }
 }

@@ -49,8 +49,13 @@ pub(super) fn unread_responses(site: &Site, port: &Port) {
     for (path, message, count) in calls.iter().filter(|_| port.has_grpc) {
         let before = closed();
         let mut unread: Vec<_> = (0..*count).map(|_| Connection::open(port.number)).collect();
-        for connection in &mut unread {
-            connection.call(path, message);
+        for (connection, number) in unread.iter_mut().zip(1..) {
+            // Watchers with different ranges share no events.
+            let own_end = field(1, &field(2, &[b'm', number]));
+            connection.call(
+                path,
+                &[&message[..], if path.ends_with("Watch") { &own_end[..] } else { &[] }].concat(),
+            );
         }
         wait_until(&format!("a client that does not read {path} is disconnected"), || closed() != before);
     }
@@ -83,10 +88,15 @@ pub(super) fn client_connections(site: &Site, port: &Port) {
     }
 }
 
-/// Idle connections make room for a new one.
+/// Idle connections, and those that do not read their response, make room for a new one.
 pub(super) fn idle_connections(_: &Site, port: &Port) {
     let before = open_files(port.pid).len();
     let _idle: Vec<_> = (0..sized(80, OPEN_FILES + 50)).map(|_| port.ask()).collect();
+    let mut unread = Vec::new();
+    while !port.is_dns() && unread.len() < 50 {
+        unread.push(Connection::open(port.number));
+        unread.last_mut().unwrap().shut_windows().start("GET", "/version", &[], END_STREAM);
+    }
     port.probe();
     assert!(open_files(port.pid).len() < before + 60);
 }

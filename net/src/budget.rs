@@ -37,7 +37,7 @@ use self::unread::Ledger;
 pub use self::unread::{Held, Unread};
 use crate::fair::Source;
 
-/// The budget of a proxy.
+/// The default of `--response-buffer-bytes`.
 const DEFAULT_BYTES: usize = 64 << 20;
 /// Responses up to this size need no claim.
 pub const UNCLAIMED_BYTES_MAX: usize = 64 << 10;

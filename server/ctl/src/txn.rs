@@ -77,8 +77,9 @@ fn read(input: &mut dyn BufRead, interactive: bool, is_terminal: bool) -> Outcom
             lines.push(line);
         }
         is_cut_short = true;
+        let ends_in_quote = lines.last().is_some_and(|line| crate::words::has_unpaired_quote(line));
         // For a user who types, the end of the input cancels the transaction.
-        if interactive || is_terminal { Err(invalid("EOF")) } else { Ok(lines) }
+        if interactive || is_terminal || ends_in_quote { Err(invalid("EOF")) } else { Ok(lines) }
     };
     let compares = list("compares:")?;
     let compare = compares.iter().map(|line| compare(line).map_err(invalid)).collect::<Outcome<_>>()?;
@@ -279,6 +280,11 @@ mod tests {
             }
         }
         assert_eq!(parse("\nput a \"1\r2\""), parse("\nput a \"1\\r2\"\n\n\n"));
+    }
+
+    #[test]
+    fn input_that_ends_within_quotes_was_cut_off() {
+        assert_eq!(read(&mut &b"\ndel --prefix \"/app/"[..], false, false).unwrap_err().text, "EOF");
     }
 
     #[test]

@@ -13,7 +13,16 @@ use crate::error::{CtlError, EXIT_INVALID_INPUT, Outcome};
 /// # Errors
 /// A word in double quotes has an invalid escape.
 pub(crate) fn split(line: &str) -> Outcome<Vec<OsString>> {
-    let mut words = Vec::new();
+    scan(line).map(|(words, _)| words)
+}
+
+/// Returns whether a word of the line opens a quote that it does not close.
+pub(crate) fn has_unpaired_quote(line: &str) -> bool {
+    scan(line).is_ok_and(|(_, is_unpaired)| is_unpaired)
+}
+
+fn scan(line: &str) -> Outcome<(Vec<OsString>, bool)> {
+    let (mut words, mut is_unpaired) = (Vec::new(), false);
     let mut rest = line.trim_start();
     while let Some(first) = rest.chars().next() {
         let single = || rest.strip_prefix('\'').and_then(|text| text.split_once('\''));
@@ -37,10 +46,12 @@ pub(crate) fn split(line: &str) -> Outcome<Vec<OsString>> {
         // An unpaired quote is not a word, but an empty pair of quotes is.
         if !word.is_empty() || rest.len() - after.len() > 1 {
             words.push(OsString::from_vec(word));
+        } else {
+            is_unpaired = true;
         }
         rest = after.trim_start();
     }
-    Ok(words)
+    Ok((words, is_unpaired))
 }
 
 fn has_closing_quote(text: &str) -> bool {

@@ -99,6 +99,9 @@ pub(crate) struct GrpcProxyOptions {
     /// size limit of a client's request; 0 and values above 64 MiB mean 64 MiB
     #[arg(long, default_value = "2147483647", value_parser = size)]
     pub(super) max_recv_bytes: usize,
+    /// memory for large responses that clients have not read yet; further large reads wait
+    #[arg(long, default_value = "67108864", value_parser = size)]
+    pub(super) response_buffer_bytes: usize,
     /// minimum time that a client must wait between pings; 0 allows any rate
     #[arg(long, default_value = "0s", value_parser = duration)]
     pub(super) grpc_keepalive_min_time: Duration,

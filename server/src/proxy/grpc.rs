@@ -88,7 +88,8 @@ async fn start(options: GrpcProxyOptions) -> Result<(), String> {
         url => Some((bind(url)?, url.starts_with("https://"))),
     };
     let dns = Dns::bind(&dns_options(&options)?).map_err(|error| error.message)?;
-    let (guards, budget) = (Guards::new(Role::Proxy, dns.is_some()), Budget::default());
+    let (guards, budget) =
+        (Guards::new(Role::Proxy, dns.is_some()), Budget::new(options.response_buffer_bytes));
     let mut signals = Signals::new()?;
     let connection = FailFastOptions {
         keepalive_time: options.dial_keepalive_time,

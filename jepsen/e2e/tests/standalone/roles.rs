@@ -56,3 +56,12 @@ fn the_tcp_gateway_skips_a_member_that_is_down() {
         assert_eq!(ctl(&address, "get key"), "key\nvalue\n");
     }
 }
+
+#[test]
+fn a_command_does_not_wait_for_silent_endpoints() {
+    let cluster = Side::Cairn.start(1, &[]);
+    let silent = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let [first, second] = silent.each_ref().map(|listener| listener.local_addr().unwrap());
+    let endpoints = format!("http://{first},http://{second},{}", cluster.client_url(0));
+    ctl(&endpoints, "put key value --dial-timeout=60s --command-timeout=30s");
+}

@@ -41,13 +41,14 @@ mod streams;
 #[cfg(test)]
 mod tests;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use cairn_core::error::Error;
 use futures::StreamExt as _;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, select_ok};
 use futures::stream::FuturesUnordered;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full};
@@ -70,6 +71,8 @@ use crate::error;
 
 /// A waiting pool's pause after every endpoint has failed to connect.
 const CONNECT_PAUSE: Duration = Duration::from_millis(100);
+/// How long a waiting pool dials an endpoint before it also dials the others.
+const HEAD_START: Duration = Duration::from_millis(500);
 /// A waiting pool's pause before a retry.
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
 const RETRIES_MAX: u32 = 100;
@@ -100,6 +103,7 @@ struct Shared {
     endpoints: Mutex<Vec<Arc<Endpoint>>>,
     /// Signals that an endpoint has failed, so the member list may be out of date.
     failed: Notify,
+    has_raced: AtomicBool,
 }
 
 /// An open connection to one endpoint of a [`Pool`], with the pool's auth token.
@@ -150,7 +154,14 @@ impl Pool {
 
     fn with_mode(dialer: Dialer, configured: Vec<String>, mode: Mode) -> Self {
         let endpoints = Mutex::new(configured.iter().map(|url| Endpoint::new(url.clone(), None)).collect());
-        let shared = Arc::new(Shared { dialer, mode, configured, endpoints, failed: Notify::new() });
+        let shared = Arc::new(Shared {
+            dialer,
+            mode,
+            configured,
+            endpoints,
+            failed: Notify::new(),
+            has_raced: AtomicBool::new(false),
+        });
         Self { shared, login: None, caller: None, limits: MessageLimits::default() }
     }
 
@@ -306,7 +317,12 @@ impl Pool {
             self.demote(endpoint);
             return Ok(Err("the look-up timed out".to_owned()));
         }
-        let link = match owner.connect(dialer, mode, configured.len() > 1).await {
+        let connected = tokio::select! {
+            biased;
+            connected = owner.connect(dialer, mode, configured.len() > 1) => connected,
+            () = self.start_elsewhere(endpoint), if mode.waits() => Err("another endpoint responded first".to_owned()),
+        };
+        let link = match connected {
             Ok(link) => link,
             Err(reason) => {
                 self.demote(endpoint);
@@ -354,6 +370,27 @@ impl Pool {
                 true = has_alternative => true,
             }
         })
+    }
+
+    /// Completes when another endpoint than `slow` has connected and become current. That happens only once, because a
+    /// quick endpoint that cannot serve would otherwise always win.
+    async fn start_elsewhere(&self, slow: &Arc<Endpoint>) {
+        let Shared { dialer, mode, has_raced, .. } = &*self.shared;
+        sleep(HEAD_START).await;
+        let mut others = self.endpoints().clone();
+        others.retain(|other| !Arc::ptr_eq(other, slow));
+        let connect = |other: Arc<Endpoint>| {
+            Box::pin(async move { other.connect(dialer, mode, true).await.map(|_| other) })
+        };
+        if !others.is_empty()
+            && !has_raced.swap(true, Ordering::Relaxed)
+            && let Ok((winner, _)) = select_ok(others.into_iter().map(connect)).await
+        {
+            return self
+                .endpoints()
+                .sort_by_key(|other| (!Arc::ptr_eq(other, &winner), Arc::ptr_eq(other, slow)));
+        }
+        std::future::pending().await
     }
 
     /// Sends a request, and retries it according to the module's rules.

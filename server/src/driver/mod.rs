@@ -215,7 +215,8 @@ impl Driver {
                 self.next_id += 1;
                 let times = RequestTimes::new(self.started, submitted_at, batch, &request);
                 let writes = matches!(request, Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_));
-                let source = in_flight.source().filter(|_| in_frames).cloned();
+                let source =
+                    in_flight.source().filter(|_| in_frames || matches!(request, Request::V2(_))).cloned();
                 let waiter =
                     Waiter { reply, source, in_frames, times, _in_flight: writes.then_some(in_flight) };
                 self.waiters.insert(self.next_id, waiter);

@@ -42,7 +42,7 @@ impl Container {
             group: ids.next().unwrap_or(0),
             has_read_only_root: false,
         };
-        for device in ["/dev/null", "/dev/urandom"] {
+        for device in ["/dev/null", "/dev/random", "/dev/urandom"] {
             container.mount(device.as_ref(), device, true);
         }
         for (source, target) in &image.borrowed {

@@ -68,7 +68,7 @@ pub(super) fn unread_responses(site: &Site, port: &Port) {
             .unwrap();
         }
         let before = closed();
-        let mut unread: Vec<_> = (0..sized(8, 50)).map(|_| Connection::open(port.number)).collect();
+        let mut unread: Vec<_> = (0..50).map(|_| Connection::open(port.number)).collect();
         for connection in &mut unread {
             connection.start("GET", "/v2/keys/large", &[], END_STREAM);
         }

@@ -39,10 +39,11 @@ use axum::extract::Request;
 use bytes::Bytes;
 use cairn_client::proto::etcdserverpb::RangeRequest;
 use cairn_client::proto::etcdserverpb::kv_client::KvClient;
-use cairn_client::{Pool, error};
+use cairn_client::{Pool, convert, error};
 use cairn_core::error::Error;
 use cairn_net::budget::Budget;
 use cairn_net::fair::Source;
+use tokio::sync::Semaphore;
 use tonic::Code;
 use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
@@ -54,6 +55,10 @@ pub use self::message_log::log_messages;
 use self::namespace::Namespace;
 use self::watch::Watches;
 
+/// The maximum number of calls that wait for the start of their response. Each takes about 30 KB.
+const PENDING_MAX: usize = 10_000;
+/// These calls wait for other clients, whose calls they must not displace.
+const WAITING_METHODS: [&str; 2] = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"];
 /// The timeout of a health check.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -124,9 +129,17 @@ impl GrpcProxy {
     /// Returns the gRPC routes to serve.
     pub fn routes(self: &Arc<Self>) -> Routes {
         let proxy = self.clone();
+        let limits = [(); 2].map(|()| Arc::new(Semaphore::new(PENDING_MAX)));
         let handler = move |request: Request| {
             let proxy = proxy.clone();
-            async move { proxy.handle(request).await }
+            let limit = limits[usize::from(WAITING_METHODS.contains(&request.uri().path()))].clone();
+            async move {
+                match limit.try_acquire() {
+                    // Boxed, so that a refused call takes little memory.
+                    Ok(_permit) => Box::pin(proxy.handle(request)).await,
+                    Err(_) => convert::status(Error::TooManyRequests).into_http(),
+                }
+            }
         };
         Router::new().fallback(handler).into()
     }

@@ -44,6 +44,7 @@ const ROWS: &[(&str, Ports, Trial)] = &[
         |port| port.has_json && port.role == "HTTP proxy",
         floods::polls,
     ),
+    ("pending calls at a gRPC proxy", |port| port.has_grpc && port.role == "gRPC proxy", floods::reads),
     ("pending v2 long polls", |port| port.has_json && port.role != "HTTP proxy", floods::polls),
     ("pending requests per member", Port::is_for_clients, floods::reads),
     ("committed entries that are not applied", Port::is_for_clients, floods::writes),

@@ -1,6 +1,6 @@
 //! Name look-ups that the whole process shares.
 //!
-//! Concurrent callers share one look-up, which goes on when they stop waiting. While the name servers are slow, callers
+//! Concurrent callers share one look-up, which continues when they stop waiting. While the name servers are slow, callers
 //! get the previous answer, so a sequence of connections or retries waits only once.
 //!
 //! Invariant: no answer is older than [`AGE_MAX`], and none is used after a later look-up has ended.
@@ -19,7 +19,7 @@ use tokio::time::timeout;
 /// The longest wait for a look-up. The system's resolver usually gives up sooner.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 /// A look-up that takes longer is slow. An answer also counts as current for this long.
-const PATIENCE: Duration = Duration::from_millis(100);
+const WAIT_MAX: Duration = Duration::from_millis(100);
 /// How long an answer can stand in for a slow look-up.
 const AGE_MAX: Duration = Duration::from_secs(30);
 
@@ -74,7 +74,7 @@ impl<T: Clone> Lookups<T> {
     pub(crate) async fn find(&self, name: &str, start: impl FnOnce(Reply<T>)) -> Result<T, String> {
         let Lookup { started, answer, previous } = self.join(name, start);
         let (limit, fallback) = match previous {
-            Some((_, Ok(found))) => (PATIENCE, Ok(found)),
+            Some((_, Ok(found))) => (WAIT_MAX, Ok(found)),
             _ => (TIMEOUT, Err(format!("the look-up of {name} timed out"))),
         };
         match timeout(limit.saturating_sub(started.elapsed()), answer).await {
@@ -91,7 +91,7 @@ impl<T: Clone> Lookups<T> {
             lookup.is_newer_than(AGE_MAX)
         });
         let previous = match lookups.get(name) {
-            Some(lookup) if lookup.is_newer_than(PATIENCE) => return lookup.clone(),
+            Some(lookup) if lookup.is_newer_than(WAIT_MAX) => return lookup.clone(),
             Some(lookup) => lookup.answer.clone().now_or_never().and_then(Result::ok),
             None => None,
         };
@@ -123,21 +123,21 @@ mod tests {
     #[tokio::test]
     async fn the_previous_answer_stands_in_only_while_a_look_up_is_slow() {
         let (lookups, mut slow) = (Lookups::new(), None);
-        assert_eq!(lookups.find("a", aged(PATIENCE, Ok(1))).await, Ok(1));
-        assert_eq!(lookups.find("a", aged(PATIENCE, Ok(2))).await, Ok(2));
+        assert_eq!(lookups.find("a", aged(WAIT_MAX, Ok(1))).await, Ok(1));
+        assert_eq!(lookups.find("a", aged(WAIT_MAX, Ok(2))).await, Ok(2));
         assert_eq!(lookups.find("a", |reply| slow = Some(reply)).await, Ok(2));
         assert_eq!(lookups.find("a", |_| panic!("a look-up is running")).await, Ok(2));
-        aged(PATIENCE, Ok(3))(slow.take().unwrap());
+        aged(WAIT_MAX, Ok(3))(slow.take().unwrap());
         assert_eq!(lookups.find("a", |reply| slow = Some(reply)).await, Ok(3));
     }
 
     #[tokio::test]
     async fn an_old_or_withdrawn_answer_does_not_stand_in() {
-        for (age, result) in [(AGE_MAX, Ok(2)), (PATIENCE, Err("unknown".to_owned()))] {
+        for (age, result) in [(AGE_MAX, Ok(2)), (WAIT_MAX, Err("unknown".to_owned()))] {
             let (lookups, mut slow) = (Lookups::new(), None);
-            assert_eq!(lookups.find("a", aged(PATIENCE, Ok(1))).await, Ok(1));
+            assert_eq!(lookups.find("a", aged(WAIT_MAX, Ok(1))).await, Ok(1));
             assert_eq!(lookups.find("a", aged(age, result.clone())).await, result);
-            assert!(timeout(2 * PATIENCE, lookups.find("a", |reply| slow = Some(reply))).await.is_err());
+            assert!(timeout(2 * WAIT_MAX, lookups.find("a", |reply| slow = Some(reply))).await.is_err());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Runs the pods of the namespace `default`, and stands in for their scheduler, volume provisioner and DNS.
+//! Runs the pods of the namespace `default`, and replaces their scheduler, volume provisioner and DNS.
 //!
 //! Each start of a pod has a new address. A shared `/etc/hosts` has the names from the real endpoint slices.
 

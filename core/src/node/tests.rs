@@ -36,6 +36,7 @@ mod force;
 mod forward;
 mod hash;
 mod health;
+mod latency;
 mod lost_entries;
 mod messages;
 mod migration;

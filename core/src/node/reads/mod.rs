@@ -5,6 +5,8 @@
 //! #20418). A read runs once its round's index is applied. A read of many rows runs on another thread, on an
 //! immutable view. A leader that is the only voter is its own quorum, and needs no round while it has applied
 //! every committed entry.
+//!
+//! A round without a response stays open while the next one starts, because its response may be slow instead of lost.
 
 mod inline;
 mod task;
@@ -12,7 +14,7 @@ mod task;
 pub(crate) use inline::try_read;
 pub use task::ReadTask;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::peer_message::{PeerMessage, ReadContext};
@@ -21,7 +23,7 @@ use super::requests::Requests;
 use crate::time::Time;
 use crate::types::{Index, MemberId};
 
-/// An attempt without a response is repeated after this time, with a new context.
+/// After this time without a response, another round starts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of follower requests that a leader queues.
 const REMOTE_MAX: usize = 1024;
@@ -41,6 +43,8 @@ pub(crate) struct Reads {
     local: Vec<u64>,
     remote: Vec<(MemberId, ReadContext)>,
     round: Option<Round>,
+    /// Earlier rounds that still await their response, oldest first.
+    overdue: VecDeque<Round>,
     confirmed: BTreeMap<Index, Vec<u64>>,
 }
 
@@ -70,7 +74,9 @@ impl Reads {
             // The followers asked a member that does not lead, and will retry.
             self.remote.clear();
         }
-        if self.local.is_empty() && self.remote.is_empty() || replica.leader.is_none() {
+        if self.local.is_empty() && self.remote.is_empty() && self.overdue.is_empty()
+            || replica.leader.is_none()
+        {
             return None;
         }
         // A new leader does not know the commit index yet.
@@ -84,15 +90,22 @@ impl Reads {
         Some(context)
     }
 
-    /// Completes a round. `index` covers every write that was acknowledged before the round started. Returns the
-    /// replies to the followers.
+    /// Completes a round and all earlier rounds. `index` covers every write that was acknowledged before that round
+    /// started. Returns the replies to the followers.
     pub(crate) fn confirm(&mut self, context: ReadContext, index: Index) -> Vec<(MemberId, PeerMessage)> {
-        let Some(round) = self.round.take_if(|round| round.context == context) else {
+        let is_answered = |round: &Round| round.context == context;
+        let Some(position) = self.overdue.iter().chain(&self.round).position(is_answered) else {
             return Vec::new();
         };
-        self.confirmed.entry(index).or_default().extend(round.local);
+        let mut remote = Vec::new();
+        for round in
+            std::iter::from_fn(|| self.overdue.pop_front().or_else(|| self.round.take())).take(position + 1)
+        {
+            self.confirmed.entry(index).or_default().extend(round.local);
+            remote.extend(round.remote);
+        }
         let reply = |(to, context)| (to, PeerMessage::ReadIndexReply { context, index });
-        round.remote.into_iter().map(reply).collect()
+        remote.into_iter().map(reply).collect()
     }
 
     /// Returns the next confirmed reads whose index is applied.
@@ -101,11 +114,19 @@ impl Reads {
         (*entry.key() <= applied).then(|| entry.remove())
     }
 
-    /// Abandons the current round and moves its reads to the next round.
-    pub(crate) fn restart(&mut self) {
-        if let Some(round) = self.round.take() {
+    /// Lets another round start, and abandons the rounds that are older than a request's timeout.
+    pub(crate) fn retry(&mut self, replica: &Replica) {
+        self.overdue.extend(self.round.take());
+        let timeout = replica.config.request_timeout();
+        while let Some(round) = self.overdue.pop_front_if(|round| round.started + timeout <= replica.now) {
             self.local.splice(0..0, round.local);
         }
+    }
+
+    /// Abandons all rounds and moves their reads to the next round.
+    pub(crate) fn restart(&mut self) {
+        let rounds = self.overdue.drain(..).chain(self.round.take());
+        self.local.splice(0..0, rounds.flat_map(|round| round.local));
         self.remote.clear();
     }
 

@@ -49,7 +49,7 @@ impl Node {
     pub(super) fn retry_reads(&mut self) {
         if self.reads.next_deadline().is_some_and(|deadline| deadline <= self.replica.now) {
             self.event(NodeEvent::ReadIndexSlow);
-            self.reads.restart();
+            self.reads.retry(&self.replica);
         }
     }
 

@@ -73,7 +73,8 @@ class Cluster:
         self.start_and_write("one", 3)
         self.kill(*MEMBERS)
         self.start_and_write("all", *MEMBERS)
-        assert len(self.local_ctl(1, "get --prefix key/ --keys-only").split()) == 7
+        for host in MEMBERS:
+            assert len(self.local_ctl(host, "get --prefix key/ --keys-only").split()) == 7
 
     def check_clients(self, loopback="127.0.0.1"):
         spawn("gateway", CLIENT, f"gateway start --endpoints=m1.test:2379 --listen-addr={loopback}:1001")

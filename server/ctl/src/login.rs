@@ -1,10 +1,10 @@
 //! `--user`, `--password` and `--auth-jwt-token`, and the password prompt.
 
 use std::io::{self, IsTerminal as _, Write as _};
-use std::os::fd::AsFd;
+use std::os::fd::AsRawFd;
 
 use clap::Args;
-use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Status};
 
@@ -83,17 +83,17 @@ pub(crate) fn read_password(prompt: &str) -> Outcome<String> {
         print(b"\n")?;
         line
     };
-    if io::stdin().is_terminal() { without_echo(io::stdin(), read)? } else { read() }
+    if io::stdin().is_terminal() { without_echo(&io::stdin(), read)? } else { read() }
 }
 
 /// Runs `read` while the terminal does not echo. Input that was typed ahead is kept, for scripts.
-fn without_echo<T>(terminal: impl AsFd, read: impl FnOnce() -> T) -> io::Result<T> {
-    let original = tcgetattr(&terminal)?;
+fn without_echo<T>(terminal: &impl AsRawFd, read: impl FnOnce() -> T) -> io::Result<T> {
+    let original = tcgetattr(terminal.as_raw_fd())?;
     let mut hidden = original.clone();
-    hidden.local_modes.remove(LocalModes::ECHO);
-    tcsetattr(&terminal, OptionalActions::Now, &hidden)?;
+    hidden.local_flags.remove(LocalFlags::ECHO);
+    tcsetattr(terminal.as_raw_fd(), SetArg::TCSANOW, &hidden)?;
     let outcome = read();
-    tcsetattr(&terminal, OptionalActions::Now, &original)?;
+    tcsetattr(terminal.as_raw_fd(), SetArg::TCSANOW, &original)?;
     Ok(outcome)
 }
 
@@ -111,7 +111,7 @@ mod tests {
     #[test]
     fn a_terminal_does_not_echo_while_a_password_is_read() {
         let terminal = std::fs::File::open("/dev/ptmx").unwrap();
-        let echoes = || tcgetattr(&terminal).unwrap().local_modes.contains(LocalModes::ECHO);
+        let echoes = || tcgetattr(terminal.as_raw_fd()).unwrap().local_flags.contains(LocalFlags::ECHO);
         assert_eq!((echoes(), without_echo(&terminal, echoes).unwrap(), echoes()), (true, false, true));
     }
 }

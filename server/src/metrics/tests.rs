@@ -126,7 +126,10 @@ fn parse(page: &str) -> BTreeMap<String, Family> {
 }
 
 fn value(metrics: &Metrics, name: &str) -> f64 {
-    let families = parse(&metrics.encode());
+    let page = metrics.encode();
+    let lines =
+        page.split_inclusive('\n').filter(|line| line.split([' ', '{']).take(3).any(|word| word == name));
+    let families = parse(&lines.collect::<String>());
     let family = &families[name];
     assert_eq!(family.samples.len(), 1, "{name}");
     family.samples[0].2

@@ -72,7 +72,7 @@ impl Authenticator {
             revision: AtomicU64::new(1),
             simple: SimpleTokens::new(options.token_ttl),
             jwt: options.jwt,
-            passwords: Passwords::new(options.bcrypt_cost),
+            passwords: Passwords::with_idle_cores(options.bcrypt_cost),
             certificate_names: options.certificate_names,
         }
     }
@@ -139,6 +139,7 @@ impl Authenticator {
 
     /// Returns `None` if the token may come from an entry that this member has not applied yet.
     fn find(&self, credentials: &Credentials, current: bool) -> Result<Option<Caller>, Error> {
+        self.passwords.count_request();
         let Some(token) = &credentials.token else { return Ok(Some(self.certificate_caller(credentials))) };
         let token = token.to_str().map_err(|_| Error::InvalidAuthToken)?;
         let token = token.strip_prefix("Bearer ").unwrap_or(token);

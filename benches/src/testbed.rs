@@ -47,7 +47,7 @@ impl Testbed {
         parent: &Path,
         size: usize,
         security: Security,
-        configure: impl Fn(&mut Member),
+        mut configure: impl FnMut(&mut Member),
     ) -> Result<Self, BenchError> {
         let mut cluster = Cluster::new_in(parent, binary, &Ports::for_members(size), &[QUOTA])?;
         let (flags, access) = match security {
@@ -90,6 +90,17 @@ impl Testbed {
         self.cluster.members[index].spawn()?;
         self.wait_until_serving(index, false).await?;
         Ok(started.elapsed())
+    }
+
+    /// Kills all members, starts them again through `wrapper`, and waits until each member accepts a write.
+    pub(crate) async fn restart_all(&mut self, wrapper: &[String]) -> Result<(), BenchError> {
+        self.cluster.kill_all();
+        self.cluster.members.iter_mut().for_each(|member| member.wrapper = wrapper.to_vec());
+        self.cluster.spawn_all()?;
+        for index in 0..self.cluster.members.len() {
+            self.wait_until_serving(index, true).await?;
+        }
+        Ok(())
     }
 
     /// Polls with gRPC requests instead of `/health`, because the first request is what a restart is measured by, and

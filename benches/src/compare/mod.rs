@@ -11,12 +11,15 @@
 
 mod background;
 mod busy;
+mod disk;
 mod lifecycle;
 mod loads;
 mod outcome;
 mod plot;
 mod rows;
 mod secured;
+mod slow_syncs;
+mod stall;
 mod steady;
 
 use std::collections::BTreeMap;
@@ -149,7 +152,7 @@ pub async fn compare(options: &CompareOptions, progress: impl Fn(&str)) -> Resul
             }
             let began = Instant::now();
             for target in targets {
-                if target.server != "etcd" || row.figures.iter().any(|figure| figure.must.is_ratio()) {
+                if target.server != "etcd" || row.runs_etcd() {
                     comparison.run(round, row, target).await;
                 }
             }

@@ -72,12 +72,16 @@ impl Outcome {
     }
 
     /// Returns a figure's `(etcd, cairn)` medians. Returns `None` if Cairn's value is missing, or if etcd's
-    /// value is missing and the bound is a ratio.
+    /// value is missing and the bound is a ratio. A count that must be zero has its maxima instead.
     fn medians(&self, row: &Row, figure: &Figure) -> Option<(f64, f64)> {
         let (etcd, cairn) = (self.of(row, figure, "etcd"), self.of(row, figure, "cairn"));
         let needs_etcd = figure.must.is_ratio();
         let missing = cairn.is_empty() || (needs_etcd && etcd.is_empty());
-        (!missing).then(|| (median(etcd), median(cairn)))
+        let summary = |rounds: &[f64]| match figure.must {
+            Bound::Zero => rounds.iter().copied().fold(0.0, f64::max),
+            _ => median(rounds),
+        };
+        (!missing).then(|| (summary(etcd), summary(cairn)))
     }
 
     fn measured(&self) -> impl Iterator<Item = (&'static Row, &'static Figure, f64, f64)> + '_ {
@@ -175,7 +179,7 @@ impl Outcome {
                 _ => "NO",
             };
             let ratio = match figure.must {
-                Bound::Below(_) => "-".to_owned(),
+                Bound::Below(_) | Bound::Zero => "-".to_owned(),
                 _ if etcd == 0.0 => "-".to_owned(),
                 _ => format!("{:.2}", cairn / etcd),
             };
@@ -366,6 +370,16 @@ mod tests {
 
     fn row(name: &str) -> &'static Row {
         ROWS.iter().find(|row| row.name == name).unwrap()
+    }
+
+    #[test]
+    fn an_election_in_one_round_of_three_is_a_failure() {
+        let mut outcome = outcome();
+        for (elections, failures) in [(0.0, 0), (0.0, 0), (1.0, 1)] {
+            outcome.add(row("stall"), "etcd", &vec![2.0; 4].into(), 0.0);
+            outcome.add(row("stall"), "cairn", &vec![elections, 0.0, 0.0, 5.0].into(), 0.0);
+            assert_eq!(outcome.failures(), failures);
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@
 use std::pin::Pin;
 
 use super::loads::{self, Sample, Target};
-use super::{busy, lifecycle, secured, steady};
+use super::{busy, lifecycle, secured, slow_syncs, stall, steady};
 use crate::error::BenchError;
 use crate::options::HttpCall;
 use crate::security::Security;
@@ -21,12 +21,14 @@ pub enum Bound {
     AtLeast(f64),
     /// Cairn's value is below this limit.
     Below(f64),
+    /// Cairn's count is zero in every round. etcd's count is shown beside it.
+    Zero,
     /// The figure is informational.
     Free,
 }
 
 impl Bound {
-    /// Returns whether the bound needs etcd's value. A row without such a bound runs only for Cairn.
+    /// Returns whether the bound needs etcd's value.
     pub fn is_ratio(self) -> bool {
         matches!(self, Self::AtMost(_) | Self::AtLeast(_))
     }
@@ -37,6 +39,7 @@ impl Bound {
             Self::AtMost(ratio) => cairn <= etcd * ratio,
             Self::AtLeast(ratio) => cairn >= etcd * ratio,
             Self::Below(limit) => cairn < limit,
+            Self::Zero => cairn == 0.0,
             Self::Free => true,
         }
     }
@@ -48,6 +51,7 @@ impl std::fmt::Display for Bound {
             Self::AtMost(ratio) => write!(f, "<= {ratio:.3}x"),
             Self::AtLeast(ratio) => write!(f, ">= {ratio:.2}x"),
             Self::Below(limit) => write!(f, "< {limit:.2}"),
+            Self::Zero => f.write_str("none"),
             Self::Free => Ok(()),
         }
     }
@@ -77,6 +81,12 @@ pub struct Row {
     pub(super) measure: for<'a> fn(Target<'a>) -> RowFuture<'a>,
 }
 
+impl Row {
+    pub(super) fn runs_etcd(&self) -> bool {
+        self.figures.iter().any(|figure| figure.must.is_ratio() || figure.must == Bound::Zero)
+    }
+}
+
 impl std::fmt::Debug for Row {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.name)
@@ -95,16 +105,37 @@ const fn below(name: &'static str, must: f64, aim: f64) -> Figure {
     Figure { name, must: Bound::Below(must), aim: Bound::Below(aim) }
 }
 
+const fn zero(name: &'static str) -> Figure {
+    Figure { name, must: Bound::Zero, aim: Bound::Zero }
+}
+
 const fn free(name: &'static str) -> Figure {
     Figure { name, must: Bound::Free, aim: Bound::Free }
 }
 
+const SLOW_SYNC_FIGURES: &[Figure] = &[
+    free("update p50, ms"),
+    at_most("update p99, ms", 0.3, 0.22),
+    at_most("linearizable get p99, ms", 0.25, 0.02),
+    free("list in pages of 500 afterwards, ms"),
+    zero("failed requests"),
+];
+
 /// The rows that `--steady` selects.
-pub(super) const STEADY: [&str; 6] =
-    ["steady", "steady-tenth", "steady-2ms", "busy-backup", "busy-defrag", "list-growth"];
+pub(super) const STEADY: [&str; 9] = [
+    "steady",
+    "steady-tenth",
+    "steady-2ms",
+    "busy-backup",
+    "busy-defrag",
+    "list-growth",
+    "sync-20ms",
+    "sync-120ms",
+    "stall",
+];
 
 /// All rows, in the order of the table.
-pub const ROWS: [Row; 32] = [
+pub const ROWS: [Row; 35] = [
     Row {
         name: "put",
         work: "1 member, puts of 256 bytes, 100 connections / 1,000 clients",
@@ -335,7 +366,7 @@ pub const ROWS: [Row; 32] = [
         work: "the load of `steady` with each sync delayed by 2 ms",
         figures: &[at_least("updates/s with p99 under 100 ms", 3.0, 5.0)],
         long: false,
-        measure: |target| Box::pin(steady::slow_syncs(target)),
+        measure: |target| Box::pin(slow_syncs::rate(target, 2)),
     },
     Row {
         name: "busy-backup",
@@ -357,6 +388,32 @@ pub const ROWS: [Row; 32] = [
         figures: &[below("time grows to", 12.0, 10.5), free("short list, ms"), free("long list, ms")],
         long: false,
         measure: |target| Box::pin(steady::list_growth(target)),
+    },
+    Row {
+        name: "sync-20ms",
+        work: "the load of `steady` at 500 updates/s and 100 gets/s, each sync delayed by 20 ms",
+        figures: SLOW_SYNC_FIGURES,
+        long: false,
+        measure: |target| Box::pin(slow_syncs::latency(target, 20)),
+    },
+    Row {
+        name: "sync-120ms",
+        work: "the load of `steady` at 500 updates/s and 100 gets/s, each sync delayed by 120 ms",
+        figures: SLOW_SYNC_FIGURES,
+        long: false,
+        measure: |target| Box::pin(slow_syncs::latency(target, 120)),
+    },
+    Row {
+        name: "stall",
+        work: "3 members, 1,000 updates/s, 30 leases of 5 s and 10 s; all disks stall for 7 s",
+        figures: &[
+            zero("elections"),
+            zero("leases expired"),
+            zero("other leases unconfirmed for a TTL"),
+            free("failed updates"),
+        ],
+        long: false,
+        measure: |target| Box::pin(stall::stall(target)),
     },
 ];
 

@@ -12,10 +12,10 @@ use cairn_harness::client;
 use serde::Serialize;
 use tokio::sync::watch;
 
-use super::objects::{Class, Objects, Updater};
+use super::objects::{Class, Objects, Reader, Updater};
 use super::watchers::Watcher;
 use crate::connection::{Connections, RANGE, READY};
-use crate::drive::{Plan, drive, drive_until};
+use crate::drive::{Measurements, Plan, drive, drive_until};
 use crate::error::BenchError;
 use crate::load::{check, read_usage, used};
 use crate::maintenance::database_bytes;
@@ -27,8 +27,12 @@ use crate::unary::UnaryClient;
 
 /// The usual number of updates per second.
 pub(crate) const RATE: f64 = 1_000.0;
+/// The usual length of a run in compaction intervals.
+pub(crate) const INTERVALS: u32 = 3;
 /// The most updates in flight. Further updates wait, and the wait counts towards their latency.
 const CLIENTS: usize = 1_000;
+/// The timeout of work that runs beside the load.
+pub(super) const WORK_TIMEOUT: Duration = Duration::from_secs(3_600);
 const COMPACT: &str = "/etcdserverpb.KV/Compact";
 const UPDATE: Kind = Kind::Txn { reads: 0, writes: 1 };
 
@@ -83,6 +87,8 @@ pub(crate) struct SteadyLoad {
     marked: i64,
     /// The revision of the latest compaction.
     compacted: i64,
+    /// The revision before the first update.
+    opened: i64,
 }
 
 impl SteadyLoad {
@@ -117,7 +123,18 @@ impl SteadyLoad {
                 watchers.push(Watcher::open(&member, class, &objects).await?);
             }
         }
-        Ok(Self { cluster, members, objects, watchers, interval, marked, compacted: 0 })
+        Ok(Self { cluster, members, objects, watchers, interval, marked, compacted: 0, opened: marked })
+    }
+
+    /// Connects again after a restart of the members.
+    pub(crate) async fn reopen(self, testbed: &Testbed) -> Result<Self, BenchError> {
+        let Self { objects, interval, marked, compacted, opened, .. } = self;
+        Ok(Self { marked, compacted, opened, ..Self::open(describe(testbed), objects, interval).await? })
+    }
+
+    /// Omits the compactions from all further runs.
+    pub(crate) fn stop_compacting(&mut self) {
+        self.interval = 2 * WORK_TIMEOUT;
     }
 
     /// Returns the connection to the first member.
@@ -130,14 +147,18 @@ impl SteadyLoad {
         self.compacted
     }
 
-    /// Sends the updates of two intervals at the load's rate as fast as possible, so that the first compaction of the
-    /// next run removes as much as any later one.
-    pub(crate) async fn build_history(&mut self) -> Result<(), BenchError> {
-        let total = self.cluster.rate.unwrap_or(RATE) * self.interval.as_secs_f64();
-        let plan = Plan { total: Some(total as u64), duration: None, rate: None };
-        for _ in 0..2 {
-            self.marked = current_revision(&self.member()).await?;
-            let mut updaters = self.updaters(self.marked);
+    /// Brings the history to the updates of two intervals at `rate`, so that the first compaction of the next run
+    /// removes as much as any later one. Missing updates are sent as fast as possible, and a surplus is compacted.
+    pub(crate) async fn build_history(&mut self, rate: f64) -> Result<(), BenchError> {
+        let per_interval = (rate * self.interval.as_secs_f64()) as i64;
+        let current = current_revision(&self.member()).await?;
+        let missing = 2 * per_interval - (current - self.compacted.max(self.opened));
+        self.marked = current + missing.max(0) - per_interval;
+        if missing < 0 {
+            self.compact_to(self.marked - per_interval).await?;
+        } else {
+            let plan = Plan { total: Some(missing.unsigned_abs()), duration: None, rate: None };
+            let mut updaters = self.updaters(current);
             // With all clients, a slow server's watchers would fall behind.
             updaters.truncate(CLIENTS / 10);
             let measured = drive(updaters, |client| self.members.runtime(client), plan).await;
@@ -151,6 +172,31 @@ impl SteadyLoad {
     /// Runs the load. Each whole interval of `duration` starts with a compaction.
     pub(crate) async fn run(&mut self, rate: f64, duration: Duration) -> Result<Run, BenchError> {
         self.run_until(rate, duration, std::future::pending()).await
+    }
+
+    /// Runs the load for as long as `work` takes. Returns the work's result and duration too.
+    pub(crate) async fn run_during<T>(
+        &mut self,
+        rate: f64,
+        work: impl Future<Output = Result<T, BenchError>>,
+    ) -> Result<(T, Duration, Run), BenchError> {
+        let mut finished = None;
+        let timed = async {
+            let started = Instant::now();
+            finished = Some((work.await, started.elapsed()));
+        };
+        let run = self.run_until(rate, WORK_TIMEOUT, timed).await?;
+        let (result, took) =
+            finished.ok_or_else(|| BenchError::Failed("the work beside the load timed out".to_owned()))?;
+        Ok((result?, took, run))
+    }
+
+    /// Returns an open loop of linearizable gets at all members, which can run beside the load.
+    pub(crate) fn gets(&self, rate: f64, duration: Duration) -> impl Future<Output = Measurements> + use<> {
+        let (members, keys) = (self.members.clone(), self.objects.of(Class::Small).revisions.len());
+        let readers = (0..CLIENTS / 5).map(|client| Reader { member: members.of(client), keys }).collect();
+        let plan = Plan { total: None, duration: Some(duration), rate: Some(rate) };
+        async move { drive(readers, |client| members.runtime(client), plan).await }
     }
 
     /// Like [`Self::run`], but ends early when `stop` completes.
@@ -214,14 +260,19 @@ impl SteadyLoad {
                 // With a short interval, the compaction could overtake a watcher and cancel it.
                 self.catch_up().await?;
                 let requested = Instant::now();
-                let response = member.call(COMPACT, &CompactionRequest { revision, physical: true }).await;
-                response.map_err(BenchError::prepare("a compaction"))?;
+                self.compact_to(revision).await?;
                 let (at, seconds) = ((requested - start).as_secs_f64(), requested.elapsed().as_secs_f64());
                 compactions.push(Compaction { at, seconds });
-                self.compacted = revision;
             }
         }
         Ok(compactions)
+    }
+
+    async fn compact_to(&mut self, revision: i64) -> Result<(), BenchError> {
+        let response = self.member().call(COMPACT, &CompactionRequest { revision, physical: true }).await;
+        response.map_err(BenchError::prepare("a compaction"))?;
+        self.compacted = revision;
+        Ok(())
     }
 
     async fn catch_up(&mut self) -> Result<(), BenchError> {

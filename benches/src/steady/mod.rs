@@ -24,7 +24,7 @@ use clap::Args;
 
 pub(crate) use self::list::list;
 pub use self::load::{Compaction, Run};
-pub(crate) use self::load::{RATE, SteadyLoad};
+pub(crate) use self::load::{INTERVALS, RATE, SteadyLoad};
 pub(crate) use self::objects::{Class, Objects};
 pub use self::scale::Scale;
 pub(crate) use self::search::highest_rate;
@@ -86,7 +86,7 @@ impl SteadyOptions {
         };
         let mut load = SteadyLoad::open(cluster, objects.into(), self.compaction_interval).await?;
         if !self.filled && self.duration >= self.compaction_interval {
-            load.build_history().await?;
+            load.build_history(self.rate).await?;
         }
         load.run(self.rate, self.duration).await
     }

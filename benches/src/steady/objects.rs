@@ -18,7 +18,7 @@ use cairn_harness::client::revision;
 use tokio::task::JoinSet;
 use tonic::Status;
 
-use crate::connection::Connections;
+use crate::connection::{Connections, RANGE};
 use crate::drive::Worker;
 use crate::error::BenchError;
 use crate::unary::UnaryClient;
@@ -179,5 +179,19 @@ impl Worker for Updater {
             let current = current.ok_or_else(|| Status::not_found("keys that were written are missing"))?;
             cached.fetch_max(current.mod_revision, Ordering::Relaxed);
         }
+    }
+}
+
+/// A client that reads random small objects with linearizable gets.
+#[derive(Debug)]
+pub(super) struct Reader {
+    pub(super) member: UnaryClient,
+    pub(super) keys: usize,
+}
+
+impl Worker for Reader {
+    async fn operate(&mut self, operation: u64) -> Result<(), Status> {
+        let key = Class::Small.key(Rng::derive(0, &[operation]).below(self.keys as u64) as usize);
+        self.member.call(RANGE, &RangeRequest { key, ..RangeRequest::default() }).await.map(drop)
     }
 }

@@ -15,7 +15,7 @@ use cairn_harness::figures::{Figures, mib, ms};
 use cairn_harness::{Binary, Cluster, Deadline, Member, Ports};
 use clap::Args;
 
-use super::load::{RATE, Run, SteadyLoad, connect, describe};
+use super::load::{RATE, Run, SteadyLoad, WORK_TIMEOUT, connect, describe};
 use super::objects::{Class, Objects};
 use crate::connection::{self, Access};
 use crate::error::BenchError;
@@ -28,8 +28,6 @@ use crate::testbed::Testbed;
 const SPACE_FACTOR: f64 = 2.2;
 /// The fewest keys that are added at a time.
 const GROW_KEYS_MIN: usize = 1_000;
-/// The timeout of the backup and of the new member's catch-up.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The flags of `scale`.
 #[derive(Args, Clone, Debug)]
@@ -71,7 +69,7 @@ impl Scale {
     async fn measure(&self, testbed: &mut Testbed, figures: &mut Figures) -> Result<(), BenchError> {
         let objects = Arc::new(self.fill(testbed, figures).await?);
         let mut load = SteadyLoad::open(describe(testbed), objects.clone(), self.compaction_interval).await?;
-        load.build_history().await?;
+        load.build_history(RATE).await?;
         let run = load.run(self.rate, self.duration).await?;
         figures.add("database", mib(run.database_bytes));
         add_run(figures, "load", &run)?;
@@ -122,14 +120,7 @@ impl Scale {
         name: &str,
         work: impl Future<Output = Result<T, BenchError>>,
     ) -> Result<T, BenchError> {
-        let mut finished = None;
-        let timed = async {
-            let started = Instant::now();
-            finished = Some((work.await, started.elapsed()));
-        };
-        let run = load.run_until(self.rate, TRANSFER_TIMEOUT, timed).await?;
-        let (result, took) = finished.ok_or_else(|| BenchError::Failed(format!("{name}: timed out")))?;
-        let value = result?;
+        let (value, took, run) = load.run_during(self.rate, work).await?;
         figures.add(format!("{name}: time"), ms(took));
         add_run(figures, name, &run)?;
         Ok(value)
@@ -173,7 +164,7 @@ async fn add_member(cluster: &mut Cluster) -> Result<(), BenchError> {
     let id = added.member.map_or(0, |member| member.id);
     let goal = leader.status().await.or_fail("read the leader's index")?.raft_index;
     cluster.members[1].spawn()?;
-    let (learner, deadline) = (cluster.client(1), Deadline::after(TRANSFER_TIMEOUT));
+    let (learner, deadline) = (cluster.client(1), Deadline::after(WORK_TIMEOUT));
     while learner.status().await.ok().is_none_or(|status| status.raft_applied_index < goal) {
         cluster.members[1].process().check_running()?;
         deadline.pause_async("the learner to catch up").await?;

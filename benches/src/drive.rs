@@ -28,6 +28,9 @@ const PACE_MAX: Duration = Duration::from_millis(1);
 pub trait Worker: Send + 'static {
     /// Performs operation `number` and waits for its response.
     fn operate(&mut self, number: u64) -> impl Future<Output = Result<(), Status>> + Send;
+
+    /// Learns the latency of the operation that has just finished, or `None` if it failed.
+    fn observe(&self, _latency: Option<Duration>) {}
 }
 
 /// The length and rate of a load.
@@ -214,6 +217,7 @@ pub async fn drive_until<'a, W: Worker>(
                 while let Some((number, due)) = tickets.take().await {
                     let sent = Instant::now();
                     let result = worker.operate(number).await;
+                    worker.observe(result.is_ok().then(|| due.elapsed()));
                     measured.record_result(start, due, sent, result);
                 }
                 measured

@@ -26,7 +26,7 @@ use crate::error::BenchError;
 use crate::options::LoadOptions;
 
 /// The name and password of the user that runs the loads.
-const USER: (&str, &str) = ("bench", "bench-password");
+pub(crate) const USER: (&str, &str) = ("bench", "bench-password");
 
 /// How a server authenticates its clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

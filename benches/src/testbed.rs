@@ -14,6 +14,12 @@ use crate::security::{self, Security};
 
 /// 32 GiB, because ten million keys exceed the default quota of 2 GiB.
 const QUOTA: &str = "--quota-backend-bytes=34359738368";
+/// A server that is quiet for this long has no deferred writes. It must exceed the delay of an idle server's flush.
+const QUIET_TIME: Duration = Duration::from_secs(2);
+/// The most CPU time that a quiet server uses in that time.
+const QUIET_CPU_MAX: Duration = Duration::from_millis(100);
+/// The most that a quiet server writes in that time.
+const QUIET_BYTES_MAX: u64 = 1 << 20;
 
 /// A running cluster of etcd or Cairn. Dropping it kills the members and deletes their files.
 #[derive(Debug)]
@@ -90,6 +96,24 @@ impl Testbed {
         self.cluster.members[index].spawn()?;
         self.wait_until_serving(index, false).await?;
         Ok(started.elapsed())
+    }
+
+    /// Waits until all members have finished their deferred work, such as a flush or a compaction.
+    pub(crate) async fn settle(&self) -> Result<(), BenchError> {
+        let usage = || self.cluster.members.iter().map(Member::usage).collect::<Result<Vec<_>, _>>();
+        let deadline = Deadline::after(TIMEOUT);
+        loop {
+            let before = usage()?;
+            tokio::time::sleep(QUIET_TIME).await;
+            let is_quiet = before.iter().zip(usage()?).all(|(before, after)| {
+                after.cpu <= before.cpu + QUIET_CPU_MAX
+                    && after.dirtied_bytes <= before.dirtied_bytes + QUIET_BYTES_MAX
+            });
+            if is_quiet {
+                return Ok(());
+            }
+            deadline.pause_async("the members to become idle").await?;
+        }
     }
 
     /// Kills all members, starts them again through `wrapper`, and waits until each member accepts a write.

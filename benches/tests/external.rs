@@ -1,12 +1,15 @@
-//! Tests that need `etcd` 3.5 or older on the `PATH`, or root and writable cgroups.
+//! Tests that need `etcd` 3.5 or older on the `PATH`, `strace`, or root with writable cgroups and loop devices.
 
 mod support;
 
+use std::time::{Duration, Instant};
+
+use cairn_benches::compare::Disk;
 use cairn_benches::scenario::{LatencyBound, Lists};
 use cairn_harness::Binary;
 use cairn_harness::programs::etcd;
 
-use self::support::{MACHINE, check_http_loads, check_loads_with_credentials};
+use self::support::{MACHINE, check_http_loads, check_loads_with_credentials, compare_cairn};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn loads_run_over_http1_on_etcd() {
@@ -34,4 +37,34 @@ async fn concurrent_lists_complete_within_a_memory_limit() {
         alone: true,
     };
     println!("{}", scenario.run(&Binary::under_test().unwrap()).await.unwrap());
+}
+
+/// The row fails if the updates escape the delay.
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_syncs_delay_the_updates() {
+    let _machine = MACHINE.lock().await;
+    let table = compare_cairn("--rows sync-20ms --keys 5000 --compaction-interval 0.05").await;
+    assert!(table.contains("linearizable get p99"), "{table}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_counts_its_bytes_stalls_and_leaves_no_files() {
+    const STALL: Duration = Duration::from_secs(1);
+    const BYTES: u64 = 256 << 10;
+    let _machine = MACHINE.lock().await;
+    let directory = tempfile::tempdir().unwrap();
+    let mut backing = Disk::create(directory.path(), directory.path()).await.unwrap();
+    let disk = Disk::create(directory.path(), &backing.path).await.unwrap();
+    let (mut written, mut synced, mut longest) =
+        (disk.written_bytes().unwrap(), Instant::now(), Duration::ZERO);
+    let freezing = tokio::spawn(async move { backing.freeze(STALL).await.map(|()| backing) });
+    while !freezing.is_finished() {
+        std::fs::write(disk.path.join("file"), vec![1; BYTES as usize]).unwrap();
+        let before = std::mem::replace(&mut written, disk.written_bytes().unwrap());
+        assert!(written >= before + BYTES, "from {before} to {written}");
+        longest = longest.max(std::mem::replace(&mut synced, Instant::now()).elapsed());
+    }
+    assert!(longest.max(synced.elapsed()) >= STALL / 2, "{longest:?}");
+    drop((disk, freezing.await.unwrap().unwrap()));
+    assert_eq!(directory.path().read_dir().unwrap().count(), 0);
 }

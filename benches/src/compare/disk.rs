@@ -13,21 +13,27 @@ use cairn_harness::{Member, programs};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::ChildStdout;
 
+use super::background::disk_bytes;
 use super::loads::Target;
 use crate::error::BenchError;
 use crate::security::Security;
 use crate::testbed::Testbed;
 
 /// A mounted file system. Dropping it removes it.
-pub(super) struct Disk {
-    pub(super) path: PathBuf,
+#[derive(Debug)]
+pub struct Disk {
+    /// The mount point.
+    pub path: PathBuf,
     shell: Child,
     replies: Lines<BufReader<ChildStdout>>,
 }
 
 impl Disk {
     /// Mounts a disk below `parent`. Its sparse image is on the file system of `backing`.
-    pub(super) async fn create(parent: &Path, backing: &Path) -> Result<Self, BenchError> {
+    ///
+    /// # Errors
+    /// The process lacks privileges, a program or a free loop device.
+    pub async fn create(parent: &Path, backing: &Path) -> Result<Self, BenchError> {
         let mut command = programs::command("sh");
         command.args(["-c", include_str!("disk.sh"), "disk"]).args([parent, backing]);
         command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -40,10 +46,24 @@ impl Disk {
     }
 
     /// Blocks all writes to the file system for `time`.
-    pub(super) async fn freeze(&mut self, time: Duration) -> Result<(), BenchError> {
+    ///
+    /// # Errors
+    /// `fsfreeze` fails.
+    pub async fn freeze(&mut self, time: Duration) -> Result<(), BenchError> {
         let input = self.shell.stdin.as_mut().expect("the input is piped");
         writeln!(input, "{}", time.as_secs_f64()).map_err(BenchError::io("writing to a shell"))?;
         self.reply("cannot freeze the file system").await.map(drop)
+    }
+
+    /// Syncs the file system, and returns the bytes that the device has received so far.
+    ///
+    /// # Errors
+    /// The sync fails, or the device has no counters.
+    pub fn written_bytes(&self) -> Result<u64, BenchError> {
+        programs::output(programs::command("sync").arg("--file-system").arg(&self.path))?;
+        // Mounting writes too, so zero means that the kernel does not count.
+        let bytes = disk_bytes(&self.path).filter(|bytes| *bytes > 0);
+        bytes.ok_or_else(|| BenchError::Failed("the loop device has no statistics in /sys".to_owned()))
     }
 
     async fn reply(&mut self, failure: &str) -> Result<String, BenchError> {

@@ -8,7 +8,7 @@ use cairn_client::proto::etcdserverpb::{CompactionRequest, DefragmentRequest, Pu
 use tokio::task::JoinHandle;
 use tonic::Status;
 
-use super::loads::{Sample, Target, check_report, cpu_us};
+use super::loads::{Sample, Target, check_report};
 use crate::connection::{Access, Connections, connect};
 use crate::error::BenchError;
 use crate::load;
@@ -116,12 +116,13 @@ pub(super) async fn ten_times(target: Target<'_>) -> Result<Sample, BenchError> 
 }
 
 /// Compares the CPU time per operation in a small and a large store. Both servers run at once and their loads
-/// alternate, because the speed of the machine's memory varies over time.
+/// alternate, because the speed of the machine's memory varies over time. The puts include their last flush.
 pub(super) async fn scale(target: Target<'_>) -> Result<Sample, BenchError> {
     let mut sizes = Vec::new();
     for keys in [10_000, 10 * target.options.keys] {
         let testbed = target.start(1).await?;
         fill(&testbed, keys).await?;
+        testbed.settle().await?;
         sizes.push((testbed, keys, [Vec::new(), Vec::new()]));
     }
     let gets = Kind::Mixed { consistency: Consistency::L, read_percent: 100 };
@@ -129,7 +130,13 @@ pub(super) async fn scale(target: Target<'_>) -> Result<Sample, BenchError> {
         for (at, kind) in [Kind::Put, gets].into_iter().enumerate() {
             for (testbed, keys, costs) in &mut sizes {
                 let load = LoadOptions { keys: *keys, filled: true, ..target.load(testbed, 10, 100) };
-                costs[at].push(cpu_us(&check_report(load::run(kind, &load).await?)?));
+                let before = testbed.cluster.members[0].usage()?.cpu;
+                let report = check_report(load::run(kind, &load).await?)?;
+                if matches!(kind, Kind::Put) {
+                    testbed.settle().await?;
+                }
+                let cpu = testbed.cluster.members[0].usage()?.cpu.saturating_sub(before);
+                costs[at].push(cpu.as_secs_f64() / report.operations as f64);
             }
         }
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::{CompareOptions, background};
+use crate::drive::Measurements;
 use crate::error::BenchError;
 use crate::load;
 use crate::options::{Consistency, HttpCall, Kind, LoadOptions};
@@ -134,6 +135,14 @@ pub(super) fn check_report(report: Report) -> Result<Report, BenchError> {
         Some((text, count)) => {
             Err(BenchError::Failed(format!("{count} operations of the load {} failed: {text}", report.load)))
         }
+    }
+}
+
+/// Like [`check_report`], for a load without a report.
+pub(super) fn check_measurements(measured: Measurements) -> Result<Measurements, BenchError> {
+    match measured.errors.first_key_value() {
+        None => Ok(measured),
+        Some((text, count)) => Err(BenchError::Failed(format!("{count} operations failed: {text}"))),
     }
 }
 

@@ -12,6 +12,7 @@
 mod background;
 mod busy;
 mod disk;
+mod footprint;
 mod lifecycle;
 mod loads;
 mod outcome;
@@ -33,9 +34,10 @@ use crate::machine;
 use crate::options::{minutes, seconds};
 
 /// A run that takes longer is considered hung. Loading ten million keys takes minutes.
-const RUN_TIMEOUT: Duration = Duration::from_secs(1_200);
+const RUN_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 pub use crate::machine::Machine;
+pub use disk::Disk;
 pub use outcome::Outcome;
 pub use rows::{Bound, Figure, ROWS, Row};
 
@@ -70,11 +72,11 @@ pub struct CompareOptions {
     /// Names of the rows to run [default: all except those of --long and --steady].
     #[arg(long, value_delimiter = ',')]
     pub rows: Vec<String>,
-    /// Also run `ten-million` and `scale`.
+    /// Also run `ten-million` and `scale`, once. With --steady, also run its variants and the rows of a busy host.
     #[arg(long)]
     pub long: bool,
-    /// Run the rows of the steady load and of maintenance on a busy host instead of the others.
-    #[arg(long, conflicts_with_all = ["rows", "long"])]
+    /// Run the rows of the steady load and of slow disks instead of the others. Two of them need root.
+    #[arg(long, conflicts_with = "rows")]
     pub steady: bool,
     /// Seconds between the compactions of the steady load, which runs for three such intervals.
     #[arg(long, value_parser = seconds, default_value = "30")]
@@ -115,9 +117,14 @@ impl CompareOptions {
                 names.join(", ")
             )));
         }
-        let wanted = |row: &&Row| match self.rows.is_empty() {
-            true => self.steady == rows::STEADY.contains(&row.name) && (self.long || !row.long),
-            false => self.rows.iter().any(|name| name == row.name),
+        let wanted = |row: &&Row| {
+            let (steady, extra) = (rows::STEADY.contains(&row.name), rows::STEADY_LONG.contains(&row.name));
+            match self.rows.is_empty() {
+                true if self.steady => steady || (self.long && extra),
+                true if row.long => self.long,
+                true => !steady && !extra,
+                false => self.rows.iter().any(|name| name == row.name),
+            }
         };
         Ok(ROWS.iter().filter(wanted).collect())
     }
@@ -145,7 +152,9 @@ pub async fn compare(options: &CompareOptions, progress: impl Fn(&str)) -> Resul
     for round in 1..=options.rounds {
         let sync = machine::sync_time(&parent).map_err(BenchError::io("measuring the disk"))?;
         comparison.outcome.sync_us.push(sync);
-        for row in rows.iter().filter(|row| round == 1 || !row.long) {
+        for row in
+            rows.iter().filter(|row| round == 1 || !row.long || options.steady || !options.rows.is_empty())
+        {
             if !comparison.has_time_for(row.name) {
                 comparison.log(&format!("round {round} {:12} skipped: over budget", row.name));
                 continue;

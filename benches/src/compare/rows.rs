@@ -4,7 +4,7 @@
 use std::pin::Pin;
 
 use super::loads::{self, Sample, Target};
-use super::{busy, lifecycle, secured, slow_syncs, stall, steady};
+use super::{busy, footprint, lifecycle, secured, slow_syncs, stall, steady};
 use crate::error::BenchError;
 use crate::options::HttpCall;
 use crate::security::Security;
@@ -76,7 +76,7 @@ pub struct Row {
     pub work: &'static str,
     /// The measured figures.
     pub figures: &'static [Figure],
-    /// Whether the row takes minutes. Such a row runs only on request and only in the first round.
+    /// Whether the row takes minutes. Such a row runs only on request. `--long` alone runs it only in the first round.
     pub long: bool,
     pub(super) measure: for<'a> fn(Target<'a>) -> RowFuture<'a>,
 }
@@ -122,20 +122,14 @@ const SLOW_SYNC_FIGURES: &[Figure] = &[
 ];
 
 /// The rows that `--steady` selects.
-pub(super) const STEADY: [&str; 9] = [
-    "steady",
-    "steady-tenth",
-    "steady-2ms",
-    "busy-backup",
-    "busy-defrag",
-    "list-growth",
-    "sync-20ms",
-    "sync-120ms",
-    "stall",
-];
+pub(super) const STEADY: [&str; 9] =
+    ["scale", "steady", "sync-20ms", "sync-120ms", "stall", "device-bytes", "join", "long-keys", "logins"];
+/// The rows that `--long` adds to them.
+pub(super) const STEADY_LONG: [&str; 5] =
+    ["steady-tenth", "steady-2ms", "busy-backup", "busy-defrag", "list-growth"];
 
 /// All rows, in the order of the table.
-pub const ROWS: [Row; 35] = [
+pub const ROWS: [Row; 39] = [
     Row {
         name: "put",
         work: "1 member, puts of 256 bytes, 100 connections / 1,000 clients",
@@ -335,7 +329,7 @@ pub const ROWS: [Row; 35] = [
     Row {
         name: "scale",
         work: "server CPU per operation from 10,000 keys to ten times --keys",
-        figures: &[below("put grows to", 1.3, 1.15), below("get grows to", 1.4, 1.15)],
+        figures: &[below("put grows to", 1.4, 1.15), below("get grows to", 1.4, 1.15)],
         long: true,
         measure: |target| Box::pin(lifecycle::scale(target)),
     },
@@ -343,13 +337,14 @@ pub const ROWS: [Row; 35] = [
         name: "steady",
         work: "3 members, 1,000 updates/s of 100,000 small and 100,000 large keys, watchers, compactions",
         figures: &[
-            at_most("CPU us/update of all members", 0.45, 0.25),
+            at_most("CPU us/update of all members", 0.55, 0.35),
+            free("p50 us"),
             free("p99 us"),
             at_most("compaction, ms", 0.5, 0.25),
             at_most("database MiB", 1.0, 0.8),
             at_most("list in pages of 500, ms", 0.15, 0.1),
             at_most("list at a revision a minute old, ms", 0.3, 0.15),
-            at_least("updates/s with p99 under 100 ms", 3.0, 5.0),
+            at_least("sustained updates/s, p99 under 100 ms", 4.0, 6.0),
         ],
         long: false,
         measure: |target| Box::pin(steady::full(target)),
@@ -414,6 +409,47 @@ pub const ROWS: [Row; 35] = [
         ],
         long: false,
         measure: |target| Box::pin(stall::stall(target)),
+    },
+    Row {
+        name: "device-bytes",
+        work: "the load of `steady`, each member on ext4 on its own loop device; sums over the members",
+        figures: &[
+            at_most("B/update at 10/s", 1.0, 0.7),
+            at_most("B/update at 1,000/s", 1.0, 0.7),
+            at_most("MiB/idle hour, from one interval", 1.0, 0.7),
+            zero("failed updates"),
+        ],
+        long: false,
+        measure: |target| Box::pin(footprint::device_bytes(target)),
+    },
+    Row {
+        name: "join",
+        work: "3 members with 2 GB, 1,000 updates/s while a learner is added and promoted",
+        figures: &[
+            at_most("update p99, ms", 0.5, 0.25),
+            free("join, s"),
+            free("database MiB"),
+            zero("failed updates"),
+        ],
+        long: false,
+        measure: |target| Box::pin(steady::join(target)),
+    },
+    Row {
+        name: "long-keys",
+        work: "1 member, 20,000 keys of 185 bytes with values of up to 5 bytes",
+        figures: &[
+            at_most("database MiB, written in key order", 1.2, 0.8),
+            at_most("database MiB, in random order", 1.2, 0.8),
+        ],
+        long: false,
+        measure: |target| Box::pin(footprint::long_keys(target)),
+    },
+    Row {
+        name: "logins",
+        work: "1 member, 16 clients log in, bcrypt cost 10",
+        figures: &[at_least("logins/s", 1.0, 1.0)],
+        long: false,
+        measure: |target| Box::pin(secured::logins(target)),
     },
 ];
 

@@ -21,6 +21,8 @@ const STALL: Duration = Duration::from_secs(7);
 const TTLS: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(10)];
 /// The number of leases for each member and TTL. Their renewals are evenly spread.
 const LEASES: u32 = 5;
+/// With fewer keys, the updates that queue during the stall keep conflicting with each other.
+const KEYS_MIN: usize = 2_000;
 
 /// What happened to a lease.
 #[derive(Clone, Copy, PartialEq)]
@@ -35,7 +37,8 @@ pub(super) async fn stall(target: Target<'_>) -> Result<Sample, BenchError> {
     let mut backing = Disk::create(target.parent, target.parent).await?;
     let (_disks, testbed) = start_on_disks(target, &backing.path).await?;
     let (cluster, interval) = (&testbed.cluster, target.options.compaction_interval);
-    let mut load = SteadyLoad::create(&testbed, target.options.keys as usize / 100, interval).await?;
+    let keys = (target.options.keys as usize / 100).max(KEYS_MIN);
+    let mut load = SteadyLoad::create(&testbed, keys, interval).await?;
 
     let (mut holders, (running, ended)) = (JoinSet::new(), watch::channel(()));
     for client in (0..cluster.members.len()).map(|index| cluster.client(index).with_timeout(TIMEOUT)) {

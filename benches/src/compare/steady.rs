@@ -5,7 +5,7 @@ use crate::connection::{Access, Connections};
 use crate::error::BenchError;
 use crate::median::median;
 use crate::report::mebibytes;
-use crate::steady::{Class, INTERVALS, Objects, RATE, Run, SteadyLoad, highest_rate, list};
+use crate::steady::{Class, INTERVALS, Objects, RATE, Run, SteadyLoad, add_member, list, sustained_rate};
 use crate::testbed::Testbed;
 
 /// The number of lists whose median is reported.
@@ -17,6 +17,7 @@ pub(super) async fn full(target: Target<'_>) -> Result<Sample, BenchError> {
     let (mut load, run) = run(target, &testbed, keys).await?;
     let mut values = vec![
         cpu_us(&run.report),
+        run.report.latency_us.p50 as f64,
         run.report.latency_us.p99 as f64,
         run.compaction_ms(),
         mebibytes(run.database_bytes),
@@ -28,7 +29,7 @@ pub(super) async fn full(target: Target<'_>) -> Result<Sample, BenchError> {
         }
         values.push(median(&times));
     }
-    values.push(highest_rate(&mut load, target.options.duration).await?);
+    values.push(sustained_rate(&mut load, target.options.duration).await?);
     Ok(Sample { values, loads: vec![("update", columns(&run.report))] })
 }
 
@@ -36,6 +37,24 @@ pub(super) async fn tenth(target: Target<'_>) -> Result<Sample, BenchError> {
     let testbed = target.start(3).await?;
     let (_, Run { report, .. }) = run(target, &testbed, target.options.keys as usize / 100).await?;
     let values = vec![cpu_us(&report), report.latency_us.p99 as f64];
+    Ok(Sample { values, loads: vec![("update", columns(&report))] })
+}
+
+/// Runs the load from the addition of a fourth member to its promotion.
+pub(super) async fn join(target: Target<'_>) -> Result<Sample, BenchError> {
+    let (mut testbed, options) = (target.start(3).await?, target.options);
+    // 550,000 objects of each kind and their history have 2 GB.
+    let mut load =
+        SteadyLoad::create(&testbed, options.keys as usize * 11 / 20, options.compaction_interval).await?;
+    // These entries also make etcd truncate its log, so that it sends a snapshot.
+    load.build_history(RATE).await?;
+    testbed.settle().await?;
+    // A compaction would determine etcd's p99, with or without a new member.
+    load.stop_compacting();
+    let ((), took, Run { report, database_bytes, .. }) =
+        load.run_during(RATE, add_member(&mut testbed.cluster)).await?;
+    let p99 = report.latency_us.p99 as f64 / 1e3;
+    let values = vec![p99, took.as_secs_f64(), mebibytes(database_bytes), report.failures() as f64];
     Ok(Sample { values, loads: vec![("update", columns(&report))] })
 }
 

@@ -12,7 +12,7 @@ use cairn_harness::client;
 use serde::Serialize;
 use tokio::sync::watch;
 
-use super::objects::{Class, Objects, Reader, Updater};
+use super::objects::{Class, Misses, Objects, Reader, Updater};
 use super::watchers::Watcher;
 use crate::connection::{Connections, RANGE, READY};
 use crate::drive::{Measurements, Plan, drive, drive_until};
@@ -82,7 +82,8 @@ pub(crate) struct SteadyLoad {
     members: Connections<UnaryClient>,
     objects: Arc<Objects>,
     watchers: Vec<Watcher>,
-    interval: Duration,
+    pub(super) misses: Arc<Misses>,
+    pub(super) interval: Duration,
     /// The revision of the next compaction.
     marked: i64,
     /// The revision of the latest compaction.
@@ -123,7 +124,17 @@ impl SteadyLoad {
                 watchers.push(Watcher::open(&member, class, &objects).await?);
             }
         }
-        Ok(Self { cluster, members, objects, watchers, interval, marked, compacted: 0, opened: marked })
+        Ok(Self {
+            cluster,
+            members,
+            objects,
+            watchers,
+            misses: Arc::default(),
+            interval,
+            marked,
+            compacted: 0,
+            opened: marked,
+        })
     }
 
     /// Connects again after a restart of the members.
@@ -235,6 +246,7 @@ impl SteadyLoad {
         let updater = |client: usize| Updater {
             member: self.members.of(client),
             objects: self.objects.clone(),
+            misses: self.misses.clone(),
             rng: Rng::derive(seed.unsigned_abs(), &[client as u64]),
         };
         (0..CLIENTS).map(updater).collect()

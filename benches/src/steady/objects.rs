@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_client::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -26,6 +27,8 @@ use crate::workload::{FILL_OPS, TXN};
 
 /// The number of transactions in flight while objects are created.
 const FILLERS: usize = 12;
+/// An update that takes this long is late.
+const LATE: Duration = Duration::from_millis(100);
 
 /// A kind of object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,12 +138,20 @@ impl Objects {
     }
 }
 
+/// Counts the updates that were late or failed, while a run is in progress.
+#[derive(Debug, Default)]
+pub(super) struct Misses {
+    pub(super) late: AtomicU64,
+    pub(super) failed: AtomicU64,
+}
+
 /// A client that updates random objects as Kubernetes' API server does.
 #[derive(Debug)]
 pub(super) struct Updater {
     pub(super) member: UnaryClient,
     pub(super) objects: Arc<Objects>,
     pub(super) rng: Rng,
+    pub(super) misses: Arc<Misses>,
 }
 
 impl Worker for Updater {
@@ -179,6 +190,15 @@ impl Worker for Updater {
             let current = current.ok_or_else(|| Status::not_found("keys that were written are missing"))?;
             cached.fetch_max(current.mod_revision, Ordering::Relaxed);
         }
+    }
+
+    fn observe(&self, latency: Option<Duration>) {
+        let count = match latency {
+            None => &self.misses.failed,
+            Some(latency) if latency >= LATE => &self.misses.late,
+            Some(_) => return,
+        };
+        count.fetch_add(1, Ordering::Relaxed);
     }
 }
 

@@ -158,15 +158,16 @@ fn add_run(figures: &mut Figures, name: &str, run: &Run) -> Result<(), BenchErro
 }
 
 /// Adds a learner, waits until it has caught up, and promotes it.
-async fn add_member(cluster: &mut Cluster) -> Result<(), BenchError> {
-    let (leader, peer_url) = (cluster.client(0), cluster.add_member(Ports::free()).peer_url());
+pub(crate) async fn add_member(cluster: &mut Cluster) -> Result<(), BenchError> {
+    let (leader, new) = (cluster.client(cluster.leader_async().await?.index), cluster.members.len());
+    let peer_url = cluster.add_member(Ports::free()).peer_url();
     let added = retry("add a learner", || leader.member_add(&peer_url, true)).await?;
     let id = added.member.map_or(0, |member| member.id);
     let goal = leader.status().await.or_fail("read the leader's index")?.raft_index;
-    cluster.members[1].spawn()?;
-    let (learner, deadline) = (cluster.client(1), Deadline::after(WORK_TIMEOUT));
+    cluster.members[new].spawn()?;
+    let (learner, deadline) = (cluster.client(new), Deadline::after(WORK_TIMEOUT));
     while learner.status().await.ok().is_none_or(|status| status.raft_applied_index < goal) {
-        cluster.members[1].process().check_running()?;
+        cluster.members[new].process().check_running()?;
         deadline.pause_async("the learner to catch up").await?;
     }
     retry("promote the learner", || leader.member_promote(id)).await?;

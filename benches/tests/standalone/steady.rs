@@ -3,19 +3,12 @@
 use std::time::Duration;
 
 use cairn_benches::access::AccessOptions;
-use cairn_benches::compare::{CompareOptions, compare};
 use cairn_benches::security::Security;
 use cairn_benches::steady::{Scale, Soak, SteadyOptions};
 use cairn_harness::Binary;
 use cairn_harness::programs::cairn;
-use clap::{Args, Command};
 
-use crate::support::{MACHINE, start};
-
-fn parse<T: Args>(flags: &str) -> T {
-    let command = T::augment_args(Command::new("test").no_binary_name(true));
-    T::from_arg_matches(&command.get_matches_from(flags.split(' '))).expect("valid flags")
-}
+use crate::support::{MACHINE, compare_cairn, parse, start};
 
 /// With twenty keys, many updates conflict and must be repeated.
 #[tokio::test(flavor = "multi_thread")]
@@ -44,16 +37,11 @@ async fn the_steady_load_completes_and_continues_on_its_keys() {
     assert!(error.contains("has the count 20"), "{error}");
 }
 
-/// Uses Cairn as both servers, and omits the searches for the highest rate, because their results depend on timing.
+/// Omits the searches for the highest rate, because their results depend on timing.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_rows_for_lists_and_for_a_busy_host_have_figures() {
     let _machine = MACHINE.lock().await;
-    let flags = "--rows busy-backup,list-growth --keys 1200 --duration 0.05 --rounds 1 --repeats 0";
-    let cairn = cairn().unwrap();
-    let options = CompareOptions { etcd: cairn.clone(), etcd_v2: cairn.clone(), cairn, ..parse(flags) };
-    let outcome = compare(&options, |_| ()).await.unwrap();
-    let table = outcome.table();
-    assert_eq!(outcome.failed_runs(), 0, "{table}");
+    let table = compare_cairn("--rows busy-backup,list-growth --keys 1200 --duration 0.05").await;
     assert!(table.contains("p99 of puts") && table.contains("time grows to"), "{table}");
 }
 

@@ -2,11 +2,14 @@
 
 use std::path::Path;
 
+use cairn_benches::compare::{CompareOptions, compare};
 use cairn_benches::load;
 use cairn_benches::options::{Consistency, HttpCall, Kind, LoadOptions};
 use cairn_benches::report::Report;
 use cairn_benches::security::Security;
 use cairn_benches::testbed::Testbed;
+use cairn_harness::programs::cairn;
+use clap::{Args, Command};
 use tokio::sync::Mutex;
 
 /// The number of operations in each load.
@@ -62,4 +65,25 @@ pub(crate) async fn check_loads_with_credentials(binary: &Path) {
             run(kind, &options).await;
         }
     }
+}
+
+pub(crate) fn parse<T: Args>(flags: &str) -> T {
+    let command = T::augment_args(Command::new("test").no_binary_name(true));
+    T::from_arg_matches(&command.get_matches_from(flags.split(' '))).expect("valid flags")
+}
+
+/// Runs one round of `compare` with Cairn as both servers, asserts that no run fails, and returns the table.
+pub(crate) async fn compare_cairn(flags: &str) -> String {
+    let cairn = cairn().expect("the server is built");
+    let options = CompareOptions {
+        etcd: cairn.clone(),
+        etcd_v2: cairn.clone(),
+        cairn,
+        rounds: 1,
+        repeats: 0,
+        ..parse(flags)
+    };
+    let outcome = compare(&options, |_| ()).await.expect("the rows exist");
+    assert_eq!(outcome.failed_runs(), 0, "{}", outcome.table());
+    outcome.table()
 }

@@ -5,13 +5,21 @@
 //!
 //! A heartbeat response promises nothing about the disk and is not held. Otherwise a leader would lose its quorum
 //! whenever the followers' syncs take longer than an election timeout.
+//!
+//! A member may apply committed entries before its own append is durable, so that its clients wait only for the fastest
+//! quorum. A flush of such entries is held instead, because a restart refuses a database that is ahead of the log.
 
 use std::collections::VecDeque;
 
 use super::outbox::Outbox;
 use super::raft_types::RaftMessage;
 use super::{Config, Output};
+use crate::backend::overlay::Flush;
 use crate::wal::{Append, Damaged, HardState, LogEntry};
+
+/// With this many bytes of unsynced entries, a member waits for its log again. The log has allocated more than this
+/// unless its disk is full, so a held flush never waits for the space that only a flush can release.
+const AHEAD_BYTES_MAX: usize = 2 << 20;
 
 /// The work that waits for appends to become durable.
 #[derive(Debug, Default)]
@@ -28,6 +36,10 @@ pub(crate) struct Appends {
     change: u64,
     /// The size of the entries in the appends that Raft still waits for.
     waiting_bytes: usize,
+    /// The append that covers all entries that were applied ahead of the log.
+    ahead: u64,
+    /// A flush with the append that it waits for.
+    flush: Option<(u64, Flush)>,
 }
 
 impl Appends {
@@ -104,6 +116,32 @@ impl Appends {
     fn hold(&mut self, messages: Vec<RaftMessage>) {
         if !messages.is_empty() {
             self.held.push_back((self.emitted, messages));
+        }
+    }
+
+    pub(crate) fn may_apply_ahead(&self) -> bool {
+        self.waiting_bytes < AHEAD_BYTES_MAX
+    }
+
+    /// Records that entries of the emitted appends are about to be applied.
+    pub(crate) fn record_ahead(&mut self) {
+        self.ahead = self.emitted;
+    }
+
+    /// Returns whether the state may contain entries that are not durable on this member.
+    pub(crate) fn is_state_ahead(&self) -> bool {
+        self.ahead > self.durable
+    }
+
+    /// Emits a flush as soon as the log has all of its entries.
+    pub(crate) fn flush(&mut self, outbox: &mut Outbox, flush: Flush) {
+        self.flush = Some((self.ahead, flush));
+        self.release_flush(outbox);
+    }
+
+    pub(crate) fn release_flush(&mut self, outbox: &mut Outbox) {
+        if let Some((_, flush)) = self.flush.take_if(|(seq, _)| *seq <= self.durable) {
+            outbox.emit(Output::Flush { flush });
         }
     }
 

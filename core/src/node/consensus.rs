@@ -60,6 +60,10 @@ pub(crate) struct Consensus {
     seed: u64,
     /// The term and the index of the last acknowledgement.
     acknowledged: (Term, Index),
+    /// The index of the last committed entry or snapshot that the crate has returned. It returns only durable entries.
+    returned: Index,
+    /// The index of the last entry that [`Consensus::take_unsynced`] has returned.
+    ahead: Index,
 }
 
 impl Consensus {
@@ -82,7 +86,13 @@ impl Consensus {
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raw = RawNode::new(&raft_config, log, &logger)
             .map_err(|error| Fatal::corrupt(format!("the Raft state cannot be loaded: {error}")))?;
-        let mut consensus = Self { raw, seed: config.seed, acknowledged: (Term::ZERO, Index::ZERO) };
+        let mut consensus = Self {
+            raw,
+            seed: config.seed,
+            acknowledged: (Term::ZERO, Index::ZERO),
+            returned: applied,
+            ahead: Index::ZERO,
+        };
         consensus.set_election_timeout();
         Ok(consensus)
     }
@@ -198,7 +208,7 @@ impl Consensus {
         self.raw.raft.commit_to_current_term()
     }
 
-    /// Returns whether an entry of the current term is applied, and therefore all entries of earlier leaders.
+    /// Returns whether an entry of the current term is durable and applied, and therefore all entries of earlier leaders.
     pub(crate) fn has_applied_in_term(&self) -> bool {
         self.raw.raft.apply_to_current_term()
     }
@@ -391,7 +401,10 @@ impl Consensus {
         let reads = reads
             .filter_map(|state| Some((ReadContext::from_bytes(&state.request_ctx)?, Index(state.index))));
         let reads = reads.collect();
-        let committed = ready.take_committed_entries();
+        let mut committed = ready.take_committed_entries();
+        let was_ahead = self.ahead > self.returned;
+        self.returned = committed.last().map_or(self.returned, |entry| Index(entry.index));
+        committed.retain(|entry| entry.index > self.ahead.0);
         let changes = committed.iter().any(|entry| entry.get_entry_type() != EntryType::EntryNormal);
         let committed = committed.into_iter().map(from_raft as fn(Entry) -> LogEntry);
 
@@ -400,6 +413,7 @@ impl Consensus {
             let metadata = snapshot.get_metadata();
             let start = LogStart { index: Index(metadata.index), term: Term(metadata.term) };
             self.raw.mut_store().reset(start, from_conf_state(metadata.get_conf_state()));
+            self.returned = start.index;
             start
         });
         let entries: Vec<LogEntry> = ready.take_entries().into_iter().map(from_raft).collect();
@@ -410,6 +424,9 @@ impl Consensus {
         };
         let number = ready.number();
         self.raw.advance_append_async(ready);
+        if was_ahead && log_start.is_none() {
+            self.applied(self.log().last_applied());
+        }
         Ready {
             messages,
             reads,
@@ -419,6 +436,20 @@ impl Consensus {
             committed,
             changes,
         }
+    }
+
+    /// Returns the next commands that a quorum of other members has made durable before this member. A later [`Ready`] omits
+    /// them. The first entry of a term and a membership change are never among them, because this member must remember
+    /// those after a crash once it has acted on them.
+    pub(crate) fn take_unsynced(&mut self) -> Vec<LogEntry> {
+        let taken = self.returned.max(self.ahead);
+        if taken < self.last_persisted() || !self.has_applied_in_term() {
+            return Vec::new();
+        }
+        let entries = taken.next().through(self.committed()).map_while(|index| self.log().entry(index));
+        let entries: Vec<_> = entries.take_while(|entry| entry.kind == EntryKind::Normal).cloned().collect();
+        self.ahead = entries.last().map_or(self.ahead, |entry| entry.index);
+        entries
     }
 
     /// Returns the hard state if it must be persisted. A new commit index alone is not worth a sync: it is
@@ -436,7 +467,7 @@ impl Consensus {
     /// Records that everything up to this entry is applied.
     pub(crate) fn applied(&mut self, last: LogStart) {
         self.raw.mut_store().applied(last);
-        self.raw.advance_apply_to(last.index.0);
+        self.raw.advance_apply_to(last.index.min(self.returned).0);
     }
 
     /// Applies a committed membership change and returns the new configuration, or `None` if the change does
@@ -479,7 +510,7 @@ impl Consensus {
 
     /// Drops old applied entries from memory and returns whether there were any.
     pub(crate) fn compact(&mut self, keep: &Retention) -> bool {
-        self.raw.mut_store().compact(keep)
+        self.raw.mut_store().compact(keep, self.returned)
     }
 
     /// Becomes a candidate without a pre-vote.

@@ -96,6 +96,10 @@ impl RaftLog {
         self.applied = last;
     }
 
+    pub(crate) fn last_applied(&self) -> LogStart {
+        self.applied
+    }
+
     pub(crate) fn set_voters(&mut self, voters: Voters) {
         self.voters = voters;
     }
@@ -104,16 +108,16 @@ impl RaftLog {
         &self.voters
     }
 
-    /// Drops old applied entries in batches, and returns whether any were dropped.
-    pub(crate) fn compact(&mut self, keep: &Retention) -> bool {
-        let held = |log: &Self| log.applied.index.saturating_since(log.start.index);
+    /// Drops old applied entries in batches, at most up to `limit`, and returns whether any were dropped.
+    pub(crate) fn compact(&mut self, keep: &Retention, limit: Index) -> bool {
+        let last = self.applied.index.min(limit);
+        let held = |log: &Self| last.saturating_since(log.start.index);
         let over = |log: &Self, share: usize| {
             let bound =
                 if log.start.index < keep.replicated_index { keep.replicated_bytes } else { keep.bytes };
             log.bytes > bound / 4 * share
         };
-        let by_count =
-            self.applied.index.saturating_sub(keep.entries).min(keep.needed_after.unwrap_or(Index::MAX));
+        let by_count = last.saturating_sub(keep.entries).min(keep.needed_after.unwrap_or(Index::MAX));
         let many = by_count.saturating_since(self.start.index) > keep.slack;
         if !many && !over(self, 4) {
             return false;
@@ -242,8 +246,8 @@ mod tests {
             replicated_index: Index::ZERO,
             needed_after: None,
         };
-        assert!(log.compact(&keep));
+        assert!(log.compact(&keep, Index::MAX));
         assert_eq!(log.first(), Index(21));
-        assert!(!log.compact(&keep), "too few entries for another batch");
+        assert!(!log.compact(&keep, Index::MAX), "too few entries for another batch");
     }
 }

@@ -129,7 +129,7 @@ pub struct Progress {
 }
 
 /// The number of kinds of unfinished work in a [`Summary`].
-pub const WORK_KINDS: usize = 19;
+pub const WORK_KINDS: usize = 20;
 
 /// A node's position in Raft, and the kinds of work that it has started but not finished. The simulator's search
 /// learns from it which situations are rare.

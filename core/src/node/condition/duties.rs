@@ -26,6 +26,8 @@ pub struct Duties {
     pub flush: bool,
     /// Whether the member defragments automatically.
     pub defragment: bool,
+    /// Whether the member applies committed entries before they are durable in its own log.
+    pub apply_ahead: bool,
     /// Whether the member can vote and persist.
     pub health: Health,
 }
@@ -104,60 +106,60 @@ impl Condition {
         let (log_hung, apply_hung) = (Hung(Stall::LogHangs), Hung(Stall::ApplyHangs));
         let Self { database, log, disk, pace, standing, changeover, step } = self;
 
-        //                                     serve               vote       campaign   source   propose expire compact flush defragment health
+        //                                     serve               vote       campaign   source   propose expire compact flush defragment ahead health
         let database = match database {
-            Database::Intact            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Healthy),
+            Database::Intact            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy),
             // The membership is lost too, so a voter and a learner are both `Unlisted`.
-            Database::Lost              => row(&[Repair],          Silent,    Later,     Entries, YES,    NO,    NO,     YES,  NO,        Absent),
-            Database::CatchingUp        => row(&[Repair],          ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        Healthy),
+            Database::Lost              => row(&[Repair],          Silent,    Later,     Entries, YES,    NO,    NO,     YES,  NO,        NO,   Absent),
+            Database::CatchingUp        => row(&[Repair],          ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        NO,   Healthy),
             // The member has no peers, and must lead to confirm its reads.
-            Database::ReadOnly          => row(&[ReadOnly],        ByLog,     OnTimeout, All,     YES,    NO,    NO,     NO,   NO,        Healthy),
+            Database::ReadOnly          => row(&[ReadOnly],        ByLog,     OnTimeout, All,     YES,    NO,    NO,     NO,   NO,        NO,   Healthy),
         };
         let log = match log {
-            Log::Intact                 => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Healthy),
+            Log::Intact                 => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy),
             // Unless another mode limits the requests, the client ports open only after this repair.
-            Log::UnderRepair            => row(&[],                Silent,    Later,     All,     YES,    NO,    NO,     YES,  YES,       Absent),
-            Log::Incomplete             => row(&[],                ByPromise, Never,     All,     YES,    YES,   YES,    YES,  YES,       Healthy),
+            Log::UnderRepair            => row(&[],                Silent,    Later,     All,     YES,    NO,    NO,     YES,  YES,       NO,   Absent),
+            Log::Incomplete             => row(&[],                ByPromise, Never,     All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy),
         };
         // The quorum's space decides which commands the leader appends, so one full disk limits few duties.
         let disk = match disk {
-            Disk::Free                  => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Healthy),
-            Disk::OnReserve             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Cramped),
-            Disk::Full                  => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        Cramped),
-            Disk::Exhausted             => row(&[NoWrites],        ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        Cramped),
+            Disk::Free                  => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy),
+            Disk::OnReserve             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       NO,   Cramped),
+            Disk::Full                  => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        NO,   Cramped),
+            Disk::Exhausted             => row(&[NoWrites],        ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        NO,   Cramped),
         };
         let pace = match pace {
-            Pace::Steady                => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Healthy),
-            Pace::Lagging               => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Slow),
-            Pace::LogHangs              => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       log_hung),
-            Pace::ApplyHangs            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       apply_hung),
+            Pace::Steady                => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy),
+            Pace::Lagging               => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Slow),
+            Pace::LogHangs              => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  log_hung),
+            Pace::ApplyHangs            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  apply_hung),
         };
         let standing = match standing {
-            Standing::Voter             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Healthy),
-            Standing::Learner           => row(&[Learner],         ByLog,     NotVoter,  All,     YES,    YES,   YES,    YES,  YES,       Healthy),
-            Standing::Unlisted          => row(&[],                ByLog,     NotVoter,  All,     YES,    YES,   YES,    YES,  YES,       Healthy),
-            Standing::Leaving           => row(&[],                ByLog,     NotVoter,  All,     NO,     YES,   YES,    YES,  YES,       Healthy),
-            Standing::Removed           => row(&[],                ByLog,     NotVoter,  All,     NO,     YES,   YES,    YES,  YES,       Healthy),
-            Standing::RemovedLearner    => row(&[Learner],         ByLog,     NotVoter,  All,     NO,     YES,   YES,    YES,  YES,       Healthy),
+            Standing::Voter             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy),
+            Standing::Learner           => row(&[Learner],         ByLog,     NotVoter,  All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy),
+            Standing::Unlisted          => row(&[],                ByLog,     NotVoter,  All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy),
+            Standing::Leaving           => row(&[],                ByLog,     NotVoter,  All,     NO,     YES,   YES,    YES,  YES,       NO,   Healthy),
+            Standing::Removed           => row(&[],                ByLog,     NotVoter,  All,     NO,     YES,   YES,    YES,  YES,       NO,   Healthy),
+            Standing::RemovedLearner    => row(&[Learner],         ByLog,     NotVoter,  All,     NO,     YES,   YES,    YES,  YES,       NO,   Healthy),
         };
         let changeover = match changeover {
-            Changeover::None            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Healthy),
+            Changeover::None            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy),
             // The source of the migration expires and compacts, and the copy follows it.
-            Changeover::MigrationTarget => row(&[Migration],       ByLog,     OnTimeout, All,     YES,    NO,    NO,     YES,  YES,       Healthy),
-            Changeover::Transition      => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Healthy),
+            Changeover::MigrationTarget => row(&[Migration],       ByLog,     OnTimeout, All,     YES,    NO,    NO,     YES,  YES,       NO,   Healthy),
+            Changeover::Transition      => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy),
             // A joining member of etcd would fail on an outdated list of members.
-            Changeover::Shadow          => row(&[Learner, Shadow], ByLog,     NotVoter,  State,   YES,    YES,   YES,    YES,  YES,       Healthy),
+            Changeover::Shadow          => row(&[Learner, Shadow], ByLog,     NotVoter,  State,   YES,    YES,   YES,    YES,  YES,       NO,   Healthy),
             // The member's log is sound, and may be the only running copy of a committed entry. Its state is not trusted.
-            Changeover::Diverged        => row(STOPPED,            ByLog,     Last,      Entries, YES,    NO,    NO,     YES,  YES,       Healthy),
+            Changeover::Diverged        => row(STOPPED,            ByLog,     Last,      Entries, YES,    NO,    NO,     YES,  YES,       NO,   Healthy),
         };
         let step = match step {
-            Step::None                  => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       Healthy),
+            Step::None                  => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy),
             // A campaign scans the committed but unapplied entries, which a snapshot is replacing.
-            Step::Installing            => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    NO,   YES,       Healthy),
-            Step::Recording             => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       Healthy),
-            Step::Listening             => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       Healthy),
-            Step::Syncing               => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       Healthy),
-            Step::Replaying             => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       Healthy),
+            Step::Installing            => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    NO,   YES,       NO,   Healthy),
+            Step::Recording             => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy),
+            Step::Listening             => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy),
+            Step::Syncing               => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy),
+            Step::Replaying             => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy),
         };
         database.and(log).and(disk).and(pace).and(standing).and(changeover).and(step)
     }
@@ -182,6 +184,7 @@ impl Duties {
             compact: self.compact && other.compact,
             flush: self.flush && other.flush,
             defragment: self.defragment && other.defragment,
+            apply_ahead: self.apply_ahead && other.apply_ahead,
             health: self.health.max(other.health),
         }
     }
@@ -199,6 +202,7 @@ fn row(
     compact: bool,
     flush: bool,
     defragment: bool,
+    apply_ahead: bool,
     health: Health,
 ) -> Duties {
     Duties {
@@ -211,6 +215,7 @@ fn row(
         compact,
         flush,
         defragment,
+        apply_ahead,
         health,
     }
 }

@@ -33,6 +33,12 @@ const RULES: &[Rule] = &[
     (|it| !it.compact, "database_lost database_read_only log_under_repair migration_target diverged"),
     (|it| !it.flush, "database_read_only installing_snapshot"),
     (|it| !it.defragment, "database_lost database_catching_up database_read_only disk_full disk_exhausted"),
+    (
+        |it| !it.apply_ahead,
+        "database_lost database_catching_up database_read_only log_under_repair log_incomplete disk_on_reserve disk_full \
+         disk_exhausted learner unlisted leaving removed removed_learner migration_target transition shadow diverged \
+         installing_snapshot recording_snapshot listening_for_peers syncing_log replaying_log",
+    ),
     (|it| it.health == Health::Absent, "database_lost log_under_repair"),
     (|it| it.health > Health::Slow, "database_lost log_under_repair log_hangs apply_hangs"),
     (|it| it.health >= Health::Slow, "database_lost log_under_repair log_hangs apply_hangs apply_lags"),
@@ -41,9 +47,6 @@ const RULES: &[Rule] = &[
         "database_lost log_under_repair log_hangs apply_hangs apply_lags disk_on_reserve disk_full disk_exhausted",
     ),
 ];
-
-/// The modes that restrict no duty.
-const UNRESTRICTED: [&str; 1] = ["transition"];
 
 #[test]
 fn every_legal_condition_has_the_duties_of_its_modes() {
@@ -60,7 +63,7 @@ fn every_mode_is_legal_somewhere_and_has_a_rule() {
     let names = |conditions: Vec<Condition>| conditions.into_iter().flat_map(Condition::names).collect();
     let all: std::collections::BTreeSet<&str> = names(all_conditions());
     assert_eq!(all, names(all_conditions().into_iter().filter(|condition| condition.is_legal()).collect()));
-    assert_eq!(all, RULES.iter().flat_map(|(_, modes)| modes.split(' ')).chain(UNRESTRICTED).collect());
+    assert_eq!(all, RULES.iter().flat_map(|(_, modes)| modes.split(' ')).collect());
 }
 
 fn all_conditions() -> Vec<Condition> {

@@ -1,7 +1,7 @@
 //! A leader whose disk is slow or hangs, or that cannot apply entries, transfers its leadership.
 //!
 //! Followers can commit without the leader's disk, and heartbeats need no disk, so Raft alone would keep a leader that
-//! serves neither reads nor lease renewals. The leader therefore compares the latency of its own log with the latency
+//! soon serves neither reads nor lease renewals. The leader therefore compares the latency of its own log with the latency
 //! of commits, which is that of the fastest quorum.
 //!
 //! Invariant: the leadership moves only if the other members are doing much better. If all disks are slow, or if the
@@ -47,6 +47,11 @@ impl Stalls {
             self.commit_latency.update(now, replica.consensus.committed().0, replica.consensus.last().0);
         } else {
             self.commit_latency = Latency::default();
+        }
+        let timeout = replica.config.election_timeout();
+        if self.commit_latency.pending.is_some_and(|(_, at)| now.since(at) >= timeout) {
+            // After a stall of all disks, this member's disk may merely be the last to resume.
+            self.next_transfer = self.next_transfer.max(now + timeout);
         }
         let commit = self.commit_latency.current(now);
         let slowest = self.slowest_commit.max(commit);

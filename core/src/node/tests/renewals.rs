@@ -131,7 +131,10 @@ fn lease_exists(cluster: &TestCluster, member: MemberId) -> bool {
 fn a_leader_with_a_stalled_log_resigns_and_the_renewal_succeeds() {
     let (mut cluster, leader, follower) = with_lease(|_| {});
     cluster.stall(leader, Task::Append);
-    cluster.put(follower, "k", "v").unwrap();
+    // The leader would apply a smaller backlog without its disk.
+    for _ in 0..2 {
+        cluster.put(follower, "k", &"v".repeat(1 << 20)).unwrap();
+    }
     let renewal = cluster.send(follower, RENEW);
     assert_eq!(cluster.take_reply(renewal), None);
     cluster.run(Duration::from_millis(1300));

@@ -101,3 +101,62 @@ fn a_follower_with_a_hung_log_buffers_a_bounded_number_of_entries() {
     let last = cluster.members[&follower].node.status().last;
     assert!(last < Index(500), "the follower has accepted {last} entries");
 }
+
+#[test]
+fn a_member_serves_ahead_of_its_log_but_does_not_flush() {
+    for is_leader in [false, true] {
+        let (mut cluster, leader, follower) = TestCluster::settled(3, |config| config.flush_entries_max = 1);
+        let slow = if is_leader { leader } else { follower };
+        let (before, started) = (cluster.members[&slow].node.status().applied, cluster.now);
+        cluster.stall(slow, Task::Append);
+        cluster.put(slow, "k", "v").unwrap();
+        assert_eq!((cluster.value(slow, "k").as_deref(), cluster.now), (Some("v"), started));
+        cluster.run(Duration::from_millis(700));
+        assert!(cluster.members[&slow].node.status().flushed <= before);
+        cluster.resume(slow);
+        assert!(cluster.members[&slow].node.status().flushed > before);
+    }
+}
+
+#[test]
+fn a_member_waits_for_its_log_behind_a_large_backlog_and_in_a_new_term() {
+    for is_new_term in [false, true] {
+        let (mut cluster, leader, slow) = TestCluster::settled(3, |_| {});
+        let other = cluster.others(leader).into_iter().find(|id| *id != slow).unwrap();
+        cluster.stall(slow, Task::Append);
+        if is_new_term {
+            cluster.call(leader, Request::MoveLeader { target: other }).unwrap();
+        } else {
+            (0..2).for_each(|_| drop(cluster.put(leader, "k", &"v".repeat(1 << 20)).unwrap()));
+        }
+        let id = cluster.send(slow, put("k", "v"));
+        cluster.run(Duration::from_millis(500));
+        assert_eq!(cluster.take_reply(id), None);
+        cluster.resume(slow);
+        cluster.run(Duration::from_millis(500));
+        cluster.take_reply(id).unwrap().unwrap();
+    }
+}
+
+/// The leader's disk is the first to stall and the last to resume.
+#[test]
+fn a_stall_of_all_disks_delays_no_renewal_and_causes_no_election() {
+    let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});
+    let term = cluster.members[&leader].node.status().term;
+    cluster.call(leader, Request::LeaseGrant { id: 7, ttl: 5 }).unwrap();
+    cluster.stall(leader, Task::Append);
+    cluster.put(follower, "k", "v").unwrap();
+    cluster.others(leader).into_iter().for_each(|id| cluster.stall(id, Task::Append));
+    for tenth in 0..75 {
+        if tenth == 70 {
+            cluster.others(leader).into_iter().for_each(|id| cluster.resume(id));
+        }
+        cluster.send(follower, put("k", "v"));
+        let id = cluster.send(follower, Request::LeaseKeepAlive { id: 7 });
+        assert_eq!(cluster.take_reply(id), Some(Ok(ResponseBody::LeaseKeepAlive { id: 7, ttl: 5 })));
+        cluster.run(Duration::from_millis(100));
+    }
+    cluster.resume(leader);
+    cluster.run(Duration::from_secs(3));
+    assert_eq!((stalls(&cluster), cluster.members[&leader].node.status().term), (vec![], term));
+}

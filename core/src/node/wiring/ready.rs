@@ -37,6 +37,23 @@ impl Node {
                 self.send_after_change(messages);
             }
             self.apply_entries(committed);
+            self.apply_ahead_of_log();
+        }
+    }
+
+    /// Applies the committed entries that still wait for this member's disk.
+    fn apply_ahead_of_log(&mut self) {
+        let is_outpaced = self.replica.consensus.committed() > self.replica.consensus.last_persisted();
+        if is_outpaced
+            && !self.outbox.has_failed()
+            && self.appends.may_apply_ahead()
+            && self.duties().apply_ahead
+        {
+            let entries = self.replica.consensus.take_unsynced();
+            if !entries.is_empty() {
+                self.appends.record_ahead();
+                self.apply_entries(entries);
+            }
         }
     }
 
@@ -57,6 +74,8 @@ impl Node {
     pub(super) fn handle_appended(&mut self, seq: u64) {
         self.appends.record_durable(seq);
         self.settle_appends();
+        // The flush belongs to the backend that the swap replaces.
+        self.appends.release_flush(&mut self.outbox);
         self.swap_when_promised();
         self.finish_repair();
     }

@@ -208,6 +208,7 @@ impl Node {
             unfinished: [
                 !self.appends.are_all_durable(),
                 !self.appends.is_change_durable(),
+                self.appends.is_state_ahead(),
                 self.replica.consensus.is_resigning(),
                 self.leadership.failover.is_in_progress(),
                 self.modes.is_removed(),
@@ -265,9 +266,12 @@ impl Node {
                 Voters::of(cluster)
             );
         }
-        if self.snapshots.step().is_none() {
+        if self.snapshots.step().is_none() && !self.replica.consensus.has_snapshot() {
             let persisted = self.replica.consensus.last_persisted();
-            assert!(applied <= persisted, "applied {applied} is beyond persisted {persisted}");
+            assert!(
+                applied <= persisted || !self.appends.are_all_durable() || self.replica.consensus.has_ready(),
+                "applied {applied} is beyond persisted {persisted}, and no append is pending"
+            );
         }
         assert!(committed <= last, "committed {} is beyond the last entry {}", committed, last);
 

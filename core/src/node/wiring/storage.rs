@@ -48,7 +48,7 @@ impl Node {
         let applied = self.replica.state.applied();
         let Some(flush) = self.replica.state.take_flush() else { return };
         self.upkeep.flusher.flush_started(applied.index, &self.appends);
-        self.emit(Output::Flush { flush });
+        self.appends.flush(&mut self.outbox, flush);
     }
 
     pub(super) fn handle_flushed(&mut self, size: Size) {

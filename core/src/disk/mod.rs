@@ -63,6 +63,14 @@ pub trait Disk: Send + Debug {
     /// Any of those changes may or may not be durable.
     fn sync_dir(&self) -> io::Result<()>;
 
+    /// Syncs several files, in any order or at the same time.
+    ///
+    /// # Errors
+    /// As [`DiskFile::sync_data`], for all of the files.
+    fn sync_together(&self, files: &[&Self::File]) -> io::Result<()> {
+        files.iter().try_for_each(|file| file.sync_data())
+    }
+
     /// Returns a nonzero number that changes whenever unsynced writes may have been lost, as in a power loss.
     fn cache_id(&self) -> u64;
 }

@@ -10,12 +10,14 @@
 //!
 //! This module never reads the log. `open` does that once, at startup.
 
+mod prepare;
 mod room;
 
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 
+pub use self::prepare::LentSpare;
 use super::codec::{self, Link, SegmentHeader};
 use super::end::{CLOSED, END_FILE, EndRecord};
 use super::extent::Extent;
@@ -106,7 +108,7 @@ impl<D: Disk> Wal<D> {
     /// all of them or not at all.
     pub(super) fn begin(&mut self, appends: &[Append], name: String) -> Result<(), WalError> {
         for append in appends {
-            self.write_append(append)?;
+            self.write_append(append, None)?;
         }
         // Each append above was synced, so the name never refers to a partial log.
         self.name_segment(&self.active.segment.name, &name)?;
@@ -124,7 +126,7 @@ impl<D: Disk> Wal<D> {
         self.sync(&active.file, &active.segment.name)?;
         if !self.active.offset.is_multiple_of(self.options.block_bytes) {
             // The padding was torn, or an earlier release wrote none. It is added before the member relies on the block.
-            self.write_append(&Append::default())?;
+            self.write_append(&Append::default(), None)?;
             self.write_end()?;
         }
         let mut names = self.disk.list().map_err(WalError::io(".", "list"))?;
@@ -146,8 +148,8 @@ impl<D: Disk> Wal<D> {
         Ok(!segment_names(disk)?.is_empty())
     }
 
-    /// Makes one group commit durable. This takes one write, one sync and one write of the end record, plus further
-    /// syncs and a rename when the segment is full.
+    /// Makes one group commit durable. This takes one write, one sync and one write of the end record, plus a rename
+    /// and the time of two more syncs when the segment is full.
     ///
     /// # Errors
     /// The disk failed, now or earlier. The append may or may not be durable, and the log is poisoned.
@@ -162,10 +164,8 @@ impl<D: Disk> Wal<D> {
                 // The vote's own append does not wait for this sync, which would slow down elections on slow disks.
                 wal.seal()?;
             }
-            if wal.needs_cut(append) {
-                wal.cut()?;
-            }
-            let stats = wal.write_append(append)?;
+            let full = wal.needs_cut(append).then(|| wal.cut()).transpose()?;
+            let stats = wal.write_append(append, full)?;
             // The end record follows the batch's sync, because it must never be ahead of the durable log.
             wal.write_end()?;
             Ok(stats)
@@ -259,54 +259,6 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// Performs one bounded step of preallocating the current and the next segment file. Returns true if
-    /// another step is needed. Preallocation is optional: without it, files grow as they are written.
-    ///
-    /// # Errors
-    /// The disk failed. If it is only full, the log stays usable and the next step resumes. The log also
-    /// stays usable if the next segment's file failed; that file is discarded.
-    pub fn prepare_next(&mut self) -> Result<bool, WalError> {
-        self.check_poison()?;
-        if self.active.len < self.options.segment_bytes {
-            return self.fill_active().map(|()| true);
-        }
-        self.ensure_spare()?;
-        let (segment_bytes, fsync) = (self.options.segment_bytes, self.options.fsync);
-        let spare = &mut self.spares[0];
-        if spare.len >= segment_bytes {
-            return Ok(false);
-        }
-        let end = (spare.len + GROW_BYTES).min(segment_bytes);
-        let grown = write_zeros(&spare.file, spare.len, end)
-            .and_then(|()| if fsync { spare.file.sync_data() } else { Ok(()) });
-        if let Err(error) = grown {
-            if error.kind() == io::ErrorKind::StorageFull {
-                return Err(WalError::io(&spare.name, "fill")(error));
-            }
-            let spare = self.spares.remove(0);
-            // The removal may fail too. The next open then finds the file and reuses it.
-            let _ = self.disk.remove(&spare.name);
-            return Err(WalError::io(&spare.name, "fill")(error));
-        }
-        spare.len = end;
-        Ok(end < segment_bytes)
-    }
-
-    /// Preallocates the active segment. A new log's segment starts small, and appends must keep working when
-    /// other files fill the disk.
-    fn fill_active(&mut self) -> Result<(), WalError> {
-        let active = &mut self.active;
-        let end = (active.len + GROW_BYTES).min(self.options.segment_bytes);
-        let grown = write_zeros(&active.file, active.len, end)
-            .and_then(|()| if self.options.fsync { active.file.sync_data() } else { Ok(()) });
-        match grown.map_err(WalError::io(&active.segment.name, "extend")) {
-            Ok(()) => active.len = end,
-            Err(full @ WalError::Io { kind: io::ErrorKind::StorageFull, .. }) => return Err(full),
-            Err(error) => return self.poison_on_error(|_| Err(error)),
-        }
-        Ok(())
-    }
-
     /// Returns a damaged segment that a rebuilt log has replaced, and that is kept for a salvage.
     pub fn superseded(&self) -> Option<&str> {
         self.superseded.last().map(String::as_str)
@@ -336,7 +288,8 @@ impl<D: Disk> Wal<D> {
         result
     }
 
-    fn write_append(&mut self, append: &Append) -> Result<AppendStats, WalError> {
+    /// Writes and syncs an append. After a cut, the `full` segment and the end record are synced together with it.
+    fn write_append(&mut self, append: &Append, full: Option<D::File>) -> Result<AppendStats, WalError> {
         let hard_state = append.hard_state.unwrap_or(self.hard_state);
         self.check_append(append, &hard_state);
         let previous_term =
@@ -347,6 +300,14 @@ impl<D: Disk> Wal<D> {
         self.extent.apply(append, previous_term);
         self.promised = self.extent.last.unmet([self.promised, append.promised]);
         let bytes = self.write_batch(append, previous_term, false)?;
+        let ActiveSegment { file, segment, .. } = &self.active;
+        match full.filter(|_| self.options.fsync) {
+            None => self.sync(file, &segment.name)?,
+            Some(full) => {
+                let files: Vec<_> = [file, &full].into_iter().chain(&self.end).collect();
+                self.disk.sync_together(&files).map_err(WalError::io(&segment.name, "sync"))?;
+            }
+        }
         void_replaced(&mut self.full, append);
         self.active.segment.record_append(append, &self.extent);
         Ok(AppendStats { bytes })
@@ -410,7 +371,7 @@ impl<D: Disk> Wal<D> {
         );
     }
 
-    /// Writes a batch at the end of the active segment and syncs it.
+    /// Writes a batch at the end of the active segment; the caller syncs.
     fn write_batch(&mut self, append: &Append, previous_term: Term, end: bool) -> Result<u64, WalError> {
         let active = &mut self.active;
         self.buf.clear();
@@ -435,15 +396,13 @@ impl<D: Disk> Wal<D> {
         room::grow(&active.file, &mut active.len, next + if end { 0 } else { SECTOR }, self.options)
             .map_err(WalError::io(name, "extend"))?;
         active.file.write_all_at(active.offset, &self.buf).map_err(WalError::io(name, "write"))?;
-        if self.options.fsync {
-            active.file.sync_data().map_err(WalError::io(name, "sync"))?;
-        }
         (active.offset, active.link) = (next, link);
         Ok(bytes)
     }
 
-    /// Rotates to a new segment.
-    fn cut(&mut self) -> Result<(), WalError> {
+    /// Rotates to a new segment, and returns the full segment's file. That file and the end record must be synced before
+    /// the next append returns.
+    fn cut(&mut self) -> Result<D::File, WalError> {
         let seq = self.active.segment.seq + 1;
         self.ensure_spare()?;
         let spare = self.spares.remove(0);
@@ -468,8 +427,7 @@ impl<D: Disk> Wal<D> {
         self.active.segment.name = name;
         self.full.push_back(full.segment);
         // A busy log is never idle, and a rebuild trusts only a record of the last segment.
-        self.write_end()?;
-        self.seal()
+        if self.end.is_some() { self.write_end() } else { self.open_end() }.map(|()| full.file)
     }
 
     fn ensure_spare(&mut self) -> Result<(), WalError> {
@@ -507,10 +465,14 @@ impl<D: Disk> Wal<D> {
             len = self.options.segment_bytes;
             file.set_len(len).map_err(WalError::io(&name, "cut"))?;
         }
-        self.spares.push(SpareFile { name, file, len });
+        self.add_spare(SpareFile { name, file, len });
+        Ok(())
+    }
+
+    fn add_spare(&mut self, spare: SpareFile<D::File>) {
+        self.spares.push(spare);
         // On a full disk, a file that needs no more space must be the next segment.
         self.spares.sort_by_key(|spare| std::cmp::Reverse(spare.len));
-        Ok(())
     }
 }
 

@@ -38,7 +38,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{Fatal, FatalKind};
 
 pub use self::end::END_FILE;
-pub use self::log::Wal;
+pub use self::log::{LentSpare, Wal};
 pub use self::remains::{LogEnd, Remains, Run};
 
 /// Raft's persistent state, other than the entries.

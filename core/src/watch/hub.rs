@@ -284,6 +284,11 @@ impl WatchHub {
         }
     }
 
+    /// Returns whether events may be waiting for credit.
+    pub fn awaits_credit(&self) -> bool {
+        self.slow_watchers > 0 || self.in_flight.is_reached(&self.options)
+    }
+
     /// Runs one bounded slice of catch-up and progress work. Returns true if more work can be done
     /// immediately, not counting work that waits for credit.
     ///

@@ -7,12 +7,13 @@
 
 mod limits;
 mod source;
+pub mod thresholds;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 pub use limits::{RateLimits, Rates};
 pub(crate) use source::Unsent;
-pub use source::{InFlight, Source, has_many_in_flight};
+pub use source::{InFlight, Source};
 
 /// Counters of how often clients were throttled.
 #[derive(Debug, Default)]

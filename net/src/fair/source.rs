@@ -18,25 +18,15 @@ use std::time::{Duration, Instant};
 
 use futures::task::AtomicWaker;
 
+use super::thresholds::HEAVY_MIN;
 use crate::panics;
 
-/// A connection with more calls in flight than this is *heavy*.
-const HEAVY_MIN: usize = 64;
 /// The number of heavy connections.
 static HEAVY_CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
     /// The connection whose task is running on this thread.
     static CURRENT: RefCell<Option<Source>> = const { RefCell::new(None) };
-}
-
-/// The threshold of [`has_many_in_flight`].
-const MANY_IN_FLIGHT: usize = 200;
-
-/// Returns whether the current connection has so many calls in flight that its thread, which other
-/// connections share, should leave the member's work to another thread.
-pub fn has_many_in_flight() -> bool {
-    CURRENT.with_borrow(|source| source.as_ref().is_some_and(|source| source.in_flight() >= MANY_IN_FLIGHT))
 }
 
 /// A client's connection. Clones refer to the same connection.

@@ -15,15 +15,9 @@ use std::task::{Context, Poll};
 use super::running::{Call, RunningCalls};
 use super::throttle::{self, Cooldown};
 use crate::fair::Source;
+use crate::fair::thresholds::{FINISHED_MAX, STARTED_MAX};
 use crate::services::Direct;
 use crate::wake_flag::WakeFlag;
-
-/// The maximum number of calls that finish in one turn, before their responses are written and other
-/// connections run.
-const FINISHED_MAX: usize = 64;
-/// The maximum number of calls that start in one turn. Nothing more is read until the remaining calls have
-/// started.
-const STARTED_MAX: usize = 256;
 
 /// hyper's executor for one connection.
 #[derive(Clone, Debug, Default)]

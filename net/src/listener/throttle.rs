@@ -20,31 +20,11 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
 use crate::connection_threads::{self, Kind};
+use crate::fair::thresholds::{
+    ACTIVE_FOR, BUSY_IN_FLIGHT_MAX, BUSY_MIN, BUSY_PAUSE_MAX, BUSY_READ_BYTES, IN_FLIGHT_MAX, NOT_BUSY_MIN,
+    PAUSE_MAX, READ_BYTES_MAX, REQUESTS_MAX,
+};
 use crate::fair::{Counts, Source};
-
-/// The maximum number of requests that a connection accepts in one turn.
-const REQUESTS_MAX: usize = 32;
-/// The maximum number of bytes read in one turn. The HTTP/2 library yields no request until it has read all
-/// available input, and a client that sends continuously always has more.
-const READ_BYTES_MAX: usize = 16 << 10;
-/// The size of one read from a busy connection, which has more input than a turn consumes: a few small
-/// requests.
-const BUSY_READ_BYTES: usize = 2 << 10;
-/// Reading pauses at this many calls in flight, and resumes at half as many.
-const IN_FLIGHT_MAX: usize = 1000;
-/// How long a connection must be busy before it moves to the busy thread, and how long it must then be not
-/// busy before it moves back.
-const BUSY_MIN: Duration = Duration::from_millis(20);
-const NOT_BUSY_MIN: Duration = Duration::from_secs(1);
-/// The maximum length of a pause.
-const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// Tighter limits for a connection on the busy thread, because other clients' writes queue behind its calls
-/// in the log. The pause is short, so that the connection still gets many writes into each sync of a slow
-/// disk.
-const BUSY_IN_FLIGHT_MAX: usize = 96;
-const BUSY_PAUSE_MAX: Duration = Duration::from_millis(2);
-/// How long after their last request other clients count as active.
-const ACTIVE_FOR: Duration = Duration::from_millis(50);
 
 thread_local! {
     /// The number of requests that the current connection may still accept in this turn.

@@ -12,11 +12,8 @@ use std::task::{Context, Poll, ready};
 
 use tokio::sync::Semaphore;
 
+use crate::fair::thresholds::RUNNABLE_MAX;
 use crate::wake_flag::WakeFlag;
-
-/// The number of responses that may be runnable at once: enough for each core to continue with the next
-/// response immediately.
-const RUNNABLE_MAX: usize = 4;
 
 /// The permits that all sliced responses share.
 #[derive(Clone, Debug)]

@@ -89,6 +89,8 @@ enum Op {
     Append(AppendPlan),
     Seal,
     PrepareNext,
+    /// Lends the next segment's file, or fills and returns the file that is on loan.
+    ToggleLoan,
     /// Releases the log up to a committed entry.
     Release(sample::Index),
     /// Schedules a crash, unless one is already scheduled.
@@ -124,6 +126,7 @@ fn op() -> impl Strategy<Value = Op> {
         18 => append.prop_map(Op::Append),
         2 => Just(Op::Seal),
         2 => Just(Op::PrepareNext),
+        2 => Just(Op::ToggleLoan),
         2 => any::<sample::Index>().prop_map(Op::Release),
         1 => crash.prop_map(Op::ScheduleCrash),
     ]
@@ -153,7 +156,7 @@ fn every_acknowledged_append_survives_crashes() {
         let disk = MemDisk::new();
         let mut wal = Wal::create(disk.clone(), METADATA, &Append::default(), options).unwrap();
         let mut model = MemLog::default();
-        let mut scheduled = None;
+        let (mut scheduled, mut lent) = (None, None);
         for (step, op) in (0..).zip(ops) {
             let mut append = Append::default();
             let result = match op {
@@ -163,6 +166,10 @@ fn every_acknowledged_append_survives_crashes() {
                 }
                 Op::Seal => wal.seal(),
                 Op::PrepareNext => wal.prepare_next().map(drop),
+                Op::ToggleLoan => match lent.take() {
+                    None => wal.lend_spare().map(|spare| lent = spare),
+                    Some(spare) => wal.return_spare(spare.fill()).map(drop),
+                },
                 Op::Release(index) => {
                     let index = index.index(model.hard_state.commit.0 as usize + 1) as u64;
                     model.release(Index(index)).unwrap();
@@ -181,6 +188,7 @@ fn every_acknowledged_append_survives_crashes() {
                 continue;
             };
             drop(wal);
+            coverage.add("a lent file", usize::from(lent.take().is_some()));
             let spares = disk.list().unwrap().iter().filter(|name| name.ends_with(".spare")).count();
             coverage.add("a spare segment", spares);
             crash(&disk, &scheduled.take().unwrap_or_else(|| panic!("{error}")), options);
@@ -197,6 +205,6 @@ fn every_acknowledged_append_survives_crashes() {
             assert!(model.matches(&recovered), "{model:?}\n{recovered:?}");
         }
     });
-    coverage.require(20, &["a torn tail"]);
+    coverage.require(20, &["a torn tail", "a lent file"]);
     coverage.require(100, &["a spare segment"]);
 }

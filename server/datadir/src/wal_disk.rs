@@ -4,13 +4,14 @@
 //! of the directory, without which a crash may undo a rename (PACE, OSDI'16). It retries nothing,
 //! and its only interpretation of an error is that an exceeded quota is a full disk.
 
+use std::cell::Cell;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use cairn_core::disk::{Disk, DiskFile};
@@ -24,27 +25,28 @@ pub struct FsDisk {
     /// Kept open, because the directory is synced after each change of a name.
     directory: File,
     writable: bool,
-    times: Arc<DiskTimes>,
 }
 
 /// An open WAL file.
 #[derive(Debug)]
 pub struct FsFile {
     file: File,
-    times: Arc<DiskTimes>,
 }
 
-/// The time that a directory's files have spent in I/O.
-#[derive(Debug, Default)]
-pub struct DiskTimes {
-    sync_nanoseconds: AtomicU64,
+thread_local! {
+    static SYNC_TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
-impl DiskTimes {
-    /// Returns the total time spent syncing files.
-    pub fn sync(&self) -> Duration {
-        Duration::from_nanos(self.sync_nanoseconds.load(Ordering::Relaxed))
-    }
+/// Returns the total time that this thread has waited for syncs of WAL files.
+pub fn sync_time() -> Duration {
+    SYNC_TIME.get()
+}
+
+fn timed<T>(sync: impl FnOnce() -> T) -> T {
+    let started = Instant::now();
+    let result = sync();
+    SYNC_TIME.set(SYNC_TIME.get() + started.elapsed());
+    result
 }
 
 impl FsDisk {
@@ -71,16 +73,7 @@ impl FsDisk {
     /// The directory cannot be opened.
     pub fn read_only(path: &Path) -> io::Result<Self> {
         let directory = File::open(path)?;
-        Ok(Self { path: path.to_owned(), directory, writable: false, times: Arc::default() })
-    }
-
-    /// Returns the I/O timers, which keep being updated.
-    pub fn times(&self) -> Arc<DiskTimes> {
-        self.times.clone()
-    }
-
-    fn file(&self, file: File) -> FsFile {
-        FsFile { file, times: self.times.clone() }
+        Ok(Self { path: path.to_owned(), directory, writable: false })
     }
 }
 
@@ -114,13 +107,13 @@ impl Disk for FsDisk {
             .read(true)
             .write(self.writable)
             .open(self.path.join(name))
-            .map(|file| self.file(file))
+            .map(|file| FsFile { file })
     }
 
     fn create(&self, name: &str) -> io::Result<FsFile> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true).mode(0o600);
-        options.open(self.path.join(name)).map(|file| self.file(file)).map_err(quota_as_full)
+        options.open(self.path.join(name)).map(|file| FsFile { file }).map_err(quota_as_full)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -133,6 +126,23 @@ impl Disk for FsDisk {
 
     fn sync_dir(&self) -> io::Result<()> {
         self.directory.sync_all()
+    }
+
+    /// Uses a thread for each further file, so that a slow disk's latency counts once.
+    fn sync_together(&self, files: &[&FsFile]) -> io::Result<()> {
+        let [first, others @ ..] = files else { return Ok(()) };
+        if others.is_empty() {
+            return first.sync_data();
+        }
+        thread::scope(|scope| {
+            let sync = thread::Builder::new().name("log-sync".to_owned());
+            let sync = sync.spawn_scoped(scope, || first.sync_data());
+            self.sync_together(others)?;
+            match sync {
+                Ok(sync) => timed(|| sync.join()).expect("a sync does not panic"),
+                Err(_) => first.sync_data(),
+            }
+        })
     }
 }
 
@@ -154,11 +164,7 @@ impl DiskFile for FsFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let started = Instant::now();
-        let synced = self.file.sync_data().map_err(quota_as_full);
-        let took = u64::try_from(started.elapsed().as_nanos()).unwrap_or(u64::MAX);
-        self.times.sync_nanoseconds.fetch_add(took, Ordering::Relaxed);
-        synced
+        timed(|| self.file.sync_data()).map_err(quota_as_full)
     }
 }
 

@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use cairn_net::fair::has_many_in_flight;
+use cairn_net::fair::thresholds::{BATCH_MAX, CALLER_BUDGET, EVEN_BATCH_MAX, URGENT_MAX};
 use cairn_net::panics;
 
 use super::round_robin::RoundRobin;
@@ -27,16 +27,6 @@ use super::sync::{
     AtomicBool, AtomicUsize, Condvar, Instant, Mutex, MutexGuard, Receiver, Sender, thread, thread_local,
     unbounded,
 };
-
-/// How long a calling thread may keep running the loop for other threads' events.
-const CALLER_BUDGET: Duration = Duration::from_millis(1);
-/// How many calls are accepted before the outputs are dispatched, when more are pending. Their appends still
-/// share a write, because the WAL thread batches appends while it waits for the disk.
-pub(super) const BATCH_MAX: usize = 256;
-/// The batch limit while the load is spread evenly over the clients, when fair scheduling would gain nothing.
-const EVEN_BATCH_MAX: usize = 4096;
-/// How many calls of a batch may be urgent while other calls are waiting.
-const URGENT_MAX: usize = BATCH_MAX / 4 * 3;
 
 thread_local! {
     /// The address of the inbox for which this thread is batching events, and whether the thread now owns its
@@ -56,6 +46,10 @@ pub(crate) trait Machine: Send + 'static {
     fn queue_key(event: &Self::Event) -> Option<QueueKey<Self::Client>>;
     /// Returns whether no client has many events pending.
     fn is_shared_evenly() -> bool {
+        false
+    }
+    /// Returns whether the events of [`Inbox::send_lazily`] may wait for the next batch.
+    fn may_defer(&self) -> bool {
         false
     }
     /// Handles one event.
@@ -93,6 +87,8 @@ struct Shared<M: Machine> {
     /// The number of events that were sent but not yet handled. The thread that raises it from zero owns the
     /// loop.
     pending: AtomicUsize,
+    /// The events that start no batch. `None` while the machine waits for such events.
+    deferred: Mutex<Option<Vec<M::Event>>>,
     stopped: AtomicBool,
     /// Only the loop's owner takes this lock, so it is never contended.
     machine: Mutex<Option<Running<M>>>,
@@ -134,6 +130,7 @@ impl<M: Machine> Inbox<M> {
             sender,
             events,
             pending: AtomicUsize::new(1),
+            deferred: Mutex::new(None),
             stopped: AtomicBool::new(false),
             machine: Mutex::new(None),
             dedicated: Mutex::default(),
@@ -166,6 +163,15 @@ impl<M: Machine> Inbox<M> {
             }
         }
         Ok(())
+    }
+
+    /// Like [`Inbox::send`], but leaves the event to the start of the next batch if the machine allows that.
+    pub(crate) fn send_lazily(&self, event: M::Event) -> Result<(), Stopped> {
+        if let Some(deferred) = &mut *lock(&self.0.deferred) {
+            deferred.push(event);
+            return Ok(());
+        }
+        self.send(event)
     }
 
     /// Runs `work`, which must not block, and then handles the events that it sent as one batch. If another
@@ -209,10 +215,8 @@ impl<M: Machine> Shared<M> {
         Ok(self.pending.fetch_add(1, Ordering::AcqRel) == 0)
     }
 
-    /// Runs the loop on the calling thread, or hands it over if the caller's connection has many requests in
-    /// flight.
     fn run_on_caller(&self) {
-        if has_many_in_flight() { self.hand_over() } else { panics::fatal(|| self.run(Some(CALLER_BUDGET))) }
+        panics::fatal(|| self.run(Some(CALLER_BUDGET)));
     }
 
     /// Runs the loop until no event is pending. With a `budget`, hands the loop over when that time is used
@@ -241,9 +245,19 @@ impl<M: Machine> Shared<M> {
             self.events.iter().take(pending).for_each(drop);
             return pending;
         };
+        let deferred = lock(&self.deferred).replace(Vec::new());
+        deferred.into_iter().flatten().for_each(|event| running.machine.accept(event));
         let mut done = running.accept_batch(&self.events, pending);
         let machine = &mut running.machine;
         machine.drain();
+        if machine.has_stopped() || !machine.may_defer() {
+            // The machine may be waiting for an event that was deferred during this batch.
+            let late = lock(&self.deferred).take().unwrap_or_default();
+            if !late.is_empty() && !machine.has_stopped() {
+                late.into_iter().for_each(|event| machine.accept(event));
+                machine.drain();
+            }
+        }
         let wakeup = machine.next_wakeup();
         let stopped = machine.has_stopped();
         if stopped {

@@ -5,6 +5,8 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use cairn_net::fair::thresholds::BATCH_MAX;
+
 use super::inbox::*;
 
 /// Checks that each source's numbers arrive in order, and forwards them.
@@ -14,6 +16,7 @@ struct Counting {
     done: mpsc::Sender<(u64, u64)>,
     wakeup: Option<Instant>,
     delayed: usize,
+    is_eager: bool,
     stopped: bool,
 }
 
@@ -21,6 +24,8 @@ enum Event {
     Wakeup,
     Number(u64, u64),
     WakeAt(Instant),
+    /// Ends deferring, just after a number was sent lazily through this inbox.
+    BecomeEager(Inbox<Counting>, u64),
     Stop,
 }
 
@@ -37,6 +42,9 @@ impl Machine for Counting {
     fn note_delayed(&mut self, count: usize) {
         self.delayed += count;
     }
+    fn may_defer(&self) -> bool {
+        !self.is_eager
+    }
     fn accept(&mut self, event: Event) {
         match event {
             Event::Wakeup => {
@@ -46,6 +54,10 @@ impl Machine for Counting {
             }
             Event::Number(source, number) => self.batch.push((source, number)),
             Event::WakeAt(at) => self.wakeup = Some(at),
+            Event::BecomeEager(inbox, number) => {
+                inbox.send_lazily(Event::Number(1, number)).unwrap();
+                self.is_eager = true;
+            }
             Event::Stop => self.stopped = true,
         }
     }
@@ -76,9 +88,28 @@ fn start_with(
     let last = BTreeMap::new();
     let inbox = Inbox::new();
     events.into_iter().for_each(|event| inbox.send(event).unwrap());
-    let machine = Counting { last, batch: Vec::new(), done, wakeup: None, delayed: 0, stopped: false };
+    let machine =
+        Counting { last, batch: Vec::new(), done, wakeup: None, delayed: 0, is_eager: false, stopped: false };
     let thread = inbox.start("machine", machine).unwrap();
     (inbox, results, thread)
+}
+
+#[test]
+fn a_lazy_event_waits_for_the_next_batch_unless_the_machine_needs_it() {
+    let (inbox, results, dedicated) = start_with([Event::Number(1, 0)]);
+    let next = || results.recv_timeout(Duration::from_secs(30)).unwrap().1;
+    assert_eq!(next(), 0);
+    inbox.send_lazily(Event::Number(1, 1)).unwrap();
+    assert!(results.try_recv().is_err());
+    inbox.send(Event::Number(1, 2)).unwrap();
+    assert_eq!([next(), next()], [1, 2]);
+    inbox.send(Event::BecomeEager(inbox.clone(), 3)).unwrap();
+    assert_eq!(next(), 3);
+    inbox.send_lazily(Event::Number(1, 4)).unwrap();
+    assert_eq!(next(), 4);
+    inbox.send(Event::Stop).unwrap();
+    dedicated.join().unwrap();
+    assert!(inbox.send_lazily(Event::Number(1, 5)).is_err());
 }
 
 #[test]

@@ -297,6 +297,10 @@ impl Machine for Driver {
         !Source::any_is_heavy()
     }
 
+    fn may_defer(&self) -> bool {
+        !self.node.awaits_watch_credit()
+    }
+
     fn accept(&mut self, event: Event) {
         let batch = self.batch();
         let now = batch.started_at;

@@ -17,6 +17,7 @@ use cairn_core::node::{Input, Job, ReadTask};
 use cairn_core::v2::KeyNode;
 use cairn_net::budget::{Budget, Claim, UNCLAIMED_BYTES_MAX};
 use cairn_net::fair::Source;
+use cairn_net::fair::thresholds::READ_PAUSE_AFTER;
 use cairn_net::reply::{DeferredReply, LargeReply, Reply, ReplySender};
 use cairn_net::row_frames::{self as rows, Lists, RowSlices, SharedRows, Slice};
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
@@ -26,8 +27,6 @@ use crate::metrics::Metrics;
 
 /// The maximum number of queued reads. Further reads are rejected with "too many requests".
 const QUEUE_MAX: usize = 1024;
-/// A read starts pausing for other work only after this time.
-const PAUSE_AFTER: Duration = Duration::from_millis(2);
 /// A larger response is read in slices.
 const WHOLE_BYTES_MAX: usize = 8 << 20;
 /// The memory per byte of a response that is not sent in frames: the response and its encoding.
@@ -86,7 +85,7 @@ fn run_reads(queue: Receiver<ReadJob>, shared: &Weak<Shared>, metrics: &Metrics)
         let Some(pool) = shared.upgrade().map(ReadPool) else { return };
         let _open = metrics.view_opened();
         let id = Some(job.id);
-        let done = cairn_background::run(PAUSE_AFTER, || pool.run(job));
+        let done = cairn_background::run(READ_PAUSE_AFTER, || pool.run(job));
         if done.unwrap_or_else(|fatal| pool.0.events.send(Event::ReadFailed { id, fatal })).is_err() {
             return;
         }
@@ -144,7 +143,7 @@ impl ReadPool {
         let events = self.0.events.clone();
         let run = move || {
             let done = if job.is_background() {
-                cairn_background::run(PAUSE_AFTER, || job.run())
+                cairn_background::run(READ_PAUSE_AFTER, || job.run())
             } else {
                 job.run()
             };

@@ -16,15 +16,13 @@ use std::time::{Duration, Instant};
 
 use cairn_core::node::Input;
 use cairn_core::wal::{Append, Wal};
-use cairn_datadir::wal_disk::{DiskTimes, FsDisk};
+use cairn_datadir::wal_disk::FsDisk;
+use cairn_net::fair::thresholds::INLINE_WRITE_MAX;
 use cairn_net::panics;
 
 use super::wal_writer::{WalJob, Writer};
 use super::{Event, Inbox};
 use crate::metrics::Metrics;
-
-/// A slower write costs the calling thread more than a switch to the WAL thread would.
-const INLINE_WRITE_MAX: Duration = Duration::from_millis(1);
 
 thread_local! {
     /// Whether this thread has offered to write inline, and whether a write has taken the offer.
@@ -99,10 +97,9 @@ impl Drop for WalSender {
 pub(crate) fn spawn(
     wal: Wal<FsDisk>,
     events: Inbox,
-    times: Arc<DiskTimes>,
     metrics: Arc<Metrics>,
 ) -> std::io::Result<(WalQueue, WalSender, std::thread::JoinHandle<()>)> {
-    let wal_queue = WalQueue::new(Writer::new(wal, times, metrics), events, INLINE_WRITE_MAX);
+    let wal_queue = WalQueue::new(Writer::new(wal, metrics), events, INLINE_WRITE_MAX);
     let for_thread = wal_queue.clone();
     let thread = std::thread::Builder::new().name("log".to_owned()).spawn(move || for_thread.run())?;
     Ok((wal_queue.clone(), WalSender(wal_queue), thread))
@@ -225,11 +222,13 @@ impl WalQueue {
         Some(job)
     }
 
-    /// Removes the next job if it is an append that continues `append`.
+    /// Removes the next write if it is an append that continues `append`. A release can wait, and would cost that
+    /// write a sync of its own.
     fn pop_continuation(&self, append: &Append) -> Option<(u64, Append)> {
-        let joins =
-            |job: &mut WalJob| matches!(job, WalJob::Append { append: more, .. } if continues(append, more));
-        match lock(&self.0.queue).jobs.pop_front_if(joins)? {
+        let jobs = &mut lock(&self.0.queue).jobs;
+        let next = jobs.iter().position(|job| !matches!(job, WalJob::Release { .. }))?;
+        let joins = matches!(&jobs[next], WalJob::Append { append: more, .. } if continues(append, more));
+        match joins.then(|| jobs.remove(next))?? {
             WalJob::Append { seq, append } => Some((seq, append)),
             _ => None,
         }
@@ -324,10 +323,9 @@ mod tests {
     /// Creates a queue without a WAL thread.
     fn wal_queue(path: &Path, inline_max: Duration) -> WalQueue {
         let disk = FsDisk::open(path).unwrap();
-        let times = disk.times();
         let wal = Wal::create(disk, Metadata::default(), &append(1), OPTIONS).unwrap();
         let metrics = Arc::new(Metrics::for_tests());
-        WalQueue::new(Writer::new(wal, times, metrics), Inbox::new(), inline_max)
+        WalQueue::new(Writer::new(wal, metrics), Inbox::new(), inline_max)
     }
 
     /// Returns the index of the last entry that would survive a crash now.
@@ -350,6 +348,20 @@ mod tests {
         assert_eq!(written(&path), 2, "the first write runs inline");
         wal_queue.with_inline_write(|| wal_queue.send(job(3), true));
         assert_eq!(written(&path), 2, "after a slow write, the next is queued");
+    }
+
+    #[test]
+    fn appends_on_both_sides_of_a_release_share_a_sync() {
+        let parent = tempfile::tempdir().unwrap();
+        let wal_queue = wal_queue(&parent.path().join("wal"), Duration::ZERO);
+        for job in [job(2), WalJob::Release { index: Index(1) }, job(3), job(3)] {
+            wal_queue.send(job, false);
+        }
+        assert!(
+            matches!(wal_queue.pop(), Some(WalJob::Append { seq: 3, append }) if append.entries.len() == 2)
+        );
+        assert!(matches!(wal_queue.pop(), Some(WalJob::Release { .. })));
+        assert!(matches!(wal_queue.pop(), Some(WalJob::Append { .. })), "a replacement is not merged");
     }
 
     #[test]

@@ -7,12 +7,13 @@
 use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::sync::Arc;
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use cairn_core::node::{Input, Shortage};
 use cairn_core::types::Index;
-use cairn_core::wal::{Append, Damaged, LogEntry, Wal, WalError};
-use cairn_datadir::wal_disk::{DiskTimes, FsDisk};
+use cairn_core::wal::{Append, Damaged, LentSpare, LogEntry, Wal, WalError};
+use cairn_datadir::wal_disk::{FsDisk, FsFile, sync_time};
 
 use super::{Event, Inbox};
 use crate::metrics::{LogTimes, Metrics};
@@ -56,13 +57,14 @@ pub(crate) enum WalJob {
 /// The WAL and the state of its idle maintenance.
 pub(super) struct Writer {
     wal: Wal<FsDisk>,
-    times: Arc<DiskTimes>,
     metrics: Arc<Metrics>,
     sealed: bool,
     /// Bytes appended since the next segment was last known to be prepared.
     unprepared: u64,
     /// The earliest time of the next step of that preparation.
     prepare_at: Instant,
+    /// The thread that performs a step beside the appends. There is none while space is short.
+    filling: Option<JoinHandle<LentSpare<FsFile>>>,
     /// Whether there was no space for the next segment, which is not complete yet.
     full: bool,
     yields: bool,
@@ -74,15 +76,15 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(wal: Wal<FsDisk>, times: Arc<DiskTimes>, metrics: Arc<Metrics>) -> Self {
+    pub(super) fn new(wal: Wal<FsDisk>, metrics: Arc<Metrics>) -> Self {
         let now = Instant::now();
         Self {
             wal,
-            times,
             metrics,
             sealed: true,
             unprepared: u64::MAX,
             prepare_at: now,
+            filling: None,
             full: false,
             yields: false,
             waiting: VecDeque::new(),
@@ -93,6 +95,12 @@ impl Writer {
 
     /// Runs a job, and returns the sequence number to report as `Appended`, if any.
     pub(super) fn work(&mut self, job: WalJob, events: &Inbox) -> Result<Option<u64>, WalError> {
+        let needs_spare = match &job {
+            WalJob::Append { append, .. } => self.wal.needs_cut(append),
+            WalJob::Yield(_) => true,
+            WalJob::Release { .. } | WalJob::Repair { .. } => false,
+        };
+        self.finish_filling(needs_spare, events)?;
         match job {
             WalJob::Release { index } => {
                 let room = self.wal.room();
@@ -139,10 +147,10 @@ impl Writer {
     }
 
     fn append(&mut self, append: &Append) -> Result<(), WalError> {
-        let (started, sync_before) = (Instant::now(), self.times.sync());
+        let (started, sync_before) = (Instant::now(), sync_time());
         let stats = self.wal.append(append)?;
         self.last = Instant::now();
-        let sync = self.times.sync() - sync_before;
+        let sync = sync_time() - sync_before;
         let write = (self.last - started).saturating_sub(sync);
         if sync > SLOW_SYNC_THRESHOLD {
             tracing::warn!(
@@ -174,6 +182,7 @@ impl Writer {
 
     /// Uses idle time to prepare the next segment or to seal the WAL.
     pub(super) fn maintain(&mut self, events: &Inbox) -> Result<(), WalError> {
+        self.finish_filling(false, events)?;
         let now = Instant::now();
         if self.prepare_due().is_some_and(|due| due <= now) {
             if let Some(seq) = self.write_waiting()? {
@@ -188,6 +197,8 @@ impl Writer {
     }
 
     pub(super) fn close(self) -> Result<(), WalError> {
+        // The directory may be opened again, so no thread may still write to it.
+        drop(self.filling.map(JoinHandle::join));
         self.wal.close()
     }
 
@@ -196,10 +207,40 @@ impl Writer {
         self.wal.seal()
     }
 
-    /// Performs one step of preparing the next segment. Reports a full disk to the node.
+    /// Performs or starts one step of preparing the next segment.
     fn prepare(&mut self, events: &Inbox) -> Result<(), WalError> {
-        let has_enough = self.yields && self.wal.room() >= ROOM_WANTED_BYTES;
-        let (failed, more) = match if has_enough { Ok(false) } else { self.wal.prepare_next() } {
+        let prepared = if self.filling.is_some() {
+            Ok(true)
+        } else if self.yields && self.wal.room() >= ROOM_WANTED_BYTES {
+            Ok(false)
+        } else if self.yields || self.full || !self.waiting.is_empty() {
+            self.wal.prepare_next()
+        } else {
+            self.start_filling()
+        };
+        self.record_step(prepared, events)
+    }
+
+    /// Like [`Wal::prepare_next`], but leaves a step on the next segment's file to another thread.
+    fn start_filling(&mut self) -> Result<bool, WalError> {
+        let Some(lent) = self.wal.lend_spare()? else { return self.wal.prepare_next() };
+        // The file is sent afterwards, because a thread that cannot start would drop it.
+        let (sender, receiver) = crossbeam_channel::bounded::<LentSpare<FsFile>>(1);
+        let fill = move || receiver.recv().expect("the file is always sent").fill();
+        self.filling = thread::Builder::new().name("log-fill".to_owned()).spawn(fill).ok();
+        sender.send(lent).map_or_else(|unsent| self.wal.return_spare(unsent.0.fill()), |()| Ok(true))
+    }
+
+    /// Takes the next segment's file back, if its step has finished or if `wait` is set.
+    fn finish_filling(&mut self, wait: bool, events: &Inbox) -> Result<(), WalError> {
+        let Some(thread) = self.filling.take_if(|thread| wait || thread.is_finished()) else { return Ok(()) };
+        let prepared = self.wal.return_spare(thread.join().expect("a panic aborts the process"));
+        self.record_step(prepared, events)
+    }
+
+    /// Schedules the next step, and reports a full disk to the node.
+    fn record_step(&mut self, prepared: Result<bool, WalError>, events: &Inbox) -> Result<(), WalError> {
+        let (failed, more) = match prepared {
             Err(WalError::Io { kind: ErrorKind::StorageFull, .. }) => (true, true),
             // An append that is larger than a segment waits even though the preparation is complete.
             Ok(false) if !self.waiting.is_empty() => (true, true),

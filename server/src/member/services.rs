@@ -9,7 +9,7 @@ use cairn_net::admission::Admission;
 use cairn_net::audit::Audit;
 use cairn_net::auth::{AuthOptions, Authenticator, Jwt};
 use cairn_net::fair::RateLimits;
-use cairn_net::handle::{Handle, MemberStatus};
+use cairn_net::handle::{Call, Handle, MemberStatus};
 use cairn_net::services::{Reports, ServerInfo};
 use cairn_net::trace::{Exporter, Tracer};
 use tokio::sync::watch;
@@ -96,7 +96,11 @@ fn handle(inbox: &Inbox, log: &WalQueue, status: watch::Receiver<MemberStatus>) 
     let (calls, call_log) = (inbox.clone(), log.clone());
     let submit = move |call| {
         let mut sent = Ok(());
-        call_log.with_inline_write(|| sent = calls.send(Event::Call(call)));
+        match call {
+            // Each watch response would otherwise run the node a second time.
+            Call::WatchCredit { .. } => sent = calls.send_lazily(Event::Call(call)),
+            _ => call_log.with_inline_write(|| sent = calls.send(Event::Call(call))),
+        }
         sent.map_err(|Stopped| Error::Stopped)
     };
     let (batches, batch_log) = (inbox.clone(), log.clone());

@@ -31,8 +31,8 @@ impl StorageThreads {
         incoming: Arc<Mutex<Transfers>>,
     ) -> io::Result<Self> {
         let Context { config, dir, ref metrics, ref inbox, .. } = *context;
-        let InitialState { wal, wal_times, backend, backend_file, damage, .. } = initial_state;
-        let (queue, log, wal_thread) = driver::spawn_wal(wal, inbox.clone(), wal_times, metrics.clone())?;
+        let InitialState { wal, backend, backend_file, damage, .. } = initial_state;
+        let (queue, log, wal_thread) = driver::spawn_wal(wal, inbox.clone(), metrics.clone())?;
         let scrubber = (damage != Some(Damage::ReadOnly)).then(|| {
             Scrubber { backend: backend.clone(), interval: config.scrub_interval, metrics: metrics.clone() }
                 .spawn(inbox.clone())

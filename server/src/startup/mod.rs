@@ -36,7 +36,7 @@ use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::peer_urls::{resolve_host, same_urls};
 use cairn_datadir::restart::Files;
 use cairn_datadir::shadow::Marker;
-use cairn_datadir::wal_disk::{DiskTimes, FsDisk};
+use cairn_datadir::wal_disk::FsDisk;
 
 use crate::config::{Config, Url};
 use crate::log::hex;
@@ -51,7 +51,6 @@ pub(crate) use self::takeover::take_over;
 pub(crate) struct InitialState {
     pub(crate) metadata: Metadata,
     pub(crate) wal: Wal<FsDisk>,
-    pub(crate) wal_times: Arc<DiskTimes>,
     pub(crate) recovered: Recovered,
     pub(crate) backend: Arc<TreeBackend>,
     pub(crate) backend_file: FileState,
@@ -155,7 +154,6 @@ fn check_transition(config: &Config, dir: &DataDir) -> Result<Marker, String> {
 }
 
 fn restart(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<InitialState, String> {
-    let wal_times = disk.times();
     tracing::info!(
         data_dir = %dir.root().display(),
         "the server is already initialized as member before, starting as etcd member"
@@ -173,7 +171,6 @@ fn restart(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<InitialState,
     let mut state = InitialState {
         metadata,
         wal,
-        wal_times,
         recovered,
         damage,
         backend,
@@ -222,13 +219,11 @@ fn create_wal(
 ) -> Result<InitialState, String> {
     let hard_state = HardState { term: log_start.term, vote: MemberId::NONE, commit: log_start.index };
     let first = Append { log_start: Some(log_start), hard_state: Some(hard_state), ..Append::default() };
-    let wal_times = disk.times();
     let wal = Wal::create(disk, metadata, &first, wal_options(config)).map_err(|error| error.to_string())?;
     let recovered = Recovered { log_start, hard_state, ..Recovered::default() };
     Ok(InitialState {
         metadata,
         wal,
-        wal_times,
         recovered,
         backend,
         backend_file,

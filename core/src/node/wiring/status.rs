@@ -64,6 +64,12 @@ impl Node {
         self.repair.is_some()
     }
 
+    /// Returns whether events may be waiting for [`Input::WatchCredit`](crate::node::Input::WatchCredit). If not, the
+    /// driver may keep that input until it has another.
+    pub fn awaits_watch_credit(&self) -> bool {
+        self.watch.awaits_credit()
+    }
+
     /// Returns whether the cluster uses a feature.
     pub fn feature_enabled(&self, feature: Feature) -> bool {
         self.replica.state.uses(feature)

@@ -5,6 +5,7 @@
 
 use super::{GROW_BYTES, Wal};
 use crate::disk::{Disk, DiskFile, SECTOR};
+use crate::rng::Rng;
 use crate::wal::codec::{self, BATCHES_OFFSET, sectors};
 use crate::wal::segment::write_zeros;
 use crate::wal::{Append, WalError, WalOptions};
@@ -48,9 +49,20 @@ impl<D: Disk> Wal<D> {
     }
 
     /// Returns whether `append` belongs in the next segment.
-    pub(super) fn needs_cut(&self, append: &Append) -> bool {
-        self.end_of(append, self.active.offset) > self.options.segment_bytes
+    pub fn needs_cut(&self, append: &Append) -> bool {
+        self.end_of(append, self.active.offset) > self.cut_offset()
             && self.active.offset > BATCHES_OFFSET.max(self.options.block_bytes)
+    }
+
+    /// Returns where the active segment ends. If the next file is ready, that place is in the last quarter, and differs
+    /// between members. A quorum therefore rarely waits for a cut.
+    fn cut_offset(&self) -> u64 {
+        let Self { metadata, active, options, .. } = self;
+        if !self.has_complete_spare() {
+            return options.segment_bytes;
+        }
+        let mut rng = Rng::derive(metadata.member_id.0, &[active.segment.seq]);
+        options.segment_bytes - rng.below(options.segment_bytes / 4 + 1)
     }
 
     /// Returns the length that a segment needs for `append` at `offset`. The padding of a promise and the end marker

@@ -349,8 +349,8 @@ impl Lessor {
         (entry.deadline, entry.due_at, entry.inherited) = (entry.expiry, entry.expiry, false);
         self.due.insert((entry.due_at, id));
         // Clients renew after a third of the TTL. An earlier checkpoint would only have to be reset, at the
-        // cost of one log entry per renewal.
-        let half = Duration::from_secs(lease.ttl.unsigned_abs() / 2);
+        // cost of one log entry per renewal. etcd's Go client is up to half a second late, so the half is rounded up.
+        let half = Duration::from_secs(lease.ttl.unsigned_abs().div_ceil(2));
         self.checkpoint_after(id, half.max(self.checkpoint_step(lease.ttl)), now);
         Some(lease)
     }

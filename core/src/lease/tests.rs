@@ -258,6 +258,19 @@ fn short_leases_are_checkpointed_unless_they_are_renewed() {
     l.invariants();
 }
 
+/// A renewal that must reset a checkpoint waits for the disks, and a stall would make its client give the lease up.
+#[test]
+fn the_renewals_of_the_go_client_need_no_log_entry() {
+    for ttl in 3..40 {
+        let mut l = Lessor::new(2, LessorOptions::default());
+        l.promote(at(0), &[]);
+        l.grant(1, ttl, at(0)).unwrap();
+        l.renew(1, at(0), at(0), Index(1)).unwrap();
+        let latest = at(0) + seconds(ttl) / 3 + Duration::from_millis(600);
+        assert_eq!(l.checkpoints_due(latest, Index(2)), [], "TTL {ttl}");
+    }
+}
+
 #[test]
 fn checkpoints_are_bounded() {
     let mut l = primary();

@@ -110,6 +110,14 @@ pub trait View: Send + Sync + Debug {
     /// The engine could not read the row; the process must stop.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fatal>;
 
+    /// Passes the value of one row, if it exists, to `inspect` without copying it. `inspect` must not read the backend.
+    ///
+    /// # Errors
+    /// As [`View::get`].
+    fn inspect(&self, table: Table, key: &[u8], inspect: &mut dyn FnMut(&[u8])) -> Result<(), Fatal> {
+        self.get(table, key).map(|value| value.as_deref().map_or((), inspect))
+    }
+
     /// Returns the rows of a range in ascending key order.
     ///
     /// # Errors

@@ -82,16 +82,20 @@ impl OverlayView {
         }
     }
 
-    /// Decodes the value of one row, without copying the row if it is in memory.
+    /// Decodes the value of one row, without copying it. `decode` must not read the backend.
     pub(crate) fn decode<T>(
         &self,
         table: Table,
         key: &[u8],
-        decode: impl FnOnce(&[u8]) -> Result<T, Fatal>,
+        mut decode: impl FnMut(&[u8]) -> Result<T, Fatal>,
     ) -> Result<Option<T>, Fatal> {
         match self.change(table, key) {
             Some(change) => change.as_deref().map(decode).transpose(),
-            None => self.base.get(table, key)?.as_deref().map(decode).transpose(),
+            None => {
+                let mut decoded = None;
+                self.base.inspect(table, key, &mut |row| decoded = Some(decode(row)))?;
+                decoded.transpose()
+            }
         }
     }
 

@@ -68,10 +68,12 @@ impl KeyCount {
 
 impl StoreView {
     /// Returns the number of keys at `revision` from `start` to the end of `range`. A revision above the view's includes
-    /// the writes of a transaction in progress. The result is meaningless if `budget` is exceeded.
+    /// the writes of a transaction in progress. The result is meaningless if `budget` is exceeded. `page` has
+    /// the first key and the number of the keys that the caller has just visited, up to `start`.
     pub(super) fn count_from(
         &self,
         start: &[u8],
+        page: Option<(&[u8], i64)>,
         range: &KeyRange,
         revision: i64,
         budget: &mut RowBudget,
@@ -87,9 +89,12 @@ impl StoreView {
             None => KeyRange::From(start.clone()),
         };
         let complete = revision.min(self.revision);
-        let derived = match self.nearest_count(&start, end.as_ref(), complete) {
-            Some(known) => self.derive_count(&known, &rest, revision, budget)?,
-            None => None,
+        let derived = match (self.nearest_count(&start, end.as_ref(), complete), page) {
+            (Some(known), Some((first, keys))) if known.start == first && known.revision == revision => {
+                Some(known.keys - keys)
+            }
+            (Some(known), _) => self.derive_count(&known, &rest, revision, budget)?,
+            (None, _) => None,
         };
         let keys = match derived {
             Some(keys) => keys,
@@ -232,6 +237,18 @@ mod tests {
         for is_pinned in [true, false] {
             let (small, large) = (list_work(500, is_pinned), list_work(5000, is_pinned));
             assert!(large <= 12 * small, "{large} units for ten times the keys of {small} units");
+        }
+    }
+
+    #[test]
+    fn a_page_that_continues_a_list_visits_its_keys_once() {
+        let mut store = Store::open(Arc::new(MemBackend::new())).unwrap();
+        (0..500).for_each(|number| drop(store.put(&put(number), &|_| false).unwrap()));
+        for first in (0..500).step_by(50) {
+            let (range, before) = (page(key(first), 0, 0).range(), work::done());
+            let count = store.view().visit_page(&range, store.revision(), 50, None, |_, _| ()).unwrap();
+            assert_eq!(count, Some(500 - first as i64));
+            assert!(first == 0 || work::done() - before <= 51);
         }
     }
 

@@ -21,6 +21,7 @@ use crate::backend::arena::CopyArena;
 use crate::backend::{Table, View};
 use crate::error::{Error, Fatal};
 use crate::types::{KeyRange, KeyValue, LeaseId, Revision};
+use crate::work;
 
 /// With fewer rows than this, values are looked up individually.
 const WALK_ROWS_MIN: usize = 8;
@@ -85,7 +86,7 @@ pub(super) struct Row {
 enum Value<'a> {
     /// The value has its own buffer.
     Owned(Bytes),
-    /// The value is borrowed from a scan.
+    /// The value is borrowed from the backend.
     Borrowed(&'a [u8]),
 }
 
@@ -147,7 +148,24 @@ impl Row {
         Err(corrupt(Table::History, &self.at.to_bytes(), &what))
     }
 
-    /// Looks up the row's value.
+    /// Passes the row's value to `take`. A small value is borrowed, and a large one shares the backend's buffer.
+    fn look_up<T>(&self, view: &StoreView, mut take: impl FnMut(Value<'_>) -> T) -> Result<T, Fatal> {
+        if self.value_len as usize >= RowBudget::ROW_BYTES {
+            return Ok(take(Value::Owned(self.read(view)?)));
+        }
+        let key = self.at.to_bytes();
+        let taken = view.rows.decode(Table::History, &key, |row| {
+            work::row(row.len());
+            let record = RecordRef::decode(&key, row)?;
+            if record.meta.tombstone {
+                return Err(missing_put(self.at));
+            }
+            self.check(record.value).map(|()| take(Value::Borrowed(record.value)))
+        })?;
+        taken.ok_or_else(|| missing_put(self.at))
+    }
+
+    /// Returns the row's value.
     fn read(&self, view: &StoreView) -> Result<Bytes, Fatal> {
         let value = view.value(self.at)?;
         self.check(&value)?;
@@ -294,7 +312,7 @@ impl Selected<'_> {
         }
     }
 
-    /// Calls `take` with each row's position and value, in any order, until it breaks.
+    /// Calls `take` with each row's position and value, in any order, until it breaks. `take` must not read the store.
     ///
     /// # Errors
     /// The backend failed or a row is corrupt.
@@ -410,7 +428,7 @@ fn read_values(
                 Ok(flow)
             })?;
         } else {
-            flow = take(*position, Value::Owned(rows[*position].read(view)?));
+            flow = rows[*position].look_up(view, |value| take(*position, value))?;
             rest = next;
         }
     }

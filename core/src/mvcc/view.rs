@@ -250,16 +250,21 @@ impl StoreView {
         mut visit: impl FnMut(&[u8], Version),
     ) -> Result<Option<i64>, Fatal> {
         let (mut budget, mut visited, mut next) = (RowBudget::new(rows_max), 0, None);
+        let mut first = None;
         self.visit_within(range, revision, &mut budget, |key, version| {
             if visited == visits_max {
                 next = Some(key.to_vec());
                 return Ok(ControlFlow::Break(()));
             }
+            if visited == 0 && visits_max < usize::MAX {
+                first = Some(key.to_vec());
+            }
             visited += 1;
             visit(key, version);
             Ok(ControlFlow::Continue(()))
         })?;
-        let rest = next.map_or(Ok(0), |next| self.count_from(&next, range, revision, &mut budget))?;
+        let page = first.as_deref().map(|first| (first, visited as i64));
+        let rest = next.map_or(Ok(0), |next| self.count_from(&next, page, range, revision, &mut budget))?;
         Ok((!budget.exceeded).then_some(visited as i64 + rest))
     }
 

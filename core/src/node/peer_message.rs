@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use bincode::enc::write::SizeWriter;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -181,8 +182,12 @@ pub(crate) enum ProposalKind {
 
 impl PeerMessage {
     pub(crate) fn encode(&self) -> Bytes {
-        let mut out = vec![FORMAT];
-        bincode::serde::encode_into_std_write(self, &mut out, bincode::config::standard())
+        // Measuring the message costs less than growing its buffer several times.
+        let (config, mut size) = (bincode::config::standard(), SizeWriter::default());
+        bincode::serde::encode_into_writer(self, &mut size, config).expect("a message always has a size");
+        let mut out = Vec::with_capacity(1 + size.bytes_written);
+        out.push(FORMAT);
+        bincode::serde::encode_into_std_write(self, &mut out, config)
             .expect("a message always encodes into memory");
         out.into()
     }

@@ -127,10 +127,7 @@ impl<'c> Run<'c> {
         let mut lens = Vec::with_capacity(self.rows);
         for piece in &self.pieces {
             match piece {
-                Piece::Old { leaf, rows } => {
-                    let leaf = &self.old[*leaf];
-                    lens.extend(rows.clone().map(|row| leaf.item(row).len()));
-                }
+                Piece::Old { leaf, rows } => lens.extend(self.old[*leaf].item_lens(rows.clone())),
                 Piece::New(number) => {
                     let (_, key, value) = &self.changes[*number];
                     lens.push(row_len(key, value.as_deref().unwrap_or_default()));

@@ -150,8 +150,7 @@ impl Node {
         if count == 0 || start > used.len() || self.start(0) != start {
             return false;
         }
-        for next in 1..=count {
-            let end = self.start(next);
+        for end in self.ends(0..count) {
             let fits = match used.get(start..end) {
                 Some(child) if !is_leaf => child.len() >= Pointer::LEN,
                 Some([0xff, 0xff, rest @ ..]) => {
@@ -187,16 +186,35 @@ impl Node {
         self.0.len() / BLOCK
     }
 
+    #[inline]
     fn start(&self, at: usize) -> usize {
-        if at == self.len() {
-            return u32_at(&self.0, 4) as usize;
+        self.starts()(at)
+    }
+
+    /// Returns a function from an item's number to its offset. A loop over the items then decodes the header only once.
+    #[inline(always)]
+    fn starts(&self) -> impl Fn(usize) -> usize {
+        let (bytes, count) = (&self.0[..], self.len());
+        let (slot_len, is_wide) = (slot_len(bytes[0]), bytes[0] & FLAG_WIDE != 0);
+        #[inline(always)]
+        move |at| match HEADER_BYTES + at * slot_len {
+            _ if at == count => u32_at(bytes, 4) as usize,
+            slot if is_wide => u32_at(bytes, slot) as usize,
+            slot => usize::from(u16_at(bytes, slot)),
         }
-        let slot = HEADER_BYTES + at * slot_len(self.0[0]);
-        if self.0[0] & FLAG_WIDE == 0 {
-            usize::from(u16_at(&self.0, slot))
-        } else {
-            u32_at(&self.0, slot) as usize
-        }
+    }
+
+    /// Returns the offsets at which these items end.
+    #[inline(always)]
+    fn ends(&self, items: Range<usize>) -> impl Iterator<Item = usize> {
+        (items.start + 1..items.end + 1).map(self.starts())
+    }
+
+    /// Returns the sizes of these items.
+    #[inline]
+    pub(super) fn item_lens(&self, items: Range<usize>) -> impl Iterator<Item = usize> {
+        let mut start = self.start(items.start);
+        self.ends(items).map(move |end| end - std::mem::replace(&mut start, end))
     }
 
     /// Returns the bytes of an item.

@@ -5,7 +5,7 @@
 //! misdirected writes as well as flipped bits.
 
 use std::io;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 
 use bytes::BytesMut;
 
@@ -15,8 +15,9 @@ use crate::disk::DiskFile;
 
 /// The number of blocks at the start of the file that the two heads occupy.
 pub(super) const HEAD_BLOCKS: u32 = 2;
-/// The number of single-block buffers that are kept for reuse.
+/// The number of buffers of each size that are kept for reuse, and the largest such size in blocks.
 const SPARE_MAX: usize = 4;
+const SPARE_BLOCKS_MAX: usize = 3;
 /// The size of a larger node is checked against the file's length before memory is allocated for it.
 const UNCHECKED_BLOCKS_MAX: u32 = 1024;
 
@@ -26,7 +27,7 @@ pub(super) struct Pages {
     pub(super) cache: Cache,
     /// The first error of a block in use.
     pub(super) damage: OnceLock<io::Error>,
-    spare: Mutex<Vec<BytesMut>>,
+    spare: [Mutex<Vec<BytesMut>>; SPARE_BLOCKS_MAX],
 }
 
 /// Fills `out` from the file.
@@ -70,7 +71,7 @@ pub(super) fn invalid(block: u32, what: &str) -> io::Error {
 
 impl Pages {
     pub(super) fn new(file: Box<dyn DiskFile>, cache_bytes: usize) -> Self {
-        Self { file, cache: Cache::new(cache_bytes), damage: OnceLock::new(), spare: Mutex::default() }
+        Self { file, cache: Cache::new(cache_bytes), damage: OnceLock::new(), spare: Default::default() }
     }
 
     /// Reads the blocks that a pointer refers to, without verifying them.
@@ -80,14 +81,15 @@ impl Pages {
         if at.block < HEAD_BLOCKS || at.blocks == 0 || too_large {
             return Err(invalid(at.block, "the block pointer is out of bounds"));
         }
-        let spare = if at.blocks == 1 { self.spare().pop() } else { None };
+        let spare = self.spare(at).and_then(|mut spare| spare.pop());
         let mut blocks = spare.unwrap_or_else(|| BytesMut::zeroed(at.blocks as usize * BLOCK));
         read_exact(&*self.file, u64::from(at.block) * BLOCK as u64, &mut blocks)?;
         Ok(blocks)
     }
 
-    fn spare(&self) -> MutexGuard<'_, Vec<BytesMut>> {
-        self.spare.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Locks the unused buffers that have the size of this node.
+    fn spare(&self, at: Pointer) -> Option<MutexGuard<'_, Vec<BytesMut>>> {
+        self.spare.get(at.blocks as usize - 1).map(super::lock)
     }
 
     /// Reads and verifies a node, without the cache.
@@ -124,13 +126,10 @@ impl Pages {
         let node = self.read(at)?;
         let seen = inspect(&node);
         self.cache.insert(at.block, &node);
-        if at.blocks == 1
-            && let Some(blocks) = node.into_blocks()
+        if let Some(blocks) = node.into_blocks()
+            && let Some(mut spare) = self.spare(at).filter(|spare| spare.len() < SPARE_MAX)
         {
-            let mut spare = self.spare();
-            if spare.len() < SPARE_MAX {
-                spare.push(blocks);
-            }
+            spare.push(blocks);
         }
         Ok(seen)
     }

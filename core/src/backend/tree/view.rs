@@ -75,6 +75,23 @@ impl TreeView {
         Ok(view)
     }
 
+    /// Calls `take` with a row's leaf and value.
+    fn find<T>(
+        &self,
+        table: Table,
+        key: &[u8],
+        take: impl FnOnce(&Node, &[u8]) -> T,
+    ) -> Result<Option<T>, Fatal> {
+        (self.database.options.pause)();
+        let Some(root) = &self.roots[table as usize] else { return Ok(None) };
+        let inspect = |leaf: &Node| {
+            let (at, found) = leaf.search(0, key);
+            found.then(|| take(leaf, leaf.row(at).1))
+        };
+        cursor::with_leaf(&self.database.pages, root, key, inspect)
+            .map_err(|error| unreadable(table, "key", key, &error))
+    }
+
     fn cursor(&self, table: Table, start: Bound<&[u8]>) -> Result<Cursor<'_>, Fatal> {
         let cursor = Cursor::new(&self.database.pages, self.roots[table as usize].as_ref(), start);
         cursor.map_err(|error| unreadable(table, "from key", key_of(start), &error))
@@ -133,14 +150,11 @@ impl Iterator for Rows<'_> {
 
 impl View for TreeView {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fatal> {
-        (self.database.options.pause)();
-        let Some(root) = &self.roots[table as usize] else { return Ok(None) };
-        let inspect = |leaf: &Node| {
-            let (at, found) = leaf.search(0, key);
-            found.then(|| copy_or_share(leaf, leaf.row(at).1))
-        };
-        cursor::with_leaf(&self.database.pages, root, key, inspect)
-            .map_err(|error| unreadable(table, "key", key, &error))
+        self.find(table, key, copy_or_share)
+    }
+
+    fn inspect(&self, table: Table, key: &[u8], inspect: &mut dyn FnMut(&[u8])) -> Result<(), Fatal> {
+        self.find(table, key, |_, value| inspect(value)).map(drop)
     }
 
     fn range<'a>(

@@ -1,6 +1,6 @@
 //! The reads that are small enough to run on the node's thread.
 
-use crate::api::{AlarmAction, AlarmMember, AuthRequest, AuthResponse, Request, ResponseBody};
+use crate::api::{AlarmAction, AlarmMember, AuthRequest, AuthResponse, RangeRequest, Request, ResponseBody};
 use crate::error::{Error, Fatal};
 use crate::mvcc::RangeOutcome;
 use crate::node::replica::Replica;
@@ -13,6 +13,7 @@ pub(crate) fn try_read(
 ) -> Result<Option<Result<ResponseBody, Error>>, Fatal> {
     let rows_max = Some(replica.config.inline_rows_max);
     Ok(Some(match request {
+        Request::Range(range) if is_later_page(range, replica.config.inline_rows_max) => return Ok(None),
         Request::Range(range) => match replica.state.store().view().range(range, rows_max)? {
             Ok(RangeOutcome::TooLarge) => return Ok(None),
             Ok(RangeOutcome::Done(response)) => Ok(ResponseBody::Range(response)),
@@ -38,6 +39,13 @@ pub(crate) fn try_read(
         }
         other => unreachable!("{other:?} does not wait for a read index"),
     }))
+}
+
+/// Returns whether a range continues a list whose pages have more than `rows_max` rows. An attempt would mostly fail.
+fn is_later_page(range: &RangeRequest, rows_max: usize) -> bool {
+    range.key.ends_with(&[0])
+        && range.key.len() > 1
+        && usize::try_from(range.limit).is_ok_and(|limit| limit > rows_max)
 }
 
 /// Serves a time-to-live request inline. Returns `None` if it needs another thread.

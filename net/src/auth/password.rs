@@ -72,7 +72,7 @@ impl Passwords {
             return Err(Error::Other("bcrypt: password length exceeds 72 bytes".to_owned()));
         }
         let cost = self.cost;
-        let hash = self.run(move || bcrypt::hash_with_result(&password, cost)).await?;
+        let hash = self.run(false, move || bcrypt::hash_with_result(&password, cost)).await?;
         let hash = hash.map_err(|error| Error::Other(error.to_string()))?;
         // Use Go's version tag, so that etcd can read the hash.
         Ok(Secret(hash.format_for_version(Version::TwoA)))
@@ -80,18 +80,23 @@ impl Passwords {
 
     pub(crate) async fn matches(&self, password: String, hash: Secret) -> Result<bool, Error> {
         // A malformed hash matches no password.
-        self.run(move || bcrypt::verify(&password, &hash.0).unwrap_or(false)).await
+        self.run(true, move || bcrypt::verify(&password, &hash.0).unwrap_or(false)).await
     }
 
     /// Takes as long as verifying a password, and discards the result.
     pub(crate) async fn simulate_check(&self, password: String) -> Result<(), Error> {
         let cost = self.cost;
-        self.run(move || drop(bcrypt::hash(&password, cost))).await
+        self.run(true, move || drop(bcrypt::hash(&password, cost))).await
     }
 
-    async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+    /// Only a login may use the idle cores, because requests are not counted while authentication is off.
+    async fn run<T: Send + 'static>(
+        &self,
+        is_login: bool,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
         let _slot = self.queue_slots.clone().try_acquire_owned().map_err(|_| Error::TooManyRequests)?;
-        let thread = self.acquire_thread().await?;
+        let thread = self.acquire_thread(is_login).await?;
         let source = Source::current().unwrap_or_else(|| Source::new(None));
         let done = tokio::task::spawn_blocking(move || {
             let _thread = thread;
@@ -100,7 +105,7 @@ impl Passwords {
         done.await.map_err(|_| Error::Stopped)
     }
 
-    async fn acquire_thread(&self) -> Result<OwnedSemaphorePermit, Error> {
+    async fn acquire_thread(&self, is_login: bool) -> Result<OwnedSemaphorePermit, Error> {
         let (started, is_idle) = &mut *self.window.lock().await;
         if started.elapsed() >= WINDOW {
             (*started, *is_idle) = (Instant::now(), self.requests.swap(0, Ordering::Relaxed) < BUSY_REQUESTS);
@@ -108,7 +113,7 @@ impl Passwords {
         let thread = tokio::select! {
             biased;
             thread = self.threads.clone().acquire_owned() => thread,
-            thread = self.idle_threads.clone().acquire_owned(), if *is_idle => thread,
+            thread = self.idle_threads.clone().acquire_owned(), if *is_idle && is_login => thread,
         };
         thread.map_err(|_| Error::Stopped)
     }
@@ -130,8 +135,11 @@ mod tests {
         for (requests, expected) in [(0, 2), (100, 1), (BUSY_REQUESTS, 1), (BUSY_REQUESTS - 1, 2)] {
             (0..requests).for_each(|_| passwords.count_request());
             tokio::time::advance(WINDOW).await;
-            let threads: Vec<_> = std::iter::from_fn(|| passwords.acquire_thread().now_or_never()).collect();
+            let threads: Vec<_> =
+                std::iter::from_fn(|| passwords.acquire_thread(true).now_or_never()).collect();
             assert_eq!(threads.len(), expected, "{requests} requests");
         }
+        let _first = passwords.acquire_thread(false).await.unwrap();
+        assert!(passwords.acquire_thread(false).now_or_never().is_none(), "a new password waits");
     }
 }

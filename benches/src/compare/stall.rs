@@ -18,6 +18,8 @@ use crate::error::BenchError;
 use crate::steady::{RATE, SteadyLoad};
 
 const STALL: Duration = Duration::from_secs(7);
+/// The time for the compaction and the first renewals to be committed before the stall.
+const LEAD_MIN: Duration = Duration::from_secs(4);
 const TTLS: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(10)];
 /// The number of leases for each member and TTL. Their renewals are evenly spread.
 const LEASES: u32 = 5;
@@ -37,8 +39,9 @@ pub(super) async fn stall(target: Target<'_>) -> Result<Sample, BenchError> {
     let mut backing = Disk::create(target.parent, target.parent).await?;
     let (_disks, testbed) = start_on_disks(target, &backing.path).await?;
     let (cluster, interval) = (&testbed.cluster, target.options.compaction_interval);
-    let keys = (target.options.keys as usize / 100).max(KEYS_MIN);
+    let keys = (target.options.keys as usize / 10).max(KEYS_MIN);
     let mut load = SteadyLoad::create(&testbed, keys, interval).await?;
+    load.build_history(RATE).await?;
 
     let (mut holders, (running, ended)) = (JoinSet::new(), watch::channel(()));
     for client in (0..cluster.members.len()).map(|index| cluster.client(index).with_timeout(TIMEOUT)) {
@@ -51,13 +54,13 @@ pub(super) async fn stall(target: Target<'_>) -> Result<Sample, BenchError> {
     }
     let term_before = term(cluster).await?;
     let stalled = async {
-        sleep(interval / 6).await;
+        sleep((interval / 6).max(LEAD_MIN)).await;
         backing.freeze(STALL).await?;
         sleep(interval / 3).await;
         Ok(())
     };
-    // A compaction that timed out would end the load.
-    load.stop_compacting();
+    // A compaction that is requested during the stall would time out and end the load.
+    load.compact_only_at_start();
     let ((), _, run) = load.run_during(RATE, stalled).await?;
     let (longest, failures) = (Duration::from_micros(run.report.latency_us.max), run.report.failures());
     if failures == 0 && longest < STALL / 2 {

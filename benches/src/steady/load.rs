@@ -148,6 +148,11 @@ impl SteadyLoad {
         self.interval = 2 * WORK_TIMEOUT;
     }
 
+    /// Gives each further call of [`Self::run_during`] one compaction, at its start.
+    pub(crate) fn compact_only_at_start(&mut self) {
+        self.interval = WORK_TIMEOUT;
+    }
+
     /// Returns the connection to the first member.
     pub(crate) fn member(&self) -> UnaryClient {
         self.members.of(0)

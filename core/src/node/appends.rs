@@ -11,9 +11,10 @@
 
 use std::collections::VecDeque;
 
+use super::Output;
 use super::outbox::Outbox;
 use super::raft_types::RaftMessage;
-use super::{Config, Output};
+use super::replica::Replica;
 use crate::backend::overlay::Flush;
 use crate::wal::{Append, Damaged, HardState, LogEntry};
 
@@ -83,7 +84,7 @@ impl Appends {
     pub(crate) fn write_batch(
         &mut self,
         outbox: &mut Outbox,
-        config: &Config,
+        replica: &Replica,
         number: u64,
         append: Append,
         mut held: Vec<RaftMessage>,
@@ -95,7 +96,9 @@ impl Appends {
         self.waiting.push_back((number, self.emitted, bytes));
         self.waiting_bytes += bytes;
         // Each heartbeat response lets the leader send more entries, so a large backlog holds these responses too.
-        let has_backlog = self.waiting_bytes >= config.log_bytes_max / 8;
+        // If no quorum is ahead, the leader needs the responses, and its limit of uncommitted entries bounds the backlog.
+        let has_backlog =
+            self.waiting_bytes >= replica.config.log_bytes_max / 8 && replica.consensus.is_outpaced();
         let is_free = |message: &mut RaftMessage| message.is_heartbeat_response() && !has_backlog;
         let free = held.extract_if(.., is_free).collect();
         self.hold(held);

@@ -162,6 +162,11 @@ impl Consensus {
         Index(self.raw.raft.raft_log.persisted)
     }
 
+    /// Returns whether other members have committed entries that are not durable on this member.
+    pub(crate) fn is_outpaced(&self) -> bool {
+        self.committed() > self.last_persisted()
+    }
+
     /// Returns the in-memory log.
     pub(crate) fn log(&self) -> &RaftLog {
         self.raw.store()

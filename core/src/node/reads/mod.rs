@@ -104,6 +104,15 @@ impl Reads {
             self.confirmed.entry(index).or_default().extend(round.local);
             remote.extend(round.remote);
         }
+        if self
+            .overdue
+            .iter()
+            .chain(&self.round)
+            .all(|round| round.local.is_empty() && round.remote.is_empty())
+        {
+            // These rounds only repeated the answered one. On a slow link, they would be repeated forever.
+            (self.overdue, self.round) = Default::default();
+        }
         let reply = |(to, context)| (to, PeerMessage::ReadIndexReply { context, index });
         remote.into_iter().map(reply).collect()
     }

@@ -30,6 +30,11 @@ fn every_member_serves_requests_over_slow_links() {
                 assert!(matches!(reply, Some(Ok(_))), "{request:?} with {delay:?}: {reply:?}");
             }
         }
+        (0..8).for_each(|_| hop(&mut cluster, delay));
+        assert!(
+            cluster.members.values().all(|member| member.node.reads.next_deadline().is_none()),
+            "the rounds end"
+        );
     }
 }
 

@@ -141,7 +141,7 @@ fn a_member_waits_for_its_log_behind_a_large_backlog_and_in_a_new_term() {
 /// The leader's disk is the first to stall and the last to resume.
 #[test]
 fn a_stall_of_all_disks_delays_no_renewal_and_causes_no_election() {
-    let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});
+    let (mut cluster, leader, follower) = TestCluster::settled(3, |config| config.log_bytes_max = 1 << 20);
     let term = cluster.members[&leader].node.status().term;
     cluster.call(leader, Request::LeaseGrant { id: 7, ttl: 5 }).unwrap();
     cluster.stall(leader, Task::Append);
@@ -151,7 +151,7 @@ fn a_stall_of_all_disks_delays_no_renewal_and_causes_no_election() {
         if tenth == 70 {
             cluster.others(leader).into_iter().for_each(|id| cluster.resume(id));
         }
-        cluster.send(follower, put("k", "v"));
+        cluster.send(follower, put("k", &"v".repeat(10_000)));
         let id = cluster.send(follower, Request::LeaseKeepAlive { id: 7 });
         assert_eq!(cluster.take_reply(id), Some(Ok(ResponseBody::LeaseKeepAlive { id: 7, ttl: 5 })));
         cluster.run(Duration::from_millis(100));

@@ -43,8 +43,7 @@ impl Node {
 
     /// Applies the committed entries that still wait for this member's disk.
     fn apply_ahead_of_log(&mut self) {
-        let is_outpaced = self.replica.consensus.committed() > self.replica.consensus.last_persisted();
-        if is_outpaced
+        if self.replica.consensus.is_outpaced()
             && !self.outbox.has_failed()
             && self.appends.may_apply_ahead()
             && self.duties().apply_ahead
@@ -65,7 +64,7 @@ impl Node {
 
     pub(super) fn write_batch(&mut self, Batch { number, append, held }: Batch) {
         assert!(!self.snapshots.is_installing(), "nothing is appended while the backends are swapped");
-        let free = self.appends.write_batch(&mut self.outbox, &self.replica.config, number, append, held);
+        let free = self.appends.write_batch(&mut self.outbox, &self.replica, number, append, held);
         self.send_messages(free);
         // A batch with nothing to write is durable as soon as the preceding append is.
         self.settle_appends();

@@ -108,7 +108,8 @@ impl<D: Disk> Wal<D> {
     /// all of them or not at all.
     pub(super) fn begin(&mut self, appends: &[Append], name: String) -> Result<(), WalError> {
         for append in appends {
-            self.write_append(append, None)?;
+            self.write_append(append)?;
+            self.sync(&self.active.file, &self.active.segment.name)?;
         }
         // Each append above was synced, so the name never refers to a partial log.
         self.name_segment(&self.active.segment.name, &name)?;
@@ -126,7 +127,8 @@ impl<D: Disk> Wal<D> {
         self.sync(&active.file, &active.segment.name)?;
         if !self.active.offset.is_multiple_of(self.options.block_bytes) {
             // The padding was torn, or an earlier release wrote none. It is added before the member relies on the block.
-            self.write_append(&Append::default(), None)?;
+            self.write_append(&Append::default())?;
+            self.sync(&self.active.file, &self.active.segment.name)?;
             self.write_end()?;
         }
         let mut names = self.disk.list().map_err(WalError::io(".", "list"))?;
@@ -160,12 +162,19 @@ impl<D: Disk> Wal<D> {
     /// log unreadable or break a Raft promise.
     pub fn append(&mut self, append: &Append) -> Result<AppendStats, WalError> {
         self.poison_on_error(|wal| {
-            if wal.has_unsealed_vote {
-                // The vote's own append does not wait for this sync, which would slow down elections on slow disks.
-                wal.seal()?;
-            }
             let full = wal.needs_cut(append).then(|| wal.cut()).transpose()?;
-            let stats = wal.write_append(append, full)?;
+            // A vote reaches the durable end record with the next append, so that an election waits for no further sync.
+            let seals = full.is_some() || wal.has_unsealed_vote;
+            if seals && wal.end.is_none() {
+                wal.open_end()?;
+            }
+            wal.has_unsealed_vote &= wal.end.is_none();
+            let stats = wal.write_append(append)?;
+            let mut files = vec![&wal.active.file];
+            files.extend(full.iter().chain(wal.end.iter().filter(|_| seals)));
+            if wal.options.fsync {
+                wal.disk.sync_together(&files).map_err(WalError::io(&wal.active.segment.name, "sync"))?;
+            }
             // The end record follows the batch's sync, because it must never be ahead of the durable log.
             wal.write_end()?;
             Ok(stats)
@@ -288,8 +297,8 @@ impl<D: Disk> Wal<D> {
         result
     }
 
-    /// Writes and syncs an append. After a cut, the `full` segment and the end record are synced together with it.
-    fn write_append(&mut self, append: &Append, full: Option<D::File>) -> Result<AppendStats, WalError> {
+    /// Writes an append; the caller syncs.
+    fn write_append(&mut self, append: &Append) -> Result<AppendStats, WalError> {
         let hard_state = append.hard_state.unwrap_or(self.hard_state);
         self.check_append(append, &hard_state);
         let previous_term =
@@ -300,14 +309,6 @@ impl<D: Disk> Wal<D> {
         self.extent.apply(append, previous_term);
         self.promised = self.extent.last.unmet([self.promised, append.promised]);
         let bytes = self.write_batch(append, previous_term, false)?;
-        let ActiveSegment { file, segment, .. } = &self.active;
-        match full.filter(|_| self.options.fsync) {
-            None => self.sync(file, &segment.name)?,
-            Some(full) => {
-                let files: Vec<_> = [file, &full].into_iter().chain(&self.end).collect();
-                self.disk.sync_together(&files).map_err(WalError::io(&segment.name, "sync"))?;
-            }
-        }
         void_replaced(&mut self.full, append);
         self.active.segment.record_append(append, &self.extent);
         Ok(AppendStats { bytes })
@@ -427,7 +428,7 @@ impl<D: Disk> Wal<D> {
         self.active.segment.name = name;
         self.full.push_back(full.segment);
         // A busy log is never idle, and a rebuild trusts only a record of the last segment.
-        if self.end.is_some() { self.write_end() } else { self.open_end() }.map(|()| full.file)
+        self.write_end().map(|()| full.file)
     }
 
     fn ensure_spare(&mut self) -> Result<(), WalError> {

@@ -103,6 +103,34 @@ fn a_follower_with_a_hung_log_buffers_a_bounded_number_of_entries() {
 }
 
 #[test]
+fn the_first_election_succeeds_although_each_sync_takes_almost_a_timeout() {
+    let (mut cluster, mut leader, _) = TestCluster::settled(3, |_| {});
+    for _ in 0..6 {
+        let term = cluster.members[&leader].node.status().term;
+        cluster.faults.isolated.insert(leader);
+        let mut syncing: Vec<_> = cluster.others(leader).into_iter().map(|id| (id, 0)).collect();
+        syncing.iter().for_each(|(id, _)| cluster.stall(*id, Task::Append));
+        syncing.iter().for_each(|(id, _)| cluster.input(*id, Input::PeerLost { peer: leader }));
+        for _ in 0..400 {
+            cluster.run(Duration::from_millis(10));
+            for (id, millis) in &mut syncing {
+                *millis = if cluster.members[id].node.appends.are_all_durable() { 0 } else { *millis + 10 };
+                if *millis == 850 {
+                    *millis = 0;
+                    cluster.resume(*id);
+                    cluster.stall(*id, Task::Append);
+                }
+            }
+        }
+        leader = cluster.leader().expect("a member has won");
+        assert!(cluster.members[&leader].node.status().term.0 <= term.0 + 1);
+        syncing.iter().for_each(|(id, _)| cluster.resume(*id));
+        cluster.faults.isolated.clear();
+        cluster.run(Duration::from_secs(3));
+    }
+}
+
+#[test]
 fn a_member_serves_ahead_of_its_log_but_does_not_flush() {
     for is_leader in [false, true] {
         let (mut cluster, leader, follower) = TestCluster::settled(3, |config| config.flush_entries_max = 1);

@@ -87,6 +87,8 @@ impl Node {
 
     fn tick(&mut self) {
         match self.duties().campaign {
+            // A vote, or a request for one, leaves only after its sync. On a slow disk, that would use up the timeout.
+            _ if self.replica.consensus.leader().is_none() && !self.appends.are_all_durable() => {}
             Campaign::OnTimeout | Campaign::NotVoter => self.replica.consensus.tick(),
             Campaign::Last => self.replica.consensus.tick_patiently(),
             Campaign::Later => {}

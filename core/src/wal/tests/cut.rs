@@ -1,4 +1,4 @@
-//! The change from one segment to the next.
+//! The change from one segment to the next, and the syncs that accompany an append.
 
 use super::*;
 use crate::wal::end::EndRecord;
@@ -40,5 +40,23 @@ fn the_first_append_of_a_segment_makes_both_records_of_the_cut_durable() {
         assert!(EndRecord::read(&disk).is_none_or(|record| record.place.seq == 2), "seed {seed}");
         disk.remove(END_FILE).and_then(|()| disk.remove(&segment_name(2, Index(index)))).unwrap();
         assert!(matches!(Wal::open(disk, OPTIONS), Err(WalError::Corrupt { .. })), "seed {seed}");
+    }
+}
+
+#[test]
+fn the_append_after_a_vote_makes_its_end_record_durable() {
+    let written = MemDisk::new();
+    write(
+        &written,
+        OPTIONS,
+        &[Append::default(), hard_state(1, 7, 0), hard_state(2, 8, 0), entries(2, 1..=1, 10)],
+    );
+    for seed in 0..30 {
+        let disk = written.duplicate();
+        disk.crash(&mut Rng::new(seed));
+        assert!(
+            EndRecord::read(&disk).is_none_or(|record| record.hard_state.vote == MemberId(8)),
+            "seed {seed}"
+        );
     }
 }

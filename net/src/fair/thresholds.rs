@@ -32,7 +32,7 @@ pub(crate) const BUSY_PAUSE_MAX: Duration = Duration::from_millis(2);
 /// How long after their last request other clients count as active.
 pub(crate) const ACTIVE_FOR: Duration = Duration::from_millis(50);
 
-// The backlog of any connection. These limits save memory, not time; `stall` and `stalls` reach them.
+// The backlog of any connection. These limits save memory, not time: `overload` does not depend on them.
 
 /// Reading pauses at this many calls in flight, and resumes at half as many.
 pub(crate) const IN_FLIGHT_MAX: usize = 1000;

@@ -59,7 +59,6 @@ pub(super) async fn stall(target: Target<'_>) -> Result<Sample, BenchError> {
         sleep(interval / 3).await;
         Ok(())
     };
-    // A compaction that is requested during the stall would time out and end the load.
     load.compact_only_at_start();
     let ((), _, run) = load.run_during(RATE, stalled).await?;
     let (longest, failures) = (Duration::from_micros(run.report.latency_us.max), run.report.failures());

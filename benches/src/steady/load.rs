@@ -11,6 +11,7 @@ use cairn_core::rng::Rng;
 use cairn_harness::client;
 use serde::Serialize;
 use tokio::sync::watch;
+use tonic::{Code, Status};
 
 use super::objects::{Class, Misses, Objects, Reader, Updater};
 use super::watchers::Watcher;
@@ -33,6 +34,8 @@ pub(crate) const INTERVALS: u32 = 3;
 const CLIENTS: usize = 1_000;
 /// The timeout of work that runs beside the load.
 pub(super) const WORK_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// etcd times a request out after 7 s, so the retries outlast a whole run.
+const RETRIES_MAX: u32 = 20;
 const COMPACT: &str = "/etcdserverpb.KV/Compact";
 const UPDATE: Kind = Kind::Txn { reads: 0, writes: 1 };
 
@@ -286,8 +289,12 @@ impl SteadyLoad {
     }
 
     async fn compact_to(&mut self, revision: i64) -> Result<(), BenchError> {
-        let response = self.member().call(COMPACT, &CompactionRequest { revision, physical: true }).await;
-        response.map_err(BenchError::prepare("a compaction"))?;
+        let (member, request) = (self.member(), CompactionRequest { revision, physical: true });
+        match retry_unavailable(|| member.call(COMPACT, &request)).await {
+            // An attempt that timed out has taken effect.
+            (Err(status), retries) if retries > 0 && status.code() == Code::OutOfRange => {}
+            (response, _) => drop(response.map_err(BenchError::prepare("a compaction"))?),
+        }
         self.compacted = revision;
         Ok(())
     }
@@ -319,6 +326,21 @@ pub(super) async fn connect(cluster: &LoadOptions) -> Result<Connections<UnaryCl
 
 async fn current_revision(member: &UnaryClient) -> Result<i64, BenchError> {
     let get = RangeRequest { key: READY.into(), ..RangeRequest::default() };
-    let response = member.request::<RangeResponse>(RANGE, &get).await;
+    let (response, _) = retry_unavailable(|| member.request::<RangeResponse>(RANGE, &get)).await;
     Ok(client::revision(&response.map_err(BenchError::prepare("reading the revision"))?.header))
+}
+
+/// Repeats a request that times out, so that an overloaded server yields its latencies instead of a failed run. Returns
+/// the last result and the number of retries.
+async fn retry_unavailable<T, F>(attempt: impl Fn() -> F) -> (Result<T, Status>, u32)
+where
+    F: Future<Output = Result<T, Status>>,
+{
+    let mut retries = 0;
+    loop {
+        match attempt().await {
+            Err(status) if status.code() == Code::Unavailable && retries < RETRIES_MAX => retries += 1,
+            result => return (result, retries),
+        }
+    }
 }

@@ -31,6 +31,8 @@ pub(crate) struct Background {
     readers: Vec<JoinHandle<()>>,
     terminals: Vec<Terminal>,
     pub(crate) sync_keys: Vec<String>,
+    /// The number of lines that the script has waited for.
+    pub(crate) awaited_lines: usize,
 }
 
 impl Background {
@@ -50,7 +52,16 @@ impl Background {
         let spawned = program.stdin(Stdio::piped()).stdout(stdout_sink).stderr(stderr_sink).spawn();
         let mut child = spawned.unwrap_or_else(|error| panic!("{program:?}: {error}"));
         let (stdin, outputs, readers) = (child.stdin.take(), [stdout.0, stderr.0], vec![stdout.1, stderr.1]);
-        Background { child, command, stdin, outputs, readers, terminals, sync_keys: Vec::new() }
+        Background {
+            child,
+            command,
+            stdin,
+            outputs,
+            readers,
+            terminals,
+            sync_keys: Vec::new(),
+            awaited_lines: 0,
+        }
     }
 
     /// Writes the whole input, and waits until the client has ended.

@@ -81,7 +81,7 @@ pub enum Step {
     Sync(String, String),
     /// Writes to the stdin of a background command.
     Feed(String, String),
-    /// Kills a background command with SIGKILL and records its output.
+    /// Kills a background command with SIGKILL and records its output. All lines of a watch must have been awaited.
     Stop(String),
     /// Sends SIGINT to a background command, waits for it to exit, and records its output and exit code.
     Interrupt(String),

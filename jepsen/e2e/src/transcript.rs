@@ -261,6 +261,7 @@ impl Runner {
                 self.background.insert(name.clone(), background);
             }
             Step::AwaitLines(name, lines) => {
+                self.running(name).awaited_lines = *lines;
                 let got = self.running(name).wait_until(|background| background.lines() >= *lines);
                 if !got {
                     let lines = self.running(name).lines();
@@ -272,6 +273,12 @@ impl Runner {
             Step::Stop(name) => {
                 let mut background = self.background.remove(name).expect("started before");
                 background.kill();
+                let (line, printed, awaited) =
+                    (&background.command.line, background.lines(), background.awaited_lines);
+                assert!(
+                    printed <= awaited || !line.split(' ').any(|word| word == "watch"),
+                    "{line:?} printed {printed} lines, but the script awaits {awaited}, so the kill can cut its output"
+                );
                 let outcome = self.render(&background.command.clone(), background.finish(), "killed");
                 self.record(&format!("stop {name}"), outcome);
             }

@@ -36,7 +36,7 @@ fn responses_equal_those_of_etcds_proxy() {
     ]);
     steps.extend(all(&["put w/1 x", "put w/1 y", "del w/1"]));
     steps.push(spawn("watcher", "watch w/ --prefix --rev=6"));
-    steps.push(await_lines("watcher", 8));
+    steps.push(await_lines("watcher", 9));
     steps.push(stop("watcher"));
     steps.extend(all(&["watch w/ --prefix --rev=1"]));
     // etcd's proxy drops the error codes.

@@ -134,7 +134,7 @@ fn permissions() -> Vec<Step> {
         ctl("--user ann:secret txn").stdin("val(\"d\") = \"2\"\n\nput a 3\n\n\n"),
         ctl("--user ann:secret txn").stdin("\nput a 3\n\nput d 4\n\n"),
         spawn("w", "--user ann:secret watch a --rev=1"),
-        await_lines("w", 3),
+        await_lines("w", 9),
         stop("w"),
     ]);
     steps.extend(all(&[

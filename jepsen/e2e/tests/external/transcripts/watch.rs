@@ -14,16 +14,16 @@ fn history() -> Vec<Step> {
 fn watch_history() {
     let mut steps = history();
     for (line, lines) in [
-        ("watch w/a --rev=2", 14),
-        ("watch w/a --rev=3", 11),
-        ("watch w/a --rev=2 --prev-kv", 20),
-        ("watch w/ --prefix --rev=1", 20),
-        ("watch w/ --prefix --rev=4 --prev-kv", 19),
-        ("watch w/a w/b --rev=2", 14),
+        ("watch w/a --rev=2", 15),
+        ("watch w/a --rev=3", 12),
+        ("watch w/a --rev=2 --prev-kv", 21),
+        ("watch w/ --prefix --rev=1", 21),
+        ("watch w/ --prefix --rev=4 --prev-kv", 23),
+        ("watch w/a w/b --rev=2", 15),
         ("watch '' --prefix --rev=6", 12),
         ("watch w/a --rev=8 -w json", 1),
         ("watch w/a --rev=8 -w fields", 11),
-        ("watch w/a --rev=2 --hex", 14),
+        ("watch w/a --rev=2 --hex", 15),
     ] {
         steps.push(spawn("w", line));
         steps.push(await_lines("w", lines));
@@ -55,7 +55,7 @@ fn watch_errors() {
         // Start just after the compacted revision, with previous values from before it. At the compacted
         // revision itself, etcd 3.4.23 has lost the deletion (etcd #19179).
         spawn("w", "watch w/ --prefix --rev=6 --prev-kv"),
-        await_lines("w", 10),
+        await_lines("w", 13),
         stop("w"),
     ]);
     compare(&script("watch_errors", steps));
@@ -79,9 +79,9 @@ fn watch_live() {
             ctl("del l/ --prefix").silent(),
             ctl("put l/a end").silent(),
             ctl("put l/zz end").silent(),
-            await_lines("one", 8),
+            await_lines("one", 9),
             await_lines("prefix", 33),
-            await_lines("range", 17),
+            await_lines("range", 18),
             stop("one"),
             stop("prefix"),
             stop("range"),

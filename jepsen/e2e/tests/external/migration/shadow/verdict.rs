@@ -39,8 +39,10 @@ fn an_earlier_verdict_does_not_promote() {
         "convert replace {old:x} --name shadow --peer-urls {} --client-url {url}",
         site.shadow.peer_url()
     );
-    let log = site.etcd.directory().join("convert.log");
-    let start = || Process::spawn(&mut Tool::Cairnctl.command_at(&etcd_url, &line), &log).unwrap();
+    let directory = site.etcd.directory().to_owned();
+    let log = directory.join("convert.log");
+    let start =
+        || Process::spawn(Tool::Cairnctl.command_at(&etcd_url, &line).current_dir(&directory), &log).unwrap();
     let mut command = start();
     command.wait_for_log("--shadow-login-file").unwrap();
     let failure = try_ctl(&url, "convert status").unwrap_err();

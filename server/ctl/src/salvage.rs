@@ -93,6 +93,10 @@ pub(crate) fn run(args: SalvageArgs) -> Outcome {
     let SalvageSummary { restored, findings } =
         with_progress(|report| salvage(&source, &options, args.discard_auth, report))?;
     findings.iter().for_each(|finding| println!("{finding}"));
+    // Damage can hide the members, so this note does not depend on them.
+    eprintln!(
+        "note: if the cluster had other members, they may hold acknowledged writes that are neither salvaged nor listed"
+    );
     print_summary("salvaged", &restored, &format!(" with {} findings", findings.len()), &options);
     Ok(())
 }

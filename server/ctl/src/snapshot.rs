@@ -72,6 +72,8 @@ pub(crate) struct ExportArgs {
 
 const WITHOUT_LOG: &str = "note: a database without its log lacks the last seconds of writes unless the member was \
                            stopped cleanly; snapshot export --data-dir reads the log too";
+pub(crate) const WRITES_ELSEWHERE: &str = "note: other members may hold later acknowledged writes; cairnctl recover \
+                                           chooses among the directories or exports of several members";
 
 /// Runs `snapshot export`.
 pub(crate) fn export(args: &ExportArgs) -> Outcome {
@@ -90,6 +92,8 @@ pub(crate) fn export(args: &ExportArgs) -> Outcome {
             eprintln!(
                 "warning: the member lacks later entries that it may have acknowledged; export another member too"
             );
+        } else if position.has_other_quorum() {
+            eprintln!("{WRITES_ELSEWHERE}");
         }
         let unconfirmed = position.last().index.saturating_since(position.committed);
         if unconfirmed > 0 {

@@ -259,7 +259,9 @@ pub(crate) fn backup(args: &BackupArgs) -> Outcome {
     }
     let from = DataDir::new(&args.data_dir, optional(&args.wal_dir));
     let to = DataDir::new(&args.backup_dir, optional(&args.backup_wal_dir));
-    copy::backup(&from, &to).map_err(failed)?;
+    if copy::backup(&from, &to).map_err(failed)?.has_other_quorum() {
+        eprintln!("{}", crate::snapshot::WRITES_ELSEWHERE);
+    }
     eprintln!("backed up {} to {}; start it with --force-new-cluster", args.data_dir, args.backup_dir);
     Ok(())
 }

@@ -14,6 +14,7 @@ use crate::backend_file::{self, BackendFile};
 use crate::data_dir::{DataDir, new_private_file, sync_dir};
 use crate::member_files::MemberFiles;
 use crate::new_member::NewMember;
+use crate::position::Position;
 use crate::read_only::open_read_only;
 use crate::reserve::Reserve;
 use crate::snapshot::SnapshotFile;
@@ -67,12 +68,14 @@ pub(crate) fn replace_database(
     })
 }
 
-/// Copies the data of a running or stopped member to a new data directory.
+/// Copies the data of a running or stopped member to a new data directory. Returns the position of its log.
 ///
 /// # Errors
 /// The data is damaged, or the new directory is not empty. No partial copy remains.
-pub fn backup(from: &DataDir, to: &DataDir) -> Result<(), Fatal> {
-    MemberFiles::read(from, |MemberFiles { ids, backend, log, loss, .. }| {
+pub fn backup(from: &DataDir, to: &DataDir) -> Result<Position, Fatal> {
+    MemberFiles::read(from, |files| {
+        let position = files.position();
+        let MemberFiles { ids, backend, log, loss, .. } = files;
         if let Some(loss) = loss {
             return Err(Fatal::corrupt(format!("{loss}; back up another member, or run cairnctl salvage")));
         }
@@ -86,6 +89,6 @@ pub fn backup(from: &DataDir, to: &DataDir) -> Result<(), Fatal> {
             hard_state: Some(log.hard_state),
             promised: log.promised,
         };
-        member.finish(ids, &first)
+        position.and_then(|position| member.finish(ids, &first).map(|()| position))
     })
 }

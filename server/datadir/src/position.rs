@@ -55,6 +55,11 @@ impl Position {
         self.terms.last().copied().unwrap_or_default()
     }
 
+    /// Returns whether the other members could commit an entry without this member.
+    pub fn has_other_quorum(&self) -> bool {
+        self.voters.iter().any(|voters| voters.len() > 2 || !voters.contains(&self.ids.member_id))
+    }
+
     /// Returns the term of an entry in the recorded part of the log.
     pub(crate) fn term(&self, index: Index) -> Option<Term> {
         let is_recorded = self.terms.first().is_some_and(|start| start.index <= index);

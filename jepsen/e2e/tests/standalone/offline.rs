@@ -122,6 +122,11 @@ fn a_recovery_chooses_among_directories_and_exports() {
         .arg("--data-dir")
         .arg(&cluster.members[1].data_dir));
     assert!(exported.stderr.contains("last term"), "{exported:?}");
+    let mut backup = Tool::Cairnctl.command("utl backup --backup-dir copy --data-dir");
+    let copied = run(backup.arg(&cluster.members[1].data_dir).current_dir(cluster.directory()));
+    for done in [exported, copied] {
+        assert!(done.success() && done.stderr.contains("other members may hold"), "{done:?}");
+    }
 
     let behind = cluster.members[2].data_dir.clone();
     let member = &mut cluster.members[0];
@@ -237,7 +242,8 @@ fn the_tools_judge_a_damaged_log_as_a_start_does() {
     for line in
         ["verify --data-dir", "snapshot export a.db --data-dir", "utl backup --backup-dir b --data-dir"]
     {
-        tool(line).into_result().unwrap();
+        let done = tool(line);
+        assert!(done.success() && !done.stderr.contains("other members"), "{done:?}");
     }
     assert!(dry_run().into_result().unwrap().contains("the start rebuilds it"));
 
@@ -277,6 +283,7 @@ fn a_start_keeps_the_entries_after_a_gap_for_a_salvage() {
     let mut salvage = Tool::Cairnctl.command("salvage --data-dir salvaged --from-data-dir");
     let salvaged = run(salvage.arg(&member.data_dir).current_dir(&directory));
     assert!(salvaged.stdout.contains("applied after lost ones"), "{salvaged:?}");
+    assert!(salvaged.stderr.contains("may hold acknowledged writes"), "{salvaged:?}");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use cairn_client::dial::Dialer;
 use cairn_client::tls::{Acceptor, Certificate, Connector, TlsOptions, create_self_signed};
-use cairn_datadir::data_dir::DataDir;
+use cairn_datadir::data_dir::{DataDir, create_dir};
 
 use crate::config::{Config, Tls, Url};
 
@@ -103,6 +103,7 @@ fn options(tls: &Tls, dir: &DataDir, side: &'static str, urls: &[&[Url]]) -> Res
     hosts.sort();
     hosts.dedup();
     let directory = dir.root().join("fixtures").join(side);
+    create_dir(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
     let made = create_self_signed(&directory, &hosts, tls.self_signed_years);
     let (cert, key) = made.map_err(|error| error.to_string())?;
     (options.cert_file, options.key_file) = (Some(cert), Some(key));

@@ -1,8 +1,8 @@
 //! Generates a self-signed certificate for `--auto-tls` and `--peer-auto-tls`. It encrypts traffic but does
 //! not authenticate the member.
 
-use std::fs;
-use std::io::Write;
+use std::fs::{self, File};
+use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -41,18 +41,28 @@ pub fn create(directory: &Path, hosts: &[String], years: u64) -> Result<(PathBuf
     // etcd uses P-521, but Chromium does not support that curve and could not show the status page.
     let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
     let made = params.self_signed(&pair).map_err(failed)?;
-    fs::create_dir_all(directory).map_err(|error| TlsError(format!("{}: {error}", directory.display())))?;
-    write(&key, 0o600, &pair.serialize_pem())?;
-    write(&cert, 0o644, &made.pem())?;
+    let store = || {
+        fs::create_dir_all(directory)?;
+        // The certificate goes first and returns last, so that no crash leaves it beside another key.
+        let _ = fs::remove_file(&cert);
+        File::open(directory)?.sync_all()?;
+        write(directory, &key, 0o600, &pair.serialize_pem())?;
+        write(directory, &cert, 0o644, &made.pem())
+    };
+    store().map_err(|error| TlsError(format!("{}: {error}", directory.display())))?;
     tracing::info!(path = %cert.display(), "created cert file");
     tracing::info!(path = %key.display(), "created key file");
     Ok((cert, key))
 }
 
-fn write(path: &Path, mode: u32, text: &str) -> Result<(), TlsError> {
+/// Replaces a file in `directory` atomically and durably.
+fn write(directory: &Path, path: &Path, mode: u32, text: &str) -> io::Result<()> {
+    let temporary = path.with_extension("tmp");
     // The mode applies only when a file is created, so remove any old file.
-    let _ = fs::remove_file(path);
-    let file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
-    file.and_then(|mut file| file.write_all(text.as_bytes()))
-        .map_err(|error| TlsError(format!("{}: {error}", path.display())))
+    let _ = fs::remove_file(&temporary);
+    let mut file = File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(temporary, path)?;
+    File::open(directory)?.sync_all()
 }

@@ -237,27 +237,29 @@ impl DataDir {
 }
 
 /// Creates a directory and its parents, and makes their names durable.
+///
+/// Each name is synced before the next is created. A process that dies here therefore leaves only the last name unsynced.
 pub fn create_dir(dir: &Path) -> io::Result<()> {
-    let parents = parents_to_sync(dir);
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    for parent in parents {
-        match sync_dir(parent) {
-            // The parent may belong to another user, or its file system may not support directory syncs.
-            Err(error) if is_sync_unsupported(&error) => {}
-            synced => synced?,
+    for level in levels(dir) {
+        // If an ancestor is a file, the next level has the clearer error.
+        if level == dir || !level.exists() {
+            DirBuilder::new().recursive(true).mode(0o700).create(level)?;
         }
+        sync_parent(level)?;
     }
     Ok(())
 }
 
-/// Returns the directories that gain an entry when `dir` is created. The direct parent is always included,
-/// because an earlier start may have died between creating `dir` and syncing.
-fn parents_to_sync(dir: &Path) -> Vec<&Path> {
-    let missing = dir.ancestors().take_while(|dir| !dir.as_os_str().is_empty() && !dir.exists()).count();
-    let parents = dir.ancestors().skip(1).take(missing.max(1));
-    parents.map(|parent| if parent.as_os_str().is_empty() { Path::new(".") } else { parent }).collect()
+/// Returns the last existing directory on the way to `dir`, followed by the missing ones.
+fn levels(dir: &Path) -> Vec<&Path> {
+    let named = || dir.ancestors().filter(|level| level.parent().is_some());
+    let mut levels: Vec<&Path> =
+        named().take(1 + named().take_while(|level| !level.exists()).count()).collect();
+    levels.reverse();
+    levels
 }
 
+/// The directory may belong to another user, or its file system may not support directory syncs.
 fn is_sync_unsupported(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -321,9 +323,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path();
         let (a, b) = (root.join("a"), root.join("a/b"));
-        assert_eq!(parents_to_sync(&b.join("c")), [&b, &a, root]);
-        assert_eq!(parents_to_sync(root), [root.parent().unwrap()]);
-        assert_eq!(parents_to_sync(Path::new("no-such-directory")), [Path::new(".")]);
+        assert_eq!(levels(&b), [root, &a, &b]);
+        assert_eq!(levels(root), [root]);
+        assert_eq!(levels(Path::new("no-such-directory")), [Path::new("no-such-directory")]);
         create_dir(&b.join("c")).unwrap();
         assert!(b.join("c").is_dir());
     }

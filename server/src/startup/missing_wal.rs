@@ -7,7 +7,8 @@
 //!   and confirms that with `--force-new-cluster`.
 //!
 //! The database's contents distinguish the cases. A member first publishes its attributes to the cluster.
-//! That entry is flushed within a second, and raises the applied index above its initial value.
+//! That entry is flushed within a second, and raises the applied index above its initial value. Until then, the
+//! WAL's end record shows that segments have existed.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -18,6 +19,7 @@ use cairn_core::error::Fatal;
 use cairn_core::mvcc::Store;
 use cairn_core::node::applied_position;
 use cairn_core::types::Index;
+use cairn_core::wal::END_FILE;
 use cairn_datadir::data_dir::DataDir;
 
 /// The size of a database without any commit.
@@ -43,7 +45,10 @@ pub(super) fn find(dir: &DataDir) -> Result<Option<String>, String> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(format!("{}: {error}", path.display())),
     };
-    Ok(if len <= HEADS_BYTES { None } else { describe_use(dir).unwrap_or_else(|error| Some(error.message)) })
+    let used =
+        if len <= HEADS_BYTES { None } else { describe_use(dir).unwrap_or_else(|error| Some(error.message)) };
+    let has_record = dir.wal().join(END_FILE).metadata().is_ok_and(|file| file.len() > 0);
+    Ok(used.or_else(|| has_record.then(|| format!("{END_FILE} shows that a log has existed"))))
 }
 
 /// Returns the error message for a used database without a WAL.

@@ -21,7 +21,7 @@ use cairn_core::cluster::{Cluster, parse_initial_cluster};
 use cairn_core::error::Fatal;
 use cairn_core::feature::Feature;
 use cairn_core::lease::Lease;
-use cairn_core::node::{apply_offline, bootstrap_batch};
+use cairn_core::node::{apply_offline, bootstrap_batch, cluster_batch};
 use cairn_core::types::MemberId;
 use cairn_core::url::parse_urls;
 use cairn_core::wal::{Append, HardState, Metadata};
@@ -115,8 +115,11 @@ pub(crate) fn restore_from(
     // A small cache suffices, because each commit rereads only the nodes at which the previous commit ended.
     let tree = TreeOptions { cache_bytes: CACHE_BYTES, fsync: false, ..TreeOptions::default() };
     let backend = TreeBackend::open(file, tree)?;
-    let (batch, start) = bootstrap_batch(&cluster);
-    backend.commit(&batch)?;
+    // A member whose restore was forgotten starts empty, with the same IDs. It must be behind the others, so that it gets
+    // their data and none of their votes.
+    let (_, mut start) = bootstrap_batch(&cluster);
+    start.index = start.index.next();
+    backend.commit(&cluster_batch(&cluster, start))?;
     let revisions = Revisions { bump, mark_compacted: options.mark_compacted };
     let data = import::fill(&backend, &source, &dir.snap(), revisions, progress)?;
     reset_leases(&backend)?;

@@ -34,10 +34,13 @@ const USES: &[(&str, &[&str])] = &[
     ("sim", &["checkers", "core"]),
     ("sim/bugs", &[]),
     ("sim/checkers", &[]),
+    ("sim/guest", &["client", "core"]),
+    ("sim/machine", &["core", "sim"]),
     ("sim/mutants", &[]),
+    ("sim/servers", &["checkers", "core", "guest", "harness", "machine", "sim"]),
 ];
 
-/// Dependencies that only one package may have.
+/// Dependencies that only the packages in one directory may have.
 const RESTRICTED: [(&str, &str); 4] =
     [("raft", "core"), ("protobuf", "core"), ("slog", "core"), ("madsim", "sim")];
 
@@ -230,9 +233,10 @@ fn packages_depend_in_one_direction() {
         }
     }
     for package in packages() {
-        let deterministic = package == "core" || package.starts_with("sim");
+        let deterministic = package == "core" || package.starts_with("sim") && package != "sim/guest";
         for name in dependencies(&manifest(&package)) {
-            let restricted = RESTRICTED.iter().any(|(crate_, owner)| name == *crate_ && package != *owner);
+            let restricted =
+                RESTRICTED.iter().any(|(crate_, owner)| name == *crate_ && !package.starts_with(owner));
             if restricted || deterministic && ["tokio", "tonic"].contains(&name.as_str()) {
                 broken.push(format!("{package} depends on {name}"));
             }
@@ -444,8 +448,8 @@ fn clients_reach_the_member_through_admission_only() {
 fn only_net_and_clients_use_protobuf_types() {
     for package in ["core", "server/src", "sim"] {
         let mut sources = sources(package);
-        // A test may be a client.
-        sources.retain(|file, _| !file.ends_with("/tests.rs"));
+        // A test may be a client, and the simulation's guest is one.
+        sources.retain(|file, _| !file.ends_with("/tests.rs") && !file.starts_with("sim/guest/"));
         let found = places(&sources, &["prost::", "cairn_client::proto", "etcdserverpb::"]);
         assert_none("protobuf's types stay in net", &found);
     }

@@ -35,7 +35,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use cairn_client::dial::Io;
 use cairn_client::prefixed;
 use cairn_client::tls::{Accepted, Acceptor, PeerCertificate, plain_text};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -45,7 +44,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tonic::transport::server::TcpConnectInfo;
 use tower::ServiceExt;
 
@@ -156,7 +155,6 @@ type BoxedStream = Box<dyn Stream>;
 enum Socket {
     Tcp(std::net::TcpListener),
     Unix(std::os::unix::net::UnixListener),
-    Simulated(mpsc::UnboundedReceiver<Box<dyn Io>>),
 }
 
 /// A bound socket that does not accept connections yet, so that all addresses can be bound before any is
@@ -180,16 +178,11 @@ impl Listener {
         Ok(Self { socket: bind::bind(url, options)? })
     }
 
-    /// Returns a listener that accepts the connections of a simulated network.
-    pub fn simulated(connections: mpsc::UnboundedReceiver<Box<dyn Io>>) -> Self {
-        Self { socket: Socket::Simulated(connections) }
-    }
-
     /// Returns the bound address of a TCP socket.
     pub fn local_addr(&self) -> Option<SocketAddr> {
         match &self.socket {
             Socket::Tcp(socket) => socket.local_addr().ok(),
-            Socket::Unix(_) | Socket::Simulated(_) => None,
+            Socket::Unix(_) => None,
         }
     }
 
@@ -232,13 +225,6 @@ impl Listener {
                     let open =
                         move || UnixStream::from_std(stream).map(|stream| Box::new(stream) as BoxedStream);
                     Ok((open, info))
-                }));
-            }
-            Socket::Simulated(mut connections) => {
-                tokio::spawn(serve.accept(async move || {
-                    let stream: BoxedStream =
-                        Box::new(connections.recv().await.ok_or(io::ErrorKind::NotConnected)?);
-                    Ok((move || Ok(stream), TcpConnectInfo { local_addr: None, remote_addr: None }))
                 }));
             }
         }

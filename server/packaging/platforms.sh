@@ -50,7 +50,7 @@ cargo_static() (
     # Cargo finds .cargo/config.toml, which sets the page size for arm64, only from inside the checkout.
     cd "$repository"
     # The variable replaces that file's flags.
-    RUSTFLAGS="--cfg tokio_unstable -C target-feature=+crt-static ${RUSTFLAGS:-}" cargo "$2" "${options[@]}" "${@:3}"
+    RUSTFLAGS="-C target-feature=+crt-static ${RUSTFLAGS:-}" cargo "$2" "${options[@]}" "${@:3}"
 )
 
 # Usage: compile_release ARCH

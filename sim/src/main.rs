@@ -59,8 +59,7 @@ const PAPERS_DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../papers")
 fn main() -> ExitCode {
     if !cfg!(madsim) {
         eprintln!(
-            "cairn-sim was built without --cfg madsim. Run it as `cargo sim ...`, whose alias sets it; a \
-             RUSTFLAGS variable overrides the alias, so unset that first."
+            "cairn-sim was built without --cfg madsim. A RUSTFLAGS variable overrides that flag, so unset it."
         );
         return ExitCode::from(2);
     }

@@ -3,11 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Applies `map` to all items on `jobs` threads, and returns the results in the order of the items.
-pub(crate) fn map_in_parallel<T: Sync, R: Send>(
-    items: &[T],
-    jobs: u64,
-    map: impl Fn(&T) -> R + Sync,
-) -> Vec<R> {
+pub fn map_in_parallel<T: Sync, R: Send>(items: &[T], jobs: u64, map: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let next = AtomicUsize::new(0);
     let work = || {
         let positions = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));

@@ -3,12 +3,12 @@
 use cairn_core::rng::Rng;
 
 /// Returns a uniformly chosen element of a non-empty list.
-pub(crate) fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
+pub fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
     choices[rng.below(choices.len() as u64) as usize]
 }
 
 /// Returns an index into `weights`, with a probability proportional to its weight.
-pub(crate) fn choose(rng: &mut Rng, weights: &[u64]) -> usize {
+pub fn choose(rng: &mut Rng, weights: &[u64]) -> usize {
     let mut at = rng.below(weights.iter().sum());
     for (index, weight) in weights.iter().enumerate() {
         if at < *weight {
@@ -20,12 +20,12 @@ pub(crate) fn choose(rng: &mut Rng, weights: &[u64]) -> usize {
 }
 
 /// Returns a number from `min` to `max`, with about the same probability for each doubling.
-pub(crate) fn log_uniform(rng: &mut Rng, min: u64, max: u64) -> u64 {
+pub fn log_uniform(rng: &mut Rng, min: u64, max: u64) -> u64 {
     let low = min << rng.below(u64::from((max / min).ilog2()));
     (low + rng.below(2 * low)).min(max)
 }
 
 /// Returns 0 half of the time, and otherwise a number from 1 to `max`.
-pub(crate) fn sometimes(rng: &mut Rng, max: u64) -> u64 {
+pub fn sometimes(rng: &mut Rng, max: u64) -> u64 {
     if rng.chance(1, 2) { 0 } else { 1 + rng.below(max) }
 }

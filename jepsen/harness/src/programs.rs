@@ -209,7 +209,8 @@ fn build_command(cargo: &OsStr, directory: &Path) -> Command {
     let profile = if name == "debug" { OsStr::new("test") } else { name };
     let mut command = Command::new(cargo);
     remove_variables(&mut command, &CARGO_RUN_PREFIXES);
-    command.args(["build", "--workspace", "--bin", "cairn", "--bin", "cairnctl", "--test", "binaries"]);
+    command.args(["build", "--workspace", "--bin", "cairn", "--bin", "cairnctl", "--bin", "cairn-guest"]);
+    command.args(["--test", "binaries"]);
     command.arg("--profile").arg(profile);
     command.arg("--target-dir").arg(directory.parent().unwrap_or(directory));
     command

@@ -13,7 +13,6 @@ mod tests;
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -48,13 +47,6 @@ pub struct Dialer {
     source: Option<IpAddr>,
     /// The timeout of TCP's handshake with a peer.
     peer_timeout: Option<Duration>,
-    network: Option<Arc<dyn Network>>,
-}
-
-/// Replaces TCP in a simulation.
-pub trait Network: Send + Sync + std::fmt::Debug {
-    /// Opens a connection to a host.
-    fn connect(&self, host: &str) -> BoxFuture<'static, io::Result<Box<dyn Io>>>;
 }
 
 impl From<Connector> for Dialer {
@@ -90,12 +82,6 @@ impl Dialer {
         Self { peer_timeout: Some(limit), ..self }
     }
 
-    /// Opens connections through `network` instead of TCP.
-    #[must_use]
-    pub fn with_network(self, network: Arc<dyn Network>) -> Self {
-        Self { network: Some(network), ..self }
-    }
-
     /// Returns the TLS connector, if one was configured.
     pub fn tls(&self) -> Option<&Connector> {
         self.tls.as_ref()
@@ -105,7 +91,7 @@ impl Dialer {
     /// failed; that connection reports the reason.
     pub async fn look_up(&self, url: &str) -> bool {
         match Target::parse(url) {
-            Ok(target) if target.is_unix() || self.network.is_some() => true,
+            Ok(target) if target.is_unix() => true,
             Ok(target) => addresses(&target.host, 0).await.is_ok(),
             Err(_) => false,
         }
@@ -145,9 +131,6 @@ impl Dialer {
         Box::pin(async move {
             let (host, limit) = (&target.host, self.peer_timeout);
             let stream = match &target.address {
-                Address::Port(_) if let Some(network) = &self.network => {
-                    Stream::Boxed(within(limit, network.connect(host)).await?)
-                }
                 Address::Port(port) => {
                     let found = addresses(host, *port).await?;
                     Stream::Plain(within(limit, tcp::connect(host, found, self.source)).await?)

@@ -31,7 +31,6 @@ use cairn_core::capability::Capability;
 use cairn_core::feature::Feature;
 use cairn_core::types::{ClusterId, MemberId};
 use futures::future::BoxFuture;
-use tokio::task::JoinHandle;
 
 pub use server::{PeerServer, PeerService};
 pub use transport::Transport;
@@ -141,8 +140,6 @@ pub struct PeerConfig {
     pub keepalive_timeout: Duration,
     /// How long an interrupted snapshot transfer can be resumed. Its partial file stays for this long.
     pub resume_timeout: Duration,
-    /// Whether snapshots are read and stored on the blocking pool. A simulation has no other threads.
-    pub uses_blocking_pool: bool,
 }
 
 impl PeerConfig {
@@ -163,16 +160,6 @@ impl PeerConfig {
             keepalive_interval: Duration::from_secs(2),
             keepalive_timeout: Duration::from_secs(3),
             resume_timeout: Duration::from_secs(15),
-            uses_blocking_pool: true,
-        }
-    }
-
-    /// Starts work that may block.
-    fn spawn_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-        if self.uses_blocking_pool {
-            tokio::task::spawn_blocking(work)
-        } else {
-            tokio::spawn(async move { work() })
         }
     }
 }

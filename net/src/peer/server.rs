@@ -189,7 +189,7 @@ impl PeerService {
         let mut sink = match parked_sink.take() {
             Some(parked) if parked.header == header => parked.sink,
             other => {
-                blocking(&self.config, move || drop(other)).await?;
+                blocking(move || drop(other)).await?;
                 self.begin(from, header.clone()).await?
             }
         };
@@ -216,7 +216,7 @@ impl PeerService {
                             data.seq
                         )));
                     }
-                    sink = store(&self.config, sink, data.seq, data.payload).await?;
+                    sink = store(sink, data.seq, data.payload).await?;
                     let ack = SnapshotAck { next_seq: sink.resume_at(), complete: false };
                     alive = acks.send(Ok(ack)).await.is_ok();
                 }
@@ -224,9 +224,7 @@ impl PeerService {
                     if end.chunks != sink.resume_at() {
                         break;
                     }
-                    blocking(&self.config, move || sink.finish(end.total_crc))
-                        .await?
-                        .map_err(Status::aborted)?;
+                    blocking(move || sink.finish(end.total_crc)).await?.map_err(Status::aborted)?;
                     let _ = acks.send(Ok(SnapshotAck { next_seq: end.chunks, complete: true })).await;
                     return Ok(());
                 }
@@ -245,23 +243,22 @@ impl PeerService {
         if let Ok(mut parked) = slot.parked.try_lock()
             && let Some(expired) = parked.take_if(|parked| parked.since.elapsed() >= limit)
         {
-            let _ = blocking(&self.config, move || drop(expired)).await;
+            let _ = blocking(move || drop(expired)).await;
         }
     }
 
     async fn begin(&self, from: MemberId, header: Bytes) -> Result<Box<dyn SnapshotSink>, Status> {
         let events = self.events.clone();
-        blocking(&self.config, move || events.begin_snapshot(from, header)).await?.map_err(Status::aborted)
+        blocking(move || events.begin_snapshot(from, header)).await?.map_err(Status::aborted)
     }
 }
 
 async fn store(
-    config: &PeerConfig,
     mut sink: Box<dyn SnapshotSink>,
     seq: u64,
     payload: Bytes,
 ) -> Result<Box<dyn SnapshotSink>, Status> {
-    let (sink, stored) = blocking(config, move || {
+    let (sink, stored) = blocking(move || {
         let stored = sink.chunk(seq, payload);
         (sink, stored)
     })
@@ -269,11 +266,8 @@ async fn store(
     stored.map(|()| sink).map_err(Status::aborted)
 }
 
-async fn blocking<T: Send + 'static>(
-    config: &PeerConfig,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Status> {
-    config.spawn_blocking(work).await.map_err(|_| Status::aborted("the snapshot's receiver failed"))
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
+    tokio::task::spawn_blocking(work).await.map_err(|_| Status::aborted("the snapshot's receiver failed"))
 }
 
 #[tonic::async_trait]

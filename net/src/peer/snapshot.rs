@@ -222,7 +222,7 @@ impl Transfer {
         }
         while self.read <= seq {
             if let Some(mut chunks) = self.chunks.take() {
-                self.reading = Some(self.config.spawn_blocking(move || {
+                self.reading = Some(tokio::task::spawn_blocking(move || {
                     let payload = chunks.next();
                     (chunks, payload)
                 }));

@@ -30,6 +30,7 @@ pub mod hash;
 pub mod import;
 mod lock;
 mod member_files;
+pub mod miniature;
 mod new_member;
 pub mod peer_urls;
 pub mod position;

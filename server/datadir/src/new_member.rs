@@ -12,7 +12,7 @@ use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 
 use cairn_core::error::Fatal;
-use cairn_core::wal::{Append, END_FILE, Metadata, Wal, WalOptions};
+use cairn_core::wal::{Append, END_FILE, Metadata, Wal};
 
 use crate::backend_file::BackendFile;
 use crate::data_dir::{DataDir, DirLock, private_file, sync_dir};
@@ -61,7 +61,7 @@ impl NewMember {
         let (dir, database) = (&self.dir, self.dir.unfinished_backend());
         File::open(&database).and_then(|file| file.sync_all()).map_err(failed(&database))?;
         let disk = FsDisk::open(dir.wal()).map_err(failed(dir.wal()))?;
-        Wal::create(disk, ids, first, WalOptions::default())?;
+        Wal::create(disk, ids, first, crate::miniature::wal_options())?;
         // The rename allows a member to start, so the database and the log are durable before it.
         fs::rename(&database, dir.backend()).map_err(failed(&database))?;
         self.finished = true;

@@ -23,7 +23,7 @@ use crate::wal_disk::FsDisk;
 /// # Errors
 /// The WAL cannot be read, or a start would refuse it.
 pub fn read_log(dir: &DataDir) -> Result<Recovered, Fatal> {
-    let options = WalOptions { fsync: false, ..WalOptions::default() };
+    let options = WalOptions { fsync: false, ..crate::miniature::wal_options() };
     Ok(open_log(log_copy(dir)?, options, || readable_database(dir), true)?.1)
 }
 

@@ -186,7 +186,7 @@ pub struct Rehearsal {
 pub fn rehearse(dir: &DataDir, force: bool, has_peers: bool) -> Result<Rehearsal, Fatal> {
     // The log lines of a start would claim repairs that do not happen.
     let _quiet = tracing::subscriber::set_default(tracing::subscriber::NoSubscriber::new());
-    let wal = WalOptions { fsync: false, ..WalOptions::default() };
+    let wal = WalOptions { fsync: false, ..crate::miniature::wal_options() };
     let options = Options { wal, force_new_cluster: force, verify_all: true };
     let open = || Ok((open_read_only(dir)?, FileState::default()));
     let Files { ids, log, tail, database: (backend, _), damage, error, .. } =

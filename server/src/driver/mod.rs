@@ -5,7 +5,7 @@
 //! `Node::poll`, and dispatches the outputs to the [`Workers`]: the WAL thread, the storage thread, the read
 //! pool and the peer transport.
 //!
-//! The loop makes no decisions and never blocks. The simulator has its own implementation of the same steps.
+//! The loop makes no decisions and never blocks. The core's simulation has its own implementation of the same steps.
 
 mod dispatch;
 mod fairness;

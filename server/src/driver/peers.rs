@@ -18,6 +18,7 @@ use cairn_core::types::MemberId;
 use cairn_core::wal::Metadata;
 use cairn_datadir::backend_file::{self, BackendFile};
 use cairn_datadir::data_dir::DataDir;
+use cairn_datadir::miniature;
 use cairn_datadir::reserve::Reserve;
 use cairn_net::peer::{PeerEvents, SnapshotSink, Transport};
 use futures::future::BoxFuture;
@@ -159,7 +160,7 @@ impl Iterator for Chunks {
             out.put_slice(&key);
             out.put_slice(&value);
             last = Some((table, key));
-            if out.len() >= CHUNK_BYTES {
+            if out.len() >= miniature::in_memory(CHUNK_BYTES) {
                 break;
             }
         }
@@ -446,7 +447,7 @@ impl SnapshotSink for Sink {
         self.uncommitted_bytes += payload.len();
         let changes = rows_of(payload).ok_or("a snapshot chunk is malformed")?;
         self.uncommitted.changes.extend(changes);
-        if self.uncommitted_bytes >= COMMIT_BYTES {
+        if self.uncommitted_bytes >= miniature::in_memory(COMMIT_BYTES) {
             self.commit()?;
         }
         self.next += 1;

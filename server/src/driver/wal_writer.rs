@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use cairn_core::node::{Input, Shortage};
 use cairn_core::types::Index;
 use cairn_core::wal::{Append, Damaged, LentSpare, LogEntry, Wal, WalError};
+use cairn_datadir::miniature;
 use cairn_datadir::wal_disk::{FsDisk, FsFile, sync_time};
 
 use super::{Event, Inbox};
@@ -117,7 +118,7 @@ impl Writer {
             self.wal.remove_extra_spares()?;
         }
         let done = self.write_waiting()?;
-        let is_urgent = self.full || self.wal.room() < ROOM_WANTED_BYTES;
+        let is_urgent = self.full || self.wal.room() < miniature::on_disk(ROOM_WANTED_BYTES);
         if is_urgent && (!self.full || Instant::now() >= self.prepare_at) {
             self.prepare(events)?;
         }
@@ -173,7 +174,8 @@ impl Writer {
     }
 
     fn prepare_due(&self) -> Option<Instant> {
-        (self.unprepared >= PREPARE_CHECK_BYTES).then(|| self.prepare_at.max(self.last + PREPARE_AFTER_IDLE))
+        (self.unprepared >= miniature::on_disk(PREPARE_CHECK_BYTES))
+            .then(|| self.prepare_at.max(self.last + PREPARE_AFTER_IDLE))
     }
 
     fn seal_due(&self) -> Option<Instant> {
@@ -211,7 +213,7 @@ impl Writer {
     fn prepare(&mut self, events: &Inbox) -> Result<(), WalError> {
         let prepared = if self.filling.is_some() {
             Ok(true)
-        } else if self.yields && self.wal.room() >= ROOM_WANTED_BYTES {
+        } else if self.yields && self.wal.room() >= miniature::on_disk(ROOM_WANTED_BYTES) {
             Ok(false)
         } else if self.yields || self.full || !self.waiting.is_empty() {
             self.wal.prepare_next()
@@ -255,7 +257,9 @@ impl Writer {
 
     /// Tells the node the WAL's shortage if it has changed, or if `repeat` is set.
     fn report_shortage(&mut self, events: &Inbox, repeat: bool) {
-        let shortage = if !self.waiting.is_empty() || self.full && self.wal.room() < ROOM_KEPT_BYTES {
+        let shortage = if !self.waiting.is_empty()
+            || self.full && self.wal.room() < miniature::on_disk(ROOM_KEPT_BYTES)
+        {
             Shortage::Log
         } else if self.full {
             Shortage::Reserve

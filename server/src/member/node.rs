@@ -9,6 +9,7 @@ use cairn_core::mvcc::Store;
 use cairn_core::node::{self, Node, Status};
 use cairn_core::time::Time;
 use cairn_core::types::MemberId;
+use cairn_datadir::miniature::{in_memory, on_disk};
 use cairn_datadir::reserve::Reserve;
 use cairn_net::auth::Authenticator;
 use crossbeam_channel::Sender;
@@ -42,12 +43,11 @@ impl LoadedNode {
         let Network { created_at, undone_at, .. } = *network;
         let config = node::Config { created_at, undone_at, ..node_config(context.config, initial_state) };
         let (recovered, backend) = (mem::take(&mut initial_state.recovered), &initial_state.backend);
-        let node = Node::start(fit_flushes(config, reserve), recovered, backend.clone(), Time(0)).map_err(
-            |Fatal { message: what, .. }| match backend.damaged_head() {
+        let node = Node::start(shrink(fit_flushes(config, reserve)), recovered, backend.clone(), Time(0))
+            .map_err(|Fatal { message: what, .. }| match backend.damaged_head() {
                 Some(damage) => format!("{}: {damage}; {what}", context.dir.backend().display()),
                 None => what,
-            },
-        )?;
+            })?;
         Ok(Self { status: watch::Sender::new(node.status()), node, started })
     }
 
@@ -147,4 +147,19 @@ fn fit_flushes(config: node::Config, reserve: &Reserve) -> node::Config {
     let bytes = reserve.flush_bytes_max().min(config.flush_bytes_max as u64);
     let flush_appends_max = config.flush_appends_max * bytes / config.flush_bytes_max as u64;
     node::Config { flush_bytes_max: bytes as usize, flush_appends_max, ..config }
+}
+
+/// Applies the limits of a simulation, if the process runs in one.
+fn shrink(config: node::Config) -> node::Config {
+    node::Config {
+        log_bytes_max: in_memory(config.log_bytes_max),
+        log_shared_bytes_max: in_memory(config.log_shared_bytes_max),
+        unflushed_bytes_max: in_memory(config.unflushed_bytes_max),
+        flush_bytes_max: in_memory(config.flush_bytes_max),
+        apply_rows_max: in_memory(config.apply_rows_max),
+        inline_rows_max: in_memory(config.inline_rows_max),
+        flush_entries_max: in_memory(config.flush_entries_max),
+        flush_appends_max: on_disk(config.flush_appends_max),
+        ..config
+    }
 }

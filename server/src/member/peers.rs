@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
+use cairn_datadir::miniature;
 use cairn_datadir::takeover::undo;
 use cairn_net::peer::{PeerConfig, Transport};
 
@@ -45,12 +46,15 @@ impl Network {
         });
         let runtime = tokio::runtime::Handle::current();
         let (created_at, undone_at) = (undo::created_at(dir)?, undo::undone_at(dir, ids.cluster_id));
+        let defaults = PeerConfig::new(ids.cluster_id, ids.member_id);
         let peer_config = PeerConfig {
+            queue_messages_max: miniature::in_memory(defaults.queue_messages_max),
+            queue_bytes_max: miniature::in_memory(defaults.queue_bytes_max),
             dialer: security.dialer.clone(),
             dial_timeout: config.peer_dial_timeout(),
             created_at,
             undone_at,
-            ..PeerConfig::new(ids.cluster_id, ids.member_id)
+            ..defaults
         };
         let transport = Transport::new(peer_config, receiver.clone(), runtime.clone());
         let urls: Vec<String> = config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect();

@@ -237,7 +237,7 @@ fn create_wal(
 }
 
 fn wal_options(config: &Config) -> WalOptions {
-    WalOptions { fsync: !config.unsafe_no_fsync, ..WalOptions::default() }
+    WalOptions { fsync: !config.unsafe_no_fsync, ..cairn_datadir::miniature::wal_options() }
 }
 
 /// Returns a number that identifies this start. Only its uniqueness matters to this release, so the digits below a

@@ -21,6 +21,8 @@ pub(crate) struct Bug {
 pub(crate) enum Finder {
     /// A method of the simulator's command `find`, and a seed or route that has found the bug before.
     Simulator { method: String, recorded: Option<String> },
+    /// The simulation of whole servers. Its seeds change their meaning with the programs, so none is recorded.
+    Servers,
     /// A test that passes without the bug, and the arguments of `cargo test` that select it.
     Test { package: String, target: Vec<String>, name: String },
 }
@@ -29,6 +31,7 @@ impl Finder {
     pub(crate) fn method(&self) -> &str {
         match self {
             Self::Simulator { method, .. } => method,
+            Self::Servers => "servers",
             Self::Test { .. } => "test",
         }
     }
@@ -39,6 +42,7 @@ impl Finder {
             (method @ ("swarm" | "migration" | "explore"), recorded @ ([] | [_])) => {
                 Some(Self::Simulator { method: method.to_owned(), recorded: recorded.first().cloned() })
             }
+            ("servers", []) => Some(Self::Servers),
             ("test", [package, target @ .., name]) => {
                 Some(Self::Test { package: package.clone(), target: target.to_vec(), name: name.clone() })
             }

@@ -40,16 +40,18 @@ impl PatchedCopy {
 
     /// Builds the simulator as `cargo sim` does, and returns its path.
     pub(crate) fn build_simulator(&self) -> Result<PathBuf, String> {
+        Ok(self.build_release(&["cairn-sim"])?.join("cairn-sim"))
+    }
+
+    /// Builds the simulation of whole servers and its programs, and returns their directory.
+    pub(crate) fn build_servers(&self) -> Result<PathBuf, String> {
+        self.build_release(&["cairn-servers", "cairn-guest", "cairn-server", "cairn-ctl"])
+    }
+
+    fn build_release(&self, packages: &[&str]) -> Result<PathBuf, String> {
         let mut cargo = self.cargo("build", "madsim");
-        cargo.args([
-            "--release",
-            "--package",
-            "cairn-sim",
-            "--config",
-            r#"build.rustflags=["--cfg","madsim"]"#,
-        ]);
-        build(cargo)?;
-        Ok(self.directory.join("madsim/release/cairn-sim"))
+        cargo.arg("--release").args(packages.iter().map(|package| format!("--package={package}")));
+        build(cargo).map(|()| self.directory.join("madsim/release"))
     }
 
     /// Returns a `cargo test` command for the copy.
@@ -61,7 +63,7 @@ impl PatchedCopy {
         let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         cargo.args([verb, "--quiet", "--manifest-path"]).arg(self.directory.join("tree/Cargo.toml"));
         cargo.arg("--target-dir").arg(self.directory.join(builds));
-        // The variable would override the flags that the simulator and the simulated networks need.
+        // The variable would override the flag that the simulations need.
         cargo.current_dir(&self.root).env_remove("RUSTFLAGS");
         cargo
     }

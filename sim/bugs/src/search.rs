@@ -27,9 +27,11 @@ impl Search<'_> {
     pub(crate) fn run(&self, copy: &PatchedCopy) -> Result<bool, String> {
         let is_simulated = |bug: &&Bug| matches!(bug.finder, Finder::Simulator { .. });
         let simulator = self.bugs.iter().any(is_simulated).then(|| copy.build_simulator()).transpose()?;
+        let needs_servers = self.bugs.iter().any(|bug| matches!(bug.finder, Finder::Servers));
+        let programs = needs_servers.then(|| copy.build_servers()).transpose()?;
         let targets = self.bugs.iter().filter_map(|bug| match &bug.finder {
             Finder::Test { target, .. } => Some(target),
-            Finder::Simulator { .. } => None,
+            Finder::Simulator { .. } | Finder::Servers => None,
         });
         for target in targets.collect::<BTreeSet<_>>() {
             let mut cargo = self.cargo_test(copy, target);
@@ -45,6 +47,10 @@ impl Search<'_> {
                         let simulator = simulator.as_deref().expect("the simulator was built for this bug");
                         self.simulate(simulator, bug, method, recorded.as_deref())
                     }
+                    Finder::Servers => self.simulate_servers(
+                        programs.as_deref().expect("the programs were built for this bug"),
+                        bug,
+                    ),
                     Finder::Test { target, name, .. } => self.test(copy, bug, target, name),
                 };
                 found.fetch_add(usize::from(finding.is_ok()), Ordering::Relaxed);
@@ -60,16 +66,13 @@ impl Search<'_> {
 
     fn simulate(&self, simulator: &Path, bug: &Bug, method: &str, recorded: Option<&str>) -> Finding {
         let recorded = recorded.filter(|_| !self.options.iter().any(|option| option == "--start"));
-        let mut command = Command::new(simulator);
-        let output = run(command
-            .args(["find", method])
-            .args(recorded)
-            .args(["--bug", &bug.name])
-            .args(&self.options))?;
-        let line = String::from_utf8_lossy(&output.stdout).lines().last().map(str::to_owned);
-        let error = || String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or_default().to_owned();
-        let line = line.ok_or_else(|| format!("the simulator ended with {}: {}", output.status, error()))?;
-        if output.status.success() { Ok(line) } else { Err(line) }
+        find(Command::new(simulator).args(["find", method]).args(recorded).args(&self.options), bug)
+    }
+
+    fn simulate_servers(&self, programs: &Path, bug: &Bug) -> Finding {
+        let mut command = Command::new(programs.join("cairn-servers"));
+        command.args(["find", "--minutes=10", "--programs"]).arg(programs);
+        find(command.args(self.options.chunks(2).filter(|option| option[0] != "--seconds").flatten()), bug)
     }
 
     fn test(&self, copy: &PatchedCopy, bug: &Bug, target: &[String], name: &str) -> Finding {
@@ -87,12 +90,21 @@ impl Search<'_> {
     fn cargo_test(&self, copy: &PatchedCopy, target: &[String]) -> Command {
         let packages = self.bugs.iter().filter_map(|bug| match &bug.finder {
             Finder::Test { package, .. } => Some(format!("--package={package}")),
-            Finder::Simulator { .. } => None,
+            Finder::Simulator { .. } | Finder::Servers => None,
         });
         let mut cargo = copy.cargo_test();
         cargo.args(packages.collect::<BTreeSet<_>>()).args(target);
         cargo
     }
+}
+
+/// Runs a simulation's command `find`, whose last line is the result.
+fn find(command: &mut Command, bug: &Bug) -> Finding {
+    let output = run(command.args(["--bug", &bug.name]))?;
+    let line = String::from_utf8_lossy(&output.stdout).lines().last().map(str::to_owned);
+    let error = || String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or_default().to_owned();
+    let line = line.ok_or_else(|| format!("the simulator ended with {}: {}", output.status, error()))?;
+    if output.status.success() { Ok(line) } else { Err(line) }
 }
 
 fn run(command: &mut Command) -> Result<Output, String> {

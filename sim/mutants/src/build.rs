@@ -12,9 +12,6 @@ use serde_json::Value;
 use crate::find::Mutant;
 use crate::instrument::{SWITCH, instrument};
 
-/// Enables madsim for both the simulator and the tests, so that they share one build of the dependencies.
-const FLAGS: &str = r#"build.rustflags=["--cfg","madsim"]"#;
-
 /// The number and byte range of each mutant, by instrumented file.
 type Places = BTreeMap<String, Vec<(usize, Range<usize>)>>;
 
@@ -80,7 +77,7 @@ impl Tree {
     fn cargo(&self, arguments: &[&str]) -> Result<Vec<Value>, String> {
         let mut command = Command::new(std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned()));
         // Every `--config` must precede the subcommand, because cargo ignores these if more follow it.
-        command.args(["--config", FLAGS, "--config", "profile.release.debug=false"]);
+        command.args(["--config", "profile.release.debug=false"]);
         command.args(arguments).args(["--release", "--message-format=json"]);
         command.current_dir(&self.copy).env("CARGO_TARGET_DIR", &self.builds).env_remove("RUSTFLAGS");
         let output = command.stderr(Stdio::null()).output().map_err(|error| format!("cargo: {error}"))?;

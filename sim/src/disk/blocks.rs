@@ -1,10 +1,12 @@
 //! A byte vector whose clones share their unmodified blocks, so that copying a disk is cheap.
 
 use std::ops::{Index, IndexMut, Range};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// The size of a block. It is a multiple of the sector size.
 const BLOCK: usize = 16 << 10;
+
+static ZEROS: LazyLock<Arc<[u8; BLOCK]>> = LazyLock::new(|| Arc::new([0; BLOCK]));
 
 /// **Invariant:** the bytes after `len` are zero.
 #[derive(Clone, Debug, Default)]
@@ -31,7 +33,7 @@ impl Blocks {
         }
         let count = len.div_ceil(BLOCK);
         if count > self.blocks.len() {
-            self.blocks.resize(count, Arc::new([0; BLOCK]));
+            self.blocks.resize(count, ZEROS.clone());
         }
         self.blocks.truncate(count);
         self.len = len;

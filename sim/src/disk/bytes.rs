@@ -14,8 +14,9 @@ use super::blocks::Blocks;
 /// The number of recently overwritten sectors whose old contents are kept, to simulate a lost write.
 const HISTORY_MAX: usize = 64;
 
+/// A file on a simulated disk.
 #[derive(Clone, Debug, Default)]
-pub(super) struct FileBytes {
+pub struct FileBytes {
     cached: Blocks,
     platter: Blocks,
     dirty: BTreeSet<u64>,
@@ -31,11 +32,14 @@ fn span(sector: u64, len: usize) -> Range<usize> {
 }
 
 impl FileBytes {
-    pub(super) fn len(&self) -> u64 {
+    /// Returns the length that a read sees.
+    #[allow(clippy::len_without_is_empty, reason = "files have no such method")]
+    pub fn len(&self) -> u64 {
         self.cached.len() as u64
     }
 
-    pub(super) fn cached(&self) -> Vec<u8> {
+    /// Returns the contents that a read sees.
+    pub fn cached(&self) -> Vec<u8> {
         let mut bytes = vec![0; self.cached.len()];
         self.cached.read(0, &mut bytes);
         bytes
@@ -47,7 +51,7 @@ impl FileBytes {
     }
 
     /// Fills `out` up to the end of the file, and returns the number of bytes.
-    pub(super) fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<usize> {
+    pub fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<usize> {
         let start = usize::try_from(offset).unwrap_or(usize::MAX).min(self.cached.len());
         let len = out.len().min(self.cached.len() - start);
         let sectors = offset / SECTOR..(offset + len as u64).div_ceil(SECTOR);
@@ -63,10 +67,11 @@ impl FileBytes {
         (offset + len as u64).saturating_sub(self.len())
     }
 
-    pub(super) fn write(&mut self, offset: u64, data: &[u8]) {
+    /// Writes to the page cache.
+    pub fn write(&mut self, offset: u64, data: &[u8]) {
         let end = offset as usize + data.len();
         if self.cached.len() < end {
-            self.cached.resize(end);
+            self.grow(end);
         }
         self.cached.write(offset as usize, data);
         self.dirty.extend(offset / SECTOR..(end as u64).div_ceil(SECTOR));
@@ -77,14 +82,26 @@ impl FileBytes {
         }
     }
 
-    pub(super) fn set_len(&mut self, len: u64) {
+    /// Truncates the file, or extends it with zeros.
+    pub fn set_len(&mut self, len: u64) {
+        if len > self.len() {
+            return self.grow(len as usize);
+        }
         self.cached.resize(len as usize);
         self.dirty.retain(|sector| *sector * SECTOR < len);
         self.unreadable.retain(|sector| *sector * SECTOR < len);
     }
 
+    fn grow(&mut self, len: usize) {
+        // After a truncation that is not synced, the platter has other bytes where the new zeros are.
+        if self.platter.len() > self.cached.len() {
+            self.dirty.extend(self.sectors()..(len.min(self.platter.len()) as u64).div_ceil(SECTOR));
+        }
+        self.cached.resize(len);
+    }
+
     /// Writes all dirty sectors to the platter, and returns their number.
-    pub(super) fn sync(&mut self) -> usize {
+    pub fn sync(&mut self) -> usize {
         let dirty = std::mem::take(&mut self.dirty);
         for sector in &dirty {
             self.flush(*sector);
@@ -95,7 +112,7 @@ impl FileBytes {
 
     /// Simulates a failed sync: the cache keeps data that never reached the platter, and the next sync does
     /// not write it (Rebello et al., ATC'20).
-    pub(super) fn fail_sync(&mut self) {
+    pub fn fail_sync(&mut self) {
         self.dirty.clear();
     }
 
@@ -118,7 +135,7 @@ impl FileBytes {
 
     /// Simulates a power loss: a random subset of the dirty sectors reaches the platter. With `garble`, one
     /// physical sector of that size may be filled with garbage. Returns the numbers of lost and garbled sectors.
-    pub(super) fn power_off(&mut self, rng: &mut Rng, garble: Option<u64>) -> (u64, u64) {
+    pub fn power_off(&mut self, rng: &mut Rng, garble: Option<u64>) -> (u64, u64) {
         // The power may fail at the start, in the middle or at the end of the write-back.
         let kept_of_eight = [0, 1, 4, 7, 8][rng.below(5) as usize];
         let (mut lost, mut garbled) = (0, None);
@@ -166,7 +183,8 @@ impl FileBytes {
         self.unreadable.insert(sector);
     }
 
-    pub(super) fn make_readable(&mut self) {
+    /// Makes all sectors readable again.
+    pub fn make_readable(&mut self) {
         self.unreadable.clear();
     }
 
@@ -178,11 +196,11 @@ impl FileBytes {
 
     /// Returns a random sector that is not all zeros.
     pub(super) fn used_sector(&self, rng: &mut Rng) -> Option<u64> {
-        let sectors = self.sectors();
-        let start = rng.below(sectors);
-        (0..sectors)
-            .map(|step| (start + sectors - step) % sectors)
-            .find(|sector| self.cached[span(*sector, self.cached.len())].iter().any(|byte| *byte != 0))
+        let is_used = |sector: &u64| self.cached[span(*sector, self.cached.len())] != [0; SECTOR as usize];
+        let last = (0..self.sectors()).rfind(is_used)?;
+        // The end of the data is a likely target, but must not hide the rest of a mostly empty file.
+        let start = if rng.chance(1, 4) { last } else { rng.below(last + 1) };
+        (start..=last).find(is_used)
     }
 
     /// Returns a sector's bytes.

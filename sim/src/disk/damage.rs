@@ -7,8 +7,10 @@
 use std::ops::Range;
 
 use cairn_core::disk::{BLOCK, SECTOR};
+use cairn_core::rng::Rng;
 use cairn_core::wal::END_FILE;
 
+use super::bytes::FileBytes;
 use super::device::{Directory, SimDisk, State};
 use super::store::DB;
 use crate::fault::Fault;
@@ -29,10 +31,6 @@ impl SimDisk {
         let name = names.get(state.rng.below(names.len() as u64) as usize)?.to_string();
         let id = state.id(directory, &name).ok()?;
         let what = match fault {
-            Fault::ReadFails => state.make_sector_unreadable(id),
-            Fault::BitRot => state.rot(id),
-            Fault::WriteLost => state.lose_write(id, false),
-            Fault::WriteMisdirected => state.lose_write(id, true),
             Fault::FileMissing => {
                 state.damage_name(directory, &name, None);
                 Some("is missing".to_owned())
@@ -43,9 +41,10 @@ impl SimDisk {
                 state.damage_name(directory, &name, Some(spare));
                 Some(format!("is renamed to {spare}"))
             }
-            Fault::FileTruncated => state.truncate(id),
-            Fault::FileExtended => state.extend(id),
-            _ => None,
+            _ => {
+                let State { files, rng, .. } = &mut *state;
+                files.get_mut(&id)?.inject(fault, rng)
+            }
         };
         what.map(|what| format!("{directory:?}/{name} {what}"))
     }
@@ -102,40 +101,44 @@ impl SimDisk {
     }
 }
 
-impl State {
-    fn used_sector(&mut self, id: u64) -> Option<u64> {
-        let Self { files, rng, .. } = self;
-        files.get(&id).filter(|file| file.sectors() > 0)?.used_sector(rng)
+impl FileBytes {
+    /// Damages the file's contents. Returns a description, or `None` if the fault changed nothing.
+    pub fn inject(&mut self, fault: Fault, rng: &mut Rng) -> Option<String> {
+        match fault {
+            Fault::ReadFails => self.make_sector_unreadable(rng),
+            Fault::BitRot => self.rot(rng),
+            Fault::WriteLost => self.lose_write(rng, false),
+            Fault::WriteMisdirected => self.lose_write(rng, true),
+            Fault::FileTruncated => self.truncate(rng),
+            Fault::FileExtended => self.extend(rng),
+            _ => None,
+        }
     }
 
-    fn make_sector_unreadable(&mut self, id: u64) -> Option<String> {
-        let sectors = self.used_sectors(id)?;
-        let file = self.files.get_mut(&id)?;
-        sectors.clone().for_each(|sector| file.make_unreadable(sector));
+    fn make_sector_unreadable(&mut self, rng: &mut Rng) -> Option<String> {
+        let sectors = self.used_sectors(rng)?;
+        sectors.clone().for_each(|sector| self.make_unreadable(sector));
         Some(format!("cannot be read at sectors {sectors:?}"))
     }
 
     /// Returns a used sector, its block, or a run that starts with its block.
-    fn used_sectors(&mut self, id: u64) -> Option<Range<u64>> {
-        let sector = self.used_sector(id)?;
+    fn used_sectors(&self, rng: &mut Rng) -> Option<Range<u64>> {
+        let sector = self.used_sector(rng)?;
         let block = sector - sector % BLOCK_SECTORS;
-        let end = |blocks: u64| (block + blocks * BLOCK_SECTORS).min(self.files[&id].sectors());
+        let end = |blocks: u64| (block + blocks * BLOCK_SECTORS).min(self.sectors());
         let choices = [sector..sector + 1, block..end(1), block..end(4), block..end(64)];
-        choices.into_iter().nth(self.rng.below(4) as usize)
+        choices.into_iter().nth(rng.below(4) as usize)
     }
 
-    fn rot(&mut self, id: u64) -> Option<String> {
-        if self.rng.chance(1, 3) {
-            let sectors = self.used_sectors(id)?;
-            let file = self.files.get_mut(&id)?;
-            sectors.clone().for_each(|sector| file.damage(sector, |bytes| bytes.fill(0)));
+    fn rot(&mut self, rng: &mut Rng) -> Option<String> {
+        if rng.chance(1, 3) {
+            let sectors = self.used_sectors(rng)?;
+            sectors.clone().for_each(|sector| self.damage(sector, |bytes| bytes.fill(0)));
             return Some(format!("reads as zeros at sectors {sectors:?}"));
         }
-        let sector = self.used_sector(id)?;
-        let Self { files, rng, .. } = self;
-        let file = files.get_mut(&id)?;
+        let sector = self.used_sector(rng)?;
         let bits = [1, 1, 3, 4096][rng.below(4) as usize];
-        file.damage(sector, |bytes| {
+        self.damage(sector, |bytes| {
             for _ in 0..bits {
                 let bit = rng.below(bytes.len() as u64 * 8) as usize;
                 bytes[bit / 8] ^= 1 << (bit % 8);
@@ -144,38 +147,33 @@ impl State {
         Some(format!("has up to {bits} bits flipped in sector {sector}"))
     }
 
-    fn lose_write(&mut self, id: u64, misdirected: bool) -> Option<String> {
-        let Self { files, rng, .. } = self;
-        let file = files.get_mut(&id)?;
-        let (sector, before) = file.overwritten(rng)?;
-        let written = file.sector(sector);
+    fn lose_write(&mut self, rng: &mut Rng, misdirected: bool) -> Option<String> {
+        let (sector, before) = self.overwritten(rng)?;
+        let written = self.sector(sector);
         let whole = SECTOR as usize;
         if written.len() != whole || before.len() != whole || written == before {
             return None;
         }
-        file.damage(sector, |bytes| bytes.copy_from_slice(&before));
+        self.damage(sector, |bytes| bytes.copy_from_slice(&before));
         if !misdirected {
             return Some(format!("lost the last write of sector {sector}"));
         }
-        let other = rng.below(file.sectors());
-        file.damage(other, |bytes| bytes.copy_from_slice(&written));
+        let other = rng.below(self.sectors());
+        self.damage(other, |bytes| bytes.copy_from_slice(&written));
         Some(format!("has the last write of sector {sector} in sector {other}"))
     }
 
-    fn truncate(&mut self, id: u64) -> Option<String> {
-        let sector = self.used_sector(id)?;
-        let file = self.files.get_mut(&id)?;
-        file.set_len(sector * SECTOR);
-        file.sync();
+    fn truncate(&mut self, rng: &mut Rng) -> Option<String> {
+        let sector = self.used_sector(rng)?;
+        self.set_len(sector * SECTOR);
+        self.sync();
         Some(format!("ends before sector {sector}"))
     }
 
-    fn extend(&mut self, id: u64) -> Option<String> {
-        let Self { files, rng, .. } = self;
-        let file = files.get_mut(&id)?;
+    fn extend(&mut self, rng: &mut Rng) -> Option<String> {
         let bytes: Vec<u8> = (0..1 + rng.below(5000)).map(|_| rng.next_u64() as u8).collect();
-        file.write(file.len(), &bytes);
-        file.sync();
+        self.write(self.len(), &bytes);
+        self.sync();
         Some(format!("has {} extra bytes", bytes.len()))
     }
 }

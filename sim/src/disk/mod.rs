@@ -19,6 +19,7 @@ use cairn_core::rng::Rng;
 use cairn_core::types::Index;
 use cairn_core::wal::{Append, Damaged, LogEntry, Wal, WalError};
 
+pub use self::bytes::FileBytes;
 pub use device::{Directory, Errors, SimDisk};
 pub use files::{OpenFile, WalDir};
 pub use store::{DB, Engine, ReceivedSnapshot, Store};

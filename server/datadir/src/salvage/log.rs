@@ -32,7 +32,7 @@ impl Log {
                 format!("{} does not exist; pass --from-wal-dir if the member has one", dir.wal().display());
             return Self { open_end: Some(error), ..Self::default() };
         }
-        let options = WalOptions { fsync: false, ..WalOptions::default() };
+        let options = WalOptions { fsync: false, ..crate::miniature::wal_options() };
         let read = || -> Result<Self, String> {
             let error = match Wal::open(log_copy(dir)?, options) {
                 // The damaged files of a rebuilt log still have the entries after the gap.

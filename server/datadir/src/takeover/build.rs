@@ -79,7 +79,7 @@ fn write_log(to: &DataDir, commands: &Commands, start: LogStart) -> Result<(), S
     let initial = HardState { term: term.max(start.term), vote, commit: start.index };
     let first = Append { log_start: Some(start), hard_state: Some(initial), ..Append::default() };
     let disk = FsDisk::open(to.wal()).map_err(|error| format!("{}: {error}", to.wal().display()))?;
-    let options = WalOptions { fsync: false, ..WalOptions::default() };
+    let options = WalOptions { fsync: false, ..crate::miniature::wal_options() };
     let mut wal = Wal::create(disk, log.metadata, &first, options).map_err(|error| error.to_string())?;
     let (mut entries, mut bytes) = (Vec::new(), 0);
     let last = log.last().max(start.index);

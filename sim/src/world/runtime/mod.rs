@@ -1,14 +1,11 @@
 //! The runtime below a run: the seed, the clock and the machines. With `--cfg madsim` it is madsim.
-//! Otherwise, as in `cargo test` and the benchmarks, it is a small shim with the same interface.
+//! Otherwise, as in a static build, it is a small shim with the same interface.
 //!
 //! A run is a single madsim task. It advances madsim's clock to each event instead of sleeping, uses its own
 //! network, and calls state machines instead of waking tasks. madsim provides only the lowest layer: it
 //! intercepts the calls of raft-rs and the standard library for randomness and time, rejects new threads, and
 //! notifies a plugin when a machine loses power. `cargo sim speed` prints what madsim's network and tasks
 //! would cost in addition.
-//!
-//! A seed must have the same trace hash on both runtimes, so that `cargo sim` replays a seed that fails in a test. No test
-//! compares them, because a build contains only one.
 
 #[cfg(madsim)]
 mod on_madsim;

@@ -1,0 +1,198 @@
+//! Performs the simulation's calls with Cairn's client library.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::io::{self, Write as _};
+use std::os::fd::AsFd as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_client::dial::Dialer;
+use cairn_client::pool::WaitOptions;
+use cairn_client::proto::etcdserverpb::cluster_client::ClusterClient;
+use cairn_client::proto::etcdserverpb::kv_client::KvClient;
+use cairn_client::proto::etcdserverpb::lease_client::LeaseClient;
+use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use cairn_client::proto::etcdserverpb::{self as pb};
+use cairn_client::tls::{Connector, TlsOptions};
+use cairn_client::{Pool, error, http1};
+use cairn_core::api::{AlarmKind, AlarmMember, PutRequest, Request, Response, ResponseBody};
+use cairn_core::types::MemberId;
+use cairn_guest::{Answer, Call, Operation, ROOT, Route};
+use tokio::io::AsyncReadExt as _;
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+
+use crate::convert::{Namespace, header};
+
+pub(crate) async fn serve() -> Result<(), Box<dyn Error>> {
+    let input = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    input.set_nonblocking(true)?;
+    let mut input = tokio::net::UnixStream::from_std(input)?;
+    let dialer =
+        Dialer::from(Connector::open(&TlsOptions { skip_verification: true, ..TlsOptions::default() })?);
+    let (mut buffer, mut pools) = (Vec::with_capacity(1 << 16), BTreeMap::new());
+    while input.read_buf(&mut buffer).await? > 0 {
+        while let Some((number, call)) = cairn_guest::decode::<Call>(&mut buffer) {
+            let pool = pools.entry(call.route.clone()).or_insert_with_key(|route| open(&dialer, route));
+            tokio::spawn(run(pool.clone(), number, call));
+        }
+    }
+    Ok(())
+}
+
+fn open(dialer: &Dialer, route: &Route) -> Pool {
+    let options = WaitOptions {
+        dial_timeout: Duration::from_secs(2),
+        keepalive_time: Duration::from_secs(2),
+        keepalive_timeout: Duration::from_secs(6),
+        on_dial: Arc::new(|_| ()),
+    };
+    let (dialer, urls) = (dialer.clone(), route.urls.clone());
+    let pool = if route.waits { Pool::waiting(dialer, urls, options) } else { Pool::new(dialer, urls) };
+    if route.logs_in { pool.logged_in(ROOT.to_owned(), ROOT.to_owned()) } else { pool }
+}
+
+fn send(number: u64, answer: &Answer) {
+    let mut output = io::stdout();
+    output
+        .write_all(&cairn_guest::encode(number, answer))
+        .and_then(|()| output.flush())
+        .expect("the simulation reads");
+}
+
+async fn run(pool: Pool, number: u64, Call { route, namespace, timeout, operation }: Call) {
+    let is_watch = matches!(operation, Operation::Watch(_));
+    let work = Box::pin(perform(&pool, number, Namespace(namespace.as_bytes()), operation));
+    let answer = match tokio::time::timeout(Duration::from_nanos(timeout), work).await {
+        Ok(result) => result.unwrap_or_else(|status| Answer::Failed(status.message().to_owned())),
+        Err(elapsed) => {
+            // A probe of one member must not wait for TCP's retransmissions. Other pools have to recover by themselves.
+            if route.urls.len() == 1 && !is_watch {
+                pool.fail_over();
+            }
+            Answer::Failed(elapsed.to_string())
+        }
+    };
+    send(number, &answer);
+}
+
+async fn perform(
+    pool: &Pool,
+    number: u64,
+    namespace: Namespace<'_>,
+    operation: Operation,
+) -> Result<Answer, Status> {
+    let request = match operation {
+        Operation::Unary(request) => request,
+        Operation::Fill { key, bytes } => Request::Put(PutRequest {
+            key: key.into(),
+            value: vec![b'.'; bytes].into(),
+            ..PutRequest::default()
+        }),
+        Operation::Watch(mut create) => {
+            namespace.enter_range(&mut create.key, &mut create.range_end);
+            let mut stream = pool.watch(create.into(), MetadataMap::new()).await?;
+            while let Some(response) = stream.message().await? {
+                if response.canceled && response.compact_revision == 0 {
+                    pool.reset_login_after(&error::parse(&response.cancel_reason)).await;
+                    return Err(Status::cancelled(response.cancel_reason));
+                }
+                send(number, &namespace.watch(response));
+            }
+            return Err(Status::unavailable("the stream has ended"));
+        }
+        Operation::Http { method, path } => {
+            let request = http1::Request::new(&method, &format!("{}{path}", pool.urls()[0]));
+            let mut reply = http1::send(pool.dialer(), request)
+                .await
+                .map_err(|error| Status::unknown(error.to_string()))?;
+            let body = reply.read(usize::MAX).await.map_err(Status::unknown)?;
+            return Ok(Answer::Http {
+                status: reply.status(),
+                body: String::from_utf8_lossy(&body).into_owned(),
+            });
+        }
+    };
+    let (head, body) = unary(pool, namespace, request).await?;
+    Ok(Answer::Unary(Box::new(Response { header: header(head), body })))
+}
+
+/// The body is [`ResponseBody::Done`] if no checker reads it.
+async fn unary(
+    pool: &Pool,
+    namespace: Namespace<'_>,
+    request: Request,
+) -> Result<(Option<pb::ResponseHeader>, ResponseBody), Status> {
+    let mut kv = KvClient::new(pool.clone()).max_decoding_message_size(usize::MAX);
+    let (mut leases, mut maintenance) =
+        (LeaseClient::new(pool.clone()), MaintenanceClient::new(pool.clone()));
+    let done = |header| (header, ResponseBody::Done);
+    Ok(match request {
+        Request::Range(mut range) => {
+            namespace.enter_range(&mut range.key, &mut range.range_end);
+            let response = kv.range(pb::RangeRequest::from(range)).await?.into_inner();
+            (response.header, ResponseBody::Range(namespace.range(response)))
+        }
+        Request::Put(mut put) => {
+            namespace.enter(&mut put.key);
+            let response = kv.put(pb::PutRequest::from(put)).await?.into_inner();
+            (response.header, ResponseBody::Put(namespace.put(response)))
+        }
+        Request::DeleteRange(mut delete) => {
+            namespace.enter_range(&mut delete.key, &mut delete.range_end);
+            let response = kv.delete_range(pb::DeleteRangeRequest::from(delete)).await?.into_inner();
+            (response.header, ResponseBody::DeleteRange(namespace.delete(response)))
+        }
+        Request::Txn(mut txn) => {
+            namespace.enter_txn(&mut txn);
+            let response = kv.txn(pb::TxnRequest::from(txn)).await?.into_inner();
+            (response.header, ResponseBody::Txn(namespace.txn(response)))
+        }
+        Request::Compact { revision, physical } => {
+            done(kv.compact(pb::CompactionRequest { revision, physical }).await?.get_ref().header)
+        }
+        Request::LeaseGrant { id, ttl } => {
+            let response = leases.lease_grant(pb::LeaseGrantRequest { id, ttl }).await?.into_inner();
+            (response.header, ResponseBody::LeaseGrant { id: response.id, ttl: response.ttl })
+        }
+        Request::LeaseKeepAlive { id } => {
+            let response = pool.renew_lease(id, MetadataMap::new()).await?;
+            (response.header, ResponseBody::LeaseKeepAlive { id, ttl: response.ttl })
+        }
+        Request::LeaseRevoke { id } => {
+            done(leases.lease_revoke(pb::LeaseRevokeRequest { id }).await?.get_ref().header)
+        }
+        Request::LeaseTimeToLive { id, keys } => {
+            done(leases.lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys }).await?.get_ref().header)
+        }
+        Request::LeaseLeases => done(leases.lease_leases(pb::LeaseLeasesRequest {}).await?.get_ref().header),
+        Request::MemberList { linearizable } => {
+            let request = pb::MemberListRequest { linearizable };
+            let response = ClusterClient::new(pool.clone()).member_list(request).await?.into_inner();
+            (
+                response.header,
+                ResponseBody::Members { members: response.members.into_iter().map(Into::into).collect() },
+            )
+        }
+        Request::Alarm(alarm) => {
+            let response = maintenance.alarm(pb::AlarmRequest::from(alarm)).await?.into_inner();
+            let alarms = response.alarms.iter().map(|alarm| AlarmMember {
+                member_id: MemberId(alarm.member_id),
+                alarm: AlarmKind::of_number(alarm.alarm.into()),
+            });
+            (response.header, ResponseBody::Alarm { alarms: alarms.collect() })
+        }
+        Request::HashKv { revision } => {
+            let pb::HashKvResponse { header, hash, compact_revision, hash_revision } =
+                maintenance.hash_kv(pb::HashKvRequest { revision }).await?.into_inner();
+            (header, ResponseBody::HashKv { hash, compact_revision, hash_revision })
+        }
+        Request::Status => done(maintenance.status(pb::StatusRequest {}).await?.get_ref().header),
+        Request::Defragment => done(maintenance.defragment(pb::DefragmentRequest {}).await?.get_ref().header),
+        Request::MoveLeader { target } => done(
+            maintenance.move_leader(pb::MoveLeaderRequest { target_id: target.0 }).await?.get_ref().header,
+        ),
+        other => panic!("the client cannot send {other:?}"),
+    })
+}

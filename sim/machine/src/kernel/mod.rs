@@ -1,0 +1,306 @@
+//! The state of one machine's kernel. Each submodule implements a group of system calls on it.
+//!
+//! A call that must wait returns [`Outcome::Blocked`], and is made again whenever its thread is woken.
+
+mod calls;
+mod descriptors;
+mod files;
+mod polling;
+mod sockets;
+mod threads;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::task::Waker;
+
+use cairn_core::rng::Rng;
+use cairn_sim::time::{Latency, MS, SECOND};
+use futures::channel::mpsc::UnboundedSender;
+use nix::errno::Errno;
+use nix::unistd::Pid;
+
+use crate::program::{Output, Program};
+use crate::tcp::{Connection, Segment};
+use crate::tracee::{Call, Memory, Tracee};
+use crate::volume::Volume;
+
+/// The monotonic clock at the start of a run.
+const UPTIME: u64 = 100_000 * SECOND;
+/// The descriptors from 3 up to this number belong to the host. `cairn-guest` has the same limit in its filter.
+const FIRST_DESCRIPTOR: i32 = 64;
+
+/// The hardware and its faults, which may change at any time.
+#[derive(Clone, Debug)]
+pub struct Conditions {
+    /// The number of processors that programs see.
+    pub cores: u64,
+    /// A thread is preempted after one call in this many.
+    pub preempt_one_in: u64,
+    /// The duration of a preemption.
+    pub preemption: Latency,
+    /// The duration of a sync.
+    pub sync: Latency,
+    /// No sync finishes.
+    pub is_disk_stuck: bool,
+    /// The next sync of a file fails, and its data is not written.
+    pub fails_sync: bool,
+    /// The size of the unit that a power loss may garble.
+    pub garble: Option<u64>,
+    /// The bytes that a connection may send ahead of its reader; at least 4 KiB.
+    pub window: u64,
+    /// The nanoseconds by which the wall clock is ahead of the monotonic clock.
+    pub wall_offset: u64,
+    /// Prints every system call.
+    pub prints_calls: bool,
+}
+
+impl Default for Conditions {
+    fn default() -> Self {
+        let up_to = |max| Latency { min: max / 10, max, outliers: 0, outlier_max: 0 };
+        Self {
+            cores: 1,
+            preempt_one_in: 16,
+            preemption: up_to(MS / 10),
+            sync: up_to(MS),
+            is_disk_stuck: false,
+            fails_sync: false,
+            garble: None,
+            window: 1 << 20,
+            wall_offset: 1_800_000_000 * SECOND,
+            prints_calls: false,
+        }
+    }
+}
+
+/// A kind of operation before which a process can be killed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trigger {
+    /// A write to a socket.
+    Send,
+    /// The end of a sync, or a change of a name.
+    Disk,
+    /// A change of a name, or the end of a directory's sync.
+    Name,
+}
+
+#[derive(Debug)]
+pub(crate) struct Packet {
+    from: SocketAddrV4,
+    pub(crate) to: SocketAddrV4,
+    segment: Segment,
+}
+
+/// Processes, threads and objects have IDs from one counter.
+#[derive(Debug)]
+pub(crate) struct Kernel {
+    pub(crate) conditions: Conditions,
+    pub(crate) volume: Volume,
+    /// The threads that have no task yet.
+    pub(crate) spawned: Vec<u64>,
+    /// `None` while the power is off.
+    pub(crate) network: Option<UnboundedSender<Packet>>,
+    /// The time of the current event.
+    pub(crate) now: u64,
+    address: Ipv4Addr,
+    rng: Rng,
+    boot_id: u64,
+    last_id: u64,
+    processes: BTreeMap<u64, Process>,
+    threads: BTreeMap<u64, Thread>,
+    objects: BTreeMap<u64, Object>,
+    listeners: BTreeMap<u16, u64>,
+    /// The socket for each local port and remote address.
+    connections: BTreeMap<(u16, SocketAddrV4), u64>,
+    last_port: u16,
+}
+
+#[derive(Debug)]
+struct Process {
+    program: Program,
+    tracee: Tracee,
+    output: UnboundedSender<Output>,
+    descriptors: BTreeMap<i32, u64>,
+    /// The inode and the address of each mapped file.
+    mappings: Vec<(u64, u64)>,
+    handles_sigterm: bool,
+    has_sigterm: bool,
+    /// The number of operations that precede a kill.
+    kill_after: Option<(Trigger, u64)>,
+}
+
+#[derive(Debug)]
+struct Thread {
+    process: u64,
+    host: Pid,
+    waker: Waker,
+    /// The call that is blocked.
+    call: Option<Box<Call>>,
+    wait: Wait,
+    /// The timeout of the current call.
+    deadline: Option<u64>,
+    preempted_until: u64,
+    /// The futex that the thread's exit wakes.
+    exit_futex: u64,
+}
+
+/// What a blocked call waits for, besides its deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Wait {
+    Nothing,
+    Futex(u64),
+    /// The futex was woken.
+    Woken,
+    Object(u64),
+    AnyObject,
+    Disk,
+}
+
+/// An open file description.
+#[derive(Debug)]
+struct Object {
+    kind: Kind,
+    flags: i32,
+    descriptors: u64,
+    /// The events and the user's data for each epoll instance that watches the object.
+    interests: BTreeMap<u64, (i32, u64)>,
+}
+
+#[derive(Debug)]
+enum Kind {
+    File(OpenFile),
+    /// One end of a pipe or a socket pair. Without a peer, a read ends after the buffered bytes.
+    Pipe {
+        unread: VecDeque<u8>,
+        peer: Option<u64>,
+    },
+    Output(fn(Vec<u8>) -> Output),
+    Random,
+    Counter(u64),
+    /// An epoll instance, with the objects that may be ready.
+    Epoll(BTreeSet<u64>),
+    Socket(Box<Socket>),
+}
+
+#[derive(Debug, Default)]
+struct OpenFile {
+    inode: u64,
+    offset: u64,
+    /// `LOCK_SH`, `LOCK_EX` or 0. Locks from `flock` and from `fcntl` are independent.
+    locks: [i32; 2],
+}
+
+#[derive(Debug, Default)]
+struct Socket {
+    port: u16,
+    remote: Option<SocketAddrV4>,
+    connection: Connection,
+    backlog: VecDeque<u64>,
+}
+
+/// The thread that makes a call.
+#[derive(Clone, Copy, Debug)]
+struct Caller {
+    process: u64,
+    thread: u64,
+    memory: Memory,
+}
+
+impl Caller {
+    /// Writes to a buffer, and returns the number of bytes.
+    fn copy_out(self, address: u64, bytes: &[u8]) -> Return {
+        self.memory.write(address, bytes)?;
+        Ok(bytes.len() as u64)
+    }
+
+    /// Fills in a structure, and returns 0.
+    fn fill(self, address: u64, words: &[u64]) -> Return {
+        self.memory.write_words(address, words)?;
+        Ok(0)
+    }
+}
+
+/// How a call ends if it does not return a value.
+#[derive(Debug)]
+enum Outcome {
+    Failed(Errno),
+    Blocked(Wait),
+    /// The host's kernel performs the call.
+    Host,
+    /// The thread no longer exists.
+    Gone,
+}
+
+impl From<Errno> for Outcome {
+    fn from(error: Errno) -> Self {
+        Self::Failed(error)
+    }
+}
+
+type Return<T = u64> = Result<T, Outcome>;
+
+impl Kernel {
+    pub(crate) fn new(address: Ipv4Addr, volume: Volume, conditions: Conditions, mut rng: Rng) -> Self {
+        Self {
+            conditions,
+            volume,
+            spawned: Vec::new(),
+            network: None,
+            now: 0,
+            address,
+            boot_id: rng.next_u64(),
+            rng,
+            last_id: 100,
+            processes: BTreeMap::new(),
+            threads: BTreeMap::new(),
+            objects: BTreeMap::new(),
+            listeners: BTreeMap::new(),
+            connections: BTreeMap::new(),
+            last_port: 0,
+        }
+    }
+
+    /// Ends all processes and connections in silence, and drops the page cache.
+    pub(crate) fn power_off(&mut self) {
+        self.network = None;
+        while let Some(process) = self.processes.keys().next() {
+            self.end_process(*process, crate::program::Exit::Killed);
+        }
+        self.objects.clear();
+        self.connections.clear();
+        self.volume.power_off(&mut self.rng, self.conditions.garble);
+        self.boot_id = self.rng.next_u64();
+    }
+
+    /// Lets blocked syncs see the new conditions.
+    pub(crate) fn conditions_changed(&self) {
+        self.wake(|wait| wait == Wait::Disk);
+    }
+
+    fn wake(&self, is_over: impl Fn(Wait) -> bool) {
+        self.threads
+            .values()
+            .filter(|thread| is_over(thread.wait))
+            .for_each(|thread| thread.waker.wake_by_ref());
+    }
+
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    fn process(&mut self, id: u64) -> &mut Process {
+        self.processes.get_mut(&id).expect("a process outlives its threads")
+    }
+
+    fn thread(&mut self, id: u64) -> &mut Thread {
+        self.threads.get_mut(&id).expect("the thread is running")
+    }
+
+    fn object(&mut self, id: u64) -> &mut Object {
+        self.objects.get_mut(&id).expect("an object outlives its references")
+    }
+
+    fn random_bytes(&mut self, len: u64) -> Vec<u8> {
+        (0..len).map(|_| self.rng.next_u64() as u8).collect()
+    }
+}

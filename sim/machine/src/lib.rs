@@ -1,0 +1,24 @@
+//! Simulated Linux machines that run unmodified programs deterministically.
+//!
+//! A program is a real process, but this crate serves its system calls. Only one thread of all processes runs at a time,
+//! from one call to the next. Each [`Machine`] is a madsim node, and each of its threads is a task of that node. Its TCP
+//! segments travel through madsim's network, and its files are on a [`Volume`].
+//!
+//! **Invariant:** the host's kernel gives a program only memory, threads, signal handlers and shared libraries. No socket
+//! reaches the host, and no file but a coverage profile is written there.
+
+#![cfg(all(madsim, target_os = "linux", target_arch = "x86_64"))]
+
+mod kernel;
+mod machine;
+mod program;
+mod tcp;
+mod tracee;
+mod vdso;
+mod volume;
+pub mod world;
+
+pub use self::kernel::{Conditions, Trigger};
+pub use self::machine::{Finished, Machine, Process};
+pub use self::program::{Exit, Output, Program};
+pub use self::volume::Volume;

@@ -1,0 +1,285 @@
+//! Everything that a seed decides before its run. Each mode, fault and action is drawn independently of the others.
+
+use std::collections::BTreeSet;
+
+use cairn_core::disk::BLOCK;
+use cairn_core::rng::Rng;
+use cairn_machine::Conditions;
+use cairn_sim::Options;
+use cairn_sim::fault::Fault;
+use cairn_sim::random::{choose, pick};
+use cairn_sim::time::{Latency, MS};
+
+use crate::programs::Programs;
+
+/// Defines an enum with the list of its variants.
+macro_rules! listed {
+    ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident,)* }) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub(crate) enum $name { $($(#[$variant_doc])* $variant,)* }
+
+        impl $name {
+            pub(crate) const ALL: &[Self] = &[$(Self::$variant,)*];
+        }
+    };
+}
+
+listed! {
+    /// A setting that lasts for a whole run.
+    Setting {
+        Auth,
+        Tls,
+        V2,
+        WalDir,
+        AutoDefrag,
+        AutoPromote,
+        SmallQuota,
+        SmallVolume,
+        ScheduledBackups,
+        CorruptionChecks,
+        /// Clients abandon leases, and watch them expire.
+        Leases,
+        GrpcProxy,
+        LeasingProxies,
+        HttpProxy,
+        /// The cluster grows from one member.
+        Grown,
+        /// The servers keep the sizes of their segments and queues, instead of running in miniature.
+        FullSize,
+    }
+}
+
+listed! {
+    /// A state that a cluster enters and leaves during a run.
+    State {
+        SingleVoter,
+        Learner,
+        Restored,
+        FullDisk,
+        Damaged,
+        SeveralDamaged,
+        Wiped,
+        Partitioned,
+        Backlog,
+        ClocksDiffer,
+        PreviousRelease,
+        Transition,
+    }
+}
+
+listed! {
+    /// An operator's action on a running cluster.
+    Action {
+        AddLearner,
+        AddVoter,
+        Remove,
+        Restart,
+        Defragment,
+        SaveSnapshot,
+        /// Stops a member, and runs an offline tool on its files.
+        Inspect,
+        /// Starts a second server on a member's directory.
+        StartTwice,
+        /// Writes megabytes at once.
+        Flood,
+        /// Follows the advice of members that have exited, and completes membership changes.
+        Mend,
+    }
+}
+
+listed! {
+    /// A way to give up a cluster, and to create another from its remains.
+    Recovery {
+        Restore,
+        Recover,
+        Export,
+        Salvage,
+        ForceNewCluster,
+        /// `utl backup`, followed by `--force-new-cluster`.
+        CopyDirectory,
+        CopyDatabase,
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Mode {
+    Setting(Setting),
+    State(State),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Event {
+    Fault(Fault),
+    Action(Action),
+    Recovery(Recovery),
+}
+
+/// The program that a host runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Release {
+    #[default]
+    Current,
+    Previous,
+    Etcd,
+}
+
+impl Setting {
+    /// Returns among how many seeds one has the setting. Settings that take much CPU time are rarer.
+    fn rarity(self) -> u64 {
+        match self {
+            Self::FullSize => 16,
+            Self::Tls | Self::LeasingProxies => 8,
+            _ => 4,
+        }
+    }
+}
+
+impl Event {
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        // Only the core's simulation knows which read belongs to the database.
+        let faults = Fault::ALL.into_iter().filter(|fault| *fault != Fault::ReadMisdirected).map(Self::Fault);
+        faults
+            .chain(Action::ALL.iter().copied().map(Self::Action))
+            .chain(Recovery::ALL.iter().copied().map(Self::Recovery))
+    }
+
+    /// Returns the group that shares one weight, so that a group's share does not depend on its number of variants.
+    fn group(self) -> u64 {
+        match self {
+            Self::Fault(Fault::FullDisk) => 0,
+            Self::Fault(Fault::Wipe) => 1,
+            Self::Fault(fault) if fault.damages() => 2,
+            Self::Fault(fault) if fault >= Fault::SlowDisk => 3,
+            Self::Fault(fault) if fault >= Fault::Partition => 4,
+            Self::Fault(fault) if fault >= Fault::Pause => 5,
+            Self::Fault(_) => 6,
+            Self::Action(Action::AddLearner | Action::AddVoter | Action::Remove | Action::Mend) => 7,
+            Self::Action(Action::Flood) => 8,
+            Self::Action(_) => 9,
+            Self::Recovery(_) => 10,
+        }
+    }
+}
+
+/// The highest weight of each group. Recoveries are rarer, because they take much CPU time.
+const GROUP_WEIGHTS: [u64; 11] = [6, 3, 12, 8, 12, 8, 16, 8, 8, 8, 3];
+
+#[derive(Debug)]
+pub(crate) struct Plan {
+    pub(crate) settings: BTreeSet<Setting>,
+    pub(crate) voters: usize,
+    /// The program of the first members.
+    pub(crate) origin: Release,
+    /// Whether the operator prefers a takeover to a conversion.
+    pub(crate) takes_over: bool,
+    /// The number of faults and actions.
+    pub(crate) events: u64,
+    /// The flags of all members.
+    pub(crate) flags: String,
+    /// The flags that etcd lacks.
+    pub(crate) cairn_flags: String,
+    pub(crate) election_timeout: u64,
+    pub(crate) volume_bytes: u64,
+    /// The factor for amounts of data, relative to servers in miniature.
+    pub(crate) scale: u64,
+    pub(crate) conditions: Conditions,
+    pub(crate) latency_max: u64,
+    /// Only the options of the workloads are used.
+    pub(crate) workload: Options,
+    weights: Vec<u64>,
+}
+
+impl Plan {
+    pub(crate) fn draw(seed: u64, programs: &Programs) -> Self {
+        let rng = &mut Rng::derive(seed, &[0x91a4]);
+        let settings: BTreeSet<Setting> =
+            Setting::ALL.iter().copied().filter(|setting| rng.chance(1, setting.rarity())).collect();
+        let scale = if settings.contains(&Setting::FullSize) { 16 } else { 1 };
+        let election_ms = pick(rng, &[1000, 2000]);
+        let up_to = |max, outliers| Latency { min: max / 10, max, outliers, outlier_max: 50 * MS };
+        let conditions = Conditions {
+            cores: pick(rng, &[1, 1, 2]),
+            preempt_one_in: pick(rng, &[4, 16, 64]),
+            preemption: up_to(MS / 10, pick(rng, &[0, 0, 3])),
+            sync: up_to(pick(rng, &[1, 3, 10]) * MS, pick(rng, &[0, 20])),
+            garble: rng.chance(1, 2).then_some(BLOCK),
+            window: pick(rng, &[128 << 10, 2 << 20]),
+            ..Conditions::default()
+        };
+        let workload = Options::draw(seed, 0);
+        let origin = match rng.below(8) {
+            0 if programs.previous.is_some() => Release::Previous,
+            1 if programs.etcd.is_some() => Release::Etcd,
+            _ => Release::Current,
+        };
+        let [flags, cairn_flags] = draw_flags(rng, &settings, election_ms);
+        Self {
+            voters: pick(rng, &[1, 2, 3, 3, 3, 3, 3, 5]),
+            origin,
+            takes_over: rng.chance(1, 2),
+            events: 8 + rng.below(20),
+            flags,
+            cairn_flags,
+            election_timeout: election_ms * MS,
+            volume_bytes: if settings.contains(&Setting::SmallVolume) {
+                (if origin == Release::Current { scale } else { 32 }) * (32 << 20)
+            } else {
+                8 << 30
+            },
+            scale,
+            conditions,
+            latency_max: pick(rng, &[1, 1, 5]) * MS,
+            workload: Options { value_bytes: workload.value_bytes.min(3000), ..workload },
+            weights: draw_weights(rng),
+            settings,
+        }
+    }
+
+    pub(crate) fn has(&self, setting: Setting) -> bool {
+        self.settings.contains(&setting)
+    }
+
+    pub(crate) fn choose(&self, rng: &mut Rng) -> Event {
+        Event::all().nth(choose(rng, &self.weights)).expect("each event has a weight")
+    }
+}
+
+/// Omits a third of the groups and a third of the events, which makes rare combinations of the others more likely.
+fn draw_weights(rng: &mut Rng) -> Vec<u64> {
+    let groups = GROUP_WEIGHTS.map(|max| (1 + rng.below(max)) * u64::from(rng.chance(2, 3)));
+    let size = |group| Event::all().filter(|event| event.group() == group).count() as u64;
+    let weight = |event: Event| 1000 * groups[event.group() as usize] / size(event.group());
+    Event::all().map(|event| weight(event) * u64::from(rng.chance(2, 3))).collect()
+}
+
+/// Returns the flags of both programs, and those of Cairn alone.
+fn draw_flags(rng: &mut Rng, settings: &BTreeSet<Setting>, election_ms: u64) -> [String; 2] {
+    let numbers = [
+        ("election-timeout", election_ms),
+        ("heartbeat-interval", election_ms / 10),
+        ("snapshot-count", pick(rng, &[5, 20, 10_000])),
+        ("snapshot-catchup-entries", pick(rng, &[1, 10, 100])),
+        ("compaction-batch-limit", pick(rng, &[3, 1000])),
+        ("max-learners", 2),
+        ("bcrypt-cost", 4),
+    ];
+    let mut both = numbers.map(|(name, value)| format!("--{name}={value} ")).concat()
+        + "--watch-progress-notify-interval=1s";
+    let mut own = format!(" --shadow-check-interval=2s --scrub-interval={}", pick(rng, &["3s", "1h"]));
+    for setting in settings {
+        match setting {
+            Setting::Tls => both += " --auto-tls --peer-auto-tls",
+            Setting::SmallQuota => both += " --quota-backend-bytes=1000000",
+            Setting::V2 => own += " --enable-v2",
+            Setting::AutoDefrag => own += " --auto-defrag",
+            Setting::AutoPromote => own += " --auto-promote",
+            Setting::ScheduledBackups => own += " --backup-dir=/backups --backup-schedule=8s --backup-keep=2",
+            Setting::CorruptionChecks => {
+                own += " --corrupt-check-time=5s --feature-gates=InitialCorruptCheck=true"
+            }
+            _ => {}
+        }
+    }
+    [both, own]
+}

@@ -1,0 +1,246 @@
+//! The course of a run: the first start, random events with audits between them, and the end of all faults.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use cairn_machine::world::{now, sleep};
+use cairn_sim::fault::Fault;
+use cairn_sim::random::log_uniform;
+use cairn_sim::time::{MS, SECOND};
+use madsim::net::NetSim;
+use madsim::task::JoinHandle;
+
+use super::calls::retry;
+use super::leases::TTL_MAX;
+use super::{OFFICE, Run};
+use crate::judge::{Effect, HOSTS, Harm, Standing};
+use crate::pairs::exclusion;
+use crate::plan::{Action, Event, Mode, Recovery, Release, Setting, State};
+
+/// The time after which a member's connection counts for a membership change.
+const HEALTH_INTERVAL: u64 = 5 * SECOND;
+
+impl Run {
+    pub(super) async fn direct(self: &Rc<Self>) {
+        self.note(format_args!(
+            "{} voters, {:?}, {}{}",
+            self.plan.voters, self.plan.settings, self.plan.flags, self.plan.cairn_flags
+        ));
+        NetSim::current().update_config(|config| {
+            config.send_latency = Duration::ZERO..Duration::from_nanos(self.plan.latency_max)
+        });
+        (0..HOSTS).for_each(|host| drop(self.spawn(async move |run| run.supervise(host).await)));
+        self.bootstrap().await;
+        let mut operator = None;
+        for _ in 0..self.plan.events {
+            if self.is_in_transition.get() && self.one_in(2) {
+                self.await_operator(&mut operator).await;
+                operator = Some(self.spawn(async |run| drop(run.convert().await)));
+                if self.plan.takes_over {
+                    self.await_operator(&mut operator).await;
+                }
+            }
+            self.cause_event(&mut operator).await;
+            let pause = log_uniform(&mut self.rng.borrow_mut(), 20 * MS, 6 * SECOND);
+            self.pass(pause).await;
+            if self.one_in(4) {
+                self.await_operator(&mut operator).await;
+                self.audit_and_mend().await;
+            }
+        }
+        self.await_operator(&mut operator).await;
+        self.audit().await;
+        self.finish().await;
+    }
+
+    /// Makes a host one of the first voters of the era's cluster.
+    pub(super) fn found(&self, host: usize, founders: &[usize]) {
+        let mut state = self.host(host);
+        (state.standing, state.founders) = (Standing::Voter, Some((founders.to_vec(), self.era().number)));
+    }
+
+    async fn bootstrap(self: &Rc<Self>) {
+        let founders = Vec::from_iter(0..if self.plan.has(Setting::Grown) { 1 } else { self.plan.voters });
+        self.is_in_transition.set(self.plan.origin == Release::Etcd);
+        for &host in &founders {
+            self.reset_host(host);
+            self.found(host, &founders);
+            let mut state = self.host(host);
+            state.is_enabled = true;
+            if self.plan.origin == Release::Etcd || host == 0 || self.one_in(2) {
+                state.release = self.plan.origin;
+            }
+        }
+        if self.plan.origin == Release::Current && self.one_in(4) {
+            self.inject(Fault::RestartStorm);
+            self.pass(2 * SECOND).await;
+            self.end_faults(|_| true);
+        }
+        self.begin_era().await;
+        let keys = 1 + self.below(100);
+        self.demand("write", 0, async || self.extend_ledger(0, keys).await).await;
+        self.demand("snapshot", 0, async || self.save_snapshot(0).await).await;
+        for host in founders.len()..self.plan.voters.min(3) {
+            let add = async || match self.situation().standings[host] {
+                Standing::Outside => self.add_member(host, true).await,
+                _ => Ok(()),
+            };
+            self.demand("addition of a member", 0, add).await;
+            self.demand("promotion", 0, async || self.mend().await).await;
+            self.audit().await;
+        }
+    }
+
+    /// Waits for a new cluster, and starts its clients.
+    pub(super) async fn begin_era(self: &Rc<Self>) {
+        let host = self.any_member();
+        let revision = self.demand("first read", 0, async || self.verify_ledger(host).await).await;
+        // The users are older than any key, so a cluster that must have a key must also have them.
+        if self.plan.has(Setting::Auth) && self.ledger.borrow().confirmed_before(0).is_empty() {
+            self.demand("authentication", 0, async || self.enable_auth(host).await).await;
+        }
+        self.start_proxies();
+        self.start_load(revision);
+        self.audit().await;
+    }
+
+    /// Stops the clients and the proxies, and checks their history.
+    pub(super) async fn end_era(&self) {
+        let era = self.era();
+        era.is_over.set(true);
+        (HOSTS..=OFFICE).for_each(|machine| self.machines[machine].power_off());
+        // The clients' tasks record their last outcomes.
+        sleep(MS).await;
+        if let Err(violation) = era.recording.take().check() {
+            self.fail(&violation.rule, violation.what);
+        }
+    }
+
+    /// Lets time pass, and ends the faults that are due.
+    async fn pass(&self, duration: u64) {
+        let end = now() + duration;
+        while now() < end {
+            let next = self.faults.borrow().iter().map(|fault| fault.until).fold(end, u64::min);
+            sleep(next.saturating_sub(now())).await;
+            self.end_faults(|fault| fault.until <= now());
+        }
+    }
+
+    async fn await_operator(&self, operator: &mut Option<JoinHandle<()>>) {
+        while operator.as_ref().is_some_and(|task| !task.is_finished()) {
+            self.pass(100 * MS).await;
+        }
+    }
+
+    fn modes(&self) -> Vec<Mode> {
+        let (situation, era) = (self.situation(), self.era());
+        let count =
+            |is: &dyn Fn(usize) -> bool| situation.members().into_iter().filter(|host| is(*host)).count();
+        let damaged = count(&|host| situation.harms[host] != Harm::None);
+        let holds = |state: &&State| match state {
+            State::SingleVoter => situation.voters().len() == 1,
+            State::Learner => situation.standings.contains(&Standing::Learner),
+            State::Restored => era.number > 0,
+            State::FullDisk => count(&|host| situation.has(host, Effect::FullDisk)) > 0,
+            State::Damaged => damaged > 0,
+            State::SeveralDamaged => damaged > 1,
+            State::Wiped => count(&|host| situation.harms[host] == Harm::Wiped) > 0,
+            State::Partitioned => situation.is_partitioned(),
+            State::Backlog => era.floods.get() > 0,
+            State::ClocksDiffer => {
+                count(&|host| {
+                    self.machines[host].conditions(|now| now.wall_offset) != self.plan.conditions.wall_offset
+                }) > 0
+            }
+            State::Transition => self.is_in_transition.get(),
+            State::PreviousRelease => count(&|host| self.host(host).release == Release::Previous) > 0,
+        };
+        let states = State::ALL.iter().filter(holds).copied().map(Mode::State);
+        self.plan.settings.iter().copied().map(Mode::Setting).chain(states).collect()
+    }
+
+    async fn cause_event(self: &Rc<Self>, operator: &mut Option<JoinHandle<()>>) {
+        let event = self.plan.choose(&mut self.rng.borrow_mut());
+        if !matches!(event, Event::Fault(_) | Event::Action(Action::Flood)) {
+            self.await_operator(operator).await;
+        }
+        self.burst();
+        sleep(self.below(30 * MS)).await;
+        let modes = self.modes();
+        if modes.iter().any(|mode| exclusion(*mode, event).is_some()) {
+            return;
+        }
+        self.era().leases.borrow_mut().disturb();
+        match event {
+            Event::Fault(fault) if !self.inject(fault) => return,
+            Event::Fault(_) => {}
+            Event::Recovery(way) => self.recover(way).await,
+            Event::Action(action) => {
+                let Some(host) = self.target(action) else { return };
+                let task = self.spawn(async move |run| drop(run.act(action, host).await));
+                if action != Action::Flood {
+                    *operator = Some(task);
+                }
+            }
+        }
+        self.report.borrow_mut().pairs.extend(modes.into_iter().map(|mode| (mode, event)));
+    }
+
+    /// After an audit, the operator sometimes mends the cluster, and sometimes removes a member without looking at the faults.
+    async fn audit_and_mend(&self) {
+        if !self.audit().await {
+            return;
+        }
+        let situation = self.situation();
+        if self.one_in(2) {
+            let _ = self.mend().await;
+        } else if situation.voters().len() > 2
+            && situation.members().iter().any(|host| !situation.is_sound(*host))
+            && !situation.is_partitioned()
+            && self.plan.origin == Release::Current
+            && self.one_in(3)
+            && let Some(host) = self.target(Action::Remove)
+        {
+            self.era().leases.borrow_mut().disturb();
+            sleep(HEALTH_INTERVAL + self.plan.election_timeout).await;
+            let _ = self.act(Action::Remove, host).await;
+            self.demand("service after a removal", 0, async || self.probe_any().await).await;
+        }
+    }
+
+    /// Ends all faults. The cluster must become whole again, by a recovery if the faults have broken its promise.
+    async fn finish(self: &Rc<Self>) {
+        self.end_faults(|_| true);
+        loop {
+            let situation = self.situation();
+            let is_unharmed = situation.members().iter().all(|host| situation.harms[*host] == Harm::None);
+            let is_promised = is_unharmed || situation.promise().is_some();
+            let mend = async || {
+                self.mend().await?;
+                for host in self.situation().members() {
+                    self.probe(host).await?;
+                }
+                Ok(())
+            };
+            if is_promised {
+                break self.demand("whole cluster", 90 * SECOND, mend).await;
+            } else if retry(self.bound() / 2, mend).await.is_ok() {
+                break;
+            }
+            self.recover(if self.is_in_transition.get() { Recovery::Restore } else { Recovery::Recover })
+                .await;
+        }
+        if self.situation().is_calm() {
+            self.demand("end of the conversion", 120 * SECOND, async || self.convert().await).await;
+        }
+        if self.audit().await {
+            let revision = self.demand("read", 0, async || self.verify_ledger(self.any_member()).await).await;
+            self.demand("delivery of all events", 0, async || self.check_recorded(revision)).await;
+            if self.one_in(3) {
+                self.era().leases.borrow_mut().is_draining = true;
+                self.demand("expiry", 3 * TTL_MAX, async || self.era().leases.borrow().check_expired()).await;
+            }
+        }
+        self.end_era().await;
+    }
+}

@@ -1,0 +1,278 @@
+//! Supervises the server on each host as a service manager does, and judges its exits.
+
+use std::path::Path;
+use std::rc::Rc;
+
+use cairn_core::types::MemberId;
+use cairn_guest::ROOT;
+use cairn_machine::world::{now, sleep};
+use cairn_machine::{Exit, Output, Process, Trigger, Volume};
+use cairn_sim::time::{MS, SECOND};
+use futures::StreamExt as _;
+use futures::channel::mpsc::UnboundedReceiver;
+
+use super::{HOME, LOGIN_FILE, Run, Verbosity};
+use crate::judge::{Effect, HOSTS, Harm, Standing};
+use crate::plan::{Release, Setting};
+
+const POLL_INTERVAL: u64 = 50 * MS;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Host {
+    pub(super) standing: Standing,
+    pub(super) id: Option<MemberId>,
+    pub(super) release: Release,
+    /// The hosts and the token with which the member has created its cluster. A member that has joined has none.
+    pub(super) founders: Option<(Vec<usize>, u64)>,
+    pub(super) forces_new_cluster: bool,
+    /// Whether the service manager starts the server.
+    pub(super) is_enabled: bool,
+    pub(super) process: Option<Process>,
+    pub(super) started_at: u64,
+    pub(super) restart_at: u64,
+    /// When the member last served an audit.
+    pub(super) served_at: u64,
+    /// When all members were last known to have synced everything, including this member's URLs.
+    pub(super) replicated_at: u64,
+    pub(super) lost_power_at: u64,
+    pub(super) harm: Harm,
+    pub(super) harmed_at: u64,
+    /// Whether a sync of the current process may have failed.
+    pub(super) had_failing_sync: bool,
+    /// The error with which the server last exited, unless it has served since then.
+    pub(super) refusal: Option<String>,
+    /// An earlier state of the volume.
+    pub(super) image: Option<Volume>,
+}
+
+impl Host {
+    pub(super) fn runs_cairn(&self) -> bool {
+        self.is_enabled && self.release != Release::Etcd
+    }
+
+    pub(super) fn has_restarted_since_harm(&self) -> bool {
+        self.started_at > self.harmed_at
+    }
+}
+
+impl Run {
+    /// Returns the flags for the directories below `home`. `prefix` is that of the flags' names.
+    pub(super) fn directory_flags(&self, prefix: &str, home: &str) -> String {
+        let wal = if self.plan.has(Setting::WalDir) {
+            format!(" --{prefix}wal-dir={home}/wal")
+        } else {
+            String::new()
+        };
+        format!("--{prefix}data-dir={home}/data{wal}")
+    }
+
+    pub(super) fn log_directory(&self) -> String {
+        format!("{HOME}/{}wal", if self.plan.has(Setting::WalDir) { "" } else { "data/member/" })
+    }
+
+    /// Returns the flags that a server and a restore have in common.
+    pub(super) fn identity_flags(&self, host: usize) -> String {
+        let founders = self.host(host).founders.clone();
+        let cluster = match founders {
+            Some((hosts, token)) => {
+                format!("{} --initial-cluster-token=t{token}", self.initial_cluster(&hosts))
+            }
+            None => format!(
+                "{} --initial-cluster-state=existing",
+                self.initial_cluster(&self.situation().members())
+            ),
+        };
+        let (directories, url) = (self.directory_flags("", HOME), self.peer_url(host));
+        format!(
+            "--name=m{host} {directories} --initial-advertise-peer-urls={url} --initial-cluster={cluster}"
+        )
+    }
+
+    pub(super) fn server_flags(&self, host: usize) -> String {
+        let (identity, peers, clients) =
+            (self.identity_flags(host), self.peer_url(host), self.client_url(host));
+        let mut flags = format!(
+            "{identity} --listen-peer-urls={peers} --listen-client-urls={clients} --advertise-client-urls={clients} {}",
+            self.plan.flags
+        );
+        let state = self.host(host);
+        if state.release != Release::Etcd {
+            flags += &self.plan.cairn_flags;
+            if self.is_in_transition.get() && self.plan.has(Setting::Auth) {
+                flags += &format!(" --shadow-login-file={LOGIN_FILE}");
+            }
+        }
+        flags + if state.forces_new_cluster { " --force-new-cluster" } else { "" }
+    }
+
+    pub(super) fn process(&self, host: usize) -> Option<Process> {
+        self.host(host).process.clone().filter(Process::is_running)
+    }
+
+    /// Kills a host's server, half of the time by a power loss. etcd and 0.2.0 assume more of a disk than this one offers.
+    pub(super) fn crash(&self, host: usize) {
+        if self.one_in(2) && self.host(host).release == Release::Current {
+            self.power_off(host);
+        }
+        self.process(host).inspect(Process::kill);
+    }
+
+    pub(super) fn power_off(&self, host: usize) {
+        self.note(format_args!("m{host} loses power"));
+        if self.host(host).harm != Harm::None {
+            self.sync_end_record(host);
+        }
+        self.host(host).lost_power_at = now();
+        self.machines[host].power_off();
+    }
+
+    /// The guarantees exclude the loss of both the log's last batches and their record.
+    pub(super) fn sync_end_record(&self, host: usize) {
+        self.machines[host].volume(|volume| volume.sync_file(&format!("{}/log.end", self.log_directory())));
+    }
+
+    /// Disables a host's service and stops it with SIGTERM, or with SIGKILL if that takes too long.
+    pub(super) async fn stop(&self, host: usize) {
+        self.host(host).is_enabled = false;
+        let Some(process) = self.process(host) else { return };
+        process.terminate();
+        let deadline = now() + 10 * SECOND;
+        while process.is_running() && now() < deadline {
+            sleep(POLL_INTERVAL).await;
+        }
+        process.kill();
+    }
+
+    /// Installs the current release on a stopped host. Linux has long written what the earlier program did not sync.
+    pub(super) fn upgrade(&self, host: usize) {
+        self.machines[host].volume(|volume| volume.copy(&volume.clone(), HOME, HOME));
+        self.host(host).release = Release::Current;
+    }
+
+    /// Stops a host's service, and gives it a new volume.
+    pub(super) fn reset_host(&self, host: usize) {
+        self.machines[host].power_off();
+        self.machines[host].volume(|volume| {
+            *volume = Volume::new(self.plan.volume_bytes);
+            volume.write(LOGIN_FILE, format!("{ROOT}:{ROOT}").as_bytes());
+        });
+        *self.host(host) = Host::default();
+        self.end_faults(|fault| fault.machine == host && !matches!(fault.effect, Effect::CutTo(_)));
+    }
+
+    pub(super) async fn supervise(self: &Rc<Self>, host: usize) {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            if self.is_affected(host, Effect::Down) || self.is_affected(host, Effect::Paused) {
+                continue;
+            }
+            self.machines[host].power_on();
+            let Host { is_enabled, restart_at, .. } = *self.host(host);
+            if is_enabled && now() >= restart_at {
+                let output = self.start(host);
+                let (exit, error) = self.follow_log(host, output).await;
+                self.handle_exit(host, exit, error);
+            }
+        }
+    }
+
+    fn start(&self, host: usize) -> UnboundedReceiver<Output> {
+        let release = self.host(host).release;
+        let program = match release {
+            Release::Current => Path::new("cairn"),
+            Release::Etcd => self.programs.etcd.as_deref().expect("the plan has checked it"),
+            Release::Previous => self.programs.previous.as_deref().expect("the plan has checked it"),
+        };
+        self.note(format_args!("m{host} starts: {release:?}"));
+        let (process, output) =
+            self.machines[host].spawn(self.programs.command(program, &self.server_flags(host)));
+        if self.is_affected(host, Effect::Storm) {
+            process.kill_after(Some((Trigger::Disk, self.below(16))));
+        }
+        self.era().leases.borrow_mut().end_outage();
+        let mut state = self.host(host);
+        (state.process, state.started_at) = (Some(process), now());
+        state.had_failing_sync = self.machines[host].conditions(|conditions| conditions.fails_sync);
+        output
+    }
+
+    /// Reads the log of a server or a proxy until it exits. Returns the exit with the last error.
+    pub(super) async fn follow_log(
+        &self,
+        machine: usize,
+        mut output: UnboundedReceiver<Output>,
+    ) -> (Exit, String) {
+        let mut error = String::new();
+        loop {
+            let bytes = match output.next().await.expect("the exit is the last event") {
+                Output::Stdout(bytes) | Output::Stderr(bytes) => bytes,
+                Output::Exited(exit) => return (exit, error),
+                Output::Restarted => {
+                    self.note(format_args!("m{machine} restarts itself"));
+                    self.host(machine).started_at = now();
+                    continue;
+                }
+            };
+            let line = String::from_utf8_lossy(&bytes);
+            self.print(Verbosity::Logs, format_args!("m{machine}: {}", line.trim_end()));
+            if line.contains("became leader") {
+                self.note(format_args!("m{machine} leads"));
+                self.era().leader.set(machine);
+                self.check_new_leader(machine);
+            } else if line.starts_with(r#"{"level":"fatal""#) || !line.starts_with('{') {
+                error += line.trim_end();
+            } else if line.contains("panicked") {
+                self.fail("crash", format_args!("m{machine}: {line}"));
+            } else if line.contains("the database is damaged") && self.host(machine).harmed_at == 0 {
+                self.fail("damage without a cause", format_args!("m{machine}: {line}"));
+            }
+        }
+    }
+
+    fn handle_exit(&self, host: usize, exit: Exit, error: String) {
+        self.note(format_args!("m{host} ends: {exit:?} {error}"));
+        if (0..HOSTS).all(|host| self.process(host).is_none()) {
+            self.era().leases.borrow_mut().begin_outage();
+        }
+        let mut delay = self.below(500 * MS);
+        match exit {
+            Exit::Crashed(signal) => self.fail("crash", format_args!("m{host} got signal {signal}: {error}")),
+            Exit::Killed
+                if self.is_affected(host, Effect::Armed) || self.is_affected(host, Effect::Storm) =>
+            {
+                self.crash(host)
+            }
+            Exit::Killed | Exit::Terminated => {}
+            Exit::Code(code) => {
+                if self.plan.origin == Release::Etcd && error.contains("can join etcd only as a learner") {
+                    self.host(host).harm = Harm::Severe;
+                }
+                if !self.may_exit(host, &error) {
+                    self.fail("needless exit", format_args!("m{host} exited with {code}: {error}"));
+                }
+                if self.host(host).refusal.replace(error).is_some() {
+                    delay += 3 * SECOND;
+                }
+            }
+        }
+        self.host(host).restart_at = now() + delay;
+    }
+
+    /// Returns whether the manual allows a server to exit by itself.
+    fn may_exit(&self, host: usize, error: &str) -> bool {
+        let (situation, state) = (self.situation(), self.host(host));
+        let is_joining = state.founders.is_none() && state.served_at == 0;
+        let lacks_space = self.had_full_disk.get() && error.contains("o space left");
+        let may_be_alone = situation.voters().iter().all(|voter| *voter == host) || state.replicated_at == 0;
+        matches!(state.standing, Standing::Outside | Standing::Removing)
+            || state.had_failing_sync && error.contains("Input/output error")
+            || state.release == Release::Etcd
+            || state.harm >= Harm::Severe
+            || state.harm == Harm::Repairable
+                && (may_be_alone || lacks_space || error.contains("convert finish"))
+            || is_joining
+                && (error.contains("cannot fetch cluster info")
+                    || error.contains("error validating peerURLs"))
+            || state.served_at == 0 && lacks_space
+    }
+}

@@ -1,0 +1,127 @@
+//! Keys that are written once and never deleted, in both APIs. They show a loss at once, and also across recoveries.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_core::api::{PutRequest, RangeRequest, Request, RequestOp, ResponseBody, TxnRequest};
+use cairn_machine::world::now;
+use cairn_sim::history::convert::text;
+use serde_json::Value;
+
+use super::Run;
+use crate::plan::Setting;
+
+const RULE: &str = "durability";
+
+#[derive(Debug, Default)]
+pub(super) struct Ledger {
+    /// The value of each key that was sent. Keys of the v2 API start with a slash.
+    sent: BTreeMap<String, String>,
+    /// When each key was first acknowledged or read.
+    confirmed: BTreeMap<String, u64>,
+}
+
+impl Ledger {
+    pub(super) fn confirmed_before(&self, time: u64) -> BTreeSet<String> {
+        self.confirmed.iter().filter(|(_, at)| **at <= time).map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Replaces the keys that must exist.
+    pub(super) fn expect(&mut self, keys: BTreeSet<String>) {
+        self.confirmed = keys.into_iter().map(|key| (key, 0)).collect();
+    }
+
+    /// Accepts any value for the keys that a tool has named as doubtful.
+    pub(super) fn distrust(&mut self, is_doubtful: impl Fn(&str) -> bool) {
+        self.sent.iter_mut().filter(|(key, _)| is_doubtful(key)).for_each(|(_, value)| value.clear());
+    }
+
+    fn draft(&mut self, prefix: &str, padding: u64) -> (String, String) {
+        let number = self.sent.len();
+        let (key, value) =
+            (format!("{prefix}{number:05}"), format!("{number}{}", ".".repeat(padding as usize)));
+        self.sent.insert(key.clone(), value.clone());
+        (key, value)
+    }
+
+    fn confirm(&mut self, key: String) {
+        self.confirmed.entry(key).or_insert_with(now);
+    }
+}
+
+fn range(count_only: bool) -> Request {
+    Request::Range(RangeRequest {
+        key: "ledger/".into(),
+        range_end: "ledger0".into(),
+        count_only,
+        ..RangeRequest::default()
+    })
+}
+
+impl Run {
+    /// Writes new keys in one transaction, and returns its revision.
+    pub(super) async fn extend_ledger(&self, host: usize, count: u64) -> Result<i64, String> {
+        let drafts: Vec<_> =
+            (0..count).map(|_| self.ledger.borrow_mut().draft("ledger/", self.below(600))).collect();
+        let put = |(key, value): (String, String)| PutRequest {
+            key: key.into(),
+            value: value.into(),
+            ..PutRequest::default()
+        };
+        let success = drafts.iter().cloned().map(put).map(RequestOp::Put).collect();
+        let response = self.ask(host, Request::Txn(TxnRequest { success, ..TxnRequest::default() })).await?;
+        drafts.into_iter().for_each(|(key, _)| self.ledger.borrow_mut().confirm(key));
+        Ok(response.header.revision)
+    }
+
+    pub(super) async fn extend_v2_ledger(&self, host: usize) -> Result<(), String> {
+        let (key, value) = self.ledger.borrow_mut().draft("/", 0);
+        self.http(self.client_url(host), "PUT", &format!("/v2/keys{key}?value={value}")).await?;
+        self.ledger.borrow_mut().confirm(key);
+        Ok(())
+    }
+
+    /// Checks the number of v3 keys.
+    pub(super) async fn count_ledger(&self, host: usize) -> Result<(), String> {
+        let expected = self.ledger.borrow().confirmed.keys().filter(|key| !key.starts_with('/')).count();
+        if let ResponseBody::Range(found) = self.ask(host, range(true)).await?.body
+            && found.count < expected as i64
+        {
+            self.fail(RULE, format_args!("m{host} has {} of {expected} acknowledged keys", found.count));
+        }
+        Ok(())
+    }
+
+    /// Checks all keys and values, and returns the revision.
+    pub(super) async fn verify_ledger(&self, host: usize) -> Result<i64, String> {
+        let start = now();
+        let response = self.ask(host, range(false)).await?;
+        let ResponseBody::Range(range) = response.body else { unreachable!("the request is a range") };
+        let mut found: BTreeMap<String, String> =
+            range.kvs.iter().map(|kv| (text(&kv.key), text(&kv.value))).collect();
+        if self.plan.has(Setting::V2) && !self.is_in_transition.get() {
+            let body = self.http(self.client_url(host), "GET", "/v2/keys/?quorum=true").await?;
+            let body: Value = serde_json::from_str(&body).map_err(|error| error.to_string())?;
+            let field = |node: &Value, name| node[name].as_str().unwrap_or_default().to_owned();
+            found.extend(
+                body["node"]["nodes"]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .map(|node| (field(node, "key"), field(node, "value"))),
+            );
+        }
+        let mut ledger = self.ledger.borrow_mut();
+        let lost: Vec<_> =
+            ledger.confirmed.iter().filter(|(key, at)| **at < start && !found.contains_key(*key)).collect();
+        if let Some((key, _)) = lost.first() {
+            self.fail(RULE, format_args!("m{host} lacks {} acknowledged keys, such as {key}", lost.len()));
+        }
+        for (key, value) in found {
+            if ledger.sent.get(&key).is_none_or(|sent| *sent != value && !sent.is_empty()) {
+                self.fail(RULE, format_args!("m{host} has {key} = {value:?}, which nobody wrote"));
+            }
+            ledger.confirm(key);
+        }
+        Ok(response.header.revision)
+    }
+}

@@ -1,0 +1,143 @@
+//! The operator's membership changes. A change with an unknown outcome is repeated until it has certainly happened.
+
+use std::collections::BTreeMap;
+
+use cairn_core::api::{Request, ResponseBody};
+use cairn_core::error::Error;
+
+use super::Run;
+use crate::judge::{HOSTS, Harm, Standing};
+use crate::plan::Setting;
+
+/// Returns whether a command's output proves that its change has not happened.
+fn is_refusal(output: &str) -> bool {
+    [Error::Unhealthy, Error::MemberNotEnoughStarted, Error::TooManyLearners]
+        .iter()
+        .any(|error| output.contains(&error.to_string()))
+}
+
+impl Run {
+    /// Reads the current members at a host, and records their IDs.
+    pub(super) async fn list_members(&self, host: usize) -> Result<BTreeMap<usize, Standing>, String> {
+        let response = self.ask(host, Request::MemberList { linearizable: true }).await?;
+        let ResponseBody::Members { members } = response.body else { unreachable!("the request is a list") };
+        let listed = members.into_iter().map(|member| {
+            let host = (0..HOSTS)
+                .find(|host| member.peer_urls == [self.peer_url(*host)])
+                .ok_or(format!("{member:?} is unknown"))?;
+            self.host(host).id = Some(member.id);
+            Ok((host, if member.is_learner { Standing::Learner } else { Standing::Voter }))
+        });
+        listed.collect()
+    }
+
+    /// Returns a running voter, preferably another one than `host`.
+    fn contact(&self, host: usize) -> usize {
+        let mut voters = self.situation().voters();
+        voters.retain(|voter| *voter != host && self.process(*voter).is_some());
+        if voters.is_empty() { host } else { self.pick(&voters) }
+    }
+
+    pub(super) async fn add_member(&self, host: usize, is_learner: bool) -> Result<(), String> {
+        self.reset_host(host);
+        self.begin_change(host, Standing::Adding { is_learner }).await
+    }
+
+    pub(super) async fn remove_member(&self, host: usize) -> Result<(), String> {
+        if self.host(host).id.is_none() {
+            self.list_members(self.contact(host)).await?;
+        }
+        self.begin_change(host, Standing::Removing).await
+    }
+
+    async fn begin_change(&self, host: usize, standing: Standing) -> Result<(), String> {
+        let before = std::mem::replace(&mut self.host(host).standing, standing);
+        self.advance(host).await.inspect_err(|error| {
+            if is_refusal(error) {
+                self.host(host).standing = before;
+            }
+        })
+    }
+
+    /// Takes the next step of a host's change.
+    async fn advance(&self, host: usize) -> Result<(), String> {
+        let (contact, standing) = (self.contact(host), self.host(host).standing);
+        let id = || self.host(host).id.ok_or("the member has no ID");
+        match standing {
+            Standing::Outside | Standing::Voter => {}
+            Standing::Adding { is_learner } => {
+                let command =
+                    format!("member add m{host} --peer-urls={} --learner={is_learner}", self.peer_url(host));
+                let added = self.control(&[contact], &command).await;
+                // A new voter may be needed for the quorum that could confirm its addition.
+                self.host(host).is_enabled |= !added.as_ref().is_err_and(|error| is_refusal(error));
+                if added.is_err()
+                    && !self.list_members(contact).await.is_ok_and(|listed| listed.contains_key(&host))
+                {
+                    return added.map(drop);
+                }
+                let stays_learner = is_learner && !self.plan.has(Setting::AutoPromote);
+                self.host(host).standing =
+                    if stays_learner { Standing::Learner } else { Standing::Promoting };
+            }
+            Standing::Learner | Standing::Promoting => {
+                if self.list_members(contact).await?.get(&host) == Some(&Standing::Learner) {
+                    if self.plan.has(Setting::AutoPromote) && !self.is_in_transition.get() {
+                        return Err(format!("m{host} is still a learner"));
+                    }
+                    self.host(host).standing = Standing::Promoting;
+                    self.control(&[contact], &format!("member promote {:x}", id()?)).await?;
+                }
+                self.count_ledger(host).await?;
+                self.host(host).standing = Standing::Voter;
+            }
+            Standing::Removing => {
+                let removed = self.control(&[contact], &format!("member remove {:x}", id()?)).await;
+                match self.list_members(contact).await {
+                    Ok(listed) if !listed.contains_key(&host) => {}
+                    listed => return removed.and(listed).and(Err(format!("m{host} is still a member"))),
+                }
+                let mut state = self.host(host);
+                (state.standing, state.is_enabled) = (Standing::Outside, false);
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces the members whose error advises that, and advances all changes. Succeeds if nothing is left to do.
+    pub(super) async fn mend(&self) -> Result<(), String> {
+        let mut result = Ok(());
+        for host in self.situation().members() {
+            let state = self.host(host).clone();
+            let is_lost =
+                state.harm != Harm::None && state.refusal.is_some_and(|error| advises_replacement(&error));
+            let is_replaceable = state.standing != Standing::Removing && self.contact(host) != host;
+            let step =
+                if is_lost && is_replaceable { self.replace(host).await } else { self.advance(host).await };
+            result = result.and(step);
+        }
+        let situation = self.situation();
+        result.and(if situation.members() == situation.voters() {
+            Ok(())
+        } else {
+            Err(format!("{:?}", situation.standings))
+        })
+    }
+
+    pub(super) async fn replace(&self, host: usize) -> Result<(), String> {
+        self.remove_member(host).await?;
+        self.add_member(host, true).await
+    }
+}
+
+fn advises_replacement(error: &str) -> bool {
+    [
+        "emove this member",
+        "remove member",
+        "eplace this member",
+        "eplace the member",
+        "already been bootstrapped",
+    ]
+    .iter()
+    .any(|words| error.contains(words))
+}

@@ -1,0 +1,159 @@
+//! The operator's actions on a running cluster. They overlap with faults, so any of them may fail.
+
+use cairn_core::api::{DeleteRangeRequest, Request};
+use cairn_guest::{Call, Operation, ROOT};
+use cairn_machine::{Exit, Trigger};
+use cairn_sim::time::SECOND;
+use futures::future::join_all;
+
+use super::calls::{TIMEOUT, retry};
+use super::{HOME, Run};
+use crate::judge::{Harm, Standing};
+use crate::plan::{Action, Release, Setting};
+
+const FLOOD_CLIENTS: u64 = 4;
+
+impl Run {
+    /// Returns the host for an action, unless the action makes no sense at present.
+    pub(super) fn target(&self, action: Action) -> Option<usize> {
+        let situation = self.situation();
+        let is_changing = !situation
+            .hosts(|standing| matches!(standing, Standing::Adding { .. } | Standing::Removing))
+            .is_empty();
+        let hosts = match action {
+            Action::AddLearner | Action::AddVoter | Action::Remove if is_changing => return None,
+            Action::AddLearner | Action::AddVoter => {
+                situation.hosts(|standing| standing == Standing::Outside)
+            }
+            // The operator keeps a voter with a data directory.
+            Action::Remove => {
+                let has_data = |voter: &usize| situation.harms[*voter] < Harm::Wiped;
+                let kept: Vec<usize> = situation.voters().into_iter().filter(has_data).collect();
+                situation.members().into_iter().filter(|host| kept != [*host]).collect()
+            }
+            Action::Inspect | Action::StartTwice => {
+                situation.members().into_iter().filter(|host| self.host(*host).runs_cairn()).collect()
+            }
+            _ => situation.members().into_iter().filter(|host| self.host(*host).is_enabled).collect(),
+        };
+        (!hosts.is_empty()).then(|| self.pick(&hosts))
+    }
+
+    pub(super) async fn act(&self, action: Action, host: usize) -> Result<(), String> {
+        self.note(format_args!("action: {action:?} at m{host}"));
+        match action {
+            Action::AddLearner | Action::AddVoter => {
+                self.add_member(host, action == Action::AddLearner).await?
+            }
+            Action::Remove => self.remove_member(host).await?,
+            Action::Mend => self.mend().await?,
+            Action::Defragment => drop(self.control(&[host], "defrag").await?),
+            Action::SaveSnapshot => self.save_snapshot(host).await?,
+            Action::Flood => self.flood(host).await,
+            Action::StartTwice => self.start_twice(host).await,
+            Action::Restart | Action::Inspect => {
+                self.stop(host).await;
+                if self.host(host).release == Release::Previous {
+                    self.upgrade(host);
+                }
+                if action == Action::Inspect {
+                    self.inspect(host).await;
+                }
+                self.host(host).is_enabled = true;
+            }
+        }
+        Ok(())
+    }
+
+    /// The second server is killed at its first change of a name, in case the first one has just ended.
+    async fn start_twice(&self, host: usize) {
+        let Some(first) = self.process(host).filter(|_| self.situation().is_sound(host)) else { return };
+        let state = self.host(host).clone();
+        if state.served_at > state.started_at {
+            self.host(host).is_enabled = false;
+            let second =
+                self.execute(host, "cairn", &self.server_flags(host), Some((Trigger::Disk, 3))).await;
+            self.host(host).is_enabled = true;
+            if second.exit == Exit::Code(0) && first.is_running() {
+                self.fail("refusal", format_args!("a second server on m{host} reported no error"));
+            }
+        }
+    }
+
+    /// Runs an offline tool, which may be abandoned. Without harm, no tool may find the files unusable.
+    async fn inspect(&self, host: usize) {
+        let directories = self.directory_flags("", HOME);
+        let (program, args) = match self.below(4) {
+            0 => ("cairn", format!("{} --dry-run", self.server_flags(host))),
+            1 => ("cairnctl", format!("verify {directories}")),
+            2 => ("cairnctl", format!("hashkv {HOME}/data/member/snap/db")),
+            _ => ("cairnctl", format!("defrag --data-dir={HOME}/data")),
+        };
+        let kill = self.draw_kill(8).filter(|_| self.one_in(3));
+        let finished = self.execute(host, program, &args, kill).await;
+        let state = self.host(host).clone();
+        let is_excused = state.harm != Harm::None
+            || state.had_failing_sync
+            || state.served_at == 0
+            || self.had_full_disk.get();
+        if matches!(finished.exit, Exit::Code(1..)) && !is_excused {
+            self.fail("tool", format_args!("{program} {args}: {}", finished.text));
+        }
+        if self.one_in(3) {
+            self.power_off(host);
+        }
+    }
+
+    /// Writes large values, and ignores errors as a careless client does.
+    async fn flood(&self, host: usize) {
+        let (era, bytes, rounds) = (self.era(), (self.plan.scale * 60_000) as usize, 1 + self.below(16));
+        era.floods.update(|floods| floods + 1);
+        join_all((0..FLOOD_CLIENTS).map(async |client| {
+            for _ in (0..rounds).take_while(|_| !era.is_over.get()) {
+                let operation = Operation::Fill { key: format!("bulk/{client}"), bytes };
+                let _ = self
+                    .call(Call {
+                        route: self.route(&[host]),
+                        namespace: String::new(),
+                        timeout: SECOND,
+                        operation,
+                    })
+                    .await;
+            }
+        }))
+        .await;
+        era.floods.update(|floods| floods - 1);
+    }
+
+    /// Follows the procedure for NOSPACE in `docs/alarms.md`.
+    pub(super) async fn free_space(&self, hosts: &[usize]) -> Result<(), String> {
+        let (era, host) = (self.era(), self.pick(hosts));
+        let bulk = DeleteRangeRequest { key: "bulk/".into(), range_end: "bulk0".into(), prev_kv: false };
+        let revision = self.ask(host, Request::DeleteRange(bulk)).await?.header.revision;
+        retry(TIMEOUT, async || self.check_recorded(revision)).await?;
+        let compacted = era.recording.borrow().compacted;
+        era.recording.borrow_mut().compacted = compacted.max(revision);
+        // The revision may be compacted already.
+        let _ = self.ask(host, Request::Compact { revision, physical: true }).await;
+        if !self.plan.has(Setting::AutoDefrag) || self.is_in_transition.get() {
+            self.control(hosts, "defrag").await?;
+            self.control(&[host], "alarm disarm").await?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_recorded(&self, revision: i64) -> Result<(), String> {
+        let recorded = self.era().recording.borrow().revision;
+        if recorded >= revision {
+            Ok(())
+        } else {
+            Err(format!("the watcher is at revision {recorded} of {revision}"))
+        }
+    }
+
+    pub(super) async fn enable_auth(&self, host: usize) -> Result<(), String> {
+        // The user may exist already, and the last command fails without it.
+        let _ = self.control(&[host], &format!("user add {ROOT}:{ROOT}")).await;
+        self.control(&[host], "auth enable").await.map(drop)
+    }
+}

@@ -1,0 +1,241 @@
+//! Gives up a cluster in whatever state it is, and creates another from its remains with the documented tools.
+//!
+//! A tool may refuse damaged remains, and may report a loss. The new cluster must have every other key that the remains hold.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use cairn_machine::world::now;
+use cairn_machine::{Exit, Volume};
+use futures::future::join_all;
+
+use super::calls::retry;
+use super::hosts::Host;
+use super::{Era, HOME, OFFICE, Run};
+use crate::judge::{HOSTS, Harm, Standing};
+use crate::plan::{Recovery, Setting};
+
+const SNAPSHOT: &str = "/snapshot.db";
+
+/// Keys of the ledger.
+type Keys = BTreeSet<String>;
+
+/// A volume with a snapshot, and the keys that this snapshot must have.
+#[derive(Clone, Debug)]
+pub(super) struct Backup {
+    volume: Volume,
+    keys: Keys,
+}
+
+/// What is left of a member.
+struct Remains {
+    host: usize,
+    state: Host,
+    volume: Volume,
+    /// The keys that the member had certainly synced.
+    keys: Keys,
+}
+
+impl Remains {
+    fn is_intact(&self) -> bool {
+        self.state.harm == Harm::None && self.state.standing == Standing::Voter && self.state.served_at > 0
+    }
+
+    /// Returns where the member's files are copied to.
+    fn home(&self) -> String {
+        format!("/old{}", self.host)
+    }
+}
+
+impl Run {
+    pub(super) async fn save_snapshot(&self, host: usize) -> Result<(), String> {
+        let start = now();
+        // A snapshot has the member's local state, which this read brings up to date.
+        self.count_ledger(host).await?;
+        self.control(&[host], &format!("snapshot save {SNAPSHOT}")).await?;
+        if self.host(host).started_at < start {
+            let volume = self.machines[OFFICE].volume(|volume| volume.clone());
+            *self.backup.borrow_mut() =
+                Some(Backup { volume, keys: self.ledger.borrow().confirmed_before(start) });
+        }
+        Ok(())
+    }
+
+    /// Replaces the cluster. If the first way fails, the operator salvages a member, and then restores the last snapshot.
+    pub(super) async fn recover(self: &Rc<Self>, first: Recovery) {
+        let remains = self.give_up().await;
+        let is_intact = remains.iter().all(Remains::is_intact);
+        let acknowledged = self.ledger.borrow().confirmed_before(u64::MAX);
+        for way in [first, Recovery::Salvage, Recovery::Restore] {
+            self.note(format_args!(
+                "recovery: {way:?} from {:?}",
+                Vec::from_iter(remains.iter().map(|remains| remains.host))
+            ));
+            (0..HOSTS).for_each(|host| self.reset_host(host));
+            match self.rebuild(way, &remains, &acknowledged).await {
+                Ok(()) => break,
+                Err(error) if is_intact || way == Recovery::Restore => {
+                    self.fail("recovery", format_args!("{way:?}: {error}"))
+                }
+                Err(_) => {}
+            }
+        }
+        self.begin_era().await;
+    }
+
+    /// Ends the era, stops all members, and returns what is left of some of them, in a random order.
+    async fn give_up(&self) -> Vec<Remains> {
+        self.end_era().await;
+        let situation = self.situation();
+        if self.one_in(3) {
+            join_all(situation.members().into_iter().map(|host| self.stop(host))).await;
+        }
+        let mut remains = Vec::new();
+        for host in situation.members().into_iter().filter(|host| situation.harms[*host] < Harm::Wiped) {
+            self.crash(host);
+            let (state, volume) =
+                (self.host(host).clone(), self.machines[host].volume(|volume| volume.clone()));
+            let is_only_voter = situation.members() == [host] && state.replicated_at > 0;
+            let until = if is_only_voter { u64::MAX } else { state.replicated_at };
+            let keys = if until == 0 { Keys::new() } else { self.ledger.borrow().confirmed_before(until) };
+            remains
+                .insert(self.below(remains.len() as u64 + 1) as usize, Remains { host, state, volume, keys });
+        }
+        remains.truncate(1 + self.below(remains.len() as u64 + 1) as usize);
+        self.end_faults(|_| true);
+        self.is_in_transition.set(false);
+        *self.era.borrow_mut() =
+            Rc::new(Era::new(self.era().number + 1, &self.machines[OFFICE], &self.programs));
+        remains
+    }
+
+    async fn rebuild(&self, way: Recovery, remains: &[Remains], acknowledged: &Keys) -> Result<(), String> {
+        let source = &remains[0];
+        let is_forced = matches!(way, Recovery::ForceNewCluster | Recovery::CopyDirectory);
+        let hosts = if is_forced { vec![source.host] } else { Vec::from_iter(0..self.plan.voters.min(3)) };
+        for &host in &hosts {
+            self.found(host, &hosts);
+            if host == 2 && !is_forced && self.one_in(8) {
+                self.note("the operator forgets m2");
+                continue;
+            }
+            self.machines[host].volume(|volume| {
+                remains.iter().for_each(|old| _ = volume.copy(&old.volume, HOME, &old.home()))
+            });
+            // The tools need room for several copies of the data.
+            self.machines[host].volume(|volume| volume.capacity *= 16);
+            let keys = self.create_member(way, host, remains, acknowledged).await?;
+            self.ledger.borrow_mut().expect(keys);
+            self.host(host).forces_new_cluster = is_forced;
+            self.power_off(host);
+            self.machines[host].volume(|volume| volume.capacity = self.plan.volume_bytes);
+            self.machines[host].volume(|volume| remains.iter().for_each(|old| volume.remove(&old.home())));
+        }
+        hosts.iter().for_each(|host| self.host(*host).is_enabled = true);
+        if is_forced {
+            retry(self.bound(), async || self.probe(source.host).await).await?;
+            self.host(source.host).forces_new_cluster = false;
+        }
+        Ok(())
+    }
+
+    /// Creates a host's data directory, and returns the keys that it must have.
+    async fn create_member(
+        &self,
+        way: Recovery,
+        host: usize,
+        remains: &[Remains],
+        acknowledged: &Keys,
+    ) -> Result<Keys, String> {
+        let (source, identity) = (&remains[0], self.identity_flags(host));
+        let (home, mut keys) = (source.home(), source.keys.clone());
+        let restore =
+            async |file: &str| self.run_tool(host, &format!("snapshot restore {file} {identity}")).await;
+        match way {
+            Recovery::Restore => {
+                let backup = self.backup.borrow().clone().expect("a run starts with a snapshot");
+                self.machines[host].volume(|volume| volume.copy(&backup.volume, SNAPSHOT, SNAPSHOT));
+                restore(SNAPSHOT).await?;
+                keys = backup.keys;
+            }
+            Recovery::Export => {
+                if self.export(host, source).await?.contains("warn") {
+                    keys.clear();
+                }
+                restore(&format!("{home}.db --bump-revision=1000 --mark-compacted")).await?;
+            }
+            Recovery::CopyDatabase => {
+                restore(&format!("{home}/data/member/snap/db --skip-hash-check")).await?;
+                // The database alone may lack any recent write.
+                keys.clear();
+            }
+            Recovery::Recover => {
+                let mut sources = String::new();
+                for survivor in remains {
+                    let suffix = if self.plan.has(Setting::WalDir) {
+                        self.export(host, survivor).await.and(Ok(".db"))?
+                    } else {
+                        "/data"
+                    };
+                    sources += &format!(" {}{suffix}", survivor.home());
+                }
+                if !self
+                    .run_tool(host, &format!("recover {sources} {identity}"))
+                    .await?
+                    .contains("may be lost")
+                {
+                    keys.clone_from(acknowledged);
+                } else if !source.is_intact() {
+                    keys.clear();
+                }
+            }
+            Recovery::Salvage => {
+                let findings = self
+                    .run_tool(host, &format!("salvage {} {identity}", self.directory_flags("from-", &home)))
+                    .await?;
+                let losses = findings
+                    .lines()
+                    .filter(|line| line.starts_with("lost:") || line.starts_with("doubtful:"));
+                let is_exact =
+                    losses.into_iter().all(|line| line.contains(" key ") || line.contains(" lease "));
+                keys.retain(|key| is_exact && !findings.contains(key));
+                self.ledger.borrow_mut().distrust(|key| findings.contains(key));
+            }
+            Recovery::CopyDirectory => {
+                let target = self.directory_flags("backup-", HOME).replace("backup-data-dir", "backup-dir");
+                self.run_tool(host, &format!("utl backup {} {target}", self.directory_flags("", &home)))
+                    .await?;
+            }
+            Recovery::ForceNewCluster => {
+                self.machines[host].volume(|volume| volume.copy(&source.volume, HOME, HOME));
+                let mut state = self.host(host);
+                (state.harm, state.harmed_at) = (source.state.harm, source.state.harmed_at);
+            }
+        }
+        Ok(keys)
+    }
+
+    async fn export(&self, host: usize, source: &Remains) -> Result<String, String> {
+        let home = source.home();
+        self.run_tool(host, &format!("snapshot export {home}.db {}", self.directory_flags("", &home))).await
+    }
+
+    /// Runs an offline command. The operator sometimes abandons it first, and sometimes repeats it by mistake.
+    async fn run_tool(&self, host: usize, args: &str) -> Result<String, String> {
+        let kill = self.draw_kill(40).filter(|_| self.one_in(4));
+        let mut finished = self.execute(host, "cairnctl", args, kill).await;
+        if finished.exit == Exit::Killed {
+            self.crash(host);
+            finished = self.execute(host, "cairnctl", args, None).await;
+            // The first command may have been killed just after its last change.
+            if finished.text.contains("not empty") || finished.text.contains("exists") {
+                self.machines[host].volume(|volume| volume.remove(HOME));
+                finished = self.execute(host, "cairnctl", args, None).await;
+            }
+        }
+        if finished.exit == Exit::Code(0) && self.one_in(8) {
+            self.execute(host, "cairnctl", args, None).await;
+        }
+        finished.into_result()
+    }
+}

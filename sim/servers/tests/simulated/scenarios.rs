@@ -1,0 +1,134 @@
+//! Scripted accidents on simulated machines.
+
+use std::net::Ipv4Addr;
+
+use cairn_core::rng::Rng;
+use cairn_machine::world::{self, sleep};
+use cairn_machine::{Conditions, Finished, Machine, Process, Trigger, Volume};
+use cairn_servers::Programs;
+use cairn_sim::time::SECOND;
+
+struct Host {
+    machine: Machine,
+    programs: Programs,
+}
+
+/// Runs a scenario with hosts at 192.0.2.1 and the following addresses.
+fn simulate<const N: usize, T: Send>(seed: u64, scenario: impl AsyncFnOnce([Host; N]) -> T + Send) -> T {
+    let programs = Programs::find(None).expect("the programs build").in_miniature();
+    let host = |index: usize| {
+        let address = Ipv4Addr::new(192, 0, 2, 1 + index as u8);
+        let machine = Machine::new(
+            address,
+            Volume::new(1 << 30),
+            Conditions::default(),
+            Rng::derive(seed, &[index as u64]),
+        );
+        Host { machine, programs: programs.clone() }
+    };
+    world::run(seed, async move || scenario(std::array::from_fn(host)).await).0
+}
+
+impl Host {
+    fn serve(&self, flags: &str) -> Process {
+        let (process, log) = self
+            .machine
+            .spawn(self.programs.command("cairn", &format!("--name=only {} {flags}", self.urls())));
+        madsim::task::spawn(async { println!("{}", Finished::collect(log).await.text) });
+        process
+    }
+
+    fn urls(&self) -> String {
+        let address = self.machine.address();
+        let flags = [
+            ("listen-client", 2379),
+            ("advertise-client", 2379),
+            ("listen-peer", 2380),
+            ("initial-advertise-peer", 2380),
+        ];
+        flags.map(|(flag, port)| format!("--{flag}-urls=http://{address}:{port}")).join(" ")
+    }
+
+    async fn control(&self, args: &str) -> Result<String, String> {
+        let command =
+            self.programs.command("cairnctl", &format!("{args} --command-timeout=20s --dial-timeout=20s"));
+        Finished::collect(self.machine.spawn(command).1).await.into_result()
+    }
+
+    async fn put(&self) {
+        self.control("put key value").await.expect("the member accepts a write");
+    }
+
+    async fn has_key(&self) -> Result<bool, String> {
+        Ok(self.control("get key").await? == "key\nvalue\n")
+    }
+}
+
+#[test]
+fn a_first_start_survives_a_kill_at_any_point_and_later_power_losses() {
+    const FLAGS: &str = "--data-dir=/a/b/c --auto-tls --listen-metrics-urls=https://127.0.0.1:2381";
+    for operations in 0.. {
+        let is_complete = simulate(operations, async move |[host]| {
+            let first = host.serve(FLAGS);
+            first.kill_after(Some((Trigger::Name, operations)));
+            sleep(SECOND / 2).await;
+            let is_complete = first.is_running();
+            first.kill();
+            if operations % 3 == 2 {
+                host.machine.power_off();
+            }
+            host.serve(FLAGS);
+            host.put().await;
+            assert!(!host.machine.volume(|volume| volume.files("/a/b/c/fixtures")).is_empty());
+            host.machine.power_off();
+            host.serve(FLAGS);
+            assert_eq!(host.has_key().await, Ok(true), "after a kill at operation {operations}");
+            is_complete
+        });
+        if is_complete {
+            return assert!(operations > 10);
+        }
+    }
+}
+
+#[test]
+fn a_young_member_without_its_segments_does_not_start_empty() {
+    simulate(1, async |[host]| {
+        let server = host.serve("--data-dir=/data");
+        host.put().await;
+        server.kill();
+        host.machine.volume(|volume| {
+            volume
+                .files("/data")
+                .iter()
+                .filter(|path| path.ends_with(".wal"))
+                .for_each(|path| volume.remove(path))
+        });
+        let server = host.serve("--data-dir=/data");
+        assert!(host.has_key().await.is_err() && !server.is_running());
+    });
+}
+
+#[test]
+fn a_member_whose_restore_was_forgotten_gets_the_data() {
+    let flags = |index: usize| {
+        let member = |index: usize| format!("m{index}=http://192.0.2.{}:2380", index + 1);
+        format!("--name=m{index} --data-dir=/new --initial-cluster={}", [0, 1, 2].map(member).join(","))
+    };
+    simulate(1, async move |hosts: [Host; 3]| {
+        let old = hosts[0].serve("");
+        hosts[0].put().await;
+        hosts[0].control("snapshot save /backup").await.unwrap();
+        old.kill();
+        let backup = hosts[0].machine.volume(|volume| volume.clone());
+        for (index, host) in hosts.iter().enumerate().take(2) {
+            host.machine.volume(|volume| volume.copy(&backup, "/backup", "/backup"));
+            let url = format!("--initial-advertise-peer-urls=http://{}:2380", host.machine.address());
+            host.control(&format!("snapshot restore /backup {} {url}", flags(index))).await.unwrap();
+        }
+        hosts.iter().enumerate().for_each(|(index, host)| drop(host.serve(&flags(index))));
+        for host in &hosts {
+            assert_eq!(host.has_key().await, Ok(true));
+        }
+    });
+}

@@ -250,7 +250,13 @@ fn the_engine_detects_all_damage() {
                     let step = found[0].1[0];
                     let whole = found.len() == 60 && found.iter().all(|(_, value)| value[0] == step);
                     let older = matches!(fault, Fault::Rollback | Fault::WriteLost | Fault::WriteMisdirected);
-                    assert!(whole && (step == 5 || older), "{fault:?} {seed}: {step} of 5 commits");
+                    // Without the block of its newer head, the engine uses the other one, and the log has the difference.
+                    let bytes = disk.bytes(Directory::Snap, crate::disk::DB).unwrap();
+                    let lacks_head = bytes.chunks(4096).take(2).any(|block| block == [0; 4096]);
+                    assert!(
+                        whole && (step == 5 || step == 4 && lacks_head || older),
+                        "{fault:?} {seed}: {step} of 5 commits"
+                    );
                 }
             }
         }

@@ -29,10 +29,10 @@ use cairn_core::rng::Rng;
 use cairn_machine::world::{self, now};
 use cairn_machine::{Conditions, Machine, Volume};
 use cairn_sim::random::pick;
-use cairn_sim::time::SECOND;
+use cairn_sim::time::{MS, SECOND};
 use futures::channel::oneshot;
 use futures::future::select;
-use madsim::task::JoinHandle;
+use madsim::task::{AbortHandle, JoinHandle};
 
 use self::hosts::Host;
 use self::leases::Leases;
@@ -87,6 +87,7 @@ struct Run {
     /// Whether members of etcd may belong to the cluster.
     is_in_transition: Cell<bool>,
     report: RefCell<Report>,
+    tasks: RefCell<Vec<AbortHandle>>,
     /// Dropping this sender ends the run.
     alive: Cell<Option<oneshot::Sender<()>>>,
 }
@@ -113,6 +114,9 @@ pub fn run(seed: u64, programs: &Programs, verbosity: Verbosity) -> Report {
         let run = Rc::new(Run::new(seed, programs.clone(), verbosity, alive));
         select(failed, Box::pin(run.direct())).await;
         run.machines.iter().for_each(Machine::power_off);
+        // madsim leaks the tasks that remain at its end, and they hold all volumes.
+        run.tasks.take().iter().for_each(AbortHandle::abort);
+        world::sleep(MS).await;
         Report { duration: now(), ..run.report.take() }
     };
     match catch_unwind(AssertUnwindSafe(|| world::run(seed, simulate))) {
@@ -160,7 +164,8 @@ impl Run {
             )
         };
         let machines: Vec<Machine> = (0..=OFFICE).map(machine).collect();
-        let (hosts, faults, ledger, backup, had_full_disk, is_in_transition, report) = Default::default();
+        let (hosts, faults, ledger, backup, had_full_disk, is_in_transition, report, tasks) =
+            Default::default();
         let era = RefCell::new(Rc::new(Era::new(0, &machines[OFFICE], &programs)));
         let (rng, alive) = (RefCell::new(Rng::new(seed)), Cell::new(Some(alive)));
         Self {
@@ -177,6 +182,7 @@ impl Run {
             had_full_disk,
             is_in_transition,
             report,
+            tasks,
             alive,
         }
     }
@@ -199,7 +205,9 @@ impl Run {
 
     fn spawn(self: &Rc<Self>, task: impl AsyncFnOnce(&Rc<Self>) + 'static) -> JoinHandle<()> {
         let run = self.clone();
-        madsim::task::spawn_local(async move { task(&run).await })
+        let handle = madsim::task::spawn_local(async move { task(&run).await });
+        self.tasks.borrow_mut().push(handle.abort_handle());
+        handle
     }
 
     /// Repeats a step until the era ends, with a random pause before each step.

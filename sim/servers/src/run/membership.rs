@@ -109,8 +109,11 @@ impl Run {
         let mut result = Ok(());
         for host in self.situation().members() {
             let state = self.host(host).clone();
-            let is_lost =
-                state.harm != Harm::None && state.refusal.is_some_and(|error| advises_replacement(&error));
+            // The old flags of a wiped member may no longer match the cluster, and that error has no advice.
+            let is_lost = state.harm != Harm::None
+                && state
+                    .refusal
+                    .is_some_and(|error| state.harm == Harm::Wiped || advises_replacement(&error));
             let is_replaceable = state.standing != Standing::Removing && self.contact(host) != host;
             let step =
                 if is_lost && is_replaceable { self.replace(host).await } else { self.advance(host).await };

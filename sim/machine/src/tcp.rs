@@ -12,7 +12,7 @@ const SYN_TIMEOUT: u64 = SECOND;
 const TIMEOUT: u64 = 200 * MS;
 const TIMEOUT_MAX: u64 = 120 * SECOND;
 /// A connection fails after this time without an acknowledgement.
-const PATIENCE: u64 = 900 * SECOND;
+const ACK_TIMEOUT: u64 = 900 * SECOND;
 /// A reader announces free space in steps of this size. It must be smaller than any window.
 const UPDATE_BYTES: u64 = 2048;
 
@@ -180,7 +180,7 @@ impl Connection {
             if idle_max.is_some_and(|idle| now >= self.active_at + idle) {
                 self.queue(now, Data::Bytes(Bytes::new()));
             }
-        } else if now >= self.active_at + PATIENCE {
+        } else if now >= self.active_at + ACK_TIMEOUT {
             self.error = Some(Errno::ETIMEDOUT);
         } else if now >= self.retransmit_at {
             self.timeout = TIMEOUT_MAX.min(2 * self.timeout);

@@ -40,7 +40,7 @@ pub(crate) struct Tracee {
     memory: File,
     vdso: u64,
     clocks: [u64; 2],
-    /// The processor's time stamp counter. Its steps are random, because AWS-LC collects entropy from them.
+    /// The processor's time stamp counter. Its steps come from the seed.
     cycles: u64,
     rng: Rng,
 }

@@ -84,7 +84,7 @@ listed! {
         /// Writes megabytes at once.
         Flood,
         /// Follows the advice of members that have exited, and completes membership changes.
-        Mend,
+        Reconcile,
     }
 }
 
@@ -154,7 +154,7 @@ impl Event {
             Self::Fault(fault) if fault >= Fault::Partition => 4,
             Self::Fault(fault) if fault >= Fault::Pause => 5,
             Self::Fault(_) => 6,
-            Self::Action(Action::AddLearner | Action::AddVoter | Action::Remove | Action::Mend) => 7,
+            Self::Action(Action::AddLearner | Action::AddVoter | Action::Remove | Action::Reconcile) => 7,
             Self::Action(Action::Flood) => 8,
             Self::Action(_) => 9,
             Self::Recovery(_) => 10,

@@ -45,7 +45,7 @@ pub fn create(directory: &Path, hosts: &[String], years: u64) -> Result<(PathBuf
         fs::create_dir_all(directory)?;
         // The certificate goes first and returns last, so that no crash leaves it beside another key.
         let _ = fs::remove_file(&cert);
-        File::open(directory)?.sync_all()?;
+        sync_dir(directory)?;
         write(directory, &key, 0o600, &pair.serialize_pem())?;
         write(directory, &cert, 0o644, &made.pem())
     };
@@ -64,5 +64,15 @@ fn write(directory: &Path, path: &Path, mode: u32, text: &str) -> io::Result<()>
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     fs::rename(temporary, path)?;
-    File::open(directory)?.sync_all()
+    sync_dir(directory)
+}
+
+/// Syncs a directory, if its file system supports that.
+fn sync_dir(directory: &Path) -> io::Result<()> {
+    match File::open(directory)?.sync_all() {
+        Err(error) if matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported) => {
+            Ok(())
+        }
+        synced => synced,
+    }
 }

@@ -19,7 +19,7 @@ impl Run {
         if !self.is_in_transition.get() {
             return Ok(());
         }
-        self.mend().await?;
+        self.reconcile().await?;
         let (members, etcd) = (self.situation().members(), self.etcd_members());
         match etcd[..] {
             _ if self.plan.takes_over && etcd == members => self.take_over(&members).await,
@@ -27,7 +27,7 @@ impl Run {
             [host] if members == [host] => {
                 return self.add_member(usize::from(host == 0), true).await.and(Err("etcd runs".into()));
             }
-            [host, ..] => return self.replace(host).await.and(Err("the conversion goes on".into())),
+            [host, ..] => return self.replace(host).await.and(Err("the conversion is not finished".into())),
         }
         self.is_in_transition.set(false);
         Ok(())

@@ -1,6 +1,6 @@
 //! Damages a member's files, whatever the state of the other members is.
 //!
-//! **Invariant:** only the faults that `docs/guarantees.md` lists as not tolerated are left out.
+//! Damage is left out if it could amount to a fault that `docs/guarantees.md` does not tolerate, or if the member runs another release.
 
 use cairn_machine::Volume;
 use cairn_machine::world::now;

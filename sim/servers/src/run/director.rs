@@ -45,7 +45,7 @@ impl Run {
             self.pass(pause).await;
             if self.one_in(4) {
                 self.await_operator(&mut operator).await;
-                self.audit_and_mend().await;
+                self.audit_and_reconcile().await;
             }
         }
         self.await_operator(&mut operator).await;
@@ -86,7 +86,7 @@ impl Run {
                 _ => Ok(()),
             };
             self.demand("addition of a member", 0, add).await;
-            self.demand("promotion", 0, async || self.mend().await).await;
+            self.demand("promotion", 0, async || self.reconcile().await).await;
             self.audit().await;
         }
     }
@@ -186,14 +186,14 @@ impl Run {
         self.report.borrow_mut().pairs.extend(modes.into_iter().map(|mode| (mode, event)));
     }
 
-    /// After an audit, the operator sometimes mends the cluster, and sometimes removes a member without looking at the faults.
-    async fn audit_and_mend(&self) {
+    /// After an audit, the operator sometimes reconciles the cluster, and sometimes removes a member without looking at the faults.
+    async fn audit_and_reconcile(&self) {
         if !self.audit().await {
             return;
         }
         let situation = self.situation();
         if self.one_in(2) {
-            let _ = self.mend().await;
+            let _ = self.reconcile().await;
         } else if situation.voters().len() > 2
             && situation.members().iter().any(|host| !situation.is_sound(*host))
             && !situation.is_partitioned()
@@ -215,16 +215,16 @@ impl Run {
             let situation = self.situation();
             let is_unharmed = situation.members().iter().all(|host| situation.harms[*host] == Harm::None);
             let is_promised = is_unharmed || situation.promise().is_some();
-            let mend = async || {
-                self.mend().await?;
+            let reconcile = async || {
+                self.reconcile().await?;
                 for host in self.situation().members() {
                     self.probe(host).await?;
                 }
                 Ok(())
             };
             if is_promised {
-                break self.demand("whole cluster", 90 * SECOND, mend).await;
-            } else if retry(self.bound() / 2, mend).await.is_ok() {
+                break self.demand("whole cluster", 90 * SECOND, reconcile).await;
+            } else if retry(self.bound() / 2, reconcile).await.is_ok() {
                 break;
             }
             self.recover(if self.is_in_transition.get() { Recovery::Restore } else { Recovery::Recover })

@@ -105,7 +105,7 @@ impl Run {
     }
 
     /// Replaces the members whose error advises that, and advances all changes. Succeeds if nothing is left to do.
-    pub(super) async fn mend(&self) -> Result<(), String> {
+    pub(super) async fn reconcile(&self) -> Result<(), String> {
         let mut result = Ok(());
         for host in self.situation().members() {
             let state = self.host(host).clone();

@@ -46,7 +46,7 @@ impl Run {
                 self.add_member(host, action == Action::AddLearner).await?
             }
             Action::Remove => self.remove_member(host).await?,
-            Action::Mend => self.mend().await?,
+            Action::Reconcile => self.reconcile().await?,
             Action::Defragment => drop(self.control(&[host], "defrag").await?),
             Action::SaveSnapshot => self.save_snapshot(host).await?,
             Action::Flood => self.flood(host).await,
@@ -65,7 +65,7 @@ impl Run {
         Ok(())
     }
 
-    /// The second server is killed at its first change of a name, in case the first one has just ended.
+    /// The second server is killed after a few disk operations, in case the first one has just ended.
     async fn start_twice(&self, host: usize) {
         let Some(first) = self.process(host).filter(|_| self.situation().is_sound(host)) else { return };
         let state = self.host(host).clone();

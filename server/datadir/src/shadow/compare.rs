@@ -348,6 +348,8 @@ fn describe(database: &dyn Rows, members: &[Member]) -> Result<Description, Stri
     let Description { mut items, mut passwords } = Description::default();
     for Member { id, name, peer_urls, client_urls, is_learner } in members {
         let peer_urls: BTreeSet<_> = peer_urls.iter().collect();
+        // etcd's snapshots omit the name of a member without client URLs, such as another shadow.
+        let name = if client_urls.is_empty() { "" } else { name };
         let role = if *is_learner { "learner" } else { "voter" };
         items.insert(Item::Member(*id), format!("the {role} {name:?} at {peer_urls:?} and {client_urls:?}"));
     }

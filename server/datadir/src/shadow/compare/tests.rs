@@ -76,7 +76,12 @@ impl Side {
     }
 
     fn member(&mut self, id: u64, name: Option<&str>) {
-        let member = name.map(|name| Member { id: MemberId(id), name: name.to_owned(), ..Member::default() });
+        let member = name.map(|name| Member {
+            id: MemberId(id),
+            name: name.to_owned(),
+            client_urls: vec!["http://a:2379".to_owned()],
+            ..Member::default()
+        });
         self.store.set(Table::Members, id.to_be_bytes().to_vec().into(), member.as_ref().map(encode_member));
     }
 
@@ -192,6 +197,17 @@ fn a_change_on_either_side_is_a_difference() {
             assert!(reports(&result, expected), "{expected}: {result:?}");
         }
     }
+}
+
+#[test]
+fn a_shadow_may_lack_the_name_of_another_shadow() {
+    let [mut shadow, etcd] = ["", "other"].map(|name| {
+        let (mut side, member) =
+            (Side::new(), Member { id: MemberId(2), name: name.to_owned(), ..Member::default() });
+        side.store.set(Table::Members, 2_u64.to_be_bytes().to_vec().into(), Some(encode_member(&member)));
+        side
+    });
+    assert!(passes(&shadow.compare(&etcd)));
 }
 
 #[test]

@@ -200,6 +200,18 @@ fn a_silent_voter_does_not_count_as_having_space() {
 }
 
 #[test]
+fn a_new_leader_learns_of_the_full_disk_that_made_it_leader() {
+    let (mut cluster, first, second) = TestCluster::settled(2, |_| {});
+    cluster.announce_capabilities();
+    for id in [first, second] {
+        cluster.input(id, Input::DatabaseSpace { has_reserve: false });
+        cluster.deliver();
+        assert_eq!(cluster.leader(), Some(second));
+    }
+    assert_eq!(alarmed_members(&cluster, first), [second]);
+}
+
+#[test]
 fn a_member_enforces_its_quota_on_the_writes_of_other_members() {
     let (mut cluster, leader, small) = cluster(|_| {});
     Arc::make_mut(&mut cluster.member(small).node.replica.config).quota_bytes = Some(10_000);

@@ -109,6 +109,7 @@ impl Node {
         self.reads.restart();
         self.forward_again();
         self.finish_transfers();
+        self.repeat_shortage();
         self.publish.retry_now(self.replica.now);
     }
 }

@@ -247,6 +247,14 @@ impl Node {
         self.send_shortage(shortage);
     }
 
+    /// Tells a new leader of a full disk. If that leader's disk is full too, it would otherwise hand the lead back.
+    pub(super) fn repeat_shortage(&mut self) {
+        let shortage = self.upkeep.space.shortage_of(&self.replica, self.replica.id());
+        if shortage != Shortage::None {
+            self.send_shortage(shortage);
+        }
+    }
+
     fn send_shortage(&mut self, shortage: Shortage) {
         if self.replica.is_leader() {
             return;

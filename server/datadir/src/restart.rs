@@ -145,6 +145,11 @@ fn open_database(
 
 /// Checks that the WAL and the database belong to the same member. A wrong mount can pair those of two members.
 fn check_owner(dir: &DataDir, id: MemberId, backend: &TreeBackend, log: &[LogEntry]) -> Result<(), Fatal> {
+    // A shadow may replay etcd's log from its start, and flush before its own addition has arrived. Its comparisons with
+    // etcd expose a wrong database.
+    if Marker::read(dir)?.is_in_transition() {
+        return Ok(());
+    }
     let view = backend.view()?;
     read_only::check_owner(dir, id, &*view)
         .or_else(|error| if read_only::adds_member(log, id) { Ok(()) } else { Err(error) })
@@ -268,4 +273,24 @@ fn log_outcome(dir: &DataDir, log: &Recovered, backend: &Arc<TreeBackend>) -> Re
             lacks(format!("has lost entries ({})", needed.join(", ")))
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::node::bootstrap_batch;
+    use cairn_core::testing::membership;
+
+    use super::*;
+
+    #[test]
+    fn only_a_shadow_may_have_a_database_that_does_not_know_it() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = DataDir::new(root.path().to_str().unwrap(), None);
+        let _lock = dir.open().unwrap();
+        let backend = TreeBackend::in_memory(backend_file::options(false)).unwrap();
+        backend.commit(&bootstrap_batch(&membership(1)).0).unwrap();
+        assert_eq!(check_owner(&dir, MemberId(7), &backend, &[]).unwrap_err().kind, FatalKind::Foreign);
+        Marker::Following.write(&dir).unwrap();
+        assert_eq!(check_owner(&dir, MemberId(7), &backend, &[]), Ok(()));
+    }
 }

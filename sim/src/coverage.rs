@@ -53,11 +53,12 @@ pub enum Point {
     AlarmCleared,
     TransitionFinished,
     MajorityWithStoppedVoter,
+    Audited,
 }
 
 impl Point {
     /// All variants, in order.
-    pub const ALL: [Self; 40] = [
+    pub const ALL: [Self; 41] = [
         Self::MessageLost,
         Self::MessageDuplicated,
         Self::MessageReordered,
@@ -98,6 +99,7 @@ impl Point {
         Self::AlarmCleared,
         Self::TransitionFinished,
         Self::MajorityWithStoppedVoter,
+        Self::Audited,
     ];
 }
 

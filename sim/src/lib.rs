@@ -31,6 +31,7 @@ pub mod ctrl;
 pub mod disk;
 pub mod fault;
 pub mod history;
+pub mod judge;
 pub mod migration;
 pub mod model;
 pub mod nemesis;

@@ -3,20 +3,16 @@
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, ExitCode};
-use std::time::Duration;
 
-use cairn_sim::cli::benchmark::Trial;
 use cairn_sim::cli::budget::Budget;
 use cairn_sim::cli::explain::explain;
 use cairn_sim::cli::explore::explore;
 use cairn_sim::cli::find::{Find, Runs};
-use cairn_sim::cli::hard_bugs::Half;
 use cairn_sim::cli::shrink::shrink;
 use cairn_sim::cli::swarm::{self, Swarm};
 use cairn_sim::cli::{arguments, report, speed, stability};
 use cairn_sim::options::{Route, Selection};
 use cairn_sim::planted::{self, Bug};
-use cairn_sim::search::Method;
 use cairn_sim::{Options, ctrl, migration, papers};
 
 const USAGE: &str = "usage:
@@ -82,10 +78,6 @@ fn main() -> ExitCode {
         seconds,
     };
     let bug = option("--bug").and_then(|name| planted::bug(name));
-    if args.first().is_some_and(|arg| arg == "benchmark") && planted::NAMES.is_empty() {
-        eprintln!("cairn-sim was built without the injected bugs. Run it as `cargo planted ...`.");
-        return ExitCode::from(2);
-    }
     let selection =
         || Selection::parse(option("--faults").map(String::as_str), option("--ops").map(String::as_str));
     let route = |at: usize| args.get(at).and_then(|text| text.parse::<Route>().ok());
@@ -138,15 +130,6 @@ fn main() -> ExitCode {
         (Some("check"), _) => {
             let seeds: Vec<u64> = (1..args.len()).map_while(seed).collect();
             swarm(if seeds.is_empty() { 100 } else { 0 }).check(&seeds)
-        }
-        (Some("benchmark"), _) => {
-            let named: Vec<_> = args.iter().filter_map(|name| planted::bug(name)).collect();
-            let bugs = if named.is_empty() { Half::HeldOut.bugs() } else { named };
-            let (number, cap) = (number("--trial", 1), Duration::from_secs(60 * number("--minutes", 5)));
-            match Method::ALL.into_iter().find(|method| args.get(1) == Some(&method.to_string())) {
-                Some(method) => Trial { bugs, method, number, cap, seconds }.run(),
-                None => usage(),
-            }
         }
         (Some("papers"), _) => match papers::regenerate(Path::new(PAPERS_DIRECTORY), number("--jobs", 2)) {
             Ok(()) => ExitCode::SUCCESS,

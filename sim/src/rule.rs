@@ -36,6 +36,8 @@ pub enum Rule {
     Permission,
     /// One iteration of the event loop does a bounded amount of work.
     Stall,
+    /// A request takes no more messages, hops and syncs than the design needs.
+    Cost,
     /// A full disk affects only its member while a quorum has space.
     FullDisk,
     /// The leadership moves away from a slow disk, and otherwise stays.
@@ -79,6 +81,7 @@ impl Rule {
             Self::Linearizability => "linearizability",
             Self::Permission => "permission",
             Self::Stall => "stall",
+            Self::Cost => "cost",
             Self::FullDisk => "full disk",
             Self::Leadership => "leadership",
             Self::Upkeep => "upkeep",

@@ -114,7 +114,7 @@ pub(crate) fn patched_files<'a>(root: &Path, bugs: &'a [Bug]) -> Result<BTreeMap
     files.extend([
         ("core/src/lib.rs", core + "extern crate self as cairn_core;\npub mod planted;\n"),
         ("core/src/planted.rs", format!("{switch}\n/// All bugs.\npub const NAMES: &[&str] = &{names:?};\n")),
-        ("sim/src/planted/switch.rs", "pub use cairn_core::planted::{NAMES, plant, reached};\n".to_owned()),
+        ("sim/src/planted/switch.rs", "pub use cairn_core::planted::{NAMES, plant};\n".to_owned()),
     ]);
     Ok(files)
 }

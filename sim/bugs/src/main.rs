@@ -24,8 +24,6 @@ const USAGE: &str = "usage:
       Runs, shrinks or explains one seed or route with one bug.
   cargo planted explore --bug BUG [--minutes M] [--runs N] [--start S] [--jobs J]
       Searches until the bug is found, and fails if it is not.
-  cargo planted benchmark swarm|unguided|explore [BUG...] [--trial T] [--minutes M]
-      Prints the CPU time to find each held-out hard bug as CSV. Gives up on a bug after 5 minutes by default.
   cargo planted COMMAND ...
       Runs any other command of `cargo sim` in the copy, with all bugs off.";
 

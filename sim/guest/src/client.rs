@@ -102,8 +102,10 @@ async fn perform(
             }
             return Err(Status::unavailable("the stream has ended"));
         }
-        Operation::Http { method, path } => {
-            let request = http1::Request::new(&method, &format!("{}{path}", pool.urls()[0]));
+        Operation::Http { method, path, token, body } => {
+            let request =
+                http1::Request::new(&method, &format!("{}{path}", pool.urls()[0])).content(body.into());
+            let request = if token.is_empty() { request } else { request.authorization(&token) };
             let mut reply = http1::send(pool.dialer(), request)
                 .await
                 .map_err(|error| Status::unknown(error.to_string()))?;

@@ -8,7 +8,7 @@ use cairn_core::types::Event;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The name and the password of the only user.
+/// The name and the password of the administrator.
 pub const ROOT: &str = "root";
 
 /// Selects a pool of connections. Calls with equal routes share one.
@@ -49,6 +49,9 @@ pub enum Operation {
     Http {
         method: String,
         path: String,
+        /// The header `Authorization`, unless it is empty.
+        token: String,
+        body: String,
     },
 }
 

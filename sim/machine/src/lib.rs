@@ -21,4 +21,4 @@ pub mod world;
 pub use self::kernel::{Conditions, Trigger};
 pub use self::machine::{Finished, Machine, Process};
 pub use self::program::{Exit, Output, Program};
-pub use self::volume::Volume;
+pub use self::volume::{Syncs, Volume};

@@ -23,10 +23,12 @@ const STOPPED: &str = "only the simulator resumes or kills a traced thread";
 const PAGE: u64 = 4096;
 
 /// Variables that keep libraries from bypassing the system calls, or from making needless ones.
-const ENVIRONMENT: [(&str, &str); 3] = [
+const ENVIRONMENT: [(&str, &str); 4] = [
     // Hides the instruction RDRAND from AWS-LC.
     ("OPENSSL_ia32cap", "~0x4000000000000000:~0"),
     ("_RJEM_MALLOC_CONF", "background_thread:false,dirty_decay_ms:-1"),
+    // With more, a thread of Go may spin without a call until another thread has run.
+    ("GOMAXPROCS", "1"),
     ("GODEBUG", "asyncpreemptoff=1"),
 ];
 

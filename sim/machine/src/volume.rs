@@ -32,6 +32,17 @@ pub(crate) struct Inode {
     pub(crate) blocks: u64,
     allocated: Vec<bool>,
     is_damaged: bool,
+    syncs: Syncs,
+    synced_len: u64,
+}
+
+/// The syncs of some files.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Syncs {
+    /// Their number.
+    pub count: u64,
+    /// The most bytes by which a file has grown between two syncs.
+    pub bytes_max: u64,
 }
 
 /// A machine's only volume. A clone is a cheap, independent copy. Paths are absolute.
@@ -82,9 +93,36 @@ impl Volume {
         self.change_durably(self.name(ROOT, path).expect("the directory exists"), Some(id));
     }
 
+    /// Returns the paths and the checksums of all files.
+    pub fn digest(&self) -> Vec<(String, u32)> {
+        self.files("").into_iter().map(|path| (path.clone(), crc32fast::hash(&self.read(&path)))).collect()
+    }
+
+    /// Overwrites adjacent blocks of a file with zeros. `choose` gets the number of blocks, and returns the first one.
+    pub fn zero_blocks(&mut self, path: &str, count: u64, choose: impl FnOnce(u64) -> u64) {
+        let Ok(id) = self.find(ROOT, path) else { return };
+        let bytes = &mut self.inode(id).bytes;
+        bytes.write(BLOCK * choose(bytes.len() / BLOCK), &vec![0; (count * BLOCK) as usize]);
+        bytes.sync();
+    }
+
     /// Returns whether a process has the file open.
     pub fn is_open(&self, path: &str) -> bool {
         self.find(ROOT, path).is_ok_and(|id| self.inodes[&id].opens > 0)
+    }
+
+    /// Returns the syncs of the files at or below `path`.
+    pub fn syncs(&self, path: &str) -> Syncs {
+        let files = self.files(path).into_iter().flat_map(|path| self.find(ROOT, &path));
+        files.map(|id| self.inodes[&id].syncs).fold(Syncs::default(), |sum, syncs| Syncs {
+            count: sum.count + syncs.count,
+            bytes_max: sum.bytes_max.max(syncs.bytes_max),
+        })
+    }
+
+    /// Returns a file's contents, or nothing if it does not exist.
+    pub fn read(&self, path: &str) -> Vec<u8> {
+        self.inodes[&self.find(ROOT, path).unwrap_or(EMPTY)].bytes.cached()
     }
 
     /// Syncs a file, if it exists.
@@ -240,7 +278,10 @@ impl Volume {
         if self.inode(id).is_directory {
             self.commit(|name| name.0 == id);
         } else {
-            self.inode(id).bytes.sync();
+            let Inode { bytes, syncs, synced_len, .. } = self.inode(id);
+            let growth = bytes.len().saturating_sub(std::mem::replace(synced_len, bytes.len()));
+            *syncs = Syncs { count: syncs.count + 1, bytes_max: syncs.bytes_max.max(growth) };
+            bytes.sync();
         }
     }
 

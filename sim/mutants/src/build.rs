@@ -23,16 +23,7 @@ pub struct Tree {
     builds: PathBuf,
 }
 
-/// The binaries that test a mutant.
-#[derive(Debug)]
-pub struct Binaries {
-    /// The core's unit tests.
-    pub tests: PathBuf,
-    /// The model tests of `proptests`.
-    pub models: PathBuf,
-    /// The simulator.
-    pub simulator: PathBuf,
-}
+const PACKAGES: [&str; 5] = ["cairn-sim", "cairn-servers", "cairn-guest", "cairn-server", "cairn-ctl"];
 
 fn write_changed(path: &Path, text: &[u8]) -> Result<(), String> {
     if fs::read(path).is_ok_and(|old| old == text) {
@@ -52,7 +43,10 @@ impl Tree {
 
     /// Copies the workspace with the numbered mutants inserted, and returns their locations.
     fn write(&self, mutants: &[(usize, &Mutant)]) -> Result<Places, String> {
-        let listed = Command::new("git").args(["ls-files", "-z"]).current_dir(&self.source).output();
+        let listed = Command::new("git")
+            .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
+            .current_dir(&self.source)
+            .output();
         let listed = listed.map_err(|error| format!("git: {error}"))?;
         let mut places = BTreeMap::new();
         for name in String::from_utf8_lossy(&listed.stdout).split('\0').filter(|name| !name.is_empty()) {
@@ -66,7 +60,7 @@ impl Tree {
                 instrumented.text.into_bytes()
             };
             if name == "core/src/lib.rs" {
-                text.extend_from_slice(b"\nmod mutant;\n");
+                text.extend_from_slice(b"\nextern crate self as cairn_core;\npub mod mutant;\n");
             }
             write_changed(&self.copy.join(name), &text)?;
         }
@@ -76,11 +70,10 @@ impl Tree {
 
     fn cargo(&self, arguments: &[&str]) -> Result<Vec<Value>, String> {
         let mut command = Command::new(std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned()));
-        // Every `--config` must precede the subcommand, because cargo ignores these if more follow it.
-        command.args(["--config", "profile.release.debug=false"]);
-        command.args(arguments).args(["--release", "--message-format=json"]);
-        command.current_dir(&self.copy).env("CARGO_TARGET_DIR", &self.builds).env_remove("RUSTFLAGS");
-        let output = command.stderr(Stdio::null()).output().map_err(|error| format!("cargo: {error}"))?;
+        command.args(arguments).arg("--message-format=json");
+        command.arg("--manifest-path").arg(self.copy.join("Cargo.toml"));
+        command.current_dir(&self.source).env("CARGO_TARGET_DIR", &self.builds).env_remove("RUSTFLAGS");
+        let output = command.stderr(Stdio::inherit()).output().map_err(|error| format!("cargo: {error}"))?;
         Ok(output
             .stdout
             .split(|byte| *byte == b'\n')
@@ -101,7 +94,7 @@ impl Tree {
             let places = self.write(&numbered)?;
             let before = broken.len();
             let mut unexplained = None;
-            for message in self.cargo(&["check", "--package", "cairn-core"])? {
+            for message in self.cargo(&["check", "--package", "cairn-server"])? {
                 let message = &message["message"];
                 if message["level"] != "error" {
                     continue;
@@ -122,26 +115,24 @@ impl Tree {
         }
     }
 
-    /// Builds the tests and the simulator with these mutants, numbered from 1.
+    /// Builds the simulations and their programs with these mutants, numbered from 1, and returns their directory.
     ///
     /// # Errors
     /// The copy does not compile.
-    pub fn build(&self, mutants: &[Mutant]) -> Result<Binaries, String> {
+    pub fn build(&self, mutants: &[Mutant]) -> Result<PathBuf, String> {
         let numbered: Vec<_> = mutants.iter().enumerate().map(|(at, mutant)| (at + 1, mutant)).collect();
         self.write(&numbered)?;
-        let binary = |arguments: &[&str], test: bool| {
-            let messages = self.cargo(arguments)?;
-            let wanted = messages.iter().rev().find(|message| {
-                message["executable"].is_string() && message["profile"]["test"].as_bool() == Some(test)
-            });
-            let path = wanted.and_then(|message| message["executable"].as_str()).map(PathBuf::from);
-            path.ok_or_else(|| format!("cargo {} built no binary", arguments.join(" ")))
-        };
-        Ok(Binaries {
-            tests: binary(&["test", "--no-run", "--lib", "--package", "cairn-core"], true)?,
-            models: binary(&["test", "--no-run", "--test", "models", "--package", "cairn-proptests"], true)?,
-            simulator: binary(&["build", "--package", "cairn-sim"], false)?,
-        })
+        let packages = PACKAGES.map(|package| ["--package", package]);
+        let messages = self.cargo(&[&["build", "--release"], packages.as_flattened()].concat())?;
+        if messages.last().is_some_and(|last| last["success"] == true) {
+            return Ok(self.builds.join("release"));
+        }
+        let errors =
+            messages.iter().map(|line| &line["message"]).filter(|message| message["level"] == "error");
+        Err(errors
+            .filter_map(|error| error["rendered"].as_str())
+            .chain(["the copy does not compile"])
+            .collect())
     }
 }
 

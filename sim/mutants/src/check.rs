@@ -1,116 +1,154 @@
-//! Runs the unit tests, the model tests and then the simulator with one mutant enabled, until one of them detects it.
+//! Runs the simulations with one mutant enabled at a time.
+//!
+//! Each seed first runs without a mutant, and records the mutants that would have changed a step. Only those repeat it.
+#![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "the real time only limits the runs")]
 
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
-use std::time::Duration;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+use std::{fs, thread};
 
-use crate::build::Binaries;
-use crate::find::Mutant;
+/// A run hangs if it takes this much longer than ten runs without the mutant.
+const HANG_MARGIN: Duration = Duration::from_secs(20);
+const UNMODIFIED_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A process that prints nothing for this long is considered hung. A test or a seed normally takes a few
-/// seconds.
-const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// How a mutant was detected, or `None` if it survived.
-pub type Verdict = Option<String>;
-
-/// Returns the failure that a line of output reports, if any.
-fn parse_failure(line: &str) -> Option<String> {
-    let failed = line.strip_prefix("test ").and_then(|line| line.strip_suffix(" ... FAILED"));
-    if let Some(test) = failed {
-        return Some(format!("test {test}"));
-    }
-    let what = line.strip_prefix("failure ")?;
-    Some(format!("simulator: {}", what.chars().take(100).collect::<String>()))
+/// A simulation, with its arguments before the seed.
+#[derive(Clone, Debug)]
+pub struct Simulation {
+    /// The executable.
+    pub program: PathBuf,
+    /// The arguments.
+    pub args: Vec<String>,
 }
 
-fn kill(child: &mut Child) {
-    // The process may have exited already.
-    let _ = child.kill();
-    let _ = child.wait();
+/// The result of one process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The process has ended without a failure.
+    Passed,
+    /// The first failure.
+    Failed(String),
+    /// The process was killed at its time limit.
+    TimedOut,
 }
 
-/// Runs a binary until it reports a failure, hangs or exits.
-fn run(binary: &Path, arguments: &[&str], mutant: usize) -> Verdict {
-    let mut command = Command::new(binary);
-    command.args(arguments).env("CAIRN_MUTANT", mutant.to_string());
-    let spawned = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-    let mut child = spawned.expect("the binary was just built");
-    let output = child.stdout.take().expect("stdout is piped");
-    let (lines, received) = mpsc::channel();
-    thread::spawn(move || {
-        let forwarded =
-            BufReader::new(output).lines().map_while(Result::ok).try_for_each(|line| lines.send(line));
-        drop(forwarded);
-    });
-    let mut seed = String::new();
-    loop {
-        match received.recv_timeout(OUTPUT_TIMEOUT) {
-            Ok(line) => {
-                if let Some(number) = line.strip_prefix("begin ") {
-                    seed = format!("seed {number}, ");
-                }
-                if let Some(what) = parse_failure(&line) {
-                    kill(&mut child);
-                    return Some(format!("{seed}{what}"));
-                }
-            }
-            Err(RecvTimeoutError::Timeout) => {
-                kill(&mut child);
-                return Some(format!("{seed}hangs"));
-            }
-            Err(RecvTimeoutError::Disconnected) => break,
-        }
-    }
-    let status = child.wait().expect("the process is a child of this one");
-    (!status.success()).then(|| format!("{seed}{status}"))
+/// The runs of one simulation with one mutant.
+#[derive(Clone, Debug, Default)]
+pub struct Attempt {
+    /// The mutant's number.
+    pub number: usize,
+    /// The number of runs.
+    pub runs: usize,
+    /// How the mutant was detected, if it was.
+    pub failure: Option<String>,
+    spent: Duration,
 }
 
-/// Checks one mutant. Number 0 is the unmodified code.
-fn check(binaries: &Binaries, number: usize, file: &str, seeds: u64) -> Verdict {
-    // The mutated module's tests run first, because they are few and detect most mutants.
-    let module = file.trim_start_matches("core/src/").split(['/', '.']).next().unwrap_or_default();
-    let near = format!("{module}::");
-    let tests =
-        |arguments: &[&str]| run(&binaries.tests, &[arguments, &["--test-threads=1"]].concat(), number);
-    let models = || run(&binaries.models, &["--test-threads=1"], number);
-    let seeds = seeds.to_string();
-    tests(&[&near]).or_else(|| tests(&["--skip", &near])).or_else(models).or_else(|| {
-        run(&binaries.simulator, &["batch", "--start", "1", "--seeds", &seeds, "--seconds", "20"], number)
-    })
-}
-
-/// Checks the `wanted` mutants in parallel, and calls `done` with each verdict.
-///
-/// # Errors
-/// The unmodified code fails, which would make every verdict meaningless.
-pub fn check_all(
-    binaries: &Binaries,
-    mutants: &[Mutant],
-    wanted: &[usize],
-    seeds: u64,
-    jobs: usize,
-    done: &(dyn Fn(&Mutant, &Verdict) + Sync),
-) -> Result<Vec<(usize, Verdict)>, String> {
-    if let Some(what) = check(binaries, 0, "core/src/node", seeds.min(10)) {
-        return Err(format!("the unmodified code fails: {what}"));
-    }
+/// Calls `work` with each number below `count`.
+pub fn in_parallel(count: usize, jobs: usize, work: impl Fn(usize) + Sync) {
     let next = AtomicUsize::new(0);
-    let work = || {
-        let mut verdicts = Vec::new();
-        while let Some(at) = wanted.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let verdict = check(binaries, at + 1, &mutants[*at].file, seeds);
-            done(&mutants[*at], &verdict);
-            verdicts.push((*at, verdict));
+    let numbers =
+        || std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(|at| *at < count);
+    thread::scope(|scope| (0..jobs).for_each(|_| drop(scope.spawn(|| numbers().for_each(&work)))));
+}
+
+impl Simulation {
+    /// Simulated machines pass only files with this extension to the host.
+    fn reached_file(&self, seed: usize) -> PathBuf {
+        self.program.with_extension(format!("{seed}.profraw"))
+    }
+
+    /// Runs until the first failure, and returns the time that this took. Number 0 is the unmodified code.
+    pub fn run(&self, seed: usize, number: usize, limit: Duration) -> (Outcome, Duration) {
+        let (mut command, start) = (Command::new(&self.program), Instant::now());
+        command.args(&self.args).arg(seed.to_string()).env("CAIRN_MUTANT", number.to_string());
+        command.env("CAIRN_REACHED", self.reached_file(seed)).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut child = command.spawn().expect("the program was just built");
+        let (output, (sender, failures)) = (child.stdout.take().expect("stdout is piped"), mpsc::channel());
+        thread::spawn(move || {
+            let mut lines = BufReader::new(output).lines().map_while(Result::ok);
+            lines.find_map(|line| parse_failure(&line)).map(|what| sender.send(what))
+        });
+        let received = failures.recv_timeout(limit);
+        if received != Err(RecvTimeoutError::Disconnected) {
+            let _ = child.kill();
         }
-        verdicts
-    };
-    Ok(thread::scope(|scope| {
-        let workers: Vec<_> = (0..jobs.max(1)).map(|_| scope.spawn(work)).collect();
-        workers.into_iter().flat_map(|worker| worker.join().expect("a worker does not panic")).collect()
-    }))
+        let outcome = match (received, child.wait().expect("the process is a child of this one")) {
+            (Ok(what), _) => Outcome::Failed(what),
+            (Err(RecvTimeoutError::Timeout), _) => Outcome::TimedOut,
+            (_, status) if status.success() => Outcome::Passed,
+            (_, status) => Outcome::Failed(status.to_string()),
+        };
+        (outcome, start.elapsed())
+    }
+
+    /// Tries the seeds from 1 on, until each mutant is detected or has spent its `budget`. Also returns the failures of the
+    /// unmodified code, whose seeds count for no mutant.
+    pub fn check(
+        &self,
+        numbers: &[usize],
+        seeds: usize,
+        budget: Duration,
+        jobs: usize,
+    ) -> (Vec<Attempt>, Vec<String>) {
+        let attempts = Vec::from_iter(numbers.iter().map(|&number| Attempt { number, ..Attempt::default() }));
+        let results = Mutex::new((attempts, Vec::new()));
+        let lock = || results.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_open = |attempt: &Attempt| attempt.failure.is_none() && attempt.spent < budget;
+        in_parallel(seeds, jobs, |at| {
+            let (seed, open) = (at + 1, lock().0.iter().filter(|attempt| is_open(attempt)).count());
+            if open == 0 {
+                return;
+            } else if seed.is_multiple_of(seeds.div_ceil(10)) {
+                eprintln!("seed {seed} of {seeds}: {open} mutants are open");
+            }
+            let (outcome, usual) = self.run(seed, 0, UNMODIFIED_TIMEOUT);
+            let reached = fs::read_to_string(self.reached_file(seed)).unwrap_or_default();
+            let reached: BTreeSet<usize> = reached.lines().flat_map(str::parse).collect();
+            let _ = fs::remove_file(self.reached_file(seed));
+            if outcome != Outcome::Passed {
+                return lock().1.push(format!("seed {seed} without a mutant: {outcome:?}"));
+            }
+            for at in
+                (0..numbers.len()).filter(|at| reached.contains(&numbers[*at]) && is_open(&lock().0[*at]))
+            {
+                let (outcome, time) = self.run(seed, numbers[at], HANG_MARGIN + 10 * usual);
+                let attempt = &mut lock().0[at];
+                (attempt.runs, attempt.spent) = (attempt.runs + 1, attempt.spent + time);
+                match outcome {
+                    Outcome::Passed => {}
+                    Outcome::Failed(what) => attempt.failure = Some(format!("seed {seed}: {what}")),
+                    Outcome::TimedOut => attempt.failure = Some(format!("seed {seed}: hangs")),
+                }
+            }
+        });
+        std::mem::take(&mut lock())
+    }
+}
+
+fn parse_failure(line: &str) -> Option<String> {
+    let what = line.strip_prefix("failure ").or_else(|| Some(line.split_once("FAILED: ")?.1))?;
+    Some(what.chars().take(160).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mutant_repeats_only_the_passing_seeds_that_reach_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let program = directory.path().join("sh");
+        std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
+        let script = r#"case $0.$CAIRN_MUTANT in 1.*) exit 1;; *.0) printf '1\n2\n' >"$CAIRN_REACHED";; 3.[13]) echo failure x;; esac"#;
+        let simulation = Simulation { program, args: vec!["-c".to_owned(), script.to_owned()] };
+        let (attempts, failures) = simulation.check(&[1, 2, 3], 4, Duration::MAX, 1);
+        let found = Vec::from_iter(attempts.iter().map(|attempt| (attempt.runs, attempt.failure.as_deref())));
+        assert_eq!((found, failures.len()), (vec![(2, Some("seed 3: x")), (3, None), (0, None)], 1));
+    }
 }

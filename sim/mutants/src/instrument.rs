@@ -1,20 +1,35 @@
-//! Inserts several mutants into a file, each guarded by a call to `crate::mutant::on`.
+//! Inserts several mutants into a file, each guarded by a call to `cairn_core::mutant::on`.
 
 use std::ops::Range;
 
 use crate::find::{Change, Mutant};
 
-/// The module that is added to the instrumented crate. It reads the active mutant's number from the
-/// environment.
+/// The module that is added to the core.
 pub const SWITCH: &str = r#"//! Selects the active mutant.
+use std::io::Write as _;
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 static ACTIVE: LazyLock<usize> =
     LazyLock::new(|| std::env::var("CAIRN_MUTANT").ok().and_then(|text| text.parse().ok()).unwrap_or(0));
+static REACHED: [AtomicBool; 1 << 16] = [const { AtomicBool::new(false) }; 1 << 16];
 
+/// Returns whether a mutant is active.
 #[inline]
-pub(crate) fn on(number: usize) -> bool {
+pub fn on(number: usize) -> bool {
+    if *ACTIVE == 0 && !REACHED[number].load(Relaxed) {
+        record(number);
+    }
     *ACTIVE == number
+}
+
+#[cold]
+fn record(number: usize) {
+    REACHED[number].store(true, Relaxed);
+    if let Some(path) = std::env::var_os("CAIRN_REACHED") {
+        let file = std::fs::File::options().create(true).append(true).open(path);
+        file.and_then(|mut file| file.write_all(format!("{number}\n").as_bytes())).expect("the file is writable");
+    }
 }
 "#;
 
@@ -57,8 +72,17 @@ fn write(text: &str, range: Range<usize>, mutants: &[(usize, &Mutant)], out: &mu
             inner.iter().filter(keep).copied().collect::<Vec<_>>()
         };
         match &mutant.change {
+            // Such a mutant differs only for equal operands, so other runs need not be repeated.
+            Change::Operator { left, right, old, new } if old.starts_with(['<', '>']) => {
+                out.text.push_str("(match (&(");
+                write(text, left.clone(), &within(left), out);
+                out.text.push_str("), &(");
+                write(text, right.clone(), &within(right), out);
+                let differs = format!("(*a {old} *b) != (*a {new} *b) && cairn_core::mutant::on({number})");
+                out.text.push_str(&format!(")) {{ (a, b) => (*a {old} *b) != ({differs}) }})"));
+            }
             Change::Operator { left, right, old, new } => {
-                out.text.push_str(&format!("(if crate::mutant::on({number}) {{ ("));
+                out.text.push_str(&format!("(if cairn_core::mutant::on({number}) {{ ("));
                 for (operator, close) in [(new, ") } else { ("), (old, ") })")] {
                     write(text, left.clone(), &within(left), out);
                     out.text.push_str(&format!(" {operator} "));
@@ -67,17 +91,17 @@ fn write(text: &str, range: Range<usize>, mutants: &[(usize, &Mutant)], out: &mu
                 }
             }
             Change::WithoutNot(operand) => {
-                out.text.push_str(&format!("(crate::mutant::on({number}) != !"));
+                out.text.push_str(&format!("(cairn_core::mutant::on({number}) != !"));
                 write(text, operand.clone(), &within(operand), out);
                 out.text.push(')');
             }
             Change::WithoutStatement => {
-                out.text.push_str(&format!("if !crate::mutant::on({number}) {{ "));
+                out.text.push_str(&format!("if !cairn_core::mutant::on({number}) {{ "));
                 write(text, place.clone(), inner, out);
                 out.text.push_str(" }");
             }
             Change::Returns(value) => {
-                out.text.push_str(&format!(" if crate::mutant::on({number}) {{ return {value}; }}"));
+                out.text.push_str(&format!(" if cairn_core::mutant::on({number}) {{ return {value}; }}"));
             }
         }
         out.places.push((*number, start..out.text.len()));

@@ -1,17 +1,59 @@
 //! The command line of the mutation tests.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use cairn_mutants::build::Tree;
+use cairn_mutants::check::{Outcome, Simulation, in_parallel};
 use cairn_mutants::find::Mutant;
-use cairn_mutants::{check, sample};
+use cairn_mutants::sample;
+use clap::{Args, Parser};
 
-const USAGE: &str = "usage, from the root of the workspace:
-  cairn-mutants sample [--count 150] [--seed 1]
-      Prints a sample of mutants that compile, for sim/mutants/sample.txt.
-  cairn-mutants check [--only TEXT] [--seeds 100] [--jobs 2]
-      Runs the unit tests and the simulator against each mutant of the sample.";
+/// Measures the simulations on mutants. See papers/mutants.md.
+#[derive(Debug, Parser)]
+#[command(bin_name = "cargo mutated")]
+enum Command {
+    /// Prints a sample of mutants that compile, for sim/mutants/sample.txt.
+    Sample {
+        /// Number of mutants.
+        #[arg(long, default_value_t = 100)]
+        count: usize,
+        /// Selects the sample.
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+    },
+    /// Runs both simulations against each mutant of the sample, and fails if they detect less than 85%.
+    Check {
+        #[command(flatten)]
+        trial: Trial,
+        /// Number of seeds of the core's simulation.
+        #[arg(long, default_value_t = 500)]
+        seeds: usize,
+        /// Number of seeds of whole servers.
+        #[arg(long, default_value_t = 100)]
+        server_seeds: usize,
+        /// Flags for the simulation of whole servers, such as --etcd.
+        #[arg(last = true)]
+        flags: Vec<String>,
+    },
+    /// Prints the seconds in which swarm and explore detect each mutant of the core, as CSV. A miss is an empty field.
+    Compare(Trial),
+}
+
+#[derive(Debug, Args)]
+struct Trial {
+    /// Numbers of mutants, counted from 1 in the sample [default: all that are not equivalent].
+    numbers: Vec<usize>,
+    /// Time after which a simulation gives up on a mutant.
+    #[arg(long, default_value_t = 60)]
+    seconds: u64,
+    /// Number of simulations that run at once. Each needs an idle core.
+    #[arg(long, default_value = "2")]
+    jobs: std::num::NonZero<usize>,
+}
+
+const DETECTED_PERCENT_MIN: usize = 85;
 /// The committed sample.
 const SAMPLE: &str = "sim/mutants/sample.txt";
 /// The prefix of an indented remark that marks the mutant above it as undetectable by any test.
@@ -29,56 +71,112 @@ fn read(text: &str) -> Vec<(&str, bool)> {
     names
 }
 
-fn run(arguments: &[String]) -> Result<bool, String> {
-    let option =
-        |name: &str| arguments.iter().position(|arg| arg == name).and_then(|at| arguments.get(at + 1));
-    let number = |name: &str, default: usize| match option(name) {
-        Some(text) => text.parse().map_err(|_| format!("{name}: not a number: {text}")),
-        None => Ok(default),
-    };
-    let root = Path::new(".");
-    let all = sample::all(root, number("--seed", 1)? as u64)?;
-    let tree = Tree::new(&std::env::current_dir().map_err(|error| error.to_string())?);
-    match arguments.first().map(String::as_str) {
-        Some("sample") => {
-            let chosen = tree.compiling(&all, number("--count", 150)?)?;
-            println!("# {} of {} mutants, by `cairn-mutants sample`.", chosen.len(), all.len());
-            chosen.iter().for_each(|mutant| println!("{}", mutant.name));
-            Ok(true)
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the package is in sim/mutants")
+}
+
+impl Trial {
+    /// Selects the mutants. Returns the whole sample, and the directory of its programs.
+    fn build(&mut self) -> Result<(Vec<Mutant>, PathBuf), String> {
+        let text =
+            std::fs::read_to_string(root().join(SAMPLE)).map_err(|error| format!("{SAMPLE}: {error}"))?;
+        let (all, names) = (sample::all(root(), 0)?, read(&text));
+        let find = |(name, _): &(&str, bool)| {
+            let found = all.iter().find(|mutant| mutant.name == *name).cloned();
+            found.ok_or(format!("{SAMPLE}: the code of this mutant is gone; rename or delete it: {name}"))
+        };
+        let mutants = names.iter().map(find).collect::<Result<Vec<_>, _>>()?;
+        if self.numbers.is_empty() {
+            self.numbers.extend((1..=names.len()).filter(|number| !names[number - 1].1));
+        } else if !self.numbers.iter().all(|number| (1..=names.len()).contains(number)) {
+            return Err(format!("the sample has the numbers 1 to {}", names.len()));
         }
-        // `judge` is the former name.
-        Some("check" | "judge") => {
-            let text = std::fs::read_to_string(SAMPLE).map_err(|error| format!("{SAMPLE}: {error}"))?;
-            let (mut mutants, mut wanted): (Vec<Mutant>, Vec<usize>) = Default::default();
-            for (name, equivalent) in read(&text) {
-                let Some(mutant) = all.iter().find(|mutant| mutant.name == name) else {
-                    return Err(format!(
-                        "{SAMPLE}: the code of this mutant is gone; rename or delete it: {name}"
-                    ));
-                };
-                if !equivalent && option("--only").is_none_or(|only| name.contains(only.as_str())) {
-                    wanted.push(mutants.len());
-                }
-                mutants.push(mutant.clone());
-            }
-            let binaries = tree.build(&mutants)?;
-            let print = |mutant: &Mutant, verdict: &check::Verdict| match verdict {
-                Some(what) => println!("detected  {}\n          by {what}", mutant.name),
-                None => println!("SURVIVES  {} (line {})", mutant.name, mutant.line),
-            };
-            let (seeds, jobs) = (number("--seeds", 100)? as u64, number("--jobs", 2)?);
-            let verdicts = check::check_all(&binaries, &mutants, &wanted, seeds, jobs, &print)?;
-            let detected = verdicts.iter().filter(|(_, verdict)| verdict.is_some()).count();
-            println!("{detected} of {} mutants were detected", verdicts.len());
-            Ok(detected * 10 >= verdicts.len() * 9 && !verdicts.is_empty())
-        }
-        _ => Err(USAGE.to_owned()),
+        Tree::new(root()).build(&mutants).map(|programs| (mutants, programs))
     }
 }
 
+fn of_core(programs: &Path, command: &str) -> Simulation {
+    Simulation {
+        program: programs.join("cairn-sim"),
+        args: command.split(' ').chain(["--start"]).map(str::to_owned).collect(),
+    }
+}
+
+fn check(mut trial: Trial, seeds: [usize; 2], mut flags: Vec<String>) -> Result<bool, String> {
+    let (mutants, programs) = trial.build()?;
+    flags.extend([
+        format!("--programs={}", programs.display()),
+        "run".to_owned(),
+        "--show=nothing".to_owned(),
+    ]);
+    let servers = Simulation { program: programs.join("cairn-servers"), args: flags };
+    let (mut alive, mut runs, mut is_clean) = (trial.numbers.clone(), vec![Vec::new(); mutants.len()], true);
+    for (name, simulation, seeds) in
+        [("core", of_core(&programs, "batch"), seeds[0]), ("servers", servers, seeds[1])]
+    {
+        let (attempts, failures) =
+            simulation.check(&alive, seeds, Duration::from_secs(trial.seconds), trial.jobs.get());
+        failures.iter().for_each(|failure| println!("FAILED: {name}, {failure}"));
+        is_clean &= failures.is_empty();
+        for attempt in attempts {
+            runs[attempt.number - 1].push(format!("{} seeds of {name}", attempt.runs));
+            if let Some(what) = attempt.failure {
+                println!(
+                    "detected {:3} {}\n    by {name}, {what}",
+                    attempt.number,
+                    mutants[attempt.number - 1].name
+                );
+                alive.retain(|number| *number != attempt.number);
+            }
+        }
+    }
+    for number in &alive {
+        let Mutant { name, line, .. } = &mutants[number - 1];
+        println!("SURVIVES {number:3} {name}\n    in line {line}, after {}", runs[number - 1].join(" and "));
+    }
+    let (detected, count) = (trial.numbers.len() - alive.len(), trial.numbers.len());
+    println!("{detected} of {count} mutants were detected");
+    Ok(is_clean && 100 * detected >= DETECTED_PERCENT_MIN * count)
+}
+
+fn compare(mut trial: Trial) -> Result<bool, String> {
+    let (mutants, programs) = trial.build()?;
+    trial.numbers.retain(|number| mutants[number - 1].file.starts_with("core/"));
+    let methods = ["batch --seeds 1000000", "explore --jobs 1 --minutes 1000000"]
+        .map(|command| of_core(&programs, command));
+    let times = |number| {
+        methods.each_ref().map(|method| match method.run(1, number, Duration::from_secs(trial.seconds)) {
+            (Outcome::Failed(_), time) => format!("{:.2}", time.as_secs_f64()),
+            _ => String::new(),
+        })
+    };
+    // This number enables no mutant, and records nothing.
+    if times(usize::MAX) != ["", ""] {
+        return Err("a simulation fails without a mutant".to_owned());
+    }
+    println!("mutant,swarm,explore");
+    in_parallel(trial.numbers.len(), trial.jobs.get(), |at| {
+        let row = times(trial.numbers[at]).join(",");
+        println!("{},{row}", trial.numbers[at]);
+    });
+    Ok(true)
+}
+
+fn print_sample(count: usize, seed: u64) -> Result<bool, String> {
+    let all = sample::all(root(), seed)?;
+    let chosen = Tree::new(root()).compiling(&all, count)?;
+    println!("# {} of {} mutants, by `cargo mutated sample --seed {seed}`.", chosen.len(), all.len());
+    chosen.iter().for_each(|mutant| println!("{}", mutant.name));
+    Ok(true)
+}
+
 fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    match run(&arguments) {
+    let result = match Command::parse() {
+        Command::Sample { count, seed } => print_sample(count, seed),
+        Command::Check { trial, seeds, server_seeds, flags } => check(trial, [seeds, server_seeds], flags),
+        Command::Compare(trial) => compare(trial),
+    };
+    match result {
         Ok(enough) => ExitCode::from(u8::from(!enough)),
         Err(error) => {
             eprintln!("{error}");

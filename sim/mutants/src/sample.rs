@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::find::{self, Mutant};
 
-/// The parts of the core that are mutated.
-const PARTS: [&str; 9] = ["node", "state", "raft_log", "wal", "backend", "mvcc", "watch", "lease", "cluster"];
+const PARTS: &str = include_str!("../../coverage/parts.txt");
 
 fn hash(seed: u64, name: &str) -> u64 {
     let start = 0xcbf2_9ce4_8422_2325 ^ seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -22,26 +21,24 @@ fn sources(directory: &Path, into: &mut Vec<PathBuf>) -> Result<(), String> {
         let name = entry.file_name().to_string_lossy().into_owned();
         if path.is_dir() && name != "tests" {
             sources(&path, into)?;
-        } else if name.ends_with(".rs") && !["tests.rs", "model.rs"].contains(&name.as_str()) {
+        } else if name.ends_with(".rs") && !name.ends_with("tests.rs") {
             into.push(path);
         }
     }
     Ok(())
 }
 
-/// Returns every mutant of the core, in the sampling order of `seed`.
+/// Returns every mutant of the measured parts, in the sampling order of `seed`.
 ///
 /// # Errors
 /// A source file cannot be read or parsed.
 pub fn all(root: &Path, seed: u64) -> Result<Vec<Mutant>, String> {
     let mut files = Vec::new();
-    for part in PARTS {
-        let directory = root.join("core/src").join(part);
-        if directory.is_dir() {
-            sources(&directory, &mut files)?;
+    for line in PARTS.lines().filter(|line| !line.starts_with('#')) {
+        match line.strip_prefix('-') {
+            Some(skipped) => files.retain(|path: &PathBuf| !path.starts_with(root.join(skipped))),
+            None => sources(&root.join(line), &mut files)?,
         }
-        let file = directory.with_extension("rs");
-        files.extend(file.is_file().then_some(file));
     }
     let mut found = Vec::new();
     for path in files {

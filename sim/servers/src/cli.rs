@@ -34,9 +34,12 @@ struct Cli {
     /// Server of the previous release, with which some seeds start.
     #[arg(long, global = true)]
     previous: Option<PathBuf>,
-    /// Server of etcd, with which some seeds start.
+    /// Server of etcd 3.7, with which some seeds start.
     #[arg(long, global = true)]
     etcd: Option<PathBuf>,
+    /// Server of etcd 3.4, with which some seeds compare Cairn.
+    #[arg(long, global = true)]
+    old_etcd: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -110,7 +113,12 @@ fn execute(cli: Cli) -> Result<bool, String> {
     let absolute =
         |path: Option<PathBuf>| path.map(std::path::absolute).transpose().map_err(|error| error.to_string());
     let (previous, etcd) = (absolute(cli.previous)?, absolute(cli.etcd)?);
-    let programs = Programs { previous, etcd, ..Programs::find(absolute(cli.programs)?)? };
+    let programs = Programs {
+        previous,
+        etcd,
+        old_etcd: absolute(cli.old_etcd)?,
+        ..Programs::find(absolute(cli.programs)?)?
+    };
     programs.check()?;
     Ok(match cli.command {
         Command::Run { seed, show } => {
@@ -179,7 +187,11 @@ fn check(seeds: &Seeds, programs: &Programs) -> bool {
         let report = run_quietly(seed, programs);
         let mut command = process::Command::new("/proc/self/exe");
         command.args(["run", &seed.to_string(), "--show=nothing", "--programs"]).arg(&programs.directory);
-        for (flag, path) in [("--previous", &programs.previous), ("--etcd", &programs.etcd)] {
+        for (flag, path) in [
+            ("--previous", &programs.previous),
+            ("--etcd", &programs.etcd),
+            ("--old-etcd", &programs.old_etcd),
+        ] {
             command.args(path.iter().flat_map(|path| [flag.as_ref(), path.as_os_str()]));
         }
         let second = command

@@ -8,7 +8,6 @@
 
 pub mod cli;
 mod client;
-mod judge;
 mod pairs;
 mod plan;
 mod programs;

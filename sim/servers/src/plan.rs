@@ -1,6 +1,7 @@
 //! Everything that a seed decides before its run. Each mode, fault and action is drawn independently of the others.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use cairn_core::disk::BLOCK;
 use cairn_core::rng::Rng;
@@ -43,8 +44,12 @@ listed! {
         GrpcProxy,
         LeasingProxies,
         HttpProxy,
+        /// Each member also advertises peer URLs that refuse connections or have no route.
+        DeadPeerUrls,
         /// The cluster grows from one member.
         Grown,
+        /// The cluster is restored from a snapshot before the first fault.
+        Restored,
         /// The servers keep the sizes of their segments and queues, instead of running in miniature.
         FullSize,
     }
@@ -113,6 +118,8 @@ pub(crate) enum Event {
     Fault(Fault),
     Action(Action),
     Recovery(Recovery),
+    /// An outage with independent faults of all members, after which the operator restores the service.
+    Accident,
 }
 
 /// The program that a host runs.
@@ -129,7 +136,7 @@ impl Setting {
     fn rarity(self) -> u64 {
         match self {
             Self::FullSize => 16,
-            Self::Tls | Self::LeasingProxies => 8,
+            Self::Tls | Self::LeasingProxies | Self::DeadPeerUrls => 8,
             _ => 4,
         }
     }
@@ -142,6 +149,7 @@ impl Event {
         faults
             .chain(Action::ALL.iter().copied().map(Self::Action))
             .chain(Recovery::ALL.iter().copied().map(Self::Recovery))
+            .chain([Self::Accident])
     }
 
     /// Returns the group that shares one weight, so that a group's share does not depend on its number of variants.
@@ -158,12 +166,13 @@ impl Event {
             Self::Action(Action::Flood) => 8,
             Self::Action(_) => 9,
             Self::Recovery(_) => 10,
+            Self::Accident => 11,
         }
     }
 }
 
-/// The highest weight of each group. Recoveries are rarer, because they take much CPU time.
-const GROUP_WEIGHTS: [u64; 11] = [6, 3, 12, 8, 12, 8, 16, 8, 8, 8, 3];
+/// The highest weight of each group. Recoveries and accidents are rarer, because they take much CPU time.
+const GROUP_WEIGHTS: [u64; 12] = [6, 3, 12, 8, 12, 8, 16, 8, 8, 8, 3, 6];
 
 #[derive(Debug)]
 pub(crate) struct Plan {
@@ -171,6 +180,10 @@ pub(crate) struct Plan {
     pub(crate) voters: usize,
     /// The program of the first members.
     pub(crate) origin: Release,
+    /// Whether the run compares Cairn with a single server of etcd, instead of causing random events.
+    pub(crate) is_comparison: bool,
+    pub(crate) etcd: Option<PathBuf>,
+    pub(crate) is_etcd_old: bool,
     /// Whether the operator prefers a takeover to a conversion.
     pub(crate) takes_over: bool,
     /// The number of faults and actions.
@@ -193,8 +206,22 @@ pub(crate) struct Plan {
 impl Plan {
     pub(crate) fn draw(seed: u64, programs: &Programs) -> Self {
         let rng = &mut Rng::derive(seed, &[0x91a4]);
-        let settings: BTreeSet<Setting> =
-            Setting::ALL.iter().copied().filter(|setting| rng.chance(1, setting.rarity())).collect();
+        let is_etcd_old = seed % 8 == 3 && programs.old_etcd.is_some();
+        let is_comparison = is_etcd_old || seed % 8 == 2 && programs.etcd.is_some();
+        let origin = match seed % 8 {
+            0 if programs.previous.is_some() => Release::Previous,
+            1 if programs.etcd.is_some() => Release::Etcd,
+            _ if is_comparison => Release::Etcd,
+            _ => Release::Current,
+        };
+        let is_drawn = |setting: &Setting| match setting {
+            _ if !is_comparison => rng.chance(1, setting.rarity()),
+            Setting::Auth => rng.chance(3, 4),
+            Setting::V2 => is_etcd_old && rng.chance(1, 4),
+            Setting::WalDir | Setting::FullSize => rng.chance(1, 4),
+            _ => false,
+        };
+        let settings: BTreeSet<Setting> = Setting::ALL.iter().copied().filter(is_drawn).collect();
         let scale = if settings.contains(&Setting::FullSize) { 16 } else { 1 };
         let election_ms = pick(rng, &[1000, 2000]);
         let up_to = |max, outliers| Latency { min: max / 10, max, outliers, outlier_max: 50 * MS };
@@ -208,15 +235,13 @@ impl Plan {
             ..Conditions::default()
         };
         let workload = Options::draw(seed, 0);
-        let origin = match rng.below(8) {
-            0 if programs.previous.is_some() => Release::Previous,
-            1 if programs.etcd.is_some() => Release::Etcd,
-            _ => Release::Current,
-        };
-        let [flags, cairn_flags] = draw_flags(rng, &settings, election_ms);
+        let [flags, cairn_flags] = draw_flags(rng, &settings, election_ms, is_etcd_old);
         Self {
             voters: pick(rng, &[1, 2, 3, 3, 3, 3, 3, 5]),
             origin,
+            is_comparison,
+            etcd: if is_etcd_old { &programs.old_etcd } else { &programs.etcd }.clone(),
+            is_etcd_old,
             takes_over: rng.chance(1, 2),
             events: 8 + rng.below(20),
             flags,
@@ -254,23 +279,27 @@ fn draw_weights(rng: &mut Rng) -> Vec<u64> {
 }
 
 /// Returns the flags of both programs, and those of Cairn alone.
-fn draw_flags(rng: &mut Rng, settings: &BTreeSet<Setting>, election_ms: u64) -> [String; 2] {
-    let numbers = [
-        ("election-timeout", election_ms),
-        ("heartbeat-interval", election_ms / 10),
-        ("snapshot-count", pick(rng, &[5, 20, 10_000])),
-        ("snapshot-catchup-entries", pick(rng, &[1, 10, 100])),
-        ("compaction-batch-limit", pick(rng, &[3, 1000])),
-        ("max-learners", 2),
-        ("bcrypt-cost", 4),
-    ];
-    let mut both = numbers.map(|(name, value)| format!("--{name}={value} ")).concat()
-        + "--watch-progress-notify-interval=1s";
+fn draw_flags(
+    rng: &mut Rng,
+    settings: &BTreeSet<Setting>,
+    election_ms: u64,
+    is_etcd_old: bool,
+) -> [String; 2] {
+    let (heartbeat_ms, snapshot_count) = (election_ms / 10, pick(rng, &[5, 20, 10_000]));
+    let mut both = format!(
+        "--election-timeout={election_ms} --heartbeat-interval={heartbeat_ms} --snapshot-count={snapshot_count} --bcrypt-cost=4"
+    );
+    if !is_etcd_old {
+        let (entries, rows) = (pick(rng, &[1, 10, 100]), pick(rng, &[3, 1000]));
+        both += &format!(" --snapshot-catchup-entries={entries} --compaction-batch-limit={rows}");
+        both += " --max-learners=2 --watch-progress-notify-interval=1s";
+    }
     let mut own = format!(" --shadow-check-interval=2s --scrub-interval={}", pick(rng, &["3s", "1h"]));
     for setting in settings {
         match setting {
             Setting::Tls => both += " --auto-tls --peer-auto-tls",
             Setting::SmallQuota => both += " --quota-backend-bytes=1000000",
+            Setting::V2 if is_etcd_old => both += " --enable-v2",
             Setting::V2 => own += " --enable-v2",
             Setting::AutoDefrag => own += " --auto-defrag",
             Setting::AutoPromote => own += " --auto-promote",

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use cairn_machine::Program;
 
-/// The variables that programs inherit: the switches of an injected bug and of a mutant, and the file for line coverage.
-const INHERITED: [&str; 3] = ["CAIRN_BUG", "CAIRN_MUTANT", "LLVM_PROFILE_FILE"];
+/// The variables that programs inherit: the switches of an injected bug and of a mutant, and the files for coverage.
+const INHERITED: [&str; 4] = ["CAIRN_BUG", "CAIRN_MUTANT", "CAIRN_REACHED", "LLVM_PROFILE_FILE"];
 
 /// The executables of a run. Seeds use the optional programs only if they are given.
 #[derive(Clone, Debug)]
@@ -14,8 +14,10 @@ pub struct Programs {
     pub directory: PathBuf,
     /// The server of the previous release.
     pub previous: Option<PathBuf>,
-    /// etcd's server.
+    /// The server of etcd 3.7.
     pub etcd: Option<PathBuf>,
+    /// The server of etcd 3.4.
+    pub old_etcd: Option<PathBuf>,
     /// The variables of all processes.
     pub env: Vec<(String, String)>,
 }
@@ -32,7 +34,7 @@ impl Programs {
             .iter()
             .filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?)))
             .collect();
-        Ok(Self { directory, previous: None, etcd: None, env })
+        Ok(Self { directory, previous: None, etcd: None, old_etcd: None, env })
     }
 
     /// Makes the servers shrink their segments and queues.
@@ -44,7 +46,12 @@ impl Programs {
 
     pub(crate) fn check(&self) -> Result<(), String> {
         let own = ["cairn", "cairnctl", "cairn-guest"].map(|name| self.directory.join(name));
-        let missing = own.iter().chain(&self.previous).chain(&self.etcd).find(|path| !path.is_file());
+        let missing = own
+            .iter()
+            .chain(&self.previous)
+            .chain(&self.etcd)
+            .chain(&self.old_etcd)
+            .find(|path| !path.is_file());
         missing.map_or(Ok(()), |path| Err(format!("{} is not a file", path.display())))
     }
 

@@ -136,6 +136,9 @@ impl Linearizability {
                 }
                 check_recent(op, revision)
             }
+            (_, Err(Error::NoSpace)) if applied.no_space_since.is_some_and(|since| since <= op.applied) => {
+                Rule::FullDisk.fail("the write uses space in the log, although its member knew of NOSPACE")
+            }
             (Err(error), Err(expected)) if error == expected => Ok(()),
             _ => {
                 let mut errors = [reply.as_ref().err(), expected.as_ref().err()].into_iter().flatten();

@@ -2,11 +2,9 @@
 
 use crate::options::Route;
 use crate::planted;
-use crate::search::Method;
 
-const COMMANDS: [&str; 14] = [
+const COMMANDS: [&str; 13] = [
     "batch",
-    "benchmark",
     "check",
     "coverage",
     "ctrl",
@@ -22,7 +20,7 @@ const COMMANDS: [&str; 14] = [
 ];
 const SWITCHES: [&str; 3] = ["--hashes", "--quiet", "--report"];
 /// The options whose value is a positive number.
-const COUNTS: [&str; 7] = ["--hours", "--jobs", "--minutes", "--runs", "--seconds", "--seeds", "--trial"];
+const COUNTS: [&str; 6] = ["--hours", "--jobs", "--minutes", "--runs", "--seconds", "--seeds"];
 /// The limit of all numbers, so that sums of seeds and times in microseconds cannot overflow.
 const NUMBER_MAX: u64 = 1 << 40;
 
@@ -49,9 +47,8 @@ pub fn check(args: &[String]) -> Result<(), String> {
                 (args.next().is_some_and(|value| is_number(value, 1)), "a positive number")
             }
             _ if COMMANDS.contains(&arg) || SWITCHES.contains(&arg) => continue,
-            _ if Method::ALL.iter().any(|method| method.to_string() == arg) => continue,
-            _ if planted::bug(arg).is_some() || arg.parse::<Route>().is_ok() => continue,
-            _ => return Err(format!("{arg:?} is not a command, an option, a bug, a seed or a route.")),
+            _ if arg.parse::<Route>().is_ok() => continue,
+            _ => return Err(format!("{arg:?} is not a command, an option, a seed or a route.")),
         };
         if !is_valid {
             return Err(format!("{arg} needs {expected}."));
@@ -66,7 +63,7 @@ mod tests {
     fn mistakes_are_rejected() {
         let check =
             |line: &str| super::check(&line.split(' ').map(str::to_owned).collect::<Vec<_>>()).is_ok();
-        let valid = ["7/5.0.0 --faults none --ops 0.1,1.2", "benchmark unguided --trial 2"];
+        let valid = ["7/5.0.0 --faults none --ops 0.1,1.2", "explore --runs 2"];
         assert!(valid.into_iter().all(check));
         for line in [
             "explore --help",

@@ -4,13 +4,6 @@
 
 use std::time::{Duration, Instant};
 
-use rustix::time::{ClockId, clock_gettime};
-
-/// Returns the CPU time that all threads of this process have used.
-pub(super) fn cpu_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
-}
-
 /// The time that a search may take, counted from its creation.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {

@@ -226,14 +226,14 @@ mod tests {
     fn a_branch_repeats_the_run_up_to_its_event() {
         let run = |branch| {
             let options = Options { branch, ..Options::draw(3, 2) };
-            record_events(options, String::new(), [999, 1000, 1500].into_iter())
+            record_events(options, String::new(), [199, 200, 300].into_iter())
         };
         let hash = |run: &Run| run.outcome.as_ref().unwrap().hash;
-        let branched = |number| run(Some(Branch { event: 1000, number }));
+        let branched = |number| run(Some(Branch { event: 200, number }));
         let (original, first, second) = (run(None), branched(0), branched(1));
-        assert_eq!(first.event(999), original.event(999));
-        assert_eq!(first.event(1000).at, original.event(1000).at);
-        assert_ne!(first.event(1500), original.event(1500));
+        assert_eq!(first.event(199), original.event(199));
+        assert_eq!(first.event(200).at, original.event(200).at);
+        assert_ne!(first.event(300), original.event(300));
         assert!(hash(&first) != hash(&original) && hash(&first) != hash(&second));
         assert_eq!(hash(&first), hash(&branched(0)));
         assert_eq!(hash(&run(Some(Branch { event: original.events() + 1, number: 0 }))), hash(&original));

@@ -25,9 +25,8 @@ struct Progress {
 
 impl Progress {
     fn line(&self, budget: Budget) -> String {
-        let (seconds, states, pairs) =
-            (budget.elapsed_seconds(), self.explorer.states(), self.explorer.pairs());
-        format!("{seconds} s: {} runs, {states} states, {pairs} pairs, {} failures", self.runs, self.failures)
+        let (seconds, pairs) = (budget.elapsed_seconds(), self.explorer.pairs().iter().sum::<usize>());
+        format!("{seconds} s: {} runs, {pairs} pairs, {} failures", self.runs, self.failures)
     }
 }
 

@@ -1,12 +1,10 @@
 //! The subcommands of `cargo sim` and `cargo planted`. `main.rs` parses their arguments.
 
 pub mod arguments;
-pub mod benchmark;
 pub mod budget;
 pub mod explain;
 pub mod explore;
 pub mod find;
-pub mod hard_bugs;
 pub mod report;
 pub mod shrink;
 pub mod speed;

@@ -4,7 +4,6 @@
 use cairn_core::api::{ResponseBody, WatchBatch};
 use cairn_core::error::Error;
 use cairn_core::mvcc::Compaction;
-use cairn_core::node::condition::Limit;
 use cairn_core::node::{Input, Job, NodeEvent, Output, ReadTask};
 use cairn_core::types::MemberId;
 use cairn_core::work;
@@ -78,7 +77,8 @@ impl Cluster {
         world.trace.step(Tag::Iteration, &[now, id.0, local.0, inputs]);
         node.set_wall_clock(local, unix(now));
         let (work_before, applied_before) = (work::done(), node.progress().applied);
-        let had_stopped = member.has_stopped && node.duties().serve.has(Limit::Stopped);
+        let had_stopped = member.has_stopped
+            && !event_loop.inbox.iter().any(|input| matches!(input, Input::Diverged { .. }));
         for input in event_loop.inbox.drain(..) {
             checks.note_input(now, observed, &input);
             node.handle(local, input);

@@ -80,6 +80,7 @@ impl Cluster {
             durable,
             process: None,
             paused: false,
+            is_held_down: false,
             is_etcd: false,
             etcd_until: if in_transition { world.now + options.etcd_duration(id) } else { 0 },
             has_stopped: false,
@@ -109,10 +110,10 @@ impl Cluster {
     /// Starts a member's process from its disk, and checks the recovered state against `model`.
     pub(crate) fn start(&mut self, world: &mut World, model: &Model, id: MemberId) {
         let Some(member) = self.members.get(&id) else { return };
-        if member.process.is_some() || member.removed || member.broken {
+        if member.process.is_some() || member.removed || member.broken || member.is_held_down {
             return;
         }
-        self.boots += 1;
+        self.boots = (self.boots + 618_033) % 999_983;
         let Err(error) = self.try_start(world, model, id) else { return };
         let Some(member) = self.members.get_mut(&id) else { return };
         check_exit(world, member, &error);

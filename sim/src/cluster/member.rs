@@ -29,6 +29,8 @@ pub(crate) struct Member {
     /// `None` while the member is down.
     pub(crate) process: Option<Process>,
     pub(crate) paused: bool,
+    /// No process starts for the time being.
+    pub(crate) is_held_down: bool,
     /// The latest process simulates etcd.
     pub(crate) is_etcd: bool,
     /// A process that starts before this time simulates etcd.

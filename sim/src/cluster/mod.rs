@@ -41,7 +41,7 @@ pub struct Cluster {
     pub(crate) tripwire: Tripwire,
     /// The initial membership, which also determines the cluster ID.
     pub(crate) founders: Membership,
-    /// The number of process starts so far. Each process has a unique boot number.
+    /// The last boot number. The numbers are unique, but like the server's they have no order.
     boots: u64,
     proposals: etcd::Proposals,
 }

@@ -4,12 +4,12 @@
 use std::collections::VecDeque;
 
 use cairn_core::error::{Fatal, FatalKind};
-use cairn_core::node::{Input, Recovered, check_continuity};
+use cairn_core::node::{Input, Recovered, Shortage, check_continuity};
 use cairn_core::rng::Rng;
 use cairn_core::types::MemberId;
 use cairn_core::wal::Wal;
 
-use super::Cluster;
+use super::{Cluster, Process};
 use crate::disk::{
     LogJob, ReceivedSnapshot, SimDisk, StorageJob, Store, WalDir, crash_log, crash_store, perform_log,
 };
@@ -93,6 +93,17 @@ impl Storage {
 }
 
 impl Cluster {
+    /// Tells a node how much space its threads can allocate ahead. Their writes still succeed.
+    pub(crate) fn report_shortage(&self, world: &mut World, member: MemberId, shortage: Shortage) {
+        let Some(&Process { boot, .. }) = self.members.process(member) else { return };
+        for input in [
+            Input::DatabaseSpace { has_reserve: shortage != Shortage::Reserve },
+            Input::LogSpace { shortage },
+        ] {
+            world.schedule(0, Event::Feed { member, boot, input });
+        }
+    }
+
     pub(super) fn queue_log_job(&mut self, world: &mut World, id: MemberId, job: LogJob) {
         let delay = self.slowdowns.disk_delay(world, id, world.options.append);
         let Some(process) = self.members.process_mut(id) else { return };
@@ -103,7 +114,7 @@ impl Cluster {
     }
 
     pub(super) fn queue_storage_job(&mut self, world: &mut World, id: MemberId, job: StorageJob) {
-        let delay = self.slowdowns.disk_delay(world, id, world.options.flush);
+        let delay = self.slowdowns.database_delay(world, id, world.options.flush);
         let Some(process) = self.members.process_mut(id) else { return };
         process.storage.storage_jobs.push_back(job);
         if process.storage.storage_jobs.len() == 1 {
@@ -155,7 +166,7 @@ impl Cluster {
         let first = self.members.process(id).and_then(|process| process.storage.storage_jobs.front());
         let is_compacting = matches!(first, Some(StorageJob::Compact { .. }));
         let latency = if is_compacting { world.options.append } else { world.options.flush };
-        let delay = self.slowdowns.disk_delay(world, id, latency);
+        let delay = self.slowdowns.database_delay(world, id, latency);
         let Some(member) = self.members.get_mut(&id) else { return };
         let Some(process) = member.process.as_mut().filter(|process| process.boot == boot) else { return };
         let storage = &mut process.storage;

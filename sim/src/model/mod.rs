@@ -16,7 +16,7 @@ use cairn_checkers::{Change, Replay, Violation};
 use cairn_core::api::{
     AlarmAction, AlarmKind, AuthResponse, Compare, CompareResult, CompareTarget, DeleteRangeRequest,
     DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseBody,
-    ResponseOp, TxnRequest, TxnResponse, V2Response, V2Result,
+    ResponseOp, SortOrder, SortTarget, TxnRequest, TxnResponse, V2Response, V2Result,
 };
 use cairn_core::caller::Caller;
 use cairn_core::command::{Command, CommandId, Op};
@@ -40,6 +40,8 @@ pub struct Applied {
     pub result: Option<Result<ResponseBody, Error>>,
     /// The caller lacked the permission for the command.
     pub is_denied: bool,
+    /// The value of [`Model::no_space_since`] at the command, except in a transition.
+    pub no_space_since: Option<Index>,
 }
 
 /// A summary of the replicated state at an index.
@@ -67,6 +69,10 @@ pub struct Model {
     pub leases: BTreeMap<i64, i64>,
     attached: BTreeMap<i64, BTreeSet<Bytes>>,
     alarms: BTreeSet<(MemberId, AlarmKind)>,
+    /// The index since which NOSPACE has been active.
+    pub no_space_since: Option<Index>,
+    /// The last index at which NOSPACE was active.
+    pub no_space_until: Index,
     min_ttl: i64,
     base: Index,
     digests: Vec<Digest>,
@@ -91,6 +97,8 @@ impl Model {
             leases: BTreeMap::new(),
             attached: BTreeMap::new(),
             alarms: BTreeSet::new(),
+            no_space_since: None,
+            no_space_until: Index::ZERO,
             min_ttl,
             base,
             digests: Vec::new(),
@@ -143,13 +151,22 @@ impl Model {
                 (Op::EnableFeature(Feature::Converted), _) => self.auth.set_transition(entry.index, false),
                 _ => {}
             }
-            let applied = Applied { index: entry.index, revision: self.revision, result, is_denied };
+            let applied = Applied {
+                index: entry.index,
+                revision: self.revision,
+                result,
+                is_denied,
+                no_space_since: self.no_space_since.filter(|_| !is_etcds),
+            };
             if let Some(before) = self.results.insert(command.id, applied) {
                 return Rule::AtMostOnce.fail(format!(
                     "command {:?} is in the log twice: at {} and {}: {:?}",
                     command.id, before.index, entry.index, command.op
                 ));
             }
+        }
+        if self.no_space_since.is_some() {
+            self.no_space_until = entry.index;
         }
         self.digests.push(self.digest());
         Ok(command)
@@ -196,14 +213,13 @@ impl Model {
     }
 
     fn command(&mut self, index: Index, op: &Op) -> Option<Result<ResponseBody, Error>> {
-        let no_space = self.alarms.iter().any(|(_, kind)| *kind == AlarmKind::NoSpace);
         let grows = match op {
             Op::Put(_) | Op::LeaseGrant { .. } => true,
             Op::Txn(txn) => cairn_core::mvcc::txn_cost(txn) > 0,
             Op::V2(op) => op.command.space_needed() > 0,
             _ => false,
         };
-        if grows && no_space {
+        if grows && self.no_space_since.is_some() {
             return Some(Err(Error::NoSpace));
         }
         self.sub = 0;
@@ -236,8 +252,8 @@ impl Model {
                 match action {
                     AlarmAction::Activate => self.alarms.insert((*member_id, *alarm)),
                     AlarmAction::Deactivate => self.alarms.remove(&(*member_id, *alarm)),
-                    AlarmAction::Get => false,
-                };
+                    AlarmAction::Get => false, };
+let no_space = self.alarms.iter().any(|(_, kind)| *kind == AlarmKind::NoSpace); self.no_space_since = no_space.then(|| self.no_space_since.unwrap_or(index));
                 return None;
             }
             Op::LeaseCheckpoint(_)
@@ -420,7 +436,22 @@ impl Model {
         if request.count_only {
             return RangeResponse { kvs: Vec::new(), more: false, count };
         }
-        let more = request.limit > 0 && count > request.limit;
+        let is_within = |value, min, max| value >= min && (max == 0 || value <= max);
+        kvs.retain(|kv| {
+            is_within(kv.mod_revision, request.min_mod_revision, request.max_mod_revision)
+                && is_within(kv.create_revision, request.min_create_revision, request.max_create_revision)
+        });
+        kvs.sort_by(|a, b| {
+            let (a, b) = if request.sort_order == SortOrder::Descend { (b, a) } else { (a, b) };
+            match request.sort_target {
+                SortTarget::Key => a.key.cmp(&b.key),
+                SortTarget::Version => a.version.cmp(&b.version),
+                SortTarget::Create => a.create_revision.cmp(&b.create_revision),
+                SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
+                SortTarget::Value => a.value.cmp(&b.value),
+            }
+        });
+        let more = request.limit > 0 && kvs.len() as i64 > request.limit;
         if more {
             kvs.truncate(request.limit as usize);
         }

@@ -59,6 +59,8 @@ pub(super) fn act(targets: &mut Targets<'_>, number: u64, member: MemberId) {
         (Action::Inject(&CRASHES), 3),
         (Action::Inject(&[Fault::IsolateOne]), peers),
         (Action::Inject(&[Fault::MoveLeader]), peers),
+        // After a pause, the node gets all pending inputs in one iteration.
+        (Action::Inject(&[Fault::Pause]), 2),
         (Action::InjectAny, 3),
         (Action::Provoke, peers),
         (Action::HoldBack, 2),
@@ -98,10 +100,7 @@ fn hold_back(world: &mut World, id: MemberId) {
         format!("{id:16x} FAULT delay of {what} for {} ms", delay / MS)
     });
     world.queue.postpone(delay, |event| match *event {
-        Event::LogDone { member, .. } | Event::StorageDone { member, .. } | Event::JobDone { member, .. } => {
-            kind == 0 && member == id
-        }
         Event::Deliver { from, to, .. } => kind == 1 && to == id || kind == 2 && from == id,
-        _ => false,
+        _ => kind == 0 && event.disk_owner() == Some(id),
     });
 }

@@ -18,6 +18,7 @@ mod rare_states;
 use cairn_checkers::lease::Leases;
 use cairn_checkers::page::Kind;
 use cairn_core::api::Request;
+use cairn_core::node::Shortage;
 use cairn_core::rng::Rng;
 use cairn_core::types::MemberId;
 
@@ -75,7 +76,10 @@ impl Nemesis {
             FaultEvent::Heal { fault } => cluster.network.heal(world, fault),
             FaultEvent::Resume { member } => cluster.resume(world, member),
             FaultEvent::RestoreSpeed { member } => cluster.slowdowns.restore(member),
-            FaultEvent::RestoreSpace { member } => cluster.members[&member].disk.limit_free_space(None),
+            FaultEvent::RestoreSpace { member } => {
+                cluster.members[&member].disk.limit_free_space(None);
+                cluster.report_shortage(world, member, Shortage::None);
+            }
             FaultEvent::Request { member, request } => {
                 requests.send_as_operator(world, cluster, member, *request);
             }
@@ -217,7 +221,11 @@ fn inject(targets: &mut Targets<'_>, fault: Fault, member: MemberId, duration: u
             world.schedule(duration, FaultEvent::RestoreSpeed { member });
         }
         Fault::FullDisk => {
-            cluster.members[&member].disk.limit_free_space(Some(world.fault_rng.below(200_000)));
+            match world.fault_rng.below(4) {
+                0 => cluster.report_shortage(world, member, Shortage::Reserve),
+                1 => cluster.report_shortage(world, member, Shortage::Log),
+                _ => cluster.members[&member].disk.limit_free_space(Some(world.fault_rng.below(200_000))),
+            }
             world.schedule(duration, FaultEvent::RestoreSpace { member });
         }
         Fault::SyncFails => cluster.members[&member].disk.fail_syncs(1),
@@ -253,7 +261,12 @@ pub(crate) fn end_faults(world: &mut World, cluster: &mut Cluster, model: &Model
     cluster.slowdowns = Slowdowns::default();
     // The scheduled end of a fault must not end a fault of a later scenario.
     world.queue.expedite(world.now, |event| {
-        matches!(event, Event::Fault(FaultEvent::Resume { .. } | FaultEvent::RestoreSpeed { .. }))
+        matches!(
+            event,
+            Event::Fault(
+                FaultEvent::Resume { .. } | FaultEvent::RestoreSpeed { .. } | FaultEvent::RestoreSpace { .. }
+            )
+        )
     });
     world.options.disable_latency_outliers();
     // A job that started on a slow disk must not prolong the fault.

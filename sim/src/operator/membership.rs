@@ -17,7 +17,7 @@ pub(crate) fn change_randomly(world: &mut World, cluster: &mut Cluster, requests
     if !world.faults_enabled {
         return;
     }
-    let next = 300 * MS + world.fault_rng.below(4 * SECOND);
+    let next = MS + world.fault_rng.below(world.options.change_interval);
     world.schedule(next, Event::ChangeMembership);
     change_once(world, cluster, requests);
 }
@@ -64,7 +64,7 @@ fn draw_change(
 }
 
 /// Returns a request to add a member with an address in `10.0.subnet.0/24`.
-pub(super) fn add_request(subnet: u8, number: u64, is_learner: bool) -> Request {
+pub(crate) fn add_request(subnet: u8, number: u64, is_learner: bool) -> Request {
     let peer_urls = vec![format!("http://10.0.{subnet}.{}:{}", 1 + number % 250, 3000 + number)];
     Request::MemberAdd { peer_urls, is_learner, unix_seconds: number }
 }

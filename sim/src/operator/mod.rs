@@ -11,7 +11,7 @@ use cairn_core::backend::Batch;
 use cairn_core::node::{Input, Status};
 use cairn_core::wal::LogStart;
 
-pub(crate) use self::membership::{change_once, change_randomly};
+pub(crate) use self::membership::{add_request, change_once, change_randomly};
 use crate::clients::Requests;
 use crate::cluster::{Cluster, Members};
 use crate::coverage::{Activity, Point};
@@ -33,7 +33,7 @@ impl Operator {
     pub(crate) fn start(world: &mut World) -> Self {
         world.schedule(RECONCILE_INTERVAL, Event::Reconcile);
         if world.options.membership_changes {
-            world.schedule(3 * SECOND, Event::ChangeMembership);
+            world.schedule(SECOND, Event::ChangeMembership);
         }
         Self { last_replacement: 0 }
     }
@@ -131,9 +131,11 @@ fn start_added_members(world: &mut World, cluster: &mut Cluster, model: &Model, 
     }
 }
 
-/// Disarms all alarms: sometimes while faults are injected, and always afterwards.
+/// Disarms all alarms: sometimes while faults are injected, and afterwards unless the leader must do that.
 fn disarm_alarms(world: &mut World, cluster: &mut Cluster, requests: &mut Requests, status: &Status) {
-    if world.faults_enabled && !world.fault_rng.chance(1, 8) {
+    let waits =
+        if world.faults_enabled { !world.fault_rng.chance(1, 8) } else { world.options.disarms_itself() };
+    if waits {
         return;
     }
     for alarm in &status.alarms {

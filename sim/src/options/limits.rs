@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use cairn_core::lease::LessorOptions;
-use cairn_core::node::Config;
+use cairn_core::node::{AutoCompaction, AutoDefrag, Config};
 use cairn_core::rng::Rng;
 use cairn_core::types::MemberId;
 use cairn_core::watch::WatchOptions;
@@ -25,6 +25,18 @@ pub struct Limits {
     pub slice_work_max: u64,
     pub apply_rows_max: usize,
     pub request_bytes_max: usize,
+    pub proposals_remembered: usize,
+    pub requests_max: usize,
+    pub requests_bytes_max: usize,
+    pub unflushed_bytes_max: usize,
+    pub flush_bytes_max: usize,
+    pub log_bytes_max: usize,
+    pub log_shared_bytes_max: usize,
+    pub flush_appends_max: u64,
+    pub health_interval: Duration,
+    pub strict_reconfig: bool,
+    pub auto_defrag: Option<AutoDefrag>,
+    pub auto_compaction: Option<AutoCompaction>,
     pub watch: WatchOptions,
     pub lessor: LessorOptions,
     /// Values have tens of kilobytes, and watchers start at the oldest revision.
@@ -34,7 +46,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Returns the server's default limits.
+    /// Returns the server's default limits, but lets the membership change soon after a start.
     pub fn server_defaults() -> Self {
         let config = Config::new(MemberId(1), 1, 1, 1);
         Self {
@@ -42,6 +54,18 @@ impl Limits {
             slice_work_max: config.slice_work_max,
             apply_rows_max: config.apply_rows_max,
             request_bytes_max: config.request_bytes_max,
+            proposals_remembered: config.proposals_remembered,
+            requests_max: config.requests_max,
+            requests_bytes_max: config.requests_bytes_max,
+            unflushed_bytes_max: config.unflushed_bytes_max,
+            flush_bytes_max: config.flush_bytes_max,
+            log_bytes_max: config.log_bytes_max,
+            log_shared_bytes_max: config.log_shared_bytes_max,
+            flush_appends_max: config.flush_appends_max,
+            auto_defrag: config.auto_defrag,
+            auto_compaction: config.auto_compaction,
+            health_interval: Duration::from_millis(50),
+            strict_reconfig: config.strict_reconfig,
             watch: config.watch,
             lessor: config.lessor,
             large_values: false,
@@ -54,6 +78,10 @@ impl Limits {
         let rng = &mut Rng::derive(seed, &[0x11a1]);
         let defaults = Self::server_defaults();
         let large_values = rng.chance(1, 10);
+        // The limits of backlogs keep the ratios of the server's.
+        let backlog = pick(rng, &[512, 4 << 10, 100 << 10, defaults.log_bytes_max]);
+        let backlog = if large_values { backlog.max(100 << 10) } else { backlog };
+        let delay = Duration::from_millis(300);
         let slice_work_max = pick(rng, &[500, 5_000, defaults.slice_work_max]);
         Self {
             // A slice may take half a heartbeat on a slow machine.
@@ -65,6 +93,22 @@ impl Limits {
             slice_work_max,
             apply_rows_max: pick(rng, &[2, 10, 1_000]),
             request_bytes_max: 200_000,
+            proposals_remembered: pick(rng, &[2, 10, 16_384]),
+            requests_max: pick(rng, &[30, 50_000, 50_000]),
+            requests_bytes_max: pick(rng, &[20_000, 1 << 30, 1 << 30]),
+            unflushed_bytes_max: 2 * backlog,
+            flush_bytes_max: backlog / 4,
+            log_bytes_max: backlog,
+            log_shared_bytes_max: backlog / 8,
+            flush_appends_max: pick(rng, &[16, 8192, 8192]),
+            health_interval: Duration::from_millis(pick(rng, &[50, 500])),
+            auto_defrag: rng.chance(1, 3).then_some(AutoDefrag {
+                free_bytes_min: 4096,
+                delay,
+                interval: 10 * delay,
+            }),
+            auto_compaction: (rng.chance(1, 8) && !large_values)
+                .then_some(AutoCompaction::Periodic(10 * delay)),
             watch: WatchOptions {
                 stream_credit: pick(rng, &[2, 100, 4096]),
                 stream_bytes_max: if large_values { 16 << 20 } else { pick(rng, &[2_000, 16 << 20]) },
@@ -83,6 +127,7 @@ impl Limits {
             },
             large_values,
             lost_heads: rng.chance(1, 3),
+            strict_reconfig: rng.chance(2, 3),
         }
     }
 
@@ -99,6 +144,18 @@ impl Limits {
         config.slice_work_max = self.slice_work_max;
         config.apply_rows_max = self.apply_rows_max;
         config.request_bytes_max = self.request_bytes_max;
+        config.proposals_remembered = self.proposals_remembered;
+        config.requests_max = self.requests_max;
+        config.requests_bytes_max = self.requests_bytes_max;
+        config.unflushed_bytes_max = self.unflushed_bytes_max;
+        config.flush_bytes_max = self.flush_bytes_max;
+        config.log_bytes_max = self.log_bytes_max;
+        config.log_shared_bytes_max = self.log_shared_bytes_max;
+        config.flush_appends_max = self.flush_appends_max;
+        config.strict_reconfig = self.strict_reconfig;
+        config.auto_defrag = self.auto_defrag;
+        config.auto_compaction = self.auto_compaction;
+        config.health_interval = self.health_interval;
         config.watch = self.watch.clone();
         config.lessor = self.lessor.clone();
     }

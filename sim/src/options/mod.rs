@@ -15,7 +15,7 @@ use cairn_core::capability::Capability;
 use cairn_core::command::{Command, CommandId};
 use cairn_core::disk::{BLOCK, SECTOR};
 use cairn_core::error::Error;
-use cairn_core::node::{AutoDefrag, Config};
+use cairn_core::node::Config;
 use cairn_core::rng::Rng;
 use cairn_core::types::MemberId;
 use cairn_core::wal::WalOptions;
@@ -85,7 +85,7 @@ pub struct Options {
     pub branch: Option<Branch>,
     /// The detours of a run of the guided search. They replace `fault_duration`.
     pub detours: Vec<Detour>,
-    /// Whether the report lists the transitions of the abstract state after the last detour.
+    /// Whether the report lists the moments for the search after the last detour.
     pub observed: bool,
     /// Clients give up early, and no fault floods a member with requests.
     pub is_miniature: bool,
@@ -120,6 +120,8 @@ pub struct Options {
     pub network: Latency,
     /// Some links have a higher latency than others.
     pub far_links: bool,
+    /// During the faults, the databases of a third of the members are slower than the clients.
+    pub backlogs: bool,
     /// The probability that a message is lost, per thousand.
     pub loss: u64,
     /// The probability that a message is duplicated, per thousand.
@@ -157,6 +159,8 @@ pub struct Options {
     pub damage_interval: u64,
     /// The operator makes random membership changes.
     pub membership_changes: bool,
+    /// The longest pause between two of them.
+    pub change_interval: u64,
     /// The members start as an older version and are upgraded one at a time.
     pub upgrade: bool,
     /// The run starts in a transition, and some members simulate etcd until they are converted.
@@ -215,6 +219,7 @@ impl Options {
             admin: sometimes(rng, 2),
         };
         let disk = pick(rng, &[1, 1, 3, 30]) * MS;
+        let limits = Limits::draw(seed);
         let drawn = Self {
             seed,
             verbose: false,
@@ -274,7 +279,10 @@ impl Options {
             inspection_delay: 5 * SECOND,
             damage_interval: 3 * SECOND,
             far_links: rng.chance(1, 4),
+            // A short run fills only small queues.
+            backlogs: !calm && limits.log_bytes_max <= 4 << 10 && Rng::derive(seed, &[0xbac1]).chance(2, 3),
             membership_changes: members > 1 && !damage && rng.chance(2, 3),
+            change_interval: pick(&mut Rng::derive(seed, &[0xc4a9]), &[200 * MS, SECOND, 4 * SECOND]),
             segment_bytes: pick(rng, &[8 << 10, 64 << 10, 16 << 20]),
             compact_rows: pick(rng, &[2, 10, 100]),
             power_loss: rng.below(101),
@@ -289,7 +297,7 @@ impl Options {
             quota_bytes: if rng.chance(1, 8) { Some(pick(rng, &[40_000, 2 << 20])) } else { Some(2 << 30) },
             watch_progress_interval: Duration::from_millis(pick(rng, &[100, 1000, 600_000])),
             learners_max: pick(rng, &[1, 1, 2]),
-            limits: Limits::draw(seed),
+            limits,
             upgrade: Rng::derive(seed, &[0x7570]).chance(1, 8),
             transition: false,
             v2_clients: if Rng::derive(seed, &[0x7632]).chance(1, 4) { 3 } else { 0 },
@@ -318,15 +326,14 @@ impl Options {
         (self.fault_interval, self.rare_states) = (3 * SECOND, false);
         self.clients = 2 + rng.below(2) as usize;
         self.think = Latency { min: MS, max: pick(rng, &[100, 300]) * MS, outliers: 0, outlier_max: 0 };
-        (self.watchers, self.v2_clients, self.auth_clients) = (self.watchers.min(1), 0, 0);
-        (self.upgrade, self.scripts) = (false, false);
+        (self.watchers, self.v2_clients) = (self.watchers.min(1), self.v2_clients.min(1));
         (self.value_bytes, self.limits.large_values) = (pick(rng, &[20, 300, 3000]), false);
         (self.segment_bytes, self.flush_entries_max, self.limits.apply_rows_max) = (8 << 10, 4, 2);
         (self.snapshot_count, self.catchup_entries) = (5, pick(rng, &[1, 1, 10]));
         (self.heartbeat, self.election_ticks) = (Duration::from_millis(100), 5);
         self.limits.lessor.checkpoint_interval = Duration::from_secs(2);
         self.mix = Mix::draw_even(rng);
-        self.outage = SECOND;
+        (self.outage, self.change_interval) = (SECOND, self.change_interval.min(SECOND));
         self
     }
 
@@ -389,6 +396,7 @@ impl Options {
             faults: Weights::none(),
             engine: Engine::Tree { cache_bytes: 1 << 20 },
             far_links: false,
+            backlogs: false,
             damage: false,
             rare_states: false,
             mix: Mix {
@@ -440,6 +448,11 @@ impl Options {
         self.quota_bytes.is_some_and(|bytes| bytes < 1 << 30)
     }
 
+    /// Returns whether the leader must clear NOSPACE once the faults have ended.
+    pub(crate) fn disarms_itself(&self) -> bool {
+        self.limits.auto_defrag.is_some() && !self.has_small_quota() && !self.upgrade
+    }
+
     /// Returns when a founder is upgraded, in a run with an upgrade.
     pub(crate) fn upgrade_time(&self, id: MemberId) -> u64 {
         Rng::derive(self.seed, &[0x7570, id.0]).below(self.fault_duration / 2 + 1)
@@ -487,15 +500,6 @@ impl Options {
         config.etcd_encoder = encode_for_etcd;
         self.limits.configure(&mut config);
         config.capabilities.retain(|capability| self.can_relay || *capability != Capability::Relay);
-        let bounds = &mut Rng::derive(self.seed, &[0xb0d5]);
-        config.proposals_remembered = pick(bounds, &[2, 10, 16_384]);
-        config.requests_max = pick(bounds, &[30, 50_000, 50_000]);
-        config.requests_bytes_max = pick(bounds, &[20_000, 1 << 30, 1 << 30]);
-        config.unflushed_bytes_max = pick(bounds, &[200_000, 256 << 20]);
-        config.health_interval = Duration::from_millis(pick(bounds, &[50, 500]));
-        let delay = Duration::from_millis(300);
-        let policy = AutoDefrag { free_bytes_min: 4096, delay, interval: 10 * delay };
-        config.auto_defrag = bounds.chance(1, 3).then_some(policy);
         config
     }
 }

@@ -1,6 +1,6 @@
 //! The experiments of the directory `papers`. Each writes its data, its plots and the tables in its page.
 //!
-//! **Invariant:** the output depends only on the code, and on `data/hard_bugs.csv`, which has measured CPU times.
+//! **Invariant:** the output depends only on the code.
 
 mod elections;
 mod partitions;
@@ -62,9 +62,8 @@ pub fn regenerate(directory: &Path, jobs: u64) -> Outcome {
     let pages = Pages(directory);
     // A wrong directory must fail at once.
     pages.read("README.md")?;
-    let experiments = [elections::run, recovery, partitions::run, search::coverage, search::hard_bugs];
-    for (name, experiment) in
-        ["elections", "recovery", "partitions", "coverage", "hard bugs"].into_iter().zip(experiments)
+    let experiments = [elections::run, recovery, partitions::run, search::coverage];
+    for (name, experiment) in ["elections", "recovery", "partitions", "coverage"].into_iter().zip(experiments)
     {
         eprintln!("{name}");
         experiment(pages, jobs)?;

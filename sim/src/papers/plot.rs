@@ -31,13 +31,11 @@ pub(super) struct Panel {
 pub(super) struct Dots {
     pub(super) name: String,
     pub(super) points: Vec<(f64, f64)>,
-    /// The trials that reached their time limit without a result.
-    pub(super) misses: Vec<(f64, f64)>,
 }
 
 impl Dots {
     pub(super) fn new(name: String) -> Self {
-        Self { name, points: Vec::new(), misses: Vec::new() }
+        Self { name, points: Vec::new() }
     }
 }
 
@@ -86,7 +84,7 @@ pub(super) fn dots(rows: &[String], series: &[Dots], x_label: &str) -> Outcome<S
     let root = SVGBackend::with_string(&mut svg, (WIDTH, height)).into_drawing_area();
     root.fill(&WHITE)?;
     let (legend, area) = root.split_vertically(LEGEND_HEIGHT);
-    let xs = || series.iter().flat_map(|dots| dots.points.iter().chain(&dots.misses)).map(|point| point.0);
+    let xs = || series.iter().flat_map(|dots| &dots.points).map(|point| point.0);
     let (left, right) = (xs().fold(f64::MAX, f64::min) / 1.5, xs().fold(0.0, f64::max) * 1.5);
     // The rows run from top to bottom.
     let top = rows.len() as f64 - 1.0;
@@ -108,18 +106,13 @@ pub(super) fn dots(rows: &[String], series: &[Dots], x_label: &str) -> Outcome<S
     let borders = (0..rows.len()).map(|row| row as f64 + 0.5);
     chart.draw_series(borders.map(|y| PathElement::new([(left, y), (right, y)], BLACK.mix(0.4))))?;
     let mut shown: Vec<_> = series.iter().zip(COLORS).collect();
-    shown.retain(|(dots, _)| !dots.points.is_empty() || !dots.misses.is_empty());
+    shown.retain(|(dots, _)| !dots.points.is_empty());
     for (position, (dots, color)) in shown.iter().enumerate() {
         let shift = 0.24 * ((shown.len() - 1) as f64 / 2.0 - position as f64);
         let place = |(x, row): &(f64, f64)| (*x, top - row + shift);
         chart.draw_series(dots.points.iter().map(|at| Circle::new(place(at), 4, color.mix(0.6).filled())))?;
-        chart.draw_series(dots.misses.iter().map(|at| Cross::new(place(at), 4, color.stroke_width(2))))?;
         let key = draw_legend_name(&legend, position, &dots.name)?;
         legend.draw(&Circle::new(key, 4, color.filled()))?;
-    }
-    if series.iter().any(|dots| !dots.misses.is_empty()) {
-        let key = draw_legend_name(&legend, shown.len(), "miss (time limit)")?;
-        legend.draw(&Cross::new(key, 4, BLACK.stroke_width(2)))?;
     }
     drop(chart);
     drop((legend, area, root));

@@ -3,7 +3,7 @@
 
 mod switch;
 
-pub use self::switch::{NAMES, plant, reached};
+pub use self::switch::{NAMES, plant};
 
 /// The name of an injected bug.
 pub type Bug = &'static str;

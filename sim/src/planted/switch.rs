@@ -8,8 +8,3 @@ pub fn plant(bug: Option<&str>) -> Option<&'static str> {
     assert_eq!(bug, None, "only `cargo planted` builds the injected bugs");
     None
 }
-
-/// Returns the bugs whose switch this thread has evaluated. No other bug could have changed the thread's behavior.
-pub fn reached() -> Vec<&'static str> {
-    Vec::new()
-}

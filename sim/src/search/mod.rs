@@ -1,9 +1,10 @@
-//! The guided search. It keeps the runs that reach rare abstract states, and takes detours from those moments.
+//! The guided search. It keeps the runs that reach rare situations, and takes detours from those moments.
 //!
 //! A detour replays its run up to the moment, so every run is a pure function of its [`Route`]. With one job, the
 //! sequence of routes depends only on the first seed.
 
 mod corpus;
+pub(crate) mod kinds;
 mod state;
 
 use std::fmt;
@@ -78,13 +79,8 @@ impl Explorer {
         self.corpus.add(route, moments);
     }
 
-    /// Returns the number of distinct abstract states that a member has reached.
-    pub fn states(&self) -> usize {
-        self.corpus.states()
-    }
-
-    /// Returns the number of distinct pairs that the runs have reached.
-    pub fn pairs(&self) -> usize {
+    /// Returns the numbers of distinct pairs with a change of a fact, and with an input or an output.
+    pub fn pairs(&self) -> [usize; 2] {
         self.corpus.pairs()
     }
 }

@@ -1,33 +1,29 @@
-//! The abstract state of a cluster: a set of facts about each member. It has no indexes, terms, keys or times, only
-//! their relations, and it knows nothing about injected bugs.
+//! The abstract state of a cluster: a set of facts about each member, and the kinds of messages on their way to it. It
+//! has no indexes, terms, keys or times, only their relations, and it knows nothing about injected bugs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use cairn_core::node::{Role, Summary, WORK_KINDS};
 use cairn_core::types::MemberId;
 
+use super::kinds::{self, KINDS};
 use crate::cluster::{Cluster, Member};
 use crate::coverage::Activity;
 use crate::time::SECOND;
+use crate::world::{Event, World};
 
-/// The number of facts.
-pub(super) const FACTS: usize = WORK_KINDS + 26;
+/// The number of facts about a member itself. The upper half of a set of facts stands for the messages.
+const FACTS: usize = WORK_KINDS + 26;
 /// The fact that holds while a member has no process.
 const DOWN: u64 = 1 << (FACTS - 1);
 
-/// A change of a member's facts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Transition {
-    /// The facts that became true, one bit each.
-    pub(super) gained: u64,
-    /// The facts that are true.
-    pub(super) holding: u64,
-}
-
-/// The first occurrence of a transition in a run.
+/// The first occurrence of some pairs in a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
-    pub(super) transition: Transition,
+    /// The fact that became true, or the [kind](kinds) of the input or output.
+    pub(super) kind: usize,
+    /// The facts that hold, and have not held at an earlier moment of this kind.
+    pub(super) facts: u128,
     pub(super) at: u64,
     /// The member's position in the order of creation.
     pub(super) member: usize,
@@ -35,26 +31,49 @@ pub struct Moment {
     pub(super) cost: u64,
 }
 
-/// Records the transitions of a run.
+/// Records the moments of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Observer {
     members: BTreeMap<MemberId, (u64, Option<Summary>)>,
-    seen: BTreeSet<Transition>,
+    /// The facts that have held for each kind.
+    seen: Vec<u128>,
+    /// The kinds of the inputs and outputs of the member that is observed next.
+    pub(crate) happened: Vec<usize>,
     pub(crate) moments: Vec<Moment>,
 }
 
+pub(super) fn bits(mut set: u128) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let bit = (set != 0).then(|| set.trailing_zeros() as usize)?;
+        set &= set - 1;
+        Some(bit)
+    })
+}
+
 impl Observer {
-    /// Updates a member's facts. The first call for a member records no transition.
-    pub(crate) fn observe(&mut self, cluster: &Cluster, member: &Member, now: u64, cost: u64) {
+    /// Updates a member's facts. The first call for a member records no change.
+    pub(crate) fn observe(&mut self, world: &World, cluster: &Cluster, member: &Member) {
+        let (now, cost) = (world.now, world.stats.cost());
         let summary = member.process.as_ref().map(|process| process.node.summary());
         let before = self.members.get(&member.id).map(|(facts, _)| *facts);
-        // A crash keeps the facts, so that the transition shows what the crash has interrupted.
+        // A crash keeps the facts, so that the moment shows what the crash has interrupted.
         let holding =
             summary.map_or(before.unwrap_or(0) | DOWN, |summary| self.facts(cluster, member, &summary, now));
         self.members.insert(member.id, (holding, summary));
-        let transition = Transition { gained: holding & !before.unwrap_or(holding), holding };
-        if transition.gained != 0 && !member.removed && self.seen.insert(transition) {
-            self.moments.push(Moment { transition, at: now, member: member.position, cost });
+        self.happened.extend(bits((holding & !before.unwrap_or(holding)).into()));
+        let holding = world.queue.events().fold(u128::from(holding), |facts, event| match event {
+            Event::Deliver { to, message, .. } if *to == member.id => {
+                facts | 1 << (64 + kinds::of_message(message))
+            }
+            _ => facts,
+        });
+        self.seen.resize(KINDS, 0);
+        for kind in self.happened.drain(..).filter(|_| !member.removed) {
+            let facts = holding & !self.seen[kind];
+            if facts != 0 {
+                self.seen[kind] |= facts;
+                self.moments.push(Moment { kind, facts, at: now, member: member.position, cost });
+            }
         }
     }
 

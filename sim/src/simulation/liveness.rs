@@ -22,6 +22,8 @@ use crate::time::{MS, SECOND};
 const STEP: u64 = 10 * MS;
 /// How long a scenario waits until damaged members are replaced and earlier requests have timed out.
 const SETTLE_TIMEOUT: u64 = 8 * SECOND;
+/// A leader remembers a report of a full disk for this long, if its withdrawal is lost or overtakes it.
+pub(super) const REPORT_LIFETIME: u64 = 3 * SECOND;
 /// The TTL of the leases in election timeouts, before it is rounded up to seconds.
 const TTL_TIMEOUTS: u64 = 5;
 /// Lease IDs start here, above those that workloads and other scenarios choose.
@@ -63,15 +65,7 @@ struct Promise {
 
 /// Runs scenario `number` of the seed, if the cluster and its configuration promise availability.
 pub(super) fn run(sim: &mut Simulation, number: u64) -> Result<(), Violation> {
-    let options = &sim.world.options;
-    if options.members < 3 || options.faults == Weights::none() || !availability::is_promised(options) {
-        return Ok(());
-    }
-    let deadline = sim.world.now + SETTLE_TIMEOUT;
-    while stable_voters(sim).is_none() && sim.world.now < deadline {
-        sim.run_for(100 * MS)?;
-    }
-    let Some((leader, voters)) = stable_voters(sim) else { return Ok(()) };
+    let Some((leader, voters)) = settle(sim)? else { return Ok(()) };
     let rng = &mut Rng::derive(sim.world.seed, &[0xa7a1, number]);
     let (scenario, stages) = half_failures::draw(rng, &voters, leader);
     let (timeout, membership) = (sim.world.options.election_timeout(), sim.checks.membership_index);
@@ -119,6 +113,20 @@ pub(super) fn run(sim: &mut Simulation, number: u64) -> Result<(), Violation> {
         )),
         None => Ok(()),
     }
+}
+
+/// Waits for [stable voters](stable_voters), if the configuration promises availability.
+pub(super) fn settle(sim: &mut Simulation) -> Result<Option<(MemberId, Vec<MemberId>)>, Violation> {
+    let options = &sim.world.options;
+    if options.members < 3 || options.faults == Weights::none() || !availability::is_promised(options) {
+        return Ok(None);
+    }
+    sim.run_for(REPORT_LIFETIME.saturating_sub(sim.world.now.saturating_sub(sim.world.faults_end)))?;
+    let deadline = sim.world.now + SETTLE_TIMEOUT;
+    while stable_voters(sim).is_none() && sim.world.now < deadline {
+        sim.run_for(100 * MS)?;
+    }
+    Ok(stable_voters(sim))
 }
 
 /// Returns the leader and the voters, if there are at least three and all members run undamaged and can relay.

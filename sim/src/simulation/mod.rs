@@ -1,6 +1,8 @@
 //! A simulation run: creates the parts, and dispatches events to them.
 
+mod audits;
 mod availability;
+mod costs;
 pub(crate) mod experiments;
 mod half_failures;
 mod liveness;
@@ -13,7 +15,7 @@ mod tests;
 use cairn_checkers::{Verdicts, Violation};
 use cairn_core::api::Request;
 use cairn_core::cluster::Cluster as Membership;
-use cairn_core::node::{Input, bootstrap_batch};
+use cairn_core::node::{Input, Shortage, bootstrap_batch};
 use cairn_core::types::MemberId;
 
 use self::recovery::Recovery;
@@ -26,7 +28,7 @@ use crate::history::Reply;
 use crate::nemesis::{self, DamagePolicy, Nemesis, Targets};
 use crate::operator::{self, Operator};
 use crate::options::{Branch, Options};
-use crate::search::Observer;
+use crate::search::{Observer, kinds};
 use crate::world::recording::Recording;
 use crate::world::runtime::Runtime;
 use crate::world::{Event, FaultEvent, World};
@@ -151,7 +153,7 @@ impl Simulation {
     fn observe(&mut self, only: Option<MemberId>) {
         let Some(observer) = self.observer.as_mut().filter(|_| self.world.faults_enabled) else { return };
         for member in self.cluster.members.values().filter(|member| only.is_none_or(|id| id == member.id)) {
-            observer.observe(&self.cluster, member, self.world.now, self.world.stats.cost());
+            observer.observe(&self.world, &self.cluster, member);
         }
     }
 
@@ -178,7 +180,12 @@ impl Simulation {
             Event::Process { member, boot } => self.iterate(member, boot, false),
             Event::Wake { member, boot } => self.iterate(member, boot, true),
             Event::Feed { member, boot, input } => {
-                if input == Input::StorageFull {
+                if matches!(
+                    input,
+                    Input::StorageFull
+                        | Input::DatabaseSpace { has_reserve: false }
+                        | Input::LogSpace { shortage: Shortage::Log }
+                ) {
                     checks.note_full_disk(member);
                     cluster.note_activity(world, member, Activity::NoSpace);
                 }
@@ -221,10 +228,21 @@ impl Simulation {
     /// Runs one iteration of a process's event loop, and routes its replies and watch responses to the
     /// clients.
     fn iterate(&mut self, id: MemberId, boot: u64, is_wakeup: bool) {
+        let observer = self.observer.as_mut().filter(|_| self.world.faults_enabled);
+        let inbox = self
+            .cluster
+            .members
+            .process(id)
+            .filter(|_| observer.is_some())
+            .map(|process| &process.event_loop.inbox);
+        let inputs = Vec::from_iter(inbox.into_iter().flatten().map(kinds::of_input));
         let Some(outputs) = self.cluster.poll(&mut self.world, &mut self.checks, (id, boot), is_wakeup)
         else {
             return;
         };
+        if let Some(observer) = observer {
+            observer.happened.extend(inputs.into_iter().chain(outputs.iter().map(kinds::of_output)));
+        }
         if let Some(process) = self.cluster.members.process(id) {
             self.watchers.note_snapshots(process, &outputs);
             self.checks.note_silent_voters(id, process.node.silent_voters());

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 
 use cairn_checkers::Violation;
 use cairn_core::api::{AuthRequest, AuthResponse, Request, ResponseBody, V2Request, V2Response};
-use cairn_core::node::Role;
+use cairn_core::node::{Role, Status};
 use cairn_core::types::MemberId;
 
-use super::{Simulation, half_failures, liveness, majorities};
+use super::{Simulation, audits, costs, half_failures, liveness, majorities};
 use crate::checks::convergence;
 use crate::checks::state::all_keys;
 use crate::cluster::{DiskSpeed, Member};
@@ -24,6 +24,8 @@ const CONVERGENCE_TIMEOUT: u64 = 90 * SECOND;
 const ELECTION_ROUNDS: u64 = 5;
 /// The time after the election in which the members that were healthy when the faults ended must catch up.
 const CATCH_UP_TIMEOUT: u64 = 10 * SECOND;
+/// The last commits of a run may free this much space after a defragmentation.
+const FREE_BYTES_MAX: u64 = 256 << 10;
 /// One seed in this many runs each of the scripted scenarios.
 const SCENARIO_ONE_IN: u64 = 50;
 /// The phase after the convergence costs more than a typical route, so only one route in this many runs it.
@@ -63,12 +65,13 @@ pub(super) fn run(sim: &mut Simulation) -> Result<Recovery, Violation> {
         wait_for_convergence(sim, sim.world.now + CONVERGENCE_TIMEOUT)?;
     }
     match sim.world.options.seed % SCENARIO_ONE_IN {
-        _ if !sim.world.options.scripted || sim.world.options.faults == Weights::none() => {}
+        _ if !sim.world.options.scripted || sim.world.options.faults == Weights::none() => audits::run(sim)?,
         12 => half_failures::slow_down_disks(sim)?,
         37 => half_failures::restart_wiped_member(sim)?,
         24 => renew_at_stalled_leader(sim)?,
         49 => return_to_new_leader(sim)?,
-        _ => {}
+        40.. => costs::run(sim)?,
+        _ => audits::run(sim)?,
     }
     // Leases expire, requests time out and watchers catch up.
     sim.run_for(25 * SECOND)?;
@@ -210,6 +213,15 @@ fn check_nothing_pending(sim: &Simulation) -> Result<(), Violation> {
     let model = &sim.checks.model;
     if !model.leases.is_empty() {
         return Rule::Liveness.fail(format!("abandoned leases have not expired: {:?}", model.leases));
+    }
+    if model.no_space_since.is_some() && sim.world.options.disarms_itself() {
+        return Rule::Upkeep.fail("NOSPACE stays, although all members have room");
+    }
+    let is_fragmented = |status: &Status| status.db_size > 2 * status.db_size_in_use + FREE_BYTES_MAX;
+    if sim.world.options.disarms_itself()
+        && let Some(status) = sim.cluster.members.statuses().into_values().find(is_fragmented)
+    {
+        return Rule::Upkeep.fail(format!("a member does not defragment itself: {status:?}"));
     }
     if model.v2.has_ttls() {
         return Rule::Liveness.fail("expired nodes remain in the v2 store");

@@ -7,7 +7,6 @@ use cairn_checkers::{History, Verdict, Verdicts, Violation, lease};
 
 use super::Simulation;
 use crate::coverage::Coverage;
-use crate::planted::{self, Bug};
 use crate::rule::Rule;
 use crate::search::Moment;
 use crate::world::Stats;
@@ -29,9 +28,7 @@ pub struct Report {
     pub violation: Option<Violation>,
     /// The faults and states that the run reached.
     pub coverage: Coverage,
-    /// The injected bugs that could have changed the run.
-    pub reached_bugs: Vec<Bug>,
-    /// The transitions of the abstract state, if the run was observed.
+    /// The moments with new pairs, if the run was observed.
     pub moments: Vec<Moment>,
 }
 
@@ -62,7 +59,7 @@ pub(super) fn finish(sim: Simulation) -> Report {
         stats: Stats { elections: checks.raft.elections(), ..world.stats },
         violation: world.violation,
         coverage,
-        reached_bugs: planted::reached(),
+
         moments: observer.unwrap_or_default().moments,
     }
 }

@@ -1,6 +1,6 @@
 //! Puts, deletes, and linearizable, serializable and historical reads.
 
-use cairn_core::api::{DeleteRangeRequest, PutRequest, RangeRequest, Request};
+use cairn_core::api::{DeleteRangeRequest, PutRequest, RangeRequest, Request, SortOrder, SortTarget};
 
 use super::Generator;
 use crate::random::pick;
@@ -24,13 +24,13 @@ pub fn delete(generator: &mut Generator<'_>) -> Request {
     Request::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv })
 }
 
-/// Returns a read of the current revision.
+/// Returns a read of the current revision. Only a sorted read has filters.
 pub fn range(generator: &mut Generator<'_>, serializable: bool) -> Request {
     let (key, range_end) = generator.range();
     let limit = if generator.rng.chance(1, 4) { 1 + generator.rng.below(5) as i64 } else { 0 };
     let count_only = generator.rng.chance(1, 8);
     let keys_only = generator.rng.chance(1, 8);
-    Request::Range(RangeRequest {
+    let mut range = RangeRequest {
         key,
         range_end,
         limit,
@@ -38,7 +38,24 @@ pub fn range(generator: &mut Generator<'_>, serializable: bool) -> Request {
         count_only,
         keys_only,
         ..RangeRequest::default()
-    })
+    };
+    let Generator { rng, revision, .. } = generator;
+    if rng.chance(1, 8) {
+        range.sort_order = pick(rng, &[SortOrder::Ascend, SortOrder::Descend]);
+        range.sort_target = pick(
+            rng,
+            &[SortTarget::Key, SortTarget::Version, SortTarget::Create, SortTarget::Mod, SortTarget::Value],
+        );
+        for bound in [
+            &mut range.min_mod_revision,
+            &mut range.max_mod_revision,
+            &mut range.min_create_revision,
+            &mut range.max_create_revision,
+        ] {
+            *bound = if rng.chance(1, 4) { (*revision - rng.below(20) as i64).max(1) } else { 0 };
+        }
+    }
+    Request::Range(range)
 }
 
 /// Returns a read of a past revision, which may be compacted, or sometimes of a future revision.

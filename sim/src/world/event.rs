@@ -91,6 +91,19 @@ pub(crate) enum FaultEvent {
     RestoreSpace { member: MemberId },
 }
 
+impl Event {
+    /// Returns the member whose disk this event waits for.
+    pub(crate) fn disk_owner(&self) -> Option<MemberId> {
+        match *self {
+            Self::LogDone { member, .. }
+            | Self::StorageDone { member, .. }
+            | Self::JobDone { member, .. }
+            | Self::ReadDone { member, .. } => Some(member),
+            _ => None,
+        }
+    }
+}
+
 impl From<FaultEvent> for Event {
     fn from(event: FaultEvent) -> Self {
         Self::Fault(event)

@@ -32,6 +32,11 @@ impl Queue {
         self.heap.push(Reverse(HeapEntry { at, seq: self.seq, slot }));
     }
 
+    /// Returns the queued events in no particular order.
+    pub(crate) fn events(&self) -> impl Iterator<Item = &Event> {
+        self.events.iter().flatten()
+    }
+
     /// Moves the matching events that are due after `at` to that time.
     pub(crate) fn expedite(&mut self, at: u64, matches: impl Fn(&Event) -> bool) {
         self.reschedule(|due| due.min(at), matches);

@@ -113,6 +113,7 @@ impl Kernel {
             SYS_getsockopt if (b as i32, c as i32) == (SOL_SOCKET, SO_ERROR) => {
                 self.socket_error(caller, a, d)
             }
+            SYS_getsockopt => Err(Errno::ENOPROTOOPT.into()),
 
             // Files.
             SYS_open => self.open(caller, (CWD, a), b as i32, c),

@@ -90,6 +90,10 @@ impl Kernel {
     }
 
     pub(super) fn fcntl(&mut self, caller: Caller, descriptor: u64, command: i32, argument: u64) -> Return {
+        // The holder of a coverage profile's lock may be stopped, and the host would wait for it forever.
+        if command == libc::F_SETLKW && (descriptor as i32) < FIRST_DESCRIPTOR {
+            return Ok(0);
+        }
         let id = self.resolve(caller, descriptor)?;
         let flags = &mut self.object(id).flags;
         match command {

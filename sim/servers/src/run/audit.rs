@@ -11,8 +11,8 @@ use futures::future::{join_all, select_ok};
 
 use super::calls::retry;
 use super::{HOME, Run};
-use crate::judge::{Effect, Harm, Situation, Standing};
-use crate::plan::Setting;
+use crate::plan::{Release, Setting};
+use cairn_sim::judge::{Effect, Harm, Situation, Standing, service_bound};
 
 /// The longest pause of a repair between two transfers.
 const REPAIR_PAUSE: u64 = 60 * SECOND;
@@ -22,9 +22,8 @@ const PEER_TIMEOUT: u64 = 6 * SECOND;
 const FAILOVER: u64 = 20 * SECOND;
 
 impl Run {
-    /// Returns the time for a restart, new connections and a few elections.
     pub(super) fn bound(&self) -> u64 {
-        10 * SECOND + 8 * self.plan.election_timeout
+        service_bound(self.plan.election_timeout)
     }
 
     /// Repeats an attempt, which must succeed within the bound and `extra` time.
@@ -164,6 +163,11 @@ impl Run {
         let probe = async || write().await.and(self.probe_proxies().await);
         self.demand("service at the proxies", REPAIR_PAUSE, probe).await;
         self.demand("agreement of the members", REPAIR_PAUSE, async || self.compare(hosts).await).await;
+        if self.plan.origin == Release::Current && self.one_in(4) {
+            let host = self.pick(hosts);
+            self.demand("plausible metrics", 0, async || write().await.and(self.check_metrics(host).await))
+                .await;
+        }
         // A member may apply entries before its own sync.
         sleep(300 * MS).await;
         for &host in hosts {

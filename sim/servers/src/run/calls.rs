@@ -46,8 +46,21 @@ impl Run {
         self.url(host, 2380)
     }
 
+    /// Returns the advertised URLs in their sorted order.
+    pub(super) fn peer_urls(&self, host: usize) -> Vec<String> {
+        let url = self.peer_url(host);
+        let of_ipv6 =
+            url.replace(&self.machines[host].address().to_string(), &format!("[2001:db8::1{host}]"));
+        if self.plan.has(Setting::DeadPeerUrls) {
+            vec![self.url(host, 2378), url, of_ipv6]
+        } else {
+            vec![url]
+        }
+    }
+
     pub(super) fn initial_cluster(&self, hosts: &[usize]) -> String {
-        hosts.iter().map(|host| format!("m{host}={}", self.peer_url(*host))).collect::<Vec<_>>().join(",")
+        let named = |&host| self.peer_urls(host).into_iter().map(move |url| format!("m{host}={url}"));
+        hosts.iter().flat_map(named).collect::<Vec<_>>().join(",")
     }
 
     pub(super) fn route(&self, hosts: &[usize]) -> Route {
@@ -90,8 +103,24 @@ impl Run {
 
     /// Returns the body of a successful HTTP response.
     pub(super) async fn http(&self, url: String, method: &str, path: &str) -> Result<String, String> {
+        self.http_as("", url, method, path, String::new()).await
+    }
+
+    pub(super) async fn http_as(
+        &self,
+        token: &str,
+        url: String,
+        method: &str,
+        path: &str,
+        body: String,
+    ) -> Result<String, String> {
         let route = Route { urls: vec![url], ..Route::default() };
-        let operation = Operation::Http { method: method.to_owned(), path: path.to_owned() };
+        let operation = Operation::Http {
+            method: method.to_owned(),
+            path: path.to_owned(),
+            token: token.to_owned(),
+            body,
+        };
         match self.call(Call { route, namespace: String::new(), timeout: TIMEOUT, operation }).await? {
             Answer::Http { status: 200..300, body } => Ok(body),
             answer => Err(format!("{answer:?}")),

@@ -7,10 +7,10 @@ use cairn_machine::world::now;
 use cairn_sim::fault::Fault;
 
 use super::{HOME, Run};
-use crate::judge::Harm;
 use crate::plan::Release;
+use cairn_sim::judge::Harm;
 
-const DATABASE: &str = "/cairn/data/member/snap/db";
+pub(super) const DATABASE: &str = "/cairn/data/member/snap/db";
 
 impl Run {
     /// Returns false if nothing has changed.

@@ -11,14 +11,10 @@ use madsim::net::NetSim;
 use madsim::task::JoinHandle;
 
 use super::calls::retry;
-use super::leases::TTL_MAX;
 use super::{OFFICE, Run};
-use crate::judge::{Effect, HOSTS, Harm, Standing};
 use crate::pairs::exclusion;
 use crate::plan::{Action, Event, Mode, Recovery, Release, Setting, State};
-
-/// The time after which a member's connection counts for a membership change.
-const HEALTH_INTERVAL: u64 = 5 * SECOND;
+use cairn_sim::judge::{Effect, HOSTS, Harm, Standing};
 
 impl Run {
     pub(super) async fn direct(self: &Rc<Self>) {
@@ -30,7 +26,16 @@ impl Run {
             config.send_latency = Duration::ZERO..Duration::from_nanos(self.plan.latency_max)
         });
         (0..HOSTS).for_each(|host| drop(self.spawn(async move |run| run.supervise(host).await)));
+        if self.plan.is_comparison {
+            return self
+                .compare_with_etcd()
+                .await
+                .unwrap_or_else(|error| self.fail("equality with etcd", error));
+        }
         self.bootstrap().await;
+        if self.plan.has(Setting::Restored) {
+            self.recover(Recovery::Restore).await;
+        }
         let mut operator = None;
         for _ in 0..self.plan.events {
             if self.is_in_transition.get() && self.one_in(2) {
@@ -42,11 +47,11 @@ impl Run {
             }
             self.cause_event(&mut operator).await;
             let pause = log_uniform(&mut self.rng.borrow_mut(), 20 * MS, 6 * SECOND);
-            self.pass(pause).await;
-            if self.one_in(4) {
+            if self.one_in(3) {
                 self.await_operator(&mut operator).await;
                 self.audit_and_reconcile().await;
             }
+            self.pass(pause).await;
         }
         self.await_operator(&mut operator).await;
         self.audit().await;
@@ -72,7 +77,7 @@ impl Run {
             }
         }
         if self.plan.origin == Release::Current && self.one_in(4) {
-            self.inject(Fault::RestartStorm);
+            self.inject(Fault::RestartStorm, self.any_member());
             self.pass(2 * SECOND).await;
             self.end_faults(|_| true);
         }
@@ -159,6 +164,10 @@ impl Run {
         self.plan.settings.iter().copied().map(Mode::Setting).chain(states).collect()
     }
 
+    pub(super) fn is_excluded(&self, event: Event) -> bool {
+        self.modes().into_iter().any(|mode| exclusion(mode, event).is_some())
+    }
+
     async fn cause_event(self: &Rc<Self>, operator: &mut Option<JoinHandle<()>>) {
         let event = self.plan.choose(&mut self.rng.borrow_mut());
         if !matches!(event, Event::Fault(_) | Event::Action(Action::Flood)) {
@@ -167,13 +176,27 @@ impl Run {
         self.burst();
         sleep(self.below(30 * MS)).await;
         let modes = self.modes();
-        if modes.iter().any(|mode| exclusion(*mode, event).is_some()) {
+        if self.is_excluded(event) {
             return;
         }
         self.era().leases.borrow_mut().disturb();
         match event {
-            Event::Fault(fault) if !self.inject(fault) => return,
-            Event::Fault(_) => {}
+            Event::Fault(fault) => {
+                let victim =
+                    if fault == Fault::IsolateLeader { self.era().leader.get() } else { self.draw_victim() };
+                if !self.inject(fault, victim) {
+                    return;
+                }
+                if self.one_in(2) {
+                    self.surge(victim);
+                }
+            }
+            Event::Accident => {
+                self.cause_accident();
+                self.pass(self.below(self.bound())).await;
+                self.audit().await;
+                self.make_whole().await;
+            }
             Event::Recovery(way) => self.recover(way).await,
             Event::Action(action) => {
                 let Some(host) = self.target(action) else { return };
@@ -186,30 +209,31 @@ impl Run {
         self.report.borrow_mut().pairs.extend(modes.into_iter().map(|mode| (mode, event)));
     }
 
-    /// After an audit, the operator sometimes reconciles the cluster, and sometimes removes a member without looking at the faults.
-    async fn audit_and_reconcile(&self) {
-        if !self.audit().await {
-            return;
+    /// After an audit during faults, the operator tries a recovery, and after other audits a start. Half of the time, the operator then reconciles the cluster.
+    async fn audit_and_reconcile(self: &Rc<Self>) {
+        let is_promised = self.audit().await;
+        if !self.situation().is_calm() && !self.is_in_transition.get() {
+            // One drill chooses among the copies, and another one uses a single copy.
+            self.drill(Recovery::Recover).await;
+            if self.one_in(2) {
+                self.drill(self.pick(&[
+                    Recovery::Export,
+                    Recovery::Salvage,
+                    Recovery::Salvage,
+                    Recovery::CopyDatabase,
+                ]))
+                .await;
+            }
+        } else if self.plan.origin == Release::Current {
+            self.try_mistakes(self.any_member()).await;
         }
-        let situation = self.situation();
-        if self.one_in(2) {
+        if is_promised && self.one_in(2) {
             let _ = self.reconcile().await;
-        } else if situation.voters().len() > 2
-            && situation.members().iter().any(|host| !situation.is_sound(*host))
-            && !situation.is_partitioned()
-            && self.plan.origin == Release::Current
-            && self.one_in(3)
-            && let Some(host) = self.target(Action::Remove)
-        {
-            self.era().leases.borrow_mut().disturb();
-            sleep(HEALTH_INTERVAL + self.plan.election_timeout).await;
-            let _ = self.act(Action::Remove, host).await;
-            self.demand("service after a removal", 0, async || self.probe_any().await).await;
         }
     }
 
     /// Ends all faults. The cluster must become whole again, by a recovery if the faults have broken its promise.
-    async fn finish(self: &Rc<Self>) {
+    async fn make_whole(self: &Rc<Self>) {
         self.end_faults(|_| true);
         loop {
             let situation = self.situation();
@@ -230,6 +254,10 @@ impl Run {
             self.recover(if self.is_in_transition.get() { Recovery::Restore } else { Recovery::Recover })
                 .await;
         }
+    }
+
+    async fn finish(self: &Rc<Self>) {
+        self.make_whole().await;
         if self.situation().is_calm() {
             self.demand("end of the conversion", 120 * SECOND, async || self.convert().await).await;
         }
@@ -237,8 +265,7 @@ impl Run {
             let revision = self.demand("read", 0, async || self.verify_ledger(self.any_member()).await).await;
             self.demand("delivery of all events", 0, async || self.check_recorded(revision)).await;
             if self.one_in(3) {
-                self.era().leases.borrow_mut().is_draining = true;
-                self.demand("expiry", 3 * TTL_MAX, async || self.era().leases.borrow().check_expired()).await;
+                self.demand_expiry().await;
             }
         }
         self.end_era().await;

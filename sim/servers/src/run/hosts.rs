@@ -12,8 +12,8 @@ use futures::StreamExt as _;
 use futures::channel::mpsc::UnboundedReceiver;
 
 use super::{HOME, LOGIN_FILE, Run, Verbosity};
-use crate::judge::{Effect, HOSTS, Harm, Standing};
 use crate::plan::{Release, Setting};
+use cairn_sim::judge::{Effect, HOSTS, Harm, Standing};
 
 const POLL_INTERVAL: u64 = 50 * MS;
 
@@ -82,7 +82,7 @@ impl Run {
                 self.initial_cluster(&self.situation().members())
             ),
         };
-        let (directories, url) = (self.directory_flags("", HOME), self.peer_url(host));
+        let (directories, url) = (self.directory_flags("", HOME), self.peer_urls(host).join(","));
         format!(
             "--name=m{host} {directories} --initial-advertise-peer-urls={url} --initial-cluster={cluster}"
         )
@@ -180,7 +180,7 @@ impl Run {
         let release = self.host(host).release;
         let program = match release {
             Release::Current => Path::new("cairn"),
-            Release::Etcd => self.programs.etcd.as_deref().expect("the plan has checked it"),
+            Release::Etcd => self.plan.etcd.as_deref().expect("the plan has checked it"),
             Release::Previous => self.programs.previous.as_deref().expect("the plan has checked it"),
         };
         self.note(format_args!("m{host} starts: {release:?}"));
@@ -189,7 +189,7 @@ impl Run {
         if self.is_affected(host, Effect::Storm) {
             process.kill_after(Some((Trigger::Disk, self.below(16))));
         }
-        self.era().leases.borrow_mut().end_outage();
+        self.era().leases.borrow_mut().end_outage(now());
         let mut state = self.host(host);
         (state.process, state.started_at) = (Some(process), now());
         state.had_failing_sync = self.machines[host].conditions(|conditions| conditions.fails_sync);
@@ -215,7 +215,7 @@ impl Run {
             };
             let line = String::from_utf8_lossy(&bytes);
             self.print(Verbosity::Logs, format_args!("m{machine}: {}", line.trim_end()));
-            if line.contains("became leader") {
+            if line.contains("became leader") && machine < HOSTS {
                 self.note(format_args!("m{machine} leads"));
                 self.era().leader.set(machine);
                 self.check_new_leader(machine);
@@ -223,6 +223,8 @@ impl Run {
                 error += line.trim_end();
             } else if line.contains("panicked") {
                 self.fail("crash", format_args!("m{machine}: {line}"));
+            } else if line.contains("this member has stopped serving") {
+                self.fail("equality with etcd", format_args!("m{machine}: {line}"));
             } else if line.contains("the database is damaged") && self.host(machine).harmed_at == 0 {
                 self.fail("damage without a cause", format_args!("m{machine}: {line}"));
             }
@@ -231,8 +233,9 @@ impl Run {
 
     fn handle_exit(&self, host: usize, exit: Exit, error: String) {
         self.note(format_args!("m{host} ends: {exit:?} {error}"));
-        if (0..HOSTS).all(|host| self.process(host).is_none()) {
-            self.era().leases.borrow_mut().begin_outage();
+        // Other releases keep no grace period.
+        if self.plan.origin == Release::Current && (0..HOSTS).all(|host| self.process(host).is_none()) {
+            self.era().leases.borrow_mut().begin_outage(now());
         }
         let mut delay = self.below(500 * MS);
         match exit {
@@ -262,12 +265,15 @@ impl Run {
     fn may_exit(&self, host: usize, error: &str) -> bool {
         let (situation, state) = (self.situation(), self.host(host));
         let is_joining = state.founders.is_none() && state.served_at == 0;
-        let lacks_space = self.had_full_disk.get() && error.contains("o space left");
+        let lacks_space = self.had_full_disk.get()
+            && (error.contains("o space left") || error.contains("not enough space"));
         let may_be_alone = situation.voters().iter().all(|voter| *voter == host) || state.replicated_at == 0;
         matches!(state.standing, Standing::Outside | Standing::Removing)
             || state.had_failing_sync && error.contains("Input/output error")
             || state.release == Release::Etcd
             || state.harm >= Harm::Severe
+            // The recovery fails for this, unless its source was no intact voter.
+            || state.forces_new_cluster && error.contains("never joined it or was removed")
             || state.harm == Harm::Repairable
                 && (may_be_alone || lacks_space || error.contains("convert finish"))
             || is_joining

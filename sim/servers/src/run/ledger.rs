@@ -91,9 +91,20 @@ impl Run {
         Ok(())
     }
 
-    /// Checks all keys and values, and returns the revision.
+    /// Checks all keys and values at a member, and returns the revision.
     pub(super) async fn verify_ledger(&self, host: usize) -> Result<i64, String> {
-        let start = now();
+        let expected = self.ledger.borrow().confirmed_before(now());
+        let (revision, found) = self.read_ledger(host, &expected).await?;
+        found.into_iter().for_each(|key| self.ledger.borrow_mut().confirm(key));
+        Ok(revision)
+    }
+
+    /// Checks that a server has the expected keys, and no wrong value. Returns its revision and its keys.
+    pub(super) async fn read_ledger(
+        &self,
+        host: usize,
+        expected: &BTreeSet<String>,
+    ) -> Result<(i64, Vec<String>), String> {
         let response = self.ask(host, range(false)).await?;
         let ResponseBody::Range(range) = response.body else { unreachable!("the request is a range") };
         let mut found: BTreeMap<String, String> =
@@ -110,18 +121,15 @@ impl Run {
                     .map(|node| (field(node, "key"), field(node, "value"))),
             );
         }
-        let mut ledger = self.ledger.borrow_mut();
-        let lost: Vec<_> =
-            ledger.confirmed.iter().filter(|(key, at)| **at < start && !found.contains_key(*key)).collect();
-        if let Some((key, _)) = lost.first() {
+        let lost = Vec::from_iter(expected.iter().filter(|key| !found.contains_key(*key)));
+        if let Some(key) = lost.first() {
             self.fail(RULE, format_args!("m{host} lacks {} acknowledged keys, such as {key}", lost.len()));
         }
-        for (key, value) in found {
-            if ledger.sent.get(&key).is_none_or(|sent| *sent != value && !sent.is_empty()) {
+        for (key, value) in &found {
+            if self.ledger.borrow().sent.get(key).is_none_or(|sent| sent != value && !sent.is_empty()) {
                 self.fail(RULE, format_args!("m{host} has {key} = {value:?}, which nobody wrote"));
             }
-            ledger.confirm(key);
         }
-        Ok(response.header.revision)
+        Ok((response.header.revision, found.into_keys().collect()))
     }
 }

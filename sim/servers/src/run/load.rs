@@ -117,6 +117,21 @@ impl Run {
         }
     }
 
+    /// Sends many writes to one member at once, as clients do that retry.
+    pub(super) fn surge(self: &Rc<Self>, host: usize) {
+        for _ in 0..self.below(100) {
+            self.spawn(async move |run| run.fill(host, 0, 1).await);
+        }
+    }
+
+    /// Writes a value that nobody reads, and ignores errors as a careless client does.
+    pub(super) async fn fill(&self, host: usize, key: u64, bytes: usize) {
+        let operation = cairn_guest::Operation::Fill { key: format!("bulk/{key}"), bytes };
+        let _ = self
+            .call(Call { route: self.route(&[host]), namespace: String::new(), timeout: SECOND, operation })
+            .await;
+    }
+
     pub(super) fn generate<T>(&self, era: &Era, draw: impl FnOnce(&mut Generator<'_>) -> T) -> T {
         let (member, recording) =
             (self.host(self.any_member()).id.unwrap_or(MemberId::NONE), era.recording.borrow());

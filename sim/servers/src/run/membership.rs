@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use cairn_core::api::{Request, ResponseBody};
 use cairn_core::error::Error;
+use cairn_machine::Process;
 
 use super::Run;
-use crate::judge::{HOSTS, Harm, Standing};
 use crate::plan::Setting;
+use cairn_sim::judge::{HOSTS, Harm, Standing};
 
 /// Returns whether a command's output proves that its change has not happened.
 fn is_refusal(output: &str) -> bool {
@@ -23,7 +24,7 @@ impl Run {
         let ResponseBody::Members { members } = response.body else { unreachable!("the request is a list") };
         let listed = members.into_iter().map(|member| {
             let host = (0..HOSTS)
-                .find(|host| member.peer_urls == [self.peer_url(*host)])
+                .find(|host| member.peer_urls == self.peer_urls(*host))
                 .ok_or(format!("{member:?} is unknown"))?;
             self.host(host).id = Some(member.id);
             Ok((host, if member.is_learner { Standing::Learner } else { Standing::Voter }))
@@ -66,8 +67,10 @@ impl Run {
         match standing {
             Standing::Outside | Standing::Voter => {}
             Standing::Adding { is_learner } => {
-                let command =
-                    format!("member add m{host} --peer-urls={} --learner={is_learner}", self.peer_url(host));
+                let command = format!(
+                    "member add m{host} --peer-urls={} --learner={is_learner}",
+                    self.peer_urls(host).join(",")
+                );
                 let added = self.control(&[contact], &command).await;
                 // A new voter may be needed for the quorum that could confirm its addition.
                 self.host(host).is_enabled |= !added.as_ref().is_err_and(|error| is_refusal(error));
@@ -97,6 +100,8 @@ impl Run {
                     Ok(listed) if !listed.contains_key(&host) => {}
                     listed => return removed.and(listed).and(Err(format!("m{host} is still a member"))),
                 }
+                // A wiped member never learns of its removal, and could form a quorum with another one.
+                self.process(host).filter(|_| self.host(host).harm == Harm::Wiped).inspect(Process::kill);
                 let mut state = self.host(host);
                 (state.standing, state.is_enabled) = (Standing::Outside, false);
             }

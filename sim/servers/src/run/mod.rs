@@ -4,14 +4,18 @@
 
 mod audit;
 mod calls;
+mod comparison;
 mod conversion;
 mod damage;
 mod director;
+mod gateway;
 mod hosts;
 mod leases;
 mod ledger;
 mod load;
 mod membership;
+mod mistakes;
+mod monitoring;
 mod nemesis;
 mod operator;
 mod proxies;
@@ -35,21 +39,22 @@ use futures::future::select;
 use madsim::task::{AbortHandle, JoinHandle};
 
 use self::hosts::Host;
-use self::leases::Leases;
 use self::ledger::Ledger;
 use self::load::Recording;
 use self::nemesis::Active;
 use self::recovery::Backup;
 use crate::client::Client;
-use crate::judge::{HOSTS, Situation};
 use crate::plan::{Plan, Setting};
 use crate::programs::Programs;
 use crate::report::Report;
+use cairn_sim::judge::{AbandonedLeases, HOSTS, Situation};
 
 /// The machines of the proxies. The members' machines come before them.
 const PROXIES: [usize; 2] = [HOSTS, HOSTS + 1];
+/// The machine on which the operator tries recoveries.
+const LAB: usize = HOSTS + 2;
 /// The machine of the clients and the operator.
-const OFFICE: usize = HOSTS + 2;
+const OFFICE: usize = HOSTS + 3;
 /// The directory with all files of a member.
 const HOME: &str = "/cairn";
 
@@ -77,7 +82,7 @@ struct Run {
     verbosity: Verbosity,
     rng: RefCell<Rng>,
     machines: Vec<Machine>,
-    hosts: [RefCell<Host>; HOSTS],
+    hosts: [RefCell<Host>; OFFICE],
     faults: RefCell<Vec<Active>>,
     era: RefCell<Rc<Era>>,
     ledger: RefCell<Ledger>,
@@ -104,7 +109,7 @@ struct Era {
     /// The number of floods in progress.
     floods: Cell<u64>,
     recording: RefCell<Recording>,
-    leases: RefCell<Leases>,
+    leases: RefCell<AbandonedLeases>,
 }
 
 /// Runs a seed.
@@ -151,7 +156,8 @@ impl Era {
 impl Run {
     fn new(seed: u64, programs: Programs, verbosity: Verbosity, alive: oneshot::Sender<()>) -> Self {
         let plan = Plan::draw(seed, &programs);
-        let programs = if plan.has(Setting::FullSize) { programs } else { programs.in_miniature() };
+        let mut programs = if plan.has(Setting::FullSize) { programs } else { programs.in_miniature() };
+        programs.env.push(("TMPDIR".to_owned(), "/".to_owned()));
         let machine = |index: usize| {
             let conditions =
                 Conditions { prints_calls: verbosity == Verbosity::Calls, ..plan.conditions.clone() };

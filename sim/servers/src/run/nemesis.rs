@@ -9,8 +9,9 @@ use cairn_sim::fault::Fault;
 use cairn_sim::random::log_uniform;
 use cairn_sim::time::{Latency, MS, SECOND};
 
-use super::{OFFICE, Run};
-use crate::judge::{Effect, HOSTS, Harm};
+use super::{LAB, OFFICE, Run};
+use crate::plan::Event;
+use cairn_sim::judge::{Effect, HOSTS, Harm};
 
 const THROTTLED_WINDOW: u64 = 4096;
 
@@ -31,10 +32,39 @@ impl Run {
         now() + log_uniform(&mut self.rng.borrow_mut(), 200 * MS, 15 * SECOND)
     }
 
+    /// Draws a member, and prefers the leader.
+    pub(super) fn draw_victim(&self) -> usize {
+        let leader = self.era().leader.get();
+        if self.situation().members().contains(&leader) && self.one_in(3) {
+            leader
+        } else {
+            self.any_member()
+        }
+    }
+
+    /// Stops all members at once. Each may come back late, damaged, wiped, or with another clock.
+    pub(super) fn cause_accident(self: &Rc<Self>) {
+        let damages = Vec::from_iter(Fault::ALL.into_iter().filter(|fault| fault.damages()));
+        for host in self.situation().members() {
+            let faults = [Fault::ClockStep, Fault::Wipe, self.pick(&damages), self.pick(&damages)];
+            let fault = self.pick(&faults);
+            if !self.is_excluded(Event::Fault(fault)) {
+                self.inject(fault, host);
+            }
+            self.crash(host);
+            if self.one_in(4) {
+                self.faults.borrow_mut().push(Active {
+                    machine: host,
+                    effect: Effect::Down,
+                    until: u64::MAX,
+                });
+            }
+        }
+    }
+
     /// Returns false if the fault has found no target.
-    pub(super) fn inject(self: &Rc<Self>, fault: Fault) -> bool {
+    pub(super) fn inject(self: &Rc<Self>, fault: Fault, host: usize) -> bool {
         let (members, leader) = (self.situation().members(), self.era().leader.get());
-        let host = if members.contains(&leader) && self.one_in(3) { leader } else { self.any_member() };
         let until = self.draw_end();
         self.note(format_args!("fault: {fault:?} at m{host} for {} ms", (until - now()) / MS));
         let add = |machine, effect| self.faults.borrow_mut().push(Active { machine, effect, until });
@@ -42,7 +72,10 @@ impl Run {
         let disks = if self.one_in(4) { members.clone() } else { vec![host] };
         match fault {
             Fault::Crash => self.take_down(host),
-            Fault::CrashAll => members.iter().for_each(|host| self.take_down(*host)),
+            Fault::CrashAll => {
+                members.iter().for_each(|host| self.take_down(*host));
+                self.restart_http_proxy();
+            }
             Fault::CrashInDrain | Fault::CrashAtSync => {
                 let kind = if fault == Fault::CrashInDrain {
                     Trigger::Send
@@ -184,7 +217,9 @@ impl Run {
             for (to, peer) in self.machines.iter().enumerate() {
                 machine.set_cut(
                     peer,
-                    has(Effect::CutTo(to)) || index >= HOSTS && to < HOSTS && self.is_wiped_founder(to),
+                    has(Effect::CutTo(to))
+                        || index == LAB && to < HOSTS
+                        || index >= HOSTS && to < HOSTS && self.is_wiped_founder(to),
                 );
             }
         }

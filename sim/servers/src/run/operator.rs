@@ -1,15 +1,14 @@
 //! The operator's actions on a running cluster. They overlap with faults, so any of them may fail.
 
 use cairn_core::api::{DeleteRangeRequest, Request};
-use cairn_guest::{Call, Operation, ROOT};
+use cairn_guest::ROOT;
 use cairn_machine::{Exit, Trigger};
-use cairn_sim::time::SECOND;
 use futures::future::join_all;
 
 use super::calls::{TIMEOUT, retry};
 use super::{HOME, Run};
-use crate::judge::{Harm, Standing};
 use crate::plan::{Action, Release, Setting};
+use cairn_sim::judge::{Harm, Standing};
 
 const FLOOD_CLIENTS: u64 = 4;
 
@@ -47,7 +46,7 @@ impl Run {
             }
             Action::Remove => self.remove_member(host).await?,
             Action::Reconcile => self.reconcile().await?,
-            Action::Defragment => drop(self.control(&[host], "defrag").await?),
+            Action::Defragment => self.defragment(host).await?,
             Action::SaveSnapshot => self.save_snapshot(host).await?,
             Action::Flood => self.flood(host).await,
             Action::StartTwice => self.start_twice(host).await,
@@ -104,21 +103,13 @@ impl Run {
         }
     }
 
-    /// Writes large values, and ignores errors as a careless client does.
+    /// Writes large values.
     async fn flood(&self, host: usize) {
         let (era, bytes, rounds) = (self.era(), (self.plan.scale * 60_000) as usize, 1 + self.below(16));
         era.floods.update(|floods| floods + 1);
         join_all((0..FLOOD_CLIENTS).map(async |client| {
             for _ in (0..rounds).take_while(|_| !era.is_over.get()) {
-                let operation = Operation::Fill { key: format!("bulk/{client}"), bytes };
-                let _ = self
-                    .call(Call {
-                        route: self.route(&[host]),
-                        namespace: String::new(),
-                        timeout: SECOND,
-                        operation,
-                    })
-                    .await;
+                self.fill(host, client, bytes).await;
             }
         }))
         .await;

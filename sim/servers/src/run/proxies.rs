@@ -5,12 +5,12 @@ use std::rc::Rc;
 
 use cairn_core::api::{PutRequest, RangeRequest, Request, ResponseBody};
 use cairn_guest::{ROOT, Route};
-use cairn_machine::Exit;
+use cairn_machine::{Exit, Process};
 use cairn_sim::time::SECOND;
 
 use super::{PROXIES, Run};
-use crate::judge::HOSTS;
 use crate::plan::Setting;
+use cairn_sim::judge::HOSTS;
 
 const GRPC_PORT: u16 = 23790;
 const LEASING_PORT: u16 = 23791;
@@ -44,13 +44,13 @@ impl Run {
             )
         };
         if self.plan.has(Setting::GrpcProxy) {
-            self.start_proxy(PROXIES[0], &grpc(GRPC_PORT));
+            self.start_unsupervised(PROXIES[0], &grpc(GRPC_PORT));
         }
         if self.plan.has(Setting::LeasingProxies) {
             let newest = Rc::new(Cell::new(0));
             for machine in PROXIES {
                 let namespace = format!("--namespace=owned{}/", self.era().number);
-                self.start_proxy(
+                self.start_unsupervised(
                     machine,
                     &format!("{} {namespace} --experimental-leasing-prefix=_leasing/", grpc(LEASING_PORT)),
                 );
@@ -61,23 +61,39 @@ impl Run {
             }
         }
         if self.plan.has(Setting::HttpProxy) {
-            let flags = format!(
-                "--proxy=on --data-dir=/proxy{} --listen-client-urls={} --initial-cluster={} --proxy-refresh-interval=1000 {}",
-                self.era().number,
-                self.proxy_url(PROXIES[1], HTTP_PORT),
-                self.initial_cluster(&hosts),
-                with(Setting::Tls, "--auto-tls --peer-auto-tls"),
-            );
-            self.start_proxy(PROXIES[1], &flags);
+            self.start_http_proxy("--proxy=on");
         }
     }
 
-    fn start_proxy(self: &Rc<Self>, machine: usize, args: &str) {
-        let (_, output) = self.machines[machine].spawn(self.programs.command("cairn", args));
+    fn start_http_proxy(self: &Rc<Self>, mode: &str) {
+        let url = self.proxy_url(PROXIES[1], HTTP_PORT);
+        let flags = format!(
+            "{mode} --data-dir=/proxy{} --listen-client-urls={url} --advertise-client-urls={url} --initial-cluster={} --proxy-refresh-interval=1000 {}",
+            self.era().number,
+            self.initial_cluster(&Vec::from_iter(0..HOSTS)),
+            if self.plan.has(Setting::Tls) { "--auto-tls --peer-auto-tls" } else { "" },
+        );
+        self.host(PROXIES[1]).process = Some(self.start_unsupervised(PROXIES[1], &flags));
+    }
+
+    /// Kills the HTTP proxy, if there is one. Its directory makes the next process a proxy, with or without the flag.
+    pub(super) fn restart_http_proxy(self: &Rc<Self>) {
+        if let Some(process) = self.process(PROXIES[1]) {
+            process.kill();
+            self.start_http_proxy(self.pick(&["--proxy=on", ""]));
+        }
+    }
+
+    /// Starts a server that no fault kills, and that must not exit.
+    pub(super) fn start_unsupervised(self: &Rc<Self>, machine: usize, args: &str) -> Process {
+        let (process, output) = self.machines[machine].spawn(self.programs.command("cairn", args));
         self.spawn(async move |run| match run.follow_log(machine, output).await {
             (Exit::Killed, _) => {}
-            (exit, error) => run.fail("needless exit", format_args!("a proxy ended with {exit:?}: {error}")),
+            (exit, error) => {
+                run.fail("needless exit", format_args!("m{machine} ended with {exit:?}: {error}"))
+            }
         });
+        process
     }
 
     /// Reads or writes a key through a leasing proxy. `newest` is the key's newest revision that any client has seen.

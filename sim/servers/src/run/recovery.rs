@@ -10,12 +10,18 @@ use cairn_machine::{Exit, Volume};
 use futures::future::join_all;
 
 use super::calls::retry;
+use super::damage::DATABASE;
 use super::hosts::Host;
-use super::{Era, HOME, OFFICE, Run};
-use crate::judge::{HOSTS, Harm, Standing};
+use super::{Era, HOME, LAB, OFFICE, Run};
 use crate::plan::{Recovery, Setting};
+use cairn_sim::judge::{HOSTS, Harm, Standing};
 
 const SNAPSHOT: &str = "/snapshot.db";
+/// The start of a database that release 0.1.0 accepts.
+const FIRST_FORMAT: &[u8] = b"CAIRN-DB\x02";
+
+/// No block holds more of the ledger's values.
+const BLOCK_KEYS_MAX: u64 = 30;
 
 /// Keys of the ledger.
 type Keys = BTreeSet<String>;
@@ -83,16 +89,27 @@ impl Run {
         self.begin_era().await;
     }
 
-    /// Ends the era, stops all members, and returns what is left of some of them, in a random order.
+    /// Ends the era, stops all members, and returns what is left.
     async fn give_up(&self) -> Vec<Remains> {
         self.end_era().await;
         let situation = self.situation();
         if self.one_in(3) {
             join_all(situation.members().into_iter().map(|host| self.stop(host))).await;
         }
+        situation.members().into_iter().for_each(|host| self.crash(host));
+        let remains = self.copy_remains();
+        self.end_faults(|_| true);
+        self.is_in_transition.set(false);
+        *self.era.borrow_mut() =
+            Rc::new(Era::new(self.era().number + 1, &self.machines[OFFICE], &self.programs));
+        remains
+    }
+
+    /// Returns the volumes of some members at this instant, in a random order.
+    fn copy_remains(&self) -> Vec<Remains> {
+        let situation = self.situation();
         let mut remains = Vec::new();
         for host in situation.members().into_iter().filter(|host| situation.harms[*host] < Harm::Wiped) {
-            self.crash(host);
             let (state, volume) =
                 (self.host(host).clone(), self.machines[host].volume(|volume| volume.clone()));
             let is_only_voter = situation.members() == [host] && state.replicated_at > 0;
@@ -101,12 +118,44 @@ impl Run {
             remains
                 .insert(self.below(remains.len() as u64 + 1) as usize, Remains { host, state, volume, keys });
         }
-        remains.truncate(1 + self.below(remains.len() as u64 + 1) as usize);
-        self.end_faults(|_| true);
-        self.is_in_transition.set(false);
-        *self.era.borrow_mut() =
-            Rc::new(Era::new(self.era().number + 1, &self.machines[OFFICE], &self.programs));
+        remains.truncate(1 + self.below(2 * remains.len() as u64) as usize);
         remains
+    }
+
+    /// Tries a recovery on copies of the volumes, while the cluster runs on.
+    pub(super) async fn drill(self: &Rc<Self>, way: Recovery) {
+        let (mut remains, acknowledged) =
+            (self.copy_remains(), self.ledger.borrow().confirmed_before(u64::MAX));
+        let zeroed = if way == Recovery::Salvage && remains[0].is_intact() { 1 + self.below(3) } else { 0 };
+        if zeroed > 0 {
+            // A file's start describes the rest, so it is hit as often as all other blocks.
+            remains[0].volume.zero_blocks(DATABASE, zeroed, |blocks| self.below(2) * self.below(blocks));
+            remains[0].state.harm = Harm::Repairable;
+        }
+        self.note(format_args!("drill: {way:?} with {zeroed} zeroed blocks"));
+        self.reset_host(LAB);
+        self.found(LAB, &[LAB]);
+        match self.create_from_copies(way, LAB, &remains, &acknowledged).await {
+            Ok(keys) => {
+                self.start_unsupervised(LAB, &self.server_flags(LAB));
+                let (_, found) =
+                    self.demand("read after a drill", 0, async || self.read_ledger(LAB, &keys).await).await;
+                // The v2 store is lost as a whole.
+                let lost = remains[0]
+                    .keys
+                    .iter()
+                    .filter(|key| !key.starts_with('/') && !found.contains(key))
+                    .count() as u64;
+                if zeroed > 0 && lost > zeroed * BLOCK_KEYS_MAX {
+                    self.fail("recovery", format_args!("{zeroed} zeroed blocks have cost {lost} keys"));
+                }
+            }
+            Err(error) if remains.iter().all(Remains::is_intact) => {
+                self.fail("recovery", format_args!("{way:?}: {error}"))
+            }
+            Err(_) => {}
+        }
+        self.reset_host(LAB);
     }
 
     async fn rebuild(&self, way: Recovery, remains: &[Remains], acknowledged: &Keys) -> Result<(), String> {
@@ -119,17 +168,9 @@ impl Run {
                 self.note("the operator forgets m2");
                 continue;
             }
-            self.machines[host].volume(|volume| {
-                remains.iter().for_each(|old| _ = volume.copy(&old.volume, HOME, &old.home()))
-            });
-            // The tools need room for several copies of the data.
-            self.machines[host].volume(|volume| volume.capacity *= 16);
-            let keys = self.create_member(way, host, remains, acknowledged).await?;
+            let keys = self.create_from_copies(way, host, remains, acknowledged).await?;
             self.ledger.borrow_mut().expect(keys);
             self.host(host).forces_new_cluster = is_forced;
-            self.power_off(host);
-            self.machines[host].volume(|volume| volume.capacity = self.plan.volume_bytes);
-            self.machines[host].volume(|volume| remains.iter().for_each(|old| volume.remove(&old.home())));
         }
         hosts.iter().for_each(|host| self.host(*host).is_enabled = true);
         if is_forced {
@@ -137,6 +178,30 @@ impl Run {
             self.host(source.host).forces_new_cluster = false;
         }
         Ok(())
+    }
+
+    /// Copies the remains to a host, and creates a member from them just before a power loss.
+    async fn create_from_copies(
+        &self,
+        way: Recovery,
+        host: usize,
+        remains: &[Remains],
+        acknowledged: &Keys,
+    ) -> Result<Keys, String> {
+        self.machines[host]
+            .volume(|volume| remains.iter().for_each(|old| _ = volume.copy(&old.volume, HOME, &old.home())));
+        // The tools need room for several copies of the data.
+        self.machines[host].volume(|volume| volume.capacity *= 16);
+        let keys = self.create_member(way, host, remains, acknowledged).await?;
+        self.power_off(host);
+        let has_first_format =
+            self.machines[host].volume(|volume| volume.read(DATABASE).starts_with(FIRST_FORMAT));
+        if has_first_format && way == Recovery::Restore && self.plan.has(Setting::Auth) {
+            self.fail("format", "release 0.1.0 would open this database, and drop its users");
+        }
+        self.machines[host].volume(|volume| volume.capacity = self.plan.volume_bytes);
+        self.machines[host].volume(|volume| remains.iter().for_each(|old| volume.remove(&old.home())));
+        Ok(keys)
     }
 
     /// Creates a host's data directory, and returns the keys that it must have.
@@ -221,7 +286,7 @@ impl Run {
     }
 
     /// Runs an offline command. The operator sometimes abandons it first, and sometimes repeats it by mistake.
-    async fn run_tool(&self, host: usize, args: &str) -> Result<String, String> {
+    pub(super) async fn run_tool(&self, host: usize, args: &str) -> Result<String, String> {
         let kill = self.draw_kill(40).filter(|_| self.one_in(4));
         let mut finished = self.execute(host, "cairnctl", args, kill).await;
         if finished.exit == Exit::Killed {

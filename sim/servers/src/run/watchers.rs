@@ -13,7 +13,7 @@ use cairn_sim::workload::watch;
 use futures::StreamExt as _;
 
 use super::{Era, Run};
-use crate::plan::{Release, Setting};
+use crate::plan::Setting;
 
 impl Run {
     pub(super) fn start_watchers(self: &Rc<Self>) {
@@ -101,11 +101,8 @@ impl Run {
                 value,
                 lease: kv.lease,
             });
-        } else if value.is_none()
-            && let Err(error) =
-                era.leases.borrow_mut().check_deletion(&key, self.plan.origin == Release::Current)
-        {
-            self.fail("lease", error);
+        } else if value.is_none() {
+            self.check_deletion(era, &key);
         }
     }
 }

@@ -14,8 +14,9 @@ pub(super) fn check(
     append: &Append,
     committed: &CommittedLog,
 ) -> Result<(), Violation> {
+    // The entries that follow a snapshot may arrive before its installation.
     if let Some(start) = append.log_start
-        && start.index < known
+        && append.entries.last().map_or(start.index, |entry| entry.index) < known
     {
         return Rule::CommittedImmutable
             .fail(format!("{member:x} goes back to {} from {known}", start.index));

@@ -43,6 +43,7 @@ fn replace(seed: u64, members: usize, interrupt_at: Option<u64>, old_is_down: bo
         watchers: 0,
         damage: false,
         rare_states: false,
+        backlogs: false,
         upgrade: false,
         transition: false,
         quota_bytes: None,

@@ -1,11 +1,22 @@
 //! Computes what `docs/guarantees.md` promises, from the faults and the operator's actions alone.
 
+mod leases;
+
+pub use self::leases::{AbandonedLeases, GRACE};
+use crate::time::SECOND;
+
 /// The number of machines that can run a member.
-pub(crate) const HOSTS: usize = 5;
+pub const HOSTS: usize = 5;
+
+/// Returns the time for a restart, new connections and a few elections.
+pub fn service_bound(election_timeout: u64) -> u64 {
+    10 * SECOND + 8 * election_timeout
+}
 
 /// A host's part in the cluster, as far as the operator knows it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Standing {
+#[allow(missing_docs)]
+pub enum Standing {
     #[default]
     Outside,
     /// The addition may have taken effect.
@@ -22,7 +33,8 @@ pub(crate) enum Standing {
 
 /// The worst thing that has happened to a member's files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Harm {
+#[allow(missing_docs)]
+pub enum Harm {
     #[default]
     None,
     /// The member must repair the damage with the help of its peers.
@@ -35,7 +47,8 @@ pub(crate) enum Harm {
 
 /// The lasting part of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Effect {
+#[allow(missing_docs)]
+pub enum Effect {
     Down,
     Paused,
     SlowCpu,
@@ -53,64 +66,73 @@ pub(crate) enum Effect {
 
 /// What clients can rely on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Promise {
+pub struct Promise {
     /// Each of these hosts serves. If the list is empty, at least one member does.
-    pub(crate) hosts: Vec<usize>,
+    pub hosts: Vec<usize>,
     /// Whether a quorum has free space. Otherwise, reads succeed and writes may be refused.
-    pub(crate) has_space: bool,
+    pub has_space: bool,
 }
 
 /// The facts from which the promises follow.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Situation {
-    pub(crate) standings: [Standing; HOSTS],
-    pub(crate) harms: [Harm; HOSTS],
-    pub(crate) effects: Vec<(usize, Effect)>,
+#[allow(missing_docs)]
+pub struct Situation {
+    pub standings: [Standing; HOSTS],
+    pub harms: [Harm; HOSTS],
+    pub effects: Vec<(usize, Effect)>,
 }
 
 impl Standing {
-    pub(crate) fn may_vote(self) -> bool {
+    /// Returns whether the member may count for the size of a quorum.
+    pub fn may_vote(self) -> bool {
         !matches!(self, Self::Outside | Self::Learner | Self::Adding { is_learner: true })
     }
 }
 
 impl Situation {
-    pub(crate) fn has(&self, host: usize, effect: Effect) -> bool {
+    /// Returns whether an effect is active on a host.
+    pub fn has(&self, host: usize, effect: Effect) -> bool {
         self.effects.contains(&(host, effect))
     }
 
-    pub(crate) fn hosts(&self, is: impl Fn(Standing) -> bool) -> Vec<usize> {
+    /// Returns the hosts with a matching standing.
+    pub fn hosts(&self, is: impl Fn(Standing) -> bool) -> Vec<usize> {
         (0..HOSTS).filter(|host| is(self.standings[*host])).collect()
     }
 
-    pub(crate) fn members(&self) -> Vec<usize> {
+    /// Returns the hosts that may belong to the cluster.
+    pub fn members(&self) -> Vec<usize> {
         self.hosts(|standing| standing != Standing::Outside)
     }
 
-    pub(crate) fn voters(&self) -> Vec<usize> {
+    /// Returns the hosts that certainly vote.
+    pub fn voters(&self) -> Vec<usize> {
         self.hosts(|standing| standing == Standing::Voter)
     }
 
     /// Returns whether a host's processes make progress. A slow host does.
-    pub(crate) fn is_up(&self, host: usize) -> bool {
+    pub fn is_up(&self, host: usize) -> bool {
         ![Effect::Down, Effect::Paused, Effect::StuckDisk].into_iter().any(|effect| self.has(host, effect))
     }
 
-    pub(crate) fn is_sound(&self, host: usize) -> bool {
+    /// Returns whether a host is an intact voter that makes progress.
+    pub fn is_sound(&self, host: usize) -> bool {
         self.standings[host] == Standing::Voter && self.is_up(host) && self.harms[host] == Harm::None
     }
 
-    pub(crate) fn are_linked(&self, a: usize, b: usize) -> bool {
+    /// Returns whether packets pass in both directions.
+    pub fn are_linked(&self, a: usize, b: usize) -> bool {
         !self.has(a, Effect::CutTo(b)) && !self.has(b, Effect::CutTo(a))
     }
 
-    pub(crate) fn is_partitioned(&self) -> bool {
+    /// Returns whether a link between two members is cut.
+    pub fn is_partitioned(&self) -> bool {
         let members = self.members();
         members.iter().any(|a| members.iter().any(|b| !self.are_linked(*a, *b)))
     }
 
     /// Returns whether no fault is active, and all members are voters that are intact or can repair themselves.
-    pub(crate) fn is_calm(&self) -> bool {
+    pub fn is_calm(&self) -> bool {
         self.effects.is_empty() && self.promise().is_some_and(|promise| promise.hosts == self.members())
     }
 
@@ -126,8 +148,19 @@ impl Situation {
         })
     }
 
+    /// Returns whether no quorum of running members has free space, so that NOSPACE is due.
+    pub fn lacks_space(&self) -> bool {
+        let mut hosts = self.hosts(Standing::may_vote);
+        hosts.retain(|host| {
+            ![Effect::Down, Effect::Paused, Effect::FullDisk]
+                .into_iter()
+                .any(|effect| self.has(*host, effect))
+        });
+        !self.has_quorum(&hosts)
+    }
+
     /// Returns `None` if the cluster may refuse all requests.
-    pub(crate) fn promise(&self) -> Option<Promise> {
+    pub fn promise(&self) -> Option<Promise> {
         let has_room = |host: &usize| !self.has(*host, Effect::FullDisk);
         let sound: Vec<usize> = (0..HOSTS).filter(|host| self.is_sound(*host)).collect();
         let has_space = self.has_quorum(&sound.iter().copied().filter(has_room).collect::<Vec<_>>());

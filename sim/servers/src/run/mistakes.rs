@@ -1,0 +1,66 @@
+//! Starts a server on a copy of a member's volume, often with a mistake in its files or flags. The copy reaches no peer.
+//!
+//! A dry run must change nothing and predict the start. A refused start must give the reason that the dry run gave.
+
+use cairn_machine::world::sleep;
+use cairn_machine::{Exit, Finished};
+use cairn_sim::time::SECOND;
+
+use super::damage::DATABASE;
+use super::{HOME, LAB, Run};
+
+impl Run {
+    pub(super) async fn try_mistakes(&self, host: usize) {
+        let (machine, source) = (&self.machines[LAB], self.machines[host].volume(|volume| volume.clone()));
+        self.reset_host(LAB);
+        self.found(LAB, &[LAB]);
+        machine.volume(|volume| {
+            volume.capacity *= 16;
+            volume.copy(&source, HOME, HOME)
+        });
+        let (mut flags, mut must_fail) = (self.server_flags(LAB), false);
+        let mut add = |flag: &str, is_fatal| (flags, must_fail) = (format!("{flags} {flag}"), is_fatal);
+        match self.below(10) {
+            0 => machine.volume(|volume| volume.remove(DATABASE)),
+            1 => machine.volume(|volume| volume.remove(&self.log_directory())),
+            2 => machine.volume(|volume| volume.remove(HOME)),
+            3 => add("--force-new-cluster", false),
+            4 => add("--log-outputs=/missing/log", true),
+            5 => add(&format!("--listen-metrics-urls={}", self.peer_url(LAB)), true),
+            6 => add(
+                &format!("--data-dir=/new --wal-dir= --initial-advertise-peer-urls={}", self.peer_url(host)),
+                true,
+            ),
+            7 => add("--data-dir=/new --wal-dir= --initial-cluster-state=existing", true),
+            _ => {}
+        }
+        let digest = machine.volume(|volume| volume.digest());
+        let dry_run = self.execute(LAB, "cairn", &format!("{flags} --dry-run"), None).await;
+        if machine.volume(|volume| volume.digest()) != digest {
+            self.fail("dry run", "the files have changed");
+        }
+        let (process, output) = machine.spawn(self.programs.command("cairn", &flags));
+        sleep(3 * SECOND).await;
+        process.kill();
+        let start = Finished::collect(output).await;
+        let reason = dry_run.text.lines().find_map(|line| line.strip_prefix("FAILED: "));
+        let is_predicted = match (start.exit, reason) {
+            (Exit::Killed, None) => !must_fail,
+            // A member without a state and without peers runs only to report that.
+            (Exit::Killed, Some(reason)) => !must_fail && reason.contains("salvage"),
+            // The copy may have the member's removal in its log.
+            (Exit::Code(0), None) => start.text.contains("removed"),
+            (Exit::Code(_), Some(reason)) => must_fail || start.text.replace('\\', "").contains(reason),
+            (Exit::Code(_), None) => must_fail && dry_run.exit != Exit::Code(0),
+            _ => false,
+        };
+        if !is_predicted {
+            let last = start.text.lines().last().unwrap_or_default();
+            self.fail(
+                "dry run",
+                format_args!("after {reason:?}, the start ends with {:?}: {last}", start.exit),
+            );
+        }
+        self.reset_host(LAB);
+    }
+}

@@ -1,0 +1,71 @@
+//! The earliest end of each abandoned lease, according to `docs/leases.md`.
+
+use std::collections::BTreeMap;
+
+use crate::time::{MS, SECOND};
+
+/// The grace period after an outage. No TTL may be longer.
+pub const GRACE: u64 = 10 * SECOND;
+
+/// The leases that nobody renews, and that are not known to have ended.
+#[derive(Debug, Default)]
+pub struct AbandonedLeases {
+    leases: BTreeMap<i64, Lease>,
+    /// Since when no member runs.
+    down_since: Option<u64>,
+    /// The number of events since then that may have erased a member's memory.
+    disturbances: u64,
+}
+
+#[derive(Debug)]
+struct Lease {
+    ttl: u64,
+    expiry: u64,
+    grace_end: u64,
+}
+
+impl AbandonedLeases {
+    /// Adds a lease whose grant was requested at `start`.
+    pub fn add(&mut self, id: i64, start: u64, ttl: u64) {
+        self.leases.insert(id, Lease { ttl, expiry: start + ttl, grace_end: 0 });
+    }
+
+    /// Returns the leases' IDs.
+    pub fn ids(&self) -> impl Iterator<Item = i64> {
+        self.leases.keys().copied()
+    }
+
+    /// Records that the last running member has stopped.
+    pub fn begin_outage(&mut self, now: u64) {
+        (self.down_since, self.disturbances) = (Some(now), 0);
+    }
+
+    /// Records that a member starts.
+    pub fn end_outage(&mut self, now: u64) {
+        let Some(since) = self.down_since.take() else { return };
+        for lease in self.leases.values_mut() {
+            // A lease in its last second gets no grace.
+            lease.grace_end = if lease.expiry > since + 2 * SECOND { now + lease.ttl } else { 0 };
+        }
+    }
+
+    /// Records an event that may erase a member's memory.
+    pub fn disturb(&mut self) {
+        self.disturbances += 1;
+    }
+
+    /// Forgets a lease that has ended.
+    ///
+    /// # Errors
+    /// The lease has ended too early.
+    pub fn check_end(&mut self, id: i64, now: u64) -> Result<(), String> {
+        let Some(lease) = self.leases.remove(&id) else { return Ok(()) };
+        // The grace period is only in the members' memory.
+        let earliest = lease.expiry.max(if self.disturbances <= 1 { lease.grace_end } else { 0 });
+        if now < earliest {
+            Err(format!("lease {id:x} expired {} ms early: {lease:?}", (earliest - now) / MS))
+        } else {
+            Ok(())
+        }
+    }
+}

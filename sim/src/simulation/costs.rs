@@ -1,0 +1,116 @@
+//! Checks what requests cost in a recovered cluster whose latencies are constant, and what they must not wait for.
+
+use cairn_checkers::Violation;
+use cairn_core::api::{DeleteRangeRequest, RangeRequest, Request};
+use cairn_core::types::MemberId;
+
+use super::{Simulation, liveness};
+use crate::cluster::DiskSpeed;
+use crate::random::sometimes;
+use crate::rule::Rule;
+use crate::time::{Latency, MS, SECOND};
+
+const HOP: u64 = 2 * MS;
+const SYNC: u64 = 5 * MS;
+/// Heartbeats and upkeep disturb some requests, so one of this many must stay within the bounds.
+const TRIALS: usize = 20;
+
+pub(super) fn run(sim: &mut Simulation) -> Result<(), Violation> {
+    let (usual, options) = (sim.world.options.clone(), &mut sim.world.options);
+    let constant = |time| Latency { min: time, max: time, outliers: 0, outlier_max: 0 };
+    (options.network, options.append, options.flush) = (constant(HOP), constant(SYNC), constant(SYNC));
+    (options.process, options.feedback, options.far_links, options.limits.unit) =
+        (constant(1), constant(1), false, 0);
+    // The costs must not depend on how much the processes have written.
+    for _ in 0..sometimes(&mut sim.world.fault_rng, 40) {
+        if let Some(leader) = sim.cluster.members.leader() {
+            sim.send_as_operator(leader, deletion(100_000));
+        }
+        sim.run_for(10 * SYNC)?;
+    }
+    // A request of the operator or of an earlier client could change the members or the leader.
+    sim.run_for(5 * SECOND)?;
+    if let Some((leader, voters)) = liveness::settle(sim)? {
+        let membership = sim.checks.membership_index;
+        let result = check(sim, leader, &voters);
+        if sim.checks.membership_index == membership {
+            result?;
+        }
+    }
+    sim.world.options = usual;
+    Ok(())
+}
+
+/// Returns a write that changes nothing.
+fn deletion(bytes: usize) -> Request {
+    Request::DeleteRange(DeleteRangeRequest { key: vec![b'.'; bytes].into(), ..Default::default() })
+}
+
+fn check(sim: &mut Simulation, leader: MemberId, voters: &[MemberId]) -> Result<(), Violation> {
+    let follower = voters[usize::from(voters[0] == leader)];
+    let (peers, timeout) =
+        (sim.cluster.members.current().count() as u64 - 1, sim.world.options.election_timeout());
+    let write = deletion(600);
+    let read = Request::Range(RangeRequest { key: "absent".into(), ..RangeRequest::default() });
+    // Each peer gets the entry and its commit, and acknowledges once. A peer outside the quorum may cost one more
+    // message. All members sync at the same time.
+    let messages = 3 * peers + peers.div_ceil(2);
+    expect(sim, "write at the leader", (leader, &write), 2 * HOP + SYNC, messages)?;
+    expect(sim, "read at the leader", (leader, &read), 2 * HOP, 2 * peers)?;
+    expect(sim, "write at a follower", (follower, &write), 4 * HOP + SYNC, messages + 1)?;
+    with_hung_disks(sim, &[follower], |sim| {
+        expect(sim, "write at a follower whose disk hangs", (follower, &write), 4 * HOP + SYNC, messages + 1)
+    })?;
+    with_hung_disks(sim, voters, |sim| {
+        sim.send_as_operator(leader, write.clone());
+        sim.run_for(2 * timeout)?;
+        expect(sim, "read while all disks hang", (leader, &read), 2 * HOP, u64::MAX)
+    })?;
+    with_hung_disks(sim, &[leader], |sim| {
+        sim.send_as_operator(leader, write.clone());
+        sim.run_for(3 * timeout)?;
+        if sim.cluster.members.leader() == Some(leader) {
+            Rule::Leadership.fail("the leader stays although only its disk hangs")
+        } else {
+            Ok(())
+        }
+    })?;
+    let leader = sim.cluster.members.leader().unwrap_or(leader);
+    expect(sim, "handover", (leader, &Request::MoveLeader { target: follower }), timeout / 2, u64::MAX)
+}
+
+fn with_hung_disks(
+    sim: &mut Simulation,
+    members: &[MemberId],
+    check: impl FnOnce(&mut Simulation) -> Result<(), Violation>,
+) -> Result<(), Violation> {
+    let speed = DiskSpeed::StuckUntil(sim.world.now + 3600 * SECOND);
+    members.iter().for_each(|id| sim.cluster.slowdowns.slow_disk(*id, speed));
+    let result = check(sim);
+    members.iter().for_each(|id| sim.cluster.slowdowns.restore(*id));
+    sim.world.queue.expedite(sim.world.now + SYNC, |event| event.disk_owner().is_some());
+    result.and(sim.run_for(3 * SECOND))
+}
+
+fn expect(
+    sim: &mut Simulation,
+    what: &str,
+    (member, request): (MemberId, &Request),
+    latency: u64,
+    messages: u64,
+) -> Result<(), Violation> {
+    let mut trials = Vec::new();
+    for _ in 0..TRIALS {
+        let (before, number) = (sim.world.stats.messages, sim.send_as_operator(member, request.clone()));
+        sim.run_for(latency + MS)?;
+        let reply = sim.requests.take_operator_reply(number).map(|reply| reply.map(drop));
+        sim.run_for(HOP + 2 * SYNC)?;
+        let sent = sim.world.stats.messages - before;
+        if reply == Some(Ok(())) && sent <= messages {
+            return Ok(());
+        }
+        trials.push((reply, sent));
+    }
+    Rule::Cost
+        .fail(format!("no {what} succeeds within {} ms and {messages} messages: {trials:?}", latency / MS))
+}

@@ -201,13 +201,14 @@ fn a_silent_voter_does_not_count_as_having_space() {
 
 #[test]
 fn a_new_leader_learns_of_the_full_disk_that_made_it_leader() {
-    let (mut cluster, first, second) = TestCluster::settled(2, |_| {});
-    cluster.announce_capabilities();
-    for id in [first, second] {
-        cluster.input(id, Input::DatabaseSpace { has_reserve: false });
+    let (mut cluster, ..) = cluster(|_| {});
+    let [first, second] = [(); 2].map(|()| {
+        let leader = cluster.leader().unwrap();
+        cluster.input(leader, Input::DatabaseSpace { has_reserve: false });
         cluster.deliver();
-        assert_eq!(cluster.leader(), Some(second));
-    }
+        leader
+    });
+    assert_ne!(first, second);
     assert_eq!(alarmed_members(&cluster, first), [second]);
 }
 

@@ -486,7 +486,14 @@ impl Hub {
 
     /// Handles the member's cancellation or rejection of a feed.
     fn handle_canceled(&mut self, id: i64, response: &WatchResponse) {
+        let Some(feed) = self.feeds.get(&id) else { return };
+        let (watch_spec, is_behind) = (feed.watch_spec.clone(), feed.start() < response.compact_revision);
         for watcher in self.drop_feed(id) {
+            // A watcher may be ahead of its feed, and need none of the compacted events.
+            if is_behind && watcher.next >= response.compact_revision {
+                self.join(watch_spec.clone(), watcher);
+                continue;
+            }
             if let Some(client) = self.clients.get_mut(&watcher.client) {
                 client.watchers.remove(&watcher.id);
             }

@@ -95,6 +95,24 @@ impl Fixture {
 }
 
 #[test]
+fn a_compaction_cancels_only_the_watchers_that_are_behind_it() {
+    let mut fixture = Fixture::new(3, 16);
+    (0..).zip([4, 5, 11]).for_each(|(client, start)| fixture.watch(client, start));
+    fixture.created(1, 10);
+    fixture.respond(WatchResponse {
+        header: header(10),
+        watch_id: 1,
+        canceled: true,
+        compact_revision: 5,
+        ..Default::default()
+    });
+    assert!(fixture.requests().ends_with("+5"));
+    fixture.created(2, 10);
+    fixture.events(2, &[5, 11]);
+    assert_eq!([0, 1, 2].map(|client| fixture.received(client)), ["c x", "c 5 11", "c 11"]);
+}
+
+#[test]
 fn identical_watchers_share_one_upstream_watcher() {
     let mut fixture = Fixture::new(3, 16);
     fixture.watch(0, 0);

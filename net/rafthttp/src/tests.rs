@@ -15,7 +15,9 @@ use cairn_core::node::EtcdMessage;
 use cairn_core::rng::Rng;
 use cairn_core::types::KeyRange;
 use cairn_core::wal::Metadata;
+use futures::StreamExt as _;
 use prost::Message as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::*;
 use crate::entry::Entry;
@@ -98,6 +100,19 @@ async fn an_entry_that_is_not_understood_is_reported_and_stored() {
     assert_eq!(events(append(2, Vec::new()))[0], "entry 8: etcd 3.7 writes no entry of type 2");
     let v2 = pb::V2Request { method: "PUT".into(), path: "/1/key".into(), ..Default::default() };
     assert_eq!(events(append(0, v2.encode_to_vec()))[0], USES_V2);
+}
+
+#[tokio::test]
+async fn the_stream_to_a_peer_ends_with_the_stream_from_that_peer() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let options = Options { ids: IDS, urls: Vec::new(), dialer: Dialer::default(), bcrypt_cost: 4 };
+    let transport = Transport::new(options, Arc::new(Recorder::default()), tokio::runtime::Handle::current());
+    let frames = transport.open_writer(MemberId(1), transport::StreamKind::Messages);
+    transport.set_peer(MemberId(1), vec![format!("http://{}", listener.local_addr().unwrap())]);
+    let (mut socket, _) = listener.accept().await.unwrap();
+    socket.read_u8().await.unwrap();
+    socket.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+    assert!(frames.take(10).count().await < 10, "the heartbeats continue");
 }
 
 #[tokio::test]

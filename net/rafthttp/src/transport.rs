@@ -369,6 +369,9 @@ impl Transport {
         while let Err(error) = self.read(peer, &link).await {
             if self.set_connected(peer, false) {
                 logged.clear();
+                // The peer's streams may be dead too, which etcd notices only through TCP's keepalives. Messages are
+                // posted until etcd opens another stream.
+                self.state().writers.retain(|(id, _), _| *id != peer);
             }
             if logged.len() <= link.urls.len() && logged.insert(error.clone()) {
                 tracing::warn!(peer = format!("{peer:x}"), error, "lost the connection to the peer");

@@ -22,7 +22,10 @@ pub(super) fn is_degenerate(range: &KeyRange) -> bool {
 
 impl Auth {
     /// Like [`Auth::apply`], by the rules of a release of etcd.
-    pub(crate) fn apply_as_etcd(&mut self, op: &AuthOp, release: EtcdRelease) -> Result<Vec<AuthRow>, Error> {
+    ///
+    /// # Errors
+    /// That release refuses the change.
+    pub fn apply_as_etcd(&mut self, op: &AuthOp, release: EtcdRelease) -> Result<Vec<AuthRow>, Error> {
         let (role, permission) = match op {
             AuthOp::RoleGrantPermission { role, permission } => (role, permission),
             AuthOp::RoleDelete { name } if !release.visits_all_users() => {
@@ -44,7 +47,10 @@ impl Auth {
     }
 
     /// Returns whether a release of etcd lets a user without the role `root` have what a request needs.
-    pub(crate) fn allows_as_etcd(
+    ///
+    /// # Errors
+    /// The keys of a lease cannot be read.
+    pub fn allows_as_etcd(
         &self,
         name: &str,
         needs: &[Need],

@@ -1,4 +1,4 @@
-//! Finds unapplied entries whose effect depends on the release of etcd.
+//! Finds unapplied entries whose effect depends on the release of etcd, or on details of its data structures.
 //!
 //! Patch releases of 3.4 to 3.6 tightened the checks that run when an entry is applied, and the files record only the
 //! minor version. Other members, and the client, may have seen either outcome of such an entry, so a takeover refuses
@@ -13,6 +13,7 @@ use cairn_core::auth::access::{self, Attached, Identity};
 use cairn_core::caller::Caller;
 use cairn_core::command::{Command, Op};
 use cairn_core::error::Fatal;
+use cairn_core::etcd_release::EtcdRelease;
 use cairn_core::mvcc::txn_cost;
 use cairn_core::types::{Index, KeyRange, LeaseId};
 
@@ -24,12 +25,9 @@ const STRICT_MINOR_VERSION: u32 = 7;
 /// The minor version from which an alarm leaves the permission checks in place.
 const CHECKS_UNDER_ALARM: u32 = 6;
 
-/// Returns the index and a description of the first ambiguous entry.
-pub(super) fn find(plan: &Plan) -> Result<Option<(Index, &'static str)>, String> {
+/// Returns the index of the first ambiguous entry, and the reason.
+pub(super) fn find(plan: &Plan) -> Result<Option<(Index, String)>, String> {
     let minor = minor(&plan.version);
-    if minor >= STRICT_MINOR_VERSION {
-        return Ok(None);
-    }
     let source = Source::open(&plan.database)?;
     let mut commands = Vec::new();
     for index in plan.start.index.next().through(plan.last()) {
@@ -37,7 +35,21 @@ pub(super) fn find(plan: &Plan) -> Result<Option<(Index, &'static str)>, String>
     }
     let leased = LeaseKeys::read(&source, &commands)?;
     let mut state = State { minor, auth: source.auth()?, alarms: plan.alarms.clone(), leased };
-    Ok(commands.iter().find_map(|(index, command)| Some((*index, state.step(command)?))))
+    Ok(commands.iter().find_map(|(index, command)| {
+        let (reason, what) = match (state.differs_from_cairn(command), state.step(command)) {
+            (Some(what), _) => ("only etcd can apply it exactly", what),
+            _ if minor >= STRICT_MINOR_VERSION => return None,
+            (_, what) => ("some releases of etcd apply it while others refuse it", what?),
+        };
+        Some((*index, format!("{reason}: it is {what}")))
+    }))
+}
+
+fn identity(command: &Command) -> Option<Identity<'_>> {
+    match &command.caller {
+        Caller::User(user) => Some((&user.name, user.auth_revision)),
+        _ => None,
+    }
 }
 
 /// The part of the replicated state that decides whether a command is refused.
@@ -49,12 +61,30 @@ struct State {
 }
 
 impl State {
+    /// Returns a description if etcd's handling of permissions gives a command another effect than Cairn's.
+    fn differs_from_cairn(&self, command: &Command) -> Option<&'static str> {
+        let (caller, mut needs) = (identity(command), Vec::new());
+        let release = EtcdRelease { minor: self.minor.try_into().ok()?, ..EtcdRelease::NEWEST };
+        match &command.op {
+            Op::Auth(op @ AuthOp::RoleGrantPermission { .. }) if self.auth.check_root(caller).is_ok() => {
+                let differs =
+                    self.auth.clone().apply(op).ok()? != self.auth.clone().apply_as_etcd(op, release).ok()?;
+                return differs.then_some("a grant to a role in which several permissions start at one key");
+            }
+            Op::Put(put) => access::put_needs(put, &mut needs),
+            Op::DeleteRange(delete) if !delete.range().is_empty() => access::delete_needs(delete, &mut needs),
+            Op::Txn(txn) => access::txn_needs(txn, &mut needs),
+            _ => return None,
+        }
+        let access = self.auth.access(caller).ok().filter(|access| !access.is_full() && !needs.is_empty())?;
+        let by_etcd = self.auth.allows_as_etcd(caller?.0, &needs, release, &self.leased).ok()?;
+        (by_etcd != access.check(&needs, &self.leased).ok()?.is_ok())
+            .then_some("a request whose permission depends on an invalid range")
+    }
+
     /// Applies a command to the state. Returns a description if etcd releases disagree on its outcome.
     fn step(&mut self, command: &Command) -> Option<&'static str> {
-        let caller = match &command.caller {
-            Caller::User(user) => Some((user.name.as_str(), user.auth_revision)),
-            _ => None,
-        };
+        let caller = identity(command);
         let full = self.alarms.iter().any(|alarm| alarm.alarm == AlarmKind::NoSpace);
         let permitted = match &command.op {
             Op::Alarm { action, member_id, alarm } => {
@@ -171,5 +201,55 @@ fn collect_puts<'a>(txn: &'a TxnRequest, puts: &mut Vec<&'a PutRequest>) {
             RequestOp::Txn(txn) => collect_puts(txn, puts),
             RequestOp::Range(_) | RequestOp::DeleteRange(_) => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::api::{DeleteRangeRequest, Permission, PermissionKind};
+    use cairn_core::command::CommandId;
+
+    use super::*;
+
+    fn grant(start: &'static str, end: &'static str) -> AuthOp {
+        let permission =
+            Permission { kind: PermissionKind::ReadWrite, range: KeyRange::new(start.into(), end.into()) };
+        AuthOp::RoleGrantPermission { role: "ann".into(), permission }
+    }
+
+    #[test]
+    fn only_repeated_grants_and_invalid_ranges_differ_from_cairn() {
+        let user = |name: &str| {
+            [
+                AuthOp::UserAdd { name: name.into(), password: None },
+                AuthOp::RoleAdd { name: name.into() },
+                AuthOp::UserGrantRole { user: name.into(), role: name.into() },
+            ]
+        };
+        let mut auth = Auth::default();
+        for op in [user("root"), user("ann"), [grant("a", "b"), grant("a", "c"), AuthOp::Enable]].concat() {
+            auth.apply(&op).unwrap();
+        }
+        let state = State { minor: 7, auth, alarms: BTreeSet::new(), leased: LeaseKeys::default() };
+        let differs = |name, op| {
+            let command =
+                Command { id: CommandId::ETCD, caller: Caller::user(name, state.auth.revision()), op };
+            state.differs_from_cairn(&command).is_some()
+        };
+        assert_eq!(
+            ["b", "c", "d"].map(|end| differs("root", Op::Auth(grant("a", end)))),
+            [false, true, false]
+        );
+        let deletes = [("a", "b"), ("x", "y"), ("b", "a")].map(|(key, end)| {
+            let delete = DeleteRangeRequest { key: key.into(), range_end: end.into(), prev_kv: false };
+            differs(
+                "ann",
+                Op::Txn(TxnRequest {
+                    success: vec![RequestOp::DeleteRange(delete)],
+                    ..TxnRequest::default()
+                }),
+            )
+        });
+        assert_eq!(deletes, [false, false, true]);
     }
 }

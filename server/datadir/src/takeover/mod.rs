@@ -229,10 +229,10 @@ pub fn inspect(dir: &DataDir, options: Options) -> Result<TakeoverState, String>
     let (revision, database_bytes) = Source::open(&plan.database)
         .and_then(|source| source.survey())
         .map_err(|fatal| unreadable(fatal.message))?;
-    if let Some((index, what)) = ambiguous::find(&plan).map_err(unreadable)? {
+    if let Some((index, reason)) = ambiguous::find(&plan).map_err(unreadable)? {
         return Err(format!(
-            "entry {index} of the log in {} is not in etcd's database yet, and some releases of etcd apply it while others \
-             refuse it: it is {what}. Nothing was changed. Start etcd again, change any key, stop etcd with SIGTERM, and \
+            "entry {index} of the log in {} is not in etcd's database yet, and {reason}. \
+             Nothing was changed. Start etcd again, change any key, stop etcd with SIGTERM, and \
              repeat the takeover. If the other members run Cairn already, replace this member",
             dir.wal().display()
         ));

@@ -19,7 +19,7 @@ use cairn_core::node::{bootstrap_batch, transition_rows};
 use cairn_core::types::MemberId;
 use cairn_core::wal::{END_FILE, LogStart, Metadata};
 use cairn_datadir::backend_file::FileState;
-use cairn_datadir::data_dir::DataDir;
+use cairn_datadir::data_dir::{DataDir, sync_parent};
 use cairn_datadir::peer_urls::{same_urls, same_without_lookup};
 use cairn_datadir::reserve::Reserve;
 use cairn_datadir::shadow::Marker;
@@ -86,7 +86,7 @@ pub(crate) fn discard(dir: &DataDir) {
     let log = log.filter(|path| path.extension().is_some_and(|kind| kind == "wal" || kind == "spare"));
     let end = Some(dir.wal().join(END_FILE)).filter(|path| path.exists());
     for path in end.into_iter().chain(log).chain([dir.backend()]) {
-        if let Err(error) = fs::remove_file(&path) {
+        if let Err(error) = fs::remove_file(&path).and_then(|()| sync_parent(&path)) {
             return tracing::warn!(path = %path.display(), %error, "cannot delete a file of the refused start");
         }
     }

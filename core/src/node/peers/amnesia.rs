@@ -2,8 +2,8 @@
 //!
 //! Such a member has forgotten its votes and acknowledgements. Its vote could elect a lagging member that lacks
 //! committed entries. It cannot tell that it has run before, but its peers can. A member is *blank* until it has an
-//! entry from an elected leader, and a blank member marks its Raft messages. A peer that knows the member's published
-//! attributes ignores those messages and tells the member to stop.
+//! entry from an elected leader, and a blank member marks its Raft messages and its requests for a state. A peer that
+//! knows the member's published attributes ignores those messages and tells the member to stop.
 //!
 //! A member that founds a cluster alone needs no vote, so it does not stay blank. Other evidence exposes it: every
 //! change of the membership passes through the log of the only voter, so a peer that this voter does not know belongs

@@ -52,6 +52,8 @@ use crate::types::{Index, MemberId, Term};
 use crate::wal::{Append, Damaged, EntryId, LogEntry, LogStart};
 use sources::Sources;
 
+/// The term in a blank member's request for a state (see `amnesia`). Older releases treat it like any term without an entry.
+pub(crate) const BLANK_MARK: Term = Term(u64::MAX - 1);
 /// The maximum number of entries per request.
 const REQUEST_ENTRIES_MAX: usize = 256;
 /// The approximate maximum size of the entries in one reply.
@@ -195,6 +197,11 @@ impl Repair {
     /// Returns whether the log has an entry of an elected leader, or starts after such an entry.
     fn has_history(&self) -> bool {
         self.recovered.last().term > BOOTSTRAP_TERM
+    }
+
+    /// Returns whether the log has never had an entry of an elected leader.
+    pub(crate) fn is_blank(&self) -> bool {
+        !self.has_history() && self.recovered.promised.is_none()
     }
 
     /// Returns an intact, committed command if an entry may be discarded. A peer that lacks this command may have

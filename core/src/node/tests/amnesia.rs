@@ -14,7 +14,7 @@ fn start_empty(cluster: &mut TestCluster, id: MemberId, as_founder: bool) {
 
 #[test]
 fn a_wiped_member_does_not_elect_a_lagging_member() {
-    for as_founder in [true, false] {
+    for (as_founder, loses_database) in [(true, false), (false, false), (true, true), (false, true)] {
         let (mut cluster, leader, _) = TestCluster::settled(3, |_| {});
         let [wiped, lagging] = cluster.others(leader)[..] else { panic!("there are two followers") };
         cluster.faults.isolated = [lagging].into();
@@ -22,6 +22,9 @@ fn a_wiped_member_does_not_elect_a_lagging_member() {
         let last = cluster.members[&leader].node.status().last;
         cluster.faults.isolated = [leader].into();
         start_empty(&mut cluster, wiped, as_founder);
+        if loses_database {
+            damage::lose_database(&mut cluster, wiped);
+        }
         cluster.run(Duration::from_secs(10));
         assert_eq!(cluster.leader(), None);
         assert!(!cluster.members.contains_key(&wiped), "the wiped member has stopped");

@@ -94,7 +94,7 @@ fn the_state_of_a_removed_member_is_not_fetched() {
 }
 
 /// Restarts a member with its log, but without its database.
-fn lose_database(cluster: &mut TestCluster, id: MemberId) {
+pub(super) fn lose_database(cluster: &mut TestCluster, id: MemberId) {
     let log = cluster.members.remove(&id).unwrap().log;
     let mut config = Config::new(id, cluster.membership.id(), 1000, cluster.seed);
     let members = cluster.membership.members().cloned().collect();

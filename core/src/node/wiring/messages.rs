@@ -7,6 +7,7 @@ use crate::node::condition::{Log, Source, Vote};
 use crate::node::peer_message::{PeerMessage, Probe};
 use crate::node::peers::amnesia::{self, Verdict};
 use crate::node::proposals::Proposal;
+use crate::node::repair::BLANK_MARK;
 use crate::node::replica::BOOTSTRAP_TERM;
 use crate::node::{Node, NodeEvent, RaftMessage};
 use crate::types::MemberId;
@@ -41,6 +42,12 @@ impl Node {
             PeerMessage::ReadIndexReply { context, index } => self.confirm_round(context, index),
             PeerMessage::Forward { id, request } => self.handle_forward(from, id, Caller::Anonymous, request),
             PeerMessage::ForwardReply { id, result } => self.handle_forward_reply(id, result),
+            PeerMessage::RepairRequest { entries }
+                if entries.iter().any(|id| id.term == BLANK_MARK)
+                    && amnesia::has_published(&self.replica, from) =>
+            {
+                self.send(from, &PeerMessage::AlreadyBootstrapped);
+            }
             PeerMessage::RepairRequest { entries } => self.handle_repair_request(from, entries),
             PeerMessage::RepairReply { term, responses } => self.handle_repair_reply(from, term, responses),
             PeerMessage::RepairOffer { applied } => self.handle_repair_offer(from, applied),
@@ -136,7 +143,10 @@ impl Node {
     }
 
     fn is_blank(&self) -> bool {
-        self.replica.consensus.last_term() <= BOOTSTRAP_TERM && self.log_mode() == Log::Intact
+        match &self.repair {
+            Some(repair) => repair.is_blank(),
+            None => self.replica.consensus.last_term() <= BOOTSTRAP_TERM && self.log_mode() == Log::Intact,
+        }
     }
 
     fn step_from_blank(&mut self, from: MemberId, message: RaftMessage) {

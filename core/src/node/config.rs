@@ -131,6 +131,8 @@ pub struct Config {
     /// The number of log appends that triggers a flush. Each append takes at least one block of the disk until two
     /// flushes have followed it.
     pub flush_appends_max: u64,
+    /// The maximum number of appends to a follower that await their acknowledgement.
+    pub inflight_appends_max: usize,
     /// The maximum size of unflushed changes. Above it, the node stops applying entries.
     pub unflushed_bytes_max: usize,
     /// The maximum time that applied changes stay unflushed.
@@ -196,6 +198,7 @@ impl Config {
             flush_entries_max: 50_000,
             flush_bytes_max: 32 << 20,
             flush_appends_max: 8192,
+            inflight_appends_max: 256,
             unflushed_bytes_max: 256 << 20,
             flush_age_max: Duration::from_secs(10),
             watch_progress_interval: Duration::from_secs(600),

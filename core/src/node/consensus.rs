@@ -75,7 +75,7 @@ impl Consensus {
             heartbeat_tick: 1,
             applied: applied.0,
             max_size_per_msg: 1 << 20,
-            max_inflight_msgs: 256,
+            max_inflight_msgs: config.inflight_appends_max,
             check_quorum: true,
             pre_vote: config.pre_vote,
             max_uncommitted_size: 256 << 20,

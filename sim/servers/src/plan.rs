@@ -13,6 +13,11 @@ use cairn_sim::time::{Latency, MS};
 
 use crate::programs::Programs;
 
+/// The time between two scheduled backups.
+pub(crate) const BACKUP_SECONDS: u64 = 8;
+/// No run has this many entries.
+const SNAPSHOT_COUNT_MAX: u64 = 10_000;
+
 /// Defines an enum with the list of its variants.
 macro_rules! listed {
     ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident,)* }) => {
@@ -142,6 +147,13 @@ impl Setting {
     }
 }
 
+impl Recovery {
+    /// Returns whether the new cluster starts with `--force-new-cluster`.
+    pub(crate) fn is_forced(self) -> bool {
+        matches!(self, Self::ForceNewCluster | Self::CopyDirectory)
+    }
+}
+
 impl Event {
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         // Only the core's simulation knows which read belongs to the database.
@@ -218,7 +230,8 @@ impl Plan {
             _ if !is_comparison => rng.chance(1, setting.rarity()),
             Setting::Auth => rng.chance(3, 4),
             Setting::V2 => is_etcd_old && rng.chance(1, 4),
-            Setting::WalDir | Setting::FullSize => rng.chance(1, 4),
+            Setting::WalDir => rng.chance(1, 2),
+            Setting::FullSize => rng.chance(1, 8),
             _ => false,
         };
         let settings: BTreeSet<Setting> = Setting::ALL.iter().copied().filter(is_drawn).collect();
@@ -261,6 +274,11 @@ impl Plan {
         }
     }
 
+    /// Returns whether the members take no snapshot of their own, and keep their whole log.
+    pub(crate) fn keeps_log(&self) -> bool {
+        self.flags.contains(&format!("--snapshot-count={SNAPSHOT_COUNT_MAX} "))
+    }
+
     pub(crate) fn has(&self, setting: Setting) -> bool {
         self.settings.contains(&setting)
     }
@@ -285,7 +303,7 @@ fn draw_flags(
     election_ms: u64,
     is_etcd_old: bool,
 ) -> [String; 2] {
-    let (heartbeat_ms, snapshot_count) = (election_ms / 10, pick(rng, &[5, 20, 10_000]));
+    let (heartbeat_ms, snapshot_count) = (election_ms / 10, pick(rng, &[5, 20, SNAPSHOT_COUNT_MAX]));
     let mut both = format!(
         "--election-timeout={election_ms} --heartbeat-interval={heartbeat_ms} --snapshot-count={snapshot_count} --bcrypt-cost=4"
     );
@@ -303,7 +321,9 @@ fn draw_flags(
             Setting::V2 => own += " --enable-v2",
             Setting::AutoDefrag => own += " --auto-defrag",
             Setting::AutoPromote => own += " --auto-promote",
-            Setting::ScheduledBackups => own += " --backup-dir=/backups --backup-schedule=8s --backup-keep=2",
+            Setting::ScheduledBackups => {
+                own += &format!(" --backup-dir=/backups --backup-schedule={BACKUP_SECONDS}s --backup-keep=2")
+            }
             Setting::CorruptionChecks => {
                 own += " --corrupt-check-time=5s --feature-gates=InitialCorruptCheck=true"
             }

@@ -10,6 +10,7 @@ use cairn_checkers::Violation;
 use cairn_core::api::{AuthOp, AuthRequest, RangeRequest, Request, ResponseBody, V2Request};
 use cairn_core::command::CommandId;
 use cairn_core::error::Error;
+use cairn_core::v2;
 
 use super::auth::is_auth_error;
 use crate::history::{Op, Reply, is_unknown};
@@ -113,6 +114,9 @@ impl Linearizability {
     fn check_write(&mut self, op: &Op, reply: &Reply, model: &Model) -> Result<(), Violation> {
         let applied = match (reply, model.results.get(&op.id)) {
             (Err(error), _) if is_unknown(error) => return Ok(()),
+            (Err(Error::NoSpace), _) if frees_space(&op.request) => {
+                return Rule::FullDisk.fail("NOSPACE refuses a request that frees space");
+            }
             (Err(error), None) => {
                 self.rejected.insert(op.id, error.clone());
                 return Ok(());
@@ -145,6 +149,17 @@ impl Linearizability {
                 let rule = if errors.any(is_auth_error) { Rule::Permission } else { Rule::Linearizability };
                 rule.fail(format!("the model expects {expected:?}"))
             }
+        }
+    }
+}
+
+fn frees_space(request: &Request) -> bool {
+    match request {
+        Request::V2(V2Request::Change(op)) => {
+            matches!(op.command, v2::Command::Delete { .. } | v2::Command::CompareAndDelete { .. })
+        }
+        _ => {
+            matches!(request, Request::DeleteRange(_) | Request::LeaseRevoke { .. } | Request::Compact { .. })
         }
     }
 }

@@ -13,6 +13,7 @@ mod lease;
 mod linearizability;
 pub mod raft;
 pub(crate) mod repair;
+mod snapshot;
 pub(crate) mod stall;
 pub(crate) mod state;
 pub(crate) mod stopped;
@@ -52,6 +53,7 @@ pub(crate) struct ObservedProcess {
     pub(crate) applied_range: (Index, Index),
     /// A snapshot is being installed, and `log` does not reflect it yet.
     pub(crate) installing: bool,
+    pub(crate) snapshots: snapshot::PendingSnapshots,
     /// The position that a rebuilt log must regain, until an append reaches it.
     pub(crate) promised: Option<LogStart>,
     pub(crate) snapshots_installed: u64,
@@ -135,6 +137,7 @@ impl Checks {
 
     /// Observes an input just before the node handles it.
     pub(crate) fn note_input(&self, now: u64, observed: &mut ObservedProcess, input: &Input) {
+        observed.snapshots.count += usize::from(matches!(input, Input::SnapshotReceived { .. }));
         if let Input::Request { id, request: Request::LeaseKeepAlive { id: lease }, .. } = *input
             && self.leases.is_guaranteed(now, lease)
         {
@@ -157,6 +160,7 @@ impl Checks {
             for output in outputs {
                 self.check_output(world.now, id, &progress, observed, output)?;
             }
+            observed.snapshots.check(id, progress.applied, outputs)?;
             self.raft.check_leader(id, &progress, &observed.log)?;
             repair::check_campaign(id, node, observed.promised, observed.log.last())?;
             if !observed.installing {

@@ -55,7 +55,8 @@ impl Slowdowns {
 
     /// Draws the duration of a job on a member's database, which may have a slower device than its log.
     pub(super) fn database_delay(&self, world: &mut World, id: MemberId, latency: Latency) -> u64 {
-        let is_slow = world.options.backlogs && world.faults_enabled && (id.0 ^ world.seed).is_multiple_of(3);
+        let is_slow =
+            world.options.backlogs && world.faults_enabled && (id.0 ^ world.options.seed).is_multiple_of(3);
         self.disk_delay(world, id, latency) + if is_slow { world.rng.below(SECOND) } else { 0 }
     }
 

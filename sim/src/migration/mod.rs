@@ -207,9 +207,20 @@ impl World {
             (_, 10) => self.source_leases = None,
             (_, 11..15) => self.release_at = self.release_at.and(Some(self.random_time_within(10))),
             (_, draw @ 15..25) if self.commands.len() < 3 => self.start_command(site.max(1), draw == 15),
+            (_, 25) => self.begin_by_mistake(site)?,
             _ => self.disturb_command(late),
         }
         Ok(())
+    }
+
+    /// Starts a migration again, or into the wrong cluster. Neither may change a cluster that has data.
+    fn begin_by_mistake(&mut self, site: usize) -> CheckResult {
+        let (source, site) = (1 + self.rng.below(2), &mut self.sites[site]);
+        let before = site.status();
+        if site.state.store().revision() > 1 {
+            let _ = site.migrate(MigrationOp::Begin { source });
+        }
+        ensure(site.status() == before, "a second migration has changed a cluster")
     }
 
     fn disturb_command(&mut self, late: Time) {

@@ -252,8 +252,10 @@ impl Model {
                 match action {
                     AlarmAction::Activate => self.alarms.insert((*member_id, *alarm)),
                     AlarmAction::Deactivate => self.alarms.remove(&(*member_id, *alarm)),
-                    AlarmAction::Get => false, };
-let no_space = self.alarms.iter().any(|(_, kind)| *kind == AlarmKind::NoSpace); self.no_space_since = no_space.then(|| self.no_space_since.unwrap_or(index));
+                    AlarmAction::Get => false,
+                };
+                let no_space = self.alarms.iter().any(|(_, kind)| *kind == AlarmKind::NoSpace);
+                self.no_space_since = no_space.then(|| self.no_space_since.unwrap_or(index));
                 return None;
             }
             Op::LeaseCheckpoint(_)

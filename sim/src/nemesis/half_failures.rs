@@ -112,6 +112,7 @@ pub(crate) fn end(world: &mut World, cluster: &mut Cluster, id: u64) {
         cluster.slowdowns.restore(member);
         cluster.resume(world, member);
     }
+    cluster.redial(world);
     world.queue.expedite(world.now, |event| {
         matches!(event, Event::LogDone { .. } | Event::StorageDone { .. } | Event::JobDone { .. })
     });

@@ -33,6 +33,7 @@ pub struct Limits {
     pub log_bytes_max: usize,
     pub log_shared_bytes_max: usize,
     pub flush_appends_max: u64,
+    pub inflight_appends_max: usize,
     pub health_interval: Duration,
     pub strict_reconfig: bool,
     pub auto_defrag: Option<AutoDefrag>,
@@ -62,6 +63,7 @@ impl Limits {
             log_bytes_max: config.log_bytes_max,
             log_shared_bytes_max: config.log_shared_bytes_max,
             flush_appends_max: config.flush_appends_max,
+            inflight_appends_max: config.inflight_appends_max,
             auto_defrag: config.auto_defrag,
             auto_compaction: config.auto_compaction,
             health_interval: Duration::from_millis(50),
@@ -78,7 +80,6 @@ impl Limits {
         let rng = &mut Rng::derive(seed, &[0x11a1]);
         let defaults = Self::server_defaults();
         let large_values = rng.chance(1, 10);
-        // The limits of backlogs keep the ratios of the server's.
         let backlog = pick(rng, &[512, 4 << 10, 100 << 10, defaults.log_bytes_max]);
         let backlog = if large_values { backlog.max(100 << 10) } else { backlog };
         let delay = Duration::from_millis(300);
@@ -96,10 +97,6 @@ impl Limits {
             proposals_remembered: pick(rng, &[2, 10, 16_384]),
             requests_max: pick(rng, &[30, 50_000, 50_000]),
             requests_bytes_max: pick(rng, &[20_000, 1 << 30, 1 << 30]),
-            unflushed_bytes_max: 2 * backlog,
-            flush_bytes_max: backlog / 4,
-            log_bytes_max: backlog,
-            log_shared_bytes_max: backlog / 8,
             flush_appends_max: pick(rng, &[16, 8192, 8192]),
             health_interval: Duration::from_millis(pick(rng, &[50, 500])),
             auto_defrag: rng.chance(1, 3).then_some(AutoDefrag {
@@ -128,6 +125,19 @@ impl Limits {
             large_values,
             lost_heads: rng.chance(1, 3),
             strict_reconfig: rng.chance(2, 3),
+            ..Self::server_defaults().with_backlog(backlog)
+        }
+    }
+
+    /// Scales the limits of all backlogs. Those in bytes keep the ratios of the server's.
+    pub(super) fn with_backlog(self, bytes: usize) -> Self {
+        Self {
+            unflushed_bytes_max: 2 * bytes,
+            flush_bytes_max: bytes / 4,
+            log_bytes_max: bytes,
+            log_shared_bytes_max: bytes / 8,
+            inflight_appends_max: self.inflight_appends_max.min(bytes / 128),
+            ..self
         }
     }
 
@@ -152,6 +162,7 @@ impl Limits {
         config.log_bytes_max = self.log_bytes_max;
         config.log_shared_bytes_max = self.log_shared_bytes_max;
         config.flush_appends_max = self.flush_appends_max;
+        config.inflight_appends_max = self.inflight_appends_max;
         config.strict_reconfig = self.strict_reconfig;
         config.auto_defrag = self.auto_defrag;
         config.auto_compaction = self.auto_compaction;

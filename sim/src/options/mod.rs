@@ -334,6 +334,11 @@ impl Options {
         self.limits.lessor.checkpoint_interval = Duration::from_secs(2);
         self.mix = Mix::draw_even(rng);
         (self.outage, self.change_interval) = (SECOND, self.change_interval.min(SECOND));
+        self.backlogs = rng.chance(1, 2);
+        if self.backlogs {
+            // A few values fill each queue.
+            self.limits = self.limits.with_backlog(256 + self.value_bytes as usize);
+        }
         self
     }
 

@@ -2,7 +2,7 @@
 
 use cairn_checkers::Violation;
 use cairn_core::api::{DeleteRangeRequest, RangeRequest, Request};
-use cairn_core::types::MemberId;
+use cairn_core::types::{MemberId, Term};
 
 use super::{Simulation, liveness};
 use crate::cluster::DiskSpeed;
@@ -14,6 +14,8 @@ const HOP: u64 = 2 * MS;
 const SYNC: u64 = 5 * MS;
 /// Heartbeats and upkeep disturb some requests, so one of this many must stay within the bounds.
 const TRIALS: usize = 20;
+/// The rounds of replication in which a starting member catches up and publishes its URLs.
+const START_ROUNDS: u64 = 15;
 
 pub(super) fn run(sim: &mut Simulation) -> Result<(), Violation> {
     let (usual, options) = (sim.world.options.clone(), &mut sim.world.options);
@@ -76,7 +78,34 @@ fn check(sim: &mut Simulation, leader: MemberId, voters: &[MemberId]) -> Result<
         }
     })?;
     let leader = sim.cluster.members.leader().unwrap_or(leader);
-    expect(sim, "handover", (leader, &Request::MoveLeader { target: follower }), timeout / 2, u64::MAX)
+    expect(sim, "handover", (leader, &Request::MoveLeader { target: follower }), timeout / 2, u64::MAX)?;
+    expect_start(sim, voters[usize::from(voters[0] == follower)], follower)
+}
+
+/// Restarts a member, whose first leader crashes. Under the next leader, the start must wait for no timer.
+fn expect_start(sim: &mut Simulation, member: MemberId, leader: MemberId) -> Result<(), Violation> {
+    let status = |sim: &Simulation| sim.cluster.members.process(member).map(|process| process.node.status());
+    let mut term = Term::default();
+    for victim in [member, leader] {
+        sim.cluster.crash(&mut sim.world, victim);
+        sim.cluster.start(&mut sim.world, &sim.checks.model, victim);
+        let deadline = sim.world.now + 10 * SECOND;
+        term = loop {
+            match status(sim) {
+                Some(status) if !status.leader.is_none() && status.term > term => break status.term,
+                // Other checks demand the election.
+                _ if sim.world.now > deadline => return Ok(()),
+                _ => sim.run_for(MS)?,
+            }
+        };
+    }
+    sim.run_for(START_ROUNDS * (2 * HOP + SYNC))?;
+    match status(sim)
+        .filter(|status| status.term == term && status.applied == status.last && !status.published)
+    {
+        Some(status) => Rule::Cost.fail(format!("a member with a leader is not ready: {status:?}")),
+        None => Ok(()),
+    }
 }
 
 fn with_hung_disks(

@@ -31,8 +31,10 @@ pub(super) fn slow_down_disks(sim: &mut Simulation) -> Result<(), Violation> {
         })
     };
     let elections = sim.checks.raft.elections();
+    // An append may wait for the release of a segment. Both must fit into an election timeout, or the disk hangs.
+    let delay = sim.world.options.election_timeout() * 3 / 10;
     for id in followers.iter().chain([&leader]) {
-        sim.cluster.slowdowns.slow_disk(*id, DiskSpeed::Delayed(3 * heartbeat));
+        sim.cluster.slowdowns.slow_disk(*id, DiskSpeed::Delayed(delay));
     }
     write_for_a_while(sim)?;
     if sim.checks.raft.elections() != elections {

@@ -73,6 +73,13 @@ pub(super) fn run(sim: &mut Simulation) -> Result<Recovery, Violation> {
         40.. => costs::run(sim)?,
         _ => audits::run(sim)?,
     }
+    if let Some(leader) = sim.cluster.members.leader().filter(|_| sim.world.options.disarms_itself()) {
+        // The members must return the space of the history.
+        sim.send_as_operator(
+            leader,
+            Request::Compact { revision: sim.checks.model.revision, physical: false },
+        );
+    }
     // Leases expire, requests time out and watchers catch up.
     sim.run_for(25 * SECOND)?;
     wait_for_convergence(sim, sim.world.now + CONVERGENCE_TIMEOUT)?;

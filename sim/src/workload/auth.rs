@@ -68,7 +68,9 @@ impl Administrator {
 
     fn permission(&mut self, generator: &mut Generator<'_>) -> AuthOp {
         let role = pick(generator.rng, &ROLES);
-        let (key, end) = generator.range();
+        // A narrow permission rarely decides a random request.
+        let (key, end) =
+            if generator.rng.chance(1, 3) { ("k".into(), "l".into()) } else { generator.range() };
         let range = KeyRange::new(key, end);
         self.granted.push((role, range.clone()));
         let kind =

@@ -11,11 +11,11 @@ use futures::future::{join_all, select_ok};
 
 use super::calls::retry;
 use super::{HOME, Run};
-use crate::plan::{Release, Setting};
+use crate::plan::Setting;
 use cairn_sim::judge::{Effect, Harm, Situation, Standing, service_bound};
 
 /// The longest pause of a repair between two transfers.
-const REPAIR_PAUSE: u64 = 60 * SECOND;
+pub(super) const REPAIR_PAUSE: u64 = 60 * SECOND;
 /// A member notices a dead connection within this time.
 const PEER_TIMEOUT: u64 = 6 * SECOND;
 /// A client notices a frozen member within this time.
@@ -153,21 +153,21 @@ impl Run {
         }
     }
 
-    /// Without faults, writes must return, the proxies must serve, and all members must agree.
-    async fn audit_calm(&self, hosts: &[usize], start: u64) {
-        let write = async || match self.extend_ledger(self.pick(hosts), 1).await {
+    /// Writes, or else makes room for the next attempt.
+    pub(super) async fn write_with_space(&self, hosts: &[usize]) -> Result<i64, String> {
+        match self.extend_ledger(self.pick(hosts), 1).await {
             Err(error) if error.contains("space exceeded") => self.free_space(hosts).await.and(Err(error)),
             written => written,
-        };
+        }
+    }
+
+    /// Without faults, writes must return, the proxies must serve, and all members must agree.
+    async fn audit_calm(&self, hosts: &[usize], start: u64) {
+        let write = async || self.write_with_space(hosts).await;
         self.demand("write after the procedure for NOSPACE", REPAIR_PAUSE, write).await;
         let probe = async || write().await.and(self.probe_proxies().await);
         self.demand("service at the proxies", REPAIR_PAUSE, probe).await;
         self.demand("agreement of the members", REPAIR_PAUSE, async || self.compare(hosts).await).await;
-        if self.plan.origin == Release::Current && self.one_in(4) {
-            let host = self.pick(hosts);
-            self.demand("plausible metrics", 0, async || write().await.and(self.check_metrics(host).await))
-                .await;
-        }
         // A member may apply entries before its own sync.
         sleep(300 * MS).await;
         for &host in hosts {

@@ -6,12 +6,13 @@ use std::rc::Rc;
 use cairn_core::api::{PutRequest, Request, RequestOp, TxnRequest};
 use cairn_guest::ROOT;
 use cairn_machine::world::sleep;
-use cairn_machine::{Exit, Trigger};
+use cairn_machine::{Exit, Trigger, Volume};
 use cairn_sim::judge::Standing;
 use cairn_sim::time::SECOND;
 use futures::future::join;
 use serde_json::{Value, json};
 
+use super::damage::DATABASE;
 use super::gateway::GUEST;
 use super::{HOME, LAB, OFFICE, Run};
 use crate::plan::{Release, Setting};
@@ -25,9 +26,11 @@ const VALUE_BYTES: usize = 1_400_000;
 impl Run {
     pub(super) async fn compare_with_etcd(self: &Rc<Self>) -> Result<(), String> {
         self.is_in_transition.set(true);
-        self.reset_host(ETCD);
-        self.found(ETCD, &[ETCD]);
-        self.start_as(Release::Etcd).await;
+        if self.one_in(2) {
+            self.found_etcd().await;
+            self.demand_refused_join().await?;
+        }
+        self.found_etcd().await;
         for command in [
             format!("user add {GUEST}:{GUEST}"),
             format!("role add {GUEST}"),
@@ -56,6 +59,38 @@ impl Run {
                 self.migrate(&expected).await
             }
             _ => self.migrate(&expected).await,
+        }
+    }
+
+    async fn found_etcd(&self) {
+        self.reset_host(JOINER);
+        self.reset_host(ETCD);
+        self.found(ETCD, &[ETCD]);
+        self.start_as(Release::Etcd).await;
+    }
+
+    /// Cairn must join etcd neither as a voter, nor during a downgrade.
+    async fn demand_refused_join(&self) -> Result<(), String> {
+        let is_learner = !self.plan.is_etcd_old;
+        self.post(
+            ETCD,
+            "",
+            "cluster/member/add",
+            &json!({ "peerURLs": self.peer_urls(JOINER), "isLearner": is_learner }),
+        )
+        .await?;
+        if is_learner {
+            let enable = json!({ "action": "ENABLE", "version": "3.6" });
+            self.demand("downgrade", 0, async || self.post(ETCD, "", "maintenance/downgrade", &enable).await)
+                .await;
+        }
+        self.host(JOINER).standing = Standing::Learner;
+        let start = self.execute(JOINER, "cairn", &self.server_flags(JOINER), None).await;
+        let reason = if is_learner { "is being downgraded" } else { "only as a learner" };
+        if start.exit == Exit::Code(1) && start.text.contains(reason) {
+            Ok(())
+        } else {
+            Err(format!("a join is not refused: {start:?}"))
         }
     }
 
@@ -122,12 +157,18 @@ impl Run {
         if !beside_etcd.text.contains("is in use by a running etcd") {
             return Err(format!("a takeover beside etcd: {beside_etcd:?}"));
         }
+        let earlier = self.machines[ETCD].volume(|volume| volume.clone());
         self.write_at_random(ETCD, self.below(60)).await?;
         let mut expected = self.dump(ETCD).await?;
         self.host(ETCD).is_enabled = false;
         self.crash(ETCD);
+        if self.plan.keeps_log() && !self.plan.is_etcd_old {
+            // The takeover must apply all these requests from the log.
+            self.machines[ETCD].volume(|volume| volume.copy(&earlier, DATABASE, DATABASE));
+        }
         if let Err(error) = dry_run().await {
-            if !error.contains("some releases of etcd apply it") || !self.plan.is_etcd_old {
+            let is_ambiguous = self.plan.is_etcd_old && error.contains("some releases of etcd apply it");
+            if !is_ambiguous && !error.contains("only etcd can apply it") {
                 return Err(error);
             }
             self.start_as(Release::Etcd).await;
@@ -152,22 +193,47 @@ impl Run {
         }
         self.upgrade(ETCD);
         self.try_mistakes(ETCD).await;
+        self.interrupt_takeovers(&flags, &expected).await.and(Ok(expected))
+    }
+
+    async fn interrupt_takeovers(&self, flags: &str, expected: &[Value]) -> Result<(), String> {
         // Each attempt gets a little further, until one has completed the takeover.
-        let mut operations = 0;
+        let (original, mut operations) = (self.machines[ETCD].volume(|volume| volume.clone()), 0);
         while !self.machines[ETCD]
             .volume(|volume| volume.files(HOME))
             .iter()
             .any(|path| path.contains("/member.etcd"))
         {
             operations += 1 + self.below(5);
-            let finished = self.execute(ETCD, "cairn", &flags, Some((Trigger::Name, operations))).await;
+            let finished = self.execute(ETCD, "cairn", flags, Some((Trigger::Name, operations))).await;
             if finished.exit != Exit::Killed {
                 return Err(finished.text);
             }
             self.crash(ETCD);
         }
+        self.complete_takeover(&original, expected).await?;
+        // Those attempts pass the last steps only once.
+        for _ in 0..4 {
+            self.stop(ETCD).await;
+            self.machines[ETCD].volume(|volume| *volume = original.clone());
+            let kill = (Trigger::Name, operations - self.below(operations * 2 / 3));
+            self.execute(ETCD, "cairn", flags, Some(kill)).await;
+            self.power_off(ETCD);
+            self.complete_takeover(&original, expected).await?;
+        }
+        Ok(())
+    }
+
+    /// Starts Cairn, which must have etcd's state, and must keep etcd's log for an undo.
+    async fn complete_takeover(&self, original: &Volume, expected: &[Value]) -> Result<(), String> {
         self.start_as(Release::Current).await;
-        self.expect_dump("the takeover", ETCD, &expected).await.and(Ok(expected))
+        let segments = |volume: &Volume, part| {
+            volume.files(HOME).iter().filter(|path| path.ends_with(".wal") && path.contains(part)).count()
+        };
+        if self.machines[ETCD].volume(|volume| segments(volume, "etcd")) != segments(original, "") {
+            return Err("the takeover has not kept etcd's log".to_owned());
+        }
+        self.expect_dump("the takeover", ETCD, expected).await
     }
 
     async fn undo_takeover(&self, expected: &[Value]) -> Result<(), String> {

@@ -85,6 +85,12 @@ impl Run {
         let keys = 1 + self.below(100);
         self.demand("write", 0, async || self.extend_ledger(0, keys).await).await;
         self.demand("snapshot", 0, async || self.save_snapshot(0).await).await;
+        if self.plan.origin == Release::Current && self.plan.keeps_log() {
+            self.salvage_from_log(0).await;
+        }
+        if self.one_in(4) {
+            self.start_with_defaults().await;
+        }
         for host in founders.len()..self.plan.voters.min(3) {
             let add = async || match self.situation().standings[host] {
                 Standing::Outside => self.add_member(host, true).await,
@@ -258,6 +264,7 @@ impl Run {
 
     async fn finish(self: &Rc<Self>) {
         self.make_whole().await;
+        self.restart_http_proxy();
         if self.situation().is_calm() {
             self.demand("end of the conversion", 120 * SECOND, async || self.convert().await).await;
         }
@@ -266,6 +273,8 @@ impl Run {
             self.demand("delivery of all events", 0, async || self.check_recorded(revision)).await;
             if self.one_in(3) {
                 self.demand_expiry().await;
+            } else if self.plan.origin == Release::Current && self.situation().is_calm() {
+                self.audit_upkeep().await;
             }
         }
         self.end_era().await;

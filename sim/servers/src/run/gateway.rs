@@ -93,6 +93,7 @@ impl Run {
         for _ in 0..count {
             let (mut range, user) = (self.draw_range(), format!("user{}", self.below(8)));
             (range["permType"], range["role"]) = (json!(self.below(3)), json!(GUEST));
+            let guest = if self.one_in(4) { String::new() } else { guest.clone() };
             let (token, path, body) = match self.below(40) {
                 0..8 => (&root, "auth/role/grant", json!({ "name": GUEST, "perm": range })),
                 8..11 => (&root, "auth/role/revoke", range),
@@ -118,7 +119,7 @@ impl Run {
             }
             if self.plan.has(Setting::V2) && self.one_in(2) {
                 let (path, query) = (
-                    self.pick(&["a", "a/b", "c", "c/d/e"]),
+                    self.pick(&["a", "a/b", "c", "c/d/e", &user]),
                     self.pick(&["", "ttl=100000", "recursive=true", "prevExist=true"]),
                 );
                 let method = self.pick(&["PUT", "PUT", "POST", "DELETE"]);

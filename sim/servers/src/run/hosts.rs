@@ -155,6 +155,8 @@ impl Run {
         self.machines[host].volume(|volume| {
             *volume = Volume::new(self.plan.volume_bytes);
             volume.write(LOGIN_FILE, format!("{ROOT}:{ROOT}").as_bytes());
+            volume.copy(&Volume::new(0), "/", "/etc");
+            volume.write("/etc/hosts", b"127.0.0.1 localhost\n");
         });
         *self.host(host) = Host::default();
         self.end_faults(|fault| fault.machine == host && !matches!(fault.effect, Effect::CutTo(_)));

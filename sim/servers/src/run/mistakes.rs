@@ -10,6 +10,20 @@ use super::damage::DATABASE;
 use super::{HOME, LAB, Run};
 
 impl Run {
+    /// A server without flags can have peers only on its own host, so its start must take less than an election timeout.
+    pub(super) async fn start_with_defaults(&self) {
+        self.reset_host(LAB);
+        self.machines[LAB]
+            .conditions(|conditions| (conditions.sync.outliers, conditions.preemption.outliers) = (0, 0));
+        let (process, output) = self.machines[LAB].spawn(self.programs.command("cairn", ""));
+        sleep(SECOND).await;
+        process.kill();
+        let log = Finished::collect(output).await.text;
+        if !log.contains("ready to serve client requests") {
+            self.fail("liveness", format_args!("a server without flags is not ready: {log}"));
+        }
+    }
+
     pub(super) async fn try_mistakes(&self, host: usize) {
         let (machine, source) = (&self.machines[LAB], self.machines[host].volume(|volume| volume.clone()));
         self.reset_host(LAB);

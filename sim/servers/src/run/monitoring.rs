@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use cairn_machine::world::sleep;
-use cairn_sim::time::MS;
+use cairn_sim::time::{MS, SECOND};
 use futures::future::{Either, select};
 
 use super::Run;
+use super::audit::REPAIR_PAUSE;
 use super::damage::DATABASE;
+use crate::plan::{BACKUP_SECONDS, Setting};
 
 const WRITES: u64 = 12;
 /// A larger sync of a backup would stall the log on the same device.
@@ -50,8 +52,25 @@ impl Run {
         Ok(Metrics(sums))
     }
 
+    /// Monitors a calm cluster while it defragments and backs up a larger database.
+    pub(super) async fn audit_upkeep(&self) {
+        let (hosts, host) = (self.situation().members(), self.any_member());
+        if self.plan.has(Setting::ScheduledBackups) && !self.plan.has(Setting::FullSize) {
+            self.flood(host).await;
+            sleep(BACKUP_SECONDS * SECOND).await;
+            let syncs = self.machines.iter().map(|machine| machine.volume(|volume| volume.syncs("/backups")));
+            for syncs in syncs.filter(|syncs| syncs.bytes_max > BACKUP_SYNC_BYTES_MAX) {
+                self.fail("cost", format_args!("the backups needed {syncs:?}"));
+            }
+        }
+        let _ = self.defragment(host).await;
+        self.demand("write", REPAIR_PAUSE, async || self.write_with_space(&hosts).await).await;
+        let check = async || self.write_with_space(&hosts).await.and(self.check_metrics(host).await);
+        self.demand("plausible metrics", 0, check).await;
+    }
+
     /// Writes at a member of a calm cluster. Upkeep may disturb one attempt.
-    pub(super) async fn check_metrics(&self, host: usize) -> Result<(), String> {
+    async fn check_metrics(&self, host: usize) -> Result<(), String> {
         let syncs = |path: &str| self.machines[host].volume(|volume| volume.syncs(path));
         let (before, syncs_before) = (self.scrape(host).await?, syncs(&self.log_directory()).count);
         for _ in 0..WRITES {
@@ -66,8 +85,6 @@ impl Run {
             Err(format!("{name} of m{host} went from {} to {}", before.get(name), after.get(name)))
         } else if synced as f64 >= growth(LOG_SYNCS) + WRITES as f64 / 2.0 {
             Err(format!("m{host} needed {synced} syncs for {} appends", growth(LOG_SYNCS)))
-        } else if syncs("/backups").bytes_max > BACKUP_SYNC_BYTES_MAX {
-            Err(format!("the backups of m{host} needed {:?}", syncs("/backups")))
         } else {
             Ok(())
         }

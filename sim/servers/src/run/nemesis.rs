@@ -10,7 +10,7 @@ use cairn_sim::random::log_uniform;
 use cairn_sim::time::{Latency, MS, SECOND};
 
 use super::{LAB, OFFICE, Run};
-use crate::plan::Event;
+use crate::plan::{Event, Release};
 use cairn_sim::judge::{Effect, HOSTS, Harm};
 
 const THROTTLED_WINDOW: u64 = 4096;
@@ -117,7 +117,11 @@ impl Run {
             Fault::IsolateLeader => self.cut(|from, to| from == leader || to == leader, until),
             Fault::IsolateOne => self.cut(|from, to| from == host || to == host, until),
             Fault::HalfOpen if self.one_in(2) => {
-                self.machines[..OFFICE].iter().for_each(|peer| self.machines[host].silence_connections(peer));
+                // Two members of etcd notice that only through TCP's keepalives.
+                let is_etcd = |host| self.host(host).release == Release::Etcd;
+                for peer in (0..OFFICE).filter(|peer| !is_etcd(host) || !is_etcd(*peer)) {
+                    self.machines[host].silence_connections(&self.machines[peer]);
+                }
                 self.era().hindered_at.set(now());
             }
             Fault::HalfOpen => self.cut(|_, to| to == host, until),

@@ -104,7 +104,7 @@ impl Run {
     }
 
     /// Writes large values.
-    async fn flood(&self, host: usize) {
+    pub(super) async fn flood(&self, host: usize) {
         let (era, bytes, rounds) = (self.era(), (self.plan.scale * 60_000) as usize, 1 + self.below(16));
         era.floods.update(|floods| floods + 1);
         join_all((0..FLOOD_CLIENTS).map(async |client| {

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use bytes::Buf as _;
 use cairn_machine::world::now;
 use cairn_machine::{Exit, Volume};
 use futures::future::join_all;
@@ -13,7 +14,7 @@ use super::calls::retry;
 use super::damage::DATABASE;
 use super::hosts::Host;
 use super::{Era, HOME, LAB, OFFICE, Run};
-use crate::plan::{Recovery, Setting};
+use crate::plan::{Recovery, Release, Setting};
 use cairn_sim::judge::{HOSTS, Harm, Standing};
 
 const SNAPSHOT: &str = "/snapshot.db";
@@ -53,6 +54,14 @@ impl Remains {
     }
 }
 
+/// Returns whether a leaf with several rows takes more than one page of a new bbolt file.
+fn has_needless_overflow(file: &[u8]) -> bool {
+    const LEAF: u16 = 2;
+    (0u64..).zip(file.chunks_exact(4096)).any(|(id, mut page)| {
+        (page.get_u64_le(), page.get_u16_le()) == (id, LEAF) && page.get_u16_le() > 1 && page.get_u32_le() > 0
+    })
+}
+
 impl Run {
     pub(super) async fn save_snapshot(&self, host: usize) -> Result<(), String> {
         let start = now();
@@ -61,6 +70,9 @@ impl Run {
         self.control(&[host], &format!("snapshot save {SNAPSHOT}")).await?;
         if self.host(host).started_at < start {
             let volume = self.machines[OFFICE].volume(|volume| volume.clone());
+            if self.plan.origin == Release::Current && has_needless_overflow(&volume.read(SNAPSHOT)) {
+                self.fail("cost", "a snapshot wastes pages");
+            }
             *self.backup.borrow_mut() =
                 Some(Backup { volume, keys: self.ledger.borrow().confirmed_before(start) });
         }
@@ -158,9 +170,26 @@ impl Run {
         self.reset_host(LAB);
     }
 
+    /// Salvages a copy of a young member without its database. Its log reaches back to the first start, so nothing is lost.
+    pub(super) async fn salvage_from_log(&self, host: usize) {
+        let source = self.machines[host].volume(|volume| volume.clone());
+        self.reset_host(LAB);
+        self.found(LAB, &[LAB]);
+        self.machines[LAB].volume(|volume| {
+            volume.copy(&source, HOME, "/old");
+            volume.remove(&DATABASE.replace(HOME, "/old"));
+        });
+        let command =
+            format!("salvage {} {}", self.directory_flags("from-", "/old"), self.identity_flags(LAB));
+        let findings = self.run_tool(LAB, &command).await;
+        if !findings.as_ref().is_ok_and(|text| !text.contains("lost:")) {
+            self.fail("recovery", format_args!("a salvage from a complete log: {findings:?}"));
+        }
+    }
+
     async fn rebuild(&self, way: Recovery, remains: &[Remains], acknowledged: &Keys) -> Result<(), String> {
         let source = &remains[0];
-        let is_forced = matches!(way, Recovery::ForceNewCluster | Recovery::CopyDirectory);
+        let is_forced = way.is_forced();
         let hosts = if is_forced { vec![source.host] } else { Vec::from_iter(0..self.plan.voters.min(3)) };
         for &host in &hosts {
             self.found(host, &hosts);
@@ -196,7 +225,8 @@ impl Run {
         self.power_off(host);
         let has_first_format =
             self.machines[host].volume(|volume| volume.read(DATABASE).starts_with(FIRST_FORMAT));
-        if has_first_format && way == Recovery::Restore && self.plan.has(Setting::Auth) {
+        // The users are older than any key.
+        if has_first_format && !way.is_forced() && !keys.is_empty() && self.plan.has(Setting::Auth) {
             self.fail("format", "release 0.1.0 would open this database, and drop its users");
         }
         self.machines[host].volume(|volume| volume.capacity = self.plan.volume_bytes);

@@ -52,7 +52,7 @@ impl Repair {
                 actions.push(Action::Report(NodeEvent::StateUnavailable { index: self.state_index_min() }));
             }
             // No member has this entry, so every release that has applied the index offers its state.
-            vec![EntryId { index, term: if self.is_blank() { BLANK_MARK } else { Term::MAX } }]
+            vec![EntryId { index, term: if self.is_blank(&replica.config) { BLANK_MARK } else { Term::MAX } }]
         } else {
             let witness = self.witness().map(|entry| EntryId { index: entry.index, term: entry.term });
             let missing = self.missing.values().map(|damaged| damaged.id);

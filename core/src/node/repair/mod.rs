@@ -44,12 +44,12 @@ use super::peer_message::RepairResponse;
 use super::raft_log::RaftLog;
 use super::recovery::{applied_from_etcd, recover_log};
 use super::replica::BOOTSTRAP_TERM;
-use super::{Damage, NodeEvent, Recovered};
+use super::{Config, Damage, NodeEvent, Recovered};
 use crate::error::Fatal;
 use crate::state::Voters;
 use crate::time::Time;
 use crate::types::{Index, MemberId, Term};
-use crate::wal::{Append, Damaged, EntryId, LogEntry, LogStart};
+use crate::wal::{Append, Damaged, EntryId, EntryKind, LogEntry, LogStart};
 use sources::Sources;
 
 /// The term in a blank member's request for a state (see `amnesia`). Older releases treat it like any term without an entry.
@@ -199,9 +199,15 @@ impl Repair {
         self.recovered.last().term > BOOTSTRAP_TERM
     }
 
-    /// Returns whether the log has never had an entry of an elected leader.
-    pub(crate) fn is_blank(&self) -> bool {
-        !self.has_history() && self.recovered.promised.is_none()
+    /// Returns whether the log has never had an entry that a peer has seen. The whole log of a founder that has added no
+    /// member has none.
+    pub(crate) fn is_blank(&self, config: &Config) -> bool {
+        let Recovered { log_start, entries, promised, .. } = &self.recovered;
+        let was_alone = config.founder_wait.is_some()
+            && log_start.term <= BOOTSTRAP_TERM
+            && self.missing.is_empty()
+            && entries.iter().all(|entry| entry.kind == EntryKind::Normal);
+        (was_alone || !self.has_history()) && promised.is_none_or(|promised| promised.term <= BOOTSTRAP_TERM)
     }
 
     /// Returns an intact, committed command if an entry may be discarded. A peer that lacks this command may have

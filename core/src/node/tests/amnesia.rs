@@ -1,6 +1,7 @@
 //! Members that start with an empty data directory.
 
 use super::*;
+use crate::node::BOOTSTRAP_TERM;
 
 /// Starts a member without data, as a founder (`--initial-cluster-state=new`) or as a member that joins.
 fn start_empty(cluster: &mut TestCluster, id: MemberId, as_founder: bool) {
@@ -113,6 +114,30 @@ fn a_wiped_founder_that_has_led_and_restarted_stops_when_it_meets_a_peer() {
     cluster.run(Duration::from_secs(1));
     assert!(!cluster.members.contains_key(&founder));
     assert_eq!(cluster.value(cluster.leader().unwrap(), "a").as_deref(), Some("old"));
+}
+
+#[test]
+fn a_wiped_founder_that_has_led_fetches_no_state() {
+    let (mut cluster, founder) = grown_with_wiped_founder(|config| config.founder_wait = Some(FOUNDER_WAIT));
+    cluster.faults.isolated = [founder].into();
+    cluster.run(2 * FOUNDER_WAIT);
+    damage::lose_database(&mut cluster, founder);
+    cluster.faults.isolated.clear();
+    cluster.run(Duration::from_secs(2));
+    assert!(cluster.events.contains(&(founder, NodeEvent::AlreadyBootstrapped)));
+}
+
+#[test]
+fn a_wiped_member_stays_blank_when_its_empty_log_is_rebuilt() {
+    let (mut cluster, leader, wiped) = TestCluster::settled(3, |_| {});
+    cluster.faults.isolated = [leader].into();
+    start_empty(&mut cluster, wiped, true);
+    let backend = Arc::new(MemBackend::new());
+    let promised = Some(LogStart { index: Index(1 << 40), term: BOOTSTRAP_TERM });
+    cluster.start(wiped, Recovered { promised, ..bootstrap(&cluster.membership, &*backend) }.into(), backend);
+    cluster.announce_capabilities();
+    cluster.run(Duration::from_secs(10));
+    assert!(cluster.events.contains(&(wiped, NodeEvent::AlreadyBootstrapped)));
 }
 
 #[test]

@@ -95,8 +95,9 @@ fn the_state_of_a_removed_member_is_not_fetched() {
 
 /// Restarts a member with its log, but without its database.
 pub(super) fn lose_database(cluster: &mut TestCluster, id: MemberId) {
+    let founder_wait = cluster.members[&id].node.replica.config.founder_wait;
     let log = cluster.members.remove(&id).unwrap().log;
-    let mut config = Config::new(id, cluster.membership.id(), 1000, cluster.seed);
+    let mut config = Config { founder_wait, ..Config::new(id, cluster.membership.id(), 1000, cluster.seed) };
     let members = cluster.membership.members().cloned().collect();
     config.damage = Some(Damage::Lost { members, removed: BTreeSet::new() });
     let driver = Driver::start(config, log.recovered(), log, Arc::new(MemBackend::new()), cluster.now);

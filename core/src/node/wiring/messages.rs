@@ -144,8 +144,14 @@ impl Node {
 
     fn is_blank(&self) -> bool {
         match &self.repair {
-            Some(repair) => repair.is_blank(),
-            None => self.replica.consensus.last_term() <= BOOTSTRAP_TERM && self.log_mode() == Log::Intact,
+            Some(repair) => repair.is_blank(&self.replica.config),
+            None => {
+                self.replica.consensus.last_term() <= BOOTSTRAP_TERM
+                    && self
+                        .modes
+                        .promised(&self.replica)
+                        .is_none_or(|promised| promised.term <= BOOTSTRAP_TERM)
+            }
         }
     }
 

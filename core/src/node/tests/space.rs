@@ -200,6 +200,20 @@ fn a_silent_voter_does_not_count_as_having_space() {
 }
 
 #[test]
+fn a_leader_whose_full_disk_hangs_hands_over() {
+    let (mut cluster, leader, full) = cluster(|_| {});
+    for id in [full, leader] {
+        cluster.input(id, Input::DatabaseSpace { has_reserve: false });
+        cluster.run(Duration::from_secs(3));
+    }
+    assert_eq!(cluster.leader(), Some(leader));
+    cluster.stall(leader, Task::Append);
+    assert_eq!(cluster.call(full, Request::LeaseRevoke { id: 1 }), Err(Error::LeaseNotFound));
+    cluster.run(Duration::from_secs(4));
+    assert!(cluster.leader().is_some_and(|id| id != leader && id != full));
+}
+
+#[test]
 fn a_new_leader_learns_of_the_full_disk_that_made_it_leader() {
     let (mut cluster, ..) = cluster(|_| {});
     let [first, second] = [(); 2].map(|()| {

@@ -7,7 +7,7 @@ use crate::node::condition::Standing;
 use crate::node::leadership::{Fitness, Survey};
 use crate::node::peer_message::ProposalKind;
 use crate::node::requests::{Pending, Wait};
-use crate::node::{Node, NodeEvent, RaftMessage};
+use crate::node::{Node, NodeEvent, RaftMessage, Stall};
 use crate::types::MemberId;
 
 impl Node {
@@ -176,9 +176,10 @@ impl Node {
     /// Runs once per tick.
     pub(super) fn resign_if_stalled(&mut self) {
         self.leadership.stalls.tick(&self.replica, &self.appends);
-        // `handle_full_disk` decides who leads while disks are full.
+        // `handle_full_disk` decides who leads while disks are full, but it keeps a leader whose log hangs.
         if let Some(reason) = self.leadership.stalls.reason_to_resign(&self.replica)
-            && !self.upkeep.space.has_full_disk(&self.replica, self.replica.id())
+            && (reason == Stall::LogHangs
+                || !self.upkeep.space.has_full_disk(&self.replica, self.replica.id()))
             && let Some(target) =
                 self.survey().best_successor().filter(|id| self.survey().fitness(*id) == Fitness::Healthy)
         {

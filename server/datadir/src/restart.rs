@@ -8,10 +8,11 @@
 //!
 //! Invariant: a damaged database is never changed or removed here. Only a complete state from a peer replaces it.
 
+use std::ops::Bound;
 use std::sync::Arc;
 
-use cairn_core::backend::Backend as _;
 use cairn_core::backend::tree::{TreeBackend, is_newer_format};
+use cairn_core::backend::{Backend as _, Table};
 use cairn_core::command::Command;
 use cairn_core::disk::Disk;
 use cairn_core::error::{Fatal, FatalKind};
@@ -145,14 +146,16 @@ fn open_database(
 
 /// Checks that the WAL and the database belong to the same member. A wrong mount can pair those of two members.
 fn check_owner(dir: &DataDir, id: MemberId, backend: &TreeBackend, log: &[LogEntry]) -> Result<(), Fatal> {
-    // A shadow may replay etcd's log from its start, and flush before its own addition has arrived. Its comparisons with
-    // etcd expose a wrong database.
-    if Marker::read(dir)?.is_in_transition() {
-        return Ok(());
-    }
     let view = backend.view()?;
-    read_only::check_owner(dir, id, &*view)
-        .or_else(|error| if read_only::adds_member(log, id) { Ok(()) } else { Err(error) })
+    let Err(error) = read_only::check_owner(dir, id, &*view) else { return Ok(()) };
+    let mut known = vec![id];
+    // A shadow may replay etcd's log from its start, and flush before its own addition has arrived.
+    if Marker::read(dir)?.is_in_transition() {
+        for row in view.range(Table::Members, Bound::Unbounded, Bound::Unbounded)? {
+            known.extend(row?.0.first_chunk().map(|id| MemberId(u64::from_be_bytes(*id))));
+        }
+    }
+    if known.into_iter().any(|id| read_only::adds_member(log, id)) { Ok(()) } else { Err(error) }
 }
 
 /// What a start that is not refused does. Each text describes the damage and the next step.
@@ -277,8 +280,12 @@ fn log_outcome(dir: &DataDir, log: &Recovered, backend: &Arc<TreeBackend>) -> Re
 
 #[cfg(test)]
 mod tests {
+    use cairn_core::caller::Caller;
+    use cairn_core::command::{CommandId, MemberChange, Op};
     use cairn_core::node::bootstrap_batch;
     use cairn_core::testing::membership;
+    use cairn_core::types::{Index, Term};
+    use cairn_core::wal::EntryKind;
 
     use super::*;
 
@@ -289,8 +296,13 @@ mod tests {
         let _lock = dir.open().unwrap();
         let backend = TreeBackend::in_memory(backend_file::options(false)).unwrap();
         backend.commit(&bootstrap_batch(&membership(1)).0).unwrap();
-        assert_eq!(check_owner(&dir, MemberId(7), &backend, &[]).unwrap_err().kind, FatalKind::Foreign);
+        let op = Op::Member(MemberChange::Add(membership(1).members().next().unwrap().clone()));
+        let data = Command { id: CommandId::ETCD, caller: Caller::Internal, op }.encode();
+        let log =
+            [LogEntry { term: Term(1), index: Index(1), kind: EntryKind::ConfChange, data: data.into() }];
+        let check = |log| check_owner(&dir, MemberId(7), &backend, log).map_err(|error| error.kind);
+        assert_eq!(check(&log), Err(FatalKind::Foreign));
         Marker::Following.write(&dir).unwrap();
-        assert_eq!(check_owner(&dir, MemberId(7), &backend, &[]), Ok(()));
+        assert_eq!([check(&log), check(&[])], [Ok(()), Err(FatalKind::Foreign)]);
     }
 }

@@ -93,7 +93,7 @@ impl Access<'_> {
     }
 
     /// Returns the access by which a committed command is applied, if it differs from this access.
-    pub(crate) fn for_entries(self) -> Option<Self> {
+    pub fn for_entries(self) -> Option<Self> {
         self.0?.for_entries.as_deref().map(|grants| Self(Some(grants)))
     }
 

@@ -78,7 +78,7 @@ impl State {
         }
         let access = self.auth.access(caller).ok().filter(|access| !access.is_full() && !needs.is_empty())?;
         let by_etcd = self.auth.allows_as_etcd(caller?.0, &needs, release, &self.leased).ok()?;
-        (by_etcd != access.check(&needs, &self.leased).ok()?.is_ok())
+        (by_etcd != access.for_entries().unwrap_or(access).check(&needs, &self.leased).ok()?.is_ok())
             .then_some("a request whose permission depends on an invalid range")
     }
 
@@ -230,6 +230,7 @@ mod tests {
         for op in [user("root"), user("ann"), [grant("a", "b"), grant("a", "c"), AuthOp::Enable]].concat() {
             auth.apply(&op).unwrap();
         }
+        auth.apply_as_etcd(&grant("", "0"), EtcdRelease { minor: 4, patch: 0 }).unwrap();
         let state = State { minor: 7, auth, alarms: BTreeSet::new(), leased: LeaseKeys::default() };
         let differs = |name, op| {
             let command =
@@ -240,7 +241,7 @@ mod tests {
             ["b", "c", "d"].map(|end| differs("root", Op::Auth(grant("a", end)))),
             [false, true, false]
         );
-        let deletes = [("a", "b"), ("x", "y"), ("b", "a")].map(|(key, end)| {
+        let deletes = [("a", "b"), ("x", "y"), ("b", "a"), ("!", "")].map(|(key, end)| {
             let delete = DeleteRangeRequest { key: key.into(), range_end: end.into(), prev_kv: false };
             differs(
                 "ann",
@@ -250,6 +251,6 @@ mod tests {
                 }),
             )
         });
-        assert_eq!(deletes, [false, false, true]);
+        assert_eq!(deletes, [false, false, true, true]);
     }
 }

@@ -21,6 +21,9 @@ impl Cluster {
         world.trace.step(Tag::Message, &[from.0, to.0]);
         world.trace.bytes(&message);
         world.stats.messages += 1;
+        if let Some(count) = &mut world.stats.basic_messages {
+            *count += u64::from(required_capability(&message).is_none());
+        }
         world.stats.message_bytes += message.len() as u64;
         let has_fault = |kind| self.network.find_fault((from, to), kind).is_some();
         let has_address = self.members.process(from).is_none_or(|process| process.peers.known.contains(&to));

@@ -407,7 +407,13 @@ impl Model {
                 RequestOp::Txn(nested) => ResponseOp::Txn(self.txn(nested)?),
             });
         }
-        Ok(TxnResponse { revision: self.revision + i64::from(self.sub > 0), succeeded, responses })
+        let revision = self.revision + i64::from(self.sub > 0);
+        for response in &mut responses {
+            if let ResponseOp::Txn(nested) = response {
+                nested.revision = revision;
+            }
+        }
+        Ok(TxnResponse { revision, succeeded, responses })
     }
 
     /// Returns the response to a read-only transaction at a revision.

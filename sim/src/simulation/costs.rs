@@ -130,11 +130,12 @@ fn expect(
 ) -> Result<(), Violation> {
     let mut trials = Vec::new();
     for _ in 0..TRIALS {
-        let (before, number) = (sim.world.stats.messages, sim.send_as_operator(member, request.clone()));
+        sim.world.stats.basic_messages = Some(0);
+        let number = sim.send_as_operator(member, request.clone());
         sim.run_for(latency + MS)?;
         let reply = sim.requests.take_operator_reply(number).map(|reply| reply.map(drop));
         sim.run_for(HOP + 2 * SYNC)?;
-        let sent = sim.world.stats.messages - before;
+        let sent = sim.world.stats.basic_messages.take().unwrap_or_default();
         if reply == Some(Ok(())) && sent <= messages {
             return Ok(());
         }

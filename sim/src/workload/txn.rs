@@ -45,7 +45,8 @@ fn lease(generator: &mut Generator<'_>) -> i64 {
     }
 }
 
-/// Returns operations that never put a key twice, and never put and delete the same key.
+/// Returns operations that never put a key twice. Only nested transactions put and then delete the same key, which etcd
+/// allows.
 fn ops(generator: &mut Generator<'_>) -> Vec<RequestOp> {
     let mut ops = Vec::new();
     let mut used = std::collections::BTreeSet::new();
@@ -54,8 +55,13 @@ fn ops(generator: &mut Generator<'_>) -> Vec<RequestOp> {
         if !used.insert(key.clone()) {
             continue;
         }
-        ops.push(match generator.rng.below(4) {
-            0 => RequestOp::DeleteRange(DeleteRangeRequest { key, prev_kv: true, ..Default::default() }),
+        let delete = RequestOp::DeleteRange(DeleteRangeRequest {
+            key: key.clone(),
+            prev_kv: true,
+            ..Default::default()
+        });
+        let op = match generator.rng.below(4) {
+            0 => delete.clone(),
             1 => {
                 let (key, range_end) = generator.range();
                 RequestOp::Range(RangeRequest { key, range_end, ..RangeRequest::default() })
@@ -64,7 +70,15 @@ fn ops(generator: &mut Generator<'_>) -> Vec<RequestOp> {
                 let (value, lease) = (generator.value(), lease(generator));
                 RequestOp::Put(PutRequest { key, value, lease, ..PutRequest::default() })
             }
-        });
+        };
+        if generator.rng.chance(1, 6) {
+            ops.extend(
+                [op, delete]
+                    .map(|op| RequestOp::Txn(TxnRequest { success: vec![op], ..TxnRequest::default() })),
+            );
+        } else {
+            ops.push(op);
+        }
     }
     ops
 }

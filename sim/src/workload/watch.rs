@@ -11,7 +11,7 @@ pub fn create(generator: &mut Generator<'_>) -> WatchCreateRequest {
     let start_revision = match generator.rng.below(4) {
         0 => 0,
         1 => generator.revision + generator.rng.below(20) as i64,
-        _ if generator.options.limits.large_values => generator.compact.max(1),
+        _ if generator.options.limits.large_values || generator.rng.chance(1, 3) => generator.compact.max(1),
         _ => (generator.revision - generator.rng.below(60) as i64).max(1),
     };
     let filters = match generator.rng.below(8) {

@@ -33,6 +33,8 @@ pub struct Stats {
     pub operations: u64,
     pub responses: u64,
     pub messages: u64,
+    /// The messages other than probes and reports, while a check of costs counts them.
+    pub basic_messages: Option<u64>,
     pub message_bytes: u64,
     pub crashes: u64,
     pub snapshots: u64,

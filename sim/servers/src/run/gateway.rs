@@ -85,6 +85,13 @@ impl Run {
         json!({ "compare": Vec::from_iter(self.one_in(2).then_some(compare)), "success": operations(), "failure": operations() })
     }
 
+    /// The order of more than twelve permissions depends on the Go release that has built etcd.
+    async fn may_grant(&self, host: usize, token: &str) -> Result<bool, String> {
+        Ok(!self.plan.is_etcd_old
+            || self.post(host, token, "auth/role/get", &json!({ "role": GUEST })).await?["perm"][11]
+                .is_null())
+    }
+
     /// Sends random writes, of which many are invalid or forbidden. No lease or key expires during a run.
     pub(super) async fn write_at_random(&self, host: usize, count: u64) -> Result<(), String> {
         let (root, guest) = (self.log_in(host, ROOT).await?, self.log_in(host, GUEST).await?);
@@ -95,6 +102,7 @@ impl Run {
             (range["permType"], range["role"]) = (json!(self.below(3)), json!(GUEST));
             let guest = if self.one_in(4) { String::new() } else { guest.clone() };
             let (token, path, body) = match self.below(40) {
+                0..8 if !self.may_grant(host, &root).await? => continue,
                 0..8 => (&root, "auth/role/grant", json!({ "name": GUEST, "perm": range })),
                 8..11 => (&root, "auth/role/revoke", range),
                 11 => (

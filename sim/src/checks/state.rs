@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use cairn_checkers::Violation;
 use cairn_core::api::RangeRequest;
 use cairn_core::error::Fatal;
-use cairn_core::mvcc::{RangeOutcome, StoreView};
+use cairn_core::mvcc::{HistoryLimits, RangeOutcome, StoreView};
 use cairn_core::node::Status;
-use cairn_core::types::{Index, MemberId};
+use cairn_core::types::{Index, MemberId, Revision};
 
 use crate::model::Model;
 use crate::rule::Rule;
@@ -64,7 +64,7 @@ impl AppliedStates {
     }
 }
 
-/// Checks that the database of a starting member has the model's revisions and keys at index `applied`.
+/// Checks that the database of a starting member has the model's revisions, history and keys at index `applied`.
 ///
 /// # Errors
 /// The outer error means that the database cannot be read.
@@ -79,6 +79,12 @@ pub(crate) fn check_flushed(
     if found != (expected.revision, expected.compact) {
         let problem = format!("{id:x} has flushed {found:?} at index {applied}, expected {expected:?}");
         return Ok(Rule::StartupState.fail(problem));
+    }
+    let limits = HistoryLimits { rows: usize::MAX, bytes: usize::MAX, revision_rows: usize::MAX };
+    let (stored, _) = flushed.changes(Revision::new(found.1.max(1), 0), limits)?.expect("there is no limit");
+    let stored = Vec::from_iter(stored.iter().map(|change| change.revision.main));
+    if !model.replay.between(found.1 - 1, found.0).iter().map(|change| &change.revision).eq(&stored) {
+        return Ok(Rule::StartupState.fail(format!("{id:x} has flushed changes of {stored:?} at {found:?}")));
     }
     let expected = model.live(&all_keys().range(), found.0);
     Ok(match flushed.range(&all_keys(), None)? {

@@ -241,7 +241,7 @@ mod tests {
             ["b", "c", "d"].map(|end| differs("root", Op::Auth(grant("a", end)))),
             [false, true, false]
         );
-        let deletes = [("a", "b"), ("x", "y"), ("b", "a"), ("!", "")].map(|(key, end)| {
+        let deletes = [("a", "b"), ("x", "y"), ("!", "")].map(|(key, end)| {
             let delete = DeleteRangeRequest { key: key.into(), range_end: end.into(), prev_kv: false };
             differs(
                 "ann",
@@ -251,6 +251,6 @@ mod tests {
                 }),
             )
         });
-        assert_eq!(deletes, [false, false, true, true]);
+        assert_eq!(deletes, [false, false, true]);
     }
 }

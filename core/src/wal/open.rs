@@ -58,22 +58,27 @@ impl<D: Disk> Wal<D> {
     }
 
     /// Opens a log like [`Wal::open`]. If the log has lost batches, `rebuild` may choose the contents of a new log from
-    /// its remains.
+    /// its remains. Lost first segments look like released ones, so `lacks_start` decides about those.
     ///
     /// # Errors
     /// As [`Wal::open`], unless the log is rebuilt.
     pub fn open_or_rebuild(
         disk: D,
         options: WalOptions,
+        lacks_start: impl FnOnce(&Recovered) -> bool,
         rebuild: impl FnOnce(&Remains) -> Option<Recovered>,
     ) -> Result<(Self, Recovered), WalError> {
-        let error = match replay(&disk, options) {
-            Ok(replayed) => return Self::from_replay(disk, options, replayed),
-            Err(error) => error,
+        let replayed = replay(&disk, options);
+        let damage = match &replayed {
+            Ok(log) if lacks_start(&log.recovered) => {
+                format!("its first files: the entries up to {} are missing", log.recovered.log_start.index)
+            }
+            Err(WalError::Corrupt { file, offset, what, .. }) => format!("{file} at offset {offset}: {what}"),
+            _ => return Self::from_replay(disk, options, replayed?),
         };
-        let WalError::Corrupt { file, offset, what, .. } = &error else { return Err(error) };
-        let tail = TailReport::Rebuilt { damage: format!("{file} at offset {offset}: {what}") };
-        let Some(log) = rebuild(&Remains::read(&disk)?) else { return Err(error) };
+        let Some(log) = rebuild(&Remains::read(&disk)?) else {
+            return Self::from_replay(disk, options, replayed?);
+        };
 
         let names = segment_names(&disk).map_err(WalError::io(".", "list"))?;
         let seq = names.last().and_then(|name| parse_segment_name(name)).map_or(0, |(seq, _)| seq);
@@ -87,7 +92,7 @@ impl<D: Disk> Wal<D> {
             ..Recovered::default()
         };
         let wal = Self::start(disk, options, seq, empty, &batches(&log.entries))?;
-        Ok((wal, Recovered { tail, ..log }))
+        Ok((wal, Recovered { tail: TailReport::Rebuilt { damage }, ..log }))
     }
 
     fn from_replay(

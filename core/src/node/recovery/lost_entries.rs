@@ -25,7 +25,7 @@ use crate::wal::{self, HardState, LogStart, Metadata, Remains, Run, Wal, WalErro
 /// Opens a member's log. If the log has lost batches, it is rebuilt from the intact entries that continue the database,
 /// provided that no needed entry is lost, or that the member may fetch those from a leader.
 ///
-/// `database` opens the database for reading, and is called only for a damaged log. `may_fetch` is false if this start
+/// `database` opens the database for reading, and is called only for a suspicious log. `may_fetch` is false if this start
 /// must not depend on other members.
 ///
 /// # Errors
@@ -37,7 +37,14 @@ pub fn open_log<D: Disk>(
     database: impl Fn() -> Option<Arc<dyn Backend>>,
     may_fetch: bool,
 ) -> Result<(Wal<D>, wal::Recovered), WalError> {
-    let (wal, log) = Wal::open_or_rebuild(disk, options, |remains| {
+    let applied = || database().and_then(|backend| stored_position(backend).ok());
+    // A database that is behind the log's start is replaced by a peer's state. No peer may ever have that state if the
+    // start is not committed, so the log is replaced instead.
+    let lacks_start = |log: &wal::Recovered| {
+        let start = log.log_start.index;
+        log.hard_state.commit < start && applied().is_some_and(|applied| applied.index < start)
+    };
+    let (wal, log) = Wal::open_or_rebuild(disk, options, lacks_start, |remains| {
         let (ids, database) = (remains.metadata?, database());
         let applied = database.clone().and_then(|backend| stored_position(backend).ok());
         let mut log = continuation(remains, ids, applied)?;
@@ -52,12 +59,11 @@ pub fn open_log<D: Disk>(
         log.hard_state = HardState { term, vote: MemberId::NONE, ..log.hard_state };
         (may_fetch && !is_only_voter).then_some(log)
     })?;
-    if let Some(file) = wal.superseded().filter(|_| !may_fetch) {
-        let applied = database().and_then(|backend| stored_position(backend).ok());
-        if lacking(Recovered::from(log.clone()), applied).flatten().is_some() {
-            let what = format!("the member has not regained the entries after {}", log.last().index);
-            return Err(WalError::Corrupt { file: file.to_owned(), offset: 0, what, entry: None });
-        }
+    if let Some(file) = wal.superseded().filter(|_| !may_fetch)
+        && lacking(Recovered::from(log.clone()), applied()).flatten().is_some()
+    {
+        let what = format!("the member has not regained the entries after {}", log.last().index);
+        return Err(WalError::Corrupt { file: file.to_owned(), offset: 0, what, entry: None });
     }
     Ok((wal, log))
 }

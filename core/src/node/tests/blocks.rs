@@ -8,7 +8,7 @@ use crate::backend::tree::{TreeBackend, TreeOptions};
 use crate::disk::{BLOCK, Disk, MemDisk};
 use crate::node::{Damage, diagnose, open_log};
 use crate::rng::Rng;
-use crate::wal::{Append, Wal, WalOptions};
+use crate::wal::{Append, LogEntry, Wal, WalOptions};
 
 const OPTIONS: WalOptions = WalOptions { segment_bytes: 8 * BLOCK, block_bytes: BLOCK, fsync: true };
 const DATABASE: &str = "db";
@@ -185,6 +185,27 @@ fn a_stopped_member_with_peers_repairs_every_block() {
 #[test]
 fn a_killed_member_with_peers_repairs_every_block() {
     assert!(matches!(damage_every_block(3, true), (300.., refused) if refused.is_empty()));
+}
+
+#[test]
+fn a_leader_that_keeps_only_its_last_uncommitted_entries_rejoins_an_idle_cluster() {
+    let (disks, _) = write(3, false);
+    let mut cluster = RealCluster::stopped(3, |_| {});
+    disks.iter().for_each(|(id, disk)| start(&mut cluster, *id, disk).unwrap());
+    cluster.run(Duration::from_secs(4));
+    let id = cluster.leader().unwrap();
+    cluster.members.remove(&id);
+    let (mut wal, found) = Wal::open(disks[&id].clone(), OPTIONS).unwrap();
+    let last = found.entries.last().unwrap();
+    for index in (1..=30).map(|offset| last.index + offset) {
+        wal.append(&Append { entries: vec![LogEntry { index, ..last.clone() }], ..Append::default() })
+            .unwrap();
+    }
+    let segments = disks[&id].list().unwrap().into_iter().filter(|name| name.ends_with(".wal"));
+    segments.rev().skip(1).for_each(|name| disks[&id].remove(&name).unwrap());
+    start(&mut cluster, id, &disks[&id]).unwrap();
+    cluster.announce_capabilities();
+    assert_serves_everything(&mut cluster, id, "without the first segments");
 }
 
 #[test]

@@ -102,7 +102,7 @@ fn a_write_that_is_torn_on_large_sectors_costs_no_earlier_append() {
         if is_unreadable {
             disk.make_unreadable(&name, torn);
         }
-        let (_, recovered) = Wal::open_or_rebuild(disk.clone(), OPTIONS, last_run).unwrap();
+        let (_, recovered) = Wal::open_or_rebuild(disk.clone(), OPTIONS, |_| false, last_run).unwrap();
         assert!(expected(&appends).matches(&recovered), "{block} {is_unreadable}");
         assert_eq!(Remains::read(&disk).unwrap().end, LogEnd::At(recovered.last()));
     }
@@ -118,9 +118,9 @@ fn a_rebuild_is_atomic_and_keeps_the_damaged_segments_until_the_promise_is_met()
     for (changes, seed) in (0..12).flat_map(|changes| (0..8).map(move |seed| (changes, seed))) {
         let copy = disk.duplicate();
         copy.stop_after(changes);
-        let _ = Wal::open_or_rebuild(copy.clone(), OPTIONS, last_run);
+        let _ = Wal::open_or_rebuild(copy.clone(), OPTIONS, |_| false, last_run);
         copy.crash(&mut Rng::new(seed));
-        Wal::open_or_rebuild(copy.clone(), OPTIONS, last_run).unwrap();
+        Wal::open_or_rebuild(copy.clone(), OPTIONS, |_| false, last_run).unwrap();
 
         let (mut wal, found) = Wal::open(copy.clone(), OPTIONS).unwrap();
         assert_eq!(

@@ -74,6 +74,8 @@ pub(super) struct Peers {
     /// The peers that the node has removed from the transport.
     pub(super) removed: BTreeSet<MemberId>,
     pub(super) connected: BTreeSet<MemberId>,
+    /// The earliest time at which a lost message can end another connection.
+    pub(super) next_reset: u64,
     /// The boot of each peer whose capabilities the node was last given.
     pub(super) announced: BTreeMap<MemberId, u64>,
     /// The member through which snapshots go to each peer that has a relay.

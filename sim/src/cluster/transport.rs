@@ -15,6 +15,9 @@ use crate::rule::Rule;
 use crate::time::MS;
 use crate::world::{Event, Tag, World};
 
+/// The shortest time that a new connection takes.
+const RECONNECT_TIME: u64 = MS;
+
 impl Cluster {
     pub(crate) fn send(&mut self, world: &mut World, from: MemberId, to: MemberId, message: Bytes) {
         let Some(message) = self.translate(world, from, to, message) else { return };
@@ -31,7 +34,7 @@ impl Cluster {
         let half_open = !cut && has_fault(LinkFault::HalfOpen);
         let lost = world.faults_enabled && self.network.rng.chance(world.options.loss, 1000);
         let noticed = self.network.rng.chance(1, 2);
-        if cut || !half_open && lost && noticed {
+        if cut || !half_open && lost && noticed && self.take_reset(world, from) {
             self.report_unreachable(world, from, to, noticed);
         } else {
             self.report_connected(world, from, to);
@@ -43,6 +46,13 @@ impl Cluster {
         } else {
             self.network.send(world, (from, to), message);
         }
+    }
+
+    /// Returns whether a process can lose another connection. A node repeats its requests on each new connection, so
+    /// reconnects that take no time would multiply them without bound.
+    fn take_reset(&mut self, world: &World, id: MemberId) -> bool {
+        let process = self.members.process_mut(id).filter(|process| process.peers.next_reset <= world.now);
+        process.map(|process| process.peers.next_reset = world.now + RECONNECT_TIME).is_some()
     }
 
     /// Notifies a node of a failed send, if the peer was connected or `always` is set.

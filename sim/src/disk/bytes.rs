@@ -110,6 +110,12 @@ impl FileBytes {
         dirty.len()
     }
 
+    /// Writes all sectors to the platter, also those that a failed sync has left in the cache.
+    pub(super) fn persist(&mut self) {
+        self.dirty.extend(0..self.len().div_ceil(SECTOR));
+        self.sync();
+    }
+
     /// Simulates a failed sync: the cache keeps data that never reached the platter, and the next sync does
     /// not write it (Rebello et al., ATC'20).
     pub fn fail_sync(&mut self) {

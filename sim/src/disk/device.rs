@@ -237,7 +237,7 @@ impl SimDisk {
         state.power_losses += 1;
         let record = state.id(Directory::Wal, END_FILE).ok().filter(|_| state.keeps_end_record);
         if let Some(record) = record.and_then(|id| state.files.get_mut(&id)) {
-            record.sync();
+            record.persist();
         }
         let State { directories, files, rng, garble, coverage, .. } = &mut *state;
         for names in &mut *directories {

@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::auth::access::Identity;
+
 /// The originator of a request. Cloning does not allocate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Caller {
@@ -33,6 +35,14 @@ impl Caller {
     /// Creates the caller for a user whose credentials were verified at `auth_revision`.
     pub fn user(name: &str, auth_revision: u64) -> Self {
         Self::User(Arc::new(User { name: name.to_owned(), auth_revision }))
+    }
+
+    /// Returns the identity of an authenticated client.
+    pub fn identity(&self) -> Option<Identity<'_>> {
+        match self {
+            Self::User(user) => Some((&user.name, user.auth_revision)),
+            Self::Anonymous | Self::Internal => None,
+        }
     }
 
     /// Returns a copy that stays valid after a password change. Open watchers use this copy.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::Replicated;
 use crate::api::{AlarmAction, AuthOp, AuthRequest, Request, Secret};
-use crate::auth::access::{self, Identity, Need, Privilege};
+use crate::auth::access::{self, Need, Privilege};
 use crate::caller::Caller;
 use crate::command::Op;
 use crate::error::{Error, Fatal};
@@ -63,12 +63,12 @@ impl Replicated {
         }
         let renewed = self.renew_caller(caller, None);
         let caller = renewed.as_ref().unwrap_or(caller);
-        if self.auth.access(identity(caller))?.reads(range) { Ok(()) } else { Err(Error::PermissionDenied) }
+        if self.auth.access(caller.identity())?.reads(range) { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
     /// Returns whether [`Self::permits_entry`] may allow a caller more than [`Self::permits_op`] does.
     pub(crate) fn trusts_entries_more(&self, caller: &Caller) -> bool {
-        self.auth.access(identity(caller)).is_ok_and(|access| access.for_entries().is_some())
+        self.auth.access(caller.identity()).is_ok_and(|access| access.for_entries().is_some())
     }
 
     /// Checks that the caller may propose a command.
@@ -193,7 +193,7 @@ impl Replicated {
 
     /// Checks that the caller may make this auth API request.
     fn permits_auth_request(&self, caller: &Caller, request: &AuthRequest) -> Verdict {
-        let user = identity(caller);
+        let user = caller.identity();
         match request {
             AuthRequest::Status => Ok(()),
             AuthRequest::UserGet { name } => self.auth.check_may_view_user(user, name),
@@ -212,7 +212,7 @@ impl Replicated {
         needs: &[Need],
         is_entry: bool,
     ) -> Result<Verdict, Fatal> {
-        let user = identity(caller);
+        let user = caller.identity();
         let granted = match privilege {
             Privilege::Public => Ok(()),
             Privilege::Authenticated => self.auth.check_authenticated(user),
@@ -229,12 +229,5 @@ impl Replicated {
             }
             Err(refusal) => Ok(Err(refusal)),
         }
-    }
-}
-
-pub(super) fn identity(caller: &Caller) -> Option<Identity<'_>> {
-    match caller {
-        Caller::User(user) => Some((&user.name, user.auth_revision)),
-        Caller::Anonymous | Caller::Internal => None,
     }
 }

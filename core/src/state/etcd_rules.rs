@@ -5,7 +5,6 @@
 
 use bytes::Bytes;
 
-use super::access::identity;
 use super::{Effect, Replicated};
 use crate::api::{AlarmKind, RequestOp, TxnRequest};
 use crate::auth::access::{self, Need};
@@ -131,7 +130,7 @@ impl Replicated {
         {
             return Ok(Ok(()));
         }
-        let (user, mut needs) = (identity(caller), Vec::new());
+        let (user, mut needs) = (caller.identity(), Vec::new());
         match &*op {
             Op::Put(put) => access::put_needs(put, &mut needs),
             Op::DeleteRange(delete) => access::delete_needs(delete, &mut needs),

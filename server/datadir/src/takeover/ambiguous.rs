@@ -45,13 +45,6 @@ pub(super) fn find(plan: &Plan) -> Result<Option<(Index, String)>, String> {
     }))
 }
 
-fn identity(command: &Command) -> Option<Identity<'_>> {
-    match &command.caller {
-        Caller::User(user) => Some((&user.name, user.auth_revision)),
-        _ => None,
-    }
-}
-
 /// The part of the replicated state that decides whether a command is refused.
 struct State {
     minor: u32,
@@ -63,7 +56,7 @@ struct State {
 impl State {
     /// Returns a description if etcd's handling of permissions gives a command another effect than Cairn's.
     fn differs_from_cairn(&self, command: &Command) -> Option<&'static str> {
-        let (caller, mut needs) = (identity(command), Vec::new());
+        let (caller, mut needs) = (command.caller.identity(), Vec::new());
         let release = EtcdRelease { minor: self.minor.try_into().ok()?, ..EtcdRelease::NEWEST };
         match &command.op {
             Op::Auth(op @ AuthOp::RoleGrantPermission { .. }) if self.auth.check_root(caller).is_ok() => {
@@ -84,7 +77,7 @@ impl State {
 
     /// Applies a command to the state. Returns a description if etcd releases disagree on its outcome.
     fn step(&mut self, command: &Command) -> Option<&'static str> {
-        let caller = identity(command);
+        let caller = command.caller.identity();
         let full = self.alarms.iter().any(|alarm| alarm.alarm == AlarmKind::NoSpace);
         let permitted = match &command.op {
             Op::Alarm { action, member_id, alarm } => {

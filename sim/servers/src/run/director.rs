@@ -273,7 +273,8 @@ impl Run {
             self.demand("delivery of all events", 0, async || self.check_recorded(revision)).await;
             if self.one_in(3) {
                 self.demand_expiry().await;
-            } else if self.plan.origin == Release::Current && self.situation().is_calm() {
+            }
+            if self.plan.origin == Release::Current && self.situation().is_calm() {
                 self.audit_upkeep().await;
             }
         }

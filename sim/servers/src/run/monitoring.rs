@@ -56,7 +56,7 @@ impl Run {
     pub(super) async fn audit_upkeep(&self) {
         let (hosts, host) = (self.situation().members(), self.any_member());
         if self.plan.has(Setting::ScheduledBackups) && !self.plan.has(Setting::FullSize) {
-            self.flood(host).await;
+            self.flood(host, 8).await;
             sleep(BACKUP_SECONDS * SECOND).await;
             let syncs = self.machines.iter().map(|machine| machine.volume(|volume| volume.syncs("/backups")));
             for syncs in syncs.filter(|syncs| syncs.bytes_max > BACKUP_SYNC_BYTES_MAX) {

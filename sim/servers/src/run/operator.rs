@@ -48,7 +48,7 @@ impl Run {
             Action::Reconcile => self.reconcile().await?,
             Action::Defragment => self.defragment(host).await?,
             Action::SaveSnapshot => self.save_snapshot(host).await?,
-            Action::Flood => self.flood(host).await,
+            Action::Flood => self.flood(host, 1 + self.below(16)).await,
             Action::StartTwice => self.start_twice(host).await,
             Action::Restart | Action::Inspect => {
                 self.stop(host).await;
@@ -104,8 +104,8 @@ impl Run {
     }
 
     /// Writes large values.
-    pub(super) async fn flood(&self, host: usize) {
-        let (era, bytes, rounds) = (self.era(), (self.plan.scale * 60_000) as usize, 1 + self.below(16));
+    pub(super) async fn flood(&self, host: usize, rounds: u64) {
+        let (era, bytes) = (self.era(), (self.plan.scale * 60_000) as usize);
         era.floods.update(|floods| floods + 1);
         join_all((0..FLOOD_CLIENTS).map(async |client| {
             for _ in (0..rounds).take_while(|_| !era.is_over.get()) {

@@ -169,6 +169,7 @@ async fn wait(
     let mut signals = Signals::new()?;
     let (member_id, cluster_id) = (member.member_id, member.cluster_id);
     let mut fatal_end: fn(Fatal) -> End = End::Fatal;
+    let mut has_grown = false;
     loop {
         let event = tokio::select! {
             notice = member.notices.recv() => match notice {
@@ -188,6 +189,10 @@ async fn wait(
         };
         member.client_services.metrics.event(&event);
         events::log(&event, member_id, cluster_id);
+        if !has_grown && (matches!(event, NodeEvent::MemberAdded { .. }) || member.has_had_peers()) {
+            has_grown = true;
+            startup::record_growth(dir);
+        }
         match event {
             NodeEvent::DatabaseRepaired { .. } => {
                 if let Err(error) = dir.set_suspect(false) {

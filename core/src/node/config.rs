@@ -154,8 +154,8 @@ pub struct Config {
     pub undone_at: u64,
     /// The reason of the [`Input::Diverged`](super::Input::Diverged) that an earlier process has received, if any.
     pub stop_reason: Option<String>,
-    /// Set if this member founded its cluster alone, in an empty data directory. Its first election waits this long,
-    /// so that the peers of a lost data directory can connect.
+    /// Set if this member founded its cluster alone, in an empty data directory, and has never had a peer.
+    /// Its first election waits this long, so that the peers of a lost data directory can connect.
     pub founder_wait: Option<Duration>,
     /// Encodes the proposals of a transition.
     pub etcd_encoder: EtcdEncoder,

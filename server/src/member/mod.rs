@@ -119,6 +119,13 @@ impl Member {
         }
     }
 
+    /// Returns whether the published membership has another member, or has had one.
+    pub(crate) fn has_had_peers(&self) -> bool {
+        let status = self.publisher.subscribe();
+        let status = status.borrow();
+        status.members.len() + status.removed_members.len() > 1
+    }
+
     /// Ends all client streams. Unary requests can still complete.
     pub(crate) fn end_streams(&self) {
         self.publisher.announce_stop();

@@ -38,6 +38,13 @@ pub(crate) fn record_refusal(dir: &DataDir) {
     }
 }
 
+/// Deletes the founder's record once the cluster has had another member, whose state may then repair this one.
+pub(crate) fn record_growth(dir: &DataDir) {
+    if let Err(error) = set(dir, FOUNDED, false) {
+        tracing::warn!(error, "cannot record that the cluster has grown");
+    }
+}
+
 /// Deletes both records.
 pub(super) fn clear(dir: &DataDir) -> Result<(), String> {
     set(dir, FOUNDED, false).and_then(|()| set(dir, REFUSED, false))

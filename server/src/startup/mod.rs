@@ -44,7 +44,7 @@ use crate::log::hex;
 pub(crate) use self::defrag::defragment_above;
 pub(crate) use self::dry_run::dry_run;
 pub(crate) use self::first_start::{discard, removed_message};
-pub(crate) use self::founder::record_refusal;
+pub(crate) use self::founder::{record_growth, record_refusal};
 pub(crate) use self::takeover::take_over;
 
 /// The storage and identity that a node starts from.

@@ -199,15 +199,13 @@ impl Repair {
         self.recovered.last().term > BOOTSTRAP_TERM
     }
 
-    /// Returns whether the log has never had an entry that a peer has seen. The whole log of a founder that has added no
-    /// member has none.
+    /// Returns whether the log has never had an entry that a peer has seen.
     pub(crate) fn is_blank(&self, config: &Config) -> bool {
-        let Recovered { log_start, entries, promised, .. } = &self.recovered;
-        let was_alone = config.founder_wait.is_some()
-            && log_start.term <= BOOTSTRAP_TERM
-            && self.missing.is_empty()
-            && entries.iter().all(|entry| entry.kind == EntryKind::Normal);
-        (was_alone || !self.has_history()) && promised.is_none_or(|promised| promised.term <= BOOTSTRAP_TERM)
+        let Recovered { entries, promised, .. } = &self.recovered;
+        // The driver may have stopped before it recorded the first addition of a member.
+        let was_alone =
+            config.founder_wait.is_some() && entries.iter().all(|entry| entry.kind == EntryKind::Normal);
+        was_alone || !self.has_history() && promised.is_none_or(|promised| promised.term <= BOOTSTRAP_TERM)
     }
 
     /// Returns an intact, committed command if an entry may be discarded. A peer that lacks this command may have

@@ -110,6 +110,44 @@ fn a_young_member_without_its_segments_does_not_start_empty() {
 }
 
 #[test]
+fn a_founder_fetches_a_state_unless_it_was_wiped() {
+    const FLAGS: &str = "--data-dir=/data --snapshot-count=5 --snapshot-catchup-entries=5";
+    const SECOND_FLAGS: &str = "--name=second --initial-cluster-state=existing \
+                                --initial-cluster=only=http://192.0.2.1:2380,second=http://192.0.2.2:2380";
+    for is_wiped in [false, true] {
+        simulate(1, async move |[founder, second]| {
+            let files = || founder.machine.volume(|volume| volume.files("/data"));
+            let remove = |path: &str| founder.machine.volume(|volume| volume.remove(path));
+            let mut server = founder.serve(FLAGS);
+            founder.put().await;
+            founder.control("member add second --peer-urls=http://192.0.2.2:2380").await.unwrap();
+            let peer = second.serve(SECOND_FLAGS);
+            second.put().await;
+            let outgrow_first_segment = async || {
+                while files().iter().any(|path| path.contains("/0000000000000001-")) {
+                    founder.control(&format!("put bulk {}", "x".repeat(100_000))).await.unwrap();
+                }
+            };
+            outgrow_first_segment().await;
+            peer.kill();
+            if is_wiped {
+                server.kill();
+                files().iter().for_each(|path| remove(path));
+                server = founder.serve(FLAGS);
+                founder.put().await;
+                outgrow_first_segment().await;
+            }
+            server.kill();
+            remove("/data/member/snap/db");
+            let server = founder.serve(FLAGS);
+            second.serve(SECOND_FLAGS);
+            sleep(20 * SECOND).await;
+            assert_eq!([server.is_running(), founder.has_key().await == Ok(true)], [!is_wiped; 2]);
+        });
+    }
+}
+
+#[test]
 fn a_member_whose_restore_was_forgotten_gets_the_data() {
     let flags = |index: usize| {
         let member = |index: usize| format!("m{index}=http://192.0.2.{}:2380", index + 1);

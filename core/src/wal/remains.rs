@@ -12,7 +12,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::codec::{self, BATCHES_OFFSET, BatchHead, Link, NUMBER_MAX, SegmentHeader, sectors};
-use super::end::{EndRecord, Place};
+use super::end::{CLOSED, EndRecord, Place};
 use super::segment::{parse_segment_name, read_up_to, segment_names};
 use super::{Append, HardState, LogEntry, LogStart, Metadata, WalError};
 use crate::disk::{BLOCK, Disk, DiskFile, SECTOR};
@@ -113,8 +113,12 @@ impl Remains {
         if let Some(record) = record {
             remains.add_record(&record);
         }
+        // A segment gets its name before the record moves to it, and no append returns in between.
+        let is_current = |record: &EndRecord| {
+            last_seq.saturating_sub(record.place.seq) <= u64::from(record.cache != CLOSED)
+        };
         let record = EndRecord::read(disk)
-            .filter(|record| Some(record.metadata) == remains.metadata && record.place.seq >= last_seq);
+            .filter(|record| Some(record.metadata) == remains.metadata && is_current(record));
         match record {
             None if tail != Tail::Visible => remains.end = LogEnd::Unknown,
             Some(record)

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::types::{Index, MemberId, Term};
+use crate::wal::end::EndRecord;
 
 const OPTIONS: WalOptions = WalOptions { segment_bytes: 10 * BLOCK, block_bytes: BLOCK, fsync: true };
 
@@ -105,6 +106,25 @@ fn a_write_that_is_torn_on_large_sectors_costs_no_earlier_append() {
         let (_, recovered) = Wal::open_or_rebuild(disk.clone(), OPTIONS, |_| false, last_run).unwrap();
         assert!(expected(&appends).matches(&recovered), "{block} {is_unreadable}");
         assert_eq!(Remains::read(&disk).unwrap().end, LogEnd::At(recovered.last()));
+    }
+}
+
+#[test]
+fn an_unreadable_unused_block_costs_nothing_wherever_a_crash_interrupts_a_rotation() {
+    for changes in 0..80 {
+        let disk = MemDisk::new();
+        let mut wal = write(&disk, OPTIONS, &[hard_state(1, 7, 0)]);
+        disk.stop_after(changes);
+        let stored =
+            (1..=3).take_while(|index| wal.append(&entries(1, *index..=*index, 20_000)).is_ok()).count();
+        disk.crash(&mut Rng::new(1));
+        let name = segment_names(&disk).unwrap().pop().unwrap();
+        let len = disk.bytes(&name).unwrap().len() as u64;
+        if name != segment_name(1, Index(1)) && EndRecord::read(&disk).is_some() {
+            disk.make_unreadable(&name, len - SECTOR..len);
+        }
+        let (_, recovered) = Wal::open_or_rebuild(disk, OPTIONS, |_| false, last_run).unwrap();
+        assert!(recovered.entries.len() >= stored, "after {changes} changes");
     }
 }
 

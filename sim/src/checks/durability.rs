@@ -28,6 +28,11 @@ impl DurableState {
         }
     }
 
+    /// Records that a repair drops the entries from `index` on. The truncation may reach the disk without a report.
+    pub(crate) fn discarded(&mut self, index: Index) {
+        (self.last_index, self.last_term) = (self.last_index.min(index - 1), Term::default());
+    }
+
     /// Returns the commit index that a restart is guaranteed to recover.
     pub(crate) fn commit(&self) -> Index {
         self.hard_state.commit

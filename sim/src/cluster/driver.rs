@@ -256,6 +256,11 @@ impl Cluster {
                 let was_lost = member.process.as_ref().is_some_and(|process| process.before_repair.is_some());
                 world.coverage.add(Point::DatabaseRepaired, u64::from(was_lost));
             }
+            NodeEvent::LogEntryDiscarded { index, .. } => {
+                if let Some(member) = self.members.get_mut(&id) {
+                    member.durable.discarded(*index);
+                }
+            }
             NodeEvent::LogEntryUnavailable(_) => {
                 if let Some(process) = self.members.process_mut(id) {
                     process.is_unrepairable = true;

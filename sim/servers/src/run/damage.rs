@@ -15,8 +15,7 @@ pub(super) const DATABASE: &str = "/cairn/data/member/snap/db";
 impl Run {
     /// Returns false if nothing has changed.
     pub(super) fn damage(&self, host: usize, fault: Fault) -> bool {
-        let awaits_takeover = self.plan.origin == Release::Etcd && self.host(host).served_at == 0;
-        if self.host(host).release != Release::Current || awaits_takeover {
+        if self.host(host).release != Release::Current || self.awaits_takeover(host) {
             return false;
         }
         let Some((harm, what)) = self.try_damage(host, fault) else { return false };

@@ -44,10 +44,10 @@ use self::load::Recording;
 use self::nemesis::Active;
 use self::recovery::Backup;
 use crate::client::Client;
-use crate::plan::{Plan, Setting};
+use crate::plan::{Plan, Release, Setting};
 use crate::programs::Programs;
 use crate::report::Report;
-use cairn_sim::judge::{AbandonedLeases, HOSTS, Situation};
+use cairn_sim::judge::{AbandonedLeases, Effect, HOSTS, Situation};
 
 /// The machines of the proxies. The members' machines come before them.
 const PROXIES: [usize; 2] = [HOSTS, HOSTS + 1];
@@ -202,11 +202,23 @@ impl Run {
     }
 
     fn situation(&self) -> Situation {
+        let mut effects: Vec<_> =
+            self.faults.borrow().iter().map(|fault| (fault.machine, fault.effect)).collect();
+        for host in 0..HOSTS {
+            // A takeover needs free space.
+            if effects.contains(&(host, Effect::FullDisk)) && self.awaits_takeover(host) {
+                effects.push((host, Effect::Down));
+            }
+        }
         Situation {
             standings: std::array::from_fn(|host| self.host(host).standing),
             harms: std::array::from_fn(|host| self.host(host).harm),
-            effects: self.faults.borrow().iter().map(|fault| (fault.machine, fault.effect)).collect(),
+            effects,
         }
+    }
+
+    fn awaits_takeover(&self, host: usize) -> bool {
+        self.plan.origin == Release::Etcd && self.host(host).served_at == 0
     }
 
     fn spawn(self: &Rc<Self>, task: impl AsyncFnOnce(&Rc<Self>) + 'static) -> JoinHandle<()> {

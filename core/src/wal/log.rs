@@ -427,7 +427,7 @@ impl<D: Disk> Wal<D> {
         let full = std::mem::replace(&mut self.active, next);
         self.active.segment.name = name;
         self.full.push_back(full.segment);
-        // A busy log is never idle, and a rebuild trusts no record that is two segments behind.
+        // A busy log is never idle, and a rebuild trusts only a record of the last segment.
         self.write_end().map(|()| full.file)
     }
 

@@ -100,26 +100,30 @@ impl Remains {
         let mut record = EndRecord::read(disk);
         let mut remains =
             Self { is_record_latest: record.is_some_and(|record| record.is_latest(disk)), ..Self::default() };
-        let (mut last_seq, mut tail) = (0, Tail::Hidden);
+        let (mut last_seq, mut rotated_at, mut tail) = (0, None, Tail::Hidden);
         for name in segment_names(disk).map_err(WalError::io(".", "list"))? {
             let segment = Segment::read(disk, &name)?;
             if let Some((header, _)) = segment.header {
                 remains.check_owner(&name, header.metadata)?;
                 record = record.filter(|record| record.metadata == header.metadata);
             }
+            rotated_at = segment.header.map(|(header, _)| Place {
+                seq: last_seq,
+                number: header.previous_batches,
+                chain: header.previous_chain,
+            });
             last_seq = segment.seq;
             tail = remains.add_segment(&segment, &mut record);
         }
         if let Some(record) = record {
             remains.add_record(&record);
         }
-        // A segment gets its name before the record moves to it, and no append returns in between.
-        let is_current = |record: &EndRecord| {
-            last_seq.saturating_sub(record.place.seq) <= u64::from(record.cache != CLOSED)
-        };
-        let record = EndRecord::read(disk)
-            .filter(|record| Some(record.metadata) == remains.metadata && is_current(record));
-        match record {
+        let record = EndRecord::read(disk).filter(|record| Some(record.metadata) == remains.metadata);
+        // A segment gets its name before the record moves to it.
+        let was_rotating =
+            record.is_some_and(|record| record.cache != CLOSED && Some(record.place) == rotated_at);
+        match record.filter(|record| record.place.seq >= last_seq) {
+            None if tail == Tail::Hidden && was_rotating => remains.end = LogEnd::InTerm,
             None if tail != Tail::Visible => remains.end = LogEnd::Unknown,
             Some(record)
                 if tail == Tail::Cut

@@ -110,13 +110,16 @@ fn a_write_that_is_torn_on_large_sectors_costs_no_earlier_append() {
 }
 
 #[test]
-fn an_unreadable_unused_block_costs_nothing_wherever_a_crash_interrupts_a_rotation() {
+fn a_log_with_an_unreadable_unused_block_is_rebuilt_wherever_a_crash_interrupts_a_rotation() {
     for changes in 0..80 {
         let disk = MemDisk::new();
         let mut wal = write(&disk, OPTIONS, &[hard_state(1, 7, 0)]);
         disk.stop_after(changes);
-        let stored =
-            (1..=3).take_while(|index| wal.append(&entries(1, *index..=*index, 20_000)).is_ok()).count();
+        let stored = (1..=3)
+            .take_while(|index| {
+                wal.append(&entries(1, *index..=*index, 20_000)).is_ok() && wal.seal().is_ok()
+            })
+            .count();
         disk.crash(&mut Rng::new(1));
         let name = segment_names(&disk).unwrap().pop().unwrap();
         let len = disk.bytes(&name).unwrap().len() as u64;
@@ -125,6 +128,26 @@ fn an_unreadable_unused_block_costs_nothing_wherever_a_crash_interrupts_a_rotati
         }
         let (_, recovered) = Wal::open_or_rebuild(disk, OPTIONS, |_| false, last_run).unwrap();
         assert!(recovered.entries.len() >= stored, "after {changes} changes");
+    }
+}
+
+#[test]
+fn a_record_from_before_a_rotation_hides_no_loss() {
+    let disk = MemDisk::new();
+    let mut wal = write(&disk, OPTIONS, &[hard_state(1, 7, 0)]);
+    let mut records = Vec::new();
+    while segment_names(&disk).unwrap().len() == 1 {
+        records.push(disk.bytes(END_FILE).unwrap());
+        let index = records.len() as u64;
+        wal.append(&entries(1, index..=index, 10)).unwrap();
+    }
+    let name = segment_names(&disk).unwrap().pop().unwrap();
+    for (record, lost_from) in records.iter().flat_map(|record| [(record, 0), (record, BLOCK)]) {
+        let copy = disk.duplicate();
+        copy.damage(END_FILE, |bytes| bytes.clone_from(record));
+        copy.make_unreadable(&name, lost_from..OPTIONS.segment_bytes);
+        let required = Remains::read(&copy).unwrap().required();
+        assert!(required.is_none_or(|end| end.index >= Index(records.len() as u64)), "{required:?}");
     }
 }
 

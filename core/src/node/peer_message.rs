@@ -105,7 +105,7 @@ pub(crate) enum PeerMessage {
     RelayLost { peer: MemberId },
     /// A follower is short of disk space, or has space again.
     Shortage(Shortage),
-    /// The leader of `term` reports the time left of each grace period of leases, with the term that started it.
+    /// A member in `term` reports the time left of each grace period of leases, with the term that started it.
     Graces { term: Term, left: Vec<(Term, Duration)> },
     /// The sender has stopped serving. It repeats this message at each tick.
     Stopped,

@@ -1,7 +1,8 @@
 //! Passes the grace period of leases on to the next leader.
 //!
-//! The leader that ends an outage starts a [`Grace`]. Each leader tells its peers in every tick how much of it is left, so a
-//! member that has just restarted knows it too. Nothing is stored or logged: a leader of an older release ends the grace.
+//! The leader that ends an outage starts a [`Grace`]. Each leader tells its peers in every tick how much of it is left.
+//! Each voter tells a candidate, which may have restarted since that tick.
+//! Nothing is stored or logged: a leader of an older release ends the grace.
 //!
 //! Invariant: only an outage starts a grace period; a change of leader does not restart it.
 
@@ -29,15 +30,15 @@ impl Graces {
         self.0.insert(term, end).is_none()
     }
 
-    /// Forgets the periods that have ended. Returns the message in which a leader announces the others.
+    /// Forgets the periods that have ended. Returns the message that announces the others.
     pub(crate) fn announcement(&mut self, replica: &Replica) -> Option<PeerMessage> {
         let now = replica.now;
         self.0.retain(|_, end| *end > now);
-        if !replica.is_leader() || self.0.is_empty() || replica.state.lessor().count() == 0 {
+        if self.0.is_empty() || replica.state.lessor().count() == 0 {
             return None;
         }
         let left = self.0.iter().map(|(term, end)| (*term, end.since(now))).collect();
-        Some(PeerMessage::Graces { term: replica.term, left })
+        Some(PeerMessage::Graces { term: replica.consensus.term(), left })
     }
 
     pub(crate) fn record(&mut self, replica: &Replica, term: Term, left: Vec<(Term, Duration)>) {

@@ -247,6 +247,19 @@ fn the_grace_period_survives_changes_of_leader() {
 }
 
 #[test]
+fn the_grace_period_reaches_a_member_that_leads_before_the_first_tick_after_its_restart() {
+    let mut cluster = after_outage();
+    cluster.run(Duration::from_secs(1));
+    let (leader, target) = (cluster.leader().unwrap(), cluster.follower());
+    cluster.restart(target);
+    cluster.announce_capabilities();
+    cluster.call(leader, put("a", "")).unwrap();
+    cluster.call(leader, Request::MoveLeader { target }).unwrap();
+    cluster.run(Duration::from_secs(8));
+    assert_eq!(cluster.call(cluster.follower(), RENEW), Ok(RENEWED));
+}
+
+#[test]
 fn changes_of_leader_do_not_prolong_the_grace_period() {
     let mut cluster = after_outage();
     for _ in 0..8 {

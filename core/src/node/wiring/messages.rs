@@ -120,7 +120,11 @@ impl Node {
             positions.is_some_and(|(candidate, promised)| candidate.is_behind(promised))
         };
         if duties.vote == Vote::ByLog || !is_behind_promise() {
+            let is_from_candidate = message.is_vote_request();
             self.replica.consensus.step(message);
+            if is_from_candidate {
+                self.announce_graces(Some(from));
+            }
         }
     }
 

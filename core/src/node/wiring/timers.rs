@@ -126,7 +126,7 @@ impl Node {
         }
         self.drive_space();
         self.leadership.evidence.tick(&self.replica);
-        self.announce_graces();
+        self.announce_graces(None);
         // The report carries the wish to defragment, so it comes second.
         self.drive_auto_defrag();
         self.report_storage();
@@ -177,7 +177,7 @@ impl Node {
         }
         if let Some(start) = self.leases.clock_start(&self.replica) {
             if start.ends_outage && self.leases.graces.start(self.replica.term, start.at) {
-                self.announce_graces();
+                self.announce_graces(None);
             }
             // Wait until all entries of earlier leaders are applied.
             if !self.replica.consensus.has_applied_in_term() {
@@ -185,7 +185,7 @@ impl Node {
             }
             self.leases.clocks_started();
             self.replica.state.promote_leases(start.at, &self.leases.graces.running());
-            self.announce_graces();
+            self.announce_graces(None);
         }
         if self.duties().expire {
             self.expire_leases();
@@ -220,10 +220,12 @@ impl Node {
         }
     }
 
-    fn announce_graces(&mut self) {
+    /// Tells a candidate about the grace periods. A leader tells all peers.
+    pub(super) fn announce_graces(&mut self, candidate: Option<MemberId>) {
         let Some(message) = self.leases.graces.announcement(&self.replica) else { return };
+        let peers = self.peers.ids().filter(|peer| self.replica.is_leader() || Some(*peer) == candidate);
         let peers: Vec<MemberId> =
-            self.peers.ids().filter(|peer| self.peer_supports(*peer, Capability::Grace)).collect();
+            peers.filter(|peer| self.peer_supports(*peer, Capability::Grace)).collect();
         peers.into_iter().for_each(|peer| self.send(peer, &message));
     }
 }

@@ -145,10 +145,19 @@ fn open_database(
 }
 
 /// Checks that the WAL and the database belong to the same member. A wrong mount can pair those of two members.
-fn check_owner(dir: &DataDir, id: MemberId, backend: &TreeBackend, log: &[LogEntry]) -> Result<(), Fatal> {
+fn check_owner(
+    dir: &DataDir,
+    id: MemberId,
+    backend: &Arc<TreeBackend>,
+    log: &[LogEntry],
+) -> Result<(), Fatal> {
     let view = backend.view()?;
     let Err(error) = read_only::check_owner(dir, id, &*view) else { return Ok(()) };
-    let mut known = vec![id];
+    let applied = check_continuity(backend.clone(), &Recovered::default())?.index;
+    if read_only::adds_member(&log[log.partition_point(|entry| entry.index <= applied)..], id) {
+        return Ok(());
+    }
+    let mut known = Vec::new();
     // A shadow may replay etcd's log from its start, and flush before its own addition has arrived.
     if Marker::read(dir)?.is_in_transition() {
         for row in view.range(Table::Members, Bound::Unbounded, Bound::Unbounded)? {
@@ -280,6 +289,7 @@ fn log_outcome(dir: &DataDir, log: &Recovered, backend: &Arc<TreeBackend>) -> Re
 
 #[cfg(test)]
 mod tests {
+    use cairn_core::api::Member;
     use cairn_core::caller::Caller;
     use cairn_core::command::{CommandId, MemberChange, Op};
     use cairn_core::node::bootstrap_batch;
@@ -294,7 +304,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let dir = DataDir::new(root.path().to_str().unwrap(), None);
         let _lock = dir.open().unwrap();
-        let backend = TreeBackend::in_memory(backend_file::options(false)).unwrap();
+        let backend = Arc::new(TreeBackend::in_memory(backend_file::options(false)).unwrap());
         backend.commit(&bootstrap_batch(&membership(1)).0).unwrap();
         let op = Op::Member(MemberChange::Add(membership(1).members().next().unwrap().clone()));
         let data = Command { id: CommandId::ETCD, caller: Caller::Internal, op }.encode();
@@ -304,5 +314,13 @@ mod tests {
         assert_eq!(check(&log), Err(FatalKind::Foreign));
         Marker::Following.write(&dir).unwrap();
         assert_eq!([check(&log), check(&[])], [Ok(()), Err(FatalKind::Foreign)]);
+
+        let own = Member { id: MemberId(7), ..membership(1).members().next().unwrap().clone() };
+        let op = Op::Member(MemberChange::Add(own));
+        let data = Command { id: CommandId::ETCD, caller: Caller::Internal, op }.encode();
+        let added_at =
+            |index| [LogEntry { index: Index(index), data: data.clone().into(), ..log[0].clone() }];
+        let [applied, unapplied] = [1, 2].map(added_at);
+        assert_eq!([check(&applied), check(&unapplied)], [Err(FatalKind::Foreign), Ok(())]);
     }
 }

@@ -145,6 +145,10 @@ pub(crate) async fn open_member(
         && state.recovered.last().term <= BOOTSTRAP_TERM
     {
         *wait += founder::lookup_delay(config, dialer).await;
+        // A peer's handshake must fit into that wait.
+        if config.listen_peer_urls.iter().any(|url| url.is_tls()) {
+            cairn_client::tls::warm_up();
+        }
     }
     Ok(state)
 }

@@ -46,6 +46,12 @@ pub use self_signed::create as create_self_signed;
 pub(crate) use stream::alert;
 pub use suites::Version;
 
+/// Seeds the random generator, which otherwise delays a process's first handshake by about 100 ms.
+pub fn warm_up() {
+    // A handshake reports a broken generator.
+    let _ = aws_lc_rs::rand::fill(&mut [0]);
+}
+
 /// A verified client certificate. Clones are cheap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerCertificate(Arc<Certificate>);

@@ -236,7 +236,7 @@ pub fn rehearse(dir: &DataDir, force: bool, has_peers: bool) -> Result<Rehearsal
                 Outcome::Repairs(damaged("the start fetches the state of another member"))
             } else {
                 Outcome::ServesNothing(damaged(
-                    "the member serves no data, because no other member is known; run cairnctl salvage",
+                    "the member serves no data, because no other member is known; start it if it has peers, or run cairnctl salvage",
                 ))
             }
         }

@@ -24,11 +24,16 @@ const COUNTS: [&str; 6] = ["--hours", "--jobs", "--minutes", "--runs", "--second
 /// The limit of all numbers, so that sums of seeds and times in microseconds cannot overflow.
 const NUMBER_MAX: u64 = 1 << 40;
 
-/// Checks each argument on its own.
+/// Checks each argument, and the number of seeds.
 ///
 /// # Errors
 /// A message that names the first invalid argument.
 pub fn check(args: &[String]) -> Result<(), String> {
+    let mut seeds_left = match args.first().map(String::as_str) {
+        Some("check") if !args.iter().any(|arg| arg == "--hashes") => usize::MAX,
+        Some("explain" | "find" | "migration" | "shrink") => 1,
+        first => usize::from(first.is_some_and(|arg| !COMMANDS.contains(&arg))),
+    };
     let mut args = args.iter().map(String::as_str);
     while let Some(arg) = args.next() {
         let is_number =
@@ -44,10 +49,15 @@ pub fn check(args: &[String]) -> Result<(), String> {
             }
             "--faults" | "--ops" => (args.next().is_some_and(is_selection), "a list that shrink has printed"),
             _ if COUNTS.contains(&arg) => {
-                (args.next().is_some_and(|value| is_number(value, 1)), "a positive number")
+                (args.next().is_some_and(|value| is_number(value, 1)), "a positive whole number")
             }
             _ if COMMANDS.contains(&arg) || SWITCHES.contains(&arg) => continue,
-            _ if arg.parse::<Route>().is_ok() => continue,
+            _ if arg.parse::<Route>().is_ok() => {
+                seeds_left = seeds_left
+                    .checked_sub(1)
+                    .ok_or(format!("Seed {arg} would be ignored; see --start and --seeds."))?;
+                continue;
+            }
             _ => return Err(format!("{arg:?} is not a command, an option, a seed or a route.")),
         };
         if !is_valid {
@@ -73,6 +83,9 @@ mod tests {
             "explore --runs=3",
             "swarm --seeds 0",
             "7/",
+            "7 8",
+            "swarm 7",
+            "check 7 --hashes",
         ] {
             assert!(!check(line), "{line}");
         }

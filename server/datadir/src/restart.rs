@@ -20,8 +20,8 @@ use cairn_core::node::{
     self, Damage, Node, Recovered, check_continuity, diagnose, force_new_cluster, open_log, unapplied_log,
 };
 use cairn_core::time::Time;
-use cairn_core::types::MemberId;
-use cairn_core::wal::{LogEntry, Metadata, TailReport, Wal, WalOptions};
+use cairn_core::types::{Index, MemberId};
+use cairn_core::wal::{Metadata, TailReport, Wal, WalOptions};
 
 use crate::backend_file::{self, BackendFile, FileState};
 use crate::data_dir::DataDir;
@@ -111,7 +111,7 @@ fn open_database(
     }
     let attempt = || -> Result<Database, Fatal> {
         let (backend, file) = open()?;
-        check_owner(dir, ids.member_id, &backend, &log.entries)?;
+        check_owner(dir, ids.member_id, &backend, log)?;
         check_continuity(backend.clone(), log).map_err(described)?;
         Ok((backend, file))
     };
@@ -149,17 +149,23 @@ fn check_owner(
     dir: &DataDir,
     id: MemberId,
     backend: &Arc<TreeBackend>,
-    log: &[LogEntry],
+    log: &Recovered,
 ) -> Result<(), Fatal> {
+    let (start, log) = (log.log_start, &log.entries[..]);
     let view = backend.view()?;
     let Err(error) = read_only::check_owner(dir, id, &*view) else { return Ok(()) };
-    let applied = check_continuity(backend.clone(), &Recovered::default())?.index;
-    if read_only::adds_member(&log[log.partition_point(|entry| entry.index <= applied)..], id) {
+    let applied = check_continuity(backend.clone(), &Recovered::default())?;
+    if read_only::adds_member(&log[log.partition_point(|entry| entry.index <= applied.index)..], id) {
         return Ok(());
     }
     let mut known = Vec::new();
     // A shadow may replay etcd's log from its start, and flush before its own addition has arrived.
     if Marker::read(dir)?.is_in_transition() {
+        // A trimmed log may add no member at all, so only the database's position can be compared.
+        let is_in_log = applied == start || log.iter().any(|entry| entry.position() == applied);
+        if start.index > Index(0) && is_in_log && !read_only::adds_member(log, id) {
+            return Ok(());
+        }
         for row in view.range(Table::Members, Bound::Unbounded, Bound::Unbounded)? {
             known.extend(row?.0.first_chunk().map(|id| MemberId(u64::from_be_bytes(*id))));
         }
@@ -294,8 +300,8 @@ mod tests {
     use cairn_core::command::{CommandId, MemberChange, Op};
     use cairn_core::node::bootstrap_batch;
     use cairn_core::testing::membership;
-    use cairn_core::types::{Index, Term};
-    use cairn_core::wal::EntryKind;
+    use cairn_core::types::Term;
+    use cairn_core::wal::{EntryKind, LogEntry, LogStart};
 
     use super::*;
 
@@ -310,10 +316,17 @@ mod tests {
         let data = Command { id: CommandId::ETCD, caller: Caller::Internal, op }.encode();
         let log =
             [LogEntry { term: Term(1), index: Index(1), kind: EntryKind::ConfChange, data: data.into() }];
-        let check = |log| check_owner(&dir, MemberId(7), &backend, log).map_err(|error| error.kind);
+        let check_after = |log_start, entries: &[LogEntry]| {
+            let log = Recovered { log_start, entries: entries.to_vec(), ..Recovered::default() };
+            check_owner(&dir, MemberId(7), &backend, &log).map_err(|error| error.kind)
+        };
+        let check = |entries| check_after(LogStart::default(), entries);
+        let trimmed = |term| check_after(LogStart { index: Index(1), term: Term(term) }, &[]);
+        assert_eq!(trimmed(1), Err(FatalKind::Foreign));
         assert_eq!(check(&log), Err(FatalKind::Foreign));
         Marker::Following.write(&dir).unwrap();
         assert_eq!([check(&log), check(&[])], [Ok(()), Err(FatalKind::Foreign)]);
+        assert_eq!([trimmed(1), trimmed(2)], [Ok(()), Err(FatalKind::Foreign)]);
 
         let own = Member { id: MemberId(7), ..membership(1).members().next().unwrap().clone() };
         let op = Op::Member(MemberChange::Add(own));

@@ -192,7 +192,8 @@ impl Run {
             }
         }
         self.upgrade(ETCD);
-        self.try_mistakes(ETCD).await;
+        // Few seeds get here.
+        self.try_every_mistake(ETCD).await;
         self.interrupt_takeovers(&flags, &expected).await.and(Ok(expected))
     }
 

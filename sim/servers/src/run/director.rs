@@ -231,7 +231,7 @@ impl Run {
                 .await;
             }
         } else if self.plan.origin == Release::Current {
-            self.try_mistakes(self.any_member()).await;
+            self.try_any_mistake(self.any_member()).await;
         }
         if is_promised && self.one_in(2) {
             let _ = self.reconcile().await;

@@ -9,6 +9,9 @@ use cairn_sim::time::SECOND;
 use super::damage::DATABASE;
 use super::{HOME, LAB, Run};
 
+/// The number of mistakes. Higher numbers stand for a correct start.
+const MISTAKES: u64 = 8;
+
 impl Run {
     /// A server without flags can have peers only on its own host, so its start must take less than an election timeout.
     pub(super) async fn start_with_defaults(&self) {
@@ -24,7 +27,17 @@ impl Run {
         }
     }
 
-    pub(super) async fn try_mistakes(&self, host: usize) {
+    pub(super) async fn try_any_mistake(&self, host: usize) {
+        self.try_mistake(host, self.below(MISTAKES + 2)).await;
+    }
+
+    pub(super) async fn try_every_mistake(&self, host: usize) {
+        for mistake in 0..=MISTAKES {
+            self.try_mistake(host, mistake).await;
+        }
+    }
+
+    async fn try_mistake(&self, host: usize, mistake: u64) {
         let (machine, source) = (&self.machines[LAB], self.machines[host].volume(|volume| volume.clone()));
         self.reset_host(LAB);
         self.found(LAB, &[LAB]);
@@ -34,7 +47,7 @@ impl Run {
         });
         let (mut flags, mut must_fail) = (self.server_flags(LAB), false);
         let mut add = |flag: &str, is_fatal| (flags, must_fail) = (format!("{flags} {flag}"), is_fatal);
-        match self.below(10) {
+        match mistake {
             0 => machine.volume(|volume| volume.remove(DATABASE)),
             1 => machine.volume(|volume| volume.remove(&self.log_directory())),
             2 => machine.volume(|volume| volume.remove(HOME)),

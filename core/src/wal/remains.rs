@@ -123,7 +123,7 @@ impl Remains {
         let was_rotating =
             record.is_some_and(|record| record.cache != CLOSED && Some(record.place) == rotated_at);
         match record.filter(|record| record.place.seq >= last_seq) {
-            None if tail == Tail::Hidden && was_rotating => remains.end = LogEnd::InTerm,
+            None if tail != Tail::Visible && was_rotating => remains.end = LogEnd::InTerm,
             None if tail != Tail::Visible => remains.end = LogEnd::Unknown,
             Some(record)
                 if tail == Tail::Cut

@@ -110,8 +110,8 @@ fn a_write_that_is_torn_on_large_sectors_costs_no_earlier_append() {
 }
 
 #[test]
-fn a_log_with_an_unreadable_unused_block_is_rebuilt_wherever_a_crash_interrupts_a_rotation() {
-    for changes in 0..80 {
+fn a_log_with_a_lost_tail_is_rebuilt_wherever_a_crash_interrupts_a_rotation() {
+    for (changes, is_cut) in (0..80).flat_map(|changes| [(changes, false), (changes, true)]) {
         let disk = MemDisk::new();
         let mut wal = write(&disk, OPTIONS, &[hard_state(1, 7, 0)]);
         disk.stop_after(changes);
@@ -124,10 +124,15 @@ fn a_log_with_an_unreadable_unused_block_is_rebuilt_wherever_a_crash_interrupts_
         let name = segment_names(&disk).unwrap().pop().unwrap();
         let len = disk.bytes(&name).unwrap().len() as u64;
         if name != segment_name(1, Index(1)) && EndRecord::read(&disk).is_some() {
-            disk.make_unreadable(&name, len - SECTOR..len);
+            if is_cut {
+                disk.damage(&name, |bytes| bytes.truncate(SECTOR as usize));
+            } else {
+                disk.make_unreadable(&name, len - SECTOR..len);
+            }
         }
         let (_, recovered) = Wal::open_or_rebuild(disk, OPTIONS, |_| false, last_run).unwrap();
-        assert!(recovered.entries.len() >= stored, "after {changes} changes");
+        let promised = recovered.promised.filter(|_| is_cut).unwrap_or(recovered.last());
+        assert!(promised.index >= Index(stored as u64), "after {changes} changes");
     }
 }
 

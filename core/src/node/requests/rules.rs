@@ -30,9 +30,11 @@ pub(crate) fn check_arrival(
     // A command enables its feature even if it is rejected when applied, so authorize it first.
     let may_enable =
         matches!(request, Request::EnableFeature(_) | Request::Migrate(MigrationRequest::Change(_)));
-    // A leader of etcd relies on its followers to authorize these requests.
+    // A leader of etcd relies on its followers to authorize these requests. Our leader waits for a read round, because it
+    // may have applied less than the follower.
     let is_for_etcd = matches!(request, Request::LeaseKeepAlive { .. } | Request::LeaseTimeToLive { .. })
-        && state.is_in_transition();
+        && state.is_in_transition()
+        && !replica.is_leader();
     if is_authorized_on_arrival(request) || is_for_etcd || may_enable && !state.is_migrating() {
         state.permits_request(caller, request)
     } else {

@@ -83,6 +83,19 @@ fn a_read_outlasts_a_change_that_is_applied_while_it_waits() {
 }
 
 #[test]
+fn a_leader_authorizes_a_renewal_only_after_it_has_caught_up() {
+    let (mut cluster, follower, [root, _]) = logged_in();
+    let leader = cluster.leader().unwrap();
+    cluster.stall(leader, crate::testing::Task::Append);
+    cluster.call_as(follower, &root, Request::Auth(AuthRequest::Change(AuthOp::Disable))).unwrap();
+    let renewal = cluster.send(follower, Request::LeaseKeepAlive { id: 1 });
+    assert_eq!(cluster.take_reply(renewal), None);
+    cluster.resume(leader);
+    cluster.deliver();
+    assert!(matches!(cluster.take_reply(renewal), Some(Ok(_))));
+}
+
+#[test]
 fn revoked_access_does_not_return() {
     let recreate = [AuthOp::UserDelete { name: "ann".into() }].into_iter().chain(add_user("ann")).collect();
     let revoke = vec![AuthOp::UserRevokeRole { user: "ann".into(), role: "ann".into() }];

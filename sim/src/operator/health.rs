@@ -61,11 +61,14 @@ pub(crate) fn diagnose(member: &Member, options: &Options) -> Health {
     let open = || open_log(WalDir::new(copy.clone(), generation), options.wal(), database, true);
     let Ok((_, found)) = crate::planted::without(open) else { return Health::Broken };
     if damage.directory == Directory::Snap {
+        // The loss of the database can cost a log whose start is not known to be committed.
+        let lacks_entries = found.promised.is_some();
         let is_intact = Store::diagnose(options.engine, &copy, found.metadata, &found.into()) == Damage::Gone;
         return match &member.process {
             None => Health::Repairing,
             // The operator never replaces a member for its database.
             Some(_) if member.is_suspect => Health::Repairing,
+            Some(_) if has_restarted && lacks_entries => Health::Repairing,
             Some(_) if has_restarted && is_intact => Health::Recovered,
             Some(_) => Health::Unnoticed,
         };

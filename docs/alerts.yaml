@@ -114,6 +114,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no recent, complete comparison with etcd."
           description: "cairnctl convert status shows the reason (docs/shadow.md)."
+      - alert: CairnArchiveBehind
+        expr: cairn_archive_lag_seconds > 60
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A write on {{ $labels.instance }} has waited {{ $value | humanizeDuration }} for the archive."
+          description: "The logs of this member and of the leader have the reason (docs/backup.md)."
+      - alert: CairnArchiveUnverified
+        expr: time() - cairn_archive_last_verification_timestamp_seconds > 172800
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "No restore from the archive of {{ $labels.instance }} was tested in the last two days."
+          description: "Run cairnctl backup verify daily (docs/backup.md)."
       - alert: CairnCertificateExpires
         expr: cairn_tls_certificate_expiry_days < 14
         for: 1h

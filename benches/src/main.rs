@@ -12,7 +12,7 @@ use cairn_benches::error::BenchError;
 use cairn_benches::load;
 use cairn_benches::options::{Consistency, HttpCall, Kind, LoadOptions};
 use cairn_benches::scenario::{Big, HalfOpen, Lists, Overload, Stalls};
-use cairn_benches::steady::{Scale, Soak, SteadyOptions};
+use cairn_benches::steady::{ArchiveCost, ArchivePoints, ArchiveRestore, Scale, Soak, SteadyOptions};
 use cairn_harness::Binary;
 use clap::{Parser, Subcommand};
 
@@ -135,6 +135,12 @@ enum Scenario {
     Soak(Soak),
     /// Scenario: the steady load on a large database; measures start, memory, backup and a new member.
     Scale(Scale),
+    /// Scenario: restores random points of an archive after leader kills and an outage; requires weed.
+    ArchivePoints(ArchivePoints),
+    /// Scenario: the steady load with and without an archive; requires weed.
+    ArchiveCost(ArchiveCost),
+    /// Scenario: restores 2 GB from an archive, alone and with an hour of the steady load.
+    ArchiveRestore(ArchiveRestore),
 }
 
 #[tokio::main]
@@ -210,6 +216,9 @@ async fn run_scenario(scenario: Scenario) -> Result<u64, BenchError> {
         Scenario::Stalls(scenario) => scenario.run(&binary).await?,
         Scenario::HalfOpen(scenario) => scenario.run(&binary).await?,
         Scenario::Soak(scenario) => scenario.run(&binary).await?.verdict()?,
+        Scenario::ArchivePoints(scenario) => scenario.run(&binary).await?,
+        Scenario::ArchiveCost(scenario) => scenario.run(&binary).await?,
+        Scenario::ArchiveRestore(scenario) => scenario.run(&binary).await?,
         Scenario::Scale(scenario) => scenario.run(&binary).await?,
     };
     println!("{figures}PASSED");

@@ -1,4 +1,4 @@
-//! Tests that need `etcd` 3.5 or older on the `PATH`, `strace`, or root with writable cgroups and loop devices.
+//! Tests that need `etcd` 3.5 or older on the `PATH`, `strace`, `weed`, or root with writable cgroups and loop devices.
 
 mod support;
 
@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 
 use cairn_benches::compare::Disk;
 use cairn_benches::scenario::{LatencyBound, Lists};
+use cairn_benches::steady::ArchivePoints;
 use cairn_harness::Binary;
 use cairn_harness::programs::etcd;
 
-use self::support::{MACHINE, check_http_loads, check_loads_with_credentials, compare_cairn};
+use self::support::{MACHINE, check_http_loads, check_loads_with_credentials, compare_cairn, parse};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn loads_run_over_http1_on_etcd() {
@@ -67,4 +68,13 @@ async fn a_disk_counts_its_bytes_stalls_and_leaves_no_files() {
     assert!(longest.max(synced.elapsed()) >= STALL / 2, "{longest:?}");
     drop((disk, freezing.await.unwrap().unwrap()));
     assert_eq!(directory.path().read_dir().unwrap().count(), 0);
+}
+
+/// The loss is not checked, because the machine is shared.
+#[tokio::test(flavor = "multi_thread")]
+async fn archived_points_restore_after_leader_kills_and_an_outage() {
+    let _machine = MACHINE.lock().await;
+    let scenario: ArchivePoints =
+        parse("--points 6 --keys 100 --rate 50 --compaction-interval 3 --loss-max 600");
+    println!("{}", scenario.run(&Binary::under_test().unwrap()).await.unwrap());
 }

@@ -20,7 +20,10 @@ const DEPTH_MAX: u32 = 1024;
 const INTEGER_BYTES_MAX: usize = size_of::<u128>();
 
 /// Decodes the value at the start of `bytes` and returns it with its encoded length.
-pub(crate) fn from_slice<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), DecodeError> {
+///
+/// # Errors
+/// The bytes do not start with such a value.
+pub fn from_slice<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), DecodeError> {
     let config = bincode::config::standard().with_limit::<{ usize::MAX }>();
     let mut decoder = DecoderImpl::new(SliceReader(bytes), config, ());
     // bincode's limit is a constant. Claiming the excess in advance makes it depend on the input.

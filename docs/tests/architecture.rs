@@ -20,18 +20,35 @@ const LINES_MAX: usize = 1000;
 /// The workspace packages that each production package may depend on. Test packages may depend on any.
 const USES: &[(&str, &[&str])] = &[
     ("core", &[]),
+    ("core/archive", &["core"]),
     ("net", &["background", "client", "core"]),
     ("net/background", &[]),
     ("net/client", &["core", "x509"]),
     ("net/rafthttp", &["background", "client", "core", "net"]),
     ("net/x509", &[]),
-    ("server", &["allocator", "background", "client", "core", "datadir", "net", "nss", "proxy", "rafthttp"]),
+    (
+        "server",
+        &[
+            "allocator",
+            "archive",
+            "background",
+            "bucket",
+            "client",
+            "core",
+            "datadir",
+            "net",
+            "nss",
+            "proxy",
+            "rafthttp",
+        ],
+    ),
     ("server/allocator", &[]),
-    ("server/ctl", &["client", "core", "datadir", "nss"]),
+    ("server/bucket", &["archive", "client"]),
+    ("server/ctl", &["archive", "bucket", "client", "core", "datadir", "nss"]),
     ("server/datadir", &["background", "core"]),
     ("server/nss", &[]),
     ("server/proxy", &["client", "core", "net"]),
-    ("sim", &["checkers", "core"]),
+    ("sim", &["archive", "checkers", "core"]),
     ("sim/bugs", &[]),
     ("sim/checkers", &[]),
     ("sim/guest", &["client", "core"]),
@@ -233,7 +250,8 @@ fn packages_depend_in_one_direction() {
         }
     }
     for package in packages() {
-        let deterministic = package == "core" || package.starts_with("sim") && package != "sim/guest";
+        let deterministic =
+            package.starts_with("core") || package.starts_with("sim") && package != "sim/guest";
         for name in dependencies(&manifest(&package)) {
             let restricted =
                 RESTRICTED.iter().any(|(crate_, owner)| name == *crate_ && !package.starts_with(owner));
@@ -352,7 +370,7 @@ fn the_documents_name_only_existing_files_and_functions() {
 
 #[test]
 fn the_core_depends_on_its_inputs_alone() {
-    let found = places(&sources("core/src"), &NOT_DETERMINISTIC);
+    let found = places(&sources("core"), &NOT_DETERMINISTIC);
     assert_none("the core does no IO and reads no clock, no environment and no randomness", &found);
 }
 
@@ -527,7 +545,9 @@ fn only_the_dialer_opens_connections() {
         "TcpStream::connect_timeout",
         "TcpSocket",
         "UnixStream::connect",
-        "HttpConnector",
+        "HttpConnector::new",
+        "connect::HttpConnector",
+        "build_http",
         "Endpoint::from_shared",
         "Endpoint::from_static",
         "Endpoint::try_from",

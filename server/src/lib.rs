@@ -13,11 +13,13 @@
 //! Its `Driver` feeds them to the node, and dispatches the node's outputs to the WAL thread, the storage
 //! thread, the read pool and the peer transport.
 //!
-//! Background tasks run beside the node: scheduled backups (`backup`), hash comparisons (`corruption`),
+//! Background tasks run beside the node: the continuous archive (`archive`),
+//! scheduled backups (`backup`), hash comparisons (`corruption`),
 //! the scrub (`damage`), learner promotion (`promote`), comparisons with etcd (`shadow`) and the DNS server (`dns`). Operators observe the member through `log`,
 //! `metrics`, `audit`, `profile` and the status page in `ui`. [`version`] holds the version numbers and the
 //! commit.
 
+mod archive;
 mod audit;
 mod backup;
 mod call_log;

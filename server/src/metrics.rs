@@ -11,6 +11,7 @@
 
 mod absent;
 mod applies;
+mod archive;
 mod backup;
 mod certificates;
 mod damage;
@@ -55,6 +56,7 @@ pub(crate) use stages::{Stage as RequestStage, StageCounts};
 pub(crate) use storage::LogTimes;
 
 use applies::ApplyMetrics;
+use archive::ArchiveMetrics;
 use backup::BackupMetrics;
 use cairn_net::services::CallMetrics;
 use certificates::Certificates;
@@ -100,6 +102,7 @@ pub(crate) struct Metrics {
     certificates: Certificates,
     responses: ResponseBudget,
     held_back: Arc<Counts>,
+    archive: ArchiveMetrics,
     backups: BackupMetrics,
     damage: DamageMetrics,
     shadow: ShadowMetrics,
@@ -137,6 +140,7 @@ impl Metrics {
             certificates: Certificates::default(),
             responses: ResponseBudget::default(),
             held_back: Arc::default(),
+            archive: ArchiveMetrics::default(),
             backups: BackupMetrics::default(),
             damage: DamageMetrics::default(),
             shadow: ShadowMetrics::default(),
@@ -179,6 +183,11 @@ impl Metrics {
     /// Returns the node's last published status.
     pub(crate) fn status(&self) -> Option<Status> {
         self.status.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns the metrics of the continuous archive.
+    pub(crate) fn archive(&self) -> &ArchiveMetrics {
+        &self.archive
     }
 
     /// Returns the metrics of scheduled backups.
@@ -360,6 +369,7 @@ impl Metrics {
         self.certificates.encode(&mut page);
         self.responses.encode(&mut page);
         throttling::encode(&mut page, &self.held_back);
+        self.archive.encode(&mut page);
         self.backups.encode(&mut page);
         self.damage.encode(&mut page);
         self.shadow.encode(&mut page);

@@ -6,6 +6,9 @@ import { duration, plural, size } from "./dom.js";
 const CERTIFICATE_DAYS = 30;
 /** A backup that is overdue by more than this many seconds is reported. */
 const BACKUP_LATE = 900;
+/** The ages in seconds above which an unarchived write and the last verification are reported. */
+const ARCHIVE_LATE = 60;
+const VERIFICATION_LATE = 2 * 86400;
 /** A member that lags by more than this many entries is reported. */
 const BEHIND_MAX = 5000;
 
@@ -142,6 +145,28 @@ function databaseProblems(cluster) {
   });
 }
 
+/** The age of the oldest unarchived write, and the time of the last verification or 0; null without an archive. */
+export function archive(cluster) {
+  const members = cluster.members.filter((member) => member.report?.archive);
+  if (!members.length) return null;
+  // A follower learns of the archive's progress only every ten seconds.
+  const leader = members.find((member) => member.id === member.report.leader);
+  const most = (field) => Math.max(...members.map((member) => member.report.archive[field]));
+  return { lag: leader?.report.archive.lag ?? most("lag"), verified: most("verified") };
+}
+
+function archiveProblems(cluster, now) {
+  const found = cluster.members.filter((member) => member.report?.archive?.lag > ARCHIVE_LATE).map((member) => ({
+    title: `The archive is behind ${name(member)}`,
+    text: `A write has waited for ${duration(member.report.archive.lag)}. See the logs of this member and of the leader for the reason.`,
+  }));
+  const verified = archive(cluster)?.verified;
+  if (verified && now - verified > VERIFICATION_LATE) {
+    found.push({ title: "The archive needs a verification", text: "No restore was tested in the last two days.", commands: ["cairnctl backup verify URL"] });
+  }
+  return found;
+}
+
 function backupProblems(cluster, now) {
   const found = [];
   const state = backups(cluster);
@@ -175,6 +200,6 @@ export function problems(cluster, now) {
   const held = cluster.heldLeases > 0 && !cluster.migrating
     ? [{ title: "Leases copied by a migration do not expire", text: "Stop the old cluster, then run cairnctl migrate --to URL --source-stopped." }]
     : [];
-  const found = [...alarms, ...memberProblems(cluster), ...linkProblems(cluster), ...databaseProblems(cluster), ...expiring, ...backupProblems(cluster, now), ...migrating, ...held];
+  const found = [...alarms, ...memberProblems(cluster), ...linkProblems(cluster), ...databaseProblems(cluster), ...expiring, ...archiveProblems(cluster, now), ...backupProblems(cluster, now), ...migrating, ...held];
   return found.sort((one, other) => Boolean(other.alarm) - Boolean(one.alarm));
 }

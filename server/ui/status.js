@@ -1,7 +1,7 @@
 // The cluster status page. It is rendered from each response and patched into the DOM, which preserves the focus, the
 // selection and a screen reader's position.
 
-import { backups, certificates, committed, name, own, problems, quorum, writtenAt } from "./advice.js";
+import { archive, backups, certificates, committed, name, own, problems, quorum, writtenAt } from "./advice.js";
 import { get } from "./api.js";
 import { count, duration, el, patch, plural, rate, size, svg, table } from "./dom.js";
 import { Rates } from "./rates.js";
@@ -92,7 +92,7 @@ function render(cluster, rates) {
     el("section", { class: "wide" }, members(cluster, rates)),
     el("div", { class: "columns" },
       el("section", {}, latencies(rates)),
-      el("section", {}, el("h2", {}, "Backups"), backupState(cluster), certificateState(cluster))),
+      el("section", {}, el("h2", {}, "Backups"), archiveState(cluster), backupState(cluster), certificateState(cluster))),
   ];
 }
 
@@ -188,6 +188,14 @@ function latencies(rates) {
     table("Latency by stage", ["Stage", "Median", "p99"], rows),
     el("p", { class: "note" }, "Measured on this member during the last minute."),
   ];
+}
+
+function archiveState(cluster) {
+  const state = archive(cluster);
+  if (!state) return el("p", {}, "There is no continuous archive. ", el("code", {}, "--archive-url"), " enables it.");
+  const lag = state.lag ? `The oldest unarchived write is ${duration(state.lag)} old.` : "The archive is up to date.";
+  const age = Math.max(0, Math.round(Date.now() / 1000 - state.verified));
+  return el("p", {}, lag, " ", state.verified ? `The last verification was ${duration(age)} ago.` : "The archive was never verified.");
 }
 
 function backupState(cluster) {

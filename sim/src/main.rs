@@ -4,6 +4,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
+use cairn_checkers::Violation;
 use cairn_sim::cli::budget::Budget;
 use cairn_sim::cli::explain::explain;
 use cairn_sim::cli::explore::explore;
@@ -13,7 +14,7 @@ use cairn_sim::cli::swarm::{self, Swarm};
 use cairn_sim::cli::{arguments, report, speed, stability};
 use cairn_sim::options::{Route, Selection};
 use cairn_sim::planted::{self, Bug};
-use cairn_sim::{Options, ctrl, migration, papers};
+use cairn_sim::{Options, archive, ctrl, migration, papers};
 
 const USAGE: &str = "usage:
   cargo sim SEED [--seconds S] [--quiet] [--report]
@@ -34,6 +35,8 @@ const USAGE: &str = "usage:
       Finds the events that decide a failure, and plots its probability in the report, for up to 2 minutes by default.
   cargo sim migration [SEED] [--seeds N] [--start S]
       Simulates only the switch of a live migration. swarm includes this.
+  cargo sim archive [SEED] [--seeds N] [--start S]
+      Simulates the continuous archive: its writers, a faulty bucket, restores and clones.
   cargo sim ctrl
       Tests recovery from every combination of corruption in four entries on three members.
   cargo sim papers [--jobs J]
@@ -142,6 +145,7 @@ fn main() -> ExitCode {
             let (bug, runs) = match (bug, args.get(1).map(String::as_str)) {
                 (Some(bug), Some("swarm")) => (bug, Runs::Swarm),
                 (Some(bug), Some("migration")) => (bug, Runs::Migration),
+                (Some(bug), Some("archive")) => (bug, Runs::Archive),
                 (Some(bug), Some("explore")) => {
                     (bug, Runs::Explore(Budget::minutes(number("--minutes", 10))))
                 }
@@ -150,9 +154,10 @@ fn main() -> ExitCode {
             let Swarm { start, seeds, .. } = swarm(1000);
             Find { bug, runs, recorded: route(2), seeds: start..start + seeds, seconds }.run()
         }
-        (Some("migration"), _) => {
+        (Some(name @ ("archive" | "migration")), _) => {
+            let run = if name == "archive" { archive::run } else { migration::run };
             let Swarm { start, seeds, .. } = swarm(10_000);
-            migrations(seed(1).map_or(start..start + seeds, |seed| seed..seed + 1), bug)
+            run_separate(run, seed(1).map_or(start..start + seeds, |seed| seed..seed + 1), bug)
         }
         (Some("ctrl"), _) => {
             let table = ctrl::run();
@@ -183,11 +188,15 @@ fn keep_freed_memory() {
     }
 }
 
-/// Simulates migration switches. A single seed prints its trace.
-fn migrations(seeds: std::ops::Range<u64>, bug: Option<Bug>) -> ExitCode {
+/// Runs one of the smaller simulations. A single seed prints its trace.
+fn run_separate<T>(
+    run: fn(u64, Option<Bug>, bool) -> Result<T, Violation>,
+    seeds: std::ops::Range<u64>,
+    bug: Option<Bug>,
+) -> ExitCode {
     let (count, mut failures) = (seeds.end - seeds.start, 0);
     for seed in seeds {
-        if let Err(violation) = migration::run(seed, bug, count == 1) {
+        if let Err(violation) = run(seed, bug, count == 1) {
             failures += 1;
             println!("FAILED seed {seed}: {violation}");
         }

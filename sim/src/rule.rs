@@ -60,6 +60,8 @@ pub enum Rule {
     Convergence,
     /// The switch of a live migration is safe and completes.
     Migration,
+    /// Every listed point of the archive restores, and archiving resumes.
+    Archive,
 }
 
 impl Rule {
@@ -93,6 +95,7 @@ impl Rule {
             Self::Compatibility => "compatibility",
             Self::Convergence => "convergence",
             Self::Migration => "migration",
+            Self::Archive => "archive",
         }
     }
 

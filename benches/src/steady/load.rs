@@ -188,6 +188,21 @@ impl SteadyLoad {
         self.catch_up().await
     }
 
+    /// Returns the cluster's revision.
+    pub(super) async fn revision(&self) -> Result<i64, BenchError> {
+        current_revision(&self.member()).await
+    }
+
+    /// Sends the updates and the compactions of two or more intervals as fast as possible.
+    pub(super) async fn fast_forward(&mut self, rate: f64, intervals: u32) -> Result<(), BenchError> {
+        self.build_history(rate).await?;
+        for _ in 2..intervals {
+            self.compact_to(self.marked).await?;
+            self.build_history(rate).await?;
+        }
+        Ok(())
+    }
+
     /// Runs the load. Each whole interval of `duration` starts with a compaction.
     pub(crate) async fn run(&mut self, rate: f64, duration: Duration) -> Result<Run, BenchError> {
         self.run_until(rate, duration, std::future::pending()).await

@@ -8,7 +8,9 @@
 //! - `objects` has the keys, their values and the updates, and `list` reads them in pages.
 //! - `watchers` checks the events, and `load` puts the parts together.
 //! - `search` finds the highest rate, [`Soak`] runs the load for long, and [`Scale`] runs it on a large database.
+//! - `archive` tests the continuous archive under the load.
 
+mod archive;
 mod list;
 mod load;
 mod objects;
@@ -22,6 +24,7 @@ use std::time::Duration;
 
 use clap::Args;
 
+pub use self::archive::{ArchiveCost, ArchivePoints, ArchiveRestore};
 pub(crate) use self::list::list;
 pub use self::load::{Compaction, Run};
 pub(crate) use self::load::{INTERVALS, RATE, SteadyLoad};

@@ -13,6 +13,7 @@
 //! - `appends`, `apply_queue`: entries on their way to the disk and to [`crate::state`].
 //! - `snapshots`, `repair`: a member that is far behind or damaged.
 //! - `upkeep`: flushes, compactions, defragmentations and disk space.
+//! - `feed`: applied entries on their way to the continuous archive.
 //! - `logins`: which logins in the log still yield a token.
 //! - `publish`: this member's name and URLs.
 //! - `transition`, `etcd_message`: a cluster with members of etcd.
@@ -32,6 +33,7 @@ pub mod condition;
 mod config;
 mod consensus;
 mod etcd_message;
+mod feed;
 mod input;
 mod job;
 mod leadership;
@@ -67,6 +69,7 @@ pub use apply_queue::CostliestCommand;
 pub use condition::Stall;
 pub use config::{AutoCompaction, AutoDefrag, Config, Damage};
 pub use etcd_message::EtcdMessage;
+pub use feed::Feed;
 pub use input::Input;
 pub use job::{Job, JobDone};
 pub use output::{NodeEvent, Output};
@@ -111,4 +114,6 @@ pub struct Node {
     /// Exists only until the log and the database are usable and Raft has started.
     repair: Option<repair::Repair>,
     upkeep: upkeep::Upkeep,
+    /// Exists only if the driver archives.
+    feed: Option<Box<Feed>>,
 }

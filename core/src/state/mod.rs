@@ -13,6 +13,7 @@
 //! - `position`: the applied position and Raft's configuration.
 //! - `v2_table`: the v2 store's access to its table.
 //! - `translated`, `transition`: commands from etcd's log, after a takeover and beside running members of etcd.
+//! - `replayer`: applies the records of the continuous archive.
 //! - `maintenance`: flushes, physical compaction and lease clocks, none of which affect a command's result.
 //!
 //! Each component returns its changed rows, and `Replicated::write` stores them. Only the MVCC store and the
@@ -34,6 +35,7 @@ mod large;
 mod maintenance;
 mod migration;
 mod position;
+mod replayer;
 mod switch;
 #[cfg(test)]
 mod tests;
@@ -67,6 +69,7 @@ pub use large::{LargeCommand, LargeCommandDone};
 pub use position::{
     Voters, applied_position, bootstrap_batch, cluster_batch, stored_cluster, stored_position,
 };
+pub use replayer::Replayer;
 pub(crate) use transition::META_ETCD_VERSION;
 pub use transition::transition_rows;
 pub use translated::Replay;

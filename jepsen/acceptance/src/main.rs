@@ -119,6 +119,12 @@ const SCENARIOS: &[Scenario] = &[
         run: kubernetes::operate,
     },
     Scenario {
+        name: "kubernetes-undo",
+        about: "a deleted namespace returns from the continuous archive, by prefix and by a full restore",
+        short: false,
+        run: kubernetes::undo::run,
+    },
+    Scenario {
         name: "kubernetes-migration",
         about: "a Kubernetes control plane moves from etcd to Cairn and back",
         short: false,

@@ -7,6 +7,7 @@
 //! - [`Member`] is one server's configuration and files. It outlives its processes, so it can be killed,
 //!   reconfigured and restarted.
 //! - [`Process`] is any child process with a log file, such as a proxy. Dropping it kills the process.
+//! - [`Archive`] is a continuous archive in a directory or on an [`S3Server`].
 //! - [`Hosts`] stops and starts members for `cairnctl convert run`.
 //! - [`programs`] finds binaries and runs commands. Under cargo it rebuilds `cairn` and `cairnctl` first, so a test
 //!   never runs a stale binary.
@@ -19,6 +20,7 @@
 //! Failures are returned as an [`Error`] that includes the end of the relevant log. Blocking functions may be called
 //! from async code; those that wait for long also have an `_async` form, which lets other tasks run meanwhile.
 
+mod archive;
 mod binary;
 pub mod client;
 mod cluster;
@@ -32,11 +34,13 @@ mod member;
 mod ports;
 mod process;
 pub mod programs;
+mod s3;
 pub mod usage;
 mod wait;
 
 pub use rustix::process::Signal;
 
+pub use self::archive::Archive;
 pub use self::binary::Binary;
 pub use self::cluster::{Cluster, Leader};
 pub use self::diff::diff;
@@ -45,4 +49,5 @@ pub use self::hosts::Hosts;
 pub use self::member::{Member, initial_cluster};
 pub use self::ports::{NESTED_VARIABLE, Ports, free_port, loopback_url};
 pub use self::process::{Process, signal};
+pub use self::s3::S3Server;
 pub use self::wait::{Deadline, TIMEOUT, block_on, poll};

@@ -1,4 +1,4 @@
-//! `backup list`, `verify` and `restore`, which work on scheduled backups without a server.
+//! The subcommands of `backup`. This module handles scheduled backups, and passes a URL on to `archive`.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 use cairn_datadir::backups::{self, Backup, Position};
 use clap::Subcommand;
 
+use crate::archive;
 use crate::args::Words;
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
@@ -19,21 +20,39 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 /// The subcommands of `backup`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
-    /// Lists the backups in a directory, oldest first
-    List(Words),
-    /// Checks the integrity of a backup file, or of all backups in a directory
-    Verify(Words),
+    /// Lists the backups in a directory, or the restorable periods of the archive at a URL
+    List(Box<archive::ListArgs>),
+    /// Checks the integrity of a backup file, of all backups in a directory, or of the archive at a URL
+    Verify(Box<archive::VerifyArgs>),
     /// Restores a data directory from a backup file, or from the newest intact backup in a directory
     Restore(Box<RestoreArgs>),
+    /// Writes a snapshot of any second in an archive: export URL FILE
+    Export(Box<archive::ExportArgs>),
+    /// Shows the archived changes of a key or prefix: history URL KEY
+    History(Box<archive::HistoryArgs>),
+    /// Copies a key or prefix from an archive back into the running cluster: revert URL KEY
+    Revert(Box<archive::RevertArgs>),
 }
 
 /// Runs a subcommand.
-pub(crate) fn run(client: &Client, command: BackupCommand) -> Outcome {
+pub(crate) async fn run(client: &Client, command: BackupCommand) -> Outcome {
     match command {
-        BackupCommand::List(words) => list(client, &words),
-        BackupCommand::Verify(words) => verify(client, &words),
+        BackupCommand::List(args) if is_url(&args.words) => archive::list(client, &args).await,
+        BackupCommand::List(args) => list(client, &args.words),
+        BackupCommand::Verify(args) if is_url(&args.words) => archive::verify(client, &args).await,
+        BackupCommand::Verify(args) => verify(client, &args.words),
+        BackupCommand::Export(args) => archive::export(client, &args).await,
+        BackupCommand::History(args) => archive::history(client, &args).await,
+        BackupCommand::Revert(args) => archive::revert(client, &args).await,
+        BackupCommand::Restore(args) if is_url(&args.words) => Err(CtlError::args(
+            "all members must restore the same point of an archive: run backup export once, and restore its file",
+        )),
         BackupCommand::Restore(args) => restore(*args),
     }
+}
+
+fn is_url(words: &Words) -> bool {
+    words.text(0).contains("://")
 }
 
 fn failed(error: impl Into<String>) -> CtlError {

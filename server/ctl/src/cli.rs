@@ -110,7 +110,7 @@ pub(crate) enum Command {
     /// Works on data directories and snapshot files, without a server
     #[command(override_usage = "<subcommand>", display_order = BEYOND_ETCDCTL)]
     Utl(utl::UtlArgs),
-    /// Lists, verifies and restores scheduled backups
+    /// Lists, verifies and restores continuous archives and scheduled backups
     #[command(subcommand, override_usage = "<subcommand>", display_order = BEYOND_ETCDCTL)]
     Backup(backup::BackupCommand),
     /// Prints the KV history hash of a snapshot file or a data directory

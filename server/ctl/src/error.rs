@@ -160,6 +160,12 @@ impl From<Status> for CtlError {
     }
 }
 
+impl From<cairn_archive::Error> for CtlError {
+    fn from(error: cairn_archive::Error) -> Self {
+        Self::new(EXIT_ERROR, error.to_string())
+    }
+}
+
 impl From<Fatal> for CtlError {
     fn from(fatal: Fatal) -> Self {
         Self::new(EXIT_ERROR, fatal)

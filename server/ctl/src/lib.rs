@@ -1,6 +1,6 @@
 //! `cairnctl`, Cairn's command-line client.
 //!
-//! It parses the command line, runs one command on a single-threaded runtime, and turns an error into a line
+//! It parses the command line, runs one command, and turns an error into a line
 //! on stderr and an exit code. Output, messages and exit codes match etcdctl. Only `convert` and `pod` keep
 //! state between runs.
 //!
@@ -12,6 +12,7 @@
 //! - `v2` is the separate command line of `ETCDCTL_API=2`.
 
 mod alarm;
+mod archive;
 mod args;
 mod backup;
 mod check;
@@ -110,6 +111,12 @@ fn run() -> Outcome {
                 Command::Help(words) => output::print(usage::topic(tool, &command, &words.args).as_bytes()),
                 Command::Options(_) => output::print(usage::options(tool, &command).as_bytes()),
                 Command::Completion(shell) => completion::run(tool, command, &shell),
+                // A second thread downloads and decrypts while this thread replays.
+                Command::Backup(_) => tokio::runtime::Builder::new_multi_thread()
+                    .worker_threads(1)
+                    .enable_all()
+                    .build()?
+                    .block_on(dispatch(cli, &line)),
                 _ => runtime()?.block_on(dispatch(cli, &line)),
             }
         }
@@ -132,8 +139,8 @@ fn runtime() -> Outcome<tokio::runtime::Runtime> {
 }
 
 async fn dispatch(mut cli: Cli, line: &[OsString]) -> Outcome {
-    // A migration must copy values of any size.
-    let copies = matches!(cli.command, Command::Migrate(_) | Command::Takeover(_));
+    // A migration and a revert must copy values of any size.
+    let copies = matches!(cli.command, Command::Migrate(_) | Command::Takeover(_) | Command::Backup(_));
     if Compat::V3_4.applies() && cli.global.max_request_bytes == 0 && !copies {
         cli.global.max_request_bytes = REQUEST_BYTES_MAX;
     }
@@ -157,7 +164,7 @@ async fn dispatch(mut cli: Cli, line: &[OsString]) -> Outcome {
         Command::MoveLeader(words) => maintenance::move_leader(&client, words).await,
         Command::Backup(command) => {
             Format::named(&client.global.write_out)?;
-            backup::run(&client, command)
+            backup::run(&client, command).await
         }
         Command::Snapshot(command) => maintenance::snapshot(&client, command).await,
         Command::MakeMirror(args) => mirror::run(&client, &args).await,

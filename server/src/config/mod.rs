@@ -54,7 +54,9 @@ pub use self::document::decode as decode_text;
 pub use self::gates::{FeatureGates, Stage};
 pub(crate) use self::login::read_login;
 pub use self::schedule::Schedule;
-pub use self::services::{BackupOptions, Discovery, ProxyMode, ProxyOptions, RegistryOptions};
+pub use self::services::{
+    ArchiveOptions, BackupOptions, Discovery, ProxyMode, ProxyOptions, RegistryOptions,
+};
 pub(crate) use self::syntax::parse_go_integer;
 pub(crate) use self::urls::parse_map as parse_cluster;
 pub use self::urls::{Url, join as join_urls};
@@ -171,6 +173,8 @@ pub struct Config {
     pub discovery: Discovery,
     pub proxy: ProxyOptions,
     pub dns: DnsOptions,
+    /// `None`: no continuous archive.
+    pub archive: Option<ArchiveOptions>,
     /// `None`: no scheduled backups.
     pub backup: Option<BackupOptions>,
     pub auto_promote: bool,

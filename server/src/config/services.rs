@@ -1,8 +1,9 @@
-//! The options of optional services: discovery, the HTTP proxy, the DNS server and scheduled backups.
+//! The options of optional services: discovery, the HTTP proxy, the DNS server and backups.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cairn_bucket::{Store, StoreOptions};
 use cairn_client::dial::with_scheme;
 use cairn_client::pool::FailFastOptions;
 use cairn_client::tls::TlsOptions;
@@ -69,6 +70,17 @@ pub struct ProxyOptions {
     pub read_timeout: Duration,
     /// The user name and password for reading DNS records.
     pub dns_user: Option<(String, String)>,
+}
+
+/// The flags of the continuous archive.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ArchiveOptions {
+    /// The archive's location, keys and credentials.
+    pub store: StoreOptions,
+    /// How far back the archive can restore.
+    pub retention: Duration,
+    /// The time between two bases.
+    pub base_interval: Duration,
 }
 
 /// The flags of scheduled backups.
@@ -145,6 +157,43 @@ pub(super) fn dns(values: &Values) -> Result<DnsOptions, ConfigError> {
     let prefix = values.str("dns-prefix");
     let options = DnsOptions::parse(list("listen-dns-urls"), list("dns-domain"), prefix, list("dns-forward"));
     options.map_err(ConfigError::new)
+}
+
+/// Reads the flags of the continuous archive. Their files are checked here, before a start changes any data.
+pub(super) fn archive(values: &Values) -> Result<Option<ArchiveOptions>, ConfigError> {
+    let text = |name| Some(values.str(name)).filter(|text| !text.is_empty());
+    let invalid = |name| move |error: String| values.error(name, format!("--{name}: {error}"));
+    let is_unencrypted = values.bool("archive-unencrypted");
+    let Some(url) = text("archive-url") else {
+        let unused = ["archive-key-file", "archive-credentials", "archive-ca-file"]
+            .into_iter()
+            .find(|name| text(name).is_some());
+        return match unused.or(is_unencrypted.then_some("archive-unencrypted")) {
+            Some(name) => Err(values.error(name, format!("--{name} needs --archive-url"))),
+            None => Ok(None),
+        };
+    };
+    let store = StoreOptions {
+        location: url.parse().map_err(invalid("archive-url"))?,
+        key_file: text("archive-key-file").map(Into::into),
+        credentials: text("archive-credentials")
+            .map(str::parse)
+            .transpose()
+            .map_err(invalid("archive-credentials"))?,
+        ca_file: text("archive-ca-file").map(Into::into),
+    };
+    if store.key_file.is_some() == is_unencrypted {
+        let text = "--archive-url needs either --archive-key-file or --archive-unencrypted";
+        return Err(values.error("archive-url", text));
+    }
+    Store::open(&store, 0).map_err(|error| values.error("archive-url", error))?;
+    let duration = |name, seconds| match values.duration(name) {
+        duration if duration.as_secs() >= seconds => Ok(duration),
+        _ => Err(values.error(name, format!("--{name} must be at least {seconds}s"))),
+    };
+    let (retention, base_interval) =
+        (duration("archive-retention", 10)?, duration("archive-base-interval", 1)?);
+    Ok(Some(ArchiveOptions { store, retention, base_interval }))
 }
 
 /// Reads the flags of scheduled backups.

@@ -229,6 +229,13 @@ pub static FLAGS: &[Flag] = &[
     flag("Clustering", "shadow-login-file", "", Str, "cairn", Works, "File with USER:PASSWORD, with which a shadow reads etcd's data."),
     flag("Clustering", "next-cluster-version-compatible", "false", Bool, "3.4.45", NoOp("a release opens any data whose features it knows"), "Accept data of the next version."),
     // Backups
+    flag("Backups", "archive-url", "", Str, "cairn", Works, "Location of the continuous archive: s3://BUCKET/PREFIX or file:///PATH."),
+    flag("Backups", "archive-key-file", "", Str, "cairn", Works, "File with the keys of the archive, one per line; the first key encrypts."),
+    flag("Backups", "archive-unencrypted", "false", Bool, "cairn", Works, "Archive without encryption, instead of --archive-key-file."),
+    flag("Backups", "archive-credentials", "", Str, "cairn", Works, "Source of the S3 credentials: env, file:PATH, web-identity, container or instance-metadata."),
+    flag("Backups", "archive-ca-file", "", Str, "cairn", Works, "CAs of the S3 server, instead of the system's CAs."),
+    flag("Backups", "archive-retention", "168h0m0s", Duration, "cairn", Works, "How far back the archive can restore."),
+    flag("Backups", "archive-base-interval", "24h0m0s", Duration, "cairn", Works, "Time between two full copies in the archive."),
     flag("Backups", "backup-dir", "", Str, "cairn", Works, "Directory for scheduled backups; the leader writes them."),
     flag("Backups", "backup-schedule", "24h", Str, "cairn", Works, "Interval such as 6h, or time of day in UTC such as 02:30."),
     flag("Backups", "backup-keep", "7", Uint, "cairn", Works, "Number of backups to keep."),

@@ -183,6 +183,15 @@ fn service_flags_are_parsed_and_require_their_companions() {
     for (args, want) in [
         (&["--backup-keep=3"][..], "--backup-keep needs --backup-dir"),
         (&["--backup-dir=/b", "--backup-keep=0"], "--backup-keep must be at least 1"),
+        (&["--archive-unencrypted"], "--archive-unencrypted needs --archive-url"),
+        (
+            &["--archive-url=file:///a"],
+            "--archive-url needs either --archive-key-file or --archive-unencrypted",
+        ),
+        (
+            &["--archive-url=file:///a", "--archive-unencrypted", "--archive-retention=0"],
+            "--archive-retention must be at least 10s",
+        ),
         (&["--dns-user=bob"], "--dns-user must be name:password"),
         (&["--ui-writable", "--enable-ui=false"], "--ui-writable needs --enable-ui"),
         (&["--ui-writable", "--enable-grpc-gateway=false"], "--ui-writable needs --enable-grpc-gateway"),

@@ -90,8 +90,19 @@ pub(crate) enum Event {
     FinalFlush(oneshot::Sender<()>),
     /// Publish the status at the end of the batch.
     PublishStatus,
+    /// A writer of the archive uses the feed.
+    Archive(NodeCall),
     /// End the loop.
     Stop,
+}
+
+/// A function that runs between two inputs of the node.
+pub(crate) struct NodeCall(pub(crate) Box<dyn FnOnce(&mut Node) + Send>);
+
+impl std::fmt::Debug for NodeCall {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("NodeCall")
+    }
 }
 
 /// A notification from the event loop to the main task.
@@ -345,6 +356,7 @@ impl Machine for Driver {
                 self.final_flush = Some(done);
             }
             Event::PublishStatus => self.status_due = true,
+            Event::Archive(NodeCall(call)) => call(&mut self.node),
             Event::Stop => self.stopped = true,
         }
     }
@@ -395,8 +407,8 @@ fn send_notice(notices: &mpsc::Sender<Notice>, missed: &mut u64, notice: Notice)
     let _ = notices.try_send(notice);
 }
 
-/// Returns the wall-clock time in nanoseconds, which the v2 API uses for expiry.
-fn unix_nanos() -> i64 {
+/// Returns the wall-clock time in nanoseconds, for the expiry of v2 keys and for the archive.
+pub(crate) fn unix_nanos() -> i64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
 }

@@ -26,6 +26,7 @@ use self::services::Services;
 use self::status::Publisher;
 use self::storage::StorageThreads;
 use self::tasks::Tasks;
+use crate::archive::Archiver;
 use crate::config::Config;
 use crate::driver::{Event, Inbox, Notice, Peers};
 use crate::metrics::Metrics;
@@ -52,6 +53,7 @@ pub(crate) struct Member {
     /// The scrub thread stops when this sender is dropped.
     scrubbing: Option<crossbeam_channel::Sender<()>>,
     tasks: Tasks,
+    archiver: Option<Archiver>,
 }
 
 /// What the parts of a member share.
@@ -94,6 +96,10 @@ impl Member {
             Services::build(&context, &network, &status, &publisher, &queue, auth)?;
         let peers = network.peers.clone();
         let tasks = Tasks::spawn(&context, network, status, publisher.clone(), &client_services, exporter)?;
+        let archiver = config.archive.as_ref().map(|options| {
+            let handle = client_services.handle.clone();
+            Archiver::start(options, ids.cluster_id, context.inbox.clone(), handle, context.metrics.clone())
+        });
         Ok(Self {
             member_id: ids.member_id,
             cluster_id: ids.cluster_id,
@@ -106,6 +112,7 @@ impl Member {
             threads,
             scrubbing,
             tasks,
+            archiver: archiver.transpose()?,
         })
     }
 
@@ -132,12 +139,15 @@ impl Member {
         self.serving.send_replace(false);
     }
 
-    /// Flushes the database, then stops the node, its threads and its tasks, in that order.
+    /// Flushes the database and the archive, then stops the node, its threads and its tasks, in that order.
     pub(crate) async fn stop(self) {
         let (done, flushed) = oneshot::channel();
         let _ = self.inbox.send(Event::FinalFlush(done));
         if !matches!(tokio::time::timeout(FINAL_FLUSH_TIMEOUT, flushed).await, Ok(Ok(()))) {
             tracing::warn!("stopping without a final flush; the last writes are only in the log");
+        }
+        if let Some(archiver) = self.archiver {
+            archiver.finish().await;
         }
         let _ = self.inbox.send(Event::Stop);
         drop(self.scrubbing);

@@ -39,15 +39,18 @@ impl LoadedNode {
         network: &Network,
         reserve: &Reserve,
     ) -> Result<Self, String> {
-        let started = Instant::now();
+        let (started, unix) = (Instant::now(), driver::unix_nanos());
         let Network { created_at, undone_at, .. } = *network;
         let config = node::Config { created_at, undone_at, ..node_config(context.config, initial_state) };
         let (recovered, backend) = (mem::take(&mut initial_state.recovered), &initial_state.backend);
-        let node = Node::start(shrink(fit_flushes(config, reserve)), recovered, backend.clone(), Time(0))
+        let mut node = Node::start(shrink(fit_flushes(config, reserve)), recovered, backend.clone(), Time(0))
             .map_err(|Fatal { message: what, .. }| match backend.damaged_head() {
                 Some(damage) => format!("{}: {damage}; {what}", context.dir.backend().display()),
                 None => what,
             })?;
+        if context.config.archive.is_some() {
+            node.start_feed(unix);
+        }
         Ok(Self { status: watch::Sender::new(node.status()), node, started })
     }
 

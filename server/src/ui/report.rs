@@ -50,6 +50,7 @@ pub(crate) fn report(metrics: &Metrics) -> Value {
         "watchers": status.watchers,
         "reads": counts.ranges,
         "writes": counts.puts + counts.deletes,
+        "archive": metrics.archive().report(),
         "backup": metrics.backups().report(),
         "certificates": certificates,
     })

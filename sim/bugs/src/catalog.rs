@@ -39,7 +39,7 @@ impl Finder {
     fn parse(text: &str) -> Option<Self> {
         let words: Vec<String> = text.split_whitespace().map(str::to_owned).collect();
         match (words.first()?.as_str(), &words[1..]) {
-            (method @ ("swarm" | "migration" | "explore"), recorded @ ([] | [_])) => {
+            (method @ ("swarm" | "migration" | "archive" | "explore"), recorded @ ([] | [_])) => {
                 Some(Self::Simulator { method: method.to_owned(), recorded: recorded.first().cloned() })
             }
             ("servers", []) => Some(Self::Servers),

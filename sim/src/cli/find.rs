@@ -8,10 +8,10 @@ use cairn_checkers::Violation;
 
 use super::budget::Budget;
 use super::run_catching_panics;
-use crate::migration;
 use crate::options::{Options, Route};
 use crate::planted::Bug;
 use crate::search::Explorer;
+use crate::{archive, migration};
 
 /// The runs that a search tries.
 #[derive(Clone, Copy, Debug)]
@@ -20,6 +20,8 @@ pub enum Runs {
     Swarm,
     /// Consecutive seeds of the simulation of a migration.
     Migration,
+    /// Consecutive seeds of the simulation of the archive.
+    Archive,
     /// The routes of the guided search, for a limited time.
     Explore(Budget),
 }
@@ -55,6 +57,7 @@ impl Find {
         }
         let run = match self.runs {
             Runs::Migration => "migration",
+            Runs::Archive => "archive",
             _ if route.detours.is_empty() => "seed",
             _ => "route",
         };
@@ -85,6 +88,7 @@ impl Find {
 
     fn violation(&self, route: &Route, bug: Option<Bug>) -> Option<Violation> {
         let options = match self.runs {
+            Runs::Archive => return archive::run(route.seed, bug, false).err(),
             Runs::Migration => return migration::run(route.seed, bug, false).err(),
             _ if route.detours.is_empty() => Options::draw(route.seed, self.seconds),
             _ => Options::of_route(route),

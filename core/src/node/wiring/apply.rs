@@ -5,20 +5,47 @@
 //! etcd's limit of learners in a transition, and the promotion of a learner that this limit has skipped.
 
 use crate::api::{AlarmMember, Request, ResponseBody};
-use crate::command::{Command, CommandId};
+use crate::command::{Command, CommandId, Op};
 use crate::error::{Error, Fatal};
 use crate::feature::Feature;
+use crate::mvcc::StoreView;
 use crate::node::apply_queue::Origin;
 use crate::node::condition::Limit;
 use crate::node::job::Work;
 use crate::node::requests::Wait;
-use crate::node::{AuthUpdate, Node, NodeEvent, Output, apply_counts, transition};
+use crate::node::{AuthUpdate, Feed, Node, NodeEvent, Output, apply_counts, transition};
+use crate::record::Anchor;
 use crate::state::{Applied, Changes, Effect, LargeCommandDone, Step};
 use crate::time::Time;
+use crate::v2::UnixNanos;
 use crate::wal::{LogEntry, LogStart};
 use crate::work;
 
 impl Node {
+    /// Starts to keep applied entries for the continuous archive. `unix` is the wall-clock time of the node's start.
+    pub fn start_feed(&mut self, unix: UnixNanos) {
+        self.feed = Some(Box::new(Feed::new(&self.replica, unix)));
+    }
+
+    /// Returns the applied entries that the archive may lack.
+    ///
+    /// # Panics
+    /// The feed was not started.
+    pub fn feed(&mut self) -> &mut Feed {
+        self.feed.as_mut().expect("a driver that archives starts the feed")
+    }
+
+    /// Returns the current state with its anchor. If there is no anchor, as after a snapshot, this member proposes a
+    /// command without an effect, so that a later call succeeds.
+    pub fn anchored_view(&mut self) -> Option<(Anchor, StoreView)> {
+        let anchor = self.feed().anchor();
+        if anchor.is_none() && self.replica.state.is_replayable() {
+            self.propose_internal(Op::LeaseCheckpoint(Vec::new()));
+            self.drain.is_due = true;
+        }
+        Some((anchor?, self.replica.state.store().view()))
+    }
+
     /// Queues committed entries, and applies as many as fit in this slice.
     pub(super) fn apply_entries(&mut self, entries: impl IntoIterator<Item = LogEntry>) {
         self.apply_queue.push(entries);
@@ -27,6 +54,12 @@ impl Node {
             let work_before = work::done();
             if let Err(fatal) = self.apply_entry(&entry) {
                 return self.fail(fatal);
+            }
+            if let Some(feed) = &mut self.feed {
+                feed.begin_entry(entry.data.clone());
+                if !self.apply_queue.is_offloaded() {
+                    feed.finish_entry(&self.replica);
+                }
             }
             self.apply_queue.record_cost(entry.data, work::done() - work_before, self.replica.now);
         }
@@ -93,6 +126,9 @@ impl Node {
     pub(super) fn finish_offloaded(&mut self, number: u64, done: LargeCommandDone) -> Result<(), Fatal> {
         let Some(origin) = self.apply_queue.resume(number) else { return Ok(()) };
         let applied = self.replica.state.adopt(done);
+        if let Some(feed) = &mut self.feed {
+            feed.finish_entry(&self.replica);
+        }
         self.handle_applied(origin, applied)?;
         self.record_applied();
         Ok(())
@@ -239,6 +275,9 @@ impl Node {
         self.leases.release_expiry(&self.requests);
         self.run_waiting_hashes();
         self.trim_log();
+        if let Some(feed) = &mut self.feed {
+            feed.observe(&self.replica);
+        }
     }
 
     fn trim_log(&mut self) {

@@ -124,6 +124,7 @@ impl Node {
             snapshots: Snapshots::default(),
             repair,
             upkeep: Upkeep::new(&replica, size),
+            feed: None,
             replica,
         };
         if *node.replica.state.auth() != Auth::default() {

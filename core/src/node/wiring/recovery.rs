@@ -103,6 +103,9 @@ impl Node {
         let (users, revision): (Vec<_>, _) =
             (auth.users().map(|(name, _)| name.clone()).collect(), auth.revision());
         let auth_changed = self.replica.state.reopen(index)?;
+        if let Some(feed) = &mut self.feed {
+            feed.clear();
+        }
         // The snapshot may skip a revocation, and in a transition some requests ignore the revision of a token.
         if self.replica.state.is_in_transition() && self.replica.state.auth().revision() != revision {
             users.into_iter().for_each(|user| self.publish_auth(AuthUpdate::Revoked { user }));

@@ -15,6 +15,9 @@ impl Node {
     /// adjustments.
     pub fn set_wall_clock(&mut self, now: Time, unix: UnixNanos) {
         self.v2.set_clock(now, unix);
+        if let Some(feed) = &mut self.feed {
+            feed.set_clock(now, unix);
+        }
     }
 
     /// Returns the time at which the node needs an [`Input::Wakeup`](crate::node::Input::Wakeup) if no other input

@@ -40,9 +40,17 @@ impl Api {
         send(&self.request("GET", path), &[status]).map(drop)
     }
 
+    pub(super) fn get(&self, path: &str) -> Value {
+        let body = wait_for(path, || send(&self.request("GET", path), &[200]));
+        serde_json::from_str(&body).expect("the response is JSON")
+    }
+
+    pub(super) fn delete(&self, path: &str) {
+        wait_for(path, || send(&self.request("DELETE", path), &[200, 404]));
+    }
+
     pub(super) fn list(&self, path: &str) -> List {
-        let list = wait_for(path, || send(&self.request("GET", path), &[200]));
-        let list: Value = serde_json::from_str(&list).expect("a list is JSON");
+        let list = self.get(path);
         let items = list["items"].as_array().expect("a list has items");
         List {
             revision: revision(&list),

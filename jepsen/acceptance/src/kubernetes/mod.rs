@@ -15,6 +15,7 @@ mod probes;
 pub(crate) mod stateful_set;
 mod store;
 mod testbed;
+pub(crate) mod undo;
 mod wait;
 
 use std::fs;
@@ -238,7 +239,7 @@ impl Site {
         self.informer.take_history();
 
         self.store.stop_all();
-        self.store.restore(release, &snapshot);
+        self.store.restore(release, &snapshot, REVISION_BUMP);
         let restored = self.api.list(WIDGETS);
         assert_eq!(restored.versions, saved.versions);
         assert!(restored.revision >= saved.revision + REVISION_BUMP, "revision {}", restored.revision);

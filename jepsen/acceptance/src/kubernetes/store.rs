@@ -3,6 +3,7 @@
 //! A `release` is a directory with the programs `etcd`, `etcdctl` and `etcdutl`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -21,6 +22,8 @@ pub(super) const REVISION_BUMP: u64 = 1_000_000_000;
 pub(super) struct Store {
     kubeadm: Kubeadm,
     release: PathBuf,
+    /// Flags in addition to kubeadm's.
+    flags: Vec<String>,
     /// The running members, by the index of their host.
     processes: BTreeMap<usize, Process>,
 }
@@ -28,8 +31,12 @@ pub(super) struct Store {
 impl Store {
     /// Starts one member, then adds the others as learners and promotes them, as `kubeadm join` does.
     pub(super) fn grow(kubeadm: &Kubeadm, release: &Path) -> Self {
-        let mut store =
-            Self { kubeadm: kubeadm.clone(), release: release.into(), processes: BTreeMap::new() };
+        let mut store = Self {
+            kubeadm: kubeadm.clone(),
+            release: release.into(),
+            flags: Vec::new(),
+            processes: BTreeMap::new(),
+        };
         store.restart(0);
         let first = kubeadm.hosts[0].client_url();
         for (index, host) in kubeadm.hosts.iter().enumerate().skip(1) {
@@ -73,12 +80,26 @@ impl Store {
         self.await_probes(index);
     }
 
+    /// Restarts one member after another with additional flags.
+    pub(super) fn restart_with(&mut self, flags: Vec<String>) {
+        self.flags = flags;
+        for index in 0..self.kubeadm.hosts.len() {
+            self.kill(index);
+            self.restart(index);
+        }
+    }
+
+    /// Returns the endpoints and the certificates as flags of a client.
+    pub(super) fn client_flags(&self) -> Vec<OsString> {
+        self.etcdctl(&self.kubeadm.endpoints()).get_args().map(Into::into).collect()
+    }
+
     pub(super) fn save(&self, snapshot: &Path) {
         output(self.etcdctl(&self.kubeadm.hosts[0].client_url()).args(["snapshot", "save"]).arg(snapshot));
     }
 
     /// Replaces the data of the stopped members with a snapshot, and starts them. Both steps use `release`.
-    pub(super) fn restore(&mut self, release: &Path, snapshot: &Path) {
+    pub(super) fn restore(&mut self, release: &Path, snapshot: &Path, bump: u64) {
         for host in &self.kubeadm.hosts {
             fs::remove_dir_all(host.data_dir()).expect("the member has data");
             // Kubernetes' manual puts this flag before the command.
@@ -86,7 +107,7 @@ impl Store {
             command.arg("--data-dir").arg(host.data_dir()).args(["snapshot", "restore"]).arg(snapshot);
             command.args(["--name", &host.name, "--initial-advertise-peer-urls", &host.peer_url()]);
             command.args(["--initial-cluster", &initial_cluster(&self.kubeadm.hosts)]);
-            output(command.args(["--bump-revision", &REVISION_BUMP.to_string(), "--mark-compacted"]));
+            output(command.args(["--bump-revision", &bump.to_string(), "--mark-compacted"]));
         }
         self.start_all(release);
     }
@@ -179,7 +200,7 @@ impl Store {
             flags.push(format!("--initial-cluster={}", initial_cluster(&self.kubeadm.hosts[..=index])));
             flags.push("--initial-cluster-state=existing".to_owned());
         }
-        command.args(flags);
+        command.args(flags).args(&self.flags);
         command
     }
 

@@ -64,7 +64,10 @@ static NAME: LazyLock<Regex> =
 /// All metric families of a three-member cluster that has served v2 and v3 requests, and of a member with a
 /// certificate.
 static EXPORTED: LazyLock<BTreeMap<String, Family>> = LazyLock::new(|| {
-    let cluster = Side::Cairn.start(3, &["--enable-v2", "--metrics=extensive"]);
+    let archive = tempfile::tempdir().unwrap();
+    let archive_url = format!("--archive-url=file://{}", archive.path().display());
+    let cluster =
+        Side::Cairn.start(3, &["--enable-v2", "--metrics=extensive", &archive_url, "--archive-unencrypted"]);
     let url = cluster.client_url(0);
     ctl(&url, "put a b");
     http::get(&format!("{url}/v2/keys/")).unwrap();

@@ -90,6 +90,7 @@ pub(super) fn build(
         discovery: services::discovery(values)?,
         proxy: services::proxy(values)?,
         dns: services::dns(values)?,
+        archive: services::archive(values)?,
         backup: services::backup(values)?,
         dry_run: values.bool("dry-run"),
         auto_promote: values.bool("auto-promote"),

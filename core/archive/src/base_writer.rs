@@ -1,0 +1,240 @@
+//! Writes a base when one is due, and starts retention. Only a leader does either.
+//!
+//! **Invariant:** a manifest is written only after all its parts, and after the timeline's log has its last command.
+//! The base of a clone therefore never enters the timeline of another history.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_core::mvcc::StoreView;
+use cairn_core::record::Anchor;
+use cairn_core::time::Time;
+
+use crate::format::{self, Head, Manifest, Part, Segment, Timeline, micros};
+use crate::member::{TICK, Tail};
+use crate::retention::{self, Retention};
+use crate::{Bucket, Error, Event, Member, Result, Shared, listing};
+
+/// A base is due when the log since the last one is this many times as large.
+const LOG_FACTOR: u64 = 4;
+/// In that rule, a base counts as at least this many objects.
+const BASE_OBJECTS_MIN: u64 = 4;
+/// A base is abandoned if one step fails for this long, because its view keeps the database from reusing blocks.
+const STALL_MAX: Duration = Duration::from_secs(30);
+/// The encoded size of a row, beside its key and value.
+const ROW_BYTES: usize = 11;
+
+/// The task that writes bases.
+#[derive(Debug)]
+pub struct BaseWriter<'a, M, B> {
+    member: &'a M,
+    bucket: &'a B,
+    shared: &'a Shared,
+    review: Option<Review>,
+    receipts_due: Time,
+}
+
+/// The result of the last look at a timeline.
+#[derive(Debug)]
+struct Review {
+    timeline: Timeline,
+    at: Time,
+    /// The newest base, if the end of the timeline is restorable from it.
+    base: Option<Manifest>,
+    is_pruned: bool,
+}
+
+impl<'a, M: Member, B: Bucket> BaseWriter<'a, M, B> {
+    /// Creates the task.
+    pub fn new(member: &'a M, bucket: &'a B, shared: &'a Shared) -> Self {
+        Self { member, bucket, shared, review: None, receipts_due: Time(0) }
+    }
+
+    /// Runs until the future is dropped.
+    pub async fn run(&mut self) {
+        let mut pause = TICK / 4;
+        loop {
+            self.member.sleep(pause).await;
+            pause = match self.step().await {
+                Ok(()) => TICK / 4,
+                Err(error) => {
+                    self.member.report(Event::Failed(error));
+                    (2 * pause).min(self.shared.options.check_interval())
+                }
+            };
+        }
+    }
+
+    async fn step(&mut self) -> Result<()> {
+        let (options, now) = (&self.shared.options, self.member.now());
+        if now >= self.receipts_due {
+            let receipts = self.bucket.objects(&format::receipts(options.cluster)).await?;
+            self.shared.lock().verified = receipts.iter().map(|receipt| receipt.created).max();
+            self.receipts_due = now + options.check_interval();
+        }
+        let review = self.review.take();
+        if !self.member.leads().await {
+            self.shared.lock().baseless_since = None;
+            return Ok(());
+        }
+        let Some(tail @ Tail { timeline, head }) = self.shared.status().tail else { return Ok(()) };
+        let mut review = match review {
+            Some(review)
+                if review.timeline == timeline && now.since(review.at) < options.review_interval() =>
+            {
+                review
+            }
+            _ => Review { timeline, at: now, base: self.usable_base(timeline).await?, is_pruned: false },
+        };
+        if review.base.is_none() {
+            self.shared.lock().baseless_since.get_or_insert(now);
+        } else {
+            self.shared.lock().baseless_since = None;
+        }
+        // Retention comes first, because a full bucket has no room for a base.
+        if !std::mem::replace(&mut review.is_pruned, true) && review.base.is_some() {
+            let retention =
+                Retention { member: self.member, bucket: self.bucket, tail, window: options.retention };
+            if let Err(error) = retention.prune().await {
+                self.member.report(Event::Failed(error));
+            }
+        }
+        if review.base.as_ref().is_none_or(|base| self.is_outdated(base, head)) {
+            // The failure of this step, as without the permission to delete, must not prevent a base.
+            if let Err(error) = retention::delete_leftovers(self.bucket, timeline).await {
+                self.member.report(Event::Failed(error));
+            }
+            review.base = self.write_base(timeline).await?.or(review.base);
+        }
+        self.review = Some(review);
+        Ok(())
+    }
+
+    fn is_outdated(&self, base: &Manifest, head: Head) -> bool {
+        let options = &self.shared.options;
+        let log_bytes_max = LOG_FACTOR * base.bytes.max(BASE_OBJECTS_MIN * options.object_bytes as u64);
+        let age = head.end.mark.time.saturating_sub(base.end.mark.time).saturating_abs();
+        head.end.mark.index > base.end.mark.index
+            && (age >= micros(options.base_interval)
+                || head.log_bytes.saturating_sub(base.segment.log_bytes) > log_bytes_max
+                || base.release != options.release)
+    }
+
+    /// Returns the newest base, unless one of its parts or a later segment is missing.
+    async fn usable_base(&self, timeline: Timeline) -> Result<Option<Manifest>> {
+        let newest = async {
+            for entry in listing::manifests(self.bucket, timeline).await?.iter().rev() {
+                let manifest =
+                    format::read::<Option<Manifest>>(self.bucket, &timeline.manifest(&entry.name)).await?;
+                let Some(manifest) = manifest else { continue };
+                listing::check_parts(self.bucket, timeline, &entry.name, &manifest).await?;
+                let first = manifest.segment.number;
+                return match listing::runs(self.bucket, timeline, first).await?.as_slice() {
+                    [run] if *run.start() == first => Ok(Some(manifest)),
+                    [run, ..] if *run.start() == first => {
+                        Err(Error::Missing(timeline.segment(run.end() + 1)))
+                    }
+                    _ => Err(Error::Missing(timeline.segment(first))),
+                };
+            }
+            Ok(None)
+        };
+        match newest.await {
+            Err(error) if error.is_unreadable() => {
+                self.member.report(Event::Failed(error));
+                Ok(None)
+            }
+            result => result,
+        }
+    }
+
+    /// Returns `None` if the member has left the timeline, or its state has no anchor yet.
+    async fn write_base(&self, timeline: Timeline) -> Result<Option<Manifest>> {
+        let Some(before) = self.tail_of(timeline) else { return Ok(None) };
+        let Some((end, view)) = self.member.with_node(|node| node.anchored_view()).await else {
+            return Ok(None);
+        };
+        let name = format::base_name(end.mark.index, self.member.random());
+        let Some((parts, bytes)) = self.write_parts(timeline, &name, view).await? else { return Ok(None) };
+        let Some((end, segment)) = self.find_in_log(before, end).await? else { return Ok(None) };
+        let manifest =
+            Some(Manifest { end, segment, parts, bytes, release: self.shared.options.release.clone() });
+        self.create(&timeline.manifest(&name), format::encode(&manifest, 0)).await?;
+        self.member.report(Event::BaseWritten(timeline, end.mark, bytes));
+        Ok(manifest)
+    }
+
+    /// Returns the number of parts and their size, or `None` if the member no longer leads this timeline.
+    async fn write_parts(
+        &self,
+        timeline: Timeline,
+        name: &str,
+        view: StoreView,
+    ) -> Result<Option<(u64, u64)>> {
+        let (mut rows, mut parts, mut total) = (view.rows(None).peekable(), 0, 0);
+        while rows.peek().is_some() {
+            if !self.member.leads().await || self.tail_of(timeline).is_none() {
+                return Ok(None);
+            }
+            let (mut part, mut bytes) = (Part::new(), 0);
+            while let Some(row) = rows.next_if(|_| bytes < self.shared.options.object_bytes) {
+                let (table, key, value) = row?;
+                bytes += key.len() + value.len() + ROW_BYTES;
+                part.push((table as u8, key, value));
+            }
+            let data = format::encode(&part, bytes);
+            drop(part);
+            self.create(&timeline.part(name, parts), data).await?;
+            (parts, total) = (parts + 1, total + bytes as u64);
+        }
+        Ok(Some((parts, total)))
+    }
+
+    /// Waits until the log has a command. Returns the command with the log's time, and its segment.
+    async fn find_in_log(
+        &self,
+        Tail { timeline, head }: Tail,
+        anchor: Anchor,
+    ) -> Result<Option<(Anchor, Head)>> {
+        while !self.tail_of(timeline).is_some_and(|tail| tail.covers(&anchor)) {
+            if self.tail_of(timeline).is_none() {
+                return Ok(None);
+            }
+            self.member.sleep(TICK / 4).await;
+        }
+        let (mut head, mut found) = (head, Some(head.end));
+        while head.end.mark.index < anchor.mark.index {
+            let name = timeline.segment(head.number + 1);
+            let segment: Segment = self.retry(async || format::read(self.bucket, &name).await).await?;
+            let record = segment.records.iter().find(|record| record.mark.index == anchor.mark.index);
+            (head, found) = (segment.head, record.and_then(|record| record.anchor()));
+        }
+        Ok(found.filter(|found| found.matches(&anchor)).map(|found| (found, head)))
+    }
+
+    fn tail_of(&self, timeline: Timeline) -> Option<Tail> {
+        self.shared.status().tail.filter(|tail| tail.timeline == timeline)
+    }
+
+    /// Creates an object, which an earlier attempt may already have created.
+    async fn create(&self, name: &str, data: Bytes) -> Result<()> {
+        self.retry(async || match self.bucket.create(name, data.clone()).await {
+            Err(Error::Exists(_)) if self.bucket.get(name).await? == data => Ok(()),
+            result => result,
+        })
+        .await
+    }
+
+    async fn retry<T>(&self, attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
+        let mut first_failure = None;
+        loop {
+            let (result, now) = (attempt().await, self.member.now());
+            if !matches!(result, Err(Error::Unavailable(_)))
+                || now.since(*first_failure.get_or_insert(now)) >= STALL_MAX
+            {
+                return result;
+            }
+            self.member.sleep(TICK).await;
+        }
+    }
+}

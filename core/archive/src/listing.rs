@@ -1,0 +1,106 @@
+//! Finds timelines, segments and bases. Objects with other names are ignored.
+
+use std::ops::RangeInclusive;
+
+use cairn_core::record::UnixMicros;
+use cairn_core::types::ClusterId;
+
+use crate::format::{Manifest, Timeline, is_base_name};
+use crate::{Bucket, Entry, Error, Result};
+
+/// The number of segments in a directory directly below `log`.
+pub(crate) const GROUP_SEGMENTS: u64 = 10_000;
+
+/// Returns a cluster's timelines, oldest first.
+pub(crate) async fn timelines(bucket: &impl Bucket, cluster: ClusterId) -> Result<Vec<Timeline>> {
+    let names = bucket.directories(&format!("{cluster:x}")).await?;
+    let mut found: Vec<_> = names.iter().filter_map(|name| Timeline::parse(cluster, name)).collect();
+    found.sort();
+    Ok(found)
+}
+
+/// Returns the number and the creation time of the last segment.
+pub(crate) async fn last_segment(
+    bucket: &impl Bucket,
+    timeline: Timeline,
+) -> Result<Option<(u64, UnixMicros)>> {
+    for group in groups(bucket, timeline).await?.into_iter().rev() {
+        for hundred in bucket.directories(&timeline.path(&format!("log/{group:06}"))).await?.iter().rev() {
+            if let Some(last) = segments_in(bucket, timeline, &format!("{group:06}/{hundred}")).await?.pop() {
+                return Ok(Some(last));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the numbers of the directories directly below `log`.
+pub(crate) async fn groups(bucket: &impl Bucket, timeline: Timeline) -> Result<Vec<u64>> {
+    let names = bucket.directories(&timeline.path("log")).await?;
+    Ok(names.iter().filter(|name| name.len() == 6).filter_map(|name| name.parse().ok()).collect())
+}
+
+/// Returns the numbers of a group's segments.
+pub(crate) async fn segments(bucket: &impl Bucket, timeline: Timeline, group: u64) -> Result<Vec<u64>> {
+    Ok(segments_in(bucket, timeline, &format!("{group:06}"))
+        .await?
+        .into_iter()
+        .map(|(number, _)| number)
+        .collect())
+}
+
+async fn segments_in(
+    bucket: &impl Bucket,
+    timeline: Timeline,
+    below: &str,
+) -> Result<Vec<(u64, UnixMicros)>> {
+    let directory = timeline.path(&format!("log/{below}"));
+    let parse = |Entry { name, created }| {
+        let number = format!("{below}{name}").replace('/', "").parse().ok()?;
+        (timeline.segment(number) == format!("{directory}/{name}")).then_some((number, created))
+    };
+    Ok(bucket.objects(&directory).await?.into_iter().filter_map(parse).collect())
+}
+
+/// Returns the runs of consecutive segments, starting at the number `first`.
+pub(crate) async fn runs(
+    bucket: &impl Bucket,
+    timeline: Timeline,
+    first: u64,
+) -> Result<Vec<RangeInclusive<u64>>> {
+    let mut runs: Vec<RangeInclusive<u64>> = Vec::new();
+    // A listing may miss a segment that is created meanwhile and include the next one, which would look like a gap.
+    let Some((last, _)) = last_segment(bucket, timeline).await? else { return Ok(runs) };
+    for group in groups(bucket, timeline).await?.into_iter().filter(|group| *group >= first / GROUP_SEGMENTS)
+    {
+        for number in segments(bucket, timeline, group).await? {
+            match runs.last_mut() {
+                _ if !(first..=last).contains(&number) => {}
+                Some(run) if *run.end() + 1 == number => *run = *run.start()..=number,
+                _ => runs.push(number..=number),
+            }
+        }
+    }
+    Ok(runs)
+}
+
+/// Returns the manifests of a timeline, oldest first.
+pub(crate) async fn manifests(bucket: &impl Bucket, timeline: Timeline) -> Result<Vec<Entry>> {
+    let mut found = bucket.objects(&timeline.path("bases")).await?;
+    found.retain(|entry| is_base_name(&entry.name));
+    Ok(found)
+}
+
+/// Fails if a part of a base is missing.
+pub(crate) async fn check_parts(
+    bucket: &impl Bucket,
+    timeline: Timeline,
+    base: &str,
+    manifest: &Manifest,
+) -> Result<()> {
+    let directory = timeline.parts(base);
+    let found: Vec<_> =
+        bucket.objects(&directory).await?.iter().map(|entry| format!("{directory}/{}", entry.name)).collect();
+    let mut names = (0..manifest.parts).map(|number| timeline.part(base, number));
+    names.find(|name| found.binary_search(name).is_err()).map_or(Ok(()), |name| Err(Error::Missing(name)))
+}

@@ -1,0 +1,279 @@
+//! Finds the timeline that a member can continue, and extends it. As a rule the leader uploads. A follower does if
+//! the timeline stands still, because a leader that has restarted during an outage lacks the earlier entries.
+//!
+//! No lease is needed: a deposed leader can upload only committed entries, and each number has one winner. After any
+//! failure, the writer reads the end of the timeline again.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_core::node::{Feed, Node};
+use cairn_core::record::Record;
+use cairn_core::time::Time;
+use cairn_core::types::Index;
+
+use crate::format::{self, Head, Segment, TOLERANCE, Timeline};
+use crate::member::{TICK, Tail};
+use crate::{Bucket, Error, Event, Member, Result, Shared, listing};
+
+/// A follower with unarchived entries reads the end of the timeline this often.
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(10);
+/// A follower with older entries looks more often, and uploads them unless the timeline has grown meanwhile.
+const STALE_AGE: Duration = Duration::from_secs(12);
+const STALE_INTERVAL: Duration = Duration::from_secs(3);
+/// How long a leader leaves its followers to do so, before it accepts a gap.
+const FOLLOWER_WAIT: Duration = Duration::from_secs(25);
+/// A timeline that lacks no older entries is the one that the leader writes.
+const LIVE_AGE_MAX: Duration = Duration::from_secs(2);
+/// The number of times per tick at which a member checks whether it has become the leader.
+const POLLS_PER_TICK: u32 = 4;
+
+/// The task that writes segments.
+#[derive(Debug)]
+pub struct LogWriter<'a, M, B> {
+    member: &'a M,
+    bucket: &'a B,
+    shared: &'a Shared,
+    has_probed: bool,
+    /// When the end of the timeline was last read; `None` if it is in doubt.
+    surveyed_at: Option<Time>,
+    /// How long this leader has waited for its followers while the bucket responded.
+    waited: Duration,
+}
+
+impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
+    /// Creates the task.
+    pub fn new(member: &'a M, bucket: &'a B, shared: &'a Shared) -> Self {
+        Self { member, bucket, shared, has_probed: false, surveyed_at: None, waited: Duration::ZERO }
+    }
+
+    /// Runs until the future is dropped.
+    pub async fn run(&mut self) {
+        let (mut led, mut due, mut conflict) = (false, Time(0), None);
+        loop {
+            let leads = self.member.leads().await;
+            if leads && !led {
+                (self.surveyed_at, due) = (None, Time(0));
+            }
+            led = leads;
+            let now = self.member.now();
+            if now < due {
+                self.member.sleep(due.since(now).min(TICK / POLLS_PER_TICK)).await;
+                continue;
+            }
+            due = now + TICK;
+            let Err(error) = self.step(leads).await else { continue };
+            self.surveyed_at = None;
+            match error {
+                // Another member was faster, or an earlier request has completed late.
+                Error::Exists(name) if conflict.as_ref() != Some(&name) => {
+                    (conflict, due) = (Some(name), now)
+                }
+                error => self.member.report(Event::Failed(error)),
+            }
+        }
+    }
+
+    /// Uploads the last entries of a member that stops, whatever its role.
+    ///
+    /// # Errors
+    /// The bucket has failed.
+    pub async fn finish(&mut self) -> Result<()> {
+        let anchor = self.member.with_node(|node| node.feed().anchor()).await;
+        while anchor.is_some_and(|anchor| !self.shared.status().tail.is_some_and(|tail| tail.covers(&anchor)))
+        {
+            self.survey(false).await?;
+            match self.upload().await {
+                Err(Error::Exists(_)) => {}
+                result => return result,
+            }
+        }
+        Ok(())
+    }
+
+    async fn step(&mut self, leads: bool) -> Result<()> {
+        let before = self.shared.status();
+        let interval = self.shared.options.check_interval().min(match before.lag {
+            lag if leads || lag.is_zero() => Duration::MAX,
+            lag if lag < STALE_AGE => FOLLOW_INTERVAL,
+            _ => STALE_INTERVAL,
+        });
+        // The interval also keeps a writer that was paused from creating a name that retention has deleted.
+        let is_due = self.surveyed_at.is_none_or(|at| self.member.now().since(at) >= interval);
+        if is_due {
+            self.survey(leads).await?;
+        }
+        let stands_still = is_due && before.lag >= STALE_AGE && self.shared.status().end() == before.end();
+        if leads || stands_still { self.upload().await } else { Ok(()) }
+    }
+
+    /// Finds the timeline that reaches furthest into this member's history. A leader starts a new timeline if there is
+    /// none.
+    async fn survey(&mut self, leads: bool) -> Result<()> {
+        self.probe().await?;
+        let started = self.member.now();
+        let timelines = listing::timelines(self.bucket, self.shared.options.cluster).await?;
+        let (mut best, mut is_newest, mut may_be_filled) = (None::<Tail>, true, false);
+        for &timeline in timelines.iter().rev() {
+            let Some((number, _)) = listing::last_segment(self.bucket, timeline).await? else { continue };
+            let was_newest = std::mem::take(&mut is_newest);
+            let head = match format::read::<Segment>(self.bucket, &timeline.segment(number)).await {
+                Ok(segment) => segment.head,
+                Err(error) if error.is_unreadable() && !was_newest => continue,
+                Err(error @ Error::Damaged(..)) => {
+                    self.member.report(Event::Failed(error));
+                    continue;
+                }
+                // A member with a wrong key must not start a timeline that the other members cannot read.
+                Err(error) => return Err(error),
+            };
+            // The read round follows the read of the segment, or a deposed leader would take it for a foreign one.
+            let (end, applied) = (head.end, self.member.with_node(|node| node.progress().applied).await);
+            if leads && end.mark.index > applied && !self.member.read_round().await {
+                self.surveyed_at = None;
+                return Ok(());
+            }
+            let age = self.member.with_node(move |node| {
+                node.feed().holds(&end).then(|| node.feed().age_after(end.mark.index))
+            });
+            let Some(age) = age.await else {
+                may_be_filled |= was_newest
+                    && self.member.with_node(move |node| followers_may_hold(node, end.mark.index)).await;
+                continue;
+            };
+            if best.is_none_or(|best| !best.covers(&end)) {
+                best = Some(Tail { timeline, head });
+            }
+            if age <= LIVE_AGE_MAX {
+                break;
+            }
+        }
+        if best.is_none() && leads {
+            self.shared.lock().tail = None;
+            if may_be_filled && self.waited < FOLLOWER_WAIT {
+                self.waited += self.member.now().since(started).max(TICK);
+                self.surveyed_at = None;
+                return Ok(());
+            }
+            best =
+                self.start_timeline(timelines.last().map_or(1, |last| last.number.saturating_add(1))).await?;
+        }
+        if best.is_some() {
+            self.waited = Duration::ZERO;
+        }
+        self.surveyed_at = (best.is_some() || !leads).then_some(started);
+        self.set_tail(best).await;
+        Ok(())
+    }
+
+    /// Checks that the bucket refuses to replace an object.
+    async fn probe(&mut self) -> Result<()> {
+        if self.has_probed {
+            return Ok(());
+        }
+        let name = format!("{:x}/probe", self.shared.options.cluster);
+        for _ in 0..2 {
+            match self.bucket.create(&name, Bytes::new()).await {
+                Err(Error::Exists(_)) => {
+                    self.has_probed = true;
+                    return Ok(());
+                }
+                result => result?,
+            }
+        }
+        Err(Error::Refused(
+            "the storage server ignores conditional writes (If-None-Match), so two leaders could overwrite each other's \
+             objects; nothing is archived"
+                .to_owned(),
+        ))
+    }
+
+    async fn start_timeline(&self, number: u32) -> Result<Option<Tail>> {
+        if !self.member.read_round().await || !self.member.leads().await {
+            return Ok(None);
+        }
+        let Some((end, _)) = self.member.with_node(|node| node.anchored_view()).await else {
+            return Ok(None);
+        };
+        let timeline =
+            Timeline { cluster: self.shared.options.cluster, number, random: self.member.random() as u32 };
+        let head = Head { number: 0, end, epoch: 0, log_bytes: 0 };
+        let first = Segment { head, start: end, records: Vec::new() };
+        self.bucket.create(&timeline.segment(0), format::encode(&first, 0)).await?;
+        self.member.report(Event::TimelineStarted(timeline, end.mark));
+        Ok(Some(Tail { timeline, head }))
+    }
+
+    /// Uploads the commands that are applied at this moment.
+    async fn upload(&mut self) -> Result<()> {
+        let (goal, bytes_max) =
+            (self.member.with_node(|node| node.progress().applied).await, self.shared.options.object_bytes);
+        while self.surveyed_at.is_some() {
+            let tail = self.shared.status().tail;
+            let Some(Tail { timeline, head }) = tail.filter(|tail| tail.head.end.mark.index < goal) else {
+                break;
+            };
+            let Some(records) =
+                self.member.with_node(move |node| next_records(node.feed(), head, bytes_max)).await
+            else {
+                self.surveyed_at = None;
+                break;
+            };
+            let Some(segment) = next_segment(head, records) else { break };
+            let data = format::encode(&segment, (segment.head.log_bytes - head.log_bytes) as usize);
+            self.bucket.create(&timeline.segment(segment.head.number), data).await?;
+            self.set_tail(Some(Tail { timeline, head: segment.head })).await;
+        }
+        Ok(())
+    }
+
+    async fn set_tail(&self, tail: Option<Tail>) {
+        self.shared.lock().tail = tail;
+        if let Some(tail) = tail {
+            self.member.with_node(move |node| node.feed().release(&tail.head.end)).await;
+        }
+    }
+}
+
+/// Returns whether this member has applied an entry and dropped it, and has peers.
+fn followers_may_hold(node: &mut Node, index: Index) -> bool {
+    let progress = node.progress();
+    let first = node.feed().after(Index::ZERO).next().map_or(progress.applied, |record| record.mark.index);
+    !progress.alone && index < first
+}
+
+/// Returns the records for the segment after `head`, or `None` if the feed has dropped some of them.
+fn next_records(feed: &Feed, head: Head, bytes_max: usize) -> Option<Vec<Record>> {
+    if !feed.holds(&head.end) {
+        return None;
+    }
+    let (mut records, mut bytes, mut time) = (Vec::<Record>::new(), 0, 0);
+    for record in feed.after(head.end.mark.index) {
+        let is_complete = bytes >= bytes_max || record.mark.time < time - TOLERANCE;
+        if is_complete && records.iter().rev().any(|record| record.anchor().is_some()) {
+            break;
+        }
+        (bytes, time) = (bytes + record.size(), record.mark.time);
+        records.push(record.clone());
+    }
+    Some(records)
+}
+
+/// Returns the segment that ends with the last anchor among the records.
+fn next_segment(previous: Head, mut records: Vec<Record>) -> Option<Segment> {
+    records.truncate(records.iter().rposition(|record| record.anchor().is_some())? + 1);
+    let (number, first) = (previous.number + 1, records.iter().position(|record| record.anchor().is_some())?);
+    // The entries before the first anchor change no data, and may have been applied before a step of the clock.
+    let (start, mut time, mut epoch) = (records[first].mark.time, previous.end.mark.time, previous.epoch);
+    records[..first].iter_mut().for_each(|record| record.mark.time = record.mark.time.min(start));
+    if start < time - TOLERANCE {
+        (time, epoch) = (start, number);
+    }
+    for record in &mut records {
+        time = time.max(record.mark.time);
+        record.mark.time = time;
+    }
+    let log_bytes = previous.log_bytes + records.iter().map(Record::size).sum::<usize>() as u64;
+    let head = Head { number, end: records.last()?.anchor()?, epoch, log_bytes };
+    Some(Segment { head, start: previous.end, records })
+}

@@ -1,0 +1,39 @@
+//! The continuous archive on a real S3 server.
+
+use std::fs;
+
+use cairn_e2e::ctl::{Tool, ctl, output, restore_command, run};
+use cairn_e2e::servers::Side;
+use cairn_e2e::wait::wait_until;
+use cairn_harness::{Archive, Member, Ports, S3Server};
+
+#[test]
+fn etcd_restores_a_point_from_s3_after_new_credentials_and_retention() {
+    let s3 = S3Server::start().unwrap();
+    let (credentials, valid) = (s3.credentials.clone(), fs::read_to_string(&s3.credentials).unwrap());
+    fs::write(&credentials, valid.replace("test-secret", "wrong")).unwrap();
+    let archive = Archive::new(Some(s3)).unwrap();
+    let mut flags = archive.server_flags();
+    flags.extend(["--archive-retention=10s", "--archive-base-interval=2s"].map(str::to_owned));
+    let mut cluster = Side::Cairn.start(1, &flags.iter().map(String::as_str).collect::<Vec<_>>());
+    cluster.members[0].process().wait_for_log("SignatureDoesNotMatch").unwrap();
+    fs::write(&credentials, valid).unwrap();
+    archive.wait_for(1).unwrap();
+
+    let (snapshot, mut revision) = (archive.path("snapshot.db"), 1);
+    let export =
+        |revision: i64| run(archive.command("export").arg(&snapshot).arg(format!("--revision={revision}")));
+    wait_until("retention deletes the first base", || {
+        revision += 1;
+        ctl(&cluster.client_url(0), &format!("put a {revision}"));
+        archive.wait_for(revision).unwrap();
+        export(1).stderr.contains("the archive starts with")
+    });
+    cluster.kill_all();
+    output(archive.command("verify").arg("--all"));
+    export(revision - 1).into_result().unwrap();
+    let mut etcd = Member::new(&Side::Etcd.binary(), cluster.directory(), "etcd", Ports::free());
+    output(&mut restore_command(Tool::Etcdctl.binary(), &snapshot, &etcd));
+    etcd.start().unwrap();
+    assert_eq!(ctl(&etcd.client_url(), "get a"), format!("a\n{}\n", revision - 1));
+}

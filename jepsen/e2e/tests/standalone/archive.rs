@@ -1,0 +1,180 @@
+//! The continuous archive in a directory, and on a server that ignores conditional writes.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+
+use cairn_e2e::ctl::{Tool, ctl, enable_auth, output, restore_command, run, try_ctl};
+use cairn_e2e::servers::Side;
+use cairn_e2e::wait::wait_until;
+use cairn_harness::http::{self, Request};
+use cairn_harness::{Archive, Cluster};
+
+fn start(size: usize, flags: &[&str]) -> (Cluster, Archive) {
+    let archive = Archive::new(None).unwrap();
+    let own = archive.server_flags();
+    let cluster = Side::Cairn
+        .start(size, &own.iter().map(String::as_str).chain(flags.iter().copied()).collect::<Vec<_>>());
+    archive.wait_for(1).unwrap();
+    (cluster, archive)
+}
+
+fn files(path: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = fs::read_dir(path) else { return vec![path.to_owned()] };
+    let mut found: Vec<_> = entries.flat_map(|entry| files(&entry.unwrap().path())).collect();
+    found.sort();
+    found
+}
+
+#[test]
+fn the_state_before_a_mistake_returns_after_all_disks_are_lost() {
+    let (mut cluster, archive) = start(3, &["--enable-v2", "--archive-retention=40s", "--bcrypt-cost=4"]);
+    let url = cluster.client_url(0);
+    let root = |line: &str| ctl(&url, &format!("--user=root:r {line}"));
+    let lease = ctl(&url, "lease grant 600").split(' ').nth(1).unwrap().to_owned();
+    ctl(&url, &format!("put app/a secret-value --lease={lease}"));
+    http::send(&Request::new("PUT", &format!("{url}/v2/keys/old?value=v2-value"))).unwrap();
+    enable_auth(&url);
+    root("del --prefix app/");
+    archive.wait_for(3).unwrap();
+    let history = output(archive.command("history").args(["app/", "--prefix"]));
+    assert!(
+        history.ends_with(" 3 DELETE \"app/a\" by \"root\"\n") && history.lines().count() == 2,
+        "{history}"
+    );
+    output(&mut archive.command("verify"));
+    let verified = || http::metric(&url, "cairn_archive_last_verification_timestamp_seconds").unwrap();
+    wait_until("the member knows of the verification", || verified() > 0.0);
+
+    cluster.kill_all();
+    for file in files(&archive.path("archive")) {
+        assert!(!String::from_utf8_lossy(&fs::read(file).unwrap()).contains("secret-value"));
+    }
+    let snapshot = archive.path("snapshot.db");
+    let exported = output(archive.command("export").arg(&snapshot).arg("--revision=2"));
+    assert!(exported.contains("--bump-revision 1000000001 --mark-compacted"), "{exported}");
+    for member in &cluster.members {
+        fs::remove_dir_all(&member.data_dir).unwrap();
+        output(
+            restore_command(Tool::Cairnctl.binary(), &snapshot, member)
+                .args(["--bump-revision=1000000001", "--mark-compacted"]),
+        );
+    }
+    cluster.start_all().unwrap();
+    assert_eq!(root("get app/a"), "app/a\nsecret-value\n");
+    assert!(root(&format!("lease timetolive {lease} --keys")).contains("attached keys([app/a])"));
+    assert!(try_ctl(&url, "get app/a").is_err());
+    assert!(http::get(&format!("{url}/v2/keys/old")).unwrap().contains("v2-value"));
+
+    archive.wait_for(1_000_000_003).unwrap();
+    let again = output(archive.command("export").arg(&snapshot).arg("--revision=2"));
+    assert!(again.contains("--bump-revision 2000000001 "), "{again}");
+}
+
+#[test]
+fn a_revert_shows_its_changes_and_touches_only_its_prefix() {
+    let (cluster, archive) = start(1, &[]);
+    let url = cluster.client_url(0);
+    let lease = ctl(&url, "lease grant 600").split(' ').nth(1).unwrap().to_owned();
+    let script = format!(
+        "put a/gone 1;put a/changed 1;put a/same 1;put a/lock 1 --lease={lease};\
+         del a/gone;put a/changed 2;put a/new 2;put b 2;lease revoke {lease}"
+    );
+    script.split(';').for_each(|line| drop(ctl(&url, line)));
+    archive.wait_for(10).unwrap();
+    let revert = |flags: &[&str]| {
+        output(
+            archive
+                .command("revert")
+                .args(["a/", "--prefix", "--revision=5", "--endpoints", &url])
+                .args(flags),
+        )
+    };
+    let keys = || ctl(&url, "get a --from-key").replace('\n', " ");
+
+    let plan = format!(
+        "update \"a/changed\"\ncreate \"a/gone\"\nskip \"a/lock\": its lease {lease} has ended\ndelete \"a/new\"\n"
+    );
+    assert!(revert(&[]).starts_with(&plan), "{}", revert(&[]));
+    assert_eq!(keys(), "a/changed 2 a/new 2 a/same 1 b 2 ");
+    revert(&["--yes", "--keep-new", "--max-txn-ops=1"]);
+    assert_eq!(keys(), "a/changed 1 a/gone 1 a/new 2 a/same 1 b 2 ");
+    revert(&["--yes"]);
+    assert_eq!(keys(), "a/changed 1 a/gone 1 a/same 1 b 2 ");
+}
+
+#[test]
+fn a_wrong_key_and_every_unreadable_object_are_named() {
+    let (mut cluster, archive) = start(1, &[]);
+    for revision in 2..5 {
+        archive.wait_for(revision - 1).unwrap();
+        ctl(&cluster.client_url(0), "put a b");
+    }
+    // A member that stops uploads its last write.
+    cluster.members[0].terminate().unwrap();
+    let snapshot = archive.path("snapshot.db");
+    let export = || run(archive.command("export").arg(&snapshot).arg("--revision=4"));
+    assert!(export().success(), "{}", export().text());
+    let expected = fs::read(&snapshot).unwrap();
+    fs::remove_file(&snapshot).unwrap();
+
+    let (root, mut refusals) = (archive.path("archive"), 0);
+    for file in files(&root) {
+        let (name, intact) = (file.strip_prefix(&root).unwrap().to_str().unwrap(), fs::read(&file).unwrap());
+        let mut altered = intact.clone();
+        altered[intact.len() / 2] ^= 1;
+        for damaged in [Some(&altered[..]), Some(&intact[..intact.len() - 1]), None] {
+            damaged.map_or_else(|| fs::remove_file(&file), |bytes| fs::write(&file, bytes)).unwrap();
+            let Err(error) = export().into_result() else {
+                assert!(fs::read(&snapshot).unwrap() == expected, "{name} changes the state");
+                fs::remove_file(&snapshot).unwrap();
+                continue;
+            };
+            // Nothing refers to the manifest or to the last segment.
+            let is_unknown = damaged.is_none()
+                && (error.contains("no complete base") || error.contains("ends with revision 3"));
+            assert!((error.contains(name) || is_unknown) && !snapshot.exists(), "{name}: {error}");
+            assert!(is_unknown || !run(&mut archive.command("verify")).success(), "{name}");
+            refusals += 1;
+        }
+        fs::write(&file, intact).unwrap();
+    }
+    assert!(refusals >= 3 * 6, "a manifest, a part and four segments are needed: {refusals}");
+
+    fs::write(archive.path("key"), "77".repeat(32)).unwrap();
+    let (wrong_key, before) = ("encrypted with a key that is not in --archive-key-file", files(&root));
+    assert!(export().stderr.contains(wrong_key), "{}", export().text());
+    cluster.members[0].start().unwrap();
+    cluster.members[0].process().wait_for_log(wrong_key).unwrap();
+    assert_eq!(files(&root), before);
+}
+
+#[test]
+fn a_server_without_conditional_writes_gets_no_data() {
+    let (listener, (sender, requests)) = (TcpListener::bind("127.0.0.1:0").unwrap(), mpsc::channel());
+    let url = format!("--archive-url=s3://b?endpoint=http://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten().map(BufReader::new) {
+            let head: Vec<_> =
+                (&mut stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+            let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+            let _ = stream.read_exact(&mut vec![0; length.unwrap_or(0)]);
+            let _ = sender.send(head.first().cloned().unwrap_or_default());
+            let _ = stream
+                .get_mut()
+                .write_all(b"HTTP/1.1 200 OK\r\nETag: \"1\"\r\nConnection: close\r\n\r\n<ListBucketResult/>");
+        }
+    });
+    let credentials = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&credentials, "aws_access_key_id=a\naws_secret_access_key=b").unwrap();
+    let source = format!("--archive-credentials=file:{}", credentials.path().display());
+    let mut cluster = Side::Cairn.start(1, &[&url, &source, "--archive-unencrypted"]);
+    ctl(&cluster.client_url(0), "put a b");
+    cluster.members[0].process().wait_for_log("ignores conditional writes").unwrap();
+    wait_until("the lag grows", || {
+        http::metric(&cluster.client_url(0), "cairn_archive_lag_seconds").unwrap() > 1.0
+    });
+    assert!(requests.try_iter().all(|line| line.starts_with("GET") || line.contains("/probe ")));
+}

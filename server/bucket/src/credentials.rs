@@ -1,0 +1,175 @@
+//! The credentials for S3.
+//!
+//! **Invariant:** only the named source is used. `object_store` falls back to the instance metadata service if it has no
+//! other settings, so a source with a missing setting is an error here.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential};
+use object_store::{CredentialProvider, StaticCredentialProvider};
+
+/// The value of `--archive-credentials`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CredentialSource {
+    /// `env`: the variables of AWS's tools.
+    Environment,
+    /// `file:PATH#PROFILE`: a credentials file, which is read for each request.
+    File(PathBuf, String),
+    /// `web-identity`: a role that is assumed with a token file.
+    WebIdentity,
+    /// `container`: the credential service of ECS or of EKS Pod Identity.
+    Container,
+    /// `instance-metadata`: the role of an EC2 instance.
+    InstanceMetadata,
+}
+
+impl FromStr for CredentialSource {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        Ok(match (text, text.strip_prefix("file:")) {
+            (_, Some(file)) => {
+                let (path, profile) = file.rsplit_once('#').unwrap_or((file, "default"));
+                Self::File(path.into(), profile.to_owned())
+            }
+            ("env", _) => Self::Environment,
+            ("web-identity", _) => Self::WebIdentity,
+            ("container", _) => Self::Container,
+            ("instance-metadata", _) => Self::InstanceMetadata,
+            _ => return Err(format!("the source must be {}", Self::NAMES)),
+        })
+    }
+}
+
+impl CredentialSource {
+    pub(crate) const NAMES: &str = "env, file:PATH, web-identity, container or instance-metadata";
+
+    pub(crate) fn configure(
+        &self,
+        builder: AmazonS3Builder,
+        variable: impl Fn(&str) -> Option<String>,
+    ) -> Result<AmazonS3Builder, String> {
+        let variable = |name: &str| {
+            variable(name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
+        };
+        let required = |name| variable(name).ok_or_else(|| format!("{name} is not set"));
+        Ok(match self {
+            Self::Environment => {
+                builder.with_credentials(Arc::new(StaticCredentialProvider::new(keys(variable)?)))
+            }
+            Self::File(path, profile) => {
+                let file = CredentialFile { path: path.clone(), profile: profile.clone() };
+                file.read()?;
+                builder.with_credentials(Arc::new(file))
+            }
+            Self::WebIdentity => variable("AWS_ENDPOINT_URL_STS")
+                .into_iter()
+                .fold(builder, |builder, url| builder.with_config(Key::StsEndpoint, url))
+                .with_config(Key::WebIdentityTokenFile, required("AWS_WEB_IDENTITY_TOKEN_FILE")?)
+                .with_config(Key::RoleArn, required("AWS_ROLE_ARN")?),
+            Self::Container => match variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") {
+                Some(path) => builder.with_config(Key::ContainerCredentialsRelativeUri, path),
+                None => builder
+                    .with_config(
+                        Key::ContainerCredentialsFullUri,
+                        required("AWS_CONTAINER_CREDENTIALS_FULL_URI")?,
+                    )
+                    .with_config(
+                        Key::ContainerAuthorizationTokenFile,
+                        required("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")?,
+                    ),
+            },
+            Self::InstanceMetadata => builder,
+        })
+    }
+}
+
+fn keys(setting: impl Fn(&str) -> Option<String>) -> Result<AwsCredential, String> {
+    // The signer panics on a value that cannot be part of a header.
+    let optional = |name| match setting(name).filter(|value| !value.is_empty()) {
+        Some(value) if value.chars().any(char::is_control) => {
+            Err(format!("{name} contains a control character"))
+        }
+        value => Ok(value),
+    };
+    let required = |name| optional(name)?.ok_or_else(|| format!("{name} is not set"));
+    Ok(AwsCredential {
+        key_id: required("AWS_ACCESS_KEY_ID")?,
+        secret_key: required("AWS_SECRET_ACCESS_KEY")?,
+        token: optional("AWS_SESSION_TOKEN")?,
+    })
+}
+
+#[derive(Debug)]
+struct CredentialFile {
+    path: PathBuf,
+    profile: String,
+}
+
+impl CredentialFile {
+    fn read(&self) -> Result<AwsCredential, String> {
+        let (path, profile) = (self.path.display(), &self.profile);
+        let bytes = std::fs::read(&self.path).map_err(|error| format!("cannot read {path}: {error}"))?;
+        parse(&String::from_utf8_lossy(&bytes), profile)
+            .map_err(|error| format!("{error} in the profile {profile:?} of {path}"))
+    }
+}
+
+#[async_trait]
+impl CredentialProvider for CredentialFile {
+    type Credential = AwsCredential;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
+        self.read()
+            .map(Arc::new)
+            .map_err(|error| object_store::Error::Generic { store: "S3", source: error.into() })
+    }
+}
+
+/// Parses a file in the format of `~/.aws/credentials`, or a file of variable assignments.
+fn parse(text: &str, profile: &str) -> Result<AwsCredential, String> {
+    let (mut section, mut settings) = ("default", BTreeMap::new());
+    for line in text.trim_start_matches('\u{feff}').split(['\r', '\n']).map(str::trim) {
+        let line = line.split(" #").next().unwrap_or(line);
+        if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+            section = name.trim().trim_start_matches("profile ");
+        } else if let Some((name, value)) = line.split_once('=').filter(|_| section == profile) {
+            let name = name.trim_start_matches("export ").trim().to_ascii_uppercase();
+            settings.insert(name, value.trim().trim_matches(['"', '\'']).to_owned());
+        }
+    }
+    keys(|name| settings.get(name).cloned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_are_read_as_people_write_them() {
+        for (text, profile) in [
+            (
+                "\u{feff}[default]\r\naws_access_key_id = a\r\naws_secret_access_key = b=\r\n[x]\r\naws_access_key_id = c",
+                "default",
+            ),
+            ("[profile x]\naws_access_key_id=a # new\n# aws_access_key_id=c\naws_secret_access_key=b=", "x"),
+            ("export AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=\"b=\"\n", "default"),
+        ] {
+            let found = parse(text, profile).unwrap();
+            assert_eq!((found.key_id.as_str(), found.secret_key.as_str()), ("a", "b="), "{text}");
+            assert!(parse(text, "other").is_err());
+        }
+    }
+
+    #[test]
+    fn a_source_without_its_settings_does_not_fall_back_to_another() {
+        for source in ["env", "file:/nonexistent", "web-identity", "container"] {
+            let source: CredentialSource = source.parse().unwrap();
+            assert!(source.configure(AmazonS3Builder::new(), |_| Some(String::new())).is_err(), "{source:?}");
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! The flags that name an archive, a point in it and a range of keys.
+
+use std::path::PathBuf;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use cairn_archive::format::micros;
+use cairn_archive::{Catalog, Target};
+use cairn_bucket::{CredentialSource, Store, StoreOptions};
+use cairn_core::record::UnixMicros;
+use cairn_core::types::{ClusterId, prefix_end};
+use clap::Args;
+
+use crate::error::{CtlError, EXIT_ERROR, Outcome};
+use crate::parse;
+
+/// One failed request must not end a long restore.
+const RETRIES: usize = 5;
+
+/// The flags that open an archive.
+#[derive(Debug, Args)]
+pub(super) struct Source {
+    /// File with the keys of an encrypted archive
+    #[arg(long)]
+    archive_key_file: Option<PathBuf>,
+    /// Source of the S3 credentials: env, file:PATH, web-identity, container or instance-metadata
+    #[arg(long)]
+    archive_credentials: Option<CredentialSource>,
+    /// CAs of the S3 server, instead of the system's CAs
+    #[arg(long)]
+    archive_ca_file: Option<PathBuf>,
+    /// Use only this cluster ID of the archive
+    #[arg(long, value_parser = parse::member_id)]
+    pub(super) cluster: Option<ClusterId>,
+    /// Use only this timeline of the archive
+    #[arg(long)]
+    pub(super) timeline: Option<String>,
+}
+
+impl Source {
+    /// Opens the archive, and reads the catalog of the selected timelines.
+    pub(super) async fn open(&self, url: &str) -> Outcome<(Store, Catalog)> {
+        let options = StoreOptions {
+            location: url.parse().map_err(CtlError::args)?,
+            key_file: self.archive_key_file.clone(),
+            credentials: self.archive_credentials.clone(),
+            ca_file: self.archive_ca_file.clone(),
+        };
+        let store = Store::open(&options, RETRIES).map_err(CtlError::args)?;
+        let mut catalog = Catalog::read(&store).await?;
+        if catalog.timelines.is_empty() {
+            return Err(CtlError::new(
+                EXIT_ERROR,
+                format!("{url} has no archive; use the value of --archive-url"),
+            ));
+        }
+        catalog.timelines.retain(|info| {
+            self.cluster.is_none_or(|cluster| cluster == info.timeline.cluster)
+                && self.timeline.as_ref().is_none_or(|name| *name == info.timeline.to_string())
+        });
+        if catalog.timelines.is_empty() {
+            return Err(CtlError::new(
+                EXIT_ERROR,
+                "the archive has no such cluster or timeline; see backup list",
+            ));
+        }
+        Ok((store, catalog))
+    }
+}
+
+/// The flags that choose a point.
+#[derive(Debug, Args)]
+pub(super) struct At {
+    /// Time of the state, such as 2026-12-30T14:05:00Z, or its age, such as 10m
+    #[arg(long, value_parser = time)]
+    time: Option<UnixMicros>,
+    /// Revision of the state
+    #[arg(long, value_parser = parse::int64)]
+    revision: Option<i64>,
+}
+
+impl At {
+    pub(super) fn target(&self) -> Outcome<Target> {
+        match (self.time, self.revision) {
+            (None, None) => Ok(Target::Latest),
+            (Some(time), None) => Ok(Target::Time(time)),
+            (None, Some(revision)) => Ok(Target::Revision(revision)),
+            (Some(_), Some(_)) => Err(CtlError::args("--time and --revision cannot be set at the same time")),
+        }
+    }
+}
+
+/// Parses a time with its zone, or an age.
+pub(super) fn time(text: &str) -> Result<UnixMicros, String> {
+    if let Ok(age) = parse::duration(text) {
+        return Ok(micros(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()) - micros(age));
+    }
+    // `date -Ins` prints a decimal comma.
+    let time = text.replace(',', ".").parse::<chrono::DateTime<chrono::FixedOffset>>();
+    time.map(|time| time.timestamp_micros()).map_err(|_| {
+        "expected a time with its zone, such as 2026-12-30T14:05:00Z, or an age, such as 10m".to_owned()
+    })
+}
+
+/// Returns the key and the range end of a request.
+pub(super) fn range(key: Vec<u8>, is_prefix: bool) -> Outcome<(Bytes, Bytes)> {
+    match (key.is_empty(), is_prefix) {
+        (true, true) => Ok((Bytes::from_static(&[0]), Bytes::from_static(&[0]))),
+        (true, false) => Err(CtlError::args("an empty key needs --prefix")),
+        (false, true) => Ok((key.clone().into(), prefix_end(&key).into())),
+        (false, false) => Ok((key.into(), Bytes::new())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_archive::format::show_time;
+
+    #[test]
+    fn a_time_needs_its_zone() {
+        for text in ["2026-12-30T14:05:00.5Z", "2026-12-30 15:05:00.500+01:00", "2026-12-30T09:05:00,5-0500"]
+        {
+            assert_eq!(show_time(super::time(text).unwrap()), "2026-12-30T14:05:00.500000Z");
+        }
+        assert!(["2026-12-30T14:05:00", "14:05", "1798639500"].iter().all(|text| super::time(text).is_err()));
+    }
+}

@@ -1,0 +1,337 @@
+//! Simulates the continuous archive. Clusters of production nodes run the production writers against one faulty
+//! bucket, while members crash, pause and are cut off, clocks step, and operators restore, wipe and clone clusters.
+//!
+//! `audit` checks the archive every few seconds. When the faults end, each cluster's writes must be restorable within
+//! two seconds again, and old bases must disappear.
+
+mod audit;
+mod bucket;
+mod load;
+mod site;
+#[cfg(test)]
+mod tests;
+mod truth;
+
+use std::cell::RefMut;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_archive::format::micros;
+use cairn_archive::{Options, Target};
+use cairn_checkers::Violation;
+use cairn_core::backend::mem::MemBackend;
+use cairn_core::backend::{Backend, Batch, Table};
+use cairn_core::caller::Caller;
+use cairn_core::command::CommandId;
+use cairn_core::mvcc::{Store, StoreView};
+use cairn_core::node::force_new_cluster;
+use cairn_core::rng::Rng;
+use cairn_core::testing::{bootstrap, membership};
+use cairn_core::time::Time;
+use cairn_core::types::Index;
+use cairn_core::wal::Metadata;
+
+use self::audit::{Auditor, Check};
+use self::bucket::{Client, Server, at_once};
+use self::site::{Settings, Site};
+use crate::planted::{self, Bug};
+use crate::random::{pick, sometimes};
+use crate::rule::Rule;
+
+const STEPS_PER_SECOND: u32 = 10;
+const FAULT_SECONDS: u64 = 50;
+/// This covers an election, the wait of a leader for its followers' entries, and a base.
+const RECOVERY_SECONDS: u64 = 45;
+const HOUR: i64 = 3_600_000_000;
+
+/// Runs one seed, and returns the notable situations that it reached.
+///
+/// # Errors
+/// Returns the first violation.
+pub fn run(seed: u64, bug: Option<Bug>, verbose: bool) -> Result<BTreeSet<&'static str>, Violation> {
+    planted::plant(bug);
+    let mut rng = Rng::derive(seed, &[0x6172_6368]);
+    let mut world = World::new(draw_settings(&mut rng), rng, verbose);
+    let result = world.run_faults().and_then(|()| world.recover());
+    let server = world.server();
+    match result {
+        Ok(()) => Ok(server.reached.clone()),
+        Err(problem) => Rule::Archive.fail(format!("{problem} at {:?}", server.now.since(Time(0)))),
+    }
+}
+
+fn draw_settings(rng: &mut Rng) -> Settings {
+    let size = pick(rng, &[1, 3, 3, 3]);
+    let options = Options {
+        cluster: membership(size).id(),
+        retention: Duration::from_secs(10 + rng.below(15)),
+        base_interval: Duration::from_secs(4 + rng.below(10)),
+        object_bytes: pick(rng, &[600, 2000, 1 << 20]),
+        release: String::new(),
+    };
+    Settings {
+        options,
+        size,
+        log_bytes_max: pick(rng, &[12_000, 1 << 20]),
+        flush_entries_max: pick(rng, &[4, 50, 1000]),
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    Outage,
+    Isolation,
+    Pause,
+    ClockStep,
+    Idleness,
+    Restart,
+    Restore,
+    Clone,
+    Damage,
+}
+
+impl Fault {
+    /// The faults that never justify a new timeline, as long as the members' memory suffices.
+    const MILD: [Self; 5] = [Self::Outage, Self::Isolation, Self::Pause, Self::ClockStep, Self::Idleness];
+    const SEVERE: [Self; 4] = [Self::Restart, Self::Restore, Self::Clone, Self::Damage];
+}
+
+struct World {
+    rng: Rng,
+    settings: Settings,
+    bucket: Client,
+    auditor: Auditor,
+    sites: Vec<Site>,
+    is_idle: bool,
+    may_fork: bool,
+}
+
+impl World {
+    fn new(settings: Settings, mut rng: Rng, verbose: bool) -> Self {
+        let mut server = Server::new(Rng::new(rng.next_u64()), verbose);
+        server.clock_offset = pick(&mut rng, &[0, HOUR, -HOUR]);
+        server.note("start", &settings);
+        let bucket = Client { server: Rc::new(server.into()), is_perfect: true };
+        let auditor = Auditor::new(bucket.clone(), micros(settings.options.retention));
+        let may_fork = settings.log_bytes_max < 1 << 20;
+        let mut world = Self { rng, settings, bucket, auditor, sites: Vec::new(), is_idle: false, may_fork };
+        world.bootstrap(None);
+        world
+    }
+
+    fn server(&self) -> RefMut<'_, Server> {
+        self.bucket.server.borrow_mut()
+    }
+
+    fn run_faults(&mut self) -> Check {
+        self.server().has_conditions = !self.rng.chance(1, 30);
+        if self.rng.chance(2, 3) {
+            self.run(5)?;
+        }
+        self.may_fork |= self.auditor.catalog().timelines.is_empty();
+        self.server().loss_percent = sometimes(&mut self.rng, 8);
+        let faults: Vec<Fault> =
+            Fault::MILD.into_iter().chain(Fault::SEVERE).filter(|_| self.rng.chance(2, 5)).collect();
+        for second in 0..FAULT_SECONDS {
+            if !faults.is_empty() && self.rng.chance(1, 4) {
+                let fault = pick(&mut self.rng, &faults);
+                self.inject(fault)?;
+            } else if self.rng.chance(1, 5) {
+                self.heal();
+            }
+            self.run(1)?;
+            if second % 4 == 0 {
+                self.auditor.audit()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn heal(&mut self) {
+        self.server().note("healing", ());
+        self.is_idle = false;
+        self.sites.iter_mut().for_each(Site::heal);
+    }
+
+    fn run(&mut self, seconds: u64) -> Check {
+        let step = Duration::from_secs(1) / STEPS_PER_SECOND;
+        for _ in 0..seconds * u64::from(STEPS_PER_SECOND) {
+            self.server().advance(step);
+            let now = self.server().wall_clock();
+            for site in &mut self.sites {
+                let ids = site.cluster.borrow().ids();
+                if !self.is_idle && !ids.is_empty() && self.rng.chance(1, 3) {
+                    let request = load::request(&mut self.rng, site.branch.model.revision, now);
+                    site.cluster.borrow_mut().enqueue(
+                        pick(&mut self.rng, &ids),
+                        Caller::Anonymous,
+                        request,
+                        None,
+                    );
+                }
+                site.step(step, &mut self.auditor.truth);
+                let limit = self.settings.log_bytes_max;
+                if site
+                    .cluster
+                    .borrow_mut()
+                    .members
+                    .values_mut()
+                    .any(|member| member.node.feed().bytes() > limit)
+                {
+                    return Err("the unarchived entries exceed their limit".to_owned());
+                }
+            }
+        }
+        self.server().overwritten.take().map_or(Ok(()), |name| Err(format!("a writer has replaced {name}")))
+    }
+
+    fn inject(&mut self, fault: Fault) -> Check {
+        let at = self.rng.below(self.sites.len() as u64) as usize;
+        let cluster = self.sites[at].cluster.clone();
+        let (ids, leader) = (cluster.borrow().ids(), cluster.borrow().leader());
+        if ids.is_empty() {
+            return Ok(());
+        }
+        let victim = leader.filter(|_| self.rng.chance(2, 3)).unwrap_or_else(|| pick(&mut self.rng, &ids));
+        self.server().note("fault", (fault, at, victim));
+        self.may_fork |= Fault::SEVERE.contains(&fault);
+        match fault {
+            Fault::Outage => {
+                let end = Duration::from_secs(pick(&mut self.rng, &[1, 4, 12, 30]));
+                let mut server = self.server();
+                server.down_until = server.now + end;
+            }
+            Fault::Isolation => cluster.borrow_mut().faults.isolated = [victim].into(),
+            Fault::Pause => self.sites[at].paused.extend(cluster.borrow_mut().members.remove_entry(&victim)),
+            Fault::ClockStep => {
+                self.auditor.has_clock_step = true;
+                self.server().clock_offset += pick(&mut self.rng, &[-1_000_000, -8_000_000, -HOUR, HOUR]);
+            }
+            Fault::Idleness => self.is_idle = true,
+            Fault::Restart => self.sites[at].restart(victim),
+            Fault::Restore => {
+                let catalog = self.auditor.catalog();
+                // The last choice is a cluster that starts empty, with its old flags.
+                let period =
+                    catalog.periods().nth(self.rng.below(catalog.periods().count() as u64 + 1) as usize);
+                self.bootstrap(period.map(|period| self.auditor.restore_any(period)).transpose()?.flatten());
+            }
+            Fault::Clone => self.clone_site(at),
+            Fault::Damage => {
+                self.auditor.has_damage = true;
+                let objects = &mut self.bucket.server.borrow_mut().objects;
+                let name = objects
+                    .keys()
+                    .nth(self.rng.below(objects.len() as u64) as usize)
+                    .cloned()
+                    .unwrap_or_default();
+                match objects.get_mut(&name) {
+                    Some(object) if self.rng.chance(1, 2) => object.data = None,
+                    _ => drop(objects.remove(&name)),
+                }
+            }
+        }
+        if self.sites.len() > 2 || self.sites.len() == 2 && self.rng.chance(1, 2) {
+            self.server().note("lost cluster", ());
+            self.sites.remove(0);
+        }
+        Ok(())
+    }
+
+    /// Starts a cluster with the same ID and a new log.
+    fn bootstrap(&mut self, restored: Option<(CommandId, StoreView)>) {
+        let (members, (last, view)) = (membership(self.settings.size), restored.unzip());
+        let disk = || {
+            let backend = copy(view.as_ref(), &[Table::Members, Table::Removed]);
+            (bootstrap(&members, &*backend).into(), backend)
+        };
+        let disks = members.members().map(|member| (member.id, disk())).collect();
+        let start = Index(self.settings.size as u64);
+        self.sites.push(Site::new(
+            &self.settings,
+            &self.bucket,
+            self.auditor.truth.branch(last),
+            start,
+            disks,
+        ));
+    }
+
+    /// Starts a copy of all disks, or of one disk with `--force-new-cluster`.
+    fn clone_site(&mut self, at: usize) {
+        let (site, mut disks) = (&self.sites[at], BTreeMap::new());
+        let is_forced = self.rng.chance(1, 2);
+        for (&id, member) in site.cluster.borrow().members.iter().chain(&site.paused) {
+            let view = Store::open(member.backend.clone()).expect("the disk is intact").view();
+            let (mut log, backend) = (member.log.recovered(), copy(Some(&view), &[]));
+            if is_forced && member.node.progress().applied == site.committed {
+                let ids = Metadata { member_id: id, cluster_id: self.settings.options.cluster };
+                force_new_cluster(ids, &mut log, backend.clone()).expect("the disk is intact");
+                disks = [(id, (log.into(), backend))].into();
+                break;
+            }
+            disks.insert(id, (log.into(), backend));
+        }
+        let branch = self.auditor.truth.branch(site.branch.last);
+        self.sites.push(Site::new(&self.settings, &self.bucket, branch, site.committed, disks));
+    }
+
+    fn recover(&mut self) -> Check {
+        if !self.server().has_conditions {
+            return Ok(());
+        }
+        self.heal();
+        self.server().down_until = Time(0);
+        self.server().loss_percent = 0;
+        for _ in 0..5 {
+            self.run(RECOVERY_SECONDS / 5)?;
+            self.auditor.audit()?;
+        }
+        let goals: Vec<_> = self.sites.iter().map(|site| site.branch.last).collect();
+        self.run(2)?;
+        let (auditor, catalog) = (&self.auditor, self.auditor.catalog());
+        if !self.may_fork && self.server().tips.len() > 1 {
+            return Err("a leader has started a timeline without need".to_owned());
+        }
+        let includes = |timeline, mark, goal| {
+            auditor
+                .truth
+                .ancestors(Some(auditor.commit_at(timeline, mark).id))
+                .any(|commit| Some(commit.id) == goal)
+        };
+        if let (Ok(latest), false) =
+            (at_once(catalog.locate(&self.bucket, Target::Latest)), auditor.has_clock_step)
+            && !goals.iter().all(|goal| includes(latest.period.timeline, latest.mark, *goal))
+        {
+            return Err("the latest point lacks writes of a running cluster".to_owned());
+        }
+        for goal in goals {
+            let period = catalog.periods().find(|period| includes(period.timeline, period.last, goal));
+            let period = period.ok_or("a write is not archived within two seconds")?;
+            auditor.try_restore(&period.end())?.ok_or("the archive has not recovered from damage")?;
+            if !auditor.has_damage {
+                let horizon = self.server().last_segment_at - 2 * micros(self.settings.options.retention);
+                let is_old = |name| self.server().objects[&period.timeline.manifest(name)].created < horizon;
+                if period.bases.iter().filter(|base| is_old(&base.name)).count() > 2 {
+                    return Err("retention keeps old bases".to_owned());
+                }
+                auditor.check_verification(period)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns a database with the rows of a view, except for some tables.
+fn copy(view: Option<&StoreView>, except: &[Table]) -> Arc<dyn Backend> {
+    let rows =
+        view.into_iter().flat_map(|view| view.rows(None)).map(|row| row.expect("memory does not fail"));
+    let changes = rows
+        .filter(|row| !except.contains(&row.0))
+        .map(|(table, key, value)| (table, key, Some(value)))
+        .collect();
+    let backend = Arc::new(MemBackend::new());
+    backend.commit(&Batch { changes }).expect("memory does not fail");
+    backend
+}

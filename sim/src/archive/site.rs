@@ -1,0 +1,187 @@
+//! One cluster of production nodes, each with the production writers of the archive.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use cairn_archive::{BaseWriter, Event, LogWriter, Member, Options, Shared, measure_lag};
+use cairn_core::api::Request;
+use cairn_core::backend::Backend;
+use cairn_core::caller::Caller;
+use cairn_core::feature::Feature;
+use cairn_core::node::{Config, Input, Node};
+use cairn_core::testing::{Driver, MemLog, TestCluster};
+use cairn_core::time::Time;
+use cairn_core::types::{Index, MemberId};
+
+use super::bucket::Client;
+use super::truth::{Branch, Truth};
+
+/// A member's log and database.
+pub(super) type Disk = (MemLog, Arc<dyn Backend>);
+
+/// The settings of all members in a run.
+#[derive(Clone, Debug)]
+pub(super) struct Settings {
+    pub(super) options: Options,
+    pub(super) size: usize,
+    pub(super) log_bytes_max: usize,
+    pub(super) flush_entries_max: usize,
+}
+
+pub(super) struct Site {
+    pub(super) cluster: Rc<RefCell<TestCluster>>,
+    pub(super) branch: Branch,
+    /// The last index in `branch`.
+    pub(super) committed: Index,
+    pub(super) paused: BTreeMap<MemberId, Driver<MemLog>>,
+    tasks: BTreeMap<MemberId, [Task; 3]>,
+    bucket: Client,
+    settings: Settings,
+}
+
+type Task = Pin<Box<dyn Future<Output = ()>>>;
+
+impl Site {
+    pub(super) fn new(
+        settings: &Settings,
+        bucket: &Client,
+        branch: Branch,
+        committed: Index,
+        disks: BTreeMap<MemberId, Disk>,
+    ) -> Self {
+        let mut cluster = TestCluster::stopped(settings.size, |_| {});
+        cluster.now = bucket.server.borrow().now;
+        let mut site = Self {
+            cluster: Rc::new(cluster.into()),
+            branch,
+            committed,
+            paused: BTreeMap::new(),
+            tasks: BTreeMap::new(),
+            bucket: Client { is_perfect: false, ..bucket.clone() },
+            settings: settings.clone(),
+        };
+        disks.into_iter().for_each(|(id, disk)| site.start(id, disk));
+        site
+    }
+
+    pub(super) fn restart(&mut self, id: MemberId) {
+        let member = self.cluster.borrow_mut().members.remove(&id).expect("the member runs");
+        self.start(id, (member.log, member.backend));
+    }
+
+    /// Resumes and reconnects all members.
+    pub(super) fn heal(&mut self) {
+        let mut cluster = self.cluster.borrow_mut();
+        cluster.members.append(&mut self.paused);
+        cluster.faults.isolated.clear();
+    }
+
+    pub(super) fn step(&mut self, elapsed: Duration, truth: &mut Truth) {
+        let wall_clock = self.bucket.server.borrow().wall_clock();
+        let mut cluster = self.cluster.borrow_mut();
+        let now = cluster.now + elapsed;
+        cluster.members.values_mut().for_each(|member| member.node.set_wall_clock(now, wall_clock * 1000));
+        cluster.step(elapsed);
+        let applied = |index: Index| {
+            let mut members =
+                cluster.members.values().filter(|member| member.node.progress().applied >= index);
+            members.find_map(|member| {
+                member.log.entries.get(index.checked_since(member.log.start.index + 1)? as usize)
+            })
+        };
+        while let Some(entry) = applied(self.committed.next()) {
+            truth.commit(&mut self.branch, entry, wall_clock);
+            self.committed = entry.index;
+        }
+        drop(cluster);
+        for (_, tasks) in self.tasks.iter_mut().filter(|(id, _)| !self.paused.contains_key(id)) {
+            for task in tasks {
+                assert!(task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+            }
+        }
+    }
+
+    fn start(&mut self, id: MemberId, (log, backend): Disk) {
+        let host = Host { id, cluster: self.cluster.clone(), bucket: self.bucket.clone() };
+        let Settings { ref options, log_bytes_max, flush_entries_max, .. } = self.settings;
+        let config = Config {
+            client_urls: vec![format!("http://client-{id:x}")],
+            log_bytes_max,
+            log_shared_bytes_max: log_bytes_max / 4,
+            flush_entries_max,
+            apply_rows_max: 3,
+            ..Config::new(id, options.cluster, host.random(), host.random())
+        };
+        let mut member =
+            Driver::start(config, log.recovered(), log, backend, host.now()).expect("the disk is intact");
+        member.node.start_feed(self.bucket.server.borrow().wall_clock() * 1000);
+        for peer in self.cluster.borrow().membership.members().map(|peer| peer.id).filter(|peer| *peer != id)
+        {
+            member.node.handle(host.now(), Input::PeerAnnounced { peer, features: Feature::ALL.into() });
+        }
+        self.cluster.borrow_mut().members.insert(id, member);
+        let parts = Rc::new((host, Shared::new(options.clone())));
+        let task = |number| -> Task {
+            let parts = parts.clone();
+            Box::pin(async move {
+                let (host, shared) = &*parts;
+                match number {
+                    0 => measure_lag(host, shared).await,
+                    1 => LogWriter::new(host, &host.bucket, shared).run().await,
+                    _ => BaseWriter::new(host, &host.bucket, shared).run().await,
+                }
+            })
+        };
+        self.tasks.insert(id, std::array::from_fn(task));
+    }
+}
+
+struct Host {
+    id: MemberId,
+    cluster: Rc<RefCell<TestCluster>>,
+    bucket: Client,
+}
+
+impl Member for Host {
+    async fn with_node<T: Send + 'static>(&self, call: impl FnOnce(&mut Node) -> T + Send + 'static) -> T {
+        // The node and the other tasks may run between any two calls.
+        self.sleep(Duration::from_millis(self.random().is_multiple_of(16).into())).await;
+        call(&mut self.cluster.borrow_mut().member(self.id).node)
+    }
+
+    async fn read_round(&self) -> bool {
+        let read = Request::MemberList { linearizable: true };
+        let request = self.cluster.borrow_mut().enqueue(self.id, Caller::Internal, read, None);
+        let reply = |_: &mut Context<'_>| {
+            self.cluster.borrow_mut().take_reply(request).map_or(Poll::Pending, Poll::Ready)
+        };
+        std::future::poll_fn(reply).await.is_ok()
+    }
+
+    async fn sleep(&self, duration: Duration) {
+        self.bucket.sleep(duration).await;
+    }
+
+    fn now(&self) -> Time {
+        self.bucket.server.borrow().now
+    }
+
+    fn random(&self) -> u64 {
+        self.bucket.server.borrow_mut().rng.next_u64()
+    }
+
+    fn report(&self, event: Event) {
+        let what = match event {
+            Event::TimelineStarted(..) => "new timeline",
+            Event::BaseWritten(..) => "base",
+            Event::TimelineDeleted(_) => "deleted timeline",
+            Event::Failed(_) => "failure",
+        };
+        self.bucket.server.borrow_mut().note(what, (self.id, event));
+    }
+}

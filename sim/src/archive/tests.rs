@@ -1,0 +1,79 @@
+//! A sample of seeds, and scenarios whose exact outcome the random runs do not judge.
+
+use super::*;
+
+/// Returns three members that have archived for ten seconds.
+fn healthy() -> World {
+    let (cluster, day) = (membership(3).id(), Duration::from_secs(86_400));
+    let options = Options {
+        cluster,
+        retention: day,
+        base_interval: day,
+        object_bytes: 1 << 20,
+        release: String::new(),
+    };
+    let mut world = World::new(
+        Settings { options, size: 3, log_bytes_max: 1 << 20, flush_entries_max: 4 },
+        Rng::new(1),
+        false,
+    );
+    world.run(10).unwrap();
+    world
+}
+
+fn locate(world: &World, target: Target) -> Result<i64, String> {
+    let point = at_once(world.auditor.catalog().locate(&world.bucket, target));
+    point.map(|point| point.mark.counters.revision).map_err(|error| error.to_string())
+}
+
+#[test]
+fn seeds_pass_and_reach_the_rare_situations() {
+    let run = |seed| run(seed, None, false).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
+    let reached: BTreeSet<&str> = (1..=60).flat_map(run).collect();
+    for situation in ["ambiguous time", "deleted timeline", "diverged base", "late write", "refused restore"]
+    {
+        assert!(reached.contains(situation), "{situation}");
+    }
+}
+
+#[test]
+fn only_the_repeated_times_of_a_clock_step_are_ambiguous() {
+    let mut world = healthy();
+    let (before, revision) = (world.server().wall_clock(), world.sites[0].branch.model.revision);
+    world.run(20).unwrap();
+    world.server().clock_offset -= 10_000_000;
+    world.run(20).unwrap();
+    let at = |seconds: i64| locate(&world, Target::Time(before + seconds * 1_000_000));
+    assert_eq!(at(0), Ok(revision));
+    assert!(at(15).unwrap_err().contains("a clock was set back"));
+    assert!(at(25).unwrap() > revision);
+    assert!(at(40).unwrap_err().contains("the archive ends with"));
+}
+
+#[test]
+fn a_follower_uploads_the_entries_that_a_restarted_leader_lacks() {
+    let mut world = healthy();
+    world.server().down_until = Time(u64::MAX);
+    world.run(30).unwrap();
+    let cluster = world.sites[0].cluster.clone();
+    let (leader, target) = (cluster.borrow().leader().unwrap(), cluster.borrow().follower());
+    world.sites[0].restart(target);
+    world.run(3).unwrap();
+    cluster.borrow_mut().submit(leader, cairn_core::api::Request::MoveLeader { target });
+    world.run(30).unwrap();
+    assert_eq!(cluster.borrow().leader(), Some(target));
+    world.recover().unwrap();
+    assert_eq!(world.auditor.catalog().periods().count(), 1);
+}
+
+#[test]
+fn a_cluster_that_starts_empty_does_not_become_the_latest_point() {
+    let mut world = healthy();
+    world.run(30).unwrap();
+    world.sites.clear();
+    let gap = world.server().wall_clock();
+    world.bootstrap(None);
+    world.run(8).unwrap();
+    assert!(locate(&world, Target::Latest).unwrap_err().contains("choose one with --timeline"));
+    assert!(locate(&world, Target::Time(gap + 1)).unwrap_err().contains("has a gap"));
+}

@@ -135,6 +135,11 @@ impl Member for Host {
 
     fn report(&self, event: Event) {
         match event {
+            Event::TimelineStarted(timeline, mark) if timeline.number > 1 => tracing::warn!(
+                %timeline,
+                revision = mark.counters.revision,
+                "started a new timeline in the archive; unless the cluster was restored or cloned, a gap precedes it"
+            ),
             Event::TimelineStarted(timeline, mark) => {
                 tracing::info!(%timeline, revision = mark.counters.revision, "started a new timeline in the archive");
             }
@@ -144,6 +149,9 @@ impl Member for Host {
             Event::TimelineDeleted(timeline) => {
                 tracing::info!(%timeline, "deleted an old timeline from the archive")
             }
+            Event::FollowerUploaded => tracing::warn!(
+                "archived entries that the leader has not; if this repeats, check the leader's flags and log"
+            ),
             Event::Failed(error) => {
                 if self.metrics.archive().count_failure(&error) {
                     tracing::error!(%error, "archiving has failed");

@@ -31,7 +31,7 @@ pub struct BaseWriter<'a, M, B> {
     bucket: &'a B,
     shared: &'a Shared,
     review: Option<Review>,
-    receipts_due: Time,
+    check_due: Time,
 }
 
 /// The result of the last look at a timeline.
@@ -42,12 +42,14 @@ struct Review {
     /// The newest base, if the end of the timeline is restorable from it.
     base: Option<Manifest>,
     is_pruned: bool,
+    /// The segments before this one were found.
+    checked: u64,
 }
 
 impl<'a, M: Member, B: Bucket> BaseWriter<'a, M, B> {
     /// Creates the task.
     pub fn new(member: &'a M, bucket: &'a B, shared: &'a Shared) -> Self {
-        Self { member, bucket, shared, review: None, receipts_due: Time(0) }
+        Self { member, bucket, shared, review: None, check_due: Time(0) }
     }
 
     /// Runs until the future is dropped.
@@ -67,10 +69,15 @@ impl<'a, M: Member, B: Bucket> BaseWriter<'a, M, B> {
 
     async fn step(&mut self) -> Result<()> {
         let (options, now) = (&self.shared.options, self.member.now());
-        if now >= self.receipts_due {
-            let receipts = self.bucket.objects(&format::receipts(options.cluster)).await?;
-            self.shared.lock().verified = receipts.iter().map(|receipt| receipt.created).max();
-            self.receipts_due = now + options.check_interval();
+        let is_check_due = now >= self.check_due;
+        if is_check_due {
+            self.check_due = now + options.check_interval();
+            match self.bucket.objects(&format::receipts(options.cluster)).await {
+                Ok(receipts) => {
+                    self.shared.lock().verified = receipts.iter().map(|receipt| receipt.created).max()
+                }
+                Err(error) => self.member.report(Event::Failed(error)),
+            }
         }
         let review = self.review.take();
         if !self.member.leads().await {
@@ -78,17 +85,18 @@ impl<'a, M: Member, B: Bucket> BaseWriter<'a, M, B> {
             return Ok(());
         }
         let Some(tail @ Tail { timeline, head }) = self.shared.status().tail else { return Ok(()) };
-        let mut review = match review {
-            Some(review)
-                if review.timeline == timeline && now.since(review.at) < options.review_interval() =>
-            {
-                review
-            }
-            _ => Review { timeline, at: now, base: self.usable_base(timeline).await?, is_pruned: false },
-        };
-        if review.base.is_none() {
+        let review = review
+            .filter(|review| review.timeline == timeline && now.since(review.at) < options.review_interval());
+        let mut review =
+            review.unwrap_or(Review { timeline, at: now, base: None, is_pruned: false, checked: 0 });
+        if is_check_due || review.base.is_none() {
             self.shared.lock().baseless_since.get_or_insert(now);
-        } else {
+            review.base = self.usable_base(tail, review.checked).await?;
+            if review.base.is_some() {
+                review.checked = head.number;
+            }
+        }
+        if review.base.is_some() {
             self.shared.lock().baseless_since = None;
         }
         // Retention comes first, because a full bucket has no room for a base.
@@ -120,24 +128,24 @@ impl<'a, M: Member, B: Bucket> BaseWriter<'a, M, B> {
                 || base.release != options.release)
     }
 
-    /// Returns the newest base, unless one of its parts or a later segment is missing.
-    async fn usable_base(&self, timeline: Timeline) -> Result<Option<Manifest>> {
+    /// Returns the newest base, unless one of its parts or a later segment is missing. Skips the segments before
+    /// `checked`.
+    async fn usable_base(&self, Tail { timeline, head }: Tail, checked: u64) -> Result<Option<Manifest>> {
         let newest = async {
             for entry in listing::manifests(self.bucket, timeline).await?.iter().rev() {
                 let manifest =
                     format::read::<Option<Manifest>>(self.bucket, &timeline.manifest(&entry.name)).await?;
                 let Some(manifest) = manifest else { continue };
                 listing::check_parts(self.bucket, timeline, &entry.name, &manifest).await?;
-                let first = manifest.segment.number;
-                return match listing::runs(self.bucket, timeline, first).await?.as_slice() {
-                    [run] if *run.start() == first => Ok(Some(manifest)),
-                    [run, ..] if *run.start() == first => {
-                        Err(Error::Missing(timeline.segment(run.end() + 1)))
-                    }
-                    _ => Err(Error::Missing(timeline.segment(first))),
-                };
+                listing::check_segments(
+                    self.bucket,
+                    timeline,
+                    checked.max(manifest.segment.number)..=head.number,
+                )
+                .await?;
+                return Ok(Some(manifest));
             }
-            Ok(None)
+            Ok::<_, Error>(None)
         };
         match newest.await {
             Err(error) if error.is_unreadable() => {

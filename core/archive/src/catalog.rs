@@ -104,11 +104,16 @@ impl TimelineInfo {
         // A manifest is created after its segments and deleted before them. It is therefore listed before them and read
         // after them.
         let manifests = listing::manifests(bucket, timeline).await?;
-        let (runs, mut bases) = (listing::runs(bucket, timeline, 0).await?, Vec::new());
+        let (runs, mut bases) = (listing::runs(bucket, timeline).await?, Vec::new());
         for entry in manifests {
             let manifest =
                 match format::read::<Option<Manifest>>(bucket, &timeline.manifest(&entry.name)).await {
                     Err(Error::Missing(_)) => None,
+                    // A lasting read error of one base must not prevent a restore from another.
+                    Err(error @ Error::Unavailable(_)) => {
+                        self.problems.push(error);
+                        None
+                    }
                     result => self.tolerate(result)?.flatten(),
                 };
             if let Some(manifest) = manifest

@@ -62,26 +62,45 @@ async fn segments_in(
     Ok(bucket.objects(&directory).await?.into_iter().filter_map(parse).collect())
 }
 
-/// Returns the runs of consecutive segments, starting at the number `first`.
-pub(crate) async fn runs(
-    bucket: &impl Bucket,
-    timeline: Timeline,
-    first: u64,
-) -> Result<Vec<RangeInclusive<u64>>> {
+/// Returns the runs of consecutive segments.
+pub(crate) async fn runs(bucket: &impl Bucket, timeline: Timeline) -> Result<Vec<RangeInclusive<u64>>> {
     let mut runs: Vec<RangeInclusive<u64>> = Vec::new();
     // A listing may miss a segment that is created meanwhile and include the next one, which would look like a gap.
     let Some((last, _)) = last_segment(bucket, timeline).await? else { return Ok(runs) };
-    for group in groups(bucket, timeline).await?.into_iter().filter(|group| *group >= first / GROUP_SEGMENTS)
-    {
+    for group in groups(bucket, timeline).await? {
         for number in segments(bucket, timeline, group).await? {
             match runs.last_mut() {
-                _ if !(first..=last).contains(&number) => {}
+                _ if number > last => {}
                 Some(run) if *run.end() + 1 == number => *run = *run.start()..=number,
                 _ => runs.push(number..=number),
             }
         }
     }
     Ok(runs)
+}
+
+/// Fails if one of these segments is missing.
+pub(crate) async fn check_segments(
+    bucket: &impl Bucket,
+    timeline: Timeline,
+    numbers: RangeInclusive<u64>,
+) -> Result<()> {
+    let mut next = *numbers.start();
+    while next <= *numbers.end() {
+        // The smallest directories suit a few numbers, and the groups need fewer requests for many.
+        let mut directory = format!("{:06}", next / GROUP_SEGMENTS);
+        if numbers.end() - next < 1000 {
+            directory += &format!("/{:02}", next / 100 % 100);
+        }
+        let first = next;
+        for (number, _) in segments_in(bucket, timeline, &directory).await? {
+            next += u64::from(number == next);
+        }
+        if next == first {
+            return Err(Error::Missing(timeline.segment(next)));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the manifests of a timeline, oldest first.

@@ -6,7 +6,7 @@
 use cairn_core::record::{Mark, UnixMicros};
 
 use crate::format::{self, Segment, TOLERANCE, show_mark, show_time};
-use crate::{Bucket, Catalog, Error, Period, Result};
+use crate::{Bucket, Catalog, Error, Period, Result, TimelineInfo};
 
 /// The state that an operator asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,11 +84,18 @@ impl Catalog {
     /// # Errors
     /// There is no period, or the timelines belong to several clusters.
     pub fn newest_period(&self) -> Result<&Period> {
-        let mut clusters: Vec<_> =
-            self.timelines.iter().map(|info| format!("{:x}", info.timeline.cluster)).collect();
-        clusters.dedup();
+        let clusters: Vec<_> =
+            self.timelines.chunk_by(|one, other| one.timeline.cluster == other.timeline.cluster).collect();
         if clusters.len() > 1 {
-            let clusters = clusters.join(", ");
+            let show = |timelines: &[TimelineInfo]| {
+                let end = timelines.iter().filter_map(|info| Some(info.end?.time)).max();
+                format!(
+                    "{:x} (until {})",
+                    timelines[0].timeline.cluster,
+                    end.map_or("an unknown time".to_owned(), show_time)
+                )
+            };
+            let clusters = clusters.into_iter().map(show).collect::<Vec<_>>().join(", ");
             return Err(Error::Refused(format!(
                 "the archive has the clusters {clusters}; choose one with --cluster"
             )));
@@ -113,6 +120,9 @@ impl Catalog {
             let is_complete =
                 info.end.is_some_and(|end| info.timeline != timeline || end.index == last.index);
             if !is_complete && info.timeline >= timeline {
+                if let Some(problem @ Error::Locked(..)) = info.problems.first() {
+                    return Err(problem.clone());
+                }
                 let problem = info.problems.last().map(ToString::to_string).unwrap_or_default();
                 let revision = last.counters.revision;
                 return Err(Error::Refused(format!(

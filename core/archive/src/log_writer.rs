@@ -77,12 +77,15 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
     /// Uploads the last entries of a member that stops, whatever its role.
     ///
     /// # Errors
-    /// The bucket has failed.
+    /// The bucket has failed, or the entries would need a new timeline.
     pub async fn finish(&mut self) -> Result<()> {
         let anchor = self.member.with_node(|node| node.feed().anchor()).await;
         while anchor.is_some_and(|anchor| !self.shared.status().tail.is_some_and(|tail| tail.covers(&anchor)))
         {
             self.survey(false).await?;
+            if self.shared.status().tail.is_none() {
+                return Err(Error::Refused("this member cannot continue any timeline".to_owned()));
+            }
             match self.upload().await {
                 Err(Error::Exists(_)) => {}
                 result => return result,
@@ -104,7 +107,13 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
             self.survey(leads).await?;
         }
         let stands_still = is_due && before.lag >= STALE_AGE && self.shared.status().end() == before.end();
-        if leads || stands_still { self.upload().await } else { Ok(()) }
+        if leads || stands_still {
+            self.upload().await?;
+        }
+        if !leads && stands_still && self.shared.status().end() != before.end() {
+            self.member.report(Event::FollowerUploaded);
+        }
+        Ok(())
     }
 
     /// Finds the timeline that reaches furthest into this member's history. A leader starts a new timeline if there is

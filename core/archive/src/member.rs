@@ -47,6 +47,8 @@ pub enum Event {
     TimelineStarted(Timeline, Mark),
     /// A base of this size is complete.
     BaseWritten(Timeline, Mark, u64),
+    /// This follower has uploaded entries that the leader had left.
+    FollowerUploaded,
     /// Retention has deleted a timeline.
     TimelineDeleted(Timeline),
     /// Work has failed and will be repeated, or an object is unusable.
@@ -74,7 +76,7 @@ impl Options {
         self.review_interval().min(Duration::from_secs(60))
     }
 
-    /// Returns how often the leader looks for missing objects and deletes old ones.
+    /// Returns how often the leader checks all segments since the last base, and deletes old objects.
     pub fn review_interval(&self) -> Duration {
         (self.retention / 4).min(Duration::from_secs(3600))
     }
@@ -103,7 +105,7 @@ pub struct Status {
     /// When the last verification ended, on the bucket's clock.
     pub verified: Option<UnixMicros>,
     pub(crate) tail: Option<Tail>,
-    /// Since when this leader's timeline has lacked a usable base.
+    /// Since when this leader's timeline is not known to have a usable base.
     pub(crate) baseless_since: Option<Time>,
 }
 

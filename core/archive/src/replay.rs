@@ -60,8 +60,8 @@ impl<'a, B: Bucket, W: Workspace> Replay<'a, B, W> {
             failure.iter().for_each(|error| workspace.skipped_base(error));
             match Self::open(bucket, workspace, point.period.timeline, base).await {
                 Ok(mut replay) => return replay.advance(point.mark, point.segment).await.map(|()| replay),
-                Err(error) if error.is_unreadable() => failure = Some(error),
-                Err(error) => return Err(error),
+                Err(error @ Error::Database(_)) => return Err(error),
+                Err(error) => failure = Some(error),
             }
         }
         Err(failure.unwrap_or_else(|| Error::Refused("no base precedes this point".to_owned())))

@@ -65,9 +65,11 @@ impl FromStr for Location {
 
 fn check_endpoint(url: &str) -> Result<String, String> {
     let has_scheme = url.starts_with("http://") || url.starts_with("https://");
+    let has_valid_port =
+        |uri: http::Uri| uri.port().is_some() || uri.authority().map(|it| it.as_str()) == uri.host();
     if has_scheme
         && !url.contains(['@', '?', '#'])
-        && url.parse::<http::Uri>().is_ok()
+        && url.parse().is_ok_and(has_valid_port)
         && cairn_client::dial::Target::parse(url).is_ok()
     {
         return Ok(url.trim_end_matches('/').to_owned());
@@ -97,6 +99,7 @@ mod tests {
             "s3://a:SECRET@b",
             "s3://b?key=SECRET",
             "s3://b?endpoint=h:1",
+            "s3://b?endpoint=http://h:99999",
             "s3://b?endpoint=http://a:SECRET@h",
         ] {
             assert!(!url.parse::<Location>().unwrap_err().contains("SECRET"), "{url}");

@@ -133,8 +133,12 @@ impl Bucket for Store {
     async fn create(&self, name: &str, data: Bytes) -> Result<()> {
         let path = self.path(name);
         if let Some(root) = &self.directory {
-            // The library would make the directory readable by everyone.
-            let created = tokio::fs::DirBuilder::new().recursive(true).mode(0o700).create(root).await;
+            // The library would make the cluster's directory readable by everyone.
+            let created = tokio::fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(root.join(name.split('/').next().unwrap_or_default()))
+                .await;
             created.map_err(|error| unavailable("create", &self.root, &error))?;
         }
         match self.objects.put_opts(&path, self.keys.seal(name, &data).into(), PutMode::Create.into()).await {

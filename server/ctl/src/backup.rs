@@ -20,7 +20,7 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 /// The subcommands of `backup`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
-    /// Lists the backups in a directory, or the restorable periods of the archive at a URL
+    /// Lists the backups in a directory, or the restorable periods of an archive at s3://BUCKET/PREFIX or file:///PATH
     List(Box<archive::ListArgs>),
     /// Checks the integrity of a backup file, of all backups in a directory, or of the archive at a URL
     Verify(Box<archive::VerifyArgs>),
@@ -37,9 +37,13 @@ pub(crate) enum BackupCommand {
 /// Runs a subcommand.
 pub(crate) async fn run(client: &Client, command: BackupCommand) -> Outcome {
     match command {
-        BackupCommand::List(args) if is_url(&args.words) => archive::list(client, &args).await,
+        BackupCommand::List(args) if is_url(&args.words) || args.source.is_given() => {
+            archive::list(client, &args).await
+        }
         BackupCommand::List(args) => list(client, &args.words),
-        BackupCommand::Verify(args) if is_url(&args.words) => archive::verify(client, &args).await,
+        BackupCommand::Verify(args) if is_url(&args.words) || args.source.is_given() => {
+            archive::verify(client, &args).await
+        }
         BackupCommand::Verify(args) => verify(client, &args.words),
         BackupCommand::Export(args) => archive::export(client, &args).await,
         BackupCommand::History(args) => archive::history(client, &args).await,

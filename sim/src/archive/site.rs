@@ -180,6 +180,7 @@ impl Member for Host {
             Event::TimelineStarted(..) => "new timeline",
             Event::BaseWritten(..) => "base",
             Event::TimelineDeleted(_) => "deleted timeline",
+            Event::FollowerUploaded => "upload by a follower",
             Event::Failed(_) => "failure",
         };
         self.bucket.server.borrow_mut().note(what, (self.id, event));

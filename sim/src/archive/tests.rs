@@ -77,3 +77,12 @@ fn a_cluster_that_starts_empty_does_not_become_the_latest_point() {
     assert!(locate(&world, Target::Latest).unwrap_err().contains("choose one with --timeline"));
     assert!(locate(&world, Target::Time(gap + 1)).unwrap_err().contains("has a gap"));
 }
+
+#[test]
+fn an_emptied_bucket_gets_a_new_base_within_a_minute() {
+    let mut world = healthy();
+    world.server().objects.clear();
+    let goal = world.sites[0].branch.model.revision;
+    world.run(60).unwrap();
+    assert!(locate(&world, Target::Latest).unwrap() > goal);
+}

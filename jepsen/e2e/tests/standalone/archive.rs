@@ -106,6 +106,17 @@ fn a_revert_shows_its_changes_and_touches_only_its_prefix() {
 }
 
 #[test]
+fn a_value_at_the_request_limit_is_reverted() {
+    let (cluster, archive) = start(1, &["--max-request-bytes=4096"]);
+    let (url, key, value) = (cluster.client_url(0), "k".repeat(500), "v".repeat(3400));
+    ctl(&url, &format!("put {key} {value}"));
+    ctl(&url, &format!("del {key}"));
+    archive.wait_for(3).unwrap();
+    output(archive.command("revert").args([&key, "--revision=2", "--yes", "--endpoints", &url]));
+    assert_eq!(ctl(&url, &format!("get {key} --print-value-only")).trim(), value);
+}
+
+#[test]
 fn a_wrong_key_and_every_unreadable_object_are_named() {
     let (mut cluster, archive) = start(1, &[]);
     for revision in 2..5 {
@@ -117,6 +128,7 @@ fn a_wrong_key_and_every_unreadable_object_are_named() {
     let snapshot = archive.path("snapshot.db");
     let export = || run(archive.command("export").arg(&snapshot).arg("--revision=4"));
     assert!(export().success(), "{}", export().text());
+    assert!(run(archive.command("export").arg(archive.path("key"))).stderr.contains("is not a snapshot"));
     let expected = fs::read(&snapshot).unwrap();
     fs::remove_file(&snapshot).unwrap();
 

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use cairn_archive::format::{show_mark, show_time};
 use cairn_archive::{Replay, Workspace as _};
+use cairn_datadir::snapshot::SnapshotFile;
 use clap::Args;
 
 use super::scratch::Scratch;
@@ -33,6 +34,14 @@ pub(crate) async fn export(client: &Client, args: &ExportArgs) -> Outcome {
         return Err(client.format.unsupported());
     }
     let (file, target) = (Path::new(file), args.at.target()?);
+    if file.metadata().is_ok_and(|found| found.len() > 0)
+        && SnapshotFile::open(file).and_then(|old| old.storage_version()).is_err()
+    {
+        return Err(CtlError::args(format!(
+            "{} exists and is not a snapshot; choose another file name",
+            file.display()
+        )));
+    }
     let (store, catalog) = args.source.open(&args.words.text(0)).await?;
     let point = catalog.locate(&store, target).await?;
     let scratch = Scratch::new(std::path::absolute(file)?.parent().unwrap_or(file));

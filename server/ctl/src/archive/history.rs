@@ -54,15 +54,26 @@ pub(crate) async fn history(client: &Client, args: &HistoryArgs) -> Outcome {
         return Err(CtlError::args("--until must not be before --since, which is an hour ago by default"));
     }
     let (store, catalog) = args.source.open(&args.words.text(0)).await?;
-    let end = show_mark(catalog.newest_period()?.last);
+    let newest = catalog.newest_period()?;
+    let [start, end] = [catalog.periods().next().unwrap_or(newest).first, newest.last].map(show_mark);
     warn(&catalog);
     let overlaps = |period: &&Period| period.first.time <= until && args.since <= period.last.time;
     if !catalog.periods().any(|period| overlaps(&period)) {
         return Err(CtlError::new(
             EXIT_ERROR,
-            format!("the archive has nothing between --since and --until; it ends with {end}"),
+            format!("the archive has nothing between --since and --until; it reaches from {start} to {end}"),
         ));
     }
+    for (before, after) in catalog.periods().zip(catalog.periods().skip(1)) {
+        if before.last.time.max(args.since) < after.first.time.min(until) {
+            eprintln!(
+                "warning: the archive has a gap between {} and {}",
+                show_mark(before.last),
+                show_mark(after.first)
+            );
+        }
+    }
+    let mut has_changes = false;
     for period in catalog.periods().filter(overlaps) {
         let mut from = period.locate(&store, Target::Time(args.since - 1)).await?;
         let to = period.locate(&store, Target::Time(until)).await?;
@@ -80,9 +91,13 @@ pub(crate) async fn history(client: &Client, args: &HistoryArgs) -> Outcome {
             let mut changes = changes.unwrap_or_default().0;
             changes.retain(|change| range.contains(&change.kv.key));
             if !changes.is_empty() {
+                has_changes = true;
                 scratch.bar.suspend(|| print(client.format, args.values, period, &record, &changes))?;
             }
         }
+    }
+    if !has_changes {
+        source::hint_prefix(args.prefix);
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ pub(crate) struct ListArgs {
     #[command(flatten)]
     pub(crate) words: Words,
     #[command(flatten)]
-    source: Source,
+    pub(crate) source: Source,
 }
 
 /// The flags of `backup verify`.
@@ -29,7 +29,7 @@ pub(crate) struct VerifyArgs {
     #[command(flatten)]
     pub(crate) words: Words,
     #[command(flatten)]
-    source: Source,
+    pub(crate) source: Source,
     /// Replay the whole archive, instead of starting at the second newest base
     #[arg(long)]
     all: bool,
@@ -47,7 +47,8 @@ pub(crate) async fn list(client: &Client, args: &ListArgs) -> Outcome {
     };
     let rows: Vec<_> = catalog.periods().map(row).collect();
     if rows.is_empty() {
-        return Err(CtlError::new(EXIT_ERROR, "the archive has no restorable period"));
+        // The error gives the reason.
+        catalog.newest_period()?;
     }
     match client.format {
         Format::Simple => rows.iter().try_for_each(|row| output::print_line(&row.join(", "))),
@@ -87,20 +88,30 @@ pub(crate) async fn verify(client: &Client, args: &VerifyArgs) -> Outcome {
     let (store, catalog) =
         args.source.open(&args.words.only("backup verify requires exactly one argument")?).await?;
     let newest = catalog.newest_period()?;
-    for info in catalog.timelines.iter().filter(|info| args.all || info.timeline >= newest.timeline) {
-        if let Some(problem) = info.problems.first() {
-            return Err(problem.clone().into());
-        }
-        if info.timeline > newest.timeline && info.end.is_some_and(|end| end.time > newest.last.time) {
-            return Err(CtlError::new(
-                EXIT_ERROR,
-                format!("the newest timeline {} has no complete base", info.timeline),
-            ));
-        }
-    }
-    // Without a gap, the bases of a timeline's last period reach back to its start.
-    let periods = catalog.timelines.iter().filter_map(|info| info.periods.last());
-    for period in periods.filter(|period| args.all || period.timeline == newest.timeline) {
+    // After a clone has used the URL, the running cluster's timeline is not the newest, but the one that ends last.
+    let last =
+        catalog.timelines.iter().max_by_key(|info| info.end.map(|end| end.time)).map(|info| info.timeline);
+    warn(&catalog);
+    for info in &catalog.timelines {
+        let is_current = Some(info.timeline) == last
+            || info.timeline == newest.timeline
+            || info.timeline > newest.timeline && info.end.is_none();
+        // Without a gap, the bases of a timeline's last period reach back to its start.
+        let period = match (
+            info.periods.last().filter(|period| info.end == Some(period.last)),
+            info.problems.last(),
+        ) {
+            _ if !is_current && !args.all => continue,
+            (period, Some(problem)) if args.all || period.is_none() => return Err(problem.clone().into()),
+            (Some(period), _) => period,
+            (None, _) if !is_current => continue,
+            (None, _) => {
+                return Err(CtlError::new(
+                    EXIT_ERROR,
+                    format!("the end of timeline {} is not restorable", info.timeline),
+                ));
+            }
+        };
         let bases = &period.bases[if args.all { 0 } else { period.bases.len().saturating_sub(2) }..];
         cairn_archive::verify(&store, &Scratch::new(&std::env::temp_dir()), period, bases).await?;
         output::print_line(&format!(

@@ -15,6 +15,7 @@ use cairn_client::proto::etcdserverpb::kv_client::KvClient;
 use cairn_client::proto::etcdserverpb::lease_client::LeaseClient;
 use cairn_client::proto::etcdserverpb::request_op::Request;
 use cairn_core::api::RangeRequest;
+use cairn_core::error::Error;
 use cairn_core::mvcc::{RangeOutcome, StoreView};
 use cairn_core::types::KeyValue;
 use clap::Args;
@@ -88,7 +89,11 @@ pub(crate) async fn revert(client: &Client, args: &RevertArgs) -> Outcome {
     }
     let view = Replay::to(&store, &Scratch::new(&std::env::temp_dir()), &point).await?.state.view();
     let revert = Revert { client, args, pool, view };
-    let changes = revert.plan(revert.compare(range).await?).await?;
+    let differences = revert.compare(range).await?;
+    if differences.is_empty() {
+        source::hint_prefix(args.prefix);
+    }
+    let changes = revert.plan(differences).await?;
     let (count, state) = (changes.len(), show_mark(point.mark));
     if !args.yes {
         return output::print_line(&format!(
@@ -205,14 +210,28 @@ impl Revert<'_> {
         if count == 0 {
             return Ok(0);
         }
-        let reason = match self.client.call(KvClient::new(self.pool.clone()).txn(txn)).await {
+        let mut kv = KvClient::new(self.pool.clone());
+        let mut result = self.client.call(kv.txn(txn.clone())).await;
+        // A value at the request limit leaves no room for its comparison, which then goes first.
+        if result.as_ref().is_err_and(|error| error.cause() == Some(Error::RequestTooLarge))
+            && let [pb::RequestOp { request: Some(Request::RequestPut(put)) }] = txn.success.as_slice()
+        {
+            result =
+                self.client.call(kv.txn(pb::TxnRequest { compare: txn.compare, ..Default::default() })).await;
+            if result.as_ref().is_ok_and(|response| response.succeeded) {
+                result = self.client.call(kv.put(put.clone())).await.and(result);
+            }
+        }
+        let reason = match result {
             Ok(response) if response.succeeded => return Ok(count),
             Ok(_) => "another client has changed one of the keys".to_owned(),
             Err(error) => error.text,
         };
         Err(CtlError::new(
             EXIT_ERROR,
-            format!("{reason}; the first {done} keys are reverted, and a second run continues"),
+            format!(
+                "{reason}; only the first {done} of these changes are confirmed, and another run plans the rest"
+            ),
         ))
     }
 

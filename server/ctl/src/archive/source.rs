@@ -19,7 +19,7 @@ const RETRIES: usize = 5;
 
 /// The flags that open an archive.
 #[derive(Debug, Args)]
-pub(super) struct Source {
+pub(crate) struct Source {
     /// File with the keys of an encrypted archive
     #[arg(long)]
     archive_key_file: Option<PathBuf>,
@@ -38,6 +38,11 @@ pub(super) struct Source {
 }
 
 impl Source {
+    /// Returns whether a flag for an archive's access is set.
+    pub(crate) fn is_given(&self) -> bool {
+        self.archive_key_file.is_some() || self.archive_credentials.is_some()
+    }
+
     /// Opens the archive, and reads the catalog of the selected timelines.
     pub(super) async fn open(&self, url: &str) -> Outcome<(Store, Catalog)> {
         let options = StoreOptions {
@@ -51,7 +56,7 @@ impl Source {
         if catalog.timelines.is_empty() {
             return Err(CtlError::new(
                 EXIT_ERROR,
-                format!("{url} has no archive; use the value of --archive-url"),
+                format!("{url} has no archive yet; a leader with this --archive-url starts one"),
             ));
         }
         catalog.timelines.retain(|info| {
@@ -98,7 +103,8 @@ pub(super) fn time(text: &str) -> Result<UnixMicros, String> {
     // `date -Ins` prints a decimal comma.
     let time = text.replace(',', ".").parse::<chrono::DateTime<chrono::FixedOffset>>();
     time.map(|time| time.timestamp_micros()).map_err(|_| {
-        "expected a time with its zone, such as 2026-12-30T14:05:00Z, or an age, such as 10m".to_owned()
+        "expected a time with its zone, such as 2026-12-30T14:05:00Z, or an age, such as 10m or 48h"
+            .to_owned()
     })
 }
 
@@ -109,6 +115,13 @@ pub(super) fn range(key: Vec<u8>, is_prefix: bool) -> Outcome<(Bytes, Bytes)> {
         (true, false) => Err(CtlError::args("an empty key needs --prefix")),
         (false, true) => Ok((key.clone().into(), prefix_end(&key).into())),
         (false, false) => Ok((key.into(), Bytes::new())),
+    }
+}
+
+/// Explains an empty result for a single key.
+pub(super) fn hint_prefix(is_prefix: bool) {
+    if !is_prefix {
+        eprintln!("note: this exact key has no changes; --prefix selects all keys that start with it");
     }
 }
 

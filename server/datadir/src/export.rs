@@ -7,11 +7,11 @@ use std::fs::{self, File};
 use std::io::{BufWriter, Write as _};
 use std::path::Path;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use cairn_core::bolt::export::Snapshot;
 use cairn_core::bolt::write::{Plan, Rows, WriteError};
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::StoreView;
-use sha2::{Digest as _, Sha256};
 
 use crate::data_dir::{DataDir, new_private_file, sync_parent};
 use crate::member_files::MemberFiles;
@@ -91,7 +91,8 @@ fn write_pages(
     mut position: &[u8],
 ) -> Result<[u8; 32], Fatal> {
     let sink = |error: std::io::Error| WriteError::Sink(error.into());
-    let (mut out, mut digest, mut unsynced) = (BufWriter::with_capacity(CHUNK_BYTES, file), Sha256::new(), 0);
+    let (mut out, mut digest, mut unsynced) =
+        (BufWriter::with_capacity(CHUNK_BYTES, file), Context::new(&SHA256), 0);
     let written = Plan::new(buckets, rows).and_then(|plan| {
         plan.write(buckets, rows, &mut |pages| {
             let mut pages = Cow::Borrowed(pages);
@@ -112,5 +113,5 @@ fn write_pages(
         out.flush().map_err(sink)
     });
     written.map_err(|error| Fatal::from(error).context(format!("cannot write {}", path.display())))?;
-    Ok(digest.finalize().into())
+    Ok(digest.finish().as_ref().try_into().expect("SHA-256 has 32 bytes"))
 }

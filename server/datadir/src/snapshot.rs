@@ -10,6 +10,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
 use cairn_core::backend::tree;
 use cairn_core::bolt::export::Snapshot;
@@ -21,7 +22,6 @@ use cairn_core::error::Fatal;
 use cairn_core::mvcc::StoreView;
 use cairn_core::node::apply_offline;
 use cairn_core::wal::Metadata;
-use sha2::{Digest, Sha256};
 
 use crate::backend_file::BackendFile;
 
@@ -138,25 +138,25 @@ impl SnapshotFile {
             )));
         }
         let mut left = self.size - DIGEST_BYTES;
-        let (mut digest, mut at, mut chunk) = (Sha256::new(), 0, vec![0; CHUNK_BYTES]);
+        let (mut digest, mut at, mut chunk) = (Context::new(&SHA256), 0, vec![0; CHUNK_BYTES]);
         while left > 0 {
             let length = left.min(CHUNK_BYTES as u64);
             let part = &mut chunk[..usize::try_from(length).unwrap_or(CHUNK_BYTES)];
             self.read_at(at, part)?;
-            digest.update(&*part);
+            digest.update(part);
             (at, left) = (at + length, left - length);
         }
         let mut expected = [0; DIGEST_BYTES as usize];
         self.read_at(at, &mut expected)?;
-        let found: [u8; DIGEST_BYTES as usize] = digest.finalize().into();
-        if found == expected {
+        let found = digest.finish();
+        if found.as_ref() == expected {
             return Ok(());
         }
         let show = |bytes: &[u8]| bytes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
         Err(Fatal::corrupt(format!(
             "expected sha256 [{}], got [{}]: {path} is damaged or cut off; use another copy of it",
             show(&expected),
-            show(&found)
+            show(found.as_ref())
         )))
     }
 

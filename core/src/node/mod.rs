@@ -114,6 +114,4 @@ pub struct Node {
     /// Exists only until the log and the database are usable and Raft has started.
     repair: Option<repair::Repair>,
     upkeep: upkeep::Upkeep,
-    /// Exists only if the driver archives.
-    feed: Option<Box<Feed>>,
 }

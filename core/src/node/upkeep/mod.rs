@@ -19,6 +19,8 @@ use crate::backend::Size;
 /// The parts of the upkeep. Each part runs on its own.
 #[derive(Debug)]
 pub(crate) struct Upkeep {
+    /// Exists only if the driver archives.
+    pub(crate) feed: Option<Box<super::Feed>>,
     pub(crate) flusher: flusher::Flusher,
     pub(crate) space: space::Space,
     pub(crate) compactor: Option<compactor::Compactor>,
@@ -30,6 +32,7 @@ pub(crate) struct Upkeep {
 impl Upkeep {
     pub(crate) fn new(replica: &Replica, size: Size) -> Self {
         Self {
+            feed: None,
             flusher: flusher::Flusher::default(),
             space: space::Space::new(size),
             compactor: replica

@@ -24,7 +24,7 @@ use crate::work;
 impl Node {
     /// Starts to keep applied entries for the continuous archive. `unix` is the wall-clock time of the node's start.
     pub fn start_feed(&mut self, unix: UnixNanos) {
-        self.feed = Some(Box::new(Feed::new(&self.replica, unix)));
+        self.upkeep.feed = Some(Box::new(Feed::new(&self.replica, unix)));
     }
 
     /// Returns the applied entries that the archive may lack.
@@ -32,7 +32,7 @@ impl Node {
     /// # Panics
     /// The feed was not started.
     pub fn feed(&mut self) -> &mut Feed {
-        self.feed.as_mut().expect("a driver that archives starts the feed")
+        self.upkeep.feed.as_mut().expect("a driver that archives starts the feed")
     }
 
     /// Returns the current state with its anchor. If there is no anchor, as after a snapshot, this member proposes a
@@ -55,7 +55,7 @@ impl Node {
             if let Err(fatal) = self.apply_entry(&entry) {
                 return self.fail(fatal);
             }
-            if let Some(feed) = &mut self.feed {
+            if let Some(feed) = &mut self.upkeep.feed {
                 feed.begin_entry(entry.data.clone());
                 if !self.apply_queue.is_offloaded() {
                     feed.finish_entry(&self.replica);
@@ -126,7 +126,7 @@ impl Node {
     pub(super) fn finish_offloaded(&mut self, number: u64, done: LargeCommandDone) -> Result<(), Fatal> {
         let Some(origin) = self.apply_queue.resume(number) else { return Ok(()) };
         let applied = self.replica.state.adopt(done);
-        if let Some(feed) = &mut self.feed {
+        if let Some(feed) = &mut self.upkeep.feed {
             feed.finish_entry(&self.replica);
         }
         self.handle_applied(origin, applied)?;
@@ -275,7 +275,7 @@ impl Node {
         self.leases.release_expiry(&self.requests);
         self.run_waiting_hashes();
         self.trim_log();
-        if let Some(feed) = &mut self.feed {
+        if let Some(feed) = &mut self.upkeep.feed {
             feed.observe(&self.replica);
         }
     }

@@ -124,7 +124,6 @@ impl Node {
             snapshots: Snapshots::default(),
             repair,
             upkeep: Upkeep::new(&replica, size),
-            feed: None,
             replica,
         };
         if *node.replica.state.auth() != Auth::default() {

@@ -103,7 +103,7 @@ impl Node {
         let (users, revision): (Vec<_>, _) =
             (auth.users().map(|(name, _)| name.clone()).collect(), auth.revision());
         let auth_changed = self.replica.state.reopen(index)?;
-        if let Some(feed) = &mut self.feed {
+        if let Some(feed) = &mut self.upkeep.feed {
             feed.clear();
         }
         // The snapshot may skip a revocation, and in a transition some requests ignore the revision of a token.

@@ -15,7 +15,7 @@ impl Node {
     /// adjustments.
     pub fn set_wall_clock(&mut self, now: Time, unix: UnixNanos) {
         self.v2.set_clock(now, unix);
-        if let Some(feed) = &mut self.feed {
+        if let Some(feed) = &mut self.upkeep.feed {
             feed.set_clock(now, unix);
         }
     }

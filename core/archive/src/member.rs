@@ -77,7 +77,7 @@ impl Options {
     }
 
     /// Returns how often the leader checks all segments since the last base, and deletes old objects.
-    pub fn review_interval(&self) -> Duration {
+    pub(crate) fn review_interval(&self) -> Duration {
         (self.retention / 4).min(Duration::from_secs(3600))
     }
 }

@@ -1,4 +1,5 @@
-//! The upkeep of the database: flushes, compactions, defragmentations, and the space for all of them.
+//! The upkeep of the database: flushes, compactions, defragmentations, and the space for all of them. The upkeep also
+//! holds the archive's feed.
 
 mod auto_defrag;
 mod compactor;

@@ -1,7 +1,7 @@
 //! `backup revert`, which copies keys from a point of an archive into the running cluster, as ordinary writes.
 //!
 //! **Invariant:** a key is written only if it has not changed since the command compared it, and a second run continues
-//! an interrupted one.
+//! an interrupted one. Only for a value at the request limit are the comparison and the write separate requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 

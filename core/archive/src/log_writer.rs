@@ -1,5 +1,6 @@
 //! Finds the timeline that a member can continue, and extends it. As a rule the leader uploads. A follower does if
-//! the timeline stands still, because a leader that has restarted during an outage lacks the earlier entries.
+//! the timeline stands still or lacks entries of an earlier leader, because a leader that has restarted lacks those
+//! entries or their times.
 //!
 //! No lease is needed: a deposed leader can upload only committed entries, and each number has one winner. After any
 //! failure, the writer reads the end of the timeline again.
@@ -7,8 +8,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::node::{Feed, Node};
-use cairn_core::record::Record;
+use cairn_core::node::{Node, Progress, Role};
+use cairn_core::record::{Record, UnixMicros};
 use cairn_core::time::Time;
 use cairn_core::types::Index;
 
@@ -23,6 +24,10 @@ const STALE_AGE: Duration = Duration::from_secs(12);
 const STALE_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a leader leaves its followers to do so, before it accepts a gap.
 const FOLLOWER_WAIT: Duration = Duration::from_secs(25);
+/// An election delays an entry by less than this, so a peer probably knows the time of a later entry better.
+const LATENESS_MAX: UnixMicros = 2 * TOLERANCE;
+/// The number of ticks for which a member leaves such an entry to its peers while the bucket responds.
+const DEFERRALS_MAX: u32 = 3;
 /// A timeline that lacks no older entries is the one that the leader writes.
 const LIVE_AGE_MAX: Duration = Duration::from_secs(2);
 /// The number of times per tick at which a member checks whether it has become the leader.
@@ -39,12 +44,22 @@ pub struct LogWriter<'a, M, B> {
     surveyed_at: Option<Time>,
     /// How long this leader has waited for its followers while the bucket responded.
     waited: Duration,
+    /// How often this member has left the entries after this index to its peers.
+    deferrals: Option<(Index, u32)>,
 }
 
 impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
     /// Creates the task.
     pub fn new(member: &'a M, bucket: &'a B, shared: &'a Shared) -> Self {
-        Self { member, bucket, shared, has_probed: false, surveyed_at: None, waited: Duration::ZERO }
+        Self {
+            member,
+            bucket,
+            shared,
+            has_probed: false,
+            surveyed_at: None,
+            waited: Duration::ZERO,
+            deferrals: None,
+        }
     }
 
     /// Runs until the future is dropped.
@@ -86,9 +101,9 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
             if self.shared.status().tail.is_none() {
                 return Err(Error::Refused("this member cannot continue any timeline".to_owned()));
             }
-            match self.upload().await {
+            match self.upload(false).await {
                 Err(Error::Exists(_)) => {}
-                result => return result,
+                result => return result.map(drop),
             }
         }
         Ok(())
@@ -103,17 +118,35 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
         });
         // The interval also keeps a writer that was paused from creating a name that retention has deleted.
         let is_due = self.surveyed_at.is_none_or(|at| self.member.now().since(at) >= interval);
-        if is_due {
+        if is_due || !leads && self.has_inherited_entries().await {
             self.survey(leads).await?;
         }
         let stands_still = is_due && before.lag >= STALE_AGE && self.shared.status().end() == before.end();
-        if leads || stands_still {
-            self.upload().await?;
+        if leads || stands_still || self.has_inherited_entries().await {
+            let end = self.shared.status().end().map(|(_, mark)| mark.index);
+            let deferrals =
+                self.deferrals.take().filter(|(index, _)| Some(*index) == end).map_or(0, |(_, count)| count);
+            if self.upload(deferrals < DEFERRALS_MAX).await? == Upload::Deferred {
+                (self.deferrals, self.surveyed_at) = (end.map(|end| (end, deferrals + 1)), None);
+            }
         }
         if !leads && stands_still && self.shared.status().end() != before.end() {
             self.member.report(Event::FollowerUploaded);
         }
         Ok(())
+    }
+
+    /// Returns whether the timeline is not known to have all commands of earlier leaders.
+    async fn has_inherited_entries(&self) -> bool {
+        let Some((_, end)) = self.shared.status().end() else { return false };
+        let check = move |node: &mut Node| {
+            let term = node.progress().term;
+            node.feed()
+                .after(end.index)
+                .take_while(|record| record.mark.term < term)
+                .any(|record| record.anchor().is_some())
+        };
+        self.member.with_node(check).await
     }
 
     /// Finds the timeline that reaches furthest into this member's history. A leader starts a new timeline if there is
@@ -214,7 +247,7 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
     }
 
     /// Uploads the commands that are applied at this moment.
-    async fn upload(&mut self) -> Result<()> {
+    async fn upload(&mut self, may_defer: bool) -> Result<Upload> {
         let (goal, bytes_max) =
             (self.member.with_node(|node| node.progress().applied).await, self.shared.options.object_bytes);
         while self.surveyed_at.is_some() {
@@ -222,18 +255,18 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
             let Some(Tail { timeline, head }) = tail.filter(|tail| tail.head.end.mark.index < goal) else {
                 break;
             };
-            let Some(records) =
-                self.member.with_node(move |node| next_records(node.feed(), head, bytes_max)).await
+            let Some((records, upload)) =
+                self.member.with_node(move |node| next_records(node, head, bytes_max, may_defer)).await
             else {
                 self.surveyed_at = None;
                 break;
             };
-            let Some(segment) = next_segment(head, records) else { break };
+            let Some(segment) = next_segment(head, records) else { return Ok(upload) };
             let data = format::encode(&segment, (segment.head.log_bytes - head.log_bytes) as usize);
             self.bucket.create(&timeline.segment(segment.head.number), data).await?;
             self.set_tail(Some(Tail { timeline, head: segment.head })).await;
         }
-        Ok(())
+        Ok(Upload::Done)
     }
 
     async fn set_tail(&self, tail: Option<Tail>) {
@@ -244,6 +277,20 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
     }
 }
 
+/// How an upload ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Upload {
+    Done,
+    /// The next command is left to a peer that has applied it in time.
+    Deferred,
+}
+
+/// Returns whether a peer probably knows the time of a command much better than this member.
+fn is_late(Record { mark, data, .. }: &Record, progress: &Progress) -> bool {
+    let is_own = progress.alone || progress.role == Role::Leader && mark.term == progress.term;
+    !is_own && !data.is_empty() && mark.earliest < mark.time - LATENESS_MAX
+}
+
 /// Returns whether this member has applied an entry and dropped it, and has peers.
 fn followers_may_hold(node: &mut Node, index: Index) -> bool {
     let progress = node.progress();
@@ -252,7 +299,13 @@ fn followers_may_hold(node: &mut Node, index: Index) -> bool {
 }
 
 /// Returns the records for the segment after `head`, or `None` if the feed has dropped some of them.
-fn next_records(feed: &Feed, head: Head, bytes_max: usize) -> Option<Vec<Record>> {
+fn next_records(
+    node: &mut Node,
+    head: Head,
+    bytes_max: usize,
+    may_defer: bool,
+) -> Option<(Vec<Record>, Upload)> {
+    let (progress, feed) = (node.progress(), node.feed());
     if !feed.holds(&head.end) {
         return None;
     }
@@ -262,10 +315,13 @@ fn next_records(feed: &Feed, head: Head, bytes_max: usize) -> Option<Vec<Record>
         if is_complete && records.iter().rev().any(|record| record.anchor().is_some()) {
             break;
         }
+        if may_defer && is_late(record, &progress) {
+            return Some((records, Upload::Deferred));
+        }
         (bytes, time) = (bytes + record.size(), record.mark.time);
         records.push(record.clone());
     }
-    Some(records)
+    Some((records, Upload::Done))
 }
 
 /// Returns the segment that ends with the last anchor among the records.

@@ -66,6 +66,31 @@ fn a_follower_uploads_the_entries_that_a_restarted_leader_lacks() {
     assert_eq!(world.auditor.catalog().periods().count(), 1);
 }
 
+/// The member that catches up becomes the leader or stays a follower. Followers look for stale entries only in the
+/// longer outages.
+#[test]
+fn the_times_of_an_outage_come_from_a_member_that_was_present() {
+    for (seconds, leads) in (0..12).flat_map(|seconds| [(seconds, true), (seconds, false)]) {
+        let mut world = healthy();
+        let cluster = world.sites[0].cluster.clone();
+        let (leader, target) = (cluster.borrow().leader().unwrap(), cluster.borrow().follower());
+        world.server().down_until = Time(u64::MAX);
+        cluster.borrow_mut().faults.isolated.insert(target);
+        world.run(5).unwrap();
+        let (time, revision) = (world.server().wall_clock(), world.sites[0].branch.model.revision);
+        world.run(2).unwrap();
+        world.heal();
+        world.run(1).unwrap();
+        if leads {
+            cluster.borrow_mut().submit(leader, cairn_core::api::Request::MoveLeader { target });
+        }
+        world.run(seconds).unwrap();
+        world.recover().unwrap();
+        assert_eq!(cluster.borrow().leader() == Some(target), leads);
+        assert_eq!(locate(&world, Target::Time(time)), Ok(revision), "after {seconds} s");
+    }
+}
+
 #[test]
 fn a_cluster_that_starts_empty_does_not_become_the_latest_point() {
     let mut world = healthy();

@@ -2,11 +2,14 @@
 //!
 //! The load has five legs of one compaction interval. The leader is killed at the end of the first four, and the bucket
 //! is frozen during the second and the third. A watcher's events give the expected state at each revision, and
-//! linearizable reads give the revision at each time.
+//! linearizable reads give the revision at each time. No surviving member knows whether a killed leader has acknowledged
+//! its last entries, so a time in a long election may be ambiguous. Such a point is restored by its revision, and counted.
 
 use std::collections::{BTreeMap, HashMap};
 use std::error::Error;
+use std::ops::Range;
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use cairn_archive::format::{micros, show_time};
@@ -70,20 +73,30 @@ impl ArchivePoints {
         let (Some(first), Some(end)) = (archived.first(), archived.last()) else {
             return Err(BenchError::Failed("the archive has none of the load".to_owned()));
         };
+        let ambiguous = AtomicUsize::new(0);
         let check = |number: usize| {
             let between =
                 |low: i64, high: i64| low + Rng::derive(1, &[number as u64]).below(high.abs_diff(low)) as i64;
-            let (flag, expected) = if number.is_multiple_of(2) {
+            let (flag, expected, in_election) = if number.is_multiple_of(2) {
                 let revision = between(first.revision, last);
-                (format!("--revision={revision}"), revision..=revision)
+                (format!("--revision={revision}"), revision..=revision, false)
             } else {
                 let time = between(first.ended, end.started);
                 let before =
                     archived.iter().rfind(|read| read.ended < time - TIME_ERROR_MAX).unwrap_or(first);
                 let after = archived.iter().find(|read| read.started > time).unwrap_or(end);
-                (format!("--time={}", show_time(time)), before.revision..=after.revision)
+                let in_election = recording.elections.iter().any(|election| election.contains(&time));
+                (format!("--time={}", show_time(time)), before.revision..=after.revision, in_election)
             };
-            match recording.check(&archive, &number.to_string(), Some(&flag)).map_err(failed)? {
+            let restore = |flag: &str| recording.check(&archive, &number.to_string(), Some(flag));
+            let found = match restore(&flag) {
+                Err(error) if in_election && error.to_string().contains("is ambiguous") => {
+                    ambiguous.fetch_add(1, Ordering::Relaxed);
+                    restore(&format!("--revision={}", expected.start()))
+                }
+                result => result,
+            };
+            match found.map_err(failed)? {
                 found if expected.contains(&found) => Ok(()),
                 found => Err(BenchError::Failed(format!(
                     "{flag} restores revision {found} instead of {expected:?}"
@@ -100,6 +113,7 @@ impl ArchivePoints {
         let loss = Duration::from_micros(recording.ended.abs_diff(end.started));
         let mut figures = Figures::default();
         figures.add("exact points", format!("{} among {} revisions", self.points, last - first.revision));
+        figures.add("ambiguous times in elections", ambiguous.into_inner().to_string());
         figures.add("writes lost with all disks", ms(loss));
         super::verdict(figures, loss <= self.loss_max, "too many writes are lost")
     }
@@ -115,6 +129,9 @@ impl ArchivePoints {
         let mut recording = Recording::default();
         for leg in 0..LEGS {
             recording.follow(&testbed.cluster.client(0)).await?;
+            if leg > 0 {
+                recording.elections.push(recording.ended..now());
+            }
             let signal = if matches!(leg, 1 | 2) { Signal::STOP } else { Signal::CONT };
             archive.s3.iter_mut().for_each(|s3| s3.process.signal(signal));
             let (leader, mut outcome) = (testbed.cluster.leader_async().await?.index, None);
@@ -194,7 +211,9 @@ struct Recording {
     /// The checksum at each revision.
     sums: BTreeMap<i64, u64>,
     reads: Vec<Read>,
-    /// When all members were killed.
+    /// The periods from the kill of a leader until the next leg.
+    elections: Vec<Range<UnixMicros>>,
+    /// When the last kill happened.
     ended: UnixMicros,
 }
 

@@ -230,6 +230,11 @@ impl Period {
             }
             Err(error) => return Err(error),
         };
+        // A request that completes late can put a shorter segment in the place of a lost one.
+        if low > *self.segments.start() && target.is_before(start.mark) {
+            let reason = "it ends before the next segment starts".to_owned();
+            return Err(Error::Damaged(self.timeline.segment(low - 1), reason));
+        }
         let mark =
             records.iter().map(|record| record.mark).take_while(|mark| !target.is_before(*mark)).last();
         Ok(Point { period: self.clone(), mark: mark.unwrap_or(start.mark), segment: low })

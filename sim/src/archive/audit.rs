@@ -9,14 +9,13 @@ use cairn_archive::format::{self, Part, TOLERANCE, Timeline};
 use cairn_archive::{Catalog, Error, Period, Point, Replay, Target, Workspace, verify};
 use cairn_core::backend::mem::MemBackend;
 use cairn_core::backend::{Backend, Table};
-use cairn_core::command::CommandId;
 use cairn_core::error::Fatal;
 use cairn_core::lease::Lease;
 use cairn_core::mvcc::StoreView;
 use cairn_core::record::{Mark, UnixMicros};
 
 use super::bucket::{Client, at_once};
-use super::truth::{Commit, Contents, Truth};
+use super::truth::{Commit, CommitId, Contents, Truth};
 
 pub(super) type Check<T = ()> = Result<T, String>;
 
@@ -88,7 +87,7 @@ impl Auditor {
     }
 
     /// Restores a random revision of a period.
-    pub(super) fn restore_any(&self, period: &Period) -> Check<Option<(CommandId, StoreView)>> {
+    pub(super) fn restore_any(&self, period: &Period) -> Check<Option<(CommitId, StoreView)>> {
         let revision = self.between(period.first.counters.revision, period.last.counters.revision);
         match at_once(period.locate(&self.bucket, Target::Revision(revision))) {
             Ok(point) if point.mark.counters.revision == revision => self.try_restore(&point),
@@ -98,7 +97,7 @@ impl Auditor {
     }
 
     /// Returns the last command of a point and its state, or `None` if damage explains a failure.
-    pub(super) fn try_restore(&self, point: &Point) -> Check<Option<(CommandId, StoreView)>> {
+    pub(super) fn try_restore(&self, point: &Point) -> Check<Option<(CommitId, StoreView)>> {
         let (timeline, index) = (point.period.timeline, point.mark.index);
         let view = match at_once(Replay::to(&self.bucket, &InMemory, point)) {
             Ok(replay) => replay.state.finish()?,
@@ -221,7 +220,8 @@ impl Auditor {
     }
 
     fn history(&self, timeline: Timeline) -> impl Iterator<Item = &Commit> {
-        self.truth.ancestors(Some(self.bucket.server.borrow().tips[&timeline.path("")].id))
+        let tip = self.bucket.server.borrow().tips[&timeline.path("")];
+        self.truth.ancestors(Some((tip.id, tip.mark.index, tip.mark.term)))
     }
 
     fn between(&self, low: i64, high: i64) -> i64 {

@@ -24,7 +24,6 @@ use cairn_checkers::Violation;
 use cairn_core::backend::mem::MemBackend;
 use cairn_core::backend::{Backend, Batch, Table};
 use cairn_core::caller::Caller;
-use cairn_core::command::CommandId;
 use cairn_core::mvcc::{Store, StoreView};
 use cairn_core::node::force_new_cluster;
 use cairn_core::rng::Rng;
@@ -241,7 +240,7 @@ impl World {
     }
 
     /// Starts a cluster with the same ID and a new log.
-    fn bootstrap(&mut self, restored: Option<(CommandId, StoreView)>) {
+    fn bootstrap(&mut self, restored: Option<(truth::CommitId, StoreView)>) {
         let (members, (last, view)) = (membership(self.settings.size), restored.unzip());
         let disk = || {
             let backend = copy(view.as_ref(), &[Table::Members, Table::Removed]);

@@ -1,5 +1,7 @@
 //! A sample of seeds, and scenarios whose exact outcome the random runs do not judge.
 
+use cairn_archive::format::{self, Segment};
+
 use super::*;
 
 /// Returns three members that have archived for ten seconds.
@@ -89,6 +91,21 @@ fn the_times_of_an_outage_come_from_a_member_that_was_present() {
         assert_eq!(cluster.borrow().leader() == Some(target), leads);
         assert_eq!(locate(&world, Target::Time(time)), Ok(revision), "after {seconds} s");
     }
+}
+
+#[test]
+fn a_revision_that_a_shorter_segment_lacks_is_refused() {
+    let mut world = healthy();
+    world.run(30).unwrap();
+    let timeline = world.auditor.catalog().timelines[0].timeline;
+    let read = |number| at_once(format::read::<Segment>(&world.bucket, &timeline.segment(number))).unwrap();
+    let lacks = |segment: &Segment| segment.records[0].mark.counters.revision + 1;
+    let mut segment = (5..).map(read).find(|it| lacks(it) < it.head.end.mark.counters.revision).unwrap();
+    segment.records.truncate(1);
+    segment.head.end = segment.records[0].anchor().unwrap();
+    let name = timeline.segment(segment.head.number);
+    world.server().objects.get_mut(&name).unwrap().data = Some(format::encode(&segment, 0));
+    assert!(locate(&world, Target::Revision(lacks(&segment))).unwrap_err().contains(&name));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use cairn_core::error::Fatal;
 use cairn_core::lease::Lease;
 use cairn_core::mvcc::{RangeOutcome, StoreView};
 use cairn_core::record::UnixMicros;
-use cairn_core::types::{Index, KeyRange, KeyValue};
+use cairn_core::types::{Index, KeyRange, KeyValue, Term};
 use cairn_core::v2::{self, Path};
 use cairn_core::wal::LogEntry;
 
@@ -75,41 +75,44 @@ pub(super) fn v2_path(name: &str) -> Path {
     Path::new(format!("/d/{name}").as_bytes()).expect("the path is short")
 }
 
+/// A command and its place in the log. A cluster may propose a command again that its clone commits in the first place.
+pub(super) type CommitId = (CommandId, Index, Term);
+
 /// A committed command.
 pub(super) struct Commit {
-    pub(super) id: CommandId,
+    pub(super) id: CommitId,
     pub(super) entry: LogEntry,
     pub(super) contents: Contents,
     /// When the first and the last cluster committed the command. Clones may commit the same one.
     pub(super) times: [UnixMicros; 2],
-    parent: Option<CommandId>,
+    parent: Option<CommitId>,
 }
 
 /// One cluster's place in the tree.
 pub(super) struct Branch {
     pub(super) model: Model,
-    pub(super) last: Option<CommandId>,
+    pub(super) last: Option<CommitId>,
 }
 
 impl Branch {
     fn apply(&mut self, entry: &LogEntry) {
         // A restore starts the indexes again.
-        let entry = LogEntry { index: self.model.index().next(), ..entry.clone() };
-        self.last =
-            self.model.apply(&entry).expect("each command is committed once").map(|command| command.id);
+        let next = LogEntry { index: self.model.index().next(), ..entry.clone() };
+        let command = self.model.apply(&next).expect("each command is committed once");
+        self.last = command.map(|command| (command.id, entry.index, entry.term));
     }
 }
 
 #[derive(Default)]
-pub(super) struct Truth(BTreeMap<CommandId, Commit>);
+pub(super) struct Truth(BTreeMap<CommitId, Commit>);
 
 impl Truth {
     /// Returns a command and its predecessors, newest first.
-    pub(super) fn ancestors(&self, id: Option<CommandId>) -> impl Iterator<Item = &Commit> {
+    pub(super) fn ancestors(&self, id: Option<CommitId>) -> impl Iterator<Item = &Commit> {
         std::iter::successors(id.map(|id| &self.0[&id]), |commit| commit.parent.map(|id| &self.0[&id]))
     }
 
-    pub(super) fn branch(&self, last: Option<CommandId>) -> Branch {
+    pub(super) fn branch(&self, last: Option<CommitId>) -> Branch {
         let mut branch = Branch { model: Model::new(Index::ZERO, LEASE_TTL_MIN), last: None };
         self.ancestors(last).collect::<Vec<_>>().iter().rev().for_each(|commit| branch.apply(&commit.entry));
         branch
@@ -119,6 +122,7 @@ impl Truth {
         // The entries of `--force-new-cluster` have no origin, and change only the membership.
         let id = Command::decode(&entry.data).ok().map(|command| command.id);
         let (Some(id), parent) = (id.filter(|id| !id.origin.is_none()), branch.last) else { return };
+        let id = (id, entry.index, entry.term);
         branch.apply(entry);
         let commit = Commit {
             id,
@@ -127,6 +131,8 @@ impl Truth {
             times: [now; 2],
             parent,
         };
-        self.0.entry(id).or_insert(commit).times[1] = now;
+        let commit = self.0.entry(id).or_insert(commit);
+        assert_eq!(commit.parent, parent, "a command and its place identify a history");
+        commit.times[1] = now;
     }
 }

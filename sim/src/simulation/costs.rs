@@ -13,7 +13,7 @@ use crate::time::{Latency, MS, SECOND};
 const HOP: u64 = 2 * MS;
 const SYNC: u64 = 5 * MS;
 /// Heartbeats and upkeep disturb some requests, so one of this many must stay within the bounds.
-const TRIALS: usize = 20;
+const TRIALS: u64 = 20;
 /// The rounds of replication in which a starting member catches up and publishes its URLs.
 const START_ROUNDS: u64 = 15;
 
@@ -130,7 +130,7 @@ fn expect(
     messages: u64,
 ) -> Result<(), Violation> {
     let mut trials = Vec::new();
-    for _ in 0..TRIALS {
+    for trial in 0..TRIALS {
         sim.world.stats.basic_messages = Some(0);
         let number = sim.send_as_operator(member, request.clone());
         sim.run_for(latency + MS)?;
@@ -141,6 +141,8 @@ fn expect(
             return Ok(());
         }
         trials.push((reply, sent));
+        // At a constant pace, the trials can fall into step with the heartbeats, so that each trial counts some of them.
+        sim.run_for(trial * MS)?;
     }
     Rule::Cost
         .fail(format!("no {what} succeeds within {} ms and {messages} messages: {trials:?}", latency / MS))

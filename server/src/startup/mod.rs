@@ -114,14 +114,7 @@ pub(crate) async fn open_member(
     }
     let mut state = if exists {
         let founder_wait = founder::check(config, dir)?;
-        let state = restart(config, dir, disk)?;
-        // An older release adds members without deleting the founder's record, and only the database would show them.
-        let may_have_grown =
-            matches!(state.damage, Some(Damage::Lost { .. })) && !state.recovered.records_snapshots;
-        if may_have_grown {
-            record_growth(dir);
-        }
-        InitialState { marker, founder_wait: founder_wait.filter(|_| !may_have_grown), ..state }
+        InitialState { marker, founder_wait, ..restart(config, dir, disk)? }
     } else {
         if let Some(found) = missing_wal::clear(dir)? {
             if config.force_new_cluster {

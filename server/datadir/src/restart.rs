@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use cairn_core::backend::tree::{TreeBackend, is_newer_format};
 use cairn_core::backend::{Backend as _, Table};
-use cairn_core::command::Command;
+use cairn_core::command::{Command, MemberChange, Op};
 use cairn_core::disk::Disk;
 use cairn_core::error::{Fatal, FatalKind};
 use cairn_core::node::{
@@ -21,7 +21,7 @@ use cairn_core::node::{
 };
 use cairn_core::time::Time;
 use cairn_core::types::{Index, MemberId};
-use cairn_core::wal::{Metadata, TailReport, Wal, WalOptions};
+use cairn_core::wal::{LogEntry, Metadata, TailReport, Wal, WalOptions};
 
 use crate::backend_file::{self, BackendFile, FileState};
 use crate::data_dir::DataDir;
@@ -163,7 +163,7 @@ fn check_owner(
     if Marker::read(dir)?.is_in_transition() {
         // A trimmed log may add no member at all, so only the database's position can be compared.
         let is_in_log = applied == start || log.iter().any(|entry| entry.position() == applied);
-        if start.index > Index(0) && is_in_log && !read_only::adds_member(log, id) {
+        if start.index > Index(0) && is_in_log && !log.iter().any(|entry| names_member(entry, id)) {
             return Ok(());
         }
         for row in view.range(Table::Members, Bound::Unbounded, Bound::Unbounded)? {
@@ -171,6 +171,19 @@ fn check_owner(
         }
     }
     if known.into_iter().any(|id| read_only::adds_member(log, id)) { Ok(()) } else { Err(error) }
+}
+
+/// Returns whether an entry shows that the log has reached the addition of member `id`.
+fn names_member(entry: &LogEntry, id: MemberId) -> bool {
+    Command::decode(&entry.data).is_ok_and(|command| {
+        command.id.origin == id
+            || match command.op {
+                Op::Member(MemberChange::Add(added)) => added.id == id,
+                Op::Member(MemberChange::Promote(member) | MemberChange::Update(member, _))
+                | Op::Publish { member, .. } => member == id,
+                _ => false,
+            }
+    })
 }
 
 /// What a start that is not refused does. Each text describes the damage and the next step.
@@ -297,11 +310,11 @@ fn log_outcome(dir: &DataDir, log: &Recovered, backend: &Arc<TreeBackend>) -> Re
 mod tests {
     use cairn_core::api::Member;
     use cairn_core::caller::Caller;
-    use cairn_core::command::{CommandId, MemberChange, Op};
+    use cairn_core::command::CommandId;
     use cairn_core::node::bootstrap_batch;
     use cairn_core::testing::membership;
     use cairn_core::types::Term;
-    use cairn_core::wal::{EntryKind, LogEntry, LogStart};
+    use cairn_core::wal::{EntryKind, LogStart};
 
     use super::*;
 
@@ -327,6 +340,12 @@ mod tests {
         Marker::Following.write(&dir).unwrap();
         assert_eq!([check(&log), check(&[])], [Ok(()), Err(FatalKind::Foreign)]);
         assert_eq!([trimmed(1), trimmed(2)], [Ok(()), Err(FatalKind::Foreign)]);
+        let after_promotion = |id| {
+            let op = Op::Member(MemberChange::Promote(MemberId(id)));
+            let data = Command { id: CommandId::ETCD, caller: Caller::Internal, op }.encode().into();
+            check_after(log[0].position(), &[LogEntry { index: Index(2), data, ..log[0].clone() }])
+        };
+        assert_eq!([8, 7].map(after_promotion), [Ok(()), Err(FatalKind::Foreign)]);
 
         let own = Member { id: MemberId(7), ..membership(1).members().next().unwrap().clone() };
         let op = Op::Member(MemberChange::Add(own));

@@ -106,14 +106,19 @@ fn a_revert_shows_its_changes_and_touches_only_its_prefix() {
 }
 
 #[test]
-fn a_value_at_the_request_limit_is_reverted() {
+fn a_revert_names_a_value_at_the_request_limit_and_continues() {
     let (cluster, archive) = start(1, &["--max-request-bytes=4096"]);
     let (url, key, value) = (cluster.client_url(0), "k".repeat(500), "v".repeat(3400));
     ctl(&url, &format!("put {key} {value}"));
-    ctl(&url, &format!("del {key}"));
-    archive.wait_for(3).unwrap();
-    output(archive.command("revert").args([&key, "--revision=2", "--yes", "--endpoints", &url]));
-    assert_eq!(ctl(&url, &format!("get {key} --print-value-only")).trim(), value);
+    ctl(&url, "put kz small");
+    ctl(&url, "del k --prefix");
+    archive.wait_for(4).unwrap();
+    let flags = ["k", "--prefix", "--revision=3", "--yes", "--endpoints", &url];
+    let result = archive.command("revert").args(flags).output().unwrap();
+    assert!(!result.status.success());
+    assert!(String::from_utf8_lossy(&result.stdout).contains(&format!("skip \"{key}\"")));
+    assert!(String::from_utf8_lossy(&result.stderr).contains("only 1 of 2 keys are reverted"));
+    assert_eq!(ctl(&url, "get k --prefix"), "kz\nsmall\n");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! `backup revert`, which copies keys from a point of an archive into the running cluster, as ordinary writes.
 //!
 //! **Invariant:** a key is written only if it has not changed since the command compared it, and a second run continues
-//! an interrupted one. Only for a value at the request limit are the comparison and the write separate requests.
+//! an interrupted one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -100,7 +100,15 @@ pub(crate) async fn revert(client: &Client, args: &RevertArgs) -> Outcome {
             "Keys to revert to {state}: {count}. Nothing is changed without --yes."
         ));
     }
-    revert.apply(changes).await?;
+    let done = revert.apply(changes).await?;
+    if done < count {
+        return Err(CtlError::new(
+            EXIT_ERROR,
+            format!(
+                "only {done} of {count} keys are reverted; raise the servers' --max-request-bytes, and repeat the command"
+            ),
+        ));
+    }
     output::print_line(&format!("Keys reverted to {state}: {count}."))
 }
 
@@ -177,7 +185,8 @@ impl Revert<'_> {
         Ok(changes)
     }
 
-    async fn apply(&self, changes: Differences) -> Outcome {
+    /// Returns the number of keys that it has changed.
+    async fn apply(&self, changes: Differences) -> Outcome<usize> {
         let (mut txn, mut bytes, mut done) = (pb::TxnRequest::default(), 0, 0);
         for (key, revision) in changes {
             let request = match self.archived(&key)? {
@@ -201,37 +210,35 @@ impl Revert<'_> {
             txn.success.push(operation);
             bytes += size;
         }
-        self.commit(txn, done).await.map(drop)
+        Ok(done + self.commit(txn, done).await?)
     }
 
-    /// Returns the number of keys in the transaction.
-    async fn commit(&self, txn: pb::TxnRequest, done: usize) -> Outcome<usize> {
+    /// Returns the number of keys that the transaction has changed.
+    async fn commit(&self, mut txn: pb::TxnRequest, done: usize) -> Outcome<usize> {
         let count = txn.success.len();
         if count == 0 {
             return Ok(0);
         }
-        let mut kv = KvClient::new(self.pool.clone());
-        let mut result = self.client.call(kv.txn(txn.clone())).await;
-        // A value at the request limit leaves no room for its comparison, which then goes first.
-        if result.as_ref().is_err_and(|error| error.cause() == Some(Error::RequestTooLarge))
-            && let [pb::RequestOp { request: Some(Request::RequestPut(put)) }] = txn.success.as_slice()
-        {
-            result =
-                self.client.call(kv.txn(pb::TxnRequest { compare: txn.compare, ..Default::default() })).await;
-            if result.as_ref().is_ok_and(|response| response.succeeded) {
-                result = self.client.call(kv.put(put.clone())).await.and(result);
-            }
-        }
-        let reason = match result {
+        let key = txn.compare[0].key.clone();
+        let reason = match self.client.call(KvClient::new(self.pool.clone()).txn(txn.clone())).await {
             Ok(response) if response.succeeded => return Ok(count),
             Ok(_) => "another client has changed one of the keys".to_owned(),
+            // A value at the request limit leaves no room for its comparison. A plain put could overwrite a change.
+            Err(error) if count == 1 && error.cause() == Some(Error::RequestTooLarge) => {
+                return output::print_line(&format!("skip {}: its request is too large", quote(&key)))
+                    .map(|()| 0);
+            }
+            Err(error) if error.cause() == Some(Error::RequestTooLarge) => {
+                let (compare, success) = (txn.compare.split_off(count / 2), txn.success.split_off(count / 2));
+                let first = Box::pin(self.commit(txn, done)).await?;
+                let rest = pb::TxnRequest { compare, success, ..Default::default() };
+                return Ok(first + Box::pin(self.commit(rest, done + first)).await?);
+            }
             Err(error) => error.text,
         };
         Err(CtlError::new(
             EXIT_ERROR,
-            format!(
-                "{reason}; only the first {done} of these changes are confirmed, and another run plans the rest"
-            ),
+            format!("{reason}; only {done} of these changes are confirmed, and another run plans the rest"),
         ))
     }
 

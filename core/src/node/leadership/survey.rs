@@ -63,13 +63,18 @@ impl Survey<'_> {
 
     /// Returns the most up-to-date voter that responds and serves. An unhealthy voter is chosen only if there is no other.
     pub(crate) fn best_successor(&self) -> Option<MemberId> {
+        self.successor_from(if self.awaits_evidence() { Fitness::Silent } else { Fitness::Lagging })
+    }
+
+    /// Returns the best successor that has at least this fitness.
+    pub(crate) fn successor_from(&self, needed: Fitness) -> Option<MemberId> {
         let own = self.replica.id();
         self.replica
             .voters()
             .into_iter()
             .filter(|id| *id != own && self.peers.is_connected(self.replica, *id))
             .filter(|id| !self.peers.has_stopped(*id))
-            .filter(|id| self.fitness(*id) != Fitness::Silent || self.awaits_evidence())
+            .filter(|id| self.fitness(*id) >= needed)
             .max_by_key(|id| {
                 (
                     !self.upkeep.space.has_full_disk(self.replica, *id),

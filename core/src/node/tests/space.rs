@@ -214,6 +214,21 @@ fn a_leader_whose_full_disk_hangs_hands_over() {
 }
 
 #[test]
+fn a_leader_whose_disk_hangs_hands_over_to_a_full_disk() {
+    let (mut cluster, leader, follower) = cluster(|_| {});
+    fill(&mut cluster, &Input::DatabaseSpace { has_reserve: false });
+    cluster.run(Duration::from_secs(3));
+    assert_eq!(cluster.leader(), Some(leader));
+    cluster.stall(leader, Task::Append);
+    for id in alarmed_members(&cluster, follower) {
+        cluster.call(follower, alarm(AlarmAction::Deactivate, id)).unwrap();
+    }
+    cluster.run(Duration::from_secs(6));
+    assert!(cluster.leader().is_some_and(|id| id != leader));
+    assert!(!alarmed_members(&cluster, follower).is_empty());
+}
+
+#[test]
 fn a_new_leader_learns_of_the_full_disk_that_made_it_leader() {
     let (mut cluster, ..) = cluster(|_| {});
     let [first, second] = [(); 2].map(|()| {

@@ -176,12 +176,13 @@ impl Node {
     /// Runs once per tick.
     pub(super) fn resign_if_stalled(&mut self) {
         self.leadership.stalls.tick(&self.replica, &self.appends);
-        // `handle_full_disk` decides who leads while disks are full, but it keeps a leader whose log hangs.
+        // `handle_full_disk` decides who leads while disks are full, but it keeps a leader whose log hangs. Such a leader
+        // applies no alarm, so even a member with a full disk leads better.
         if let Some(reason) = self.leadership.stalls.reason_to_resign(&self.replica)
             && (reason == Stall::LogHangs
                 || !self.upkeep.space.has_full_disk(&self.replica, self.replica.id()))
-            && let Some(target) =
-                self.survey().best_successor().filter(|id| self.survey().fitness(*id) == Fitness::Healthy)
+            && let needed = if reason == Stall::LogHangs { Fitness::Full } else { Fitness::Healthy }
+            && let Some(target) = self.survey().successor_from(needed)
         {
             self.leadership.stalls.record_transfer(&self.replica);
             self.event(NodeEvent::LeaderStalled { reason, target });

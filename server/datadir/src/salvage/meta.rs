@@ -33,8 +33,9 @@ impl MetaRows {
     /// Returns the stray leaf of the table that has applied the most entries.
     pub(super) fn newest_stray(remains: &Remains) -> Option<Self> {
         let leaves = remains.strays().iter().map(|stray| remains.stray_rows(stray));
+        // An import writes the position first and the revision last. Its first leaf would describe an empty store.
         let is_meta = |rows: &Vec<(Bytes, Bytes)>| {
-            ["applied", "voters"].iter().all(|name| rows.iter().any(|(key, _)| key == name))
+            ["applied", "revision", "voters"].iter().all(|name| rows.iter().any(|(key, _)| key == name))
         };
         // The index has such keys too if a client has written them.
         let leaves = leaves.filter(is_meta).filter(|rows| !cairn_core::mvcc::is_index_leaf(rows));

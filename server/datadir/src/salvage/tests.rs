@@ -305,6 +305,25 @@ fn a_log_that_continues_a_snapshot_does_not_replace_the_database() {
 }
 
 #[test]
+fn a_leaf_from_before_an_import_does_not_hide_the_imported_keys() {
+    let mut fixture = Fixture::new();
+    let imported = Damaged { bytes: fixture.database.clone(), unreadable: 0..0 };
+    let mut source = Salvage { remains: Remains::open(imported), log: fixture.log, findings: Vec::new() };
+    let view = source.run(&|| Ok(MemDisk::new().create("scratch").unwrap()), true).unwrap();
+
+    let (disk, start) = (MemDisk::new(), LogStart { index: Index(2), term: Term(2) });
+    let backend = TreeBackend::open(disk.create("db").unwrap(), backend_file::options(false)).unwrap();
+    backend.commit(&cairn_core::node::cluster_batch(&Cluster::default(), start)).unwrap();
+    flush(&backend, &view, start.index.0);
+    backend.seal().unwrap();
+    fixture.database = disk.bytes("db").unwrap();
+    fixture.old_database.clear();
+    let entry = LogEntry { term: start.term, index: start.index + 1, ..LogEntry::default() };
+    fixture.log = Log { start: Some(start), last: entry.index, entries: vec![entry], ..Log::default() };
+    check_each_damage(&fixture, &fixture.log);
+}
+
+#[test]
 fn intact_entries_are_applied_around_lost_ones() {
     let fixture = Fixture::new();
     let file = Damaged { bytes: fixture.database.clone(), unreadable: 0..0 };

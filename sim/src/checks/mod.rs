@@ -80,6 +80,17 @@ impl ObservedProcess {
             ..Self::default()
         }
     }
+
+    /// Returns the part of a node's commit index that `log` reflects. While its apply queue is full, a follower accepts
+    /// and commits entries without appending them, so `log` may still have the entries that they replace.
+    fn visible_commit(&self, node: &Node) -> Index {
+        let Progress { role, committed, applied, .. } = node.progress();
+        let is_current = || {
+            let summary = node.summary();
+            self.log.get(summary.last).is_some_and(|entry| entry.term == summary.last_term)
+        };
+        if role == Role::Leader || committed <= applied || is_current() { committed } else { applied }
+    }
 }
 
 /// Returns whether a node stops in this iteration. Its state may then be half updated, so it is not checked.
@@ -164,6 +175,7 @@ impl Checks {
             self.raft.check_leader(id, &progress, &observed.log)?;
             repair::check_campaign(id, node, observed.promised, observed.log.last())?;
             if !observed.installing {
+                let progress = Progress { committed: observed.visible_commit(node), ..progress };
                 for entry in self.raft.check_commit(id, &progress, observed.committed, &observed.log)? {
                     self.apply(world, &entry)?;
                 }

@@ -24,9 +24,9 @@ pub(super) fn slow_down_disks(sim: &mut Simulation) -> Result<(), Violation> {
     (sim.world.options.network, sim.world.options.append) = (quick, quick);
     let Some((leader, followers)) = settle(sim)? else { return Ok(()) };
     let heartbeat = sim.world.options.heartbeat.as_nanos() as u64;
-    let write_for_a_while = |sim: &mut Simulation| {
+    let write_for_a_while = |sim: &mut Simulation, at| {
         (0..80).try_for_each(|_| {
-            sim.send_as_operator(followers[0], WRITE);
+            sim.send_as_operator(at, WRITE);
             sim.run_for(heartbeat)
         })
     };
@@ -36,12 +36,13 @@ pub(super) fn slow_down_disks(sim: &mut Simulation) -> Result<(), Violation> {
     for id in followers.iter().chain([&leader]) {
         sim.cluster.slowdowns.slow_disk(*id, DiskSpeed::Delayed(delay));
     }
-    write_for_a_while(sim)?;
+    write_for_a_while(sim, followers[0])?;
     if sim.checks.raft.elections() != elections {
         return Rule::Leadership.fail("the leader changed although all disks were equally slow");
     }
     followers.iter().for_each(|id| sim.cluster.slowdowns.restore(*id));
-    write_for_a_while(sim)?;
+    // Requests whose entries a snapshot has skipped may fill the first follower's queue until they time out.
+    write_for_a_while(sim, followers[1])?;
     sim.cluster.slowdowns.restore(leader);
     if sim.checks.raft.elections() != elections + 1 {
         return Rule::Leadership

@@ -170,12 +170,25 @@ impl Run {
             }
             self.machines[host].power_on();
             let Host { is_enabled, restart_at, .. } = *self.host(host);
-            if is_enabled && now() >= restart_at {
+            if is_enabled && now() >= restart_at && !self.may_join_wiped_member(host) {
                 let output = self.start(host);
                 let (exit, error) = self.follow_log(host, output).await;
                 self.handle_exit(host, exit, error);
             }
         }
+    }
+
+    /// A running wiped member would take a new member for the founder that once had its URL. The guarantees exclude the
+    /// quorum that these two could form.
+    fn may_join_wiped_member(&self, host: usize) -> bool {
+        let state = self.host(host).clone();
+        let expects_host = |peer: usize| {
+            let Host { harm, founders, .. } = &*self.host(peer);
+            *harm == Harm::Wiped && founders.as_ref().is_some_and(|(hosts, _)| hosts.contains(&host))
+        };
+        state.founders.is_none()
+            && state.standing != Standing::Voter
+            && (0..HOSTS).any(|peer| expects_host(peer) && self.process(peer).is_some())
     }
 
     fn start(&self, host: usize) -> UnboundedReceiver<Output> {
@@ -229,7 +242,17 @@ impl Run {
                 self.fail("equality with etcd", format_args!("m{machine}: {line}"));
             } else if line.contains("the database is damaged") && self.host(machine).harmed_at == 0 {
                 self.fail("damage without a cause", format_args!("m{machine}: {line}"));
+            } else if line.contains("failed to save incoming") && line.contains("delete the damaged file") {
+                self.enlarge_volume(machine);
             }
+        }
+    }
+
+    /// Follows the advice of a member that has no room for its repair, unless a fault has filled the disk.
+    fn enlarge_volume(&self, host: usize) {
+        if !self.is_affected(host, Effect::FullDisk) {
+            self.note(format_args!("the operator enlarges the volume of m{host}"));
+            self.machines[host].volume(|volume| volume.capacity = 2 * self.plan.volume_bytes);
         }
     }
 

@@ -23,7 +23,10 @@ impl Run {
         let (members, etcd) = (self.situation().members(), self.etcd_members());
         match etcd[..] {
             _ if self.plan.takes_over && etcd == members => self.take_over(&members).await,
-            [] => drop(self.control(&members, &format!("convert finish --voters={}", members.len())).await?),
+            [] => {
+                self.control(&members, &format!("convert finish --voters={}", members.len())).await?;
+                members.iter().for_each(|host| self.host(*host).converted_at = now());
+            }
             [host] if members == [host] => {
                 return self.add_member(usize::from(host == 0), true).await.and(Err("etcd runs".into()));
             }

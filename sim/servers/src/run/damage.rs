@@ -21,9 +21,10 @@ impl Run {
         let Some((harm, what)) = self.try_damage(host, fault) else { return false };
         self.note(format_args!("m{host} damage: {what}"));
         self.sync_end_record(host);
-        // A transition repairs nothing.
-        let harm = if self.is_in_transition.get() { harm.max(Harm::Severe) } else { harm };
         let mut state = self.host(host);
+        // A transition repairs nothing.
+        let may_be_in_transition = self.is_in_transition.get() || state.replicated_at < state.converted_at;
+        let harm = if may_be_in_transition { harm.max(Harm::Severe) } else { harm };
         (state.harm, state.harmed_at) = (state.harm.max(harm), now());
         true
     }

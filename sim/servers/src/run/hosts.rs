@@ -34,6 +34,8 @@ pub(super) struct Host {
     pub(super) served_at: u64,
     /// When all members were last known to have synced everything, including this member's URLs.
     pub(super) replicated_at: u64,
+    /// When `convert finish` returned. The member's own disk records the end of the transition later.
+    pub(super) converted_at: u64,
     pub(super) lost_power_at: u64,
     pub(super) harm: Harm,
     pub(super) harmed_at: u64,
@@ -300,7 +302,7 @@ impl Run {
             // The recovery fails for this, unless its source was no intact voter.
             || state.forces_new_cluster && error.contains("never joined it or was removed")
             || state.harm == Harm::Repairable
-                && (may_be_alone || lacks_space || error.contains("convert finish"))
+                && (may_be_alone || lacks_space)
             || is_joining
                 && (error.contains("cannot fetch cluster info")
                     || error.contains("error validating peerURLs"))

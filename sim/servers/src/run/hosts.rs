@@ -244,13 +244,13 @@ impl Run {
                 self.fail("equality with etcd", format_args!("m{machine}: {line}"));
             } else if line.contains("the database is damaged") && self.host(machine).harmed_at == 0 {
                 self.fail("damage without a cause", format_args!("m{machine}: {line}"));
-            } else if line.contains("failed to save incoming") && line.contains("delete the damaged file") {
+            } else if advises_larger_volume(&line) {
                 self.enlarge_volume(machine);
             }
         }
     }
 
-    /// Follows the advice of a member that has no room for its repair, unless a fault has filled the disk.
+    /// Follows the advice of a member that has run out of space, unless a fault has filled the disk.
     fn enlarge_volume(&self, host: usize) {
         if !self.is_affected(host, Effect::FullDisk) {
             self.note(format_args!("the operator enlarges the volume of m{host}"));
@@ -308,4 +308,10 @@ impl Run {
                     || error.contains("error validating peerURLs"))
             || state.served_at == 0 && lacks_space
     }
+}
+
+/// Returns whether a log line reports a lack of space on the member's own volume that no compaction can end.
+fn advises_larger_volume(line: &str) -> bool {
+    line.contains("failed to save incoming") && line.contains("delete the damaged file")
+        || line.contains(r#""advice":"#) && line.contains("the volume must grow")
 }

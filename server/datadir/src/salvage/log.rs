@@ -168,6 +168,15 @@ impl Log {
             .collect()
     }
 
+    /// Empties the entries that change users, roles or the authentication status.
+    pub(super) fn discard_auth(&mut self) {
+        for entry in &mut self.entries {
+            if Command::decode(&entry.data).is_ok_and(|command| matches!(command.op, Op::Auth(_))) {
+                entry.data.clear();
+            }
+        }
+    }
+
     /// Returns the puts in the entries up to index `applied`.
     pub(super) fn puts(&self, applied: Index) -> LoggedPuts {
         let mut puts = LoggedPuts::default();

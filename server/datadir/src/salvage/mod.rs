@@ -137,9 +137,9 @@ impl Salvage {
             return Err(Fatal::corrupt(format!("nothing is readable: {}", self.findings.join("; "))));
         }
         let mut keys = self.remains.clone();
-        if let Some(old) = meta.as_ref().filter(|meta| !self.log.continues(meta.applied))
-            && let Some(newer) =
-                MetaRows::newest_stray(&keys).filter(|newer| newer.applied.index > old.applied.index)
+        if meta.as_ref().is_none_or(|old| !self.log.continues(old.applied))
+            && let Some(newer) = MetaRows::newest_stray(&keys)
+            && meta.as_ref().is_none_or(|old| newer.applied.index > old.applied.index)
         {
             self.note("lost: the last changes to users, roles, leases and the v2 store, with the last commit's head");
             (keys, meta) = (keys.without_heads("the head is lost"), Some(newer));
@@ -185,13 +185,15 @@ impl Salvage {
                 span = Span { revision: meta.revision, compacted: meta.compacted, is_closed };
                 if meta.is_stray {
                     self.note(
-                        "doubtful: the database's position in the log is from a leaf that may be outdated",
+                        "doubtful: the database's position in the log is from another commit, so the last changes to users, \
+                         roles, leases and the v2 store may be lost or repeated",
                     );
                 }
             }
-            None => {
-                self.note("doubtful: the database's position in the log is lost, so the whole log is applied")
-            }
+            None => self.note(
+                "doubtful: the database's position in the log is lost, so the whole log is applied; refused \
+                 transactions may take effect, and an earlier --bump-revision may be lost",
+            ),
         }
         // The log's commands depend on these tables, although the new cluster does not keep them.
         for table in [Table::Members, Table::Removed, Table::Alarms, Table::Features] {
@@ -238,6 +240,7 @@ impl Salvage {
             let auth = Auth::load(rows.clone()).map_err(Fatal::corrupt)?;
             if discard {
                 self.note("lost: all users and roles; AUTHENTICATION IS OFF");
+                self.log.discard_auth();
                 return Ok(Vec::new());
             }
             // A lost status row would read as "off", and a lost root user would lock the operator out.

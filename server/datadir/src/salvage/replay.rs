@@ -3,6 +3,7 @@
 //! A restored cluster has the same log as a new one, but starts with data. The result therefore counts only if it
 //! agrees with all that is readable in the database.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,9 +13,10 @@ use cairn_core::backend::tree::Remains;
 use cairn_core::backend::{Backend as _, Table};
 use cairn_core::caller::Caller;
 use cairn_core::cluster::Cluster;
-use cairn_core::command::Command;
+use cairn_core::command::{Command, Op};
 use cairn_core::error::Fatal;
-use cairn_core::mvcc::{StoreView, compare_history};
+use cairn_core::lease::Lease;
+use cairn_core::mvcc::{StoreView, compare_history, is_index_leaf};
 use cairn_core::node::{apply_offline, cluster_batch};
 use cairn_core::wal::{LogEntry, LogStart};
 
@@ -48,10 +50,10 @@ pub(super) fn from_start(
     {
         return None;
     }
-    if meta.is_none() && history.is_none() {
+    if meta.is_none_or(|meta| meta.is_stray) && history.is_none() {
         findings.push(
             "doubtful: all data is from the log; if the cluster began with a snapshot or with etcd's data, those keys, \
-             leases and users are lost"
+             leases, users and v2 keys are lost"
                 .to_owned(),
         );
     }
@@ -81,6 +83,8 @@ fn other_tables_agree(
                 return Ok(false);
             }
         }
+    } else if !log_explains_rows(remains, after, entries)? {
+        return Ok(false);
     }
     let (stored, is_complete) = table_rows(remains, Table::Auth)?;
     let has_user =
@@ -88,7 +92,26 @@ fn other_tables_agree(
     let had_auth = !is_complete && remains.missing_head().is_none() || entries.iter().any(has_user);
     let replayed = rows(after, Table::Auth)?;
     let revision = |rows| Auth::load(rows).map(|auth| auth.revision()).map_err(Fatal::corrupt);
-    Ok(!(had_auth && replayed.is_empty()) && revision(stored)? <= revision(replayed)?)
+    let strays = if is_complete { &[] } else { remains.strays() };
+    let leaves = strays.iter().map(|stray| remains.stray_rows(stray)).filter(|rows| !is_index_leaf(rows));
+    let newest = leaves.filter_map(|rows| revision(rows).ok()).fold(revision(stored)?, u64::max);
+    Ok(!(had_auth && replayed.is_empty()) && newest <= revision(replayed)?)
+}
+
+/// Checks the leases and the v2 store of a database whose exact position is unknown.
+fn log_explains_rows(remains: &Remains, after: &StoreView, entries: &[LogEntry]) -> Result<bool, Fatal> {
+    let granted = entries.iter().filter_map(|entry| match Command::decode(&entry.data).ok()?.op {
+        Op::LeaseGrant { id, .. } => Some((Table::Leases, Bytes::copy_from_slice(&Lease::key(id)))),
+        _ => None,
+    });
+    let mut known: BTreeSet<_> = granted.collect();
+    for table in [Table::Leases, Table::V2] {
+        known.extend(rows(after, table)?.into_iter().map(|(key, _)| (table, key)));
+        if !table_rows(remains, table)?.0.into_iter().all(|(key, _)| known.contains(&(table, key))) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 fn rows(view: &StoreView, table: Table) -> Result<Vec<(Bytes, Bytes)>, Fatal> {

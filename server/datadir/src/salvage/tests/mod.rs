@@ -18,6 +18,8 @@ use cairn_core::wal::{LogEntry, LogStart};
 
 use super::*;
 
+mod position;
+
 const BLOCK: usize = 4096;
 
 type Keys = BTreeMap<Bytes, Bytes>;

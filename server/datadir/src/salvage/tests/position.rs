@@ -1,0 +1,91 @@
+//! Salvages of a database that has lost its position in the log.
+
+use cairn_core::api::AuthOp;
+
+use super::*;
+
+const START: LogStart = LogStart { index: Index(2), term: Term(1) };
+
+fn log_of(ops: Vec<Op>) -> Log {
+    let mut log = Log { start: Some(START), last: START.index, ..Log::default() };
+    for op in ops {
+        log.last += 1;
+        let data = Command { id: CommandId::default(), caller: Caller::Internal, op }.encode().into();
+        log.entries.push(LogEntry { term: Term(2), index: log.last, data, ..LogEntry::default() });
+    }
+    log
+}
+
+/// Returns the database of a cluster that starts with the effects of `ops`.
+fn database_of(ops: Vec<Op>) -> Vec<u8> {
+    let (disk, log) = (MemDisk::new(), log_of(ops));
+    let backend =
+        Arc::new(TreeBackend::open(disk.create("db").unwrap(), backend_file::options(false)).unwrap());
+    backend.commit(&cairn_core::node::cluster_batch(&Cluster::default(), START)).unwrap();
+    if !log.is_empty() {
+        flush(&backend, &apply_offline(log.ids, backend.clone(), &log.entries).unwrap(), START.index.0);
+    }
+    backend.seal().unwrap();
+    disk.bytes("db").unwrap()
+}
+
+fn position_blocks(database: &[u8]) -> Vec<usize> {
+    let blocks = database.chunks(BLOCK).enumerate();
+    blocks.filter(|(_, block)| block.windows(6).any(|name| name == b"voters")).map(|(at, _)| at).collect()
+}
+
+fn without(database: &[u8], blocks: &[usize]) -> Damaged {
+    let mut bytes = database.to_vec();
+    blocks.iter().for_each(|block| bytes[block * BLOCK..][..BLOCK].fill(0));
+    Damaged { bytes, unreadable: 0..0 }
+}
+
+#[test]
+fn the_position_of_a_later_commit_skips_no_entries() {
+    let fixture = Fixture::new();
+    let (log, leaves) = (fixture.log_after(fixture.flushed - 100), position_blocks(&fixture.database));
+    assert!(leaves.len() > 1);
+    for blocks in leaves.into_iter().flat_map(|leaf| [[0, leaf], [1, leaf]]) {
+        let (keys, findings) = run(without(&fixture.database, &blocks), log.clone());
+        for key in keys.keys().chain(fixture.keys.keys()) {
+            let is_named = findings.iter().any(|line| line.contains(&key.escape_ascii().to_string()));
+            assert!(keys.get(key) == fixture.keys.get(key) || is_named, "{blocks:?}: {key:?}: {findings:#?}");
+        }
+    }
+}
+
+#[test]
+fn a_transaction_before_a_gap_stays_refused_in_a_new_cluster() {
+    let (result, target) = (CompareResult::Equal, CompareTarget::Mod(2));
+    let refused = Op::Txn(TxnRequest {
+        compare: vec![Compare { result, target, key: "a".into(), range_end: Bytes::new() }],
+        success: vec![RequestOp::Put(put("a", "refused".into()))],
+        failure: Vec::new(),
+    });
+    let write = |key| Op::Put(put(key, "kept".into()));
+    let mut log = log_of(vec![write("a"), write("a"), refused, write("b"), write("c")]);
+    log.entries.remove(3);
+    assert_eq!(run(without(&database_of(Vec::new()), &[0, 1]), log).0[&b"a"[..]], "kept");
+}
+
+#[test]
+fn the_log_does_not_replace_a_restored_lease() {
+    let database = database_of(vec![Op::LeaseGrant { id: 7, ttl: 60 }]);
+    let log = log_of(vec![Op::Put(PutRequest { lease: 7, ..put("a", "1".into()) })]);
+    assert_eq!(run(without(&database, &position_blocks(&database)), log.clone()).0.len(), 1);
+    let (_, findings) = run(without(&database, &[0, 1]), log);
+    assert!(findings.iter().any(|line| line.contains("all data is from the log")), "{findings:?}");
+}
+
+#[test]
+fn restored_users_are_discarded_only_on_request_and_then_with_the_logged_ones() {
+    let add = |name: &str| Op::Auth(AuthOp::UserAdd { name: name.into(), password: None });
+    let file = without(&database_of(vec![add(ROOT), add("restored")]), &[0, 1]);
+    let salvage = |discard_auth| {
+        let (remains, log) = (Remains::open(file.clone()), log_of(vec![add("logged")]));
+        Salvage { remains, log, findings: Vec::new() }
+            .run(&|| Ok(MemDisk::new().create("scratch").unwrap()), discard_auth)
+    };
+    assert!(salvage(false).is_err_and(|error| error.to_string().contains("--discard-auth")));
+    assert!(salvage(true).unwrap().rows(None).all(|row| row.unwrap().0 != Table::Auth));
+}

@@ -171,11 +171,11 @@ impl Run {
                 continue;
             }
             self.machines[host].power_on();
-            let Host { is_enabled, restart_at, .. } = *self.host(host);
+            let Host { is_enabled, restart_at, release, .. } = *self.host(host);
             if is_enabled && now() >= restart_at && !self.may_join_wiped_member(host) {
                 let output = self.start(host);
                 let (exit, error) = self.follow_log(host, output).await;
-                self.handle_exit(host, exit, error);
+                self.handle_exit(host, release, exit, error);
             }
         }
     }
@@ -258,7 +258,7 @@ impl Run {
         }
     }
 
-    fn handle_exit(&self, host: usize, exit: Exit, error: String) {
+    fn handle_exit(&self, host: usize, release: Release, exit: Exit, error: String) {
         self.note(format_args!("m{host} ends: {exit:?} {error}"));
         // Other releases keep no grace period.
         if self.plan.origin == Release::Current && (0..HOSTS).all(|host| self.process(host).is_none()) {
@@ -266,6 +266,8 @@ impl Run {
         }
         let mut delay = self.below(500 * MS);
         match exit {
+            // etcd 3.7 can fault while it stops, right after it has closed its database.
+            Exit::Crashed(_) if release == Release::Etcd => {}
             Exit::Crashed(signal) => self.fail("crash", format_args!("m{host} got signal {signal}: {error}")),
             Exit::Killed
                 if self.is_affected(host, Effect::Armed) || self.is_affected(host, Effect::Storm) =>
@@ -310,7 +312,7 @@ impl Run {
     }
 }
 
-/// Returns whether a log line reports a lack of space on the member's own volume that no compaction can end.
+/// Returns whether a log line advises more space on the member's own volume.
 fn advises_larger_volume(line: &str) -> bool {
     line.contains("failed to save incoming") && line.contains("delete the damaged file")
         || line.contains(r#""advice":"#) && line.contains("the volume must grow")

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use cairn_core::node::Input;
 use cairn_core::wal::{Append, Wal};
+use cairn_datadir::miniature;
 use cairn_datadir::wal_disk::FsDisk;
 use cairn_net::fair::thresholds::INLINE_WRITE_MAX;
 use cairn_net::panics;
@@ -23,6 +24,9 @@ use cairn_net::panics;
 use super::wal_writer::{WalJob, Writer};
 use super::{Event, Inbox};
 use crate::metrics::Metrics;
+
+/// A merge of appends checks the segment's end after each step of this size.
+const MERGE_STEP_BYTES: u64 = 1 << 20;
 
 thread_local! {
     /// Whether this thread has offered to write inline, and whether a write has taken the offer.
@@ -178,7 +182,7 @@ impl WalQueue {
         let Some(writer) = slot.as_mut() else { return };
         let started = Instant::now();
         // The job leaves the queue only while the writer is held, so that two threads cannot reorder jobs.
-        let done = match self.pop() {
+        let done = match self.pop(|append| writer.needs_cut(append)) {
             None => return,
             Some(job) => writer.work(job, &self.0.events),
         };
@@ -210,16 +214,39 @@ impl WalQueue {
     }
 
     /// Removes the next job. An append is merged with the queued appends that continue it, so that they share a sync.
-    fn pop(&self) -> Option<WalJob> {
+    ///
+    /// A large merge ends with the active segment. It would otherwise leave that segment's allocated space unused, and
+    /// need new space that a full disk does not have. Votes would then wait behind it.
+    fn pop(&self, needs_cut: impl Fn(&Append) -> bool) -> Option<WalJob> {
         let mut job = lock(&self.0.queue).jobs.pop_front()?;
         if let WalJob::Append { seq, append } = &mut job {
-            while let Some((later, more)) = self.pop_continuation(append) {
-                *seq = later;
-                append.entries.extend(more.entries);
-                append.hard_state = more.hard_state.or(append.hard_state);
+            let mut is_large = self.merge_step(seq, append);
+            while is_large && let Some((mut later, mut more)) = self.pop_continuation(append) {
+                is_large = self.merge_step(&mut later, &mut more);
+                let (count, follows) = (append.entries.len(), continues(append, &more));
+                append.entries.extend_from_slice(&more.entries);
+                if !follows || needs_cut(append) {
+                    append.entries.truncate(count);
+                    lock(&self.0.queue).jobs.push_front(WalJob::Append { seq: later, append: more });
+                    break;
+                }
+                (*seq, append.hard_state) = (later, more.hard_state.or(append.hard_state));
             }
         }
         Some(job)
+    }
+
+    /// Merges queued appends into `append` until it has [`MERGE_STEP_BYTES`]. Returns whether it has reached that size.
+    fn merge_step(&self, seq: &mut u64, append: &mut Append) -> bool {
+        let size = |append: &Append| append.entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
+        let mut bytes = size(append);
+        while bytes < miniature::on_disk(MERGE_STEP_BYTES) {
+            let Some((later, more)) = self.pop_continuation(append) else { return false };
+            bytes += size(&more);
+            (*seq, append.hard_state) = (later, more.hard_state.or(append.hard_state));
+            append.entries.extend(more.entries);
+        }
+        true
     }
 
     /// Removes the next write if it is an append that continues `append`. A release can wait, and would cost that
@@ -358,10 +385,30 @@ mod tests {
             wal_queue.send(job, false);
         }
         assert!(
-            matches!(wal_queue.pop(), Some(WalJob::Append { seq: 3, append }) if append.entries.len() == 2)
+            matches!(wal_queue.pop(|_| true), Some(WalJob::Append { seq: 3, append }) if append.entries.len() == 2)
         );
-        assert!(matches!(wal_queue.pop(), Some(WalJob::Release { .. })));
-        assert!(matches!(wal_queue.pop(), Some(WalJob::Append { .. })), "a replacement is not merged");
+        assert!(matches!(wal_queue.pop(|_| true), Some(WalJob::Release { .. })));
+        assert!(
+            matches!(wal_queue.pop(|_| true), Some(WalJob::Append { .. })),
+            "a replacement is not merged"
+        );
+    }
+
+    #[test]
+    fn a_large_merge_ends_with_the_segment() {
+        let parent = tempfile::tempdir().unwrap();
+        let wal_queue = wal_queue(&parent.path().join("wal"), Duration::ZERO);
+        for seq in 2..12 {
+            let mut append = append(seq);
+            append.entries[0].data = vec![0; MERGE_STEP_BYTES as usize / 2].into();
+            wal_queue.send(WalJob::Append { seq, append }, false);
+        }
+        for indexes in [2..=5, 6..=9, 10..=11] {
+            let job = wal_queue.pop(|append| append.entries.len() > 5);
+            let Some(WalJob::Append { seq, append: merged }) = job else { panic!("an append is queued") };
+            assert_eq!((seq, merged.hard_state), (*indexes.end(), append(seq).hard_state));
+            assert!(merged.entries.iter().map(|entry| entry.index.0).eq(indexes));
+        }
     }
 
     #[test]

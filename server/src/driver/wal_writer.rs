@@ -94,6 +94,11 @@ impl Writer {
         }
     }
 
+    /// Returns whether `append` belongs in the next segment.
+    pub(super) fn needs_cut(&self, append: &Append) -> bool {
+        self.wal.needs_cut(append)
+    }
+
     /// Runs a job, and returns the sequence number to report as `Appended`, if any.
     pub(super) fn work(&mut self, job: WalJob, events: &Inbox) -> Result<Option<u64>, WalError> {
         let needs_spare = match &job {

@@ -18,7 +18,7 @@ use cairn_sim::workload::script::{Completion, ScriptHistory};
 use cairn_sim::workload::{Generator, draw_script};
 
 use super::{Era, Run};
-use crate::plan::Setting;
+use crate::plan::{Release, Setting};
 
 const CLIENTS: u64 = 3;
 const RECENT_LEASES: usize = 6;
@@ -184,11 +184,17 @@ impl Run {
             number
         };
         let (timeout, operation) = (self.pick(&[1, 3, 10]) * SECOND, cairn_guest::Operation::Unary(request));
+        let may_reach_etcd = || {
+            self.is_in_transition.get() && host.is_none_or(|host| self.host(host).release == Release::Etcd)
+        };
+        let may_have_reached_etcd = may_reach_etcd();
         let reply = match self.call(Call { route, namespace: era.namespace(), timeout, operation }).await {
             Ok(Answer::Unary(response)) => Ok(*response),
             Ok(_) => unreachable!("the call is unary"),
             Err(text) => match Error::from_message(&text) {
                 Error::Other(_) if text != NOT_SENT => return (number, None),
+                // etcd applies the write that exceeds its quota, and then returns this error.
+                Error::NoSpace if may_have_reached_etcd || may_reach_etcd() => return (number, None),
                 error => Err(error),
             },
         };

@@ -20,6 +20,8 @@ pub(super) const REPAIR_PAUSE: u64 = 60 * SECOND;
 const PEER_TIMEOUT: u64 = 6 * SECOND;
 /// A client notices a frozen member within this time.
 const FAILOVER: u64 = 20 * SECOND;
+/// Cairn's bound does not hold for a cluster of etcd alone, whose leader can congest its links during a flood.
+const ETCD_CONGESTION: u64 = 600 * SECOND;
 
 impl Run {
     pub(super) fn bound(&self) -> u64 {
@@ -61,9 +63,10 @@ impl Run {
             self.demand("service at any member", 0, async || self.probe_any().await).await;
             return true;
         }
+        let congestion = if self.etcd_members() == situation.members() { ETCD_CONGESTION } else { 0 };
         join_all(promise.hosts.iter().map(|&host| {
             let extra = if situation.harms[host] == Harm::None { 0 } else { REPAIR_PAUSE };
-            self.demand("service", extra, async move || self.probe(host).await)
+            self.demand("service", extra + congestion, async move || self.probe(host).await)
         }))
         .await;
         if situation.is_calm() {

@@ -6,7 +6,7 @@ use super::{HOME, Run};
 use crate::plan::Release;
 
 impl Run {
-    fn etcd_members(&self) -> Vec<usize> {
+    pub(super) fn etcd_members(&self) -> Vec<usize> {
         self.situation()
             .members()
             .into_iter()

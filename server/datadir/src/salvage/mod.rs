@@ -21,6 +21,7 @@ mod meta;
 mod replay;
 #[cfg(test)]
 mod tests;
+mod unchecked;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -156,6 +157,9 @@ impl Salvage {
                 entries.len()
             ));
         }
+        if discard_auth && !self.rows(Table::Auth)?.1 {
+            self.findings.extend(unchecked::findings(&entries));
+        }
         apply_offline(self.log.ids, Arc::new(backend), &entries)
     }
 
@@ -192,7 +196,7 @@ impl Salvage {
             }
             None => self.note(
                 "doubtful: the database's position in the log is lost, so the whole log is applied; refused \
-                 transactions may take effect, and an earlier --bump-revision may be lost",
+                 transactions may take effect, v2 writes may be repeated, and an earlier --bump-revision may be lost",
             ),
         }
         // The log's commands depend on these tables, although the new cluster does not keep them.

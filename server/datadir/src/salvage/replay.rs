@@ -18,6 +18,8 @@ use cairn_core::error::Fatal;
 use cairn_core::lease::Lease;
 use cairn_core::mvcc::{StoreView, compare_history, is_index_leaf};
 use cairn_core::node::{apply_offline, cluster_batch};
+use cairn_core::v2;
+use cairn_core::v2::import::MemoryRows;
 use cairn_core::wal::{LogEntry, LogStart};
 
 use super::log::Log;
@@ -45,8 +47,14 @@ pub(super) fn from_start(
     let history = compare_history(remains, &view).ok()?;
     if history == Some(false)
         || meta.is_some_and(|meta| meta.revision != before.revision())
-        || !other_tables_agree(remains, meta.filter(|meta| !meta.is_stray).map(|_| &before), &view, &entries)
-            .ok()?
+        || !match meta.filter(|meta| !meta.is_stray) {
+            Some(_) => has_stored_rows(&before, remains, &[Table::Leases, Table::Auth, Table::V2]).ok()?,
+            None => {
+                explains_leases(remains, &view, &entries).ok()?
+                    && explains_v2(remains, &view, &entries, |first| apply(log, start, first)).ok()?
+            }
+        }
+        || !explains_auth(remains, &view, &entries).ok()?
     {
         return None;
     }
@@ -54,6 +62,12 @@ pub(super) fn from_start(
         findings.push(
             "doubtful: all data is from the log; if the cluster began with a snapshot or with etcd's data, those keys, \
              leases, users and v2 keys are lost"
+                .to_owned(),
+        );
+    } else if !table_rows(remains, Table::Leases).ok()?.1 || !table_rows(remains, Table::V2).ok()?.1 {
+        findings.push(
+            "doubtful: all data is from the log; if the cluster began with a snapshot or with etcd's data, any lease or \
+             v2 key of that data is lost"
                 .to_owned(),
         );
     }
@@ -67,25 +81,19 @@ fn apply(log: &Log, start: LogStart, entries: &[LogEntry]) -> Result<StoreView, 
     apply_offline(log.ids, backend, entries)
 }
 
-/// Checks the tables that a snapshot without keys can fill. `before` is the state at the database's position.
-fn other_tables_agree(
-    remains: &Remains,
-    before: Option<&StoreView>,
-    after: &StoreView,
-    entries: &[LogEntry],
-) -> Result<bool, Fatal> {
-    if let Some(before) = before {
-        for table in [Table::Leases, Table::Auth, Table::V2] {
-            let replayed = rows(before, table)?;
-            let is_replayed =
-                |(key, _): &(Bytes, Bytes)| replayed.binary_search_by_key(&key, |row| &row.0).is_ok();
-            if !table_rows(remains, table)?.0.iter().all(is_replayed) {
-                return Ok(false);
-            }
+/// Returns whether `replayed` has the keys of all readable rows of `tables`.
+fn has_stored_rows(replayed: &StoreView, remains: &Remains, tables: &[Table]) -> Result<bool, Fatal> {
+    for &table in tables {
+        let keys: BTreeSet<_> = rows(replayed, table)?.into_iter().map(|(key, _)| key).collect();
+        if !table_rows(remains, table)?.0.iter().all(|(key, _)| keys.contains(key)) {
+            return Ok(false);
         }
-    } else if !log_explains_rows(remains, after, entries)? {
-        return Ok(false);
     }
+    Ok(true)
+}
+
+/// Returns whether the log can have created the database's users and roles.
+fn explains_auth(remains: &Remains, after: &StoreView, entries: &[LogEntry]) -> Result<bool, Fatal> {
     let (stored, is_complete) = table_rows(remains, Table::Auth)?;
     let has_user =
         |entry: &LogEntry| Command::decode(&entry.data).is_ok_and(|c| matches!(c.caller, Caller::User(_)));
@@ -98,20 +106,39 @@ fn other_tables_agree(
     Ok(!(had_auth && replayed.is_empty()) && newest <= revision(replayed)?)
 }
 
-/// Checks the leases and the v2 store of a database whose exact position is unknown.
-fn log_explains_rows(remains: &Remains, after: &StoreView, entries: &[LogEntry]) -> Result<bool, Fatal> {
+/// Returns whether the log has granted every stored lease.
+fn explains_leases(remains: &Remains, after: &StoreView, entries: &[LogEntry]) -> Result<bool, Fatal> {
     let granted = entries.iter().filter_map(|entry| match Command::decode(&entry.data).ok()?.op {
-        Op::LeaseGrant { id, .. } => Some((Table::Leases, Bytes::copy_from_slice(&Lease::key(id)))),
+        Op::LeaseGrant { id, .. } => Some(Bytes::copy_from_slice(&Lease::key(id))),
         _ => None,
     });
-    let mut known: BTreeSet<_> = granted.collect();
-    for table in [Table::Leases, Table::V2] {
-        known.extend(rows(after, table)?.into_iter().map(|(key, _)| (table, key)));
-        if !table_rows(remains, table)?.0.into_iter().all(|(key, _)| known.contains(&(table, key))) {
-            return Ok(false);
+    let known: BTreeSet<_> =
+        granted.chain(rows(after, Table::Leases)?.into_iter().map(|(key, _)| key)).collect();
+    Ok(table_rows(remains, Table::Leases)?.0.iter().all(|(key, _)| known.contains(key)))
+}
+
+/// Returns whether the log has created the stored v2 rows. Later entries may have deleted some of them, so the
+/// store's own index selects the state to compare.
+fn explains_v2(
+    remains: &Remains,
+    after: &StoreView,
+    entries: &[LogEntry],
+    apply: impl Fn(&[LogEntry]) -> Result<StoreView, Fatal>,
+) -> Result<bool, Fatal> {
+    if has_stored_rows(after, remains, &[Table::V2])? {
+        return Ok(true);
+    }
+    let stored = v2::index(&MemoryRows(table_rows(remains, Table::V2)?.0.into_iter().collect()))?;
+    let (mut low, mut high) = (0, entries.len());
+    while low < high {
+        let middle = low.midpoint(high);
+        if v2::index(apply(&entries[..middle])?.tables())? < stored {
+            low = middle + 1;
+        } else {
+            high = middle;
         }
     }
-    Ok(true)
+    has_stored_rows(&apply(&entries[..low])?, remains, &[Table::V2])
 }
 
 fn rows(view: &StoreView, table: Table) -> Result<Vec<(Bytes, Bytes)>, Fatal> {

@@ -1,6 +1,7 @@
 //! Salvages of a database that has lost its position in the log.
 
-use cairn_core::api::AuthOp;
+use cairn_core::api::{AuthOp, V2Op};
+use cairn_core::v2;
 
 use super::*;
 
@@ -88,4 +89,49 @@ fn restored_users_are_discarded_only_on_request_and_then_with_the_logged_ones() 
     };
     assert!(salvage(false).is_err_and(|error| error.to_string().contains("--discard-auth")));
     assert!(salvage(true).unwrap().rows(None).all(|row| row.unwrap().0 != Table::Auth));
+}
+
+#[test]
+fn writes_that_may_have_been_denied_are_named() {
+    let root = Op::Auth(AuthOp::UserAdd { name: ROOT.into(), password: None });
+    let remains = Remains::open(without(&database_of(vec![root]), &[0, 1]));
+    let delete =
+        DeleteRangeRequest { key: "a".into(), range_end: "b".into(), ..DeleteRangeRequest::default() };
+    let mut log = log_of(vec![Op::DeleteRange(delete), Op::Put(put("c", String::new()))]);
+    for (entry, user) in log.entries.iter_mut().zip(["reader", ROOT]) {
+        let command = Command { caller: Caller::user(user, 1), ..Command::decode(&entry.data).unwrap() };
+        entry.data = command.encode().into();
+    }
+    let mut salvage = Salvage { remains, log, findings: Vec::new() };
+    salvage.run(&|| Ok(MemDisk::new().create("scratch").unwrap()), true).unwrap();
+    salvage.findings.retain(|line| line.contains("denied"));
+    let is_deletion = |line: &String| line.contains(r#"from "a" to "b" by user "reader""#);
+    assert!(matches!(&salvage.findings[..], [line] if is_deletion(line)), "{:?}", salvage.findings);
+}
+
+fn v2_create(key: &str) -> Op {
+    let path = v2::Path::new(key.as_bytes()).unwrap();
+    Op::V2(V2Op { command: v2::Command::Create { path, dir: false, value: "1".into(), ttl: None }, now: 0 })
+}
+
+#[test]
+fn a_deleted_v2_key_does_not_prevent_a_rebuild_but_a_restored_one_does() {
+    let path = v2::Path::new(b"/gone").unwrap();
+    let delete = Op::V2(V2Op { command: v2::Command::Delete { path, dir: false, recursive: false }, now: 0 });
+    let log = log_of(vec![v2_create("/gone"), delete]);
+    let is_rebuilt = |stored| {
+        let database = database_of(vec![v2_create(stored)]);
+        let remains = Remains::open(without(&database, &position_blocks(&database)));
+        replay::from_start(&remains, None, &log, &mut Vec::new()).is_some()
+    };
+    assert_eq!(["/gone", "/restored"].map(is_rebuilt), [true, false]);
+}
+
+#[test]
+fn an_unreadable_v2_store_is_reported_although_the_keys_agree_with_the_log() {
+    let write = || Op::Put(put("a", "1".into()));
+    let file = without(&database_of(vec![v2_create("/restored"), write()]), &[0, 1]);
+    let mut findings = Vec::new();
+    assert!(replay::from_start(&Remains::open(file), None, &log_of(vec![write()]), &mut findings).is_some());
+    assert!(findings.iter().any(|line| line.contains("v2 key of that data")), "{findings:?}");
 }

@@ -1,0 +1,51 @@
+//! Names the writes that a salvage applies without their permissions.
+//!
+//! Permissions are checked when an entry is applied, so the log has denied requests too. Without the users and roles,
+//! nothing tells them from acknowledged writes.
+
+use std::collections::BTreeSet;
+
+use cairn_core::api::RequestOp;
+use cairn_core::auth::ROOT;
+use cairn_core::caller::Caller;
+use cairn_core::command::{Command, Op};
+use cairn_core::wal::LogEntry;
+
+/// Returns one finding for each client and each item that the client writes in `entries`.
+pub(super) fn findings(entries: &[LogEntry]) -> BTreeSet<String> {
+    let mut findings = BTreeSet::new();
+    for command in entries.iter().filter_map(|entry| Command::decode(&entry.data).ok()) {
+        let client = match &command.caller {
+            Caller::User(user) if user.name != ROOT => format!("user {:?}", user.name),
+            Caller::Anonymous => "a client without credentials".to_owned(),
+            Caller::User(_) | Caller::Internal => continue,
+        };
+        let writes = match command.op {
+            Op::Put(put) => writes(RequestOp::Put(put)),
+            Op::DeleteRange(delete) => writes(RequestOp::DeleteRange(delete)),
+            Op::Txn(txn) => writes(RequestOp::Txn(txn)),
+            Op::LeaseRevoke { id } => vec![format!("revocation of lease {id:016x}")],
+            _ => continue,
+        };
+        let describe =
+            |write| format!("doubtful: a {write} by {client} is applied, but may have been denied");
+        findings.extend(writes.into_iter().map(describe));
+    }
+    findings
+}
+
+fn writes(op: RequestOp) -> Vec<String> {
+    match op {
+        RequestOp::Range(_) => Vec::new(),
+        RequestOp::Put(put) => vec![format!("put of key \"{}\"", put.key.escape_ascii())],
+        RequestOp::DeleteRange(delete) => {
+            let key = delete.key.escape_ascii();
+            vec![match &delete.range_end[..] {
+                b"" => format!("deletion of key \"{key}\""),
+                b"\0" => format!("deletion of the keys from \"{key}\" to the end"),
+                end => format!("deletion of the keys from \"{key}\" to \"{}\"", end.escape_ascii()),
+            }]
+        }
+        RequestOp::Txn(txn) => txn.success.into_iter().chain(txn.failure).flat_map(writes).collect(),
+    }
+}

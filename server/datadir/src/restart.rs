@@ -3,8 +3,8 @@
 //! The server runs [`open_files`] on the real files. [`rehearse`] runs it on copies in memory, for `--dry-run` and
 //! `cairnctl verify`.
 //!
-//! The whole database is examined if it cannot be opened, or if the last run found damage. A file that turns out to be
-//! intact is used, so a transient read error costs no data.
+//! The whole database is examined if it cannot be opened, if the last run found damage, or before a new cluster is forced.
+//! A file that turns out to be intact is used, so a transient read error costs no data.
 //!
 //! Invariant: a damaged database is never changed or removed here. Only a complete state from a peer replaces it.
 
@@ -115,7 +115,9 @@ fn open_database(
         check_continuity(backend.clone(), log).map_err(described)?;
         Ok((backend, file))
     };
-    if exists && !dir.is_suspect() {
+    // Opening for writing gives up the commit before the last, which a salvage may need.
+    let is_intact = || open_read_only(dir).and_then(|backend| backend.verify()).is_ok();
+    if exists && !dir.is_suspect() && (!options.force_new_cluster || is_intact()) {
         match attempt() {
             Ok(database) if !options.verify_all => return Ok((database, None, None)),
             Ok(_) => {}
@@ -132,16 +134,33 @@ fn open_database(
         return Ok((attempt()?, Some(damage), None));
     };
     let backend = match damage {
-        Damage::Lost { .. } if options.force_new_cluster => {
-            return Err(described(Fatal::new(
-                error.kind,
-                format!("{error}; --force-new-cluster needs an intact database"),
-            )));
-        }
+        Damage::Lost { .. } if options.force_new_cluster => return Err(cannot_force(dir, &error)),
         Damage::Lost { .. } => TreeBackend::in_memory(backend_file::options(false)).map(Arc::new),
         Damage::ReadOnly | Damage::Gone => opened,
     };
     Ok(((backend.map_err(described)?, FileState::default()), Some(damage), Some(error)))
+}
+
+/// Checks that `--force-new-cluster` can continue from the database alone. The file is not changed.
+///
+/// # Errors
+/// A block is damaged. That includes a head, because no log can repeat its commit.
+pub fn verify_without_log(dir: &DataDir) -> Result<(), Fatal> {
+    let verified = open_read_only(dir).and_then(|backend| match backend.damaged_head() {
+        Some(damage) => Err(Fatal::corrupt(format!("a head is lost: {damage}"))),
+        None => backend.verify(),
+    });
+    verified.map_err(|damage| cannot_force(dir, &damage))
+}
+
+/// Returns the error that refuses `--force-new-cluster` because of `damage` in the database.
+fn cannot_force(dir: &DataDir, damage: &Fatal) -> Fatal {
+    let message = format!(
+        "cannot open backend {}: {damage}; --force-new-cluster needs an intact database: use another member, or run \
+         cairnctl salvage",
+        dir.backend().display()
+    );
+    Fatal::new(damage.kind, message)
 }
 
 /// Checks that the WAL and the database belong to the same member. A wrong mount can pair those of two members.

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use cairn_client::dial::Dialer;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::etcd;
-use cairn_datadir::restart::{Outcome, Rehearsal, rehearse};
+use cairn_datadir::restart::{Outcome, Rehearsal, rehearse, verify_without_log};
 use cairn_datadir::takeover::{self as files, TakeoverState};
 
 use super::first_start::{self, Plan};
@@ -95,6 +95,7 @@ async fn check_data(
         }
         TakeoverState::Nothing => match missing_wal::find(dir)? {
             Some(_) if config.force_new_cluster => {
+                verify_without_log(dir)?;
                 report.add(Verdict::Unchecked, "whether a new cluster can be created from the database alone")
             }
             Some(found) => return Err(missing_wal::error_message(dir, &found)),

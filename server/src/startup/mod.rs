@@ -34,7 +34,7 @@ use cairn_core::wal::{Append, HardState, LogStart, Metadata, Wal, WalOptions};
 use cairn_datadir::backend_file::FileState;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::peer_urls::{resolve_host, same_urls};
-use cairn_datadir::restart::Files;
+use cairn_datadir::restart::{Files, verify_without_log};
 use cairn_datadir::shadow::Marker;
 use cairn_datadir::wal_disk::FsDisk;
 
@@ -195,6 +195,7 @@ fn restart(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<InitialState,
 /// Starts a single-member cluster from the database alone, after the WAL was lost.
 fn start_without_wal(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<InitialState, String> {
     let (initial, local) = configured_cluster(config)?;
+    verify_without_log(dir)?;
     let (backend, backend_file) = database::open(config, dir)?;
     let view = Store::open(backend.clone())?.view();
     let log_start = applied_position(&view)?;

@@ -91,6 +91,36 @@ fn a_state_with_the_largest_value_reaches_a_member() {
 }
 
 #[test]
+fn a_new_cluster_is_not_forced_from_a_damaged_database() {
+    let mut cluster = Side::Cairn.start(2, FLAGS);
+    let url = cluster.client_url(0);
+    for word in ["first", "rotten", "last"] {
+        ctl(&url, &format!("put {word} {}", large(word)));
+    }
+    let member = &mut cluster.members[0];
+    member.terminate().unwrap();
+    let damaged = damage(member, &large("rotten"));
+    let empty_wal = format!("--wal-dir={}", member.data_dir.with_extension("wal").display());
+    for flags in [&["--force-new-cluster"][..], &["--force-new-cluster", &empty_wal]] {
+        assert!(!member.spawn_with(flags).unwrap().wait_exit().unwrap().success());
+        assert!(member.log().contains("needs an intact database"), "{}", member.log_tail());
+        assert!(fs::read(member.data_dir.join("member/snap/db")).unwrap() == damaged);
+    }
+
+    // Without a log, a lost head may cost the last commit.
+    let database = member.data_dir.join("member/snap/db");
+    fs::write(&database, [&[0; 4096], &damaged[4096..]].concat()).unwrap();
+    assert!(!member.spawn_with(&["--force-new-cluster", &empty_wal]).unwrap().wait_exit().unwrap().success());
+    assert!(member.log().contains("a head is lost"), "{}", member.log_tail());
+
+    // The peer is still a member, so it can repair the damage.
+    member.start().unwrap();
+    wait_until("the value is repaired", || {
+        try_ctl(&url, "get rotten --print-value-only").is_ok_and(|value| value.trim() == large("rotten"))
+    });
+}
+
+#[test]
 fn a_single_member_raises_an_alarm_and_is_salvaged() {
     let mut cluster = Side::Cairn.start(1, FLAGS);
     let (url, to) = (cluster.client_url(0), cluster.directory().join("salvaged"));

@@ -15,6 +15,7 @@ mod frames;
 mod link;
 mod message;
 pub mod peer;
+mod reversed;
 mod routes;
 #[cfg(test)]
 mod tests;

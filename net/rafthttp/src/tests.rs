@@ -77,7 +77,9 @@ fn receive(message: Vec<u8>) -> Result<Vec<String>, String> {
     let events = Arc::new(Recorder::default());
     let options = Options { ids: IDS, urls: Vec::new(), dialer: Dialer::default(), bcrypt_cost: 4 };
     let transport = Transport::new(options, events.clone(), tokio::runtime::Handle::current());
-    transport.receive(vec![message.into()], None).map(|()| events.0.lock().unwrap().clone())
+    transport
+        .receive(vec![message.into()], None, &mut reversed::Reversed::default())
+        .map(|()| events.0.lock().unwrap().clone())
 }
 
 #[tokio::test]

@@ -35,6 +35,7 @@ use crate::entry::{Entry, no_change};
 use crate::frames::{self, Frames};
 use crate::link::{Link, TIMEOUT, limited};
 use crate::message::Message;
+use crate::reversed::Reversed;
 use crate::{Events, calls, upload};
 
 pub(crate) const MESSAGE_PATH: &str = "/raft";
@@ -305,12 +306,20 @@ impl Transport {
     }
 
     /// Translates encoded messages, and passes them to the node. A follower of etcd also passes on the requests of others.
-    pub(crate) fn receive(&self, encoded: Vec<Bytes>, release: Option<EtcdRelease>) -> Result<(), String> {
+    pub(crate) fn receive(
+        &self,
+        encoded: Vec<Bytes>,
+        release: Option<EtcdRelease>,
+        reversed: &mut Reversed,
+    ) -> Result<(), String> {
         let mut inputs = BTreeMap::<MemberId, Vec<Bytes>>::new();
         for message in encoded {
             let message = Message::decode(message).map_err(|error| error.to_string())?;
-            // This also skips the heartbeats of the stream itself.
-            if MemberId(message.to) == self.options.ids.member_id {
+            // This also skips the heartbeats of the stream itself, which may interrupt a batch.
+            if MemberId(message.to) != self.options.ids.member_id {
+                continue;
+            }
+            for message in reversed.before(&message).chain([message]) {
                 inputs.entry(MemberId(message.from)).or_default().extend(message.into_inputs(
                     &*self.events,
                     release,
@@ -410,11 +419,13 @@ impl Transport {
             _ => return Err(format!("the peer responded with status {}", reply.status())),
         };
         let (mut frames, release) = (Frames::default(), release_in(reply.headers()));
+        let mut reversed = Reversed::default();
         loop {
             frames.push(&limited(reply.part()).await?.ok_or("the peer closed the stream")?);
             self.receive(
                 std::iter::from_fn(|| frames.pop().transpose()).collect::<Result<_, _>>()?,
                 release,
+                &mut reversed,
             )?;
         }
     }

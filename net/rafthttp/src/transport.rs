@@ -312,26 +312,34 @@ impl Transport {
         release: Option<EtcdRelease>,
         reversed: &mut Reversed,
     ) -> Result<(), String> {
-        let mut inputs = BTreeMap::<MemberId, Vec<Bytes>>::new();
+        let mut messages = Vec::new();
         for message in encoded {
             let message = Message::decode(message).map_err(|error| error.to_string())?;
             // This also skips the heartbeats of the stream itself, which may interrupt a batch.
             if MemberId(message.to) != self.options.ids.member_id {
                 continue;
             }
-            for message in reversed.before(&message).chain([message]) {
-                inputs.entry(MemberId(message.from)).or_default().extend(message.into_inputs(
-                    &*self.events,
-                    release,
-                    self.options.bcrypt_cost,
-                ));
+            // The node would hold several copies of the repeated appends if it got them as one batch.
+            for repeated in reversed.before(&message) {
+                self.deliver(messages.drain(..).chain([repeated]), release);
             }
+            messages.push(message);
+        }
+        self.deliver(messages, release);
+        Ok(())
+    }
+
+    /// Passes messages to the node, in one batch for each sender.
+    fn deliver(&self, messages: impl IntoIterator<Item = Message>, release: Option<EtcdRelease>) {
+        let mut inputs = BTreeMap::<MemberId, Vec<Bytes>>::new();
+        for message in messages {
+            let batch = inputs.entry(MemberId(message.from)).or_default();
+            batch.extend(message.into_inputs(&*self.events, release, self.options.bcrypt_cost));
         }
         inputs
             .into_iter()
             .filter(|(_, batch)| !batch.is_empty())
             .for_each(|(from, batch)| self.events.messages(from, batch));
-        Ok(())
     }
 
     /// Examines a message from a Cairn member. A stopped leader also passes on the entries that it could not translate, as

@@ -21,6 +21,7 @@ use cairn_core::node::applied_position;
 use cairn_core::types::Index;
 use cairn_core::wal::END_FILE;
 use cairn_datadir::data_dir::DataDir;
+use cairn_datadir::salvage::stray_revision;
 
 /// The size of a database without any commit.
 const HEADS_BYTES: u64 = 8 << 10;
@@ -64,7 +65,7 @@ pub(super) fn error_message(dir: &DataDir, found: &str) -> String {
     )
 }
 
-/// Describes the database's revision and applied index if they show that a member has run on it.
+/// Describes the evidence that a member has run on the database.
 fn describe_use(dir: &DataDir) -> Result<Option<String>, Fatal> {
     let backend = cairn_datadir::verify::open_read_only(dir)?;
     let rows = backend.view()?;
@@ -75,6 +76,56 @@ fn describe_use(dir: &DataDir) -> Result<Option<String>, Fatal> {
     }
     let view = Store::open(backend)?.view();
     let (applied, revision) = (applied_position(&view)?.index, view.revision());
-    let used = applied > Index(members) || revision > 1;
-    Ok(used.then(|| format!("revision {revision}, applied index {applied}")))
+    if applied > Index(members) || revision > 1 {
+        return Ok(Some(format!("revision {revision}, applied index {applied}")));
+    }
+    // A lost head alone is no evidence, because a power loss can tear a head of the first commit.
+    Ok(stray_revision(dir)?.map(|revision| format!("revision {revision}, in a commit whose head is lost")))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use cairn_core::api::PutRequest;
+    use cairn_core::backend::Batch;
+    use cairn_core::backend::tree::TreeBackend;
+    use cairn_core::caller::Caller;
+    use cairn_core::command::{Command, CommandId, Op};
+    use cairn_core::node::{apply_offline, bootstrap_batch};
+    use cairn_core::testing::membership;
+    use cairn_core::types::Term;
+    use cairn_core::wal::{EntryKind, LogEntry, Metadata};
+    use cairn_datadir::backend_file::{self, BackendFile};
+
+    use super::*;
+
+    #[test]
+    fn a_lost_head_hides_no_write_and_does_not_block_a_first_start() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = DataDir::new(root.path().to_str().unwrap(), None);
+        let _lock = dir.open().unwrap();
+        let (file, _) = BackendFile::open(&dir.backend()).unwrap();
+        let backend = Arc::new(TreeBackend::open(file, backend_file::options(false)).unwrap());
+        backend.commit(&bootstrap_batch(&membership(1)).0).and_then(|()| backend.seal()).unwrap();
+        let unused = fs::read(dir.backend()).unwrap();
+
+        let op = Op::Put(PutRequest { key: "a".into(), ..PutRequest::default() });
+        let data = Command { id: CommandId::ETCD, caller: Caller::Internal, op }.encode().into();
+        let entry = LogEntry { term: Term(2), index: Index(2), kind: EntryKind::Normal, data };
+        let view = apply_offline(Metadata::default(), backend.clone(), &[entry]).unwrap();
+        let rows = view.rows(None).map(Result::unwrap).map(|(table, key, row)| (table, key, Some(row)));
+        backend.commit(&Batch { changes: rows.collect() }).unwrap();
+        let used = fs::read(dir.backend()).unwrap();
+
+        for head in [0..4096, 4096..8192] {
+            let is_kept = |mut bytes: Vec<u8>| {
+                bytes[head.clone()].fill(0);
+                fs::write(dir.backend(), bytes).unwrap();
+                clear(&dir).unwrap();
+                dir.backend().exists()
+            };
+            assert_eq!([unused.clone(), used.clone()].map(is_kept), [false, true], "{head:?}");
+        }
+    }
 }

@@ -96,6 +96,15 @@ pub fn salvage(
     Ok(SalvageSummary { restored, findings: salvage.findings })
 }
 
+/// Returns the newest revision that the database records outside its readable commit. The whole file is read.
+///
+/// # Errors
+/// The file cannot be opened.
+pub fn stray_revision(dir: &DataDir) -> std::io::Result<Option<i64>> {
+    let remains = Remains::open(BackendFile::read_only(&dir.backend())?);
+    Ok(MetaRows::newest_stray(&remains).map(|meta| meta.revision))
+}
+
 struct Salvage {
     remains: Remains,
     log: Log,

@@ -11,27 +11,42 @@ use cairn_core::caller::Caller;
 use cairn_core::command::{Command, Op};
 use cairn_core::wal::LogEntry;
 
-/// Returns one finding for each client and each item that the client writes in `entries`.
+/// Returns one finding for each client and each item whose write in `entries` is doubtful.
 pub(super) fn findings(entries: &[LogEntry]) -> BTreeSet<String> {
     let mut findings = BTreeSet::new();
     for command in entries.iter().filter_map(|entry| Command::decode(&entry.data).ok()) {
         let client = match &command.caller {
-            Caller::User(user) if user.name != ROOT => format!("user {:?}", user.name),
+            Caller::User(user) => format!("user {:?}", user.name),
             Caller::Anonymous => "a client without credentials".to_owned(),
-            Caller::User(_) | Caller::Internal => continue,
+            Caller::Internal => continue,
+        };
+        let doubt = if !matches!(&command.caller, Caller::User(user) if user.name == ROOT) {
+            "is applied, but may have been denied"
+        } else if !findings.is_empty() && depends_on_state(&command.op) {
+            "may have another result after a denied write"
+        } else {
+            continue;
         };
         let writes = match command.op {
             Op::Put(put) => writes(RequestOp::Put(put)),
             Op::DeleteRange(delete) => writes(RequestOp::DeleteRange(delete)),
             Op::Txn(txn) => writes(RequestOp::Txn(txn)),
-            Op::LeaseRevoke { id } => vec![format!("revocation of lease {id:016x}")],
+            Op::LeaseGrant { id, .. } => vec![format!("grant of lease {id:016x}")],
+            Op::LeaseRevoke { id } => vec![format!("revocation of lease {id:016x} and its keys")],
             _ => continue,
         };
-        let describe =
-            |write| format!("doubtful: a {write} by {client} is applied, but may have been denied");
+        let describe = |write| format!("doubtful: a {write} by {client} {doubt}");
         findings.extend(writes.into_iter().map(describe));
     }
     findings
+}
+
+fn depends_on_state(op: &Op) -> bool {
+    match op {
+        Op::Put(put) => put.lease != 0 || put.ignore_value || put.ignore_lease,
+        Op::Txn(_) => true,
+        _ => false,
+    }
 }
 
 fn writes(op: RequestOp) -> Vec<String> {

@@ -97,16 +97,18 @@ fn writes_that_may_have_been_denied_are_named() {
     let remains = Remains::open(without(&database_of(vec![root]), &[0, 1]));
     let delete =
         DeleteRangeRequest { key: "a".into(), range_end: "b".into(), ..DeleteRangeRequest::default() };
-    let mut log = log_of(vec![Op::DeleteRange(delete), Op::Put(put("c", String::new()))]);
-    for (entry, user) in log.entries.iter_mut().zip(["reader", ROOT]) {
+    let dependent = Op::Put(PutRequest { ignore_value: true, ..put("a", String::new()) });
+    let mut log = log_of(vec![Op::DeleteRange(delete), Op::Put(put("c", String::new())), dependent]);
+    for (entry, user) in log.entries.iter_mut().zip(["reader", ROOT, ROOT]) {
         let command = Command { caller: Caller::user(user, 1), ..Command::decode(&entry.data).unwrap() };
         entry.data = command.encode().into();
     }
     let mut salvage = Salvage { remains, log, findings: Vec::new() };
     salvage.run(&|| Ok(MemDisk::new().create("scratch").unwrap()), true).unwrap();
     salvage.findings.retain(|line| line.contains("denied"));
-    let is_deletion = |line: &String| line.contains(r#"from "a" to "b" by user "reader""#);
-    assert!(matches!(&salvage.findings[..], [line] if is_deletion(line)), "{:?}", salvage.findings);
+    let [denied, dependent] = &salvage.findings[..] else { panic!("{:?}", salvage.findings) };
+    assert!(denied.contains(r#"from "a" to "b" by user "reader""#), "{denied}");
+    assert!(dependent.contains(r#"key "a" by user "root" may have another result"#), "{dependent}");
 }
 
 fn v2_create(key: &str) -> Op {

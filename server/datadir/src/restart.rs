@@ -1,7 +1,7 @@
 //! Opens the files of a member that has a log, and decides how it starts if they are damaged.
 //!
-//! The server runs [`open_files`] on the real files. [`rehearse`] runs it on copies in memory, for `--dry-run` and
-//! `cairnctl verify`.
+//! The server runs [`open_files`] on the real files. [`rehearse`] runs it on copies in memory, for `--dry-run`,
+//! `cairnctl verify` and before a new cluster is forced.
 //!
 //! The whole database is examined if it cannot be opened, if the last run found damage, or before a new cluster is forced.
 //! A file that turns out to be intact is used, so a transient read error costs no data.
@@ -38,7 +38,7 @@ pub struct Options {
     pub wal: WalOptions,
     /// `--force-new-cluster`, which leaves no member to fetch data from.
     pub force_new_cluster: bool,
-    /// Whether every block of the database is verified, even if no damage is suspected.
+    /// Whether every block of the database is verified, even if no damage is suspected. Only for copies in memory.
     pub verify_all: bool,
 }
 
@@ -117,7 +117,7 @@ fn open_database(
     };
     // Opening for writing gives up the commit before the last, which a salvage may need.
     let is_intact = || open_read_only(dir).and_then(|backend| backend.verify()).is_ok();
-    if exists && !dir.is_suspect() && (!options.force_new_cluster || is_intact()) {
+    if exists && !dir.is_suspect() && (options.verify_all || !options.force_new_cluster || is_intact()) {
         match attempt() {
             Ok(database) if !options.verify_all => return Ok((database, None, None)),
             Ok(_) => {}

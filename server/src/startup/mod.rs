@@ -34,7 +34,7 @@ use cairn_core::wal::{Append, HardState, LogStart, Metadata, Wal, WalOptions};
 use cairn_datadir::backend_file::FileState;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::peer_urls::{resolve_host, same_urls};
-use cairn_datadir::restart::{Files, verify_without_log};
+use cairn_datadir::restart::{Files, rehearse, verify_without_log};
 use cairn_datadir::shadow::Marker;
 use cairn_datadir::wal_disk::FsDisk;
 
@@ -110,6 +110,10 @@ pub(crate) async fn open_member(
     }
     let marker = check_transition(config, dir)?;
     if config.force_new_cluster {
+        // A refused start must not rebuild the log, because a salvage may need the entries that this discards.
+        if exists {
+            rehearse(dir, true, false)?;
+        }
         founder::clear(dir)?;
     }
     let mut state = if exists {

@@ -1,5 +1,6 @@
 //! A damaged database: its repair from peers, a member without peers, and `cairnctl salvage`.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
@@ -106,6 +107,20 @@ fn a_new_cluster_is_not_forced_from_a_damaged_database() {
         assert!(member.log().contains("needs an intact database"), "{}", member.log_tail());
         assert!(fs::read(member.data_dir.join("member/snap/db")).unwrap() == damaged);
     }
+
+    // A damaged log is not rebuilt either.
+    let wal = member.data_dir.join("member/wal");
+    let log_files = || {
+        let paths = fs::read_dir(&wal).unwrap().map(|file| file.unwrap().path());
+        paths.map(|path| (path.clone(), fs::read(path).unwrap())).collect::<BTreeMap<_, _>>()
+    };
+    let is_segment = |path: &Path| path.extension().is_some_and(|extension| extension == "wal");
+    let (segment, intact) = log_files().into_iter().find(|(path, _)| is_segment(path)).unwrap();
+    fs::write(&segment, &intact[..8192]).unwrap();
+    let before = log_files();
+    assert!(!member.spawn_with(&["--force-new-cluster"]).unwrap().wait_exit().unwrap().success());
+    assert!(log_files() == before, "{}", member.log_tail());
+    fs::write(&segment, intact).unwrap();
 
     // Without a log, a lost head may cost the last commit.
     let database = member.data_dir.join("member/snap/db");

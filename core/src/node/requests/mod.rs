@@ -27,6 +27,8 @@ pub(crate) enum Wait {
     Read,
     /// A read index is confirmed and applied, which shows whether NOSPACE still refuses the write.
     Refusal,
+    /// A read index is confirmed and applied, which shows whether a membership change still conflicts with the members.
+    Members,
     /// The leader responds to the forwarded request.
     Forwarded,
     /// Physical compaction reaches this revision.

@@ -86,3 +86,37 @@ fn wrong_voters_in_the_header_of_a_snapshot_are_corrected() {
     cluster.run(Duration::from_secs(1));
     assert!(cluster.installed_snapshot(behind) && counts_the_members(&cluster, behind, 3));
 }
+
+#[test]
+fn a_lagging_member_checks_a_change_against_the_acknowledged_members() {
+    let add = |port: u16, unix_seconds| Request::MemberAdd {
+        peer_urls: vec![format!("http://127.0.0.1:{port}")],
+        is_learner: true,
+        unix_seconds,
+    };
+    let (mut cluster, leader, slow) = TestCluster::settled(3, |config| config.strict_reconfig = false);
+    let call_unseen = |cluster: &mut TestCluster, request| {
+        cluster.faults.isolated.insert(slow);
+        let response = cluster.call(leader, request);
+        cluster.messages.clear();
+        cluster.faults.isolated.clear();
+        response
+    };
+    let removal = |added: Result<ResponseBody, Error>| match added {
+        Ok(ResponseBody::MemberAdd { member, .. }) => Request::MemberRemove { id: member.id },
+        other => panic!("{other:?}"),
+    };
+
+    let remove = removal(call_unseen(&mut cluster, add(9000, 1)));
+    cluster.call(slow, remove.clone()).unwrap();
+    assert_eq!(cluster.call(slow, remove).err(), Some(Error::MemberNotFound));
+
+    // The successors need the removed learner's URL, and then its place.
+    let mut remove = removal(cluster.call(slow, add(9000, 2)));
+    for successor in [add(9000, 3), add(9001, 4)] {
+        call_unseen(&mut cluster, remove).unwrap();
+        remove = removal(cluster.call(slow, successor));
+    }
+    assert_eq!(cluster.call(slow, add(9001, 5)).err(), Some(Error::PeerUrlExists));
+    assert_eq!(cluster.call(slow, add(9002, 6)).err(), Some(Error::TooManyLearners));
+}

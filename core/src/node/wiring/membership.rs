@@ -17,17 +17,24 @@ impl Node {
     }
 
     pub(super) fn change_membership(&mut self, id: u64, pending: Pending) {
-        if matches!(pending.request, Request::MemberPromote { .. }) && !self.replica.is_leader() {
+        let is_promotion = matches!(pending.request, Request::MemberPromote { .. });
+        if is_promotion && !self.replica.is_leader() {
             // Only the leader knows a learner's progress.
             return self.forward(id, pending);
         }
         let change = match self.survey().checked_change(&pending.request) {
             Ok(change) => change,
+            // Another member may have acknowledged a change that this member has not applied yet.
+            Err(Error::PeerUrlExists | Error::MemberNotFound | Error::TooManyLearners)
+                if !is_promotion && pending.wait != Wait::Members =>
+            {
+                return self.read(id, Pending { wait: Wait::Members, ..pending });
+            }
             Err(error) => return self.reply(id, Err(error)),
         };
         let hand_over = matches!(&change, MemberChange::Remove(member) if *member == self.replica.id());
         let command = self.replica.command(id, pending.caller.clone(), Op::Member(change));
-        self.requests.insert(id, pending);
+        self.requests.insert(id, Pending { wait: Wait::Apply, leader: self.replica.leader, ..pending });
         if hand_over && self.replica.is_leader() {
             // Transfer the leadership first, so that the next leader removes this member.
             self.resign();

@@ -67,6 +67,10 @@ impl Node {
     fn run_confirmed(&mut self, id: u64, pending: Pending) {
         match pending.wait {
             Wait::Refusal => self.confirm_refusal(id, pending),
+            Wait::Members => {
+                self.change_membership(id, pending);
+                self.drain.has_leftover = true;
+            }
             _ => self.run_read(id, &pending.caller, pending.request),
         }
     }

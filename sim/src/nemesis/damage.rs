@@ -11,6 +11,7 @@
 use cairn_core::backend::mem::MemBackend;
 use cairn_core::node::open_log;
 use cairn_core::types::{Index, MemberId};
+use cairn_core::wal::END_FILE;
 
 use crate::cluster::{Cluster, Damage, Member, Members};
 use crate::disk::{Directory, Engine, Store, WalDir};
@@ -109,7 +110,10 @@ fn try_on_copy(member: &Member, fault: Fault, directory: Directory, options: &Op
             Err(_) => options.members == 1,
         }
     };
-    let is_record_exact = member.disk.power_losses() == member.power_losses_at_start;
+    // A full disk keeps a member from replacing a lost record.
+    let lacks_record = member.disk.errors().full
+        && member.disk.bytes(Directory::Wal, END_FILE).is_some_and(|record| record.is_empty());
+    let is_record_exact = !lacks_record && member.disk.power_losses() == member.power_losses_at_start;
     let is_usable = copy.damage(fault, directory).is_some()
         && (directory == Directory::Snap || is_record_exact || is_detectable());
     if !is_usable {

@@ -1,7 +1,8 @@
 //! Damage to a member's log, and its repair.
 
+use cairn_core::disk::Disk as _;
 use cairn_core::types::{Index, MemberId};
-use cairn_core::wal::{Damaged, Wal};
+use cairn_core::wal::{Damaged, END_FILE, Wal};
 
 use super::*;
 use crate::cluster::{Damage, Process};
@@ -68,6 +69,25 @@ fn crash_and_damage_entries(sim: &mut Simulation, id: MemberId) -> bool {
     let damage = Damage { at: sim.world.now, directory: Directory::Wal };
     sim.cluster.members.get_mut(&id).expect("the member exists").damage = Some(damage);
     true
+}
+
+/// A member must refuse a log that has lost both its end and its end record.
+#[test]
+fn a_log_is_not_cut_while_a_full_disk_prevents_its_end_record() {
+    for seed in 1..4 {
+        simulate(Options { power_loss: 0, ..in_memory(seed) }, |sim: &mut Simulation| {
+            let id = warm_up(sim)?;
+            sim.cluster.crash(&mut sim.world, id);
+            let disk = sim.cluster.members[&id].disk.clone();
+            WalDir::new(disk.clone(), disk.start_process()).remove(END_FILE).unwrap();
+            disk.limit_free_space(Some(0));
+            sim.cluster.start(&mut sim.world, &sim.checks.model, id);
+            assert_eq!(disk.bytes(Directory::Wal, END_FILE), Some(Vec::new()));
+
+            assert!(may_damage(sim, id) && !inject(sim, Fault::FileTruncated, id));
+            sim.run()
+        });
+    }
 }
 
 /// An empty mirror would make the member look like a leader without the committed entries.

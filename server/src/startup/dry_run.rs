@@ -93,7 +93,7 @@ async fn check_data(
         TakeoverState::Nothing if has_log => {
             check_member(report, config, dir)?;
         }
-        TakeoverState::Nothing => match missing_wal::find(dir)? {
+        TakeoverState::Nothing => match missing_wal::find(dir, config.force_new_cluster)? {
             Some(_) if config.force_new_cluster => {
                 verify_without_log(dir)?;
                 report.add(Verdict::Unchecked, "whether a new cluster can be created from the database alone")

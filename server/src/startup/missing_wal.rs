@@ -21,7 +21,7 @@ use cairn_core::node::applied_position;
 use cairn_core::types::Index;
 use cairn_core::wal::END_FILE;
 use cairn_datadir::data_dir::DataDir;
-use cairn_datadir::salvage::stray_revision;
+use cairn_datadir::salvage::has_traces_of_writes;
 
 /// The size of a database without any commit.
 const HEADS_BYTES: u64 = 8 << 10;
@@ -29,9 +29,9 @@ const HEADS_BYTES: u64 = 8 << 10;
 /// Removes the database if it was never used. Otherwise returns the evidence of its use.
 ///
 /// # Errors
-/// The file cannot be inspected or removed.
-pub(super) fn clear(dir: &DataDir) -> Result<Option<String>, String> {
-    let (path, found) = (dir.backend(), find(dir)?);
+/// The file cannot be inspected or removed, or a forced start expects data in it.
+pub(super) fn clear(dir: &DataDir, is_forced: bool) -> Result<Option<String>, String> {
+    let (path, found) = (dir.backend(), find(dir, is_forced)?);
     if found.is_none() && path.exists() {
         fs::remove_file(&path).map_err(|error| format!("cannot remove {}: {error}", path.display()))?;
     }
@@ -39,21 +39,36 @@ pub(super) fn clear(dir: &DataDir) -> Result<Option<String>, String> {
 }
 
 /// Returns the evidence that the database was used, if any, without removing the file.
-pub(super) fn find(dir: &DataDir) -> Result<Option<String>, String> {
+pub(super) fn find(dir: &DataDir, is_forced: bool) -> Result<Option<String>, String> {
     let path = dir.backend();
     let len = match fs::metadata(&path) {
         Ok(file) => file.len(),
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        Err(error) if error.kind() == ErrorKind::NotFound => 0,
         Err(error) => return Err(format!("{}: {error}", path.display())),
     };
     let used =
         if len <= HEADS_BYTES { None } else { describe_use(dir).unwrap_or_else(|error| Some(error.message)) };
     let has_record = dir.wal().join(END_FILE).metadata().is_ok_and(|file| file.len() > 0);
+    if is_forced && used.is_none() && !has_record && path.exists() {
+        return Err(format!(
+            "there is no log in {}, and {} has no readable data. --force-new-cluster needs an intact database: use \
+             another member, or restore a snapshot. To start a new member, delete that file",
+            dir.wal().display(),
+            path.display()
+        ));
+    }
     Ok(used.or_else(|| has_record.then(|| format!("{END_FILE} shows that a log has existed"))))
 }
 
 /// Returns the error message for a used database without a WAL.
 pub(super) fn error_message(dir: &DataDir, found: &str) -> String {
+    if !dir.backend().exists() {
+        return format!(
+            "the database and the log in {} are lost ({found}). Nothing was changed. Remove this member and add it \
+             again with empty directories, or restore a snapshot",
+            dir.wal().display()
+        );
+    }
     format!(
         "there is no log in {}, but {} holds a member's data ({found}). Nothing was changed. Is the log's volume \
          mounted, and is --wal-dir the same as at the last start? If the log is lost, remove this member and add \
@@ -80,7 +95,7 @@ fn describe_use(dir: &DataDir) -> Result<Option<String>, Fatal> {
         return Ok(Some(format!("revision {revision}, applied index {applied}")));
     }
     // A lost head alone is no evidence, because a power loss can tear a head of the first commit.
-    Ok(stray_revision(dir)?.map(|revision| format!("revision {revision}, in a commit whose head is lost")))
+    Ok(has_traces_of_writes(dir)?.then(|| "in a commit whose head is lost".to_owned()))
 }
 
 #[cfg(test)]
@@ -118,14 +133,34 @@ mod tests {
         backend.commit(&Batch { changes: rows.collect() }).unwrap();
         let used = fs::read(dir.backend()).unwrap();
 
+        let mut without_position = used.clone();
+        let position = used.windows(6).rposition(|name| name == b"voters").unwrap();
+        without_position[position / 4096 * 4096..][..4096].fill(0);
+
         for head in [0..4096, 4096..8192] {
             let is_kept = |mut bytes: Vec<u8>| {
                 bytes[head.clone()].fill(0);
                 fs::write(dir.backend(), bytes).unwrap();
-                clear(&dir).unwrap();
+                clear(&dir, false).unwrap();
                 dir.backend().exists()
             };
-            assert_eq!([unused.clone(), used.clone()].map(is_kept), [false, true], "{head:?}");
+            let files = [unused.clone(), used.clone(), without_position.clone()];
+            assert_eq!(files.map(is_kept), [false, true, true], "{head:?}");
         }
+    }
+
+    #[test]
+    fn a_forced_start_keeps_an_empty_database_and_an_end_record_alone_is_evidence() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = DataDir::new(root.path().to_str().unwrap(), None);
+        let _lock = dir.open().unwrap();
+        assert_eq!(clear(&dir, true), Ok(None));
+
+        fs::write(dir.backend(), "").unwrap();
+        assert!(clear(&dir, true).is_err() && dir.backend().exists());
+        assert!(clear(&dir, false) == Ok(None) && !dir.backend().exists());
+
+        fs::create_dir_all(dir.wal()).and_then(|()| fs::write(dir.wal().join(END_FILE), "record")).unwrap();
+        assert!(clear(&dir, false).unwrap().is_some());
     }
 }

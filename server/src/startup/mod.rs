@@ -109,18 +109,16 @@ pub(crate) async fn open_member(
         let _ = fs::remove_file(dir.backend_with_suffix(leftover));
     }
     let marker = check_transition(config, dir)?;
-    if config.force_new_cluster {
+    if config.force_new_cluster && exists {
         // A refused start must not rebuild the log, because a salvage may need the entries that this discards.
-        if exists {
-            rehearse(dir, true, false)?;
-        }
+        rehearse(dir, true, false)?;
         founder::clear(dir)?;
     }
     let mut state = if exists {
         let founder_wait = founder::check(config, dir)?;
         InitialState { marker, founder_wait, ..restart(config, dir, disk)? }
     } else {
-        if let Some(found) = missing_wal::clear(dir)? {
+        if let Some(found) = missing_wal::clear(dir, config.force_new_cluster)? {
             if config.force_new_cluster {
                 return start_without_wal(config, dir, disk);
             }
@@ -209,6 +207,7 @@ fn start_without_wal(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<Ini
     let own = own.ok_or("the database has no member with this member's peer URLs")?;
     let metadata = Metadata { cluster_id: cluster.id(), member_id: own.id };
     tracing::warn!(data_dir = %dir.root().display(), "the log is lost; continuing from the database alone");
+    founder::clear(dir)?;
 
     let mut state = InitialState {
         restarted: true,

@@ -75,7 +75,7 @@ impl MetaRows {
 }
 
 /// Returns whether the index or a stray leaf shows that the database has had keys.
-fn has_other_keys(remains: &Remains) -> Result<bool, Fatal> {
+pub(super) fn has_other_keys(remains: &Remains) -> Result<bool, Fatal> {
     let has_keys = |stray| {
         let rows = remains.stray_rows(stray);
         is_index_leaf(&rows) || rows.iter().all(|(key, _)| Revision::from_bytes(key).is_some())

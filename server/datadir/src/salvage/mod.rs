@@ -96,13 +96,13 @@ pub fn salvage(
     Ok(SalvageSummary { restored, findings: salvage.findings })
 }
 
-/// Returns the newest revision that the database records outside its readable commit. The whole file is read.
+/// Returns whether any block of the database has keys, or a stray leaf has a revision. The whole file is read.
 ///
 /// # Errors
 /// The file cannot be opened.
-pub fn stray_revision(dir: &DataDir) -> std::io::Result<Option<i64>> {
+pub fn has_traces_of_writes(dir: &DataDir) -> Result<bool, Fatal> {
     let remains = Remains::open(BackendFile::read_only(&dir.backend())?);
-    Ok(MetaRows::newest_stray(&remains).map(|meta| meta.revision))
+    Ok(MetaRows::newest_stray(&remains).is_some() || meta::has_other_keys(&remains)?)
 }
 
 struct Salvage {
@@ -159,7 +159,7 @@ impl Salvage {
 
         let is_exact = self.findings.len() == unreadable_count;
         let (applied, revision) = meta.map(|meta| (meta.applied, meta.revision)).unzip();
-        let entries = self.log.after(applied, revision.unwrap_or(1), &mut self.findings);
+        let mut entries = self.log.after(applied, revision.unwrap_or(1), &mut self.findings);
         if !is_exact && !entries.is_empty() {
             self.note(format!(
                 "doubtful: the last {} log entries may have rewritten the items above, or depended on them",
@@ -167,7 +167,7 @@ impl Salvage {
             ));
         }
         if discard_auth && !self.rows(Table::Auth)?.1 {
-            self.findings.extend(unchecked::findings(&entries));
+            self.findings.extend(unchecked::review(&mut entries));
         }
         apply_offline(self.log.ids, Arc::new(backend), &entries)
     }
@@ -258,11 +258,13 @@ impl Salvage {
             }
             // A lost status row would read as "off", and a lost root user would lock the operator out.
             if !auth.is_enabled() || auth.user(ROOT).is_none() {
-                return Err(Fatal::corrupt(
-                    "the users and roles are damaged, so authentication cannot be kept as it was. With \
-                     --discard-auth, the new cluster has no users and authentication is off"
-                        .to_owned(),
-                ));
+                let cause =
+                    self.remains.missing_head().map(|error| format!(" ({error})")).unwrap_or_default();
+                return Err(Fatal::corrupt(format!(
+                    "the users and roles are damaged{cause}, so authentication cannot be kept as it was. Keys may \
+                     be lost too, so prefer another member or a recent snapshot. With --discard-auth, the new \
+                     cluster has no users and authentication is off"
+                )));
             }
             let users: Vec<_> = auth.users().map(|(name, _)| name).collect();
             let roles: Vec<_> = auth.roles().map(|(name, _)| name).collect();

@@ -5,23 +5,30 @@
 
 use std::collections::BTreeSet;
 
-use cairn_core::api::RequestOp;
+use cairn_core::api::{AlarmAction, MigrationOp, RequestOp};
 use cairn_core::auth::ROOT;
 use cairn_core::caller::Caller;
 use cairn_core::command::{Command, Op};
 use cairn_core::wal::LogEntry;
 
-/// Returns one finding for each client and each item whose write in `entries` is doubtful.
-pub(super) fn findings(entries: &[LogEntry]) -> BTreeSet<String> {
+/// Returns one finding for each client and each item whose write in `entries` is doubtful. Doubtful alarms and
+/// compactions are emptied, because they hold no data and could make acknowledged writes fail.
+pub(super) fn review(entries: &mut [LogEntry]) -> BTreeSet<String> {
     let mut findings = BTreeSet::new();
-    for command in entries.iter().filter_map(|entry| Command::decode(&entry.data).ok()) {
+    for entry in entries {
+        let Ok(command) = Command::decode(&entry.data) else { continue };
         let client = match &command.caller {
             Caller::User(user) => format!("user {:?}", user.name),
             Caller::Anonymous => "a client without credentials".to_owned(),
             Caller::Internal => continue,
         };
         let doubt = if !matches!(&command.caller, Caller::User(user) if user.name == ROOT) {
-            "is applied, but may have been denied"
+            if matches!(command.op, Op::Compact { .. } | Op::Alarm { action: AlarmAction::Activate, .. }) {
+                entry.data.clear();
+                "may have been denied and is skipped, so refused writes may take effect"
+            } else {
+                "is applied, but may have been denied"
+            }
         } else if !findings.is_empty() && depends_on_state(&command.op) {
             "may have another result after a denied write"
         } else {
@@ -33,6 +40,12 @@ pub(super) fn findings(entries: &[LogEntry]) -> BTreeSet<String> {
             Op::Txn(txn) => writes(RequestOp::Txn(txn)),
             Op::LeaseGrant { id, .. } => vec![format!("grant of lease {id:016x}")],
             Op::LeaseRevoke { id } => vec![format!("revocation of lease {id:016x} and its keys")],
+            Op::Compact { .. } => vec!["compaction".to_owned()],
+            Op::Alarm { .. } => vec!["change of an alarm".to_owned()],
+            Op::Migrate(MigrationOp::Begin { .. }) => {
+                vec!["start of a live migration (which refuses later writes)".to_owned()]
+            }
+            Op::Migrate(_) => vec!["step of a live migration".to_owned()],
             _ => continue,
         };
         let describe = |write| format!("doubtful: a {write} by {client} {doubt}");
@@ -44,7 +57,7 @@ pub(super) fn findings(entries: &[LogEntry]) -> BTreeSet<String> {
 fn depends_on_state(op: &Op) -> bool {
     match op {
         Op::Put(put) => put.lease != 0 || put.ignore_value || put.ignore_lease,
-        Op::Txn(_) => true,
+        Op::Txn(_) | Op::LeaseGrant { .. } => true,
         _ => false,
     }
 }

@@ -1,6 +1,6 @@
 //! Salvages of a database that has lost its position in the log.
 
-use cairn_core::api::{AuthOp, V2Op};
+use cairn_core::api::{AlarmAction, AlarmKind, AuthOp, V2Op};
 use cairn_core::v2;
 
 use super::*;
@@ -109,6 +109,24 @@ fn writes_that_may_have_been_denied_are_named() {
     let [denied, dependent] = &salvage.findings[..] else { panic!("{:?}", salvage.findings) };
     assert!(denied.contains(r#"from "a" to "b" by user "reader""#), "{denied}");
     assert!(dependent.contains(r#"key "a" by user "root" may have another result"#), "{dependent}");
+}
+
+#[test]
+fn a_denied_alarm_or_compaction_costs_no_write() {
+    let alarm = |alarm| Op::Alarm { action: AlarmAction::Activate, member_id: Default::default(), alarm };
+    for denied in [alarm(AlarmKind::NoSpace), alarm(AlarmKind::Corrupt), Op::Compact { revision: 2 }] {
+        let root = Op::Auth(AuthOp::UserAdd { name: ROOT.into(), password: None });
+        let remains = Remains::open(without(&database_of(vec![root]), &[0, 1]));
+        let write = |key| Op::Put(put(key, String::new()));
+        let mut log = log_of(vec![write("a"), denied, write("b")]);
+        let data = &mut log.entries[1].data;
+        *data = Command { caller: Caller::Anonymous, ..Command::decode(data).unwrap() }.encode().into();
+
+        let mut salvage = Salvage { remains, log, findings: Vec::new() };
+        let view = salvage.run(&|| Ok(MemDisk::new().create("scratch").unwrap()), true).unwrap();
+        assert!(view.revision() == 3 && view.compact_revision() < 2, "{:?}", salvage.findings);
+        assert!(salvage.findings.iter().any(|line| line.contains("is skipped")), "{:?}", salvage.findings);
+    }
 }
 
 fn v2_create(key: &str) -> Op {

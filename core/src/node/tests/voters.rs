@@ -120,3 +120,15 @@ fn a_lagging_member_checks_a_change_against_the_acknowledged_members() {
     assert_eq!(cluster.call(slow, add(9001, 5)).err(), Some(Error::PeerUrlExists));
     assert_eq!(cluster.call(slow, add(9002, 6)).err(), Some(Error::TooManyLearners));
 }
+
+#[test]
+fn the_second_voter_is_flushed_at_once() {
+    let mut cluster = TestCluster::new(1, |_| {});
+    cluster.run(Duration::from_secs(6));
+    let leader = cluster.leader().unwrap();
+    let peer_urls = vec!["http://127.0.0.1:9000".to_owned()];
+    cluster.call(leader, Request::MemberAdd { peer_urls, is_learner: false, unix_seconds: 1 }).unwrap();
+    cluster.step(Duration::from_millis(10));
+    let node = &cluster.members[&leader].node;
+    assert_eq!(node.upkeep.flusher.flushed(), node.replica.applied());
+}

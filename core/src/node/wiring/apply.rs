@@ -192,7 +192,13 @@ impl Node {
             } else {
                 NodeEvent::AlarmCleared { member_id, alarm }
             }),
-            Effect::Membership(change) => self.handle_membership_change(change)?,
+            Effect::Membership(change) => {
+                // A member repairs its log only if its files show that it is not the only voter.
+                if self.replica.state.cluster().voters().count() == 2 {
+                    self.upkeep.flusher.request_flush();
+                }
+                self.handle_membership_change(change)?;
+            }
             Effect::Published { member, name, client_urls } => {
                 let duties = self.duties();
                 if let Some(event) =

@@ -70,9 +70,18 @@ impl State {
             _ => return None,
         }
         let access = self.auth.access(caller).ok().filter(|access| !access.is_full() && !needs.is_empty())?;
-        let by_etcd = self.auth.allows_as_etcd(caller?.0, &needs, release, &self.leased).ok()?;
-        (by_etcd != access.for_entries().unwrap_or(access).check(&needs, &self.leased).ok()?.is_ok())
-            .then_some("a request whose permission depends on an invalid range")
+        let access = access.for_entries().unwrap_or(access);
+        let verdicts = |leased: &LeaseKeys| {
+            let by_etcd = self.auth.allows_as_etcd(caller?.0, &needs, release, leased).ok()?;
+            Some((by_etcd, access.check(&needs, leased).ok()?.is_ok()))
+        };
+        let differs = |leased: LeaseKeys| verdicts(&leased).is_some_and(|(etcd, cairn)| etcd != cairn);
+        // Any subset of the keys may be attached, so a key that both refuse must not hide a difference.
+        let is_ambiguous = match verdicts(&LeaseKeys::default())? {
+            (true, true) => verdicts(&self.leased)? != (true, true) && self.leased.each_key().any(differs),
+            (etcd, cairn) => etcd != cairn,
+        };
+        is_ambiguous.then_some("a request whose permission depends on an invalid range")
     }
 
     /// Applies a command to the state. Returns a description if etcd releases disagree on its outcome.
@@ -173,6 +182,13 @@ impl LeaseKeys {
         Ok(leased)
     }
 
+    /// Returns one set for each key.
+    fn each_key(&self) -> impl Iterator<Item = Self> {
+        self.0
+            .iter()
+            .flat_map(|(lease, keys)| keys.iter().map(|key| Self([(*lease, [key.clone()].into())].into())))
+    }
+
     fn attach(&mut self, lease: LeaseId, key: &[u8]) {
         if let Some(keys) = self.0.get_mut(&lease) {
             keys.insert(Bytes::copy_from_slice(key));
@@ -224,7 +240,8 @@ mod tests {
             auth.apply(&op).unwrap();
         }
         auth.apply_as_etcd(&grant("", "0"), EtcdRelease { minor: 4, patch: 0 }).unwrap();
-        let state = State { minor: 7, auth, alarms: BTreeSet::new(), leased: LeaseKeys::default() };
+        let leased = LeaseKeys([(1, ["z".into()].into()), (2, ["!".into(), "z".into()].into())].into());
+        let state = State { minor: 7, auth, alarms: BTreeSet::new(), leased };
         let differs = |name, op| {
             let command =
                 Command { id: CommandId::ETCD, caller: Caller::user(name, state.auth.revision()), op };
@@ -245,5 +262,13 @@ mod tests {
             )
         });
         assert_eq!(deletes, [false, false, true]);
+
+        // Nobody may write "z", but that key may have left its lease.
+        let puts = [("a", 1), ("!", 1), ("a", 2)].map(|(key, lease)| {
+            let success =
+                vec![RequestOp::Put(PutRequest { key: key.into(), lease, ..PutRequest::default() })];
+            differs("ann", Op::Txn(TxnRequest { success, ..TxnRequest::default() }))
+        });
+        assert_eq!(puts, [false, true, true]);
     }
 }

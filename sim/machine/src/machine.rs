@@ -128,6 +128,15 @@ impl Machine {
         }
     }
 
+    /// Ends this machine's silenced connections with another machine, as TCP does after 15 minutes.
+    pub fn expire_silenced_connections(&self, peer: &Self) {
+        self.kernel().change_connections(peer.address, |connection| {
+            if connection.is_silenced {
+                connection.reset();
+            }
+        });
+    }
+
     async fn run_network(self, mut packets: UnboundedReceiver<Packet>) {
         let endpoint = Endpoint::bind((self.address, PORT)).await.expect("a power loss frees the port");
         for _ in 0..RECEIVERS {

@@ -175,7 +175,7 @@ impl Run {
         sleep(300 * MS).await;
         for &host in hosts {
             let mut state = self.host(host);
-            state.replicated_at = start;
+            (state.replicated_at, state.was_only_voter) = (start, hosts.len() == 1);
             if state.harm == Harm::None && (state.image.is_none() || self.one_in(2)) {
                 state.image = Some(self.machines[host].volume(|volume| volume.clone()));
             }

@@ -16,6 +16,8 @@ use crate::plan::{Release, Setting};
 use cairn_sim::judge::{Effect, HOSTS, Harm, Standing};
 
 const POLL_INTERVAL: u64 = 50 * MS;
+/// etcd leaves it to TCP to end a snapshot on a silenced connection. This time replaces TCP's 15 minutes.
+const ETCD_SNAPSHOT_TIMEOUT: u64 = 10 * SECOND;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Host {
@@ -34,6 +36,8 @@ pub(super) struct Host {
     pub(super) served_at: u64,
     /// When all members were last known to have synced everything, including this member's URLs.
     pub(super) replicated_at: u64,
+    /// Whether the member has been the only voter since `replicated_at`, so that its database may know of no other.
+    pub(super) was_only_voter: bool,
     /// When `convert finish` returned. The member's own disk records the end of the transition later.
     pub(super) converted_at: u64,
     pub(super) lost_power_at: u64,
@@ -219,7 +223,7 @@ impl Run {
         machine: usize,
         mut output: UnboundedReceiver<Output>,
     ) -> (Exit, String) {
-        let mut error = String::new();
+        let (mut error, mut snapshots) = (String::new(), Vec::new());
         loop {
             let bytes = match output.next().await.expect("the exit is the last event") {
                 Output::Stdout(bytes) | Output::Stderr(bytes) => bytes,
@@ -232,6 +236,9 @@ impl Run {
             };
             let line = String::from_utf8_lossy(&bytes);
             self.print(Verbosity::Logs, format_args!("m{machine}: {}", line.trim_end()));
+            if machine < HOSTS && self.host(machine).release == Release::Etcd {
+                self.follow_etcd(machine, &line, &mut snapshots);
+            }
             if line.contains("became leader") && machine < HOSTS {
                 self.note(format_args!("m{machine} leads"));
                 self.era().leader.set(machine);
@@ -246,8 +253,33 @@ impl Run {
                 self.fail("damage without a cause", format_args!("m{machine}: {line}"));
             } else if advises_larger_volume(&line) {
                 self.enlarge_volume(machine);
+            } else if line.contains("only the reserve is left")
+                && self.machines[machine].volume(|volume| volume.free() < volume.capacity / 4)
+            {
+                // The load has filled the volume.
+                self.had_full_disk.set(true);
             }
         }
+    }
+
+    /// Handles a log line that may show a fault of etcd itself. `snapshots` has the start times of its transfers.
+    fn follow_etcd(&self, host: usize, line: &str, snapshots: &mut Vec<u64>) {
+        let is = |message| line.contains(&format!(r#""msg":"{message}""#));
+        if line.contains("became leader") && self.may_be_only_voter(host) {
+            self.era().lone_etcd_led_at.set(Some(now()));
+        } else if is("sending database snapshot") {
+            snapshots.push(now());
+        } else if is("sent database snapshot") || is("failed to send database snapshot") {
+            snapshots.pop();
+        } else if snapshots.first().is_some_and(|start| start + ETCD_SNAPSHOT_TIMEOUT < now()) {
+            self.machines[..HOSTS]
+                .iter()
+                .for_each(|peer| self.machines[host].expire_silenced_connections(peer));
+        }
+    }
+
+    fn may_be_only_voter(&self, host: usize) -> bool {
+        self.situation().voters().iter().all(|voter| *voter == host)
     }
 
     /// Follows the advice of a member that has run out of space, unless a fault has filled the disk.
@@ -292,11 +324,11 @@ impl Run {
 
     /// Returns whether the manual allows a server to exit by itself.
     fn may_exit(&self, host: usize, error: &str) -> bool {
-        let (situation, state) = (self.situation(), self.host(host));
+        let (is_only_voter, state) = (self.may_be_only_voter(host), self.host(host));
         let is_joining = state.founders.is_none() && state.served_at == 0;
         let lacks_space = self.had_full_disk.get()
             && (error.contains("o space left") || error.contains("not enough space"));
-        let may_be_alone = situation.voters().iter().all(|voter| *voter == host) || state.replicated_at == 0;
+        let may_be_alone = is_only_voter || state.was_only_voter || state.replicated_at == 0;
         matches!(state.standing, Standing::Outside | Standing::Removing)
             || state.had_failing_sync && error.contains("Input/output error")
             || state.release == Release::Etcd
@@ -308,6 +340,8 @@ impl Run {
             || is_joining
                 && (error.contains("cannot fetch cluster info")
                     || error.contains("error validating peerURLs"))
+            // Until the addition is confirmed, a peer may still list the removed member that had these URLs.
+            || matches!(state.standing, Standing::Adding { .. }) && error.contains("already been bootstrapped")
             || state.served_at == 0 && lacks_space
     }
 }

@@ -83,7 +83,9 @@ impl Run {
     /// Checks the number of v3 keys.
     pub(super) async fn count_ledger(&self, host: usize) -> Result<(), String> {
         let expected = self.ledger.borrow().confirmed.keys().filter(|key| !key.starts_with('/')).count();
+        let call = now();
         if let ResponseBody::Range(found) = self.ask(host, range(true)).await?.body
+            && !self.era().may_be_stale(call)
             && found.count < expected as i64
         {
             self.fail(RULE, format_args!("m{host} has {} of {expected} acknowledged keys", found.count));

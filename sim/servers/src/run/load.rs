@@ -8,6 +8,7 @@ use cairn_checkers::watch::Watcher;
 use cairn_checkers::{Change, History, Operation, Outcome, Replay, Verdicts, Violation, suite};
 use cairn_core::api::{Request, ResponseBody};
 use cairn_core::error::Error;
+use cairn_core::mvcc::is_read_only;
 use cairn_core::types::MemberId;
 use cairn_guest::{Answer, Call, Route};
 use cairn_machine::world::now;
@@ -183,12 +184,17 @@ impl Run {
             });
             number
         };
+        let is_read = match &request {
+            Request::Txn(txn) => is_read_only(txn),
+            other => matches!(other, Request::Range(_)),
+        };
         let (timeout, operation) = (self.pick(&[1, 3, 10]) * SECOND, cairn_guest::Operation::Unary(request));
         let may_reach_etcd = || {
             self.is_in_transition.get() && host.is_none_or(|host| self.host(host).release == Release::Etcd)
         };
         let may_have_reached_etcd = may_reach_etcd();
         let reply = match self.call(Call { route, namespace: era.namespace(), timeout, operation }).await {
+            _ if is_read && era.may_be_stale(call) => return (number, None),
             Ok(Answer::Unary(response)) => Ok(*response),
             Ok(_) => unreachable!("the call is unary"),
             Err(text) => match Error::from_message(&text) {

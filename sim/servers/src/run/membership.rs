@@ -63,6 +63,9 @@ impl Run {
     /// Takes the next step of a host's change.
     async fn advance(&self, host: usize) -> Result<(), String> {
         let (contact, standing) = (self.contact(host), self.host(host).standing);
+        if let [voter] = self.situation().voters()[..] {
+            self.host(voter).was_only_voter = true;
+        }
         let id = || self.host(host).id.ok_or("the member has no ID");
         match standing {
             Standing::Outside | Standing::Voter => {}

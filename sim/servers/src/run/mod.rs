@@ -104,6 +104,8 @@ struct Era {
     is_over: Cell<bool>,
     /// The host that has last announced its leadership.
     leader: Cell<usize>,
+    /// When a member of etcd last became the leader while it may have been the only voter.
+    lone_etcd_led_at: Cell<Option<u64>>,
     /// When a fault last may have kept running members from connecting.
     hindered_at: Cell<u64>,
     /// The number of floods in progress.
@@ -141,11 +143,18 @@ impl Era {
             client: Client::start(office, programs),
             is_over,
             leader,
+            lone_etcd_led_at: Cell::default(),
             hindered_at,
             floods,
             recording,
             leases,
         }
+    }
+
+    /// Returns whether a read that began at `call` may be stale through a fault of etcd: as the only voter, a new leader
+    /// serves reads before it has committed an entry.
+    fn may_be_stale(&self, call: u64) -> bool {
+        self.lone_etcd_led_at.get().is_some_and(|led_at| call < led_at + cairn_sim::time::SECOND)
     }
 
     fn namespace(&self) -> String {

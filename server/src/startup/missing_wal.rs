@@ -1,7 +1,7 @@
 //! Handles a database that has no WAL. There are two causes:
 //!
 //! - A first start died before it created the WAL, which is created last. No write in the database was ever
-//!   acknowledged, so the database is removed.
+//!   acknowledged, so the database is removed. A start with `--force-new-cluster` is refused instead.
 //! - The member has run before and its WAL is elsewhere: the volume is not mounted, or `--wal-dir` has
 //!   changed. The start is refused and nothing is changed. Only the operator can know that the WAL is lost,
 //!   and confirms that with `--force-new-cluster`.

@@ -29,7 +29,7 @@ const HEADS_BYTES: u64 = 8 << 10;
 /// Removes the database if it was never used. Otherwise returns the evidence of its use.
 ///
 /// # Errors
-/// The file cannot be inspected or removed, or a forced start expects data in it.
+/// The file cannot be inspected or removed, or it lacks the data that a forced start or the WAL's end record implies.
 pub(super) fn clear(dir: &DataDir, is_forced: bool) -> Result<Option<String>, String> {
     let (path, found) = (dir.backend(), find(dir, is_forced)?);
     if found.is_none() && path.exists() {
@@ -49,32 +49,31 @@ pub(super) fn find(dir: &DataDir, is_forced: bool) -> Result<Option<String>, Str
     let used =
         if len <= HEADS_BYTES { None } else { describe_use(dir).unwrap_or_else(|error| Some(error.message)) };
     let has_record = dir.wal().join(END_FILE).metadata().is_ok_and(|file| file.len() > 0);
-    if is_forced && used.is_none() && !has_record && path.exists() {
+    if used.is_none() && (has_record || is_forced && path.exists()) {
+        let cause = if has_record {
+            format!("{END_FILE} shows that a log has existed")
+        } else {
+            "--force-new-cluster needs an intact database".to_owned()
+        };
         return Err(format!(
-            "there is no log in {}, and {} has no readable data. --force-new-cluster needs an intact database: use \
-             another member, or restore a snapshot. To start a new member, delete that file",
+            "there is no log in {}, and no readable data in {}, but {cause}. Nothing was changed. Remove this \
+             member and add it again with empty directories. Without a quorum, recover from another member or \
+             restore a snapshot",
             dir.wal().display(),
             path.display()
         ));
     }
-    Ok(used.or_else(|| has_record.then(|| format!("{END_FILE} shows that a log has existed"))))
+    Ok(used)
 }
 
 /// Returns the error message for a used database without a WAL.
 pub(super) fn error_message(dir: &DataDir, found: &str) -> String {
-    if !dir.backend().exists() {
-        return format!(
-            "the database and the log in {} are lost ({found}). Nothing was changed. Remove this member and add it \
-             again with empty directories, or restore a snapshot",
-            dir.wal().display()
-        );
-    }
     format!(
         "there is no log in {}, but {} holds a member's data ({found}). Nothing was changed. Is the log's volume \
          mounted, and is --wal-dir the same as at the last start? If the log is lost, remove this member and add \
          it again with an empty data directory. A cluster of one member can continue from the database alone with \
-         --force-new-cluster; it may lose the last few seconds of writes and reuse their revisions, which \
-         \"cairnctl salvage\" avoids",
+         --force-new-cluster or \"cairnctl salvage\". Both may lose the last few seconds of writes, but a salvage \
+         does not reuse their revisions",
         dir.wal().display(),
         dir.backend().display()
     )
@@ -161,6 +160,9 @@ mod tests {
         assert!(clear(&dir, false) == Ok(None) && !dir.backend().exists());
 
         fs::create_dir_all(dir.wal()).and_then(|()| fs::write(dir.wal().join(END_FILE), "record")).unwrap();
-        assert!(clear(&dir, false).unwrap().is_some());
+        let is_refused = |is_forced| clear(&dir, is_forced).is_err_and(|error| error.contains(END_FILE));
+        assert!(is_refused(false) && is_refused(true));
+        fs::write(dir.backend(), "").unwrap();
+        assert!(is_refused(false) && is_refused(true) && dir.backend().exists());
     }
 }

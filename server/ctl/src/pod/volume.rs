@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use cairn_core::wal::{Metadata, Wal};
+use cairn_core::wal::{END_FILE, Metadata, Wal};
 use cairn_datadir::data_dir::{DataDir, sync_dir};
 use cairn_datadir::wal_disk::FsDisk;
 
@@ -20,7 +20,7 @@ pub(super) fn owner(dir: &DataDir) -> Outcome<Metadata> {
 
 /// Moves a removed member's files, if there are any, to `removed/member`. They replace those of an earlier member.
 pub(super) fn set_aside(dir: &DataDir) -> Outcome {
-    if !has_log(dir)? && !dir.backend().try_exists()? {
+    if !has_log(dir)? && !dir.backend().try_exists()? && !dir.wal().join(END_FILE).try_exists()? {
         return Ok(());
     }
     let _lock = dir.open_existing()?;
@@ -32,4 +32,21 @@ pub(super) fn set_aside(dir: &DataDir) -> Outcome {
     fs::rename(dir.root().join("member"), aside.join("member"))?;
     eprintln!("moved the data of a removed member to {}", aside.display());
     Ok(sync_dir(&aside).and_then(|()| sync_dir(dir.root()))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The server would refuse to start as a new member beside that record.
+    #[test]
+    fn an_end_record_alone_is_set_aside() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = DataDir::new(root.path().to_str().unwrap(), None);
+        drop(dir.open().unwrap());
+        fs::create_dir_all(dir.wal()).and_then(|()| fs::write(dir.wal().join(END_FILE), "record")).unwrap();
+
+        set_aside(&dir).unwrap();
+        assert!(!dir.wal().exists() && root.path().join("removed/member/wal").join(END_FILE).exists());
+    }
 }

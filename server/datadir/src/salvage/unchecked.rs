@@ -15,6 +15,8 @@ use cairn_core::wal::LogEntry;
 /// compactions are emptied, because they hold no data and could make acknowledged writes fail.
 pub(super) fn review(entries: &mut [LogEntry]) -> BTreeSet<String> {
     let mut findings = BTreeSet::new();
+    // An alarm or a migration decides whether any write is refused.
+    let mut doubts_all = false;
     for entry in entries {
         let Ok(command) = Command::decode(&entry.data) else { continue };
         let client = match &command.caller {
@@ -23,14 +25,15 @@ pub(super) fn review(entries: &mut [LogEntry]) -> BTreeSet<String> {
             Caller::Internal => continue,
         };
         let doubt = if !matches!(&command.caller, Caller::User(user) if user.name == ROOT) {
+            doubts_all |= matches!(command.op, Op::Alarm { .. } | Op::Migrate(_));
             if matches!(command.op, Op::Compact { .. } | Op::Alarm { action: AlarmAction::Activate, .. }) {
                 entry.data.clear();
                 "may have been denied and is skipped, so refused writes may take effect"
             } else {
                 "is applied, but may have been denied"
             }
-        } else if !findings.is_empty() && depends_on_state(&command.op) {
-            "may have another result after a denied write"
+        } else if doubts_all || !findings.is_empty() && depends_on_state(&command.op) {
+            "may have another result after a request that was perhaps denied"
         } else {
             continue;
         };

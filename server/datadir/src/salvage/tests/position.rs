@@ -129,6 +129,21 @@ fn a_denied_alarm_or_compaction_costs_no_write() {
     }
 }
 
+#[test]
+fn every_write_after_a_doubtful_alarm_is_named() {
+    for action in [AlarmAction::Activate, AlarmAction::Deactivate] {
+        let alarm = Op::Alarm { action, member_id: Default::default(), alarm: AlarmKind::Corrupt };
+        let write = |key| Op::Put(put(key, String::new()));
+        let mut log = log_of(vec![write("before"), alarm, write("after")]);
+        for (entry, user) in log.entries.iter_mut().zip([ROOT, "admin", ROOT]) {
+            let command = Command { caller: Caller::user(user, 1), ..Command::decode(&entry.data).unwrap() };
+            entry.data = command.encode().into();
+        }
+        let findings = String::from_iter(crate::salvage::unchecked::review(&mut log.entries));
+        assert!(findings.contains(r#"key "after""#) && !findings.contains(r#"key "before""#), "{findings}");
+    }
+}
+
 fn v2_create(key: &str) -> Op {
     let path = v2::Path::new(key.as_bytes()).unwrap();
     Op::V2(V2Op { command: v2::Command::Create { path, dir: false, value: "1".into(), ttl: None }, now: 0 })

@@ -204,7 +204,9 @@ impl Run {
         hosts.iter().for_each(|host| self.host(*host).is_enabled = true);
         if is_forced {
             retry(self.bound(), async || self.probe(source.host).await).await?;
-            self.host(source.host).forces_new_cluster = false;
+            // The flags of the forced start describe another cluster, so the manual advises those of a member that joins.
+            let mut state = self.host(source.host);
+            (state.forces_new_cluster, state.founders) = (false, None);
         }
         Ok(())
     }

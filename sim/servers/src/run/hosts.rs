@@ -197,6 +197,16 @@ impl Run {
             && (0..HOSTS).any(|peer| expects_host(peer) && self.process(peer).is_some())
     }
 
+    /// Stops the new members that started before a wiped member, and that are still asking their peers for an ID.
+    fn stop_joining_members(&self) {
+        for host in (0..HOSTS).filter(|host| self.may_join_wiped_member(*host)) {
+            let files = self.machines[host].volume(|volume| volume.files(HOME));
+            if !files.iter().any(|path| path.ends_with(".wal")) {
+                self.process(host).inspect(Process::kill);
+            }
+        }
+    }
+
     fn start(&self, host: usize) -> UnboundedReceiver<Output> {
         let release = self.host(host).release;
         let program = match release {
@@ -245,6 +255,8 @@ impl Run {
                 self.check_new_leader(machine);
             } else if line.starts_with(r#"{"level":"fatal""#) || !line.starts_with('{') {
                 error += line.trim_end();
+            } else if line.contains(r#""msg":"starting member""#) && self.host(machine).harm == Harm::Wiped {
+                self.stop_joining_members();
             } else if line.contains("panicked") {
                 self.fail("crash", format_args!("m{machine}: {line}"));
             } else if line.contains("this member has stopped serving") {

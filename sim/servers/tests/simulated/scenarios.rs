@@ -152,6 +152,23 @@ fn a_founder_fetches_a_state_unless_it_was_wiped() {
 }
 
 #[test]
+fn a_forced_member_with_the_advised_flags_restarts_but_never_starts_empty() {
+    simulate(1, async |[host]| {
+        let first = host.serve("--data-dir=/data --initial-cluster-token=first");
+        host.put().await;
+        first.kill();
+        for flag in ["--force-new-cluster", "--initial-cluster-state=existing"] {
+            let server = host.serve(&format!("--data-dir=/data {flag}"));
+            assert_eq!(host.has_key().await, Ok(true), "{flag}");
+            server.kill();
+        }
+        host.machine.volume(|volume| volume.remove("/data"));
+        let server = host.serve("--data-dir=/data --initial-cluster-state=existing");
+        assert!(host.has_key().await.is_err() && !server.is_running());
+    });
+}
+
+#[test]
 fn a_member_whose_restore_was_forgotten_gets_the_data() {
     let flags = |index: usize| {
         let member = |index: usize| format!("m{index}=http://192.0.2.{}:2380", index + 1);

@@ -58,7 +58,7 @@ pub(super) fn find(dir: &DataDir, is_forced: bool) -> Result<Option<String>, Str
         return Err(format!(
             "there is no log in {}, and no readable data in {}, but {cause}. Nothing was changed. Remove this \
              member and add it again with empty directories. Without a quorum, recover from another member or \
-             restore a snapshot",
+             restore a snapshot. To start a new cluster without data, empty the directories",
             dir.wal().display(),
             path.display()
         ));

@@ -96,6 +96,7 @@ async fn check_data(
         TakeoverState::Nothing => match missing_wal::find(dir, config.force_new_cluster)? {
             Some(_) if config.force_new_cluster => {
                 verify_without_log(dir)?;
+                report.add(Verdict::Warning, missing_wal::RISK);
                 report.add(Verdict::Unchecked, "whether a new cluster can be created from the database alone")
             }
             Some(found) => return Err(missing_wal::error_message(dir, &found)),

@@ -26,6 +26,10 @@ use cairn_datadir::salvage::has_traces_of_writes;
 /// The size of a database without any commit.
 const HEADS_BYTES: u64 = 8 << 10;
 
+/// The warning for a forced start without a WAL.
+pub(super) const RISK: &str =
+    "without the log, the last few seconds of writes may be lost and their revisions reused";
+
 /// Removes the database if it was never used. Otherwise returns the evidence of its use.
 ///
 /// # Errors
@@ -56,9 +60,10 @@ pub(super) fn find(dir: &DataDir, is_forced: bool) -> Result<Option<String>, Str
             "--force-new-cluster needs an intact database".to_owned()
         };
         return Err(format!(
-            "there is no log in {}, and no readable data in {}, but {cause}. Nothing was changed. Remove this \
-             member and add it again with empty directories. Without a quorum, recover from another member or \
-             restore a snapshot. To start a new cluster without data, empty the directories",
+            "there is no log in {}, and no readable data in {}, but {cause}. Nothing was changed. Are the \
+             volumes mounted? If the data is lost, remove this member and add it again with empty directories. \
+             Without a quorum, recover from another member or restore a snapshot. To start a new cluster without \
+             data, empty the directories",
             dir.wal().display(),
             path.display()
         ));
@@ -71,7 +76,7 @@ pub(super) fn error_message(dir: &DataDir, found: &str) -> String {
     format!(
         "there is no log in {}, but {} holds a member's data ({found}). Nothing was changed. Is the log's volume \
          mounted, and is --wal-dir the same as at the last start? If the log is lost, remove this member and add \
-         it again with an empty data directory. A cluster of one member can continue from the database alone with \
+         it again with empty directories. A cluster of one member can continue from the database alone with \
          --force-new-cluster or \"cairnctl salvage\". Both may lose the last few seconds of writes, but a salvage \
          does not reuse their revisions",
         dir.wal().display(),

@@ -206,7 +206,11 @@ fn start_without_wal(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<Ini
     let own = cluster.members().find(|member| same_urls(&member.peer_urls, &local.peer_urls).is_ok());
     let own = own.ok_or("the database has no member with this member's peer URLs")?;
     let metadata = Metadata { cluster_id: cluster.id(), member_id: own.id };
-    tracing::warn!(data_dir = %dir.root().display(), "the log is lost; continuing from the database alone");
+    tracing::warn!(
+        data_dir = %dir.root().display(),
+        risk = missing_wal::RISK,
+        "the log is lost; continuing from the database alone"
+    );
     founder::clear(dir)?;
 
     let mut state = InitialState {

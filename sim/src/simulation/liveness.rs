@@ -95,6 +95,8 @@ pub(super) fn run(sim: &mut Simulation, number: u64) -> Result<(), Violation> {
             }
             is_checked |= !changes.is_empty() && !promise.members.is_empty();
             sim.run_for(STEP)?;
+            // A restarted process has its peers' addresses only after its first iteration.
+            sim.cluster.redial(&mut sim.world);
         }
     }
     if is_checked {

@@ -38,6 +38,14 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(1);
 /// attempts.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 const JOIN_RETRY: Duration = Duration::from_millis(100);
+/// How long a joining member waits for peers that are still creating their cluster, and the delay between attempts.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
+const QUORUM_RETRY: Duration = Duration::from_millis(500);
+
+/// The error for a member whose peers have not run a cluster. The first clause is etcd's.
+const NO_CLUSTER: &str = "incompatible with current running cluster: no peer that responds has ever had a quorum. If \
+                          the cluster exists, start a member that has its data. After a restore, restore every \
+                          member. To create an empty cluster, give all members --initial-cluster-state=new";
 
 /// What a member without data does.
 pub(super) enum Plan {
@@ -132,14 +140,16 @@ pub(super) struct Described {
     pub(super) runs_etcd: bool,
 }
 
-/// Queries the peers in turn until one reports a member list that matches the flags. Retries briefly, because
+/// Queries the peers in turn until one reports a running cluster that matches the flags. Retries briefly, because
 /// a peer may not have applied the latest membership change yet.
 async fn describe_cluster(cluster: &Cluster, local: &Member, dialer: &Dialer) -> Result<Described, String> {
     let urls = &other_urls(cluster, local);
-    let deadline = Instant::now() + JOIN_TIMEOUT;
+    let start = Instant::now();
     loop {
-        let (mut refused, mut has_run_as) = (None, None);
-        let mut last_error = String::new();
+        let may_await_quorum = start.elapsed() < QUORUM_TIMEOUT;
+        let (mut refused, mut has_run_as, mut has_empty_peer) = (None, None, false);
+        let mut last_error =
+            "--initial-cluster names no other member. Is the data directory mounted?".to_owned();
         for url in urls {
             match fetch_members(dialer, std::slice::from_ref(url), FETCH_TIMEOUT).await {
                 Err(error) => last_error = error.to_string(),
@@ -148,6 +158,8 @@ async fn describe_cluster(cluster: &Cluster, local: &Member, dialer: &Dialer) ->
                     .join(id, &members, same_without_lookup)
                     .or_else(|_| cluster.join(id, &members, same_urls))
                 {
+                    // This peer may be a wiped member, and the two would form a quorum without data.
+                    Ok(_) if !members.iter().any(has_run) => has_empty_peer = true,
                     Ok(cluster) => {
                         let own = cluster.members().find(|member| member.peer_urls == local.peer_urls);
                         let own = own.ok_or("this member's peer URLs are not among the cluster's members")?;
@@ -172,12 +184,16 @@ async fn describe_cluster(cluster: &Cluster, local: &Member, dialer: &Dialer) ->
                 "error validating peerURLs {{ClusterID:{id:x} Members:[{}] RemovedMemberIDs:[]}}: {error}",
                 listed.join(" ")
             ),
+            (None, None) if has_empty_peer => NO_CLUSTER.to_owned(),
             (None, None) => return Err(format!("cannot fetch cluster info from peer urls: {last_error}")),
         };
-        if Instant::now() >= deadline {
+        if start.elapsed() >= JOIN_TIMEOUT && !(has_empty_peer && may_await_quorum) {
             return Err(error);
         }
-        tokio::time::sleep(JOIN_RETRY).await;
+        if has_empty_peer {
+            tracing::info!("waiting for the peers to form their first quorum");
+        }
+        tokio::time::sleep(if has_empty_peer { QUORUM_RETRY } else { JOIN_RETRY }).await;
     }
 }
 

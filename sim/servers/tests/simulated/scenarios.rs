@@ -168,6 +168,51 @@ fn a_forced_member_with_the_advised_flags_restarts_but_never_starts_empty() {
     });
 }
 
+/// Returns the flags of one of `size` members.
+fn flags(index: usize, size: usize, state: &str) -> String {
+    let list = Vec::from_iter((0..size).map(|index| format!("m{index}=http://192.0.2.{}:2380", index + 1)));
+    let list = list.join(",");
+    format!("--name=m{index} --data-dir=/data --initial-cluster={list} --initial-cluster-state={state}")
+}
+
+#[test]
+fn members_that_join_wait_for_the_first_quorum() {
+    simulate(1, async |hosts: [Host; 5]| {
+        for (index, state) in ["new", "new", "existing", "existing", "new"].into_iter().enumerate() {
+            hosts[index].serve(&flags(index, 5, state));
+            sleep(2 * SECOND).await;
+        }
+        hosts[0].put().await;
+        assert_eq!([hosts[2].has_key().await, hosts[3].has_key().await], [Ok(true), Ok(true)]);
+    });
+}
+
+#[test]
+fn a_new_member_joins_the_intact_peer_and_not_the_wiped_one() {
+    // One of the two founders is asked first.
+    for (wiped, intact) in [(0, 1), (1, 0)] {
+        simulate(1, async move |hosts: [Host; 3]| {
+            let servers = [0, 1].map(|index| hosts[index].serve(&flags(index, 2, "new")));
+            sleep(10 * SECOND).await;
+            hosts[intact].control("member add m2 --peer-urls=http://192.0.2.3:2380").await.unwrap();
+            hosts[intact].put().await;
+            servers.iter().for_each(Process::kill);
+            hosts[wiped].machine.volume(|volume| volume.remove("/data"));
+            // The longer list gives another cluster ID, so the intact member cannot stop this one.
+            let server = hosts[wiped].serve(&flags(wiped, 3, "new"));
+            sleep(5 * SECOND).await;
+            let refused = hosts[2].serve(&flags(2, 3, "existing"));
+            assert!(hosts[2].has_key().await.is_err() && !refused.is_running());
+
+            hosts[intact].serve(&flags(intact, 2, "new"));
+            sleep(5 * SECOND).await;
+            assert!(server.is_running());
+            hosts[2].serve(&flags(2, 3, "existing"));
+            assert_eq!(hosts[2].has_key().await, Ok(true), "m{wiped} was wiped");
+        });
+    }
+}
+
 #[test]
 fn a_member_whose_restore_was_forgotten_gets_the_data() {
     let flags = |index: usize| {

@@ -45,6 +45,8 @@ pub(super) struct Host {
     pub(super) harmed_at: u64,
     /// Whether a sync of the current process may have failed.
     pub(super) had_failing_sync: bool,
+    /// Whether the member has reported a full log since a fault filled its disk.
+    pub(super) has_full_log: bool,
     /// The error with which the server last exited, unless it has served since then.
     pub(super) refusal: Option<String>,
     /// An earlier state of the volume.
@@ -184,15 +186,16 @@ impl Run {
         }
     }
 
-    /// A running wiped member would take a new member for the founder that once had its URL. The guarantees exclude the
-    /// quorum that these two could form.
+    /// A running wiped member would take a new member for the founder that once had its URL. The current release
+    /// refuses that member's list, and 0.2.0 does not.
     fn may_join_wiped_member(&self, host: usize) -> bool {
         let state = self.host(host).clone();
         let expects_host = |peer: usize| {
             let Host { harm, founders, .. } = &*self.host(peer);
             *harm == Harm::Wiped && founders.as_ref().is_some_and(|(hosts, _)| hosts.contains(&host))
         };
-        state.founders.is_none()
+        state.release != Release::Current
+            && state.founders.is_none()
             && state.standing != Standing::Voter
             && (0..HOSTS).any(|peer| expects_host(peer) && self.process(peer).is_some())
     }
@@ -264,6 +267,8 @@ impl Run {
             } else if line.contains("the database is damaged") && self.host(machine).harmed_at == 0 {
                 self.fail("damage without a cause", format_args!("m{machine}: {line}"));
             } else if advises_larger_volume(&line) {
+                self.host(machine).has_full_log |=
+                    line.contains("for the write-ahead log") && self.is_affected(machine, Effect::FullDisk);
                 self.enlarge_volume(machine);
             } else if line.contains("only the reserve is left")
                 && self.machines[machine].volume(|volume| volume.free() < volume.capacity / 4)
@@ -351,6 +356,7 @@ impl Run {
                 && (may_be_alone || lacks_space)
             || is_joining
                 && (error.contains("cannot fetch cluster info")
+                    || error.contains("incompatible with current running cluster")
                     || error.contains("error validating peerURLs"))
             // Until the addition is confirmed, a peer may still list the removed member that had these URLs.
             || matches!(state.standing, Standing::Adding { .. }) && error.contains("already been bootstrapped")

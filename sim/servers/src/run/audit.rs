@@ -196,7 +196,8 @@ impl Run {
             let mut state = self.host(host);
             (state.replicated_at, state.was_only_voter) = (start, hosts.len() == 1);
             if state.harm == Harm::None && (state.image.is_none() || self.one_in(2)) {
-                state.image = Some(self.machines[host].volume(|volume| volume.clone()));
+                state.image =
+                    Some((self.machines[host].volume(|volume| volume.clone()), state.was_only_voter));
             }
         }
     }

@@ -42,7 +42,8 @@ impl Run {
                 (Harm::Wiped, "the volume is empty".to_owned())
             }),
             Fault::Rollback => {
-                let image = state.image?;
+                let (image, was_only_voter) = state.image?;
+                self.host(host).was_only_voter |= was_only_voter;
                 self.crash(host);
                 let is_copied = machine.volume(|volume| volume.copy(&image, DATABASE, DATABASE));
                 is_copied.then(|| (Harm::Repairable, "the database is an older copy".to_owned()))

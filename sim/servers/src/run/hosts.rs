@@ -49,8 +49,8 @@ pub(super) struct Host {
     pub(super) has_full_log: bool,
     /// The error with which the server last exited, unless it has served since then.
     pub(super) refusal: Option<String>,
-    /// An earlier state of the volume.
-    pub(super) image: Option<Volume>,
+    /// An earlier state of the volume, with `was_only_voter` of that time.
+    pub(super) image: Option<(Volume, bool)>,
 }
 
 impl Host {

@@ -64,8 +64,10 @@ pub enum LogEnd {
 enum Tail {
     /// Readable bytes, so that nothing suggests a later batch.
     Visible,
-    /// Unreadable bytes, or another segment.
+    /// Unreadable bytes.
     Hidden,
+    /// Another segment, as the end marker at this place shows.
+    Rotated(Place),
     /// The end of the file, at once or inside the next batch.
     Cut,
 }
@@ -107,11 +109,17 @@ impl Remains {
                 remains.check_owner(&name, header.metadata)?;
                 record = record.filter(|record| record.metadata == header.metadata);
             }
-            rotated_at = segment.header.map(|(header, _)| Place {
-                seq: last_seq,
-                number: header.previous_batches,
-                chain: header.previous_chain,
-            });
+            rotated_at = match (segment.header, tail) {
+                (Some((header, _)), _) => Some(Place {
+                    seq: last_seq,
+                    number: header.previous_batches,
+                    chain: header.previous_chain,
+                }),
+                // Without a header, the end of the previous segment shows the same place.
+                (None, Tail::Rotated(place)) if segment.seq == last_seq + 1 => Some(place),
+                (None, Tail::Visible) if segment.seq == last_seq + 1 => remains.place,
+                (None, _) => None,
+            };
             last_seq = segment.seq;
             tail = remains.add_segment(&segment, &mut record);
         }
@@ -183,7 +191,7 @@ impl Remains {
                 remains.add_record(&record);
             }
         };
-        let mut end = None;
+        let (mut end, mut marker) = (None, None);
         if let Some((header, chain)) = segment.header {
             let place = Place { seq: segment.seq, number: 0, chain };
             add_record_before(self, place);
@@ -218,13 +226,14 @@ impl Remains {
                 self.place =
                     Some(Place { number: head.link.number.saturating_add(1), chain, ..head.link.into() });
                 end = (!head.is_end()).then_some(sectors(range.end as u64) as usize);
+                marker = head.is_end().then(|| head.link.into());
             }
         }
         self.add_loose_entries(segment, loose_from..segment.bytes.len());
         match end {
             Some(end) if longest.max(end + SECTOR as usize) > segment.bytes.len() => Tail::Cut,
             Some(end) if segment.unreadable_end <= end => Tail::Visible,
-            _ => Tail::Hidden,
+            _ => marker.map_or(Tail::Hidden, Tail::Rotated),
         }
     }
 

@@ -111,7 +111,9 @@ fn a_write_that_is_torn_on_large_sectors_costs_no_earlier_append() {
 
 #[test]
 fn a_log_with_a_lost_tail_is_rebuilt_wherever_a_crash_interrupts_a_rotation() {
-    for (changes, is_cut) in (0..80).flat_map(|changes| [(changes, false), (changes, true)]) {
+    let cuts = [None, Some(0), Some(SECTOR as usize)];
+    for (run, cut) in (0..640_u16).flat_map(|run| cuts.map(|cut| (run, cut))) {
+        let changes = (run % 80).into();
         let disk = MemDisk::new();
         let mut wal = write(&disk, OPTIONS, &[hard_state(1, 7, 0)]);
         disk.stop_after(changes);
@@ -120,18 +122,18 @@ fn a_log_with_a_lost_tail_is_rebuilt_wherever_a_crash_interrupts_a_rotation() {
                 wal.append(&entries(1, *index..=*index, 20_000)).is_ok() && wal.seal().is_ok()
             })
             .count();
-        disk.crash(&mut Rng::new(1));
+        disk.crash(&mut Rng::new((run / 80).into()));
         let name = segment_names(&disk).unwrap().pop().unwrap();
         let len = disk.bytes(&name).unwrap().len() as u64;
         if name != segment_name(1, Index(1)) && EndRecord::read(&disk).is_some() {
-            if is_cut {
-                disk.damage(&name, |bytes| bytes.truncate(SECTOR as usize));
+            if let Some(len) = cut {
+                disk.damage(&name, |bytes| bytes.truncate(len));
             } else {
                 disk.make_unreadable(&name, len - SECTOR..len);
             }
         }
         let (_, recovered) = Wal::open_or_rebuild(disk, OPTIONS, |_| false, last_run).unwrap();
-        let promised = recovered.promised.filter(|_| is_cut).unwrap_or(recovered.last());
+        let promised = recovered.promised.filter(|_| cut.is_some()).unwrap_or(recovered.last());
         assert!(promised.index >= Index(stored as u64), "after {changes} changes");
     }
 }

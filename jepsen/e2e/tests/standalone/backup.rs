@@ -27,8 +27,9 @@ fn one_member_at_a_time_writes_backups_that_can_be_restored() {
         names.sort();
         names
     };
-    let first = eventually("there is a backup", || names().first().cloned());
-    eventually("old backups are deleted", || (!names().contains(&first)).then_some(()));
+    // This backup and the next one may lack the key, but the two after them have it.
+    let old = eventually("there is a backup", || names().pop());
+    eventually("old backups are deleted", || (!names().contains(&old)).then_some(()));
     assert!(names().len() <= 4, "a new backup may precede the deletion of the oldest: {:?}", names());
     let completed = fs::read_to_string(directory.path().join("done")).unwrap();
     let mut sorted: Vec<&str> = completed.lines().collect();

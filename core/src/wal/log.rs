@@ -342,9 +342,13 @@ impl<D: Disk> Wal<D> {
         match written {
             Ok(()) if !is_intact => self.sync_dir(),
             // The log of an earlier release must open on a full disk too. The next seal tries again.
-            Err(WalError::Io { kind: io::ErrorKind::StorageFull, .. }) => {
-                self.end = None;
-                Ok(())
+            // An intact record must not fall behind, because a rebuild trusts it.
+            Err(WalError::Io { kind: io::ErrorKind::StorageFull, .. }) if !is_intact => {
+                // A partial write can leave such a record too.
+                let is_written = |file: &D::File| !matches!(file.len(), Ok(0));
+                let Some(file) = self.end.take().filter(is_written) else { return Ok(()) };
+                file.set_len(0).map_err(WalError::io(END_FILE, "cut"))?;
+                self.sync(&file, END_FILE)
             }
             result => result,
         }
@@ -419,7 +423,12 @@ impl<D: Disk> Wal<D> {
         room::grow(&next.file, &mut next.len, next.offset + SECTOR, self.options)
             .map_err(WalError::io(&next.segment.name, "extend"))?;
         // The header is durable before the file gets a segment's name, because replay treats a bad header as damage.
-        self.sync(&next.file, &next.segment.name)?;
+        // So is the end record, by which a rebuild recognises an interrupted rotation.
+        let mut files = vec![&next.file];
+        files.extend(self.end.iter().filter(|_| !self.sealed));
+        if self.options.fsync {
+            self.disk.sync_together(&files).map_err(WalError::io(&next.segment.name, "sync"))?;
+        }
         let name = segment_name(seq, self.extent.last.index + 1);
         self.name_segment(&next.segment.name, &name)?;
         // If the new segment's file is ever lost, the end marker shows that it existed.

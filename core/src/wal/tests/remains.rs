@@ -112,14 +112,15 @@ fn a_write_that_is_torn_on_large_sectors_costs_no_earlier_append() {
 #[test]
 fn a_log_with_a_lost_tail_is_rebuilt_wherever_a_crash_interrupts_a_rotation() {
     let cuts = [None, Some(0), Some(SECTOR as usize)];
-    for (run, cut) in (0..640_u16).flat_map(|run| cuts.map(|cut| (run, cut))) {
+    for (run, cut) in (0..1280_u16).flat_map(|run| cuts.map(|cut| (run, cut))) {
         let changes = (run % 80).into();
         let disk = MemDisk::new();
         let mut wal = write(&disk, OPTIONS, &[hard_state(1, 7, 0)]);
         disk.stop_after(changes);
+        let is_busy = run >= 640;
         let stored = (1..=3)
             .take_while(|index| {
-                wal.append(&entries(1, *index..=*index, 20_000)).is_ok() && wal.seal().is_ok()
+                wal.append(&entries(1, *index..=*index, 20_000)).is_ok() && (is_busy || wal.seal().is_ok())
             })
             .count();
         disk.crash(&mut Rng::new((run / 80).into()));
@@ -136,6 +137,19 @@ fn a_log_with_a_lost_tail_is_rebuilt_wherever_a_crash_interrupts_a_rotation() {
         let promised = recovered.promised.filter(|_| cut.is_some()).unwrap_or(recovered.last());
         assert!(promised.index >= Index(stored as u64), "after {changes} changes");
     }
+}
+
+#[test]
+fn a_log_does_not_open_beside_an_intact_record_that_it_cannot_update() {
+    let (disk, model) = sample();
+    // Overwriting this record needs space, as every write does on a copy-on-write file system.
+    disk.damage(END_FILE, |bytes| bytes.truncate(SECTOR as usize));
+    disk.set_full(true);
+    let error = Wal::open(disk.clone(), OPTIONS).map(drop).unwrap_err();
+    assert!(matches!(error, WalError::Io { kind: std::io::ErrorKind::StorageFull, .. }), "{error}");
+
+    disk.remove(END_FILE).unwrap();
+    assert!(model.matches(&reopen(&disk, OPTIONS)));
 }
 
 #[test]

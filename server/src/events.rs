@@ -175,7 +175,8 @@ pub(crate) fn log(event: &NodeEvent, member_id: MemberId, cluster_id: u64) {
             tracing::warn!(
                 "last-index" = index.0,
                 "the log lacks entries that this member may have acknowledged; waiting for a leader to send them. \
-                 If the other members cannot elect one, stop all members and use \"cairnctl recover\""
+                 If the other members cannot elect one, bring back the missing members, or stop all members and use \
+                 \"cairnctl recover\""
             );
         }
         NodeEvent::LogCaughtUp { index } => {

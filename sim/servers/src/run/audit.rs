@@ -83,23 +83,24 @@ impl Run {
         true
     }
 
-    /// A member whose log filled before the others has fallen behind, and cannot stand in for a failed voter. The
+    /// A member whose disk filled before the others has fallen behind, and cannot stand in for a failed voter. The
     /// operator then makes the space that this member asks for, after which the cluster must serve.
     async fn demand_any_service(&self, situation: &Situation) {
         let Err(error) = retry(self.bound(), async || self.probe_any().await).await else { return };
         let (voters, mut rest) = (situation.voters(), situation.clone());
-        let is_full = |host: usize| situation.has(host, Effect::FullDisk) && self.host(host).has_full_log;
+        let is_full =
+            |host: usize| situation.has(host, Effect::FullDisk) && self.host(host).has_asked_for_space;
         rest.effects.extend(voters.iter().filter(|host| is_full(**host)).map(|host| (*host, Effect::Down)));
         let needs_space = rest.promise().is_none()
             && voters.iter().any(|host| rest.is_sound(*host))
-            && !voters.iter().all(|host| situation.is_sound(*host));
+            && (situation.is_partitioned() || !voters.iter().all(|host| situation.is_sound(*host)));
         if !needs_space {
             let seconds = self.bound() / SECOND;
             self.fail("liveness", format_args!("no service at any member within {seconds} s: {error}"));
             return std::future::pending().await;
         }
         self.end_faults(|fault| fault.effect == Effect::FullDisk && is_full(fault.machine));
-        self.demand("service after full logs got space", 0, async || self.probe_any().await).await;
+        self.demand("service after full disks got space", 0, async || self.probe_any().await).await;
     }
 
     /// Reads and writes at a member. A write that is refused for a lack of space counts, if that lack is plausible.

@@ -45,8 +45,8 @@ pub(super) struct Host {
     pub(super) harmed_at: u64,
     /// Whether a sync of the current process may have failed.
     pub(super) had_failing_sync: bool,
-    /// Whether the member has reported a full log since a fault filled its disk.
-    pub(super) has_full_log: bool,
+    /// Whether the member has reported that its reserve is not enough, since a fault filled its disk.
+    pub(super) has_asked_for_space: bool,
     /// The error with which the server last exited, unless it has served since then.
     pub(super) refusal: Option<String>,
     /// An earlier state of the volume, with `was_only_voter` of that time.
@@ -267,9 +267,10 @@ impl Run {
             } else if line.contains("the database is damaged") && self.host(machine).harmed_at == 0 {
                 self.fail("damage without a cause", format_args!("m{machine}: {line}"));
             } else if advises_larger_volume(&line) {
-                self.host(machine).has_full_log |=
-                    line.contains("for the write-ahead log") && self.is_affected(machine, Effect::FullDisk);
+                self.host(machine).has_asked_for_space |= self.is_affected(machine, Effect::FullDisk);
                 self.enlarge_volume(machine);
+            } else if line.contains("failed to save incoming") && line.contains("enlarge the volume") {
+                self.host(machine).has_asked_for_space |= self.is_affected(machine, Effect::FullDisk);
             } else if line.contains("only the reserve is left")
                 && self.machines[machine].volume(|volume| volume.free() < volume.capacity / 4)
             {

@@ -162,7 +162,7 @@ impl Run {
 
     /// Lets another program take nearly all free space. That lasts longer than other faults.
     fn fill_disk(&self, host: usize) {
-        self.host(host).has_full_log &= self.is_affected(host, Effect::FullDisk);
+        self.host(host).has_asked_for_space &= self.is_affected(host, Effect::FullDisk);
         let left = self.plan.scale * self.pick(&[0, 8 << 10, 64 << 10, 512 << 10]);
         self.machines[host].volume(|volume| volume.occupied += volume.free().saturating_sub(left));
         self.had_full_disk.set(true);

@@ -59,7 +59,7 @@ fn rows(disk: &SimDisk) -> Result<Rows, String> {
 #[test]
 fn acknowledged_appends_survive_a_power_loss_at_any_point() {
     let mut torn = 0;
-    for seed in 0..300 {
+    for seed in 0..600 {
         let mut rng = Rng::new(seed);
         let disk = SimDisk::new(Rng::derive(seed, &[1]));
         disk.allow_garbling((seed % 2 == 0).then_some(512));

@@ -20,14 +20,16 @@ pub enum Capability {
     Space,
     /// The leader's reports about the grace period of leases.
     Grace,
-    /// The notice of a member that has stopped serving. Unlike the others, it is also used during a transition.
+    /// The notice of a member that has stopped serving. It is also used during a transition.
     Stop,
+    /// The voters' reports of their progress. They are also sent during a transition.
+    Progress,
 }
 
 impl Capability {
     /// All capabilities of this version.
     pub const ALL: &[Self] =
-        &[Self::Relay, Self::Condition, Self::Blank, Self::Space, Self::Grace, Self::Stop];
+        &[Self::Relay, Self::Condition, Self::Blank, Self::Space, Self::Grace, Self::Stop, Self::Progress];
 
     /// Returns [`Capability::ALL`] as a set.
     pub fn all() -> BTreeSet<Self> {
@@ -43,6 +45,7 @@ impl Capability {
             Self::Space => "space",
             Self::Grace => "grace",
             Self::Stop => "stop",
+            Self::Progress => "progress",
         }
     }
 

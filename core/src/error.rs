@@ -45,6 +45,9 @@ macro_rules! errors {
             /// The member cannot follow etcd, for the given reason. Clients retry a read or a stream at another member.
             #[error("etcdserver: the member has stopped serving: {0}")]
             Diverged(String),
+            /// The member, in the named mode, has not executed the request and refers it to the other members.
+            #[error("etcdserver: {reason} ({0})", reason = crate::referral::reason(.0))]
+            Referred(String),
             /// An error that etcd's table does not list. Its message goes to the client unchanged.
             #[error("{0}")]
             Other(String),
@@ -57,7 +60,7 @@ macro_rules! errors {
                     $(Self::$name => Code::$code,)*
                     $(Self::$new => Code::$new_code,)*
                     Self::NotSupported(_) => Code::FailedPrecondition,
-                    Self::Diverged(_) => Code::Unavailable,
+                    Self::Diverged(_) | Self::Referred(_) => Code::Unavailable,
                     Self::Other(_) => Code::Unknown,
                 }
             }

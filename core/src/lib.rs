@@ -51,6 +51,7 @@ pub mod lease;
 pub mod mvcc;
 pub mod node;
 pub mod record;
+pub mod referral;
 pub mod rng;
 pub mod state;
 pub mod switch;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 use cairn_core::api::{Request, WatchBatch, WatchCreateRequest};
 use cairn_core::caller::Caller;
 use cairn_core::error::Error;
-use cairn_core::node::condition::{Condition, Limit};
+use cairn_core::node::condition::{Condition, Limit, Referral};
 use cairn_core::types::{MemberId, Term};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -157,6 +157,8 @@ pub struct MemberStatus {
     pub term: Term,
     /// The member's modes, from which its duties follow.
     pub condition: Condition,
+    /// The requests that the member sends to the other members, if any.
+    pub referral: Option<Referral>,
     /// Why the member has stopped serving, if it has.
     pub stop_reason: Option<String>,
     /// Whether members of etcd may belong to the cluster.
@@ -179,6 +181,11 @@ impl MemberStatus {
     /// Returns whether the member's condition puts this limit on requests.
     pub fn is_limited(&self, limit: Limit) -> bool {
         self.condition.duties().serve.has(limit)
+    }
+
+    /// Returns the error with which health checks fail, if the member refers requests for a fault of its own.
+    pub fn referral_error(&self) -> Option<Error> {
+        self.referral.filter(|referral| referral.is_own_fault()).map(Referral::error)
     }
 
     /// Returns the error that names the stop of a member that has stopped serving.

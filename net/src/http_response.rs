@@ -3,6 +3,7 @@
 use axum::body::Body;
 use axum::response::Response;
 use cairn_core::error::Error;
+use cairn_core::referral;
 use http::{HeaderValue, Method, StatusCode, header};
 use tonic::Code;
 
@@ -50,8 +51,16 @@ pub(crate) fn reject_method(method: &Method, allowed: &'static str) -> Option<Re
 
 /// Builds the response for a member's error in the JSON gateway's format.
 pub fn json_error(error: Error) -> Response {
-    let status = convert::status(error);
-    Failure::new(status.code(), status.message()).response()
+    Failure::from(convert::status(error)).response()
+}
+
+/// Marks a response as a referral. The connection ends, so that a load balancer can choose another member.
+pub(crate) fn mark_referral(response: &mut Response, mode: &str) {
+    let headers = response.headers_mut();
+    headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+    if let Ok(mode) = HeaderValue::from_str(mode) {
+        headers.insert(referral::HEADER, mode);
+    }
 }
 
 /// A gRPC error that is reported over HTTP.
@@ -59,11 +68,23 @@ pub fn json_error(error: Error) -> Response {
 pub(crate) struct Failure {
     pub(crate) code: Code,
     pub(crate) message: String,
+    /// The mode of a member that refers the request.
+    referral: Option<String>,
+}
+
+impl From<tonic::Status> for Failure {
+    fn from(status: tonic::Status) -> Self {
+        let mode = status.metadata().get(referral::HEADER).and_then(|mode| mode.to_str().ok());
+        let referral = mode.map(str::to_owned);
+        // HTTP clients retry by the status code, so the message can name the reason.
+        let reason = referral.clone().map(|mode| Error::Referred(mode).to_string());
+        Self { code: status.code(), message: reason.unwrap_or_else(|| status.message().to_owned()), referral }
+    }
 }
 
 impl Failure {
     pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
+        Self { code, message: message.into(), referral: None }
     }
 
     /// The error for a unary call that succeeded without a response.
@@ -101,6 +122,9 @@ impl Failure {
         let mut response = respond(self.status(), JSON, self.document());
         if self.code == Code::Unauthenticated {
             response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        if let Some(mode) = &self.referral {
+            mark_referral(&mut response, mode);
         }
         response
     }

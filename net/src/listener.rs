@@ -438,14 +438,22 @@ impl Serve {
         };
         let builder = self.builder(executor.clone());
         let builder = if is_http2 { builder } else { builder.http1_only() };
-        let mut calls = calls::Calls::new(executor, self.direct.clone(), source);
+        let mut calls = calls::Calls::new(executor, self.direct.clone(), source.clone());
         let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
         let mut connection = std::pin::pin!(connection);
+        let must_drain = async {
+            tokio::select! {
+                biased;
+                _ = draining.next() => {}
+                // An HTTP/1.1 response announces the end of its connection itself.
+                () = source.draining(), if is_http2 => {}
+            }
+        };
         let ended = tokio::select! {
             biased;
             ended = poll_fn(|cx| turn(&mut calls, &out, connection.as_mut(), cx)) => ended,
             Some(()) = silent.next() => Ok(()),
-            _ = draining.next() => {
+            () = must_drain => {
                 connection.as_mut().graceful_shutdown();
                 tokio::select! {
                     ended = poll_fn(|cx| turn(&mut calls, &out, connection.as_mut(), cx)) => ended,

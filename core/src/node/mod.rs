@@ -8,7 +8,7 @@
 //! `consensus` wraps the `raft` crate. Each other module is a component, which owns its state and returns decisions:
 //!
 //! - `peers`: what is known about each peer, and the path of each message.
-//! - `leadership`: the members' health, and early elections and handovers.
+//! - `leadership`: the members' health and progress, and early elections and handovers.
 //! - `requests`, `proposals`, `reads`, `leases`, `v2`: the requests of clients, from their arrival to their reply.
 //! - `appends`, `apply_queue`: entries on their way to the disk and to [`crate::state`].
 //! - `snapshots`, `repair`: a member that is far behind or damaged.
@@ -24,7 +24,7 @@
 //! **Invariant:** an emitted output is safe to perform immediately. A message that makes a promise is held
 //! here until the append that backs the promise is durable.
 //!
-//! **Invariant:** `compacted <= flushed <= applied <= min(committed, persisted) <= last`.
+//! **Invariant:** `compacted <= flushed <= applied <= committed <= last`.
 
 mod appends;
 mod apply_counts;

@@ -109,6 +109,19 @@ pub(crate) enum PeerMessage {
     Graces { term: Term, left: Vec<(Term, Duration)> },
     /// The sender has stopped serving. It repeats this message at each tick.
     Stopped,
+    /// A voter reports its progress to every member.
+    Vitals(Vitals),
+}
+
+/// What a voter can do for the clients of other members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Vitals {
+    pub(crate) applied: Index,
+    /// No mode of the voter rules out writes.
+    pub(crate) serves: bool,
+    /// The voter serves, keeps up, and has space.
+    pub(crate) is_fit: bool,
+    pub(crate) reaches_quorum: bool,
 }
 
 /// The paths on which the sender hears the receiver.
@@ -147,6 +160,7 @@ pub fn required_capability(message: &[u8]) -> Option<Capability> {
         PeerMessage::RaftFromBlank(_) | PeerMessage::AlreadyBootstrapped => Some(Capability::Blank),
         PeerMessage::Graces { .. } => Some(Capability::Grace),
         PeerMessage::Stopped => Some(Capability::Stop),
+        PeerMessage::Vitals(_) => Some(Capability::Progress),
         _ => None,
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::condition::{Condition, Limit};
+use super::condition::{Condition, Limit, Referral};
 use crate::api::{AlarmMember, Member};
 use crate::feature::Feature;
 use crate::lease::LeaseCounts;
@@ -82,6 +82,8 @@ pub struct Status {
     pub published: bool,
     /// The member's modes, from which [`Condition::duties`] follow.
     pub condition: Condition,
+    /// The requests that the member sends to the other members, if any.
+    pub referral: Option<Referral>,
     /// Why the member has stopped serving, if it has.
     pub stop_reason: Option<String>,
     /// Whether members of etcd may belong to the cluster.

@@ -41,6 +41,7 @@ mod lost_entries;
 mod messages;
 mod migration;
 mod propose;
+mod referral;
 mod relay;
 mod removed;
 mod renewals;

@@ -5,6 +5,7 @@ mod requests;
 use cairn_core::api::{MigrationStatus, SwitchOp};
 use cairn_core::bolt::auth::{encode_role, encode_user};
 use cairn_core::error::Error;
+use cairn_core::referral;
 use cairn_core::switch::Attempt;
 use cairn_core::types::Revision;
 use tonic::{Code, Status};
@@ -14,7 +15,26 @@ use crate::proto::migrationpb as pb;
 
 /// Returns the gRPC status that etcd sends for `error`. Clients match on its message.
 pub fn status(error: Error) -> Status {
-    Status::new(Code::from_i32(error.code() as i32), error.to_string())
+    let message = match error {
+        Error::Referred(_) => referral::NOT_SENT.to_owned(),
+        _ => error.to_string(),
+    };
+    status_with(&error, message)
+}
+
+/// Like [`status`], but a referral names its reason. For the calls that clients repeat whatever the message is.
+pub fn read_status(error: Error) -> Status {
+    status_with(&error, error.to_string())
+}
+
+fn status_with(error: &Error, message: String) -> Status {
+    let mut status = Status::new(Code::from_i32(error.code() as i32), message);
+    if let Error::Referred(mode) = error
+        && let Ok(mode) = mode.parse()
+    {
+        status.metadata_mut().insert(referral::HEADER, mode);
+    }
+    status
 }
 
 /// Encodes a step of a migration's switch.

@@ -9,12 +9,13 @@ use std::time::{Duration, Instant};
 use cairn_core::api::{AlarmAction, AlarmRequest, Request, Secret};
 use cairn_core::caller::Caller;
 use cairn_core::error::Error;
-use cairn_core::node::condition::{Limit, Standing};
+use cairn_core::node::condition::{Limit, Need, Standing};
 use cairn_core::types::MemberId;
+use futures::FutureExt;
 use futures::future::Either;
 use tokio::sync::watch;
 
-use super::{Admission, Policy};
+use super::{Admission, Policy, Reaction};
 use crate::audit::{Entry, Record, is_auth_error};
 use crate::auth::Credentials;
 use crate::handle::{MemberStatus, Submission};
@@ -31,6 +32,7 @@ pub struct ClientHandle {
     pub(super) caller: Caller,
     /// For the audit log only: the node does not know v2 users.
     pub(super) v2_user: Option<Caller>,
+    pub(super) reaction: Reaction,
 }
 
 impl ClientHandle {
@@ -67,19 +69,43 @@ impl ClientHandle {
     ) -> impl Future<Output = Result<Reply, Error>> + Send + use<> {
         let caller = self.current_caller();
         let audit = self.audit(caller.as_ref().ok(), || Record::of_request(&request));
-        match caller {
-            Ok(caller) => Either::Left(self.admission.0.handle.request_as(
-                caller,
-                request,
-                Submission { audit, ..submission },
-            )),
-            Err(error) => {
-                if let Some(entry) = audit {
-                    entry.end(Some(&error));
-                }
-                Either::Right(std::future::ready(Err(error)))
+        let need = Need::of(&request);
+        let accepted = need.map(|need| self.accept(need, || request.fingerprint())).transpose();
+        let (error, failure) = match (accepted, caller) {
+            (Ok(accepted), Ok(caller)) => {
+                let reply =
+                    self.admission.0.handle.request_as(caller, request, Submission { audit, ..submission });
+                // From here on, a write may be proposed at any moment.
+                return Either::Left(match accepted.filter(|_| need.is_some_and(Need::is_repeatable)) {
+                    Some(accepted) => Either::Left(accepted.run(reply)),
+                    None => Either::Right(reply),
+                });
             }
+            (Err(referred), _) => (referred.referral.error(), referred.error().boxed()),
+            (Ok(_), Err(error)) => (error.clone(), std::future::ready(error).boxed()),
+        };
+        if let Some(entry) = audit {
+            entry.end(Some(&error));
         }
+        Either::Right(failure.map(Err))
+    }
+
+    /// Identifies the caller by the credentials.
+    pub(super) async fn identify(&self) -> Result<Caller, Error> {
+        let shared = &self.admission.0;
+        let is_current = self.policy.needs_current_token();
+        if !self.credentials.has_password()
+            && let Ok(caller) = shared.auth.identify_now(&self.credentials, is_current)
+        {
+            return Ok(caller);
+        }
+        // Only a member with a current state can check a password, or call a token invalid.
+        let identified = async {
+            let caller = shared.auth.identify(&shared.handle, &self.credentials, is_current).await;
+            let is_recovering = || self.with_status(|status| status.is_limited(Limit::Repair));
+            caller.map_err(|error| if is_recovering() { Error::Repairing } else { error })
+        };
+        Box::pin(self.unless_referred(Need::Read, identified)).await
     }
 
     /// Returns the caller for the next request. A unary call keeps its caller, so that a wait for a lock outlasts
@@ -142,7 +168,10 @@ impl ClientHandle {
     /// etcd's error, which the audit log records.
     pub(crate) async fn login(&self, user: &str, password: String) -> Result<(Reply, Secret), Error> {
         let shared = &self.admission.0;
-        shared.auth.login(&shared.handle, user, password).await.inspect_err(|error| {
+        let need = if shared.auth.replicates_tokens() { Need::Write } else { Need::Read };
+        // A repeated login only issues another token.
+        let login = shared.auth.login(&shared.handle, user, password);
+        self.unless_referred(need, login).await.inspect_err(|error| {
             self.record("etcdserverpb.Auth/Authenticate", Some(format!("user {user}")), Some(error));
         })
     }

@@ -13,6 +13,7 @@ mod client;
 mod own_reads;
 mod policy;
 mod promotion;
+mod referral;
 mod watch_stream;
 
 use std::net::SocketAddr;
@@ -21,11 +22,11 @@ use std::time::Instant;
 
 use cairn_core::caller::Caller;
 use cairn_core::error::Error;
-use cairn_core::node::condition::Limit;
 use tokio::sync::watch;
 
 pub use self::client::ClientHandle;
 pub use self::policy::Policy;
+pub(crate) use self::referral::Reaction;
 pub(crate) use self::watch_stream::{WatchControl, WatchStream};
 use crate::audit::Audit;
 use crate::auth::{Authenticator, Credentials};
@@ -71,21 +72,18 @@ impl Admission {
         policy: Policy,
         address: Option<SocketAddr>,
         credentials: Credentials,
+        reaction: Reaction,
     ) -> Result<ClientHandle, Error> {
-        let Shared { handle, auth, limits, .. } = &*self.0;
+        let Shared { auth, limits, .. } = &*self.0;
         let limits = limits.as_ref().filter(|_| policy.is_limited());
-        let mut client = ClientHandle { policy, address, credentials, ..self.anonymous() };
+        let mut client = ClientHandle { policy, address, credentials, reaction, ..self.anonymous() };
         let admitted = async {
             // The address is checked first, so that its rate also limits password guessing.
             if let Some((limits, address)) = limits.zip(address) {
                 limits.admit_address(address.ip(), Instant::now())?;
             }
             if policy.identifies() && auth.is_enabled() {
-                let caller = auth.identify(handle, &client.credentials, policy.needs_current_token()).await;
-                // A member under repair does not know the users and the tokens, so it cannot call any invalid.
-                let is_recovering = || handle.with_status(|status| status.is_limited(Limit::Repair));
-                client.caller =
-                    caller.map_err(|error| if is_recovering() { Error::Repairing } else { error })?;
+                client.caller = client.identify().await?;
             }
             match (limits, &client.caller) {
                 (Some(limits), Caller::User(user)) => limits.admit_user(&user.name, Instant::now()),
@@ -97,10 +95,13 @@ impl Admission {
         Ok(client)
     }
 
-    /// Returns whether authentication, rate limits and the audit log are all off. Admission then has nothing
-    /// to do, and requests may share one [`Admission::anonymous`] handle.
+    /// Returns whether authentication, rate limits and the audit log are all off, and no request is referred.
+    /// Admission then has nothing to do, and requests may share one [`Admission::anonymous`] handle.
     pub(crate) fn is_open(&self) -> bool {
-        !self.0.auth.is_enabled() && self.0.limits.is_none() && self.0.audit.is_none()
+        !self.0.auth.is_enabled()
+            && self.0.limits.is_none()
+            && self.0.audit.is_none()
+            && self.with_status(|status| status.referral.is_none())
     }
 
     /// Returns a handle without credentials.
@@ -112,6 +113,7 @@ impl Admission {
             credentials: Credentials::default(),
             caller: Caller::Anonymous,
             v2_user: None,
+            reaction: Reaction::Unknown,
         }
     }
 

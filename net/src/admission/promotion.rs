@@ -11,7 +11,7 @@ use cairn_core::error::Error;
 use cairn_core::types::MemberId;
 use http::{HeaderMap, HeaderValue, header};
 
-use super::{Admission, ClientHandle, Policy};
+use super::{Admission, ClientHandle, Policy, Reaction};
 use crate::auth::Credentials;
 use crate::reply::Reply;
 
@@ -60,7 +60,8 @@ impl Admission {
     pub async fn promote_for_peer(&self, learner: MemberId, headers: &HeaderMap) -> Result<Reply, Error> {
         // The connection's certificate is the follower's, so it names no user.
         let credentials = Credentials::of_token(headers.get(header::AUTHORIZATION).cloned());
-        let client = self.admit("POST /members/promote", Policy::Root, None, credentials).await?;
+        let client =
+            self.admit("POST /members/promote", Policy::Root, None, credentials, Reaction::Unknown).await?;
         client.request(Request::MemberPromote { id: learner }, None).await
     }
 }

@@ -40,6 +40,11 @@ impl Credentials {
         self.token.as_ref().filter(|_| self.basic.is_none())
     }
 
+    /// Returns whether the request uses HTTP basic authentication.
+    pub(crate) fn has_password(&self) -> bool {
+        self.basic.is_some()
+    }
+
     /// Extracts the credentials of a gRPC call, which an external JSON gateway may have relayed.
     pub(crate) fn of_grpc(head: &Parts) -> Self {
         Self {

@@ -82,6 +82,11 @@ impl Authenticator {
         self.enabled.load(Ordering::Acquire)
     }
 
+    /// Returns whether a login appends its token to the log.
+    pub(crate) fn replicates_tokens(&self) -> bool {
+        self.is_enabled() && self.jwt.is_none()
+    }
+
     /// Returns the auth revision that the member has applied.
     pub fn revision(&self) -> u64 {
         self.revision.load(Ordering::Acquire)

@@ -22,7 +22,7 @@ mod tests;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::Header;
 
-pub use cairn_client::convert::status;
+pub use cairn_client::convert::{read_status, status};
 
 pub(crate) use self::auth::{permission, wire_permission};
 pub use self::cluster::{member, members};

@@ -6,6 +6,7 @@
 //! the member.
 
 mod limits;
+mod retries;
 mod source;
 pub mod thresholds;
 

@@ -12,12 +12,13 @@ use std::future::poll_fn;
 use std::net::IpAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use futures::task::AtomicWaker;
 
+use super::retries::Retries;
 use super::thresholds::HEAVY_MIN;
 use crate::panics;
 
@@ -43,6 +44,8 @@ struct Connection {
     awaited: AtomicUsize,
     waiting: AtomicWaker,
     closed: AtomicBool,
+    draining: AtomicBool,
+    retries: Mutex<Retries>,
     /// The task that owns the socket.
     owner: AtomicWaker,
     /// The number of [`Unsent`] chunks, and when they last made progress.
@@ -53,6 +56,7 @@ impl Source {
     /// Registers a new connection from `address`.
     pub fn new(address: Option<IpAddr>) -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(1);
+        let now = Instant::now();
         Self(Arc::new(Connection {
             number: NEXT.fetch_add(1, Ordering::Relaxed),
             address,
@@ -60,8 +64,10 @@ impl Source {
             awaited: AtomicUsize::new(usize::MAX),
             waiting: AtomicWaker::new(),
             closed: AtomicBool::new(false),
+            draining: AtomicBool::new(false),
+            retries: Mutex::new(Retries::new(now)),
             owner: AtomicWaker::new(),
-            unsent: Mutex::new((0, Instant::now())),
+            unsent: Mutex::new((0, now)),
         }))
     }
 
@@ -137,6 +143,24 @@ impl Source {
     pub(crate) fn close(&self) {
         self.0.closed.store(true, Ordering::SeqCst);
         self.0.owner.wake();
+    }
+
+    /// Asks the current connection's client to use a new connection for further calls. Open calls continue.
+    pub(crate) fn drain_current() {
+        if let Some(source) = Self::current() {
+            source.0.draining.store(true, Ordering::SeqCst);
+            source.0.owner.wake();
+        }
+    }
+
+    /// Completes after [`Self::drain_current`]. Only the task in [`Self::serve`] is woken for that.
+    pub(crate) fn draining(&self) -> impl Future<Output = ()> {
+        poll_fn(|_| if self.0.draining.load(Ordering::SeqCst) { Poll::Ready(()) } else { Poll::Pending })
+    }
+
+    /// Returns the recently referred calls.
+    pub(crate) fn retries(&self) -> MutexGuard<'_, Retries> {
+        panics::lock(&self.0.retries)
     }
 
     pub(crate) fn is_closed(&self) -> bool {

@@ -11,7 +11,7 @@ use axum::response::Response;
 use axum::routing::{MethodRouter, any};
 use cairn_core::api::AlarmKind;
 use cairn_core::error::Error;
-use cairn_core::node::condition::{Health, Limit};
+use cairn_core::node::condition::{Health, Limit, Need};
 use http::{Method, StatusCode};
 
 use crate::admission::{Admission, Policy};
@@ -163,6 +163,9 @@ impl Probes {
             let stop = self.admission.with_status(MemberStatus::stop_error);
             let result = match (stop, test) {
                 (Some(error), _) => Err(error.to_string()),
+                (None, Test::SerializableRead) if let Some(error) = self.blocked(kind) => {
+                    Err(error.to_string())
+                }
                 (None, Test::SerializableRead) => self.read(true).await,
                 (None, Test::LinearizableRead) => self.read_if_healthy().await,
                 (None, Test::Status(fails, reason)) if fails(&self.admission.status().borrow()) => {
@@ -192,6 +195,13 @@ impl Probes {
         plain_text(StatusCode::OK, &(lines + "ok"))
     }
 
+    /// Returns the error of a member that cannot even read its own state. Only `/livez` waits for such a member, because
+    /// its failure causes a restart.
+    fn blocked(&self, kind: &str) -> Option<Error> {
+        let referral = self.admission.with_status(|status| status.referral)?;
+        (kind != LIVEZ.name && referral.covers(Need::LocalRead)).then(|| referral.error())
+    }
+
     /// Fails at once if the member cannot take part in Raft. A read would only time out, without naming the reason.
     async fn read_if_healthy(&self) -> Result<(), String> {
         let duties = self.admission.status().borrow().condition.duties();
@@ -210,6 +220,9 @@ impl Probes {
         // read.
         if !serializable && self.admission.status().borrow().is_limited(Limit::Migration) {
             return Err(Error::Migrating.to_string());
+        }
+        if !serializable && let Some(error) = self.admission.with_status(MemberStatus::referral_error) {
+            return Err(error.to_string());
         }
         match tokio::time::timeout(self.timeout, self.admission.probe(serializable, self.timeout)).await {
             // A restart would only begin the repair again.

@@ -11,7 +11,7 @@ use http::request::Parts;
 use http::{Method, StatusCode};
 use tonic::transport::server::TcpConnectInfo;
 
-use crate::admission::{Admission, ClientHandle, Policy};
+use crate::admission::{Admission, ClientHandle, Policy, Reaction};
 use crate::auth::Credentials;
 use crate::http_response::json_error;
 
@@ -60,7 +60,8 @@ async fn admit(admission: &Admission, policy: Policy, head: &Parts) -> Result<Cl
         Policy::Keys => Credentials::of_token(head.headers.get(http::header::AUTHORIZATION).cloned()),
         _ => Credentials::of_http(head),
     };
-    let client = admission.admit(&method, policy, address, credentials).await?;
+    let reaction = Reaction::of(head.uri.path(), &head.headers);
+    let client = admission.admit(&method, policy, address, credentials, reaction).await?;
     if matches!(policy, Policy::User | Policy::Root) {
         client.require(&method, policy == Policy::Root).await?;
     }

@@ -142,11 +142,7 @@ impl Direct {
             }
         };
         let mut counted = CallRecorder::start(&self.0, method, client, &parts, &message, started);
-        let refusal = self
-            .0
-            .member
-            .handle
-            .with_status(|status| guard::check_member_state(status, PATHS[method.0], &parts.headers));
+        let refusal = guard::refusal(&self.0.member, PATHS[method.0], &parts.headers);
         let (result, timing) = match refusal {
             Some(error) => (Err(convert::status(error)), None),
             None => {

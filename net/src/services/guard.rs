@@ -15,16 +15,16 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::request::Parts;
 use http::{Extensions, HeaderMap, Request, Response};
-use tokio::sync::watch;
 use tonic::transport::server::TcpConnectInfo;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
 use super::report::ActiveCall;
-use super::{METHODS, Member, auth, methods};
-use crate::admission::ClientHandle;
+use super::{LEADERLESS_TIMEOUTS, METHODS, Member, auth, methods};
+use crate::admission::{ClientHandle, Reaction};
 use crate::auth::Credentials;
 use crate::convert;
+use crate::fair::Source;
 use crate::handle::{MemberStatus, Phase};
 use crate::stages::{self, Timing};
 use crate::timeout;
@@ -40,6 +40,7 @@ const LEARNER_METHODS: [&str; 4] = [
     "/etcdserverpb.Maintenance/Status",
 ];
 
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const LOGIN: &str = "/etcdserverpb.Auth/Authenticate";
 /// A migration target serves only these methods and the operators' services.
 const TARGET_METHODS: [&str; 2] = [LOGIN, "/etcdserverpb.Auth/AuthStatus"];
@@ -76,20 +77,19 @@ const STREAMS: [&str; 6] = [
 /// Wraps every service in a [`Guard`].
 #[derive(Clone, Debug)]
 pub(super) struct GuardLayer {
-    status: watch::Receiver<MemberStatus>,
     member: Member,
 }
 
 impl GuardLayer {
-    pub(super) fn new(status: watch::Receiver<MemberStatus>, member: Member) -> Self {
-        Self { status, member }
+    pub(super) fn new(member: Member) -> Self {
+        Self { member }
     }
 }
 
 impl<S> Layer<S> for GuardLayer {
     type Service = Guard<S>;
     fn layer(&self, inner: S) -> Guard<S> {
-        Guard { inner, status: self.status.clone(), member: self.member.clone() }
+        Guard { inner, member: self.member.clone() }
     }
 }
 
@@ -97,7 +97,6 @@ impl<S> Layer<S> for GuardLayer {
 #[derive(Clone, Debug)]
 pub(super) struct Guard<S> {
     inner: S,
-    status: watch::Receiver<MemberStatus>,
     member: Member,
 }
 
@@ -118,9 +117,7 @@ where
     }
 
     fn call(&mut self, mut request: Request<In>) -> Self::Future {
-        if let Some(error) =
-            check_member_state(&self.status.borrow(), request.uri().path(), request.headers())
-        {
+        if let Some(error) = refusal(&self.member, request.uri().path(), request.headers()) {
             let status = if request.uri().path() == LOGIN {
                 auth::login_status(error)
             } else {
@@ -223,7 +220,7 @@ pub(super) async fn admit(
     member
         .handle
         .admission()
-        .admit(path, policy, address, Credentials::of_grpc(head))
+        .admit(path, policy, address, Credentials::of_grpc(head), Reaction::of(path, &head.headers))
         .await
         .map_err(convert::status)
 }
@@ -233,8 +230,36 @@ pub(super) fn address(extensions: &Extensions) -> Option<SocketAddr> {
     extensions.get::<TcpConnectInfo>()?.remote_addr()
 }
 
-/// Returns the error for a request that must be rejected before it reaches a service.
-pub(super) fn check_member_state(status: &MemberStatus, path: &str, headers: &HeaderMap) -> Option<Error> {
+/// Returns the error for a request that must be rejected before it reaches a service. etcd's client gives up
+/// after some of these errors, so a call that may find another member is referred instead.
+pub(super) fn refusal(member: &Member, path: &str, headers: &HeaderMap) -> Option<Error> {
+    member.handle.with_status(|status| {
+        let error = check_member_state(status, path, headers)?;
+        let referred = match (&error, status.referral) {
+            (Error::NoLeader, Some(referral)) => referral.error(),
+            (Error::NotSupportedForLearner, _) if path == WATCH => Error::Referred("learner".to_owned()),
+            _ => return Some(error),
+        };
+        let reaction = Reaction::of(path, headers);
+        let method = METHODS.iter().position(|(known, _)| *known == path);
+        if reaction.may_move(|| method.map_or(0, |number| number as u32 + 1)) {
+            return Some(referred);
+        }
+        // A referral has ended the client's stream, which could otherwise have waited this long for a leader.
+        let grace = member.info.election_timeout * LEADERLESS_TIMEOUTS;
+        let is_recent = status.leader_since.and_then(|at| at.elapsed().ok()).is_some_and(|age| age < grace);
+        if error == Error::NoLeader && path == WATCH && reaction != Reaction::Unknown && is_recent {
+            return None;
+        }
+        if status.referral_error().is_some() {
+            Source::drain_current();
+        }
+        Some(error)
+    })
+}
+
+/// Returns etcd's error for a request that the member's state rules out.
+fn check_member_state(status: &MemberStatus, path: &str, headers: &HeaderMap) -> Option<Error> {
     if status.stop_reason.is_some() && NAMING_METHODS.contains(&path) {
         return status.stop_error();
     }

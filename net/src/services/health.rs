@@ -1,5 +1,7 @@
 //! The standard health service. It knows one service, the whole server, under the empty name.
 
+use std::future::ready;
+
 use cairn_client::proto::health::health_check_response::ServingStatus;
 use cairn_client::proto::health::health_server::Health;
 use cairn_client::proto::health::{
@@ -17,6 +19,12 @@ use crate::handle::MemberStatus;
 #[derive(Debug)]
 pub(super) struct HealthService(pub(super) watch::Receiver<bool>, pub(super) watch::Receiver<MemberStatus>);
 
+impl HealthService {
+    fn is_serving(&self) -> bool {
+        *self.0.borrow() && self.1.borrow().referral_error().is_none()
+    }
+}
+
 fn response(serving: bool) -> HealthCheckResponse {
     let status = if serving { ServingStatus::Serving } else { ServingStatus::NotServing };
     HealthCheckResponse { status: status.into() }
@@ -31,7 +39,7 @@ impl Health for HealthService {
         if !request.get_ref().service.is_empty() {
             return Err(Status::not_found("unknown service"));
         }
-        Ok(Response::new(response(*self.0.borrow())))
+        Ok(Response::new(response(self.is_serving())))
     }
 
     async fn list(
@@ -39,7 +47,7 @@ impl Health for HealthService {
         _: tonic::Request<HealthListRequest>,
     ) -> Result<Response<HealthListResponse>, Status> {
         Ok(Response::new(HealthListResponse {
-            statuses: [(String::new(), response(*self.0.borrow()))].into(),
+            statuses: [(String::new(), response(self.is_serving()))].into(),
         }))
     }
 
@@ -59,11 +67,16 @@ impl Health for HealthService {
             return Ok(Response::new(Box::pin(stream)));
         }
         // A stopping member never serves again, so NOT_SERVING is the last response.
-        let serving = WatchStream::new(self.0.clone()).take_while(|serving| std::future::ready(*serving));
-        let mut status = self.1.clone();
-        let stopped = async move { status.wait_for(|status| status.stop_reason.is_some()).await.is_ok() };
-        let serving = serving.take_until(Box::pin(stopped));
-        let responses = serving.chain(futures::stream::iter([false])).map(|serving| Ok(response(serving)));
+        let mut serving = self.0.clone();
+        let stopping = async move { serving.wait_for(|serving| !serving).await.is_ok() };
+        let mut last = None;
+        let responses = WatchStream::new(self.1.clone())
+            .take_while(|status| ready(status.stop_reason.is_none()))
+            .map(|status| status.referral_error().is_none())
+            .take_until(Box::pin(stopping))
+            .chain(futures::stream::iter([false]))
+            .filter(move |serving| ready(last.replace(*serving) != Some(*serving)))
+            .map(|serving| Ok(response(serving)));
         Ok(Response::new(Box::pin(responses)))
     }
 }

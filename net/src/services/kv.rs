@@ -47,7 +47,9 @@ fn submit(
     client_timeout: Option<Duration>,
     in_frames: bool,
 ) -> impl Future<Output = Result<Reply, Status>> + use<> {
-    member.handle.request_large(request, client_timeout, in_frames).map_err(convert::status)
+    // etcd's client treats every transaction as a write.
+    let status = if matches!(request, Request::Range(_)) { convert::read_status } else { convert::status };
+    member.handle.request_large(request, client_timeout, in_frames).map_err(status)
 }
 
 /// Reads keys. A large response may be returned as frames.

@@ -180,6 +180,6 @@ async fn renewal_response(
         Err(Error::LeaseNotFound) => {
             Ok(LeaseKeepAliveResponse { header: Some(Box::pin(member.current_header()).await?), id, ttl: 0 })
         }
-        Err(error) => Err(convert::status(error)),
+        Err(error) => Err(convert::read_status(error)),
     }
 }

@@ -141,7 +141,7 @@ pub fn router(admission: Admission, info: ServerInfo) -> Routes {
     let status = admission.status();
     let serving = info.serving.clone();
     let member = Member { handle: admission.anonymous(), info: Arc::new(info) };
-    let guard = guard::GuardLayer::new(status.clone(), member.clone());
+    let guard = guard::GuardLayer::new(member.clone());
     macro_rules! routes {
         ($($server:path => $service:expr;)*) => {
             Routes::builder()

@@ -17,7 +17,7 @@ use cairn_client::proto::etcdserverpb::watch_server::{Watch, WatchServer};
 use cairn_client::proto::etcdserverpb::{WatchRequest, WatchResponse};
 use cairn_core::error::Error;
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, select};
 use responses::{ReaderEvent, Responses};
 use tokio::sync::mpsc;
 use tonic::body::Body;
@@ -58,11 +58,14 @@ impl Watch for WatchService {
     ) -> Result<Response<Self::WatchStream>, Status> {
         let member = self.0.for_request(&request);
         let (metadata, _, requests) = request.into_parts();
+        let referred = member.handle.accept_watch().await.map_err(convert::read_status)?;
         let watcher = WatchStream::open(&member.handle).map_err(convert::status)?;
         let (to_body, reader_events) = mpsc::channel(1);
         let (resume, resumed) = mpsc::channel(1);
         let target = watcher.control();
-        let end = member.stream_end(&metadata).boxed();
+        let end = select(member.stream_end(&metadata).boxed(), referred)
+            .map(|first| first.factor_first().0)
+            .boxed();
         tokio::spawn(Source::inherited(async move {
             tokio::select! {
                 result = forward(requests, &target, &to_body, resumed) => {

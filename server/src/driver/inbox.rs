@@ -5,6 +5,9 @@
 //! loop. It also runs the loop for a bounded time only, and then hands it to the node's dedicated thread,
 //! which handles timers as well.
 //!
+//! A thread that serves clients or tasks also hands over each batch that may wait for a disk. That thread can then still
+//! refer its clients while the loop is blocked.
+//!
 //! While few events are pending, the node accepts all of them in order. When many are pending and one
 //! connection sends far more than the others, client calls are scheduled by [`RoundRobin`], so that this
 //! connection does not delay the others.
@@ -46,6 +49,14 @@ pub(crate) trait Machine: Send + 'static {
     fn queue_key(event: &Self::Event) -> Option<QueueKey<Self::Client>>;
     /// Returns whether no client has many events pending.
     fn is_shared_evenly() -> bool {
+        false
+    }
+    /// Returns whether the current thread may wait for a disk.
+    fn may_block_thread() -> bool {
+        true
+    }
+    /// Returns whether a batch of these events needs a thread that may wait for a disk.
+    fn needs_own_thread(&self, _events: &[Self::Event]) -> bool {
         false
     }
     /// Returns whether the events of [`Inbox::send_lazily`] may wait for the next batch.
@@ -99,6 +110,8 @@ struct Shared<M: Machine> {
 /// The machine, and the received events that fair scheduling has postponed.
 struct Running<M: Machine> {
     machine: M,
+    /// The events that were received for inspection. They precede those in the channel.
+    inspected: Vec<M::Event>,
     /// Each event is stored with the number of the batch in which it arrived.
     urgent: RoundRobin<M::Client, u64, (u64, M::Event)>,
     others: RoundRobin<M::Client, u64, (u64, M::Event)>,
@@ -142,6 +155,7 @@ impl<M: Machine> Inbox<M> {
     pub(crate) fn start(&self, name: &str, machine: M) -> std::io::Result<thread::JoinHandle<()>> {
         *lock(&self.0.machine) = Some(Running {
             machine,
+            inspected: Vec::new(),
             urgent: RoundRobin::default(),
             others: RoundRobin::default(),
             batch_number: 0,
@@ -159,7 +173,7 @@ impl<M: Machine> Inbox<M> {
                 Some((inbox, _)) if inbox == self.address() => {
                     BATCHING.with(|batching| batching.set(Some((inbox, true))))
                 }
-                _ => self.0.run_on_caller(),
+                _ => self.0.run_on_caller(M::may_block_thread()),
             }
         }
         Ok(())
@@ -177,10 +191,19 @@ impl<M: Machine> Inbox<M> {
     /// Runs `work`, which must not block, and then handles the events that it sent as one batch. If another
     /// thread owns the loop, that thread handles them.
     pub(crate) fn batch(&self, work: &mut dyn FnMut()) {
+        self.run_batch(work, M::may_block_thread);
+    }
+
+    /// Like [`Inbox::batch`], for a thread that has nothing else to do while the loop waits for a disk.
+    pub(crate) fn batch_blocking(&self, work: &mut dyn FnMut()) {
+        self.run_batch(work, || true);
+    }
+
+    fn run_batch(&self, work: &mut dyn FnMut(), may_block: fn() -> bool) {
         let outer = BATCHING.with(|batching| batching.replace(Some((self.address(), false))));
         panics::finally(work, || {
             if let Some((_, true)) = BATCHING.with(|batching| batching.replace(outer)) {
-                self.0.run_on_caller();
+                self.0.run_on_caller(may_block());
             }
         });
     }
@@ -215,16 +238,19 @@ impl<M: Machine> Shared<M> {
         Ok(self.pending.fetch_add(1, Ordering::AcqRel) == 0)
     }
 
-    fn run_on_caller(&self) {
-        panics::fatal(|| self.run(Some(CALLER_BUDGET)));
+    fn run_on_caller(&self, may_block: bool) {
+        panics::fatal(|| self.run(Some(CALLER_BUDGET), may_block));
     }
 
     /// Runs the loop until no event is pending. With a `budget`, hands the loop over when that time is used
     /// up.
-    fn run(&self, budget: Option<Duration>) {
+    fn run(&self, budget: Option<Duration>, may_block: bool) {
         let started = Instant::now();
         loop {
             let pending = self.pending.load(Ordering::Acquire);
+            if !may_block && self.needs_own_thread(pending) {
+                return self.hand_over();
+            }
             let done = self.work(pending);
             if self.pending.fetch_sub(done, Ordering::AcqRel) == done {
                 return;
@@ -234,6 +260,14 @@ impl<M: Machine> Shared<M> {
                 return self.hand_over();
             }
         }
+    }
+
+    fn needs_own_thread(&self, pending: usize) -> bool {
+        let mut slot = lock(&self.machine);
+        let Some(running) = slot.as_mut() else { return false };
+        // A calling thread hands a backlog over, so all pending events are still in the channel.
+        running.inspected.extend(self.events.iter().take(pending));
+        running.machine.needs_own_thread(&running.inspected)
     }
 
     /// Runs one batch out of the `pending` events, and returns how many events it handled.
@@ -280,7 +314,7 @@ impl<M: Machine> Shared<M> {
         if dedicated.stopped {
             // The dedicated thread may have exited. The loop only drops the remaining events.
             drop(dedicated);
-            return self.run(None);
+            return self.run(None, true);
         }
         dedicated.handed_over = true;
         drop(dedicated);
@@ -292,7 +326,7 @@ impl<M: Machine> Shared<M> {
         while !dedicated.stopped || dedicated.handed_over {
             if std::mem::take(&mut dedicated.handed_over) {
                 drop(dedicated);
-                self.run(None);
+                self.run(None, true);
                 dedicated = lock(&self.dedicated);
                 continue;
             }
@@ -307,7 +341,7 @@ impl<M: Machine> Shared<M> {
                     dedicated.wakeup = None;
                     drop(dedicated);
                     if let Ok(true) = self.push(M::wakeup()) {
-                        self.run(None);
+                        self.run(None, true);
                     }
                     lock(&self.dedicated)
                 }
@@ -325,9 +359,10 @@ impl<M: Machine> Running<M> {
     /// size.
     fn accept_batch(&mut self, events: &Receiver<M::Event>, pending: usize) -> usize {
         // An event is counted only after it is queued, so these receives do not block.
-        let arrived = events.iter().take(pending - self.waiting());
+        let waiting = self.waiting();
+        let arrived = self.inspected.drain(..).chain(events.iter()).take(pending - waiting);
         let batch_max = if M::is_shared_evenly() { EVEN_BATCH_MAX } else { BATCH_MAX };
-        if pending <= batch_max && self.waiting() == 0 {
+        if pending <= batch_max && waiting == 0 {
             arrived.for_each(|event| self.machine.accept(event));
             return pending;
         }

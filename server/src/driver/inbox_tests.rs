@@ -26,6 +26,8 @@ enum Event {
     WakeAt(Instant),
     /// Ends deferring, just after a number was sent lazily through this inbox.
     BecomeEager(Inbox<Counting>, u64),
+    /// Reports the name of its thread.
+    ReadDisk(mpsc::Sender<Option<String>>),
     Stop,
 }
 
@@ -41,6 +43,12 @@ impl Machine for Counting {
     }
     fn note_delayed(&mut self, count: usize) {
         self.delayed += count;
+    }
+    fn may_block_thread() -> bool {
+        false
+    }
+    fn needs_own_thread(&self, events: &[Event]) -> bool {
+        events.iter().any(|event| matches!(event, Event::ReadDisk(_)))
     }
     fn may_defer(&self) -> bool {
         !self.is_eager
@@ -58,6 +66,7 @@ impl Machine for Counting {
                 inbox.send_lazily(Event::Number(1, number)).unwrap();
                 self.is_eager = true;
             }
+            Event::ReadDisk(name) => name.send(thread::current().name().map(str::to_owned)).unwrap(),
             Event::Stop => self.stopped = true,
         }
     }
@@ -92,6 +101,22 @@ fn start_with(
         Counting { last, batch: Vec::new(), done, wakeup: None, delayed: 0, is_eager: false, stopped: false };
     let thread = inbox.start("machine", machine).unwrap();
     (inbox, results, thread)
+}
+
+#[test]
+fn a_batch_that_may_wait_for_a_disk_runs_on_the_dedicated_thread() {
+    let (inbox, results, dedicated) = start();
+    let (name, names) = mpsc::channel();
+    for number in 0..1000 {
+        inbox.batch(&mut || {
+            inbox.send(Event::Number(1, number)).unwrap();
+            inbox.send(Event::ReadDisk(name.clone())).unwrap();
+        });
+        assert_eq!(names.recv().unwrap().as_deref(), Some("machine"));
+        assert_eq!(results.recv().unwrap(), (1, number));
+    }
+    inbox.send(Event::Stop).unwrap();
+    dedicated.join().unwrap();
 }
 
 #[test]

@@ -96,6 +96,12 @@ impl Machine for Node {
         }
     }
 
+    fn may_block_thread() -> bool {
+        false
+    }
+    fn needs_own_thread(&self, _: &[Event]) -> bool {
+        thread_rng().gen_bool(0.2)
+    }
     fn note_delayed(&mut self, _: usize) {}
 
     fn drain(&mut self) {

@@ -5,7 +5,8 @@
 //! `Node::poll`, and dispatches the outputs to the [`Workers`]: the WAL thread, the storage thread, the read
 //! pool and the peer transport.
 //!
-//! The loop makes no decisions and never blocks. The core's simulation has its own implementation of the same steps.
+//! The loop makes no decisions and blocks only to read the database.
+//! The core's simulation has its own implementation of the same steps.
 
 mod dispatch;
 mod fairness;
@@ -33,6 +34,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use cairn_core::api::{Request, WatchBatch};
 use cairn_core::error::{Error, Fatal};
+use cairn_core::node::condition::Need;
 use cairn_core::node::{Input, Node, NodeEvent, Status, WakeupReason};
 use cairn_core::time::Time;
 use cairn_core::types::MemberId;
@@ -62,7 +64,7 @@ pub(crate) const NOTICES_MAX: usize = 4096;
 const NOTICES_RESERVED: usize = 64;
 
 /// How often the published status is refreshed if no event forces a refresh.
-const STATUS_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The node's event queue.
 pub(crate) type Inbox = inbox::Inbox<Driver>;
@@ -277,6 +279,10 @@ impl Driver {
     fn publish_status(&mut self, now: Time) {
         self.status_due = false;
         self.status_at = now;
+        // Only the watchdog refers local reads.
+        if self.workers.status.borrow().referral.is_some_and(|referral| referral.covers(Need::LocalRead)) {
+            self.node.record_blocked_loop();
+        }
         let status = self.node.status();
         // Complete a resignation only when there is a new leader, so that clients find one when they fail
         // over.
@@ -306,6 +312,19 @@ impl Machine for Driver {
 
     fn is_shared_evenly() -> bool {
         !Source::any_is_heavy()
+    }
+
+    fn may_block_thread() -> bool {
+        tokio::runtime::Handle::try_current().is_err()
+    }
+
+    fn needs_own_thread(&self, events: &[Event]) -> bool {
+        // The only voter has no member to refer clients to, so all of its requests wait for the loop on any thread.
+        if self.node.progress().alone {
+            return false;
+        }
+        let only_queues = |event: &Event| matches!(event, Event::Call(Call::Request { request, .. }) if self.node.only_queues(request));
+        !events.iter().all(only_queues) || self.node.has_leftover_work()
     }
 
     fn may_defer(&self) -> bool {

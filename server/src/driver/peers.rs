@@ -297,7 +297,7 @@ impl PeerEvents for Receiver {
             messages.iter().for_each(|message| etcd.examine(message));
         }
         let mut messages = messages.into_iter();
-        self.events.batch(&mut || {
+        self.events.batch_blocking(&mut || {
             messages.by_ref().for_each(|message| self.input(Input::Peer { from, message }));
         });
     }

@@ -1,7 +1,8 @@
 //! Assembles a running member from its parts, and stops it again. `driver` has the event loop.
 //!
 //! The parts start in this order: `peers`, `storage`, `node`, `services` and `tasks`. The node is loaded and checked before
-//! any storage thread starts. `status` passes the node's status on to the other parts.
+//! any storage thread starts. `status` passes the node's status on to the other parts, and `watchdog` reports a
+//! node that is blocked.
 
 mod node;
 mod peers;
@@ -9,6 +10,7 @@ mod services;
 mod status;
 mod storage;
 mod tasks;
+mod watchdog;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,6 +89,7 @@ impl Member {
             StorageThreads::start(&context, initial_state, reserve, network.incoming.clone())
                 .map_err(thread_error)?;
         let status = node.status();
+        let watchdog = node.watchdog(config, network.peers.clone());
         let (notices, node_thread) =
             node.run(&context, log, jobs, network.peers.clone(), auth.clone()).map_err(thread_error)?;
         threads.push(node_thread);
@@ -95,7 +98,8 @@ impl Member {
         let Services { client_services, serving, exporter } =
             Services::build(&context, &network, &status, &publisher, &queue, auth)?;
         let peers = network.peers.clone();
-        let tasks = Tasks::spawn(&context, network, status, publisher.clone(), &client_services, exporter)?;
+        let tasks =
+            Tasks::spawn(&context, network, status, publisher.clone(), &client_services, exporter, watchdog)?;
         let archiver = config.archive.as_ref().map(|options| {
             let handle = client_services.handle.clone();
             Archiver::start(options, ids.cluster_id, context.inbox.clone(), handle, context.metrics.clone())

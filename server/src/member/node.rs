@@ -59,6 +59,11 @@ impl LoadedNode {
         self.status.subscribe()
     }
 
+    /// Returns the task that watches the event loop.
+    pub(super) fn watchdog(&self, config: &Config, peers: Arc<Peers>) -> impl Future<Output = ()> + use<> {
+        super::watchdog::run(self.status.clone(), peers, Duration::from_millis(config.election_ms))
+    }
+
     /// Compares the stored keys with those of the peers, if the gate `InitialCorruptCheck` asks for that.
     pub(super) async fn check_against_peers(
         &self,

@@ -3,6 +3,7 @@
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
 
+use cairn_core::error::Error;
 use cairn_core::node::Status;
 use cairn_net::handle::{MemberStatus, Phase};
 use cairn_net::http::client_port::Scraper;
@@ -65,6 +66,7 @@ impl Publisher {
             leader: status.leader,
             term: status.term,
             condition: status.condition,
+            referral: status.referral,
             stop_reason: status.stop_reason.clone(),
             is_in_transition: status.is_in_transition,
             cluster_version: status.cluster_version.clone().unwrap_or_default(),
@@ -74,6 +76,8 @@ impl Publisher {
             leader_since: self.member.borrow().leader_since,
             phase: Phase::Running,
         };
+        let before = self.member.borrow().referral_error();
+        log_referral(before, next.referral_error());
         self.member.send_if_modified(|current| {
             if next.leader.is_none() || current.phase == Phase::Stopping {
                 next.phase = current.phase;
@@ -86,6 +90,14 @@ impl Publisher {
             changed
         });
         *self.roster.write().unwrap_or_else(PoisonError::into_inner) = Roster::from(status);
+    }
+}
+
+fn log_referral(before: Option<Error>, current: Option<Error>) {
+    match current {
+        _ if current == before => {}
+        Some(reason) => tracing::warn!(%reason, "referring clients to the other members"),
+        None => tracing::info!("stopped referring clients to the other members"),
     }
 }
 

@@ -42,6 +42,7 @@ impl Tasks {
         publisher: Publisher,
         services: &ClientServices,
         exporter: Option<Exporter>,
+        watchdog: impl Future<Output = ()> + Send + 'static,
     ) -> Result<Self, String> {
         let Context { config, metrics, .. } = context;
         let (handle, peers) = (&services.handle, network.peers.clone());
@@ -49,6 +50,7 @@ impl Tasks {
             spawn_comparisons(context, network, &status, handle),
             tokio::spawn(peer_calls::probe(peers.clone(), status.clone(), metrics.clone())),
             tokio::spawn(publisher.follow(status, metrics.clone())),
+            tokio::spawn(watchdog),
         ];
         if config.jwt.is_some() {
             tasks.push(tokio::spawn(reload_keys(services.info.auth.clone())));

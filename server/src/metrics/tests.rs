@@ -40,6 +40,7 @@ fn status() -> Status {
         leader: MemberId(0xab),
         term: Term(3),
         condition: Condition::default(),
+        referral: None,
         stop_reason: None,
         first: Index(1),
         last: Index(20),

@@ -3,7 +3,9 @@
 //! Each mode has one row, which decides every duty. A member in several modes gets the strictest answer of their rows.
 //! There is no default row, so neither a new mode nor a new duty compiles until the table is complete.
 
-use super::{Changeover, Condition, Database, Disk, Limit, Limits, Log, Pace, Stall, Standing, Step};
+use super::{
+    Changeover, Condition, Contact, Database, Disk, Limit, Limits, Log, Pace, Refer, Stall, Standing, Step,
+};
 
 /// What a member may do. Only a leader expires and compacts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +32,8 @@ pub struct Duties {
     pub apply_ahead: bool,
     /// Whether the member can vote and persist.
     pub health: Health,
+    /// The requests that the member sends to the other members, if those can serve.
+    pub refer: Refer,
 }
 
 /// How a member responds to Raft's messages, from the loosest answer to the strictest.
@@ -99,69 +103,79 @@ impl Condition {
     #[rustfmt::skip]
     #[inline]
     pub fn duties(self) -> Duties {
-        use {Campaign::*, Health::*, Limit::*, Source::*, Vote::*};
+        use {Campaign::*, Health::*, Limit::*, Refer::*, Source::*, Vote::*};
         const YES: bool = true;
         const NO: bool = false;
         const STOPPED: &[Limit] = &[Stopped, Learner, Shadow];
         let (log_hung, apply_hung) = (Hung(Stall::LogHangs), Hung(Stall::ApplyHangs));
-        let Self { database, log, disk, pace, standing, changeover, step } = self;
+        let Self { database, log, disk, pace, contact, standing, changeover, step } = self;
 
-        //                                     serve               vote       campaign   source   propose expire compact flush defragment ahead health
+        //                                     serve               vote       campaign   source   propose expire compact flush defragment ahead health      refer
         let database = match database {
-            Database::Intact            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy),
+            Database::Intact            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Nothing),
             // The membership is lost too, so a voter and a learner are both `Unlisted`.
-            Database::Lost              => row(&[Repair],          Silent,    Later,     Entries, YES,    NO,    NO,     YES,  NO,        NO,   Absent),
-            Database::CatchingUp        => row(&[Repair],          ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        NO,   Healthy),
+            Database::Lost              => row(&[Repair],          Silent,    Later,     Entries, YES,    NO,    NO,     YES,  NO,        NO,   Absent,     Reads),
+            Database::CatchingUp        => row(&[Repair],          ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        NO,   Healthy,    Reads),
             // The member has no peers, and must lead to confirm its reads.
-            Database::ReadOnly          => row(&[ReadOnly],        ByLog,     OnTimeout, All,     YES,    NO,    NO,     NO,   NO,        NO,   Healthy),
+            Database::ReadOnly          => row(&[ReadOnly],        ByLog,     OnTimeout, All,     YES,    NO,    NO,     NO,   NO,        NO,   Healthy,    Nothing),
         };
         let log = match log {
-            Log::Intact                 => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy),
+            Log::Intact                 => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Nothing),
             // Unless another mode limits the requests, the client ports open only after this repair.
-            Log::UnderRepair            => row(&[],                Silent,    Later,     All,     YES,    NO,    NO,     YES,  YES,       NO,   Absent),
-            Log::Incomplete             => row(&[],                ByPromise, Never,     All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy),
+            Log::UnderRepair            => row(&[],                Silent,    Later,     All,     YES,    NO,    NO,     YES,  YES,       NO,   Absent,     Reads),
+            Log::Incomplete             => row(&[],                ByPromise, Never,     All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy,    Nothing),
         };
         // The quorum's space decides which commands the leader appends, so one full disk limits few duties.
         let disk = match disk {
-            Disk::Free                  => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy),
-            Disk::OnReserve             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       NO,   Cramped),
-            Disk::Full                  => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        NO,   Cramped),
-            Disk::Exhausted             => row(&[NoWrites],        ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        NO,   Cramped),
+            Disk::Free                  => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Nothing),
+            Disk::OnReserve             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       NO,   Cramped,    Nothing),
+            Disk::Full                  => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        NO,   Cramped,    Movable),
+            Disk::Exhausted             => row(&[NoWrites],        ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        NO,   Cramped,    Writes),
         };
         let pace = match pace {
-            Pace::Steady                => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy),
-            Pace::Lagging               => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Slow),
-            Pace::LogHangs              => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  log_hung),
-            Pace::ApplyHangs            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  apply_hung),
+            Pace::Steady                => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Nothing),
+            Pace::Lagging               => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Slow,       Nothing),
+            Pace::LogHangs              => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  log_hung,   Movable),
+            Pace::ApplyHangs            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  apply_hung, Movable),
+            Pace::LoopBlocked           => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  apply_hung, Everything),
         };
+        // These modes also cover each other mode in which a member falls behind, such as a long snapshot.
+        let contact = match contact {
+            Contact::InStep             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Nothing),
+            Contact::Behind             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Movable),
+            Contact::FarBehind          => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Reads),
+            Contact::NoQuorum           => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Movable),
+            Contact::CutOff             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Renewals),
+        };
+        // The errors of the limits `Learner` and `Stopped` already move a client.
         let standing = match standing {
-            Standing::Voter             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy),
-            Standing::Learner           => row(&[Learner],         ByLog,     NotVoter,  All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy),
-            Standing::Unlisted          => row(&[],                ByLog,     NotVoter,  All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy),
-            Standing::Leaving           => row(&[],                ByLog,     NotVoter,  All,     NO,     YES,   YES,    YES,  YES,       NO,   Healthy),
-            Standing::Removed           => row(&[],                ByLog,     NotVoter,  All,     NO,     YES,   YES,    YES,  YES,       NO,   Healthy),
-            Standing::RemovedLearner    => row(&[Learner],         ByLog,     NotVoter,  All,     NO,     YES,   YES,    YES,  YES,       NO,   Healthy),
+            Standing::Voter             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Nothing),
+            Standing::Learner           => row(&[Learner],         ByLog,     NotVoter,  All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy,    Nothing),
+            Standing::Unlisted          => row(&[],                ByLog,     NotVoter,  All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy,    Nothing),
+            Standing::Leaving           => row(&[],                ByLog,     NotVoter,  All,     NO,     YES,   YES,    YES,  YES,       NO,   Healthy,    Renewals),
+            Standing::Removed           => row(&[],                ByLog,     NotVoter,  All,     NO,     YES,   YES,    YES,  YES,       NO,   Healthy,    Renewals),
+            Standing::RemovedLearner    => row(&[Learner],         ByLog,     NotVoter,  All,     NO,     YES,   YES,    YES,  YES,       NO,   Healthy,    Renewals),
         };
         let changeover = match changeover {
-            Changeover::None            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy),
+            Changeover::None            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Nothing),
             // The source of the migration expires and compacts, and the copy follows it.
-            Changeover::MigrationTarget => row(&[Migration],       ByLog,     OnTimeout, All,     YES,    NO,    NO,     YES,  YES,       NO,   Healthy),
-            Changeover::Transition      => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy),
+            Changeover::MigrationTarget => row(&[Migration],       ByLog,     OnTimeout, All,     YES,    NO,    NO,     YES,  YES,       NO,   Healthy,    Nothing),
+            Changeover::Transition      => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy,    Nothing),
             // A joining member of etcd would fail on an outdated list of members.
-            Changeover::Shadow          => row(&[Learner, Shadow], ByLog,     NotVoter,  State,   YES,    YES,   YES,    YES,  YES,       NO,   Healthy),
+            Changeover::Shadow          => row(&[Learner, Shadow], ByLog,     NotVoter,  State,   YES,    YES,   YES,    YES,  YES,       NO,   Healthy,    Nothing),
             // The member's log is sound, and may be the only running copy of a committed entry. Its state is not trusted.
-            Changeover::Diverged        => row(STOPPED,            ByLog,     Last,      Entries, YES,    NO,    NO,     YES,  YES,       NO,   Healthy),
+            Changeover::Diverged        => row(STOPPED,            ByLog,     Last,      Entries, YES,    NO,    NO,     YES,  YES,       NO,   Healthy,    Nothing),
         };
         let step = match step {
-            Step::None                  => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy),
+            Step::None                  => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Nothing),
             // A campaign scans the committed but unapplied entries, which a snapshot is replacing.
-            Step::Installing            => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    NO,   YES,       NO,   Healthy),
-            Step::Recording             => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy),
-            Step::Listening             => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy),
-            Step::Syncing               => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy),
-            Step::Replaying             => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy),
+            Step::Installing            => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    NO,   YES,       NO,   Healthy,    Nothing),
+            Step::Recording             => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy,    Nothing),
+            Step::Listening             => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy,    Nothing),
+            Step::Syncing               => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy,    Nothing),
+            Step::Replaying             => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy,    Nothing),
         };
-        database.and(log).and(disk).and(pace).and(standing).and(changeover).and(step)
+        database.and(log).and(disk).and(pace).and(contact).and(standing).and(changeover).and(step)
     }
 }
 
@@ -186,6 +200,7 @@ impl Duties {
             defragment: self.defragment && other.defragment,
             apply_ahead: self.apply_ahead && other.apply_ahead,
             health: self.health.max(other.health),
+            refer: self.refer.max(other.refer),
         }
     }
 }
@@ -204,6 +219,7 @@ fn row(
     defragment: bool,
     apply_ahead: bool,
     health: Health,
+    refer: Refer,
 ) -> Duties {
     Duties {
         serve: Limits::of(serve),
@@ -217,5 +233,6 @@ fn row(
         defragment,
         apply_ahead,
         health,
+        refer,
     }
 }

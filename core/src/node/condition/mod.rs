@@ -1,20 +1,23 @@
 //! A member's condition, and what a member may do in each condition.
 //!
 //! A [`Condition`] has one mode from each enum of this file. [`Condition::is_legal`] says which modes combine, the table
-//! in `duties` maps them to [`Duties`], and `limits` says which requests each [`Limit`] refuses. `modes` has the
-//! transitions. The node, the probes, the peer port, admission, the status page and the metrics all read these answers.
+//! in `duties` maps them to [`Duties`], and `limits` says which requests each [`Limit`] refuses. `referral` says
+//! which requests go to other members, and `modes` has the transitions.
+//! The node, the probes, the peer port, admission, the status page and the metrics all read these answers.
 //!
 //! Invariant: the node derives its condition whenever it needs one, so a condition is never stale.
 
 mod duties;
 mod limits;
 mod modes;
+mod referral;
 #[cfg(test)]
 mod tests;
 
 pub use duties::{Campaign, Duties, Health, Source, Vote};
 pub use limits::{Limit, Limits};
 pub(crate) use modes::Modes;
+pub use referral::{Need, Refer, Referral};
 
 /// Defines an enum of modes with the list of its variants, so that the tests meet each new mode. The first mode is the
 /// ordinary one.
@@ -93,6 +96,24 @@ modes! {
         LogHangs = "log_hangs",
         /// No committed entry has been applied for a request timeout.
         ApplyHangs = "apply_hangs",
+        /// The event loop has not run for an election timeout. Only a driver can report this mode.
+        LoopBlocked = "loop_blocked",
+    }
+}
+
+modes! {
+    /// The member's contact with the voters.
+    Contact {
+        /// The member keeps up with a quorum, as far as it knows.
+        InStep,
+        /// The member applies entries an election timeout later than a quorum of the others, or has only just recovered.
+        Behind = "behind",
+        /// The member is that late and applies nothing, or it is late by a request timeout.
+        FarBehind = "far_behind",
+        /// The member reaches no quorum, and so many voters refuse connections that no quorum seems to run.
+        NoQuorum = "no_quorum",
+        /// The member reaches no quorum, and the silent voters could form one.
+        CutOff = "cut_off",
     }
 }
 
@@ -148,7 +169,7 @@ modes! {
     }
 }
 
-/// The modes of a member. The first four describe its health, and the next two its standing.
+/// The modes of a member. The first five describe its health, and the next two its standing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct Condition {
@@ -156,6 +177,7 @@ pub struct Condition {
     pub log: Log,
     pub disk: Disk,
     pub pace: Pace,
+    pub contact: Contact,
     pub standing: Standing,
     pub changeover: Changeover,
     pub step: Step,
@@ -164,7 +186,7 @@ pub struct Condition {
 impl Condition {
     /// Returns whether a member can be in this condition. The node asserts this after every drain.
     pub fn is_legal(self) -> bool {
-        let Self { database, log, standing, changeover, step, disk: _, pace: _ } = self;
+        let Self { database, log, standing, changeover, step, disk: _, pace: _, contact: _ } = self;
         let fits_database = match database {
             Database::Lost => {
                 log == Log::UnderRepair
@@ -189,18 +211,56 @@ impl Condition {
 
     /// Returns the names of the modes that are not ordinary.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
-        let Self { database, log, disk, pace, standing, changeover, step } = self;
+        let Self { database, log, disk, pace, contact, standing, changeover, step } = self;
         [
             database.name(),
             log.name(),
             disk.name(),
             pace.name(),
+            contact.name(),
             standing.name(),
             changeover.name(),
             step.name(),
         ]
         .into_iter()
         .flatten()
+    }
+
+    /// Returns the names of all modes that are not ordinary.
+    pub fn all_names() -> impl Iterator<Item = &'static str> {
+        let names = Database::ALL.iter().map(|mode| mode.name());
+        names
+            .chain(Log::ALL.iter().map(|mode| mode.name()))
+            .chain(Disk::ALL.iter().map(|mode| mode.name()))
+            .chain(Pace::ALL.iter().map(|mode| mode.name()))
+            .chain(Contact::ALL.iter().map(|mode| mode.name()))
+            .chain(Standing::ALL.iter().map(|mode| mode.name()))
+            .chain(Changeover::ALL.iter().map(|mode| mode.name()))
+            .chain(Step::ALL.iter().map(|mode| mode.name()))
+            .flatten()
+    }
+
+    /// Returns what the member refers if other members can serve, and the cause.
+    pub fn referral(self) -> Option<Referral> {
+        let refer = self.duties().refer;
+        if refer == Refer::Nothing {
+            return None;
+        }
+        let Self { database, log, disk, pace, contact, standing, changeover, step } = self;
+        let ordinary = Self::default();
+        // Causes precede their consequences: a full disk makes the log hang, and the member then falls behind.
+        let modes = [
+            Self { standing, ..ordinary },
+            Self { changeover, ..ordinary },
+            Self { database, ..ordinary },
+            Self { log, ..ordinary },
+            Self { disk, ..ordinary },
+            Self { pace, ..ordinary },
+            Self { step, ..ordinary },
+            Self { contact, ..ordinary },
+        ];
+        let cause = modes.into_iter().find(|mode| mode.duties().refer != Refer::Nothing)?;
+        cause.names().next().map(|mode| Referral { refer, mode })
     }
 }
 
@@ -213,7 +273,7 @@ pub enum Stall {
     /// Appends finish, but much later than on the other members. This does not make a member unready.
     #[error("writes to the log take much longer than on the other members")]
     LogIsSlow,
-    /// No committed entry has been applied for a request timeout.
+    /// No committed entry has been applied for a request timeout, or for an election timeout after a quorum of the others.
     #[error("committed entries are not being applied; the database's disk may hang")]
     ApplyHangs,
 }

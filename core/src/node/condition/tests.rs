@@ -40,11 +40,30 @@ const RULES: &[Rule] = &[
          installing_snapshot recording_snapshot listening_for_peers syncing_log replaying_log",
     ),
     (|it| it.health == Health::Absent, "database_lost log_under_repair"),
-    (|it| it.health > Health::Slow, "database_lost log_under_repair log_hangs apply_hangs"),
-    (|it| it.health >= Health::Slow, "database_lost log_under_repair log_hangs apply_hangs apply_lags"),
+    (|it| it.health > Health::Slow, "database_lost log_under_repair log_hangs apply_hangs loop_blocked"),
+    (
+        |it| it.health >= Health::Slow,
+        "database_lost log_under_repair log_hangs apply_hangs loop_blocked apply_lags",
+    ),
     (
         |it| it.health != Health::Healthy,
-        "database_lost log_under_repair log_hangs apply_hangs apply_lags disk_on_reserve disk_full disk_exhausted",
+        "database_lost log_under_repair log_hangs apply_hangs loop_blocked apply_lags disk_on_reserve disk_full disk_exhausted",
+    ),
+    (|it| it.refer == Refer::Everything, "loop_blocked"),
+    (|it| it.refer >= Refer::Renewals, "loop_blocked cut_off leaving removed removed_learner"),
+    (
+        |it| it.refer >= Refer::Reads,
+        "loop_blocked cut_off leaving removed removed_learner far_behind database_lost database_catching_up log_under_repair",
+    ),
+    (
+        |it| it.refer >= Refer::Writes,
+        "loop_blocked cut_off leaving removed removed_learner far_behind database_lost database_catching_up log_under_repair \
+         disk_exhausted",
+    ),
+    (
+        |it| it.refer != Refer::Nothing,
+        "loop_blocked cut_off leaving removed removed_learner far_behind database_lost database_catching_up log_under_repair \
+         disk_exhausted disk_full log_hangs apply_hangs behind no_quorum",
     ),
 ];
 
@@ -64,6 +83,17 @@ fn every_mode_is_legal_somewhere_and_has_a_rule() {
     let all: std::collections::BTreeSet<&str> = names(all_conditions());
     assert_eq!(all, names(all_conditions().into_iter().filter(|condition| condition.is_legal()).collect()));
     assert_eq!(all, RULES.iter().flat_map(|(_, modes)| modes.split(' ')).collect());
+    assert_eq!(all, Condition::all_names().collect());
+}
+
+#[test]
+fn every_referral_has_a_reason() {
+    let unknown = crate::referral::reason("");
+    for referral in all_conditions().into_iter().filter_map(Condition::referral) {
+        assert_ne!(crate::referral::reason(referral.mode), unknown, "{referral:?}");
+    }
+    let no_quorum = Condition { contact: Contact::NoQuorum, ..Condition::default() };
+    assert_eq!(no_quorum.referral(), Some(Referral::NO_QUORUM));
 }
 
 fn all_conditions() -> Vec<Condition> {
@@ -78,13 +108,22 @@ fn all_conditions() -> Vec<Condition> {
             .collect()
     }
     // A new kind of mode stops this pattern from compiling.
-    let ordinary @ Condition { database: _, log: _, disk: _, pace: _, standing: _, changeover: _, step: _ } =
-        Condition::default();
+    let ordinary @ Condition {
+        database: _,
+        log: _,
+        disk: _,
+        pace: _,
+        contact: _,
+        standing: _,
+        changeover: _,
+        step: _,
+    } = Condition::default();
     let all = vec![ordinary];
     let all = vary(all, Database::ALL, |it, database| Condition { database, ..it });
     let all = vary(all, Log::ALL, |it, log| Condition { log, ..it });
     let all = vary(all, Disk::ALL, |it, disk| Condition { disk, ..it });
     let all = vary(all, Pace::ALL, |it, pace| Condition { pace, ..it });
+    let all = vary(all, Contact::ALL, |it, contact| Condition { contact, ..it });
     let all = vary(all, Standing::ALL, |it, standing| Condition { standing, ..it });
     let all = vary(all, Changeover::ALL, |it, changeover| Condition { changeover, ..it });
     vary(all, Step::ALL, |it, step| Condition { step, ..it })

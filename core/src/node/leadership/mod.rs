@@ -1,5 +1,6 @@
 //! The decisions about who leads that Raft leaves open: early elections, handovers, and the health of the members.
 
+mod comparison;
 mod evidence;
 mod failover;
 mod handover;
@@ -16,6 +17,7 @@ use super::replica::Replica;
 #[derive(Debug)]
 pub(crate) struct Leadership {
     pub(crate) silence: Silence,
+    pub(crate) comparison: comparison::Comparison,
     pub(crate) evidence: evidence::Evidence,
     pub(crate) stalls: stall::Stalls,
     pub(crate) failover: failover::Failover,
@@ -27,6 +29,7 @@ impl Leadership {
     pub(crate) fn new(replica: &Replica) -> Self {
         Self {
             silence: Silence::default(),
+            comparison: comparison::Comparison::default(),
             evidence: evidence::Evidence::default(),
             stalls: stall::Stalls::default(),
             failover: failover::Failover::default(),

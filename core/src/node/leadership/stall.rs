@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use crate::node::appends::Appends;
-use crate::node::condition::Pace;
+use crate::node::condition::{Contact, Pace};
 use crate::node::replica::Replica;
 use crate::node::{Config, Stall};
 use crate::time::Time;
@@ -88,8 +88,13 @@ impl Stalls {
         }
     }
 
+    /// Returns whether an append has waited for half the time after which the log counts as hung.
+    pub(crate) fn is_log_waiting(&self, config: &Config) -> bool {
+        2 * self.log_wait.ticks as usize >= config.election_ticks
+    }
+
     /// Returns why this member should hand its leadership to a healthy voter, if it should.
-    pub(crate) fn reason_to_resign(&self, replica: &Replica) -> Option<Stall> {
+    pub(crate) fn reason_to_resign(&self, replica: &Replica, contact: Contact) -> Option<Stall> {
         let (config, now) = (&replica.config, replica.now);
         if !replica.is_leader() || now < self.next_transfer || replica.consensus.is_resigning() {
             return None;
@@ -109,7 +114,11 @@ impl Stalls {
                 Some(Stall::LogHangs)
             }
             Pace::ApplyHangs => Some(Stall::ApplyHangs),
-            Pace::Steady | Pace::Lagging | Pace::LogHangs => is_slow.then_some(Stall::LogIsSlow),
+            // Renewals at every member wait for the leader's state.
+            Pace::Lagging if contact == Contact::FarBehind => Some(Stall::ApplyHangs),
+            Pace::Steady | Pace::Lagging | Pace::LogHangs | Pace::LoopBlocked => {
+                is_slow.then_some(Stall::LogIsSlow)
+            }
         }
     }
 

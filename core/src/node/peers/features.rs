@@ -32,10 +32,11 @@ impl Peers {
     }
 
     /// Returns whether both this member and the peer have a capability. It is false until the peer has announced it,
-    /// and during a transition for all but [`Capability::Stop`].
+    /// and during a transition for all but [`Capability::Stop`] and [`Capability::Progress`].
     pub(crate) fn supports(&self, replica: &Replica, peer: MemberId, capability: Capability) -> bool {
         replica.config.capabilities.contains(&capability)
-            && (capability == Capability::Stop || !replica.state.is_in_transition())
+            && (matches!(capability, Capability::Stop | Capability::Progress)
+                || !replica.state.is_in_transition())
             && self.capabilities.get(&peer).is_some_and(|announced| announced.contains(&capability))
     }
 

@@ -119,6 +119,11 @@ impl Link {
         self.silence >= timing.timeout && self.relayed.is_empty()
     }
 
+    /// Returns whether messages arrive in both directions.
+    pub(super) fn works(&self, timing: Timing) -> bool {
+        !self.is_silent(timing) && (!self.unheard || self.relay.is_some())
+    }
+
     /// Returns whether probes must try every path. A member that has just started is still connecting.
     pub(super) fn is_searching(&self, timing: Timing) -> bool {
         self.age >= timing.timeout && (self.silence >= timing.timeout || self.unheard || self.relay.is_some())

@@ -42,6 +42,14 @@ impl Peers {
         self.links.iter().filter_map(|(peer, link)| Some((*peer, link.relay?))).collect()
     }
 
+    /// Returns whether this member and a peer hear each other. Without probes, only the transport can tell.
+    pub(crate) fn reaches(&self, replica: &Replica, peer: MemberId) -> bool {
+        match self.links.get(&peer) {
+            Some(link) if self.can_relay(replica, peer) => link.works(Timing::of(&replica.config)),
+            _ => self.is_connected(replica, peer),
+        }
+    }
+
     /// Sends a message to a peer, on the path that currently works.
     pub(crate) fn send(
         &mut self,

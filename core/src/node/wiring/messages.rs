@@ -68,6 +68,7 @@ impl Node {
             PeerMessage::RelayLost { peer } => self.handle_relay_lost(from, peer),
             PeerMessage::Graces { term, left } => self.leases.graces.record(&self.replica, term, left),
             PeerMessage::Stopped => self.peers.record_stop(from),
+            PeerMessage::Vitals(vitals) => self.leadership.comparison.record_report(from, vitals),
         }
     }
 
@@ -265,6 +266,7 @@ impl Node {
     /// Handles a peer whose process has most likely exited.
     fn handle_peer_lost(&mut self, peer: MemberId) {
         self.handle_peer_unreachable(peer);
+        self.leadership.comparison.record_exit(peer);
         if self.leadership.failover.start(&self.replica, peer) {
             self.replica.consensus.give_up_leader();
         }

@@ -214,6 +214,11 @@ impl Node {
         output
     }
 
+    /// Returns whether the next drain continues the work of an earlier drain.
+    pub fn has_leftover_work(&self) -> bool {
+        self.drain.is_due
+    }
+
     /// Takes the view that an output or a reply refers to. Each view can be taken once.
     pub fn take_view(&mut self, view: u64) -> Option<StoreView> {
         self.outbox.take_view(view)

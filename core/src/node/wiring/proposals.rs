@@ -7,7 +7,7 @@ use crate::caller::Caller;
 use crate::command::{Command, CommandId, Op};
 use crate::error::Error;
 use crate::feature::Feature;
-use crate::node::condition::{Limit, Source};
+use crate::node::condition::{Limit, Need, Source};
 use crate::node::peer_message::{PeerMessage, ProposalKind, Refusal};
 use crate::node::proposals::{Arrival, Proposal};
 use crate::node::requests::rules::{self, op_of, space_needed};
@@ -25,6 +25,10 @@ impl Node {
     /// Proposes a write, unless there is no space or this member is too far behind.
     pub(super) fn write(&mut self, id: u64, mut pending: Pending) {
         if self.duties().serve.has(Limit::NoWrites) {
+            // A write can arrive before the driver has published the referral.
+            if let Some(referral) = self.referral().filter(|referral| referral.covers(Need::Write)) {
+                return self.reply(id, Err(referral.error()));
+            }
             let error =
                 if space_needed(&pending.request).is_some() { Error::NoSpace } else { Error::VolumeFull };
             return self.reply(id, Err(error));

@@ -19,6 +19,24 @@ use crate::time::Time;
 use crate::types::MemberId;
 
 impl Node {
+    /// Returns whether the arrival of a request only queues it for a quorum, and so reads nothing from the database.
+    pub fn only_queues(&self, request: &Request) -> bool {
+        let awaits_quorum = match request {
+            Request::Range(range) => !range.serializable,
+            Request::Txn(txn) => !(mvcc::is_read_only(txn) && mvcc::is_serializable(txn)),
+            Request::Put(_)
+            | Request::DeleteRange(_)
+            | Request::LeaseGrant { .. }
+            | Request::LeaseKeepAlive { .. } => true,
+            _ => false,
+        };
+        // In a transition and beyond the quota, permissions are checked on arrival, and they may depend on stored keys.
+        awaits_quorum
+            && !self.replica.consensus.has_one_voter()
+            && !self.replica.state.is_in_transition()
+            && rules::space_needed(request).is_none_or(|cost| self.upkeep.space.fits(&self.replica, cost))
+    }
+
     pub(super) fn handle_request(
         &mut self,
         id: u64,

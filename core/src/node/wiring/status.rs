@@ -4,7 +4,7 @@ use crate::api::{AlarmKind, AlarmMember, StatusResponse};
 use crate::capability::Capability;
 use crate::error::Error;
 use crate::feature::Feature;
-use crate::node::condition::{Condition, Database, Duties, Limit, Log, Step};
+use crate::node::condition::{Condition, Database, Duties, Limit, Log, Referral, Step};
 use crate::node::{AppliedOps, CostliestCommand, Node, Progress, Status, Summary};
 use crate::state::Voters;
 use crate::types::MemberId;
@@ -23,6 +23,7 @@ impl Node {
             log: self.log_mode(),
             disk: self.upkeep.space.disk(&self.replica),
             pace: self.leadership.stalls.pace(&self.replica.config),
+            contact: self.leadership.comparison.contact(),
             standing: self.modes.standing(&self.replica),
             changeover: self.modes.changeover(&self.replica),
             step: self.current_step(),
@@ -32,6 +33,16 @@ impl Node {
     /// Returns what the member may do.
     pub fn duties(&self) -> Duties {
         self.condition().duties()
+    }
+
+    /// Returns which requests the driver must send to the other members.
+    pub fn referral(&self) -> Option<Referral> {
+        self.leadership.comparison.referral(&self.replica, self.condition())
+    }
+
+    /// Records that the driver has referred requests while this node was blocked.
+    pub fn record_blocked_loop(&mut self) {
+        self.leadership.comparison.record_setback(&self.replica);
     }
 
     pub(super) fn log_mode(&self) -> Log {
@@ -144,6 +155,7 @@ impl Node {
             v2_changes: self.replica.state.v2().stats(),
             published: self.publish.is_done(),
             condition: self.condition(),
+            referral: self.referral(),
             stop_reason: self.modes.stop_reason().map(str::to_owned),
             is_in_transition: self.replica.state.is_in_transition(),
             held_leases: self.replica.state.held_leases(),
@@ -179,6 +191,8 @@ impl Node {
                 .alarms()
                 .map(|alarm| format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm.name())),
         );
+        let referral = self.referral().filter(|referral| referral.is_own_fault());
+        errors.extend(referral.map(|referral| referral.error().to_string()));
         let size = self.upkeep.space.reported_size(&self.replica);
         let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         StatusResponse {

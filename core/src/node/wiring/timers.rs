@@ -5,6 +5,7 @@
 use crate::capability::Capability;
 use crate::command::Op;
 use crate::node::condition::{Campaign, Limit, Log};
+use crate::node::peer_message::PeerMessage;
 use crate::node::{Node, NodeEvent, Wakeup, WakeupReason};
 use crate::time::Time;
 use crate::types::{Index, MemberId};
@@ -115,6 +116,7 @@ impl Node {
             self.event(event);
         }
         self.resign_if_stalled();
+        self.compare_with_voters();
         self.peers.age_stops(&self.replica);
         self.announce_stop();
         let has_stopped = self.duties().serve.has(Limit::Stopped);
@@ -133,6 +135,19 @@ impl Node {
         // The report carries the wish to defragment, so it comes second.
         self.drive_auto_defrag();
         self.report_storage();
+    }
+
+    fn compare_with_voters(&mut self) {
+        let pace = self.leadership.stalls.pace(&self.replica.config);
+        self.leadership.comparison.tick(&self.replica, &self.peers, pace, self.apply_queue.is_offloaded());
+        let is_log_waiting = self.leadership.stalls.is_log_waiting(&self.replica.config);
+        if let Some(vitals) =
+            self.leadership.comparison.report(&self.replica, self.condition(), is_log_waiting)
+        {
+            let peers: Vec<MemberId> =
+                self.peers.ids().filter(|peer| self.peer_supports(*peer, Capability::Progress)).collect();
+            peers.into_iter().for_each(|peer| self.send(peer, &PeerMessage::Vitals(vitals)));
+        }
     }
 
     /// Shortens the wait for the first leader (`--initial-election-tick-advance`).

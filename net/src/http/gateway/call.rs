@@ -178,5 +178,5 @@ pub(super) fn frame(message: &[u8]) -> Bytes {
 /// Returns the error that headers or trailers report, if any.
 fn failure(headers: &HeaderMap) -> Option<Failure> {
     let status = tonic::Status::from_header_map(headers)?;
-    (status.code() != Code::Ok).then(|| Failure::new(status.code(), status.message()))
+    (status.code() != Code::Ok).then(|| Failure::from(status))
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cairn_core::referral::ALTERNATIVE_HEADER;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use tonic::Code;
 
@@ -25,6 +26,9 @@ pub(super) fn of_request(headers: &HeaderMap) -> Result<(HeaderMap, Option<Durat
         if let Some(Ok(name)) = name.map(HeaderName::try_from) {
             metadata.append(name, value.clone());
         }
+    }
+    if let Some(value) = headers.get(ALTERNATIVE_HEADER) {
+        metadata.insert(ALTERNATIVE_HEADER, value.clone());
     }
     let authorization = headers.get(header::AUTHORIZATION).or(metadata.get(header::AUTHORIZATION));
     if let Some(token) = authorization.and_then(token) {

@@ -15,7 +15,7 @@ use cairn_core::api::{V2Op, V2Request, V2Result};
 use cairn_core::error::Error;
 use cairn_core::types::{Index, Term};
 use cairn_core::v2::{Action, Code, Command, Event, V2Error, Watch};
-use futures::stream;
+use futures::{FutureExt, stream};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use tokio::sync::OwnedSemaphorePermit;
@@ -26,7 +26,7 @@ use super::{CLUSTER_ID, StoreReply, V2Call, json};
 use crate::budget::Claim;
 use crate::clock::now;
 use crate::http::body::{self, BodyError};
-use crate::http_response::{JSON, error, reject_method, respond};
+use crate::http_response::{JSON, error, mark_referral, reject_method, respond};
 
 const PREFIX: &str = "/v2/keys";
 const FORM: &str = "application/x-www-form-urlencoded";
@@ -74,11 +74,16 @@ pub(super) struct Reply {
     body: Vec<u8>,
     /// The memory of a large listing.
     claim: Option<Claim>,
+    /// The mode of a member that refers the request.
+    referral: Option<String>,
 }
 
 impl From<Reply> for Response {
     fn from(reply: Reply) -> Self {
         let mut response = response(reply.status, reply.index, reply.raft, reply.body);
+        if let Some(mode) = reply.referral {
+            mark_referral(&mut response, &mode);
+        }
         if let Some(claim) = reply.claim {
             response.extensions_mut().insert(Arc::new(claim));
         }
@@ -204,6 +209,7 @@ impl V2Call {
                     raft: Some((stored.raft_index, stored.raft_term)),
                     body: json::event(event, quiet && writes),
                     claim: stored.claim,
+                    referral: None,
                 }
             }
             V2Result::Error(error) => v2_error_reply(error),
@@ -226,6 +232,12 @@ impl V2Call {
             V2Result::Event(event) => Some(Event::clone(event)),
             _ => None,
         };
+        // A client whose poll ends without an event polls the same member again, so the referral precedes the headers.
+        if first.is_none()
+            && let Some(error) = self.client.referred().now_or_never()
+        {
+            return internal_error_reply(&error).into();
+        }
         let since = watch.since.max(stored.index + 1);
         (self.observer)(KeysEvent::PollBegan);
         let poll =
@@ -292,10 +304,16 @@ fn response(status: StatusCode, index: u64, raft: Option<(Index, Term)>, body: i
 
 fn v2_error_reply(error: &V2Error) -> Reply {
     let status = StatusCode::from_u16(error.code.status()).expect("the table has valid statuses");
-    Reply { status, index: error.index, raft: None, body: json::error(error), claim: None }
+    Reply { status, index: error.index, raft: None, body: json::error(error), claim: None, referral: None }
 }
 
 /// Builds the response to an error that occurred before the request reached the v2 store.
 pub(super) fn internal_error_reply(error: &Error) -> Reply {
-    v2_error_reply(&V2Error::refusal(Code::RaftInternal, error.to_string()))
+    let reply = v2_error_reply(&V2Error::refusal(Code::RaftInternal, error.to_string()));
+    match error {
+        Error::Referred(mode) => {
+            Reply { status: StatusCode::SERVICE_UNAVAILABLE, referral: Some(mode.clone()), ..reply }
+        }
+        _ => reply,
+    }
 }

@@ -3,6 +3,7 @@
 mod direct;
 mod member;
 mod recipes;
+mod referrals;
 mod streams;
 mod unary;
 

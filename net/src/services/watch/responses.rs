@@ -158,7 +158,7 @@ impl Responses {
     /// Returns the status with which the stream must end now, if any.
     fn ending(&mut self, context: &mut Context<'_>) -> Option<Status> {
         if let Poll::Ready(error) = self.end.poll_unpin(context) {
-            return Some(convert::status(error));
+            return Some(convert::read_status(error));
         }
         while let Poll::Ready(Some(event)) = self.reader_events.poll_recv(context) {
             match event {

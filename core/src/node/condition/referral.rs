@@ -1,0 +1,139 @@
+//! The requests that a member refers to the other members, instead of refusing them or keeping them waiting.
+
+use crate::api::{AlarmAction, AuthRequest, Request, V2Request};
+use crate::error::Error;
+use crate::mvcc;
+
+/// Which requests a member refers. Each answer includes the earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Refer {
+    /// The member refers no request.
+    Nothing,
+    /// The member may still serve, so it refers only the clients that have another endpoint.
+    Movable,
+    /// The member refers every write.
+    Writes,
+    /// The member refers every request that needs a current state, such as a linearizable read or a watch.
+    Reads,
+    /// The member also refers the requests that it would only pass to the leader.
+    Renewals,
+    /// The member also refers the reads of its local state.
+    Everything,
+}
+
+/// A member's decision to refer requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Referral {
+    /// The requests that the member refers.
+    pub refer: Refer,
+    /// The name of the mode that is the cause.
+    pub mode: &'static str,
+}
+
+impl Referral {
+    /// The decision of a member whose peers seem to be down. A firewall that rejects connections looks the same.
+    pub const NO_QUORUM: Self = Self { refer: Refer::Movable, mode: "no_quorum" };
+
+    /// Returns whether the member takes the fault to be its own, rather than the cluster's.
+    pub fn is_own_fault(self) -> bool {
+        self != Self::NO_QUORUM
+    }
+
+    /// Returns whether the member refers such a request of every client.
+    pub fn covers(self, need: Need) -> bool {
+        match need {
+            Need::Probe => self.is_own_fault(),
+            Need::Write => self.refer >= Refer::Writes,
+            Need::Read | Need::Membership => self.refer >= Refer::Reads,
+            Need::Renewal => self.refer >= Refer::Renewals,
+            Need::LocalRead => self.refer >= Refer::Everything,
+        }
+    }
+
+    /// Returns whether the member refers such a request of a client that has another endpoint.
+    pub fn offers(self, need: Need) -> bool {
+        match need {
+            Need::Probe | Need::Write | Need::Read | Need::Membership => true,
+            // A client pauses before it renews again, so a member that reaches the leader keeps the renewals.
+            Need::Renewal => !self.is_own_fault(),
+            Need::LocalRead => false,
+        }
+    }
+
+    /// Returns the error of a referred request.
+    pub fn error(self) -> Error {
+        Error::Referred(self.mode.to_owned())
+    }
+}
+
+/// What a request needs from its member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// The linearizable read of the key `health`, with which etcd's tools test an endpoint.
+    Probe,
+    /// A command, for which the member needs disk space.
+    Write,
+    /// A change of the membership.
+    Membership,
+    /// A current state.
+    Read,
+    /// A response of the leader.
+    Renewal,
+    /// The local state, however old.
+    LocalRead,
+}
+
+impl Need {
+    /// Returns the need of a request, or `None` for a request that is meant for this very member.
+    pub fn of(request: &Request) -> Option<Self> {
+        let read = |is_local| if is_local { Self::LocalRead } else { Self::Read };
+        Some(match request {
+            Request::Range(range) if range.serializable => Self::LocalRead,
+            Request::Range(range) if range.key == "health" && range.range_end.is_empty() => Self::Probe,
+            Request::Txn(txn) if mvcc::is_read_only(txn) => read(mvcc::is_serializable(txn)),
+            Request::MemberList { linearizable } => read(!linearizable),
+            Request::V2(V2Request::Get { quorum, .. }) => read(!quorum),
+            Request::Alarm(alarm) if alarm.action == AlarmAction::Get => Self::Read,
+            Request::Alarm(alarm) if alarm.alarm.is_none() => return None,
+            Request::Put(_)
+            | Request::DeleteRange(_)
+            | Request::Txn(_)
+            | Request::Compact { .. }
+            | Request::LeaseGrant { .. }
+            | Request::LeaseRevoke { .. }
+            | Request::Alarm(_)
+            | Request::EnableFeature(_)
+            | Request::Downgrade { .. }
+            | Request::Auth(AuthRequest::Change(_))
+            | Request::V2(V2Request::Change(_)) => Self::Write,
+            Request::MemberAdd { .. }
+            | Request::MemberRemove { .. }
+            | Request::MemberUpdate { .. }
+            | Request::MemberPromote { .. } => Self::Membership,
+            Request::Range(_) | Request::Auth(_) | Request::V2(V2Request::Wait(_)) => Self::Read,
+            Request::LeaseKeepAlive { .. } | Request::LeaseTimeToLive { .. } => Self::Renewal,
+            Request::LeaseLeases | Request::Status | Request::V2(V2Request::Find(_) | V2Request::Stats) => {
+                Self::LocalRead
+            }
+            Request::HashKv { .. }
+            | Request::Hash
+            | Request::Snapshot
+            | Request::Defragment
+            | Request::MoveLeader { .. }
+            | Request::Migrate(_) => return None,
+        })
+    }
+
+    /// Returns whether the request may be referred even after the node has received it.
+    pub fn is_repeatable(self) -> bool {
+        !matches!(self, Self::Write | Self::Membership)
+    }
+}
+
+impl Request {
+    /// Returns a number that is equal for equal requests, so that a member can recognize a retry.
+    pub fn fingerprint(&self) -> u32 {
+        let encoded = bincode::serde::encode_to_vec(self, bincode::config::standard());
+        crc32fast::hash(&encoded.expect("a request always encodes into memory"))
+    }
+}

@@ -1,0 +1,183 @@
+//! Compares this member with the other voters, to decide whether its clients are better off elsewhere.
+//!
+//! The voters report their applied index and their fitness to all members. Times are counted in ticks, so a pause of this
+//! process makes no peer look silent.
+//!
+//! Invariant: a member that reaches a quorum refers requests only while a quorum of *other* voters does better. Overload,
+//! an election or a stall of all disks therefore never makes more than a minority refer.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use crate::capability::Capability;
+use crate::node::condition::{Condition, Contact, Health, Pace, Refer, Referral};
+use crate::node::peer_message::Vitals;
+use crate::node::peers::Peers;
+use crate::node::replica::Replica;
+use crate::types::{Index, MemberId};
+
+/// A voter reports at this interval.
+const REPORT_TICKS: usize = 2;
+/// A report is valid for this many election timeouts. A snapshot on a slow link can delay the next report.
+const REPORT_TIMEOUTS: usize = 5;
+
+/// What this member knows about its place among the voters.
+#[derive(Debug, Default)]
+pub(crate) struct Comparison {
+    contact: Contact,
+    ticks: usize,
+    /// Each voter's last report, with the tick of its arrival.
+    reports: BTreeMap<MemberId, (usize, Vitals)>,
+    /// The peers that have connected, and have not refused a connection since.
+    running: BTreeSet<MemberId>,
+    reaches_quorum: bool,
+    /// For how long this member has reached neither a quorum nor a leader that does.
+    isolated_ticks: usize,
+    /// The index that a quorum of the others had applied at each tick, from the first that this member has not applied.
+    missed: VecDeque<Index>,
+    /// The applied index, and the tick at which applying last made progress.
+    advanced: (Index, usize),
+    /// The member counts as behind until this tick, so that a fault that comes and goes does not make it flap.
+    behind_until: usize,
+    others_serve: bool,
+    others_are_fit: bool,
+}
+
+impl Comparison {
+    pub(crate) fn contact(&self) -> Contact {
+        match self.contact {
+            Contact::InStep if self.ticks < self.behind_until => Contact::Behind,
+            contact => contact,
+        }
+    }
+
+    /// Decides whether the member performs its duty to refer.
+    pub(crate) fn referral(&self, replica: &Replica, condition: Condition) -> Option<Referral> {
+        let referral = condition.referral()?;
+        match referral.refer {
+            // The member is cut off or removed, so no report reaches it.
+            Refer::Renewals | Refer::Everything => Some(referral),
+            _ if self.contact == Contact::NoQuorum => Some(Referral::NO_QUORUM),
+            // The whole cluster lacks space, and the client must learn that.
+            Refer::Writes if replica.is_no_space_active() => None,
+            Refer::Writes | Refer::Reads => self.others_serve.then_some(referral),
+            Refer::Nothing | Refer::Movable => self.others_are_fit.then_some(referral),
+        }
+    }
+
+    pub(crate) fn record_report(&mut self, from: MemberId, vitals: Vitals) {
+        self.reports.insert(from, (self.ticks, vitals));
+    }
+
+    /// Records that a peer's process has most likely exited.
+    pub(crate) fn record_exit(&mut self, peer: MemberId) {
+        self.running.remove(&peer);
+        self.reports.remove(&peer);
+    }
+
+    /// Keeps the member behind for longer than it takes to detect the next fault.
+    pub(crate) fn record_setback(&mut self, replica: &Replica) {
+        self.behind_until = self.ticks + replica.config.election_ticks * 3 / 2;
+    }
+
+    /// Runs once per tick. `is_working` says that a worker thread is applying a large command.
+    pub(crate) fn tick(&mut self, replica: &Replica, peers: &Peers, pace: Pace, is_working: bool) {
+        self.ticks += 1;
+        let valid_ticks = REPORT_TIMEOUTS * replica.config.election_ticks;
+        self.reports.retain(|_, (at, _)| self.ticks - *at <= valid_ticks);
+        self.running.extend(peers.connected());
+        if is_working || self.advanced.0 != replica.applied() {
+            self.advanced = (replica.applied(), self.ticks);
+        }
+        let voters = replica.voters();
+        let quorum = voters.len() / 2 + 1;
+        // A member without a state knows no voters, so any peer counts.
+        let mut others = if voters.is_empty() { peers.connected().collect() } else { voters.clone() };
+        others.retain(|id| *id != replica.id());
+        let reports: Vec<Vitals> =
+            others.iter().filter_map(|id| self.vitals_of(replica, peers, *id)).collect();
+        self.others_serve = reports.iter().filter(|vitals| vitals.serves).count() >= quorum;
+        self.others_are_fit = reports.iter().filter(|vitals| vitals.is_fit).count() >= quorum;
+        if voters.is_empty() {
+            return;
+        }
+        let lag = self.measure_lag(replica, reports, quorum);
+        self.contact = self.measure_isolation(replica, peers, &others, quorum).unwrap_or(lag);
+        let hangs_alone = pace == Pace::LogHangs && self.others_are_fit;
+        if hangs_alone || !matches!(self.contact, Contact::InStep | Contact::NoQuorum) {
+            self.record_setback(replica);
+        }
+    }
+
+    /// Returns this member's report if one is due. `is_log_waiting` says that an append is well on its way to hanging.
+    pub(crate) fn report(
+        &self,
+        replica: &Replica,
+        condition: Condition,
+        is_log_waiting: bool,
+    ) -> Option<Vitals> {
+        let duties = condition.duties();
+        let is_due = self.ticks.is_multiple_of(REPORT_TICKS) && replica.is_voter();
+        is_due.then(|| Vitals {
+            applied: replica.applied(),
+            serves: duties.refer <= Refer::Movable,
+            is_fit: duties.refer == Refer::Nothing && duties.health == Health::Healthy && !is_log_waiting,
+            reaches_quorum: self.reaches_quorum,
+        })
+    }
+
+    /// Returns a voter's report. etcd and older releases send none, and are taken to apply whatever is committed.
+    fn vitals_of(&self, replica: &Replica, peers: &Peers, voter: MemberId) -> Option<Vitals> {
+        if peers.supports(replica, voter, Capability::Progress) {
+            return self.reports.get(&voter).map(|(_, vitals)| *vitals);
+        }
+        peers.is_connected(replica, voter).then(|| Vitals {
+            applied: replica.consensus.committed(),
+            serves: true,
+            is_fit: replica.consensus.is_outpaced(),
+            reaches_quorum: true,
+        })
+    }
+
+    fn measure_lag(&mut self, replica: &Replica, mut reports: Vec<Vitals>, quorum: usize) -> Contact {
+        let config = &replica.config;
+        reports.sort_by_key(|vitals| std::cmp::Reverse(vitals.applied));
+        let has_timed_out = |ticks: usize| config.heartbeat * ticks as u32 > config.request_timeout();
+        if has_timed_out(self.missed.len()) {
+            self.missed.pop_front();
+        }
+        match reports.get(quorum - 1) {
+            Some(vitals) => self.missed.push_back(vitals.applied),
+            None => self.missed.clear(),
+        }
+        self.missed.retain(|index| *index > replica.applied());
+        let is_stuck = self.ticks - self.advanced.1 >= config.election_ticks;
+        if self.missed.len() <= config.election_ticks {
+            Contact::InStep
+        } else if is_stuck || has_timed_out(self.missed.len()) {
+            Contact::FarBehind
+        } else {
+            Contact::Behind
+        }
+    }
+
+    fn measure_isolation(
+        &mut self,
+        replica: &Replica,
+        peers: &Peers,
+        others: &[MemberId],
+        quorum: usize,
+    ) -> Option<Contact> {
+        let (reached, unreached): (Vec<MemberId>, Vec<MemberId>) =
+            others.iter().partition(|id| peers.reaches(replica, **id));
+        self.reaches_quorum = reached.len() + usize::from(replica.is_voter()) >= quorum;
+        let has_leader = replica.follows()
+            && peers.reaches(replica, replica.leader)
+            && self.vitals_of(replica, peers, replica.leader).is_none_or(|vitals| vitals.reaches_quorum);
+        self.isolated_ticks = if self.reaches_quorum || has_leader { 0 } else { self.isolated_ticks + 1 };
+        if self.isolated_ticks < replica.config.election_ticks {
+            return None;
+        }
+        let silent = unreached.iter().filter(|id| self.running.contains(id)).count();
+        Some(if silent >= quorum { Contact::CutOff } else { Contact::NoQuorum })
+    }
+}

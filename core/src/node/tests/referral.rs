@@ -1,0 +1,133 @@
+//! When a member refers its clients to the other members, and when it must not.
+
+use super::*;
+use crate::node::condition::{Refer, Referral};
+
+fn cluster(size: usize) -> (TestCluster, MemberId, MemberId) {
+    let (mut cluster, leader, follower) =
+        TestCluster::settled(size, |config| config.unflushed_bytes_max = 100_000);
+    cluster.announce_capabilities();
+    cluster.run(Duration::from_secs(2));
+    (cluster, leader, follower)
+}
+
+/// Writes through a member once per tick. Returns each member that referred, with its referral at each such tick.
+fn observe(
+    cluster: &mut TestCluster,
+    at: MemberId,
+    ticks: usize,
+    bytes: usize,
+) -> BTreeMap<MemberId, Vec<Referral>> {
+    let mut seen = BTreeMap::<_, Vec<_>>::new();
+    for _ in 0..ticks {
+        cluster.send(at, put("k", &"v".repeat(bytes)));
+        cluster.run(Duration::from_millis(100));
+        for (id, member) in &cluster.members {
+            if let Some(referral) = member.node.referral() {
+                seen.entry(*id).or_default().push(referral);
+            }
+        }
+    }
+    seen
+}
+
+/// Checks that exactly the `sick` members refer within 2.5 election timeouts, and keep doing so.
+fn assert_refer(
+    cluster: &mut TestCluster,
+    sick: &[MemberId],
+    bytes: usize,
+    refer: Refer,
+    mode: &'static str,
+) {
+    let healthy = cluster.ids().into_iter().find(|id| !sick.contains(id)).unwrap();
+    assert!(observe(cluster, healthy, 25, bytes).keys().all(|id| sick.contains(id)));
+    let expected = sick.iter().map(|id| (*id, vec![Referral { refer, mode }; 30])).collect();
+    assert_eq!(observe(cluster, healthy, 30, 1), expected);
+    cluster.faults = Default::default();
+    sick.iter().for_each(|id| cluster.resume(*id));
+    observe(cluster, healthy, 30, 1);
+    assert_eq!(observe(cluster, healthy, 10, 1), BTreeMap::new(), "the members have recovered");
+}
+
+#[test]
+fn a_member_that_is_cut_off_in_either_direction_refers() {
+    for (size, is_leader) in [(3, false), (3, true), (5, false), (5, true)] {
+        for (outgoing, incoming) in [(true, true), (true, false), (false, true)] {
+            let (mut cluster, leader, follower) = cluster(size);
+            let sick = if is_leader { leader } else { follower };
+            for peer in cluster.others(sick) {
+                cluster.faults.cut.extend(outgoing.then_some((sick, peer)));
+                cluster.faults.cut.extend(incoming.then_some((peer, sick)));
+            }
+            assert_refer(&mut cluster, &[sick], 1, Refer::Renewals, "cut_off");
+        }
+    }
+}
+
+#[test]
+fn a_follower_that_is_cut_off_with_its_leader_refers() {
+    let (mut cluster, leader, follower) = cluster(5);
+    for peer in cluster.others(leader).into_iter().filter(|id| *id != follower) {
+        cluster.faults.cut.extend([(leader, peer), (peer, leader), (follower, peer), (peer, follower)]);
+    }
+    assert_refer(&mut cluster, &[leader, follower], 1, Refer::Renewals, "cut_off");
+}
+
+#[test]
+fn a_member_with_a_hung_log_refers_every_client_only_if_it_cannot_serve() {
+    let (mut cluster, leader, follower) = cluster(3);
+    cluster.stall(follower, Task::Append);
+    assert_refer(&mut cluster, &[follower], 1, Refer::Movable, "log_hangs");
+    cluster.stall(leader, Task::Append);
+    assert_refer(&mut cluster, &[leader], 1, Refer::Reads, "log_hangs");
+}
+
+#[test]
+fn a_leader_that_cannot_apply_refers_and_hands_over() {
+    let (mut cluster, leader, _) = cluster(3);
+    cluster.stall(leader, Task::Flush);
+    assert_refer(&mut cluster, &[leader], 60_000, Refer::Reads, "far_behind");
+    assert_ne!(cluster.leader(), Some(leader));
+}
+
+#[test]
+fn no_member_refers_while_the_disks_of_a_majority_stall() {
+    for (task, count) in [(Task::Append, 2), (Task::Append, 3), (Task::Flush, 2), (Task::Flush, 3)] {
+        let (mut cluster, leader, _) = cluster(3);
+        for id in cluster.ids().into_iter().take(count) {
+            cluster.stall(id, task);
+        }
+        assert_eq!(observe(&mut cluster, leader, 100, 5000), BTreeMap::new(), "{task:?} on {count} members");
+    }
+}
+
+#[test]
+fn neither_an_election_nor_a_broken_link_makes_a_member_refer() {
+    let (mut cluster, leader, follower) = cluster(3);
+    cluster.faults.cut.extend([(leader, follower), (follower, leader)]);
+    assert_eq!(observe(&mut cluster, follower, 50, 1), BTreeMap::new());
+    cluster.members.remove(&leader);
+    assert_eq!(observe(&mut cluster, follower, 50, 1), BTreeMap::new());
+}
+
+#[test]
+fn a_member_whose_peers_have_exited_does_not_blame_itself() {
+    let (mut cluster, _, follower) = cluster(3);
+    for peer in cluster.others(follower) {
+        cluster.members.remove(&peer);
+        cluster.input(follower, Input::PeerLost { peer });
+    }
+    let seen = observe(&mut cluster, follower, 50, 1);
+    assert!(seen[&follower].iter().all(|referral| *referral == Referral::NO_QUORUM));
+}
+
+#[test]
+fn a_log_that_hangs_again_and_again_does_not_make_a_member_flap() {
+    let (mut cluster, leader, follower) = cluster(3);
+    for round in 0..5 {
+        cluster.stall(follower, Task::Append);
+        let seen = observe(&mut cluster, leader, 13, 1);
+        assert!(round == 0 || seen[&follower].len() == 13, "round {round}: {seen:?}");
+        cluster.resume(follower);
+    }
+}

@@ -1,0 +1,195 @@
+//! Sends clients to the other members while this member's published status has a [`Referral`].
+//!
+//! The node decides which requests are referred. This module decides how, by what it knows about the client, and needs no
+//! event loop for that.
+//!
+//! Invariant: a request that changes state is referred only before it is submitted.
+
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+use cairn_core::error::Error;
+use cairn_core::node::condition::{Need, Referral};
+use cairn_core::referral::ALTERNATIVE_HEADER;
+use futures::FutureExt;
+use futures::future::{BoxFuture, Either, select};
+use http::{HeaderMap, HeaderName};
+
+use super::{Admission, ClientHandle};
+use crate::fair::Source;
+use crate::timeout;
+
+/// The metadata that etcd's Go client sends with each call.
+static API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
+static ALTERNATIVE: HeaderName = HeaderName::from_static(ALTERNATIVE_HEADER);
+/// The methods that etcd's Go client neither repeats nor reopens.
+const UNREPEATED: [&str; 2] = ["/etcdserverpb.KV/RangeStream", "/v3electionpb.Election/Observe"];
+/// The wait before the referral of a call that has no other member. The 100 attempts of etcd's Go client then outlast a
+/// request timeout, so the client rides out the same faults as if its call had waited.
+const DELAY: Duration = Duration::from_millis(500);
+/// A call with less time left could not return to a member that can serve it.
+const RETRY_TIME: Duration = Duration::from_millis(100);
+
+/// What a client does after a referral.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Reaction {
+    /// The client may pass the error to its application.
+    #[default]
+    Unknown,
+    /// The client repeats the call until this deadline, at its endpoints in turn.
+    Retries(Option<Instant>),
+    /// The client tries another endpoint.
+    Moves,
+}
+
+impl Reaction {
+    /// Recognizes the client of a call.
+    pub(crate) fn of(path: &str, headers: &HeaderMap) -> Self {
+        if headers.get(&ALTERNATIVE).is_some_and(|value| value == "true") {
+            Self::Moves
+        } else if headers.contains_key(&API_VERSION) && !UNREPEATED.contains(&path) {
+            Self::Retries(timeout::of(headers).map(|timeout| Instant::now() + timeout))
+        } else {
+            Self::Unknown
+        }
+    }
+
+    /// Records the arrival of a call, and returns whether a referral may still lead that call to another member.
+    pub(crate) fn may_move(self, fingerprint: impl FnOnce() -> u32) -> bool {
+        match (self, Source::current()) {
+            (Self::Moves, _) => true,
+            (Self::Retries(deadline), Some(source)) => {
+                !source.retries().record(Instant::now(), fingerprint(), deadline)
+            }
+            (Self::Retries(_), None) | (Self::Unknown, _) => false,
+        }
+    }
+
+    /// Returns how long a call waits before it is referred, or `None` if the member serves the call.
+    fn decide(self, referral: Referral, need: Need, fingerprint: impl FnOnce() -> u32) -> Option<Duration> {
+        if !referral.covers(need) {
+            return (referral.offers(need) && !self.stays(fingerprint)).then_some(Duration::ZERO);
+        }
+        if need == Need::Probe || self.may_move(fingerprint) {
+            return Some(Duration::ZERO);
+        }
+        // The client's only endpoint may be a load balancer, which chooses a member for each connection.
+        Source::drain_current();
+        Some(if self == Self::Unknown { Duration::ZERO } else { DELAY })
+    }
+
+    /// Returns whether a member that may still serve a call keeps that call.
+    fn stays(self, fingerprint: impl FnOnce() -> u32) -> bool {
+        let (Self::Retries(deadline), Some(source)) = (self, Source::current()) else {
+            return self != Self::Moves;
+        };
+        let now = Instant::now();
+        let is_kept = source.retries().keeps(now, fingerprint(), deadline);
+        is_kept || deadline.is_some_and(|deadline| deadline < now + RETRY_TIME)
+    }
+}
+
+/// A call that the member has accepted, and may have to refer later.
+pub(super) struct Accepted {
+    admission: Admission,
+    reaction: Reaction,
+    need: Need,
+    /// The referral under which the call was accepted.
+    referral: Option<Referral>,
+}
+
+impl Accepted {
+    /// Awaits the result of `work`, which must be safe to repeat, unless the member refers the call first.
+    pub(super) async fn run<T>(self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        // The box keeps the future of every request small, and is allocated only if the work has to wait.
+        let referred = async { Box::pin(self.referred()).await };
+        match select(pin!(work), pin!(referred)).await {
+            Either::Left((result, _)) => result,
+            Either::Right((error, _)) => Err(error),
+        }
+    }
+
+    async fn referred(mut self) -> Error {
+        let mut status = self.admission.status();
+        loop {
+            let changed = status
+                .wait_for(|status| status.referral != self.referral)
+                .await
+                .map(|status| status.referral);
+            // A member that stops ends its calls for that reason.
+            let Ok(referral) = changed else { return std::future::pending().await };
+            self.referral = referral;
+            if let Some(referral) = referral
+                && self.reaction.decide(referral, self.need, || 0).is_some()
+            {
+                return referral.error();
+            }
+        }
+    }
+}
+
+/// A call that the member refers.
+pub(super) struct Referred {
+    pub(super) referral: Referral,
+    delay: Duration,
+}
+
+impl Referred {
+    /// Completes with the call's error when that error is due.
+    pub(super) async fn error(self) -> Error {
+        if !self.delay.is_zero() {
+            Box::pin(tokio::time::sleep(self.delay)).await;
+        }
+        self.referral.error()
+    }
+}
+
+impl ClientHandle {
+    /// Decides about a call that has just arrived.
+    pub(super) fn accept(&self, need: Need, fingerprint: impl FnOnce() -> u32) -> Result<Accepted, Referred> {
+        let referral = self.with_status(|status| status.referral);
+        if let Some(referral) = referral
+            && let Some(delay) = self.reaction.decide(referral, need, fingerprint)
+        {
+            return Err(Referred { referral, delay });
+        }
+        Ok(Accepted { admission: self.admission.clone(), reaction: self.reaction, need, referral })
+    }
+
+    /// Runs `work`, which must be safe to repeat, unless the member refers the call before or meanwhile.
+    pub(super) async fn unless_referred<T>(
+        &self,
+        need: Need,
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        match self.accept(need, || 0) {
+            Ok(accepted) => accepted.run(work).await,
+            Err(referred) => Err(referred.error().await),
+        }
+    }
+
+    /// Completes with its error when a call that waits for an event must go to another member.
+    pub(crate) fn referred(&self) -> BoxFuture<'static, Error> {
+        match self.accept(Need::Read, || 0) {
+            Ok(accepted) => accepted.referred().boxed(),
+            Err(referred) => referred.error().boxed(),
+        }
+    }
+
+    /// Accepts a watch stream, and returns a future like [`Self::referred`]. A client that may have no other member gets
+    /// the time to read this member's history first.
+    ///
+    /// # Errors
+    /// The stream is referred before it opens.
+    pub(crate) async fn accept_watch(&self) -> Result<BoxFuture<'static, Error>, Error> {
+        let referred = match self.accept(Need::Read, || 0) {
+            Ok(accepted) => return Ok(accepted.referred().boxed()),
+            Err(referred) => referred,
+        };
+        let may_move = referred.delay.is_zero() && self.reaction != Reaction::Unknown;
+        if may_move || referred.referral.covers(Need::LocalRead) {
+            return Err(referred.error().await);
+        }
+        Ok(Referred { delay: DELAY, ..referred }.error().boxed())
+    }
+}

@@ -1,0 +1,99 @@
+//! Recognizes the calls that return to a connection after a referral.
+//!
+//! A client does not say how many endpoints it has. etcd's Go client uses them in turn, and repeats a call with the same
+//! deadline, so a call that keeps returning has found no other member.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+/// A call has no other member once it has arrived this often, over at least [`RETURNS_FOR`]. With three endpoints, the
+/// client makes 16 attempts in that time.
+const RETURNS_MIN: u32 = 8;
+const RETURNS_FOR: Duration = Duration::from_millis(200);
+/// A later call is a new call. The client's longest pause, before it reopens a stream of renewals, is 500 ms.
+const PAUSE_MAX: Duration = Duration::from_millis(750);
+/// The precision of a deadline, which is computed from the time of arrival. A call may count towards two intervals.
+const DEADLINE_MILLIS: u128 = 64;
+/// The number of calls that a connection remembers. Further calls count as new.
+const CALLS_MAX: usize = 1024;
+/// A connection without another member is served until it has made no call that could be referred for this long.
+const KEPT_FOR: Duration = Duration::from_secs(10);
+
+/// The recently referred calls of a connection.
+#[derive(Debug)]
+pub(crate) struct Retries {
+    started: Instant,
+    /// The arrivals of each fingerprint and deadline.
+    calls: HashMap<(u32, Option<u128>), Arrivals>,
+    kept_at: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Arrivals {
+    count: u32,
+    first: Instant,
+    last: Instant,
+}
+
+impl Retries {
+    pub(crate) fn new(started: Instant) -> Self {
+        Self { started, calls: HashMap::new(), kept_at: None }
+    }
+
+    /// Records the arrival of a call, and returns whether that call keeps returning.
+    pub(crate) fn record(&mut self, now: Instant, fingerprint: u32, deadline: Option<Instant>) -> bool {
+        self.calls.retain(|_, arrivals| now - arrivals.last <= PAUSE_MAX);
+        let key = (fingerprint, deadline.map(|at| (at - self.started).as_millis() / DEADLINE_MILLIS));
+        if self.calls.len() >= CALLS_MAX && !self.calls.contains_key(&key) {
+            return false;
+        }
+        let arrivals = self.calls.entry(key).or_insert(Arrivals { count: 0, first: now, last: now });
+        arrivals.count = arrivals.count.saturating_add(1);
+        arrivals.last = now;
+        arrivals.count >= RETURNS_MIN && now - arrivals.first >= RETURNS_FOR
+    }
+
+    /// Like [`Self::record`], but one returning call also decides for the connection's next calls.
+    pub(crate) fn keeps(&mut self, now: Instant, fingerprint: u32, deadline: Option<Instant>) -> bool {
+        let is_kept =
+            self.kept_at.is_some_and(|at| now - at < KEPT_FOR) || self.record(now, fingerprint, deadline);
+        self.kept_at = is_kept.then_some(now);
+        is_kept
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(3);
+
+    /// Returns the number of the first call that is kept, among calls that are 25 ms apart.
+    fn first_kept(call: impl Fn(u32, Instant, Instant) -> (u32, Option<Instant>)) -> Option<u32> {
+        let start = Instant::now();
+        let mut retries = Retries::new(start);
+        (0..100).find(|number| {
+            let now = start + Duration::from_millis(25) * *number;
+            let (fingerprint, deadline) = call(*number, start, now);
+            retries.keeps(now, fingerprint, deadline)
+        })
+    }
+
+    #[test]
+    fn only_a_call_with_the_same_contents_and_deadline_is_a_retry() {
+        assert_eq!(first_kept(|_, start, _| (1, Some(start + TIMEOUT))), Some(8));
+        assert_eq!(first_kept(|_, _, _| (1, None)), Some(8));
+        assert_eq!(first_kept(|_, _, now| (1, Some(now + TIMEOUT))), None);
+        assert_eq!(first_kept(|number, _, _| (number, None)), None);
+    }
+
+    #[test]
+    fn a_kept_connection_is_served_until_it_is_idle() {
+        let start = Instant::now();
+        let mut retries = Retries::new(start);
+        assert!((0..RETURNS_MIN).all(|_| !retries.keeps(start, 1, None)));
+        assert!(retries.keeps(start + RETURNS_FOR, 1, None));
+        assert!(retries.keeps(start + KEPT_FOR, 2, None));
+        assert!(!retries.keeps(start + 2 * KEPT_FOR, 3, None));
+    }
+}

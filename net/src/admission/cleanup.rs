@@ -1,4 +1,4 @@
-//! Removes the key or the lease that a failed call of the lock or election service has created.
+//! Removes the key or the lease that a failed call of the lock or election service has left behind.
 //!
 //! The call may have failed because its user lost a password or a permission. Its key would then block the queue
 //! until the lease ends, so the member removes the key with its own privileges.
@@ -22,15 +22,23 @@ impl ClientHandle {
         self.clean_up(Request::LeaseRevoke { id }).await;
     }
 
-    /// Deletes a key that this call has created at `create_revision`, unless it has been deleted since.
-    pub(crate) async fn delete_own_key(&self, key: Bytes, create_revision: i64) {
+    /// Deletes a key that this call has written at `mod_revision`, unless it has changed since or `spared_if` holds.
+    pub(crate) async fn delete_own_key(&self, key: Bytes, mod_revision: i64, spared_if: Option<Compare>) {
         let is_own = Compare {
             result: CompareResult::Equal,
-            target: CompareTarget::Create(create_revision),
+            target: CompareTarget::Mod(mod_revision),
             key: key.clone(),
             range_end: Bytes::new(),
         };
         let delete = RequestOp::DeleteRange(DeleteRangeRequest { key, ..DeleteRangeRequest::default() });
+        let delete = match spared_if {
+            Some(spared) => RequestOp::Txn(TxnRequest {
+                compare: vec![spared],
+                success: Vec::new(),
+                failure: vec![delete],
+            }),
+            None => delete,
+        };
         let txn = TxnRequest { compare: vec![is_own], success: vec![delete], failure: Vec::new() };
         self.clean_up(Request::Txn(txn)).await;
     }

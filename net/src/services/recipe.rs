@@ -5,8 +5,14 @@
 //! Each contender runs in its own task, so that cleanup happens whenever the client disconnects: its key
 //! leaves the queue, and any lease that was granted for it is revoked.
 //!
-//! Invariant: a contender deletes only a key that it created itself, which it recognizes by the create
-//! revision.
+//! Calls with the same name and lease share a key, so a repeated call keeps its place in the queue. The calls may
+//! reach different members in any order, and a cleanup may be arbitrarily late.
+//!
+//! Invariant: no cleanup deletes a key that another call has returned as held. Two rules ensure that:
+//!
+//! - A call that finds the key takes it over by writing it again, and a cleanup spares a key that was written since.
+//! - Only the call that has created the key may delete it at the head of the queue. Any other call may be an
+//!   abandoned one that has arrived after its own repetition.
 
 use std::time::Duration;
 
@@ -18,7 +24,7 @@ use cairn_core::api::{
 };
 use cairn_core::error::Error;
 use cairn_core::types::prefix_end;
-use cairn_core::types::{EventKind, LeaseId};
+use cairn_core::types::{EventKind, KeyValue, LeaseId};
 use tokio::sync::oneshot;
 use tonic::Status;
 
@@ -36,7 +42,7 @@ pub(super) fn unknown(error: Error) -> Status {
     Status::unknown(error.to_string())
 }
 
-/// A holder's key, with the header of the request that created or confirmed it.
+/// A holder's key, with the header of a request that found it at the head of the queue.
 #[derive(Clone, Debug)]
 pub(super) struct HeldKey {
     pub(super) header: Header,
@@ -81,7 +87,7 @@ async fn run(
     };
     let lease = granted.unwrap_or(contender.lease);
     // This step is never cancelled, because the key must be known in order to be removed.
-    let entered = enter(&handle, &contender, lease).await;
+    let entered = enter(&handle, &contender, lease, || sender.is_closed()).await;
     let outcome = match &entered {
         Err(error) => Some(Err(error.clone())),
         Ok(entry) => tokio::select! {
@@ -106,12 +112,15 @@ async fn run(
 /// A contender's entry in the queue.
 #[derive(Debug)]
 struct Entry {
+    /// Has the revision of this call's write, if there was one.
     header: Header,
     prefix: Bytes,
     key: Bytes,
     create_revision: i64,
     lease: LeaseId,
     created: bool,
+    /// Whether the key was the oldest at the revision of the header.
+    holds: bool,
 }
 
 async fn grant(handle: &ClientHandle) -> Result<LeaseId, Error> {
@@ -136,39 +145,50 @@ async fn renew(handle: &ClientHandle, granted: Option<LeaseId>, contender: &Cont
     }
 }
 
-/// Creates the contender's key, unless its lease already has a key in the queue.
-async fn enter(handle: &ClientHandle, contender: &Contender, lease: LeaseId) -> Result<Entry, Error> {
+/// Creates the contender's key, or takes over the key that its lease already has in the queue.
+async fn enter(
+    handle: &ClientHandle,
+    contender: &Contender,
+    lease: LeaseId,
+    is_abandoned: impl Fn() -> bool,
+) -> Result<Entry, Error> {
     let prefix = prefix(&contender.name);
     let key = lease_key(&prefix, lease);
-    let value = contender.value.clone().unwrap_or_default();
-    let (header, txn) = txn(
-        handle,
-        TxnRequest {
-            compare: vec![created_at(key.clone(), 0)],
-            success: vec![put(key.clone(), value, lease)],
-            failure: vec![RequestOp::Range(RangeRequest { key: key.clone(), ..RangeRequest::default() })],
-        },
-    )
-    .await?;
-    let mut entry =
-        Entry { header, prefix, key, create_revision: header.revision, lease, created: txn.succeeded };
-    if txn.succeeded {
-        return Ok(entry);
+    let read_own = RequestOp::Range(RangeRequest { key: key.clone(), ..RangeRequest::default() });
+    let read_holder = RequestOp::Range(RangeRequest { keys_only: true, ..first_created(&prefix) });
+    // The key as it was last read. A missing key has the revisions 0.
+    let missing = KeyValue { lease, ..KeyValue::default() };
+    let mut own = missing.clone();
+    loop {
+        let write = match &contender.value {
+            Some(value) if *value != own.value => put(key.clone(), value.clone(), lease),
+            _ => put(key.clone(), own.value.clone(), own.lease),
+        };
+        let request = TxnRequest {
+            compare: vec![equals(key.clone(), CompareTarget::Mod(own.mod_revision))],
+            success: vec![write, read_holder.clone()],
+            failure: vec![read_own.clone(), read_holder.clone()],
+        };
+        let (header, response) = txn(handle, request).await?;
+        let holds = first_row(&response, 1)?.is_some_and(|holder| holder.key == key);
+        if !response.succeeded {
+            own = first_row(&response, 0)?.unwrap_or(&missing).clone();
+        }
+        // No cleanup deletes a holder's key that was written twice, so another write would only wake its observers.
+        let has_value = contender.value.as_ref().is_none_or(|value| *value == own.value);
+        if response.succeeded || holds && own.version > 1 && has_value {
+            let created = own.create_revision == 0;
+            let create_revision = if created { header.revision } else { own.create_revision };
+            return Ok(Entry { header, prefix, key, create_revision, lease, created, holds });
+        }
+        // The key may belong to the call that has replaced this one.
+        if is_abandoned() {
+            return Err(Error::Other("context canceled".to_owned()));
+        }
     }
-    let Some(ResponseOp::Range(rows)) = txn.responses.into_iter().next() else {
-        return Err(unexpected_reply());
-    };
-    let Some(row) = rows.kvs.into_iter().next() else { return Err(unexpected_reply()) };
-    entry.create_revision = row.create_revision;
-    if let Some(value) = &contender.value
-        && *value != row.value
-    {
-        proclaim(handle, entry.key.clone(), entry.create_revision, lease, value.clone()).await?;
-    }
-    Ok(entry)
 }
 
-/// Waits until the contender's key is the oldest under its prefix, and checks that it still exists.
+/// Waits for a revision at which the contender's key is the oldest under its prefix.
 async fn wait(handle: &ClientHandle, contender: &Contender, entry: &Entry) -> Result<HeldKey, Error> {
     let held = |header| HeldKey {
         header,
@@ -176,32 +196,26 @@ async fn wait(handle: &ClientHandle, contender: &Contender, entry: &Entry) -> Re
         create_revision: entry.create_revision,
         lease: entry.lease,
     };
-    let mut waited = false;
+    if entry.holds {
+        return Ok(held(entry.header));
+    }
+    let read_ahead = TxnRequest {
+        compare: vec![created_at(entry.key.clone(), entry.create_revision)],
+        success: vec![RequestOp::Range(RangeRequest {
+            sort_order: SortOrder::Descend,
+            max_create_revision: entry.create_revision - 1,
+            keys_only: true,
+            ..first_created(&entry.prefix)
+        })],
+        failure: Vec::new(),
+    };
     loop {
-        let (header, rows) = range(
-            handle,
-            RangeRequest {
-                key: entry.prefix.clone(),
-                range_end: prefix_end(&entry.prefix).into(),
-                limit: 1,
-                sort_order: SortOrder::Descend,
-                sort_target: SortTarget::Create,
-                max_create_revision: entry.create_revision - 1,
-                ..RangeRequest::default()
-            },
-        )
-        .await?;
-        let Some(ahead) = rows.kvs.into_iter().next() else {
-            if !waited {
-                return Ok(held(entry.header));
-            }
-            let own = RangeRequest { key: entry.key.clone(), ..RangeRequest::default() };
-            let (header, rows) = range(handle, own).await?;
-            let exists = rows.kvs.first().is_some_and(|row| row.create_revision == entry.create_revision);
-            return if exists { Ok(held(header)) } else { Err(contender.expired.clone()) };
-        };
-        waited = true;
-        until_deleted(handle, ahead.key, header.revision + 1).await?;
+        let (header, response) = txn(handle, read_ahead.clone()).await?;
+        if !response.succeeded {
+            return Err(contender.expired.clone());
+        }
+        let Some(ahead) = first_row(&response, 0)? else { return Ok(held(header)) };
+        until_deleted(handle, ahead.key.clone(), header.revision + 1).await?;
     }
 }
 
@@ -245,8 +259,19 @@ pub(super) fn canceled(response: &WatchResponse) -> Result<bool, Error> {
 async fn leave(handle: &ClientHandle, granted: Option<LeaseId>, entry: Option<Entry>) {
     if let Some(id) = granted {
         handle.revoke_own_lease(id).await;
-    } else if let Some(entry) = entry.filter(|entry| entry.created) {
-        handle.delete_own_key(entry.key, entry.create_revision).await;
+    } else if let Some(entry) = entry {
+        let spared_if = (!entry.created).then(|| is_oldest(&entry));
+        handle.delete_own_key(entry.key, entry.header.revision, spared_if).await;
+    }
+}
+
+/// Returns the condition that no key in the queue is older than the entry's.
+fn is_oldest(entry: &Entry) -> Compare {
+    Compare {
+        result: CompareResult::Greater,
+        target: CompareTarget::Create(entry.create_revision - 1),
+        key: entry.prefix.clone(),
+        range_end: prefix_end(&entry.prefix).into(),
     }
 }
 
@@ -289,15 +314,18 @@ pub(super) async fn resign(handle: &ClientHandle, key: Bytes, create_revision: i
 
 /// Reads the oldest key under `prefix`, which belongs to the holder.
 pub(super) async fn oldest(handle: &ClientHandle, prefix: &Bytes) -> Result<(Header, RangeResponse), Error> {
-    let request = RangeRequest {
+    range(handle, first_created(prefix)).await
+}
+
+fn first_created(prefix: &Bytes) -> RangeRequest {
+    RangeRequest {
         key: prefix.clone(),
         range_end: prefix_end(prefix).into(),
         limit: 1,
         sort_order: SortOrder::Ascend,
         sort_target: SortTarget::Create,
         ..RangeRequest::default()
-    };
-    range(handle, request).await
+    }
 }
 
 /// Returns the prefix of the keys for `name`.
@@ -312,11 +340,18 @@ fn lease_key(prefix: &[u8], lease: LeaseId) -> Bytes {
 }
 
 fn created_at(key: Bytes, revision: i64) -> Compare {
-    Compare {
-        result: CompareResult::Equal,
-        target: CompareTarget::Create(revision),
-        key,
-        range_end: Bytes::new(),
+    equals(key, CompareTarget::Create(revision))
+}
+
+fn equals(key: Bytes, target: CompareTarget) -> Compare {
+    Compare { result: CompareResult::Equal, target, key, range_end: Bytes::new() }
+}
+
+/// Returns the first key of the range at `position` in a transaction.
+fn first_row(response: &TxnResponse, position: usize) -> Result<Option<&KeyValue>, Error> {
+    match response.responses.get(position) {
+        Some(ResponseOp::Range(rows)) => Ok(rows.kvs.first()),
+        _ => Err(unexpected_reply()),
     }
 }
 

@@ -29,6 +29,8 @@ pub(super) struct State {
     /// The error for all requests of clients.
     pub(super) denial: Option<Error>,
     pub(super) next_response: Option<ResponseBody>,
+    /// The keys that disappear right after the next request.
+    pub(super) vanishing: Vec<&'static str>,
     pub(super) streams: BTreeMap<StreamId, mpsc::UnboundedSender<WatchBatch>>,
     pub(super) watchers: BTreeMap<(StreamId, i64), WatchCreateRequest>,
     pub(super) credits: u32,
@@ -140,6 +142,9 @@ impl State {
                     Reply { response: Response { header, body }, view, large: None }
                 });
                 let _ = reply.send(result.into());
+                for key in std::mem::take(&mut self.vanishing) {
+                    self.delete(&KeyRange::Single(key.into()));
+                }
             }
             Call::WatchOpen { stream, out } => {
                 self.streams.insert(stream, out);
@@ -235,12 +240,22 @@ impl State {
         RangeResponse { kvs, more, count }
     }
 
-    /// Supports only the comparison that the recipes use: equality of the create revision.
+    /// Supports only the comparisons that the recipes use.
+    fn holds(&self, compare: &Compare) -> bool {
+        let kv = self.keys.get(&compare.key).cloned().unwrap_or_default();
+        match (compare.result, &compare.target) {
+            (CompareResult::Equal, CompareTarget::Create(revision)) => kv.create_revision == *revision,
+            (CompareResult::Equal, CompareTarget::Mod(revision)) => kv.mod_revision == *revision,
+            (CompareResult::Greater, CompareTarget::Create(revision)) => {
+                let mut keys = self.keys.range(compare.key.clone()..compare.range_end.clone());
+                keys.all(|(_, kv)| kv.create_revision > *revision)
+            }
+            _ => panic!("no recipe uses {compare:?}"),
+        }
+    }
+
     fn txn(&mut self, request: TxnRequest) -> Result<TxnResponse, Error> {
-        let succeeded = request.compare.iter().all(|compare| {
-            let created = self.keys.get(&compare.key).map_or(0, |kv| kv.create_revision);
-            compare.result == CompareResult::Equal && compare.target == CompareTarget::Create(created)
-        });
+        let succeeded = request.compare.iter().all(|compare| self.holds(compare));
         let mut responses = Vec::new();
         for op in if succeeded { request.success } else { request.failure } {
             responses.push(match op {
@@ -254,7 +269,7 @@ impl State {
                     deleted: self.delete(&delete.range()),
                     prev_kvs: Vec::new(),
                 }),
-                RequestOp::Txn(_) => panic!("no recipe nests transactions"),
+                RequestOp::Txn(nested) => ResponseOp::Txn(self.txn(nested)?),
             });
         }
         Ok(TxnResponse { revision: self.revision, succeeded, responses })

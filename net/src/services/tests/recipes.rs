@@ -65,6 +65,68 @@ async fn a_disconnected_contender_leaves_the_queue() {
     served.member.until(|state| state.leases.iter().eq(&[77, 78])).await;
 }
 
+type Waiter = tokio::task::JoinHandle<Result<tonic::Response<lk::LockResponse>, tonic::Status>>;
+
+/// Starts a call with lease 78 behind a holder, and returns when the call waits.
+async fn start_waiter(served: &Served) -> Waiter {
+    served.member.put("l/4d", "");
+    let watchers = served.member.state.lock().unwrap().watchers.len();
+    let mut client = LockClient::new(served.channel.clone());
+    let waiter = tokio::spawn(async move { client.lock(lock(78)).await });
+    served.member.until(|state| state.watchers.len() > watchers).await;
+    waiter
+}
+
+/// Cancels a call, and waits for its cleanup.
+async fn abandon(served: &Served, waiter: Waiter) {
+    let requests = served.member.state.lock().unwrap().requests.len();
+    waiter.abort();
+    served.member.until(|state| state.requests.len() > requests).await;
+}
+
+#[tokio::test]
+async fn a_repeated_call_takes_over_the_place_and_the_cleanup() {
+    let served = with_leases().await;
+    let first = start_waiter(&served).await;
+    let second = start_waiter(&served).await;
+    abandon(&served, first).await;
+    assert_eq!(served.member.state.lock().unwrap().keys[b"l/4e".as_slice()].create_revision, 3);
+    abandon(&served, second).await;
+    assert_eq!(served.member.keys(), ["l/4d"]);
+}
+
+#[tokio::test]
+async fn no_late_cleanup_frees_a_held_lock() {
+    for calls in 1..=2 {
+        let served = with_leases().await;
+        let mut stalled = Vec::new();
+        for _ in 0..calls {
+            stalled.push(start_waiter(&served).await);
+        }
+        // These calls miss the release, as at a paused member.
+        served.member.state.lock().unwrap().watchers.clear();
+        served.member.delete("l/4d");
+        LockClient::new(served.channel.clone()).lock(lock(78)).await.unwrap();
+        for waiter in stalled {
+            abandon(&served, waiter).await;
+        }
+        assert_eq!(served.member.keys(), ["l/4e"]);
+    }
+}
+
+#[tokio::test]
+async fn a_queue_that_empties_after_the_entry_is_not_taken_for_an_empty_queue() {
+    let lock_while_deleting = async |keys| {
+        let served = with_leases().await;
+        served.member.put("l/4d", "");
+        served.member.state.lock().unwrap().vanishing = keys;
+        LockClient::new(served.channel.clone()).lock(lock(78)).await
+    };
+    let held = lock_while_deleting(vec!["l/4d"]).await.unwrap().into_inner();
+    assert_eq!(held.header.unwrap().revision, 4, "the revision of the release");
+    assert_eq!(unknown(lock_while_deleting(vec!["l/4e", "l/4d"]).await), "mutex: session is expired");
+}
+
 #[tokio::test]
 async fn a_contender_whose_user_loses_access_leaves_the_queue() {
     for (lease, denial) in [(78, Error::AuthOldRevision), (0, Error::PermissionDenied)] {

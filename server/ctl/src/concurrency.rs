@@ -1,10 +1,10 @@
-//! `lock` and `elect`, which use the server's lock and election services with a lease that this process keeps
-//! alive.
+//! `lock` and `elect`, which queue with a lease that this process keeps alive.
 //!
 //! The lease is revoked when the command ends. If the process is killed, the lease expires.
 
+mod queue;
+
 use std::ffi::{OsStr, OsString};
-use std::future::Future;
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
@@ -13,14 +13,11 @@ use cairn_client::error::is_endpoint_failure;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::kv_client::KvClient;
 use cairn_client::proto::etcdserverpb::lease_client::LeaseClient;
+use cairn_client::proto::v3electionpb::LeaderRequest;
 use cairn_client::proto::v3electionpb::election_client::ElectionClient;
-use cairn_client::proto::v3electionpb::{CampaignRequest, LeaderRequest, ResignRequest};
-use cairn_client::proto::v3lockpb::LockRequest;
-use cairn_client::proto::v3lockpb::lock_client::LockClient;
 use clap::Args;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tonic::codegen::Bytes;
-use tonic::{Response, Status};
 
 use crate::args::Words;
 use crate::client::Client;
@@ -78,15 +75,6 @@ impl Session {
         }
     }
 
-    /// Makes a lock or campaign call, which may block indefinitely. The call is idempotent, because the
-    /// server identifies the contender by its lease.
-    async fn call_blocking<T, F>(&self, call: impl Fn(Pool) -> F) -> Outcome<T>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        Ok(self.pool.retry_idempotent(RETRY_PAUSE, is_endpoint_failure, call).await?)
-    }
-
     /// Prints a key and its value.
     async fn show(&self, client: &Client, key: Bytes) -> Outcome {
         let request = pb::RangeRequest { key, ..Default::default() };
@@ -142,11 +130,7 @@ pub(crate) async fn lock(client: &Client, args: LockArgs) -> Outcome {
 
 async fn hold(client: &Client, session: &Session, name: Bytes, command: &[OsString]) -> Outcome {
     let mut signals = Signals::new()?;
-    let request = LockRequest { name, lease: session.lease };
-    let lock = session.call_blocking(|pool| {
-        let request = request.clone();
-        async move { LockClient::new(pool).lock(request).await }
-    });
+    let lock = queue::acquire(&session.pool, &name, session.lease, Bytes::new());
     let held = tokio::select! {
         held = lock => held?,
         lost = session.lost() => return Err(lost),
@@ -162,7 +146,7 @@ async fn hold(client: &Client, session: &Session, name: Bytes, command: &[OsStri
     let mut child = tokio::process::Command::new(program)
         .args(arguments)
         .env("ETCD_LOCK_KEY", OsStr::from_bytes(&held.key))
-        .env("ETCD_LOCK_REV", held.header.unwrap_or_default().revision.to_string())
+        .env("ETCD_LOCK_REV", held.revision.to_string())
         .spawn()
         .map_err(|error| CtlError::new(EXIT_ERROR, child::not_started(program, &error)))?;
     // A signal from the terminal also reaches the child process, which decides how to handle it.
@@ -200,7 +184,7 @@ async fn observe(client: &Client, name: Bytes) -> Outcome {
     let mut signals = Signals::new()?;
     let pool = client.connect().await?;
     let follow = async {
-        let mut shown = 0;
+        let mut shown = (0, 0);
         loop {
             let request = LeaderRequest { name: name.clone() };
             let mut leaders = match ElectionClient::new(pool.clone())
@@ -216,9 +200,10 @@ async fn observe(client: &Client, name: Bytes) -> Outcome {
                 Some(leaders) => Some(leaders.message().await),
                 None => None,
             } {
-                let revision = leader.kv.as_ref().map_or(0, |kv| kv.mod_revision);
-                if revision > shown {
-                    shown = revision;
+                // A successor's key is newer than its predecessor's key, but may be older than the last proclamation.
+                let position = leader.kv.as_ref().map_or((0, 0), |kv| (kv.create_revision, kv.mod_revision));
+                if position > shown {
+                    shown = position;
                     let kvs = leader.kv.into_iter().collect();
                     kv::show_get(
                         client,
@@ -240,20 +225,14 @@ async fn observe(client: &Client, name: Bytes) -> Outcome {
 async fn campaign(client: &Client, name: Bytes, value: Bytes) -> Outcome {
     let mut signals = Signals::new()?;
     let session = Session::open(client, ELECTION_TTL).await?;
-    let request = CampaignRequest { name, lease: session.lease, value };
     let lead = async {
-        let elected = session.call_blocking(|pool| {
-            let request = request.clone();
-            async move { ElectionClient::new(pool).campaign(request).await }
-        });
         let leader = tokio::select! {
-            elected = elected => elected?.leader.unwrap_or_default(),
+            elected = queue::acquire(&session.pool, &name, session.lease, value) => elected?,
             () = signals.any() => return Err(canceled()),
         };
-        session.show(client, leader.key.clone()).await?;
+        session.show(client, leader.key).await?;
         signals.any().await;
-        let resign = ResignRequest { leader: Some(leader) };
-        client.call(ElectionClient::new(session.pool.clone()).resign(resign)).await.map(drop)
+        Ok(())
     };
     let led = tokio::select! {
         led = lead => led,

@@ -19,6 +19,7 @@ mod http_limits;
 mod json;
 mod json_gateway;
 mod limits;
+mod locks;
 mod metrics;
 mod offline;
 mod permissions;

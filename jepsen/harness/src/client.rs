@@ -7,6 +7,8 @@
 use std::time::Duration;
 
 use cairn_client::dial::Dialer;
+use cairn_client::proto::v3lockpb::lock_client::LockClient;
+use cairn_client::proto::v3lockpb::{LockRequest, LockResponse};
 use cairn_client::proto::{etcdserverpb as pb, mvccpb};
 use cairn_core::types::prefix_end;
 use pb::cluster_client::ClusterClient;
@@ -178,6 +180,12 @@ impl Client {
     /// Sends a put request.
     pub async fn put_with(&self, request: pb::PutRequest) -> Outcome<pb::PutResponse> {
         self.attempt(self.kv().put(request)).await
+    }
+
+    /// Waits for a lock of the lock service.
+    pub async fn lock(&self, name: &str, lease: i64) -> Outcome<LockResponse> {
+        let request = LockRequest { name: name.to_owned().into(), lease };
+        self.attempt(LockClient::new(self.channel.clone()).lock(request)).await
     }
 
     /// Sends a range request.

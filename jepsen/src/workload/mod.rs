@@ -1,11 +1,12 @@
 //! The register, append, lease, lock and watch workloads for real processes. They record in the report's
 //! history what the checkers of `cairn-checkers` need.
 //!
-//! **Invariant:** a client sends each request once, and never writes a value twice.
+//! **Invariant:** a client sends each recorded request once, and never writes a value twice.
 
 mod append;
 mod lease;
 mod lock;
+mod lock_service;
 mod register;
 mod session;
 mod watch;
@@ -26,6 +27,8 @@ use crate::endpoint::Endpoint;
 use crate::{report, wire};
 
 /// The prefix of all keys.
+pub const ROOT: &str = "jepsen";
+/// The prefix of the keys in the history.
 pub const PREFIX: &str = "jepsen/";
 
 /// A run proves too little if a workload achieves its purpose less often than once in this time.
@@ -37,19 +40,21 @@ enum Workload {
     Append,
     Lease,
     Lock,
+    LockService,
     Watch,
 }
 
 /// Each workload with its name, the numbers of its clients, and what it counts. The first count is its purpose.
-const WORKLOADS: [(Workload, &str, Range<u64>, &[&str]); 5] = [
+const WORKLOADS: [(Workload, &str, Range<u64>, &[&str]); 6] = [
     (Workload::Register, "register", 0..4, &[register::WRITES]),
     (Workload::Append, "append", 4..6, &[append::APPENDS]),
     (Workload::Lease, "lease", 6..10, &[lease::RENEWALS, lease::EXPIRIES]),
     (Workload::Lock, "lock", 10..13, &[lock::ACCEPTED, lock::FENCED]),
     (Workload::Watch, "watch", 13..16, &[watch::EVENTS]),
+    (Workload::LockService, "lock service", 16..19, &[lock_service::ACCEPTED, lock_service::REPEATED]),
 ];
 /// The client number of the final write.
-const CLOSER: u64 = 16;
+const CLOSER: u64 = 19;
 
 /// The running clients of all workloads. Dropping them cancels their requests.
 #[derive(Debug)]
@@ -61,8 +66,8 @@ pub struct Workloads {
 }
 
 impl Workloads {
-    /// Starts the clients.
-    pub fn start(endpoints: Vec<Endpoint>, seed: u64) -> Self {
+    /// Starts the clients. `repeats_locks` must be false with etcd, where a repeated call can lose its lock.
+    pub fn start(endpoints: Vec<Endpoint>, seed: u64, repeats_locks: bool) -> Self {
         let shared = Arc::new(Shared::new(report::current(), endpoints));
         let (mut clients, mut watchers) = (JoinSet::new(), JoinSet::new());
         for (workload, _, numbers, _) in WORKLOADS {
@@ -70,7 +75,7 @@ impl Workloads {
                 let session = Session::new(shared.clone(), number, seed);
                 match workload {
                     Workload::Watch => watchers.spawn(watch::run(session, number - numbers.start)),
-                    _ => clients.spawn(run(workload, session)),
+                    _ => clients.spawn(run(workload, session, repeats_locks)),
                 };
             }
         }
@@ -85,7 +90,7 @@ impl Workloads {
     /// Lets the clients finish, and completes their history.
     ///
     /// # Errors
-    /// A client has panicked.
+    /// A client has panicked, or has found a violation.
     pub async fn stop(&mut self) -> Result<()> {
         self.shared.stopped.store(true, Ordering::Relaxed);
         while let Some(finished) = self.clients.join_next().await {
@@ -96,7 +101,7 @@ impl Workloads {
             let events = events.into_iter().map(|(_, event)| event).collect();
             self.shared.report.history(|history| history.locks.insert(name, events));
         }
-        Ok(())
+        self.shared.state().violations.first().map_or(Ok(()), |violation| Err(Error::new(violation)))
     }
 
     /// After [`Self::stop`], waits until all leases have expired and all watchers have received the last event.
@@ -106,7 +111,7 @@ impl Workloads {
     pub async fn settle(&mut self, endpoint: &Endpoint) -> Result<()> {
         let deadline = Deadline::after(TIMEOUT);
         loop {
-            let keys = retry("read all keys", || endpoint.client.range(prefix_range(PREFIX))).await?.kvs;
+            let keys = retry("read all keys", || endpoint.client.range(prefix_range(ROOT))).await?.kvs;
             let Some(leased) = keys.iter().find(|kv| kv.lease != 0) else { break };
             deadline.pause_async(format!("the expiry of the lease of {leased:?}")).await?;
             tokio::time::sleep(TICK).await;
@@ -185,13 +190,14 @@ impl Workloads {
     }
 }
 
-async fn run(workload: Workload, mut session: Session) {
+async fn run(workload: Workload, mut session: Session, repeats_locks: bool) {
     while !session.is_stopped() {
         match workload {
             Workload::Register => register::step(&mut session).await,
             Workload::Append => append::step(&mut session).await,
             Workload::Lease => lease::step(&mut session).await,
             Workload::Lock => lock::step(&mut session).await,
+            Workload::LockService => lock_service::step(&mut session, repeats_locks).await,
             Workload::Watch => unreachable!("a watcher sends no requests"),
         }
     }
@@ -205,7 +211,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_run_without_a_server_makes_too_little_progress() {
-        let mut workloads = Workloads::start(vec![Endpoint::new(&loopback_url(free_port()))], 1);
+        let mut workloads = Workloads::start(vec![Endpoint::new(&loopback_url(free_port()))], 1, true);
         tokio::task::yield_now().await;
         workloads.stop().await.unwrap();
         assert!(

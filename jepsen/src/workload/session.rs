@@ -34,6 +34,8 @@ pub(super) struct State {
     pub(super) counts: BTreeMap<&'static str, u64>,
     /// The events of each lock. An accepted write has its revision, and any other event has 0.
     pub(super) locks: BTreeMap<String, Vec<(i64, LockEvent)>>,
+    /// What the clients have found wrong outside the history.
+    pub(super) violations: Vec<String>,
 }
 
 impl Shared {

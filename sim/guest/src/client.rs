@@ -14,6 +14,8 @@ use cairn_client::proto::etcdserverpb::kv_client::KvClient;
 use cairn_client::proto::etcdserverpb::lease_client::LeaseClient;
 use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use cairn_client::proto::etcdserverpb::{self as pb};
+use cairn_client::proto::v3lockpb::LockRequest;
+use cairn_client::proto::v3lockpb::lock_client::LockClient;
 use cairn_client::tls::{Connector, TlsOptions};
 use cairn_client::{Pool, error, http1};
 use cairn_core::api::{AlarmKind, AlarmMember, PutRequest, Request, Response, ResponseBody};
@@ -62,13 +64,13 @@ fn send(number: u64, answer: &Answer) {
 }
 
 async fn run(pool: Pool, number: u64, Call { route, namespace, timeout, operation }: Call) {
-    let is_watch = matches!(operation, Operation::Watch(_));
+    let is_wait = matches!(operation, Operation::Watch(_) | Operation::Lock { .. });
     let work = Box::pin(perform(&pool, number, Namespace(namespace.as_bytes()), operation));
     let answer = match tokio::time::timeout(Duration::from_nanos(timeout), work).await {
         Ok(result) => result.unwrap_or_else(|status| Answer::Failed(status.message().to_owned())),
         Err(elapsed) => {
             // A probe of one member must not wait for TCP's retransmissions. Other pools have to recover by themselves.
-            if route.urls.len() == 1 && !is_watch {
+            if route.urls.len() == 1 && !is_wait {
                 pool.fail_over();
             }
             Answer::Failed(elapsed.to_string())
@@ -101,6 +103,10 @@ async fn perform(
                 send(number, &namespace.watch(response));
             }
             return Err(Status::unavailable("the stream has ended"));
+        }
+        Operation::Lock { name, lease } => {
+            let held = LockClient::new(pool.clone()).lock(LockRequest { name: name.into(), lease }).await?;
+            return Ok(Answer::Locked { revision: header(held.get_ref().header).revision });
         }
         Operation::Http { method, path, token, body } => {
             let request =

@@ -46,6 +46,11 @@ pub enum Operation {
         bytes: usize,
     },
     Watch(WatchCreateRequest),
+    /// A call of the lock service, outside the namespace.
+    Lock {
+        name: String,
+        lease: i64,
+    },
     Http {
         method: String,
         path: String,
@@ -61,6 +66,7 @@ pub enum Operation {
 pub enum Answer {
     Unary(Box<Response>),
     Watch { revision: i64, created: bool, canceled: bool, compact_revision: i64, events: Vec<Event> },
+    Locked { revision: i64 },
     Http { status: u16, body: String },
     Failed(String),
 }

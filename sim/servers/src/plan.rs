@@ -46,6 +46,8 @@ listed! {
         CorruptionChecks,
         /// Clients abandon leases, and watch them expire.
         Leases,
+        /// Clients compete at the lock service, and repeat their calls at other members.
+        Locks,
         GrpcProxy,
         LeasingProxies,
         HttpProxy,

@@ -18,7 +18,7 @@ use cairn_harness::{Binary, Cluster, Error, Result, TIMEOUT};
 use self::nemesis::Nemesis;
 use crate::check::kv;
 use crate::testbed::Testbed;
-use crate::workload::{PREFIX, Workloads};
+use crate::workload::{PREFIX, ROOT, Workloads};
 use crate::{report, verify, wire};
 
 const MEMBERS: usize = 5;
@@ -48,8 +48,9 @@ impl Mixed {
         flags.extend(binary.cairn.then_some("--snapshot-catchup-entries=50"));
         flags.extend(self.flags.iter().map(String::as_str));
         let (duration, seed) = (Duration::from_secs(self.seconds.into()), self.seed);
+        let is_cairn = binary.cairn;
         let outcome = Testbed::run(binary, MEMBERS, &flags, async move |testbed: &mut Testbed| {
-            run(testbed, duration, seed, None).await
+            run(testbed, duration, seed, is_cairn, None).await
         });
         outcome.await.map_err(|error| error.with(format!("seed {seed}")))
     }
@@ -83,7 +84,7 @@ impl Transition {
         let (duration, seed, cairn) = (Duration::from_secs(self.seconds.into()), self.seed, binary.clone());
         let outcome = Testbed::run(&etcd, 3, &transition::FLAGS, async move |testbed: &mut Testbed| {
             let transition = transition::Transition::prepare(testbed, cairn).await?;
-            run(testbed, duration, seed, Some(transition)).await
+            run(testbed, duration, seed, false, Some(transition)).await
         });
         outcome.await.map_err(|error| error.with(format!("seed {seed}")))
     }
@@ -93,9 +94,10 @@ async fn run(
     testbed: &mut Testbed,
     duration: Duration,
     seed: u64,
+    repeats_locks: bool,
     transition: Option<transition::Transition>,
 ) -> Result<Figures> {
-    let mut workloads = Workloads::start(testbed.endpoints(), seed);
+    let mut workloads = Workloads::start(testbed.endpoints(), seed, repeats_locks);
     let mut nemesis = Nemesis::new(testbed, &workloads, seed, transition);
     let survived = nemesis.run(duration).await;
     let mut figures = nemesis.figures();
@@ -143,7 +145,7 @@ async fn check(cluster: &Cluster) -> Result<()> {
 
 /// Returns the changes up to revision `last`.
 async fn changes(client: &Client, last: i64) -> Result<Vec<Change>> {
-    let mut watch = client.watch(vec![prefix_watcher(PREFIX, 1)]).await?;
+    let mut watch = client.watch(vec![prefix_watcher(ROOT, 1)]).await?;
     let mut changes: Vec<Change> = Vec::new();
     while changes.last().is_none_or(|change| change.revision < last) {
         for event in watch.next_events().await?.iter().map(wire::event) {
@@ -158,5 +160,6 @@ async fn changes(client: &Client, last: i64) -> Result<Vec<Change>> {
     }
     // A request whose outcome is unknown may take effect this late.
     changes.retain(|change| change.revision <= last);
+    changes.retain(|change| change.key.starts_with(PREFIX));
     Ok(changes)
 }

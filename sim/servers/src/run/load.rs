@@ -93,6 +93,9 @@ impl Run {
         if self.plan.has(Setting::Leases) {
             self.repeat(3 * SECOND, async |run, era| drop(run.abandon_lease(era).await));
         }
+        if self.plan.has(Setting::Locks) {
+            self.start_contenders();
+        }
         self.start_watchers();
     }
 

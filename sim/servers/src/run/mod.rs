@@ -13,6 +13,7 @@ mod hosts;
 mod leases;
 mod ledger;
 mod load;
+mod locks;
 mod membership;
 mod mistakes;
 mod monitoring;

@@ -1,0 +1,104 @@
+//! Clients of the lock service. A client repeats a call that fails or takes long at another member, while the earlier
+//! call runs on until its timeout.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use cairn_core::api::{
+    Compare, CompareResult, CompareTarget, PutRequest, RangeRequest, Request, RequestOp, ResponseBody,
+    TxnRequest,
+};
+use cairn_core::types::{KeyValue, LeaseId};
+use cairn_guest::{Answer, Call, Operation, Route};
+use cairn_machine::world::sleep;
+use cairn_sim::random::log_uniform;
+use cairn_sim::time::{MS, SECOND};
+use futures::future::{Either, select};
+
+use super::{Era, Run};
+use crate::plan::Release;
+
+const RULE: &str = "lock";
+const CONTENDERS: u64 = 2;
+const REPETITIONS_MAX: u64 = 3;
+const TTL_SECONDS: i64 = 8;
+
+impl Run {
+    pub(super) fn start_contenders(self: &Rc<Self>) {
+        // etcd and earlier releases break these rules.
+        if self.plan.origin != Release::Current {
+            return;
+        }
+        for _ in 0..CONTENDERS {
+            self.repeat(SECOND, async |run, era| drop(run.contend(era).await));
+        }
+    }
+
+    /// Takes a lock with a new lease, holds it for a while, and revokes the lease.
+    async fn contend(&self, era: &Era) -> Result<(), String> {
+        let name = &format!("lock{}", era.number);
+        let granted =
+            self.request(self.draw_route().0, Request::LeaseGrant { id: 0, ttl: TTL_SECONDS }).await?;
+        let ResponseBody::LeaseGrant { id, .. } = granted.body else {
+            unreachable!("the request is a grant")
+        };
+        if let Ok(Answer::Locked { revision }) = self.acquire(name, id).await
+            && let Ok(Some(what)) = self.hold(name, id, revision, self.draw_route().0).await
+            && !era.is_over.get()
+        {
+            self.fail(RULE, format_args!("{name}/{id:x}, locked at revision {revision}, {what}"));
+        }
+        self.request(self.draw_route().0, Request::LeaseRevoke { id }).await.map(drop)
+    }
+
+    async fn acquire(&self, name: &str, lease: LeaseId) -> Result<Answer, String> {
+        let lock = |timeout| {
+            let operation = Operation::Lock { name: name.to_owned(), lease };
+            self.call(Call { route: self.draw_route().0, namespace: String::new(), timeout, operation })
+        };
+        let draw_time = || log_uniform(&mut self.rng.borrow_mut(), MS, 2 * SECOND);
+        for _ in 0..self.below(REPETITIONS_MAX + 1) {
+            let patience = draw_time();
+            let call = Box::pin(lock(patience + draw_time()));
+            if let Either::Left((Ok(answer), _)) = select(call, sleep(patience)).await {
+                return Ok(answer);
+            }
+        }
+        lock(TTL_SECONDS.unsigned_abs() * SECOND).await
+    }
+
+    /// Returns what is wrong with a lock that was granted at `revision`.
+    async fn hold(
+        &self,
+        name: &str,
+        lease: LeaseId,
+        revision: i64,
+        route: Route,
+    ) -> Result<Option<&'static str>, String> {
+        let (key, range_end) = (format!("{name}/").into(), format!("{name}0").into());
+        let read = Request::Range(RangeRequest { key, range_end, revision, ..RangeRequest::default() });
+        let ResponseBody::Range(queue) = self.request(route.clone(), read).await?.body else {
+            unreachable!("the request is a range")
+        };
+        let oldest = queue.kvs.into_iter().min_by_key(|kv| kv.create_revision);
+        let Some(own) = oldest.filter(|kv| kv.lease == lease) else {
+            return Ok(Some("was not the oldest key"));
+        };
+        sleep(self.below(2 * SECOND)).await;
+        let checked = self.request(route, check_key(name, own)).await?;
+        let is_lost = matches!(checked.body, ResponseBody::Txn(txn) if !txn.succeeded);
+        Ok(is_lost.then_some("was deleted although its lease lives"))
+    }
+}
+
+/// Returns a transaction that succeeds if a key still exists, and is refused if the key's lease has ended.
+fn check_key(name: &str, KeyValue { key, create_revision, lease, .. }: KeyValue) -> Request {
+    let target = CompareTarget::Create(create_revision);
+    let exists = Compare { result: CompareResult::Equal, target, key, range_end: Bytes::new() };
+    let witness = PutRequest { key: format!("{name}-witness").into(), lease, ..PutRequest::default() };
+    Request::Txn(TxnRequest {
+        compare: vec![exists],
+        success: Vec::new(),
+        failure: vec![RequestOp::Put(witness)],
+    })
+}

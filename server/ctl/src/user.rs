@@ -248,6 +248,9 @@ fn pair(words: &Words, message: &str) -> Outcome<(String, String)> {
 
 async fn add(client: &Client, args: AddArgs) -> Outcome {
     let given = args.words.only("user add command requires user name as its argument")?;
+    if given.as_bytes() != args.words.bytes(0) {
+        return Err(CtlError::args("the user name and the password must be valid UTF-8"));
+    }
     let mut options = UserAddOptions::default();
     let (name, password) = if args.no_password {
         options.no_password = true;
@@ -258,8 +261,7 @@ async fn add(client: &Client, args: AddArgs) -> Outcome {
         if name.is_empty() {
             return Err(CtlError::args("empty user name is not allowed"));
         }
-        // etcdctl ignores everything after a second colon.
-        (name.to_owned(), password.split(':').next().unwrap_or_default().to_owned())
+        (name.to_owned(), password.to_owned())
     } else {
         let password = new_password(&given, &args.interactive)?;
         (given, password)

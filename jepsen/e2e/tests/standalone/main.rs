@@ -16,6 +16,7 @@ mod grpc_limits;
 mod grpc_rules;
 mod http2;
 mod http_limits;
+mod inputs;
 mod json;
 mod json_gateway;
 mod limits;

@@ -1,6 +1,7 @@
 //! `txn`: reads the comparisons, the success requests and the failure requests from stdin. An empty line ends
 //! each list. Unlike in etcdctl, the end of a file ends the remaining lists, because shells and templates drop final line
-//! ends.
+//! ends. Such an input may also have been cut off, so it causes a warning. A cut within a deletion can widen its range, so
+//! an unterminated deletion from a pipe is refused.
 //!
 //! Each request is a command line of `put`, `get` or `del`.
 
@@ -15,6 +16,7 @@ use cairn_client::proto::etcdserverpb::request_op::Request;
 use cairn_client::proto::etcdserverpb::response_op::Response;
 use clap::{Args, Parser};
 use prost::Message as _;
+use rustix::fs::{FileType, fstat};
 
 use crate::args::Words;
 use crate::client::Client;
@@ -43,6 +45,30 @@ enum Operation {
     Del(kv::DelArgs),
 }
 
+/// Where the input comes from, which decides what an early end means.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Source {
+    Terminal,
+    File,
+    /// Any other input, whose writer may have failed halfway.
+    Pipe,
+}
+
+impl Source {
+    fn of_stdin() -> Self {
+        let stdin = std::io::stdin();
+        if stdin.is_terminal() {
+            Self::Terminal
+        } else if fstat(&stdin)
+            .is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile)
+        {
+            Self::File
+        } else {
+            Self::Pipe
+        }
+    }
+}
+
 /// Runs `txn`.
 pub(crate) async fn txn(client: &Client, args: TxnArgs) -> Outcome {
     if !args.words.args.is_empty() {
@@ -50,7 +76,7 @@ pub(crate) async fn txn(client: &Client, args: TxnArgs) -> Outcome {
     }
     client.check().await?;
     // Read before connecting, because the server would close a connection that is idle while the user types.
-    let request = read(&mut std::io::stdin().lock(), args.interactive, std::io::stdin().is_terminal())?;
+    let request = read(&mut std::io::stdin().lock(), args.interactive, Source::of_stdin())?;
     let mut kv = KvClient::new(client.connect().await?).max_decoding_message_size(usize::MAX);
     let response = client.call(kv.txn(request)).await?;
     match client.format {
@@ -62,8 +88,8 @@ pub(crate) async fn txn(client: &Client, args: TxnArgs) -> Outcome {
     }
 }
 
-fn read(input: &mut dyn BufRead, interactive: bool, is_terminal: bool) -> Outcome<pb::TxnRequest> {
-    let mut input = Lines { input, ready: VecDeque::new(), has_started: false };
+fn read(input: &mut dyn BufRead, interactive: bool, source: Source) -> Outcome<pb::TxnRequest> {
+    let mut input = Lines { input, ready: VecDeque::new(), has_started: false, ends_within_line: false };
     let mut is_cut_short = false;
     let mut list = |prompt: &str| -> Outcome<Vec<String>> {
         if interactive {
@@ -79,7 +105,11 @@ fn read(input: &mut dyn BufRead, interactive: bool, is_terminal: bool) -> Outcom
         is_cut_short = true;
         let ends_in_quote = lines.last().is_some_and(|line| crate::words::has_unpaired_quote(line));
         // For a user who types, the end of the input cancels the transaction.
-        if interactive || is_terminal || ends_in_quote { Err(invalid("EOF")) } else { Ok(lines) }
+        if interactive || source == Source::Terminal || ends_in_quote {
+            Err(invalid("EOF"))
+        } else {
+            Ok(lines)
+        }
     };
     let compares = list("compares:")?;
     let compare = compares.iter().map(|line| compare(line).map_err(invalid)).collect::<Outcome<_>>()?;
@@ -87,8 +117,17 @@ fn read(input: &mut dyn BufRead, interactive: bool, is_terminal: bool) -> Outcom
         |prompt| -> Outcome<Vec<pb::RequestOp>> { list(prompt)?.iter().map(|line| request(line)).collect() };
     let success = requests("success requests (get, put, del):")?;
     let failure = requests("failure requests (get, put, del):")?;
-    if is_cut_short && success.is_empty() && failure.is_empty() {
-        return Err(invalid("EOF"));
+    if is_cut_short {
+        let last = failure.last().or(success.last()).ok_or_else(|| invalid("EOF"))?;
+        let deletes = matches!(last.request, Some(Request::RequestDeleteRange(_)));
+        if deletes && input.ends_within_line && source == Source::Pipe {
+            return Err(invalid(
+                "EOF: the last line deletes keys and has no line end, so the input may have been cut off; end that line",
+            ));
+        }
+        eprintln!(
+            "Warning: the input may have been cut off. End each of its three lists with an empty line."
+        );
     }
     Ok(pb::TxnRequest { compare, success, failure })
 }
@@ -98,6 +137,8 @@ struct Lines<'a> {
     input: &'a mut dyn BufRead,
     ready: VecDeque<String>,
     has_started: bool,
+    /// Whether the last line has text but no line end.
+    ends_within_line: bool,
 }
 
 impl Lines<'_> {
@@ -108,6 +149,7 @@ impl Lines<'_> {
             // CR ends lines only in an input without LF. Elsewhere it may be a part of a value.
             let end = if self.has_started || text.ends_with('\n') { '\n' } else { '\r' };
             self.has_started = true;
+            self.ends_within_line |= text.rsplit(end).next().is_some_and(|rest| !rest.trim().is_empty());
             let lines = text.trim_start_matches('\u{feff}').split_terminator(end);
             self.ready.extend(lines.map(|line| line.trim().to_owned()));
         }
@@ -245,7 +287,7 @@ mod tests {
     #[test]
     fn lists_end_with_an_empty_line() {
         let input = "mod(\"a\") > \"0\"\n\nput a \"x y\"\nget a --limit=1\n\ndel \"\\x01\" --prefix\n\n";
-        let request = read(&mut input.as_bytes(), false, false).unwrap();
+        let request = read(&mut input.as_bytes(), false, Source::Pipe).unwrap();
         assert_eq!((request.compare.len(), request.success.len(), request.failure.len()), (1, 2, 1));
         let Some(Request::RequestPut(put)) = &request.success[0].request else { panic!("{request:?}") };
         assert_eq!(put.value, "x y");
@@ -257,7 +299,7 @@ mod tests {
 
     #[test]
     fn errors_quote_the_invalid_line() {
-        let text = |input: &str| read(&mut input.as_bytes(), false, false).unwrap_err().text;
+        let text = |input: &str| read(&mut input.as_bytes(), false, Source::Pipe).unwrap_err().text;
         assert_eq!(text("xyz\n\n"), "malformed comparison: xyz");
         assert_eq!(
             text("foo(\"a\") = \"b\"\n\n"),
@@ -271,7 +313,7 @@ mod tests {
 
     #[test]
     fn line_ends_do_not_change_a_transaction() {
-        let parse = |input: &str| read(&mut input.as_bytes(), false, false).unwrap();
+        let parse = |input: &str| read(&mut input.as_bytes(), false, Source::Pipe).unwrap();
         for whole in ["mod(\"a\") > \"0\"\n\nput a 1\nget a\n\nput b 2\n\n", "\nput a 1\n\n\n"] {
             for input in [whole, &whole[..whole.len() - 1], whole.trim_end(), &format!("\u{feff}{whole}")] {
                 for end in ["\n", "\r\n", "\r"] {
@@ -284,13 +326,26 @@ mod tests {
 
     #[test]
     fn input_that_ends_within_quotes_was_cut_off() {
-        assert_eq!(read(&mut &b"\ndel --prefix \"/app/"[..], false, false).unwrap_err().text, "EOF");
+        assert_eq!(read(&mut &b"\ndel --prefix \"/app/"[..], false, Source::Pipe).unwrap_err().text, "EOF");
     }
 
     #[test]
     fn the_end_of_a_terminals_input_cancels() {
-        for interactive in [true, false] {
-            assert_eq!(read(&mut &b"\nput a b\n"[..], interactive, !interactive).unwrap_err().text, "EOF");
+        for (interactive, source) in [(true, Source::Pipe), (false, Source::Terminal)] {
+            assert_eq!(read(&mut &b"\nput a b\n"[..], interactive, source).unwrap_err().text, "EOF");
+        }
+    }
+
+    #[test]
+    fn no_cut_of_a_pipe_changes_a_deletion() {
+        for end in ["\n", "\r\n", "\r"] {
+            let input = "\ndel --prefix /app/tmp/\n\ndel /old/1\n\n".replace('\n', end);
+            let parse = |length: usize| read(&mut &input.as_bytes()[..length], false, Source::Pipe);
+            let whole = parse(input.len()).unwrap();
+            for cut in (0..input.len()).flat_map(parse) {
+                assert!(cut.success == whole.success && whole.failure.starts_with(&cut.failure), "{cut:?}");
+            }
+            assert_eq!(parse(input.len() - end.len()).unwrap(), whole);
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
-use cairn_e2e::ctl::{Tool, ctl, enable_auth, run, try_ctl};
+use cairn_e2e::ctl::{Tool, ctl, enable_auth, run, run_with_input, try_ctl};
 use cairn_e2e::servers::Side;
 
 #[test]
@@ -19,4 +19,24 @@ fn a_new_user_has_exactly_the_given_password() {
         ctl(&url, &format!("--user={name}:{whole} user get {name}"));
         assert!(try_ctl(&url, &format!("--user={name}:{cut} user get {name}")).is_err());
     }
+}
+
+#[test]
+fn an_unterminated_deletion_is_refused_only_from_a_pipe() {
+    let cluster = Side::Cairn.start(1, &[]);
+    let url = cluster.client_url(0);
+    let txn = || Tool::Cairnctl.command_at(&url, "txn");
+    for (input, warns) in [("\ndel a\n\n\n", false), ("\ndel a\n", true), ("\ndel a\nput key 1", true)] {
+        let finished = run_with_input(&mut txn(), input);
+        assert_eq!(finished.stderr.contains("Warning"), warns, "{input:?}");
+        finished.into_result().unwrap();
+    }
+    let input = "\ndel --prefix k";
+    assert!(run_with_input(&mut txn(), input).into_result().unwrap_err().contains("has no line end"));
+    assert!(ctl(&url, "get key").contains("key"));
+
+    let path = cluster.directory().join("input");
+    std::fs::write(&path, input).unwrap();
+    assert!(txn().stdin(std::fs::File::open(path).unwrap()).output().unwrap().status.success());
+    assert!(!ctl(&url, "get key").contains("key"));
 }

@@ -19,7 +19,8 @@ use aws_lc_rs::signature::{
     UnparsedPublicKey, VerificationAlgorithm,
 };
 use base64::Engine;
-use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use cairn_client::tls::Pem;
 use cairn_core::api::Secret;
 use cairn_core::error::Error;
 use serde::{Deserialize, Serialize};
@@ -322,7 +323,8 @@ fn verifier(algorithm: &'static dyn VerificationAlgorithm, key: Vec<u8>) -> Veri
 }
 
 fn read_private(method: Method, pem: &[u8]) -> Option<Signer> {
-    let (label, der) = pem_blocks(pem).into_iter().find(|(label, _)| label.ends_with("PRIVATE KEY"))?;
+    let (label, der) =
+        Pem::parse(pem).blocks.into_iter().find(|(label, _)| label.ends_with("PRIVATE KEY"))?;
     Some(match method {
         Method::Rsa(encoding, _) if label == "RSA PRIVATE KEY" => {
             Signer::Rsa(RsaKeyPair::from_der(&der).ok()?, encoding)
@@ -339,7 +341,8 @@ fn read_private(method: Method, pem: &[u8]) -> Option<Signer> {
 
 /// Extracts the public key from a key file or a certificate.
 fn read_public(pem: &[u8]) -> Option<Vec<u8>> {
-    let (label, der) = pem_blocks(pem)
+    let (label, der) = Pem::parse(pem)
+        .blocks
         .into_iter()
         .find(|(label, _)| label.ends_with("PUBLIC KEY") || label == "CERTIFICATE")?;
     if label != "CERTIFICATE" {
@@ -347,25 +350,4 @@ fn read_public(pem: &[u8]) -> Option<Vec<u8>> {
     }
     let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
     Some(certificate.public_key().raw.to_vec())
-}
-
-/// Returns the labelled blocks of a PEM file, ignoring any text around them.
-fn pem_blocks(pem: &[u8]) -> Vec<(String, Vec<u8>)> {
-    let text = String::from_utf8_lossy(pem);
-    let mut blocks = Vec::new();
-    let mut open: Option<(String, String)> = None;
-    for line in text.lines().map(str::trim) {
-        if let Some(label) = line.strip_prefix("-----BEGIN ").and_then(|rest| rest.strip_suffix("-----")) {
-            open = Some((label.to_owned(), String::new()));
-        } else if line.starts_with("-----END ") {
-            if let Some((label, body)) = open.take()
-                && let Ok(der) = STANDARD.decode(body)
-            {
-                blocks.push((label, der));
-            }
-        } else if let Some((_, body)) = &mut open {
-            body.push_str(line);
-        }
-    }
-    blocks
 }

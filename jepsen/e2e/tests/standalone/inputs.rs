@@ -1,10 +1,13 @@
-//! `cairnctl` either passes a script's input on unchanged, or refuses it.
+//! Passwords, transactions and TLS files from scripts: none is used only in part without a message.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
+use cairn_client::tls::Pem;
+use cairn_e2e::certificates::{Ca, Spec};
 use cairn_e2e::ctl::{Tool, ctl, enable_auth, run, run_with_input, try_ctl};
-use cairn_e2e::servers::Side;
+use cairn_e2e::servers::{Side, await_ready, logged};
+use cairn_harness::Ports;
 
 #[test]
 fn a_new_user_has_exactly_the_given_password() {
@@ -39,4 +42,47 @@ fn an_unterminated_deletion_is_refused_only_from_a_pipe() {
     std::fs::write(&path, input).unwrap();
     assert!(txn().stdin(std::fs::File::open(path).unwrap()).output().unwrap().status.success());
     assert!(!ctl(&url, "get key").contains("key"));
+}
+
+#[test]
+fn each_part_of_a_joined_file_applies_or_causes_a_warning() {
+    let cas = ["first", "second"].map(Ca::new);
+    let [first, second] = cas.each_ref().map(|ca| ca.revoke(&[7]));
+    let der = |list: &str| Pem::parse(list.as_bytes()).blocks.remove(0).1;
+    let cases: [(&str, Vec<u8>, bool); 8] = [
+        ("no line end", format!("{}{second}", first.trim_end()).into(), true),
+        ("a space", format!("{} {second}", first.trim_end()).into(), true),
+        ("byte order marks", format!("\u{feff}{first}\u{feff}{second}").into(), true),
+        ("DER", [der(&first), der(&second)].concat(), true),
+        ("DER and PEM", [der(&second), first.clone().into()].concat(), true),
+        ("PEM and DER", [first.clone().into(), der(&second)].concat(), false),
+        ("a comment", format!("{first}# {second}").into(), false),
+        ("a cut", format!("{first}{}", &second[..99]).into(), false),
+    ];
+    for (case, lists, applies) in cases {
+        let scratch = tempfile::tempdir().unwrap();
+        let (directory, ports) = (scratch.path(), Ports::free());
+        std::fs::write(directory.join("lists"), lists).unwrap();
+        std::fs::write(directory.join("cas"), [cas[0].pem.trim_end(), &cas[1].pem].concat()).unwrap();
+        let [current, revoked] = [("current", 6), ("revoked", 7)]
+            .map(|(name, serial)| cas[1].issue(directory, name, &Spec { serial, ..Spec::new(name) }, ""));
+        let url = format!("https://127.0.0.1:{}", ports.client);
+        let line = format!(
+            "--listen-client-urls={url} --advertise-client-urls={url} --listen-peer-urls={} --cert-file={} \
+             --key-file={} --client-cert-auth --trusted-ca-file=cas --client-crl-file=lists",
+            ports.peer_url(),
+            current.cert.display(),
+            current.key.display()
+        );
+        let mut server = Side::Cairn.spawn(directory, "member", &line);
+        await_ready(&mut server);
+        let admitted = [current, revoked].map(|files| {
+            let mut get = Tool::Cairnctl.command_at(&url, "--cacert=cas get key");
+            get.current_dir(directory).arg("--cert").arg(files.cert).arg("--key").arg(files.key);
+            run(&mut get).into_result().is_ok()
+        });
+        assert_eq!(admitted, [true, !applies], "{case}");
+        let warnings = logged(&server, "ignoring an unreadable part of a TLS file");
+        assert_eq!(warnings.iter().any(|line| line["file"] == "lists"), !applies, "{case}");
+    }
 }

@@ -1,8 +1,8 @@
 //! Reads certificates, keys, CA bundles and revocation lists.
 //!
 //! These files are often pasted together by hand, so they may have a byte order mark, Windows line endings,
-//! indentation, and comments between the PEM blocks. Errors name the file, and use etcd's message where one
-//! exists.
+//! indentation, and comments between the PEM blocks, or no line end there. Errors name the file, and use etcd's
+//! message where one exists. A file that is used only in part causes a warning.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -21,6 +21,50 @@ use super::profile::check_key_size;
 
 /// The limit for the CAs' names in a certificate request. Java refuses handshake messages above 32 KiB.
 const HINTS_BYTES_MAX: usize = 30 << 10;
+
+/// The blocks of a PEM file.
+#[derive(Debug)]
+pub struct Pem {
+    /// The label and the contents of each block.
+    pub blocks: Vec<(String, Vec<u8>)>,
+    /// Whether the file also has a damaged block, or a part that is not text.
+    is_partial: bool,
+}
+
+impl Pem {
+    /// Parses a file. As in Go, a damaged block is skipped.
+    pub fn parse(bytes: &[u8]) -> Self {
+        let mut text = String::new();
+        // Each of several joined files may begin with a byte order mark.
+        for line in String::from_utf8_lossy(bytes).split(['\r', '\n', '\u{feff}']).map(str::trim) {
+            text.push('\n');
+            // After any other text, such as `#`, a block may have been disabled on purpose.
+            if line.starts_with("-----END ") {
+                text.push_str(&line.replace("-----BEGIN ", "\n-----BEGIN "));
+            } else {
+                text.push_str(line);
+            }
+        }
+        let decode = |block: &str| {
+            let (label, rest) = block.split_once("-----")?;
+            let (base64, _) = rest.split_once("\n-----END ")?;
+            // The decoder knows only some labels.
+            let block = format!("-----BEGIN CERTIFICATE-----{base64}\n-----END CERTIFICATE-----\n");
+            let der = CertificateDer::from_pem_slice(block.as_bytes()).ok()?;
+            Some((label.to_owned(), der.to_vec()))
+        };
+        let blocks: Vec<_> = text.split("\n-----BEGIN ").skip(1).filter_map(decode).collect();
+        let is_unmatched = |marker: &str| text.matches(marker).count() > blocks.len();
+        let is_binary = bytes.iter().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace());
+        let is_partial = is_unmatched("\n-----BEGIN ") || is_unmatched("\n-----END ") || is_binary;
+        Self { blocks, is_partial }
+    }
+
+    /// Returns the contents of the blocks whose label is wanted.
+    fn select(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<Vec<u8>> {
+        self.blocks.iter().filter(|(label, _)| is_wanted(label)).map(|(_, der)| der.clone()).collect()
+    }
+}
 
 /// A certificate with its key.
 #[derive(Debug)]
@@ -56,23 +100,14 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     })
 }
 
-/// Returns the contents of the PEM blocks whose label is wanted. As in Go, a damaged block is skipped.
-fn blocks(bytes: &[u8], is_wanted: impl Fn(&str) -> bool) -> Vec<Vec<u8>> {
-    let text = String::from_utf8_lossy(bytes);
-    let lines: Vec<&str> = text.trim_start_matches('\u{feff}').split(['\r', '\n']).map(str::trim).collect();
-    let decode = |block: &str| {
-        let (label, rest) = block.split_once("-----")?;
-        let (base64, _) = rest.split_once("\n-----END ").filter(|_| is_wanted(label))?;
-        // The decoder knows only some labels.
-        let block = format!("-----BEGIN CERTIFICATE-----{base64}\n-----END CERTIFICATE-----\n");
-        CertificateDer::from_pem_slice(block.as_bytes()).ok().map(|der| der.to_vec())
-    };
-    format!("\n{}", lines.join("\n")).split("\n-----BEGIN ").skip(1).filter_map(decode).collect()
+fn warn_of_ignored_part(path: &Path) {
+    tracing::warn!(file = %path.display(), "ignoring an unreadable part of a TLS file");
 }
 
 /// Reads a certificate chain and its key, which may be in the same file.
 pub(super) fn identity(cert: &Path, key: &Path) -> Result<Identity, TlsError> {
-    let chain = blocks(&read(cert)?, |label| label == "CERTIFICATE");
+    let pem = Pem::parse(&read(cert)?);
+    let chain = pem.select(|label| label == "CERTIFICATE");
     let chain: Vec<_> = chain.into_iter().map(CertificateDer::from).collect();
     let found = read(key)?;
     let Some(leaf) = chain.first() else {
@@ -83,7 +118,8 @@ pub(super) fn identity(cert: &Path, key: &Path) -> Result<Identity, TlsError> {
     let certificate = Certificate::parse(leaf).ok_or_else(unreadable)?;
     check_key_size(certificate.rsa_bits)
         .map_err(|fault| TlsError(format!("{fault} ({})", cert.display())))?;
-    let keys = blocks(&found, |label| label.ends_with("PRIVATE KEY") && !label.starts_with("ENCRYPTED"));
+    let keys =
+        Pem::parse(&found).select(|label| label.ends_with("PRIVATE KEY") && !label.starts_with("ENCRYPTED"));
     let key_der = keys.first().ok_or_else(|| {
         let text = String::from_utf8_lossy(&found);
         let why = if text.contains("ENCRYPTED") {
@@ -101,6 +137,9 @@ pub(super) fn identity(cert: &Path, key: &Path) -> Result<Identity, TlsError> {
     if signing_key.public_key().is_some_and(|public| *public != *certificate.public_key) {
         return Err(failed("private key does not match public key"));
     }
+    if pem.is_partial {
+        warn_of_ignored_part(cert);
+    }
     Ok(Identity { key: Arc::new(CertifiedKey::new(chain, signing_key)), certificate })
 }
 
@@ -116,11 +155,16 @@ fn signing_key(der: &[u8]) -> Option<Arc<dyn SigningKey>> {
 
 /// Reads a CA bundle.
 pub(super) fn trust_store(path: &Path) -> Result<TrustStore, TlsError> {
-    let listed = blocks(&read(path)?, |label| label.ends_with("CERTIFICATE"));
+    let pem = Pem::parse(&read(path)?);
+    let listed = pem.select(|label| label.ends_with("CERTIFICATE"));
     if listed.is_empty() {
         return Err(TlsError(format!("no CA certificate in {}", path.display())));
     }
+    let count = listed.len();
     let trusted = parse_all(listed.into_iter().map(CertificateDer::from));
+    if pem.is_partial || trusted.len() < count {
+        warn_of_ignored_part(path);
+    }
     let mut names = BTreeSet::new();
     for (_, certificate) in &trusted {
         names.insert(&certificate.subject_der);
@@ -148,20 +192,31 @@ fn parse_all(
     listed.into_iter().filter_map(|der| Certificate::parse(&der).map(|parsed| (der, parsed))).collect()
 }
 
-/// Reads revocation lists: one in DER, or any number in PEM.
+/// Reads revocation lists: any number in DER, followed by any number in PEM.
 pub(super) fn revocations(path: &Path) -> Result<Revocations, TlsError> {
     let bytes = read(path)?;
-    let mut encoded = blocks(&bytes, |label| label == "X509 CRL");
-    if encoded.is_empty() {
-        encoded.push(bytes);
+    let malformed = || TlsError(format!("malformed revocation list in {}", path.display()));
+    let (mut parsed, mut rest) = (Vec::new(), bytes.as_slice());
+    while let Ok((next, list)) = CertificateRevocationList::from_der(rest) {
+        parsed.push(list);
+        rest = next;
     }
-    let parse = |der: &Vec<u8>| {
-        let (_, list) = CertificateRevocationList::from_der(der)
-            .map_err(|_| TlsError(format!("malformed revocation list in {}", path.display())))?;
+    let pem = Pem::parse(rest);
+    let encoded = pem.select(|label| label == "X509 CRL");
+    for der in &encoded {
+        parsed.push(CertificateRevocationList::from_der(der).map_err(|_| malformed())?.1);
+    }
+    if parsed.is_empty() {
+        return Err(malformed());
+    }
+    if pem.is_partial {
+        warn_of_ignored_part(path);
+    }
+    let lists = parsed.iter().map(|list| {
         let serials = list.iter_revoked_certificates().map(|revoked| hexadecimal(revoked.raw_serial()));
-        Ok((list.issuer().as_raw().to_vec(), serials.collect()))
-    };
-    Ok(Revocations { lists: encoded.iter().map(parse).collect::<Result<_, _>>()? })
+        (list.issuer().as_raw().to_vec(), serials.collect())
+    });
+    Ok(Revocations { lists: lists.collect() })
 }
 
 /// Returns the certificate and key paths. Either both or neither must be set.

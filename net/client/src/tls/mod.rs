@@ -41,6 +41,7 @@ pub use accept::{Accepted, Acceptor, plain_text};
 pub use certificate::Certificate;
 pub use connect::Connector;
 pub(crate) use connect::Protocol;
+pub use files::Pem;
 pub use reject::Rejection;
 pub use self_signed::create as create_self_signed;
 pub(crate) use stream::alert;

@@ -171,11 +171,12 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).all(|op| matches!(op, RequestOp::Range(_)))
 }
 
-/// Returns whether all ranges of a read-only transaction are serializable, so that it does not need the
-/// leader.
+/// Returns whether a transaction has ranges and all of them are serializable, so that it does not need the leader.
+/// Without a range, the client has not accepted a stale result. etcd evaluates such comparisons locally.
 pub fn is_serializable(request: &TxnRequest) -> bool {
     let serializable = |op: &RequestOp| matches!(op, RequestOp::Range(range) if range.serializable);
-    request.success.iter().chain(&request.failure).all(serializable)
+    let mut ops = request.success.iter().chain(&request.failure).peekable();
+    ops.peek().is_some() && ops.all(serializable)
 }
 
 /// Returns the bytes that the quota charges for a put.

@@ -210,11 +210,11 @@ impl StoreView {
             request.min_create_revision,
             request.max_create_revision,
         ] != [0; 4];
-        // etcd fetches one row more than the limit unless an *order* or a filter is given. With a sort target
-        // but no order, it sorts only the fetched rows (observed with 3.4.23).
+        // In any order but that of the keys, every row may belong to the response. With a sort target but no order,
+        // etcd sorts only the first rows (etcd #22612).
         let fetched_max = if request.count_only {
             0
-        } else if request.is_key_ordered() || request.sort_order == SortOrder::None && !filtered {
+        } else if request.is_key_ordered() {
             limit.saturating_add(1)
         } else {
             usize::MAX

@@ -152,13 +152,13 @@ fn ranges_name_keys_by_etcd_conventions() {
 }
 
 #[test]
-fn a_sort_target_without_an_order_sorts_after_the_limit_is_applied() {
+fn a_sort_target_without_an_order_sorts_before_the_limit_is_applied() {
     let mut fixture = Fixture::new();
     for (key, value) in [("s1", "b"), ("s2", "a"), ("s3", "0"), ("s2", "1")] {
         fixture.put(key, value);
     }
     let by_value = RangeRequest { sort_target: SortTarget::Value, limit: 1, ..range("s", "t") };
-    assert_eq!(fixture.keys(&by_value), ["s2"]);
+    assert_eq!(fixture.keys(&by_value), ["s3"]);
     assert_eq!(fixture.keys(&RangeRequest { limit: 2, ..by_value.clone() }), ["s3", "s2"]);
     assert_eq!(fixture.keys(&RangeRequest { sort_order: SortOrder::Ascend, ..by_value.clone() }), ["s3"]);
     assert_eq!(fixture.keys(&RangeRequest { sort_order: SortOrder::Descend, ..by_value }), ["s1"]);
@@ -283,6 +283,36 @@ fn transactions_see_their_own_writes_and_share_a_revision() {
     let read = fixture.store.view().txn(&reads).unwrap().unwrap();
     assert_eq!(Ok(read), fixture.txn(&reads));
     assert_eq!(fixture.store.revision(), 3);
+}
+
+#[test]
+fn a_transaction_sorts_before_the_limit_and_writes_the_same_as_without_the_range() {
+    for sort_target in [SortTarget::Version, SortTarget::Create, SortTarget::Mod, SortTarget::Value] {
+        let first = RequestOp::Range(RangeRequest { sort_target, limit: 1, ..all() });
+        let write = RequestOp::Put(put("a", "9"));
+        let [(response, with), (_, without)] = [vec![first, write.clone()], vec![write]].map(|success| {
+            let mut fixture = Fixture::new();
+            for (key, value) in [("c", "1"), ("b", "2"), ("b", "3"), ("a", "4"), ("a", "5")] {
+                fixture.put(key, value);
+            }
+            let response = fixture.txn(&TxnRequest { success, ..TxnRequest::default() }).unwrap();
+            (response, fixture.range(&all()))
+        });
+        let ResponseOp::Range(found) = &response.responses[0] else { panic!() };
+        assert_eq!((found.kvs[0].key.clone(), found.more, found.count), (bytes("c"), true, 3));
+        assert_eq!(with, without);
+    }
+}
+
+#[test]
+fn a_transaction_is_serializable_only_if_its_ranges_ask_for_that() {
+    let accepts_stale = |ranges: &[bool]| {
+        let read = |&serializable: &bool| RequestOp::Range(RangeRequest { serializable, ..all() });
+        is_serializable(&TxnRequest { failure: ranges.iter().map(read).collect(), ..TxnRequest::default() })
+    };
+    assert!(accepts_stale(&[true]));
+    assert!(!accepts_stale(&[true, false]));
+    assert!(!accepts_stale(&[]));
 }
 
 #[test]

@@ -5,6 +5,8 @@
 //!
 //! - `sort-option`: 3.4.23 ignores an invalid sort order or target. Since 3.6 it is the error `invalid sort
 //!   option`.
+//! - `limit-before-sort`: with a sort target but no order, etcd applies the limit before it sorts (etcd #22612).
+//!   Cairn must return what etcd returns for the ascending order, so only etcd's request has that order.
 //! - `compacted-tombstone`: 3.4.23 drops a tombstone at exactly the compact revision (fixed in 3.4.34).
 //!   Hashes differ until the next compaction, and a watch from that revision misses the deletion.
 //! - `hash-of-nothing`: if no key exists at the compact revision, the hash of 3.4.23 depends on the progress
@@ -29,6 +31,25 @@ use cairn_client::proto::mvccpb::KeyValue;
 /// Exception `sort-option`: returns whether the request has an invalid sort order or target.
 pub(crate) fn invalid_sort(request: &RangeRequest) -> bool {
     !(0..=2).contains(&request.sort_order) || !(0..=4).contains(&request.sort_target)
+}
+
+/// Exception `limit-before-sort`: returns the request for etcd.
+pub(crate) fn range_for_etcd(request: &RangeRequest) -> RangeRequest {
+    let lacks_order = request.limit > 0 && request.sort_target != 0 && request.sort_order == 0;
+    RangeRequest { sort_order: if lacks_order { 1 } else { request.sort_order }, ..request.clone() }
+}
+
+/// Applies [`range_for_etcd`] to every range of a transaction.
+pub(crate) fn txn_for_etcd(request: &TxnRequest) -> TxnRequest {
+    let mut request = request.clone();
+    for op in request.success.iter_mut().chain(&mut request.failure) {
+        match &mut op.request {
+            Some(Request::RequestRange(range)) => *range = range_for_etcd(range),
+            Some(Request::RequestTxn(nested)) => *nested = txn_for_etcd(nested),
+            _ => {}
+        }
+    }
+    request
 }
 
 /// Clears the IDs and the term, which differ between servers.

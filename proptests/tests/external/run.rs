@@ -161,8 +161,11 @@ impl<'a> Run<'a> {
             }
             Op::Txn(txn) => {
                 let request = txn.resolve(self.at);
-                let (mut etcd, mut ours) =
-                    both(self.etcd.kv.txn(request.clone()), self.ours.kv.txn(request.clone())).await;
+                let (mut etcd, mut ours) = both(
+                    self.etcd.kv.txn(exceptions::txn_for_etcd(&request)),
+                    self.ours.kv.txn(request.clone()),
+                )
+                .await;
                 for reply in [&mut etcd, &mut ours].into_iter().flatten() {
                     exceptions::txn(&request, reply);
                 }
@@ -272,8 +275,11 @@ impl<'a> Run<'a> {
     }
 
     async fn range(&mut self, request: RangeRequest) {
-        let (mut etcd, mut ours) =
-            both(self.etcd.kv.range(request.clone()), self.ours.kv.range(request.clone())).await;
+        let (mut etcd, mut ours) = both(
+            self.etcd.kv.range(exceptions::range_for_etcd(&request)),
+            self.ours.kv.range(request.clone()),
+        )
+        .await;
         for reply in [&mut etcd, &mut ours].into_iter().flatten() {
             exceptions::range(&request, reply);
         }

@@ -266,7 +266,7 @@ pub(crate) fn get_request(args: &GetArgs) -> Outcome<pb::RangeRequest> {
         order = SortOrder::None;
     } else if target != SortTarget::Key && order == SortOrder::None && !args.stream && !Compat::V3_4.applies()
     {
-        // etcdctl sends no order, and the server then applies the limit before it sorts.
+        // etcdctl sends no order, and etcd then applies the limit before it sorts.
         order = SortOrder::Ascend;
     }
     for (name, min, max) in

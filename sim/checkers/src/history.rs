@@ -163,7 +163,10 @@ impl Action {
     pub fn serializable(&self) -> bool {
         match self {
             Action::Range { serializable, .. } => *serializable,
-            Action::Txn { success, failure, .. } => success.iter().chain(failure).all(Action::serializable),
+            Action::Txn { success, failure, .. } => {
+                let mut actions = success.iter().chain(failure).peekable();
+                actions.peek().is_some() && actions.all(Action::serializable)
+            }
             _ => false,
         }
     }

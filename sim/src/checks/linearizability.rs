@@ -47,7 +47,6 @@ impl Linearizability {
             Request::Txn(txn) if cairn_core::mvcc::is_read_only(txn) => {
                 let Ok(response) = reply else { return Ok(()) };
                 let revision = response.header.revision;
-                // etcd serves a transaction without operations locally.
                 if !cairn_core::mvcc::is_serializable(txn) {
                     check_recent(op, revision)?;
                 }

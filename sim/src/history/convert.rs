@@ -6,8 +6,8 @@ use cairn_checkers::history::{Relation, Target};
 use cairn_checkers::{Action, Body, Compare, Keys, Kv, Outcome, watch};
 use cairn_core::api::{
     CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, Request, RequestOp, ResponseBody, ResponseOp, SortOrder, TxnRequest,
-    TxnResponse, WatchCreateRequest, WatchFilter, WatchResponse,
+    RangeRequest, RangeResponse, Request, RequestOp, ResponseBody, ResponseOp, SortOrder, SortTarget,
+    TxnRequest, TxnResponse, WatchCreateRequest, WatchFilter, WatchResponse,
 };
 use cairn_core::types::{EventKind, KeyRange, KeyValue};
 
@@ -45,7 +45,11 @@ fn kvs(all: &[KeyValue]) -> Vec<Kv> {
 pub fn action(request: &Request) -> Action {
     match request {
         // The checkers know no other order, so only the model checks such a read.
-        Request::Range(request) if request.sort_order == SortOrder::None => range(request),
+        Request::Range(request)
+            if request.sort_order == SortOrder::None && request.sort_target == SortTarget::Key =>
+        {
+            range(request)
+        }
         Request::Put(request) => put(request),
         Request::DeleteRange(request) => delete(request),
         Request::Txn(request) => txn(request),

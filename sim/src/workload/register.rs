@@ -46,6 +46,10 @@ pub fn range(generator: &mut Generator<'_>, serializable: bool) -> Request {
             rng,
             &[SortTarget::Key, SortTarget::Version, SortTarget::Create, SortTarget::Mod, SortTarget::Value],
         );
+        // Some of the limited reads leave the ascending order implicit.
+        if range.sort_order == SortOrder::Ascend && range.sort_target != SortTarget::Key && limit % 2 == 1 {
+            range.sort_order = SortOrder::None;
+        }
         for bound in [
             &mut range.min_mod_revision,
             &mut range.max_mod_revision,

@@ -119,9 +119,6 @@ impl Model {
             request.min_create_revision,
             request.max_create_revision,
         ];
-        if request.limit > 0 && request.sort_order == SortOrder::None && bounds == [0; 4] {
-            kvs.truncate(request.limit as usize + 1);
-        }
         kvs.retain(|kv| {
             (bounds[0] == 0 || kv.mod_revision >= bounds[0])
                 && (bounds[1] == 0 || kv.mod_revision <= bounds[1])

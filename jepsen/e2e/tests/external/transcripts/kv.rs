@@ -132,7 +132,9 @@ fn get_sorted() {
             // requested.
             let limit = if by == "VERSION" { " --limit=1" } else { "" };
             steps.push(ctl(&format!("get k/ --prefix --sort-by={by}{order}{limit}")));
-            steps.push(ctl(&format!("get k/ --prefix --sort-by={by}{order} --limit=1 -w json")));
+            // Without an order, etcd sorts only one key more than the limit, and would miss the lowest value.
+            let count = if by == "VALUE" && order.is_empty() { 3 } else { 1 };
+            steps.push(ctl(&format!("get k/ --prefix --sort-by={by}{order} --limit={count} -w json")));
         }
     }
     // Only one key has version 1, so that the lowest version is unique too.

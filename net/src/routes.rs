@@ -36,6 +36,8 @@ pub enum Port {
 }
 
 impl Port {
+    /// All client ports.
+    pub const CLIENT: &[Self] = &[Self::Client, Self::ClientGrpc, Self::ClientHttp];
     /// The ports of the clients' HTTP APIs.
     pub const HTTP: &[Self] = &[Self::Client, Self::ClientHttp];
     /// The ports of the clients' gRPC API.

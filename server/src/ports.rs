@@ -344,18 +344,20 @@ fn peer_routes(peers: &Peers, services: &ClientServices) -> RouteTable {
 }
 
 /// Adds the routes that show how much a member in a transition has verified, and that request a comparison.
+/// A port for gRPC has them too, because `cairnctl convert` knows only the advertised URLs.
 fn register_transition(table: &mut RouteTable, client_services: &ClientServices) {
     if client_services.started_in_transition {
         let metrics = client_services.metrics.clone();
         let report =
             move || std::future::ready(respond(StatusCode::OK, JSON, metrics.shadow_report().to_string()));
-        table.http("/shadow", Policy::Public, Kind::MONITORING, get(report));
+        let ports = &[Kind::Client, Kind::ClientGrpc, Kind::ClientHttp, Kind::Metrics];
+        table.http("/shadow", Policy::Public, ports, get(report));
         let metrics = client_services.metrics.clone();
         let request = move || {
             metrics.shadow().request();
             std::future::ready(StatusCode::ACCEPTED)
         };
-        table.http("/shadow/compare", Policy::Root, Kind::HTTP, post(request));
+        table.http("/shadow/compare", Policy::Root, Kind::CLIENT, post(request));
     }
 }
 

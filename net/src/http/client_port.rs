@@ -84,7 +84,7 @@ fn monitoring_routes(state: ClientHttp) -> RouteTable {
     add("/debug/vars", Port::HTTP, any(debug_vars));
     let (admission, on_result) = (state.admission.clone(), state.on_health_check.clone());
     probes::register(&mut table, Probes { admission, on_result, timeout: state.probe_timeout });
-    table.wrap(Port::HTTP, move |router| router.layer(from_fn_with_state(state.clone(), guard)));
+    table.wrap(Port::CLIENT, move |router| router.layer(from_fn_with_state(state.clone(), guard)));
     table
 }
 

@@ -4,7 +4,7 @@
 //! a request or credentials.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, Once, PoisonError};
 use std::time::Duration;
 
 use cairn_client::proto::etcdserverpb as pb;
@@ -23,9 +23,9 @@ use pb::maintenance_client::MaintenanceClient;
 use serde_json::Value;
 use tonic::{Code, Response};
 
-use super::refusal;
 use super::status::fetch_json;
-use super::survey::{Program, Survey, Surveyed, check_release};
+use super::survey::{Program, Survey, Surveyed, check_release, numbers};
+use super::{printable, refusal};
 use crate::client::{Client, urls};
 use crate::error::{CtlError, EXIT_BAD_ARGS, Outcome};
 
@@ -39,6 +39,7 @@ pub(super) struct Cluster<'a> {
     pub(super) known: Vec<Vec<String>>,
     /// The pools are kept, because each login costs the cluster a password check and a log entry.
     pools: Mutex<HashMap<Vec<String>, Pool>>,
+    v2_warning: Once,
 }
 
 /// Returns whether repeating a request cannot help.
@@ -57,7 +58,7 @@ pub(super) fn is_lasting(client: &Client, error: &CtlError) -> bool {
 
 impl<'a> Cluster<'a> {
     pub(super) fn new(client: &'a Client, id: ClusterId, known: Vec<Vec<String>>) -> Self {
-        Self { client, id, known, pools: Mutex::default() }
+        Self { client, id, known, pools: Mutex::default(), v2_warning: Once::new() }
     }
 
     /// Identifies the cluster at the first of the command's endpoints that serves, and surveys it.
@@ -212,6 +213,16 @@ impl<'a> Cluster<'a> {
             let has_auth = check_release(version, true).is_err() && self.has_auth(survey).await?;
             check_release(version, has_auth).map_err(|why| refusal(format!("{surveyed}, {why}")))?;
             let keys = fetch_json(self.client, &surveyed.member.client_urls[0], "/v2/keys").await;
+            // Later releases have no v2 API.
+            if let (Err(error), [3, 4 | 5, ..]) = (&keys, numbers(version).as_slice()) {
+                self.v2_warning.call_once(|| {
+                    eprintln!(
+                        "Warning: cannot look for keys of the v2 API, which would stop a Cairn member: {}. Check \
+                         /v2/keys on etcd's port for HTTP.",
+                        printable(&error.text)
+                    );
+                });
+            }
             if keys.unwrap_or_default()["node"]["nodes"].as_array().is_some_and(|nodes| !nodes.is_empty()) {
                 return Err(refusal(
                     "the cluster has keys of the v2 API; delete them, or use \"migrate\" or a takeover",

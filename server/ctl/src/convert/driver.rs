@@ -201,7 +201,7 @@ impl<'a> Driver<'a> {
             _ => None,
         };
         let attempt = match step {
-            _ if let Some(objection) = objection => Ok(objection),
+            _ if let Some(objection) = objection => objection,
             Step::Refuse(why) => return Err(refusal(printable(&why))),
             Step::Done(_) => return Ok(()),
             Step::Wait(why) => Ok(Attempt::Waiting(format!("Waiting: {why}"))),
@@ -324,7 +324,7 @@ impl<'a> Driver<'a> {
     }
 
     /// Has each Cairn voter verified before the last member of etcd leaves, because nothing can be compared afterwards.
-    async fn verify_voters(&mut self, old: MemberId) -> Option<Attempt> {
+    async fn verify_voters(&mut self, old: MemberId) -> Option<Outcome<Attempt>> {
         let etcds = self.survey.voters().filter(|it| matches!(it.program, Program::Etcd { .. }));
         if !etcds.map(|it| it.member.id).eq([old]) {
             return None;
@@ -333,8 +333,15 @@ impl<'a> Driver<'a> {
         let Member { id, client_urls, .. } =
             cairns.map(|it| &it.member).find(|it| !self.verified.contains(&it.id))?.clone();
         if self.verification.as_ref().is_none_or(|(member, _)| *member != id) {
-            let Some((url, status)) = self.cluster.shadow_status(id, &client_urls).await else {
-                return Some(Attempt::Waiting(format!("Waiting for the status of member {id:x}.")));
+            let mut found = self.cluster.shadow_status(id, &client_urls).await;
+            if found.is_none() {
+                // Releases before 0.4.0 do not show their status on a port for gRPC.
+                found = self.cluster.find_shadow(id).await.unwrap_or_default();
+            }
+            let Some((url, status)) = found else {
+                return Some(Err(refusal(format!(
+                    "member {id:x} does not serve /shadow at its client URLs; add its URL for HTTP to --endpoints"
+                ))));
             };
             // The member may have been promoted with --keys-only.
             let keys_only = self.keys_only || status["state"]["passed"] == 0;
@@ -343,7 +350,7 @@ impl<'a> Driver<'a> {
         let (_, verification) = self.verification.as_mut()?;
         let (verdict, problem) = (verification.poll(self.cluster.client).await, verification.problem.clone());
         let named = |text: String| text.replace("the new member", &format!("member {id:x}"));
-        Some(match (self.endure(problem), verdict) {
+        Some(Ok(match (self.endure(problem), verdict) {
             (Some(why), _) | (_, Ok(Verdict::Refused(why))) => Attempt::Refused(named(why)),
             (_, Ok(Verdict::Waiting(text))) => Attempt::Waiting(named(text)),
             (_, Err(error)) => Attempt::Waiting(format!("Waiting: {}. Retrying.", error.text)),
@@ -353,7 +360,7 @@ impl<'a> Driver<'a> {
                     "Verified member {id:x} again, because the last member of etcd leaves."
                 ))
             }
-        })
+        }))
     }
 
     async fn move_leader(&self, id: MemberId) -> Outcome<Attempt> {

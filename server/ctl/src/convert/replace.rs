@@ -25,7 +25,7 @@ pub(crate) struct Replace {
     /// The peer URLs of the new member, separated by commas
     #[arg(long, value_delimiter = ',', required = true)]
     peer_urls: Vec<String>,
-    /// The URL at which the new member serves HTTP to clients
+    /// A client URL of the new member
     #[arg(long)]
     client_url: String,
     /// Promote a Cairn member once its keys are verified, without a comparison of the whole state

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::driver::{Driver, FAILURE_TIME_MAX};
 use super::hook::Hook;
-use super::status::fetch_json;
+use super::status::{Protocol, probe};
 use super::step::{Choice, Replacement, Step, choose, host};
 use super::survey::{Program, Side, Surveyed, check_release, numbers};
 use super::{printable, refusal};
@@ -271,9 +271,9 @@ impl Conversion<'_> {
         // Only root may list the users, as only root may change the members.
         let mut auth = AuthClient::new(cluster.leader(survey).await?);
         cluster.client.call(auth.user_list(pb::AuthUserListRequest {})).await?;
-        // The new member is watched over HTTP at the same URL.
+        // The new member is watched at the same URL.
         for url in survey.voters().filter_map(|it| it.member.client_urls.first()) {
-            fetch_json(cluster.client, url, "/version").await?;
+            probe(cluster.client, url).await?;
         }
         if self.side == Side::Cairn { cluster.check_convertible(survey).await } else { Ok(()) }
     }
@@ -291,6 +291,14 @@ impl Conversion<'_> {
             !releases.is_empty() && releases.iter().all(|it| it.get(..2) != numbers(version).get(..2))
         };
         let problem = match (side, version("Cairn Version:"), version("etcd Version:")) {
+            (Side::Cairn, Some(version), _) if matches!(numbers(version)[..], [0, 0..4, ..]) => {
+                match probe(self.driver.cluster.client, &member.client_url).await {
+                    Ok(Protocol::OnlyGrpc) => {
+                        format!("it would start Cairn {version}, but a separate HTTP port needs 0.4.0")
+                    }
+                    _ => return Ok(()),
+                }
+            }
             (Side::Cairn, Some(_), _) => return Ok(()),
             (_, None, None) => {
                 format!("it must print the output of \"{} --version\" on that host", side.binary())
@@ -339,7 +347,7 @@ impl Conversion<'_> {
         hook.run("stop", member, "").await?;
         // A server that still responds would be taken for the new member.
         let stopped = Instant::now();
-        while fetch_json(self.driver.cluster.client, &member.client_url, "/version").await.is_ok() {
+        while probe(self.driver.cluster.client, &member.client_url).await.is_ok() {
             let text = format!(
                 "{} still responds after the command of --exec has stopped {name}",
                 member.client_url
@@ -355,7 +363,7 @@ impl Conversion<'_> {
     /// Has a learner started unless it responds, at most once. Returns the error if it does not respond.
     async fn keep_running(&mut self, member: &Replacement, launch: &mut Launch) -> Outcome<Option<String>> {
         let Some(hook) = &self.hook else { return Ok(None) };
-        let Err(error) = fetch_json(self.driver.cluster.client, &member.client_url, "/version").await else {
+        let Err(error) = probe(self.driver.cluster.client, &member.client_url).await else {
             (launch.has_started, launch.last_sign) = (true, Instant::now());
             return Ok(None);
         };

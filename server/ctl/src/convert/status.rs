@@ -1,6 +1,10 @@
 //! `convert status`: shows how much a Cairn member beside etcd has verified.
 
+use std::error::Error as _;
+
 use cairn_client::http1::{Request, SendError, send_once};
+use cairn_client::proto::etcdserverpb::StatusRequest;
+use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use serde_json::Value;
 
 use super::printable;
@@ -49,6 +53,30 @@ pub(super) fn failure(status: &Value) -> Option<String> {
             Some(problem) => Some(format!("the comparison of {what} fails: {problem}")),
             None => (status[check]["passed"] == 0).then(|| format!("no comparison of {what} has passed yet")),
         }),
+    }
+}
+
+/// The protocol in which a client URL responds.
+pub(super) enum Protocol {
+    Http,
+    /// The server is etcd with `--listen-client-http-urls`.
+    OnlyGrpc,
+}
+
+/// Checks that a server responds at `url`, even if only with a refusal. No credentials are sent.
+pub(super) async fn probe(client: &Client, url: &str) -> Outcome<Protocol> {
+    let deadline = client.deadline();
+    let Err(error) = fetch_json(client, url, "/version").await else { return Ok(Protocol::Http) };
+    let dialer = client.global.tls.dialer()?;
+    let responds = async {
+        let Ok(channel) = dialer.channel(url, |endpoint| endpoint).await else { return false };
+        let response = MaintenanceClient::new(channel).status(StatusRequest {}).await;
+        // Only a failure of the connection has a source.
+        response.err().is_none_or(|status| status.source().is_none())
+    };
+    match tokio::time::timeout_at(deadline, responds).await {
+        Ok(true) => Ok(Protocol::OnlyGrpc),
+        _ => Err(error),
     }
 }
 

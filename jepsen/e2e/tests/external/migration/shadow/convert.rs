@@ -219,3 +219,29 @@ fn a_cluster_is_converted_returned_and_finished() {
         assert!(http::get(&format!("{url}/shadow")).is_err());
     }
 }
+
+#[test]
+fn a_cluster_with_separate_http_ports_is_converted_and_returned() {
+    const SEPARATE: &str = "--listen-client-http-urls=http://127.0.0.1:0";
+    for release in Release::all() {
+        let etcd = &release.server;
+        // Beside a release without the flag, only Cairn has a separate port.
+        let has_flag = run(Command::new(etcd).arg("--help")).text().contains("--listen-client-http-urls");
+        let flags: Vec<_> = FLAGS.into_iter().chain(has_flag.then_some(SEPARATE)).collect();
+        let mut cluster = Cluster::new(etcd, &Ports::for_members(3), &flags).unwrap();
+        cluster.spawn_all().unwrap();
+        let mut own = vec!["--shadow-check-interval=200ms".to_owned()];
+        own.extend((!has_flag).then(|| SEPARATE.to_owned()));
+        let hosts = Hosts::new(&cluster, &Side::Cairn.binary(), etcd, own).unwrap();
+        let mut site = Site { cluster, hosts, user: String::new() };
+        wait_until("etcd serves", || site.ctl("endpoint health").is_ok());
+        site.ctl("put key value").unwrap();
+
+        let output = site.complete(site.spawn_run(""));
+        // The second member has just been verified for its promotion.
+        assert_eq!(output.matches("Verified member").count(), 1, "{output}");
+        assert!(!output.contains("the request for a comparison failed"), "{output}");
+        assert!(site.complete(site.spawn_run("--to etcd")).contains("All members run etcd."));
+        assert!(site.ctl("get key").unwrap().contains("value"));
+    }
+}

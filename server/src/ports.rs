@@ -190,7 +190,7 @@ impl Listeners {
         guards: Guards,
     ) -> Result<Self, String> {
         let chosen = config.grpc_keepalive_min_time;
-        // Use at least two threads, because one may be blocked in an inline WAL write.
+        // Use at least two threads, because one may be running the event loop.
         let threads = std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2));
         let threads = ConnectionThreads::start("clients", threads)
             .map_err(|error| format!("cannot start the threads for client connections: {error}"))?;

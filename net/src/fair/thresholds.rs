@@ -59,8 +59,6 @@ pub const EVEN_BATCH_MAX: usize = 4096;
 
 /// How long a calling thread may keep running the node for other threads' events.
 pub const CALLER_BUDGET: Duration = Duration::from_millis(1);
-/// A slower write of the log costs the calling thread more than a switch to the WAL thread would.
-pub const INLINE_WRITE_MAX: Duration = Duration::from_millis(1);
 
 // Large reads. `big` and `lists` bound the p99 of puts beside them, and the lists of `steady` show the price.
 

@@ -3,8 +3,6 @@
 use cairn_core::api::ResponseBody;
 use cairn_core::error::Error;
 use cairn_core::node::Output;
-use cairn_core::types::Index;
-use cairn_core::wal::Append;
 use cairn_net::reply::Reply;
 
 use super::reads::ReadJob;
@@ -14,11 +12,9 @@ impl Driver {
     pub(super) fn dispatch(&mut self, output: Output) {
         match output {
             Output::Append { seq, append } => {
-                let members = self.workers.status.borrow().members.len();
                 let batch = self.batch();
                 self.timeline.append(batch, seq, &append);
-                let lone = members <= 1 && is_lone(&append, self.node.progress().applied);
-                self.workers.log.send(WalJob::Append { seq, append }, lone);
+                self.workers.log.send(WalJob::Append { seq, append });
             }
             Output::Repair { seq, entries } => self.to_wal(WalJob::Repair { seq, entries }),
             Output::ReleaseLog { index } => self.to_wal(WalJob::Release { index }),
@@ -87,37 +83,11 @@ impl Driver {
     }
 
     fn to_wal(&self, job: WalJob) {
-        self.workers.log.send(job, false);
+        self.workers.log.send(job);
     }
 
     /// A send error is ignored, because the storage thread reports a fatal error before it exits.
     fn to_storage(&self, job: StorageJob) {
         let _ = self.workers.storage.send(job);
-    }
-}
-
-/// Returns whether the append is the only write in flight, given the applied index. Requests that wait for
-/// something other than the log, such as a compaction, do not count.
-fn is_lone(append: &Append, applied: Index) -> bool {
-    matches!(&append.entries[..], [entry] if entry.index == applied + 1)
-}
-
-#[cfg(test)]
-mod tests {
-    use cairn_core::types::Term;
-    use cairn_core::wal::LogEntry;
-
-    use super::*;
-
-    #[test]
-    fn a_write_is_lone_if_all_earlier_entries_are_applied() {
-        let append = |indexes: &[u64]| {
-            let entry = |index: &u64| LogEntry { term: Term(1), index: Index(*index), ..LogEntry::default() };
-            Append { entries: indexes.iter().map(entry).collect(), ..Append::default() }
-        };
-        assert!(is_lone(&append(&[8]), Index(7)));
-        assert!(!is_lone(&append(&[8]), Index(6)), "another write is in flight");
-        assert!(!is_lone(&append(&[8, 9]), Index(7)));
-        assert!(!is_lone(&append(&[]), Index(7)), "an append without entries is never inline");
     }
 }

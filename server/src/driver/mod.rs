@@ -55,7 +55,7 @@ pub(crate) use reads::ReadPool;
 pub(crate) use slowness::SlownessMonitor;
 pub(crate) use storage_thread::{ReceivedSnapshot, Storage, StorageJob, Transfers, spawn as spawn_storage};
 use timeline::{BatchTimes, RequestTimes, Timeline};
-pub(crate) use wal_queue::{WalQueue, WalSender, spawn as spawn_wal};
+pub(crate) use wal_queue::{WalSender, spawn as spawn_wal};
 use wal_writer::WalJob;
 
 /// The capacity of the notice queue.
@@ -350,7 +350,7 @@ impl Machine for Driver {
                     }
                     Input::StorageFull => self.final_flush = None,
                     Input::DatabaseSpace { has_reserve } => {
-                        self.workers.log.send(WalJob::Yield(!has_reserve), false)
+                        self.workers.log.send(WalJob::Yield(!has_reserve))
                     }
                     _ => {}
                 }

@@ -85,7 +85,7 @@ impl Member {
         node.check_against_peers(&context, &initial_state, &network).await?;
         let auth = services::authenticator(config)?;
 
-        let StorageThreads { queue, log, jobs, mut threads, scrubbing } =
+        let StorageThreads { log, jobs, mut threads, scrubbing } =
             StorageThreads::start(&context, initial_state, reserve, network.incoming.clone())
                 .map_err(thread_error)?;
         let status = node.status();
@@ -96,7 +96,7 @@ impl Member {
 
         let publisher = Publisher::new(&status.borrow(), &network);
         let Services { client_services, serving, exporter } =
-            Services::build(&context, &network, &status, &publisher, &queue, auth)?;
+            Services::build(&context, &network, &status, &publisher, auth)?;
         let peers = network.peers.clone();
         let tasks =
             Tasks::spawn(&context, network, status, publisher.clone(), &client_services, exporter, watchdog)?;

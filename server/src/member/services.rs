@@ -20,7 +20,7 @@ use super::status::{Publisher, scraper};
 use crate::audit::AuditLog;
 use crate::call_log::SlowCalls;
 use crate::config::Config;
-use crate::driver::{Event, Inbox, Stopped, WalQueue};
+use crate::driver::{Event, Inbox, Stopped};
 use crate::metrics::Metrics;
 use crate::ports::{self, ClientServices};
 use crate::ui::Ui;
@@ -42,11 +42,10 @@ impl Services {
         network: &Network,
         status: &watch::Receiver<Status>,
         publisher: &Publisher,
-        log: &WalQueue,
         auth: Arc<Authenticator>,
     ) -> Result<Self, String> {
         let Context { config, metrics, inbox, budget, .. } = context;
-        let handle = handle(inbox, log, publisher.subscribe());
+        let handle = handle(inbox, publisher.subscribe());
         let limits = RateLimits::new(config.client_rates, metrics.held_back().clone());
         let admission = Admission::new(handle.clone(), auth.clone(), limits, audit_log(config, metrics)?);
         let (reports, exporter) = reports(config, metrics)?;
@@ -92,19 +91,18 @@ pub(super) fn authenticator(config: &Config) -> Result<Arc<Authenticator>, Strin
 }
 
 /// Creates the handle through which services send calls to the node.
-fn handle(inbox: &Inbox, log: &WalQueue, status: watch::Receiver<MemberStatus>) -> Handle {
-    let (calls, call_log) = (inbox.clone(), log.clone());
+fn handle(inbox: &Inbox, status: watch::Receiver<MemberStatus>) -> Handle {
+    let calls = inbox.clone();
     let submit = move |call| {
-        let mut sent = Ok(());
-        match call {
+        let sent = match call {
             // Each watch response would otherwise run the node a second time.
-            Call::WatchCredit { .. } => sent = calls.send_lazily(Event::Call(call)),
-            _ => call_log.with_inline_write(|| sent = calls.send(Event::Call(call))),
-        }
+            Call::WatchCredit { .. } => calls.send_lazily(Event::Call(call)),
+            _ => calls.send(Event::Call(call)),
+        };
         sent.map_err(|Stopped| Error::Stopped)
     };
-    let (batches, batch_log) = (inbox.clone(), log.clone());
-    let batch = move |work: &mut dyn FnMut()| batch_log.with_inline_write(|| batches.batch(work));
+    let batches = inbox.clone();
+    let batch = move |work: &mut dyn FnMut()| batches.batch(work);
     Handle::new(Arc::new(submit), status).with_batching(Arc::new(batch))
 }
 

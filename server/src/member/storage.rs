@@ -9,13 +9,11 @@ use crossbeam_channel::Sender;
 
 use super::Context;
 use crate::damage::Scrubber;
-use crate::driver::{self, Storage, StorageJob, Transfers, WalQueue, WalSender};
+use crate::driver::{self, Storage, StorageJob, Transfers, WalSender};
 use crate::startup::InitialState;
 
 /// The running threads, and the queues that lead to them.
 pub(super) struct StorageThreads {
-    /// Lets a client's thread write the log itself.
-    pub(super) queue: WalQueue,
     pub(super) log: WalSender,
     pub(super) jobs: Sender<StorageJob>,
     pub(super) threads: Vec<thread::JoinHandle<()>>,
@@ -32,7 +30,7 @@ impl StorageThreads {
     ) -> io::Result<Self> {
         let Context { config, dir, ref metrics, ref inbox, .. } = *context;
         let InitialState { wal, backend, backend_file, damage, .. } = initial_state;
-        let (queue, log, wal_thread) = driver::spawn_wal(wal, inbox.clone(), metrics.clone())?;
+        let (log, wal_thread) = driver::spawn_wal(wal, inbox.clone(), metrics.clone())?;
         let scrubber = (damage != Some(Damage::ReadOnly)).then(|| {
             Scrubber { backend: backend.clone(), interval: config.scrub_interval, metrics: metrics.clone() }
                 .spawn(inbox.clone())
@@ -52,6 +50,6 @@ impl StorageThreads {
         let (jobs, queued_jobs) = crossbeam_channel::unbounded();
         let mut threads = vec![wal_thread, driver::spawn_storage(storage, queued_jobs, inbox.clone())?];
         threads.extend(scrub_thread);
-        Ok(Self { queue, log, jobs, threads, scrubbing })
+        Ok(Self { log, jobs, threads, scrubbing })
     }
 }

@@ -33,6 +33,7 @@ mod roles;
 mod sockets;
 mod stalled;
 mod status_page;
+mod threads;
 mod tls_handshakes;
 mod tls_migration;
 mod tokens;

@@ -298,6 +298,12 @@ pub struct AlarmMember {
     pub alarm: AlarmKind,
 }
 
+impl AlarmMember {
+    /// The alarm of a cluster in which no quorum has disk space. It ends with its cause. Its ID names no member, which
+    /// tells it from the alarms of a quota or an operator, in a form that etcd and all releases can store.
+    pub const FULL_DISKS: Self = Self { member_id: MemberId(0xd15c), alarm: AlarmKind::NoSpace };
+}
+
 /// The action of a downgrade request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]

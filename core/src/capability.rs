@@ -24,12 +24,22 @@ pub enum Capability {
     Stop,
     /// The voters' reports of their progress. They are also sent during a transition.
     Progress,
+    /// As a leader, the member disarms [`crate::api::AlarmMember::FULL_DISKS`]. This needs no message.
+    Disarm,
 }
 
 impl Capability {
     /// All capabilities of this version.
-    pub const ALL: &[Self] =
-        &[Self::Relay, Self::Condition, Self::Blank, Self::Space, Self::Grace, Self::Stop, Self::Progress];
+    pub const ALL: &[Self] = &[
+        Self::Relay,
+        Self::Condition,
+        Self::Blank,
+        Self::Space,
+        Self::Grace,
+        Self::Stop,
+        Self::Progress,
+        Self::Disarm,
+    ];
 
     /// Returns [`Capability::ALL`] as a set.
     pub fn all() -> BTreeSet<Self> {
@@ -46,6 +56,7 @@ impl Capability {
             Self::Grace => "grace",
             Self::Stop => "stop",
             Self::Progress => "progress",
+            Self::Disarm => "disarm",
         }
     }
 

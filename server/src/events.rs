@@ -1,5 +1,6 @@
 //! Logs the node's events, with etcd's messages where etcd has them.
 
+use cairn_core::api::AlarmMember;
 use cairn_core::node::NodeEvent;
 use cairn_core::types::MemberId;
 
@@ -126,6 +127,12 @@ pub(crate) fn log(event: &NodeEvent, member_id: MemberId, cluster_id: u64) {
             "ignoring a peer that has this cluster's ID but is not a member; stop it if this member was restored or \
              forced, and otherwise replace this member"
         ),
+        &NodeEvent::AlarmRaised { member_id, alarm }
+            if AlarmMember { member_id, alarm } == AlarmMember::FULL_DISKS =>
+        {
+            let cause = "no quorum of running members has free disk space; the alarm ends when one has";
+            tracing::warn!(alarm = alarm.name(), from = hex(member_id), cause, "alarm raised");
+        }
         NodeEvent::AlarmRaised { member_id, alarm } => {
             tracing::warn!(alarm = alarm.name(), from = hex(member_id), "alarm raised");
         }

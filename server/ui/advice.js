@@ -12,6 +12,14 @@ const VERIFICATION_LATE = 2 * 86400;
 /** A member that lags by more than this many entries is reported. */
 const BEHIND_MAX = 5000;
 
+/** NOSPACE has this member ID if full disks have caused it. */
+const FULL_DISKS_ID = "d15c";
+const FULL_DISKS = {
+  alarm: true,
+  title: "NOSPACE: no quorum of running members has free disk space, and writes are rejected",
+  text: "Start the members that are down, enlarge the full volumes, or compact old revisions. The alarm then ends by itself.",
+};
+
 const ALARMS = {
   NOSPACE: {
     title: "NOSPACE: the database is full, and writes are rejected",
@@ -183,6 +191,7 @@ function backupProblems(cluster, now) {
 /** All current problems, alarms first. */
 export function problems(cluster, now) {
   const alarms = cluster.alarms.map(({ alarm, member }) => {
+    if (alarm === "NOSPACE" && member === FULL_DISKS_ID) return FULL_DISKS;
     const { title, text, commands } = ALARMS[alarm] ?? { title: alarm, text: "", commands: () => [] };
     const raised = cluster.members.find(({ id }) => id === member);
     return { alarm: true, title: `${title} (raised by ${raised ? name(raised) : member})`, text, commands: commands(own(cluster)?.report) };

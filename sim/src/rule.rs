@@ -38,7 +38,7 @@ pub enum Rule {
     Stall,
     /// A request takes no more messages, hops and syncs than the design needs.
     Cost,
-    /// A full disk affects only its member while a quorum has space.
+    /// A full disk affects only its member while a quorum has space, and its alarm lasts as long as its cause.
     FullDisk,
     /// The leadership moves away from a slow disk, and otherwise stays.
     Leadership,

@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_checkers::Violation;
 use cairn_checkers::lease::Leases;
 use cairn_checkers::page::Kind;
-use cairn_core::api::{AlarmAction, AlarmKind, Request};
+use cairn_core::api::{AlarmAction, AlarmKind, AlarmMember, Request};
 use cairn_core::command::{Command, Op as CommandOp};
 use cairn_core::node::{AuthUpdate, Input, Node, NodeEvent, Output, Progress, Role};
 use cairn_core::types::{Index, MemberId, Term};
@@ -273,6 +273,13 @@ impl Checks {
                 if is_internal =>
             {
                 self.check_full_disks(&world.options, id.origin)?
+            }
+            CommandOp::Alarm { action: AlarmAction::Deactivate, member_id, alarm }
+                if is_internal
+                    && AlarmMember { member_id, alarm } != AlarmMember::FULL_DISKS
+                    && world.options.limits.auto_defrag.is_none() =>
+            {
+                return Rule::Upkeep.fail(format!("the alarm of {member_id:x} ends without an operator"));
             }
             CommandOp::Member(_) => {
                 world.stats.membership_changes += 1;

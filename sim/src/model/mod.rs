@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use cairn_checkers::{Change, Replay, Violation};
 use cairn_core::api::{
-    AlarmAction, AlarmKind, AuthResponse, Compare, CompareResult, CompareTarget, DeleteRangeRequest,
-    DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseBody,
-    ResponseOp, SortOrder, SortTarget, TxnRequest, TxnResponse, V2Response, V2Result,
+    AlarmAction, AlarmKind, AlarmMember, AuthResponse, Compare, CompareResult, CompareTarget,
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
+    ResponseBody, ResponseOp, SortOrder, SortTarget, TxnRequest, TxnResponse, V2Response, V2Result,
 };
 use cairn_core::caller::Caller;
 use cairn_core::command::{Command, CommandId, Op};
@@ -71,8 +71,6 @@ pub struct Model {
     alarms: BTreeSet<(MemberId, AlarmKind)>,
     /// The index since which NOSPACE has been active.
     pub no_space_since: Option<Index>,
-    /// The last index at which NOSPACE was active.
-    pub no_space_until: Index,
     min_ttl: i64,
     base: Index,
     digests: Vec<Digest>,
@@ -98,7 +96,6 @@ impl Model {
             attached: BTreeMap::new(),
             alarms: BTreeSet::new(),
             no_space_since: None,
-            no_space_until: Index::ZERO,
             min_ttl,
             base,
             digests: Vec::new(),
@@ -109,6 +106,12 @@ impl Model {
         };
         model.digests.push(model.digest());
         model
+    }
+
+    /// Returns whether the alarm of full disks is active.
+    pub fn has_disk_alarm(&self) -> bool {
+        let AlarmMember { member_id, alarm } = AlarmMember::FULL_DISKS;
+        self.alarms.contains(&(member_id, alarm))
     }
 
     /// Returns the last applied index.
@@ -164,9 +167,6 @@ impl Model {
                     command.id, before.index, entry.index, command.op
                 ));
             }
-        }
-        if self.no_space_since.is_some() {
-            self.no_space_until = entry.index;
         }
         self.digests.push(self.digest());
         Ok(command)

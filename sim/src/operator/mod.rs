@@ -6,7 +6,7 @@ pub(crate) mod health;
 mod membership;
 mod upgrade;
 
-use cairn_core::api::{AlarmAction, AlarmRequest, Request};
+use cairn_core::api::{AlarmAction, AlarmMember, AlarmRequest, Request};
 use cairn_core::backend::Batch;
 use cairn_core::node::{Input, Status};
 use cairn_core::wal::LogStart;
@@ -139,6 +139,9 @@ fn disarm_alarms(world: &mut World, cluster: &mut Cluster, requests: &mut Reques
         return;
     }
     for alarm in &status.alarms {
+        if *alarm == AlarmMember::FULL_DISKS && !world.faults_enabled {
+            continue;
+        }
         let request = AlarmRequest {
             action: AlarmAction::Deactivate,
             member_id: alarm.member_id,

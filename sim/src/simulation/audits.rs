@@ -217,8 +217,9 @@ impl Audit<'_> {
         self.demand_write(&sound)?;
         promise.hosts.iter().try_for_each(|host| self.demand_write(&[*host]))?;
         if self.situation.lacks_space() {
-            let index = self.sim.checks.model.index();
-            self.demand("NOSPACE", |sim| sim.checks.model.no_space_until >= index)?;
+            self.demand_lasting_alarm()?;
+        } else if promise.has_space {
+            self.demand("end of NOSPACE", |sim| !sim.checks.model.has_disk_alarm())?;
         }
         let (id, start) = (LEASE_BASE + self.sim.world.next_id() as i64, self.sim.world.now);
         let grant = Request::LeaseGrant { id, ttl: (GRACE / SECOND) as i64 };
@@ -226,6 +227,23 @@ impl Audit<'_> {
         self.pass(hold)?;
         if self.sim.checks.model.leases.contains_key(&id) {
             self.leases.add(id, start, GRACE - GRACE / 1_000_000 * self.sim.world.options.drift);
+        }
+        Ok(())
+    }
+
+    /// Demands the alarm of full disks, which must then stay for longer than a leader waits before it disarms.
+    fn demand_lasting_alarm(&mut self) -> Result<(), Violation> {
+        let evidence_time = EVIDENCE_TIMEOUTS * self.sim.world.options.election_timeout();
+        if self.sim.checks.model.has_disk_alarm() {
+            // An earlier alarm may end before the leader notices the new fault.
+            self.pass(evidence_time)?;
+        }
+        self.demand("NOSPACE", |sim| sim.checks.model.has_disk_alarm())?;
+        for _ in 0..(evidence_time + 2 * SECOND) / POLL_INTERVAL {
+            self.pass(POLL_INTERVAL)?;
+            if !self.sim.checks.model.has_disk_alarm() && self.has_same_members() {
+                return Rule::FullDisk.fail(format!("NOSPACE ends with {:?}", self.situation.effects));
+            }
         }
         Ok(())
     }

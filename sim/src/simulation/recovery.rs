@@ -221,6 +221,9 @@ fn check_nothing_pending(sim: &Simulation) -> Result<(), Violation> {
     if !model.leases.is_empty() {
         return Rule::Liveness.fail(format!("abandoned leases have not expired: {:?}", model.leases));
     }
+    if model.has_disk_alarm() {
+        return Rule::FullDisk.fail("the alarm of full disks outlasts its cause");
+    }
     if model.no_space_since.is_some() && sim.world.options.disarms_itself() {
         return Rule::Upkeep.fail("NOSPACE stays, although all members have room");
     }

@@ -1,9 +1,12 @@
 //! What a cluster logs and refuses while disks are full or a quota is exceeded.
 
 use super::*;
-use crate::api::{AuthOp, AuthRequest, DeleteRangeRequest};
+use crate::api::{AlarmMember, AuthOp, AuthRequest, DeleteRangeRequest};
+use crate::capability::Capability;
 use crate::node::Shortage;
 use crate::types::Index;
+
+const FULL_DISKS: MemberId = AlarmMember::FULL_DISKS.member_id;
 
 fn cluster(configure: fn(&mut Config)) -> (TestCluster, MemberId, MemberId) {
     let (mut cluster, leader, follower) = TestCluster::settled(3, configure);
@@ -196,7 +199,92 @@ fn a_silent_voter_does_not_count_as_having_space() {
     cluster.put(leader, "a", "1").unwrap();
     cluster.members.retain(|id, _| [leader, full].contains(id));
     cluster.run(Duration::from_secs(5));
-    assert_eq!(alarmed_members(&cluster, leader), [full]);
+    assert_eq!(alarmed_members(&cluster, leader), [FULL_DISKS]);
+}
+
+/// Returns a cluster whose alarm is due to one full disk and one silent voter, with the leader and the full member.
+fn alarmed_cluster() -> (TestCluster, MemberId, MemberId) {
+    let (mut cluster, leader, full) = cluster(|_| {});
+    cluster.input(full, Input::DatabaseSpace { has_reserve: false });
+    cluster.faults.isolated = cluster.others(leader).into_iter().filter(|id| *id != full).collect();
+    cluster.run(Duration::from_secs(5));
+    assert_eq!(cluster.put(leader, "a", "1"), Err(Error::NoSpace));
+    (cluster, leader, full)
+}
+
+fn has_cleared_alarm(cluster: &TestCluster) -> bool {
+    cluster.events.iter().any(|(_, event)| matches!(event, NodeEvent::AlarmCleared { .. }))
+}
+
+#[test]
+fn the_alarm_ends_when_the_silent_voter_or_the_space_returns() {
+    for voter_returns in [true, false] {
+        let (mut cluster, leader, full) = alarmed_cluster();
+        if voter_returns {
+            cluster.faults.isolated.clear();
+        } else {
+            cluster.input(full, Input::DatabaseSpace { has_reserve: true });
+        }
+        cluster.run(Duration::from_secs(4));
+        cluster.put(leader, "a", "1").unwrap();
+    }
+}
+
+#[test]
+fn the_alarm_of_full_disks_ends_after_a_restart_of_all_members() {
+    let (mut cluster, leader, _) = alarmed_cluster();
+    cluster.ids().into_iter().for_each(|id| cluster.restart(id));
+    cluster.announce_capabilities();
+    cluster.faults.isolated = [leader].into();
+    cluster.run(Duration::from_secs(10));
+    cluster.put(cluster.others(leader)[0], "a", "1").unwrap();
+}
+
+#[test]
+fn the_alarm_stays_through_elections_and_moments_with_space() {
+    let (mut cluster, leader, full) = alarmed_cluster();
+    cluster.restart(leader);
+    cluster.announce_capabilities();
+    cluster.run(Duration::from_secs(15));
+    assert!(cluster.leader().is_some());
+    for _ in 0..5 {
+        cluster.input(full, Input::DatabaseSpace { has_reserve: true });
+        cluster.run(Duration::from_secs(2));
+        cluster.input(full, Input::DatabaseSpace { has_reserve: false });
+    }
+    assert!(!has_cleared_alarm(&cluster));
+}
+
+#[test]
+fn other_alarms_outlast_the_alarm_of_full_disks() {
+    let (mut cluster, leader, full) = alarmed_cluster();
+    let mut kept = vec![MemberId::NONE, MemberId(0x1234), full];
+    for id in &kept {
+        cluster.call(leader, alarm(AlarmAction::Activate, *id)).unwrap();
+    }
+    Arc::make_mut(&mut cluster.member(leader).node.replica.config).quota_bytes = Some(10_000);
+    assert_eq!(cluster.put(leader, "a", &"v".repeat(20_000)), Err(Error::NoSpace));
+    kept.push(leader);
+    kept.sort_unstable();
+    cluster.input(full, Input::DatabaseSpace { has_reserve: true });
+    cluster.faults.isolated.clear();
+    cluster.run(Duration::from_secs(20));
+    assert_eq!(alarmed_members(&cluster, leader), kept);
+}
+
+#[test]
+fn a_follower_with_space_disarms_the_alarm_only_under_an_older_leader() {
+    let (mut cluster, leader, full) = cluster(|_| {});
+    for id in [full, leader] {
+        cluster.input(id, Input::DatabaseSpace { has_reserve: false });
+        cluster.run(Duration::from_secs(5));
+    }
+    assert!(!has_cleared_alarm(&cluster));
+    for id in cluster.others(leader) {
+        cluster.input(id, Input::PeerCapabilities { peer: leader, capabilities: [Capability::Space].into() });
+    }
+    cluster.run(Duration::from_secs(4));
+    assert!(has_cleared_alarm(&cluster));
 }
 
 #[test]
@@ -238,7 +326,7 @@ fn a_new_leader_learns_of_the_full_disk_that_made_it_leader() {
         leader
     });
     assert_ne!(first, second);
-    assert_eq!(alarmed_members(&cluster, first), [second]);
+    assert_eq!(alarmed_members(&cluster, first), [FULL_DISKS]);
 }
 
 #[test]

@@ -7,7 +7,8 @@
 //!
 //! A full disk affects only that member as long as a quorum has space: a leader transfers its leadership, and
 //! a follower reports to the leader. Only when no quorum has space does the leader raise NOSPACE, which
-//! rejects writes on all members until an operator disarms it.
+//! rejects writes on all members. That alarm is [`AlarmMember::FULL_DISKS`], so any later leader knows its cause, and
+//! disarms it once a quorum has space. The alarm of a quota names its member, and stays.
 //!
 //! Invariant: a leader appends only the commands that the [`Shortage`] of its quorum allows, so no retry of a client
 //! uses up the space that a compaction, an election or a restart needs.
@@ -15,13 +16,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::api::{AlarmAction, AlarmKind, AuthOp};
+use crate::api::{AlarmAction, AlarmKind, AlarmMember, AuthOp};
 use crate::backend::Size;
+use crate::capability::Capability;
 use crate::command::{Command, CommandId, Op};
 use crate::error::Error;
 use crate::node::Shortage;
 use crate::node::condition::Disk;
-use crate::node::peers::Silence;
+use crate::node::peers::{Peers, Silence};
 use crate::node::replica::Replica;
 use crate::time::Time;
 use crate::types::{Index, MemberId};
@@ -56,6 +58,8 @@ pub(crate) struct Space {
     raised: Option<(Time, Index)>,
     /// Whether a command of another member has stored data since the quota was last checked.
     has_grown: bool,
+    /// For how long the alarm of full disks has had no cause. The time counts in ticks, so a pause adds none.
+    without_cause: Duration,
 }
 
 impl Space {
@@ -204,6 +208,44 @@ impl Space {
             && std::mem::take(&mut self.has_grown)
             && !self.fits(replica, 0)
             && !replica.is_no_space_active()
+    }
+
+    /// Runs once per tick. Returns the command that disarms the alarm of full disks, once its cause has ended.
+    pub(crate) fn take_disarming(
+        &mut self,
+        replica: &Replica,
+        peers: &Peers,
+        silence: &Silence,
+    ) -> Option<Op> {
+        let AlarmMember { member_id, alarm } = AlarmMember::FULL_DISKS;
+        if !replica.has_alarm(member_id, alarm) || !self.may_disarm(replica, peers, silence) {
+            self.postpone_disarming();
+            return None;
+        }
+        self.without_cause += replica.config.heartbeat;
+        // A voter counts as having space until it reports or is found silent. Both take time after an election.
+        if self.without_cause <= replica.config.election_timeout() + REPORT_INTERVAL_MAX {
+            return None;
+        }
+        // The proposal may be lost, and is then repeated after the same time.
+        self.postpone_disarming();
+        Some(Op::Alarm { action: AlarmAction::Deactivate, member_id, alarm })
+    }
+
+    pub(crate) fn postpone_disarming(&mut self) {
+        self.without_cause = Duration::ZERO;
+    }
+
+    fn may_disarm(&self, replica: &Replica, peers: &Peers, silence: &Silence) -> bool {
+        if replica.is_leader() {
+            return self.quorum_shortage(replica, silence) == Shortage::None;
+        }
+        // etcd and older releases would keep the alarm for ever. Such a leader raises its own alarm if it needs one.
+        let is_left_to_leader = match replica.state.is_in_transition() {
+            true => !peers.may_be_etcd(replica, replica.leader),
+            false => peers.supports(replica, replica.leader, Capability::Disarm),
+        };
+        replica.follows() && !is_left_to_leader && !self.has_full_disk(replica, replica.id())
     }
 
     /// Returns the command that raises the alarm, unless it is active or its last proposal may still be on the way.

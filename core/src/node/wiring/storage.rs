@@ -232,6 +232,11 @@ impl Node {
         if self.upkeep.space.has_outgrown_quota(&self.replica) {
             self.raise_no_space(self.replica.id());
         }
+        if let Some(op) =
+            self.upkeep.space.take_disarming(&self.replica, &self.peers, &self.leadership.silence)
+        {
+            self.propose_internal(op);
+        }
     }
 
     fn report_shortage(&mut self) {
@@ -249,6 +254,8 @@ impl Node {
 
     /// Tells a new leader of a full disk. If that leader's disk is full too, it would otherwise hand the lead back.
     pub(super) fn repeat_shortage(&mut self) {
+        // What this member knew of the quorum belongs to the previous leadership.
+        self.upkeep.space.postpone_disarming();
         let shortage = self.upkeep.space.shortage_of(&self.replica, self.replica.id());
         if shortage != Shortage::None {
             self.send_shortage(shortage);
@@ -272,7 +279,8 @@ impl Node {
         if self.replica.is_leader()
             && self.upkeep.space.quorum_shortage(&self.replica, &self.leadership.silence) != Shortage::None
         {
-            self.raise_no_space(member);
+            self.upkeep.space.postpone_disarming();
+            self.raise_no_space(AlarmMember::FULL_DISKS.member_id);
         } else if member == self.replica.id() {
             self.resign();
         }

@@ -52,15 +52,15 @@ pub(super) async fn run(cluster: &mut Cluster, is_cairn: bool, seed: u64) -> Res
         return Err(Error::new("the member does not serve all writes while its disk is full"));
     }
     let current = revision(&client.status().await.or_fail("status")?.header).to_string();
-    for step in [&["compact", "--physical", &current][..], &["defrag"], &["alarm", "disarm"]] {
+    for step in [&["compact", "--physical", &current][..], &["defrag"]] {
         programs::output(operator::cairnctl(member)?.args(step).args(["--command-timeout", "60s"]))?;
     }
+    retry("the end of the alarm", || client.put("after", "1")).await?;
     operator::check_serves(member, &mut data).await?;
     let filler = client.read(KEY).await.or_fail("read the large value")?.kvs;
     if !filler.iter().any(|kv| kv.mod_revision >= acknowledged && kv.value == value.as_bytes()) {
         return Err(Error::new("the last large value is lost"));
     }
     retry("a large put", || client.put(KEY, &value)).await?;
-    Ok("raises NOSPACE and serves reads; after `compact`, `defrag` and `alarm disarm`, writes succeed"
-        .to_owned())
+    Ok("raises NOSPACE and serves reads; after `compact` and `defrag`, writes succeed".to_owned())
 }

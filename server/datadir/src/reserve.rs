@@ -2,6 +2,9 @@
 //!
 //! The space is allocated beyond the end of the empty file `db.reserve`. The file therefore holds no data, and a copy of
 //! the directory leaves the space out. A file system that cannot allocate space ahead has no reserve.
+//!
+//! Invariant: the reserve grows only while half of its full size stays free for the host's other programs. That free
+//! space counts towards the reserve, so the member stops storing data before it would use that space itself.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -18,7 +21,7 @@ const BYTES_MAX: u64 = 128 << 20;
 /// While [`PLENTY_BYTES`] are free, the reserve stays this small.
 const IDLE_BYTES_MAX: u64 = 16 << 20;
 const PLENTY_BYTES: u64 = 1 << 30;
-/// The reserve never takes the last free space, because some file systems need space even to overwrite data.
+/// This much stays free when the reserve takes back what it has lent. Some file systems need space to overwrite data.
 const SLACK_BYTES: u64 = 1 << 20;
 /// The reserve has room for this many flushes.
 const FLUSHES: u64 = 8;
@@ -37,6 +40,8 @@ pub struct Reserve {
     volume_bytes: u64,
     /// False once the file system has refused to allocate space ahead.
     is_supported: bool,
+    /// The space that the reserve held after its last refill, and may take back after a release.
+    claimed_bytes: u64,
 }
 
 impl Reserve {
@@ -49,7 +54,7 @@ impl Reserve {
     /// Like [`Reserve::new`], for a volume of the given size.
     pub fn for_volume(dir: &DataDir, volume_bytes: u64) -> Self {
         let path = dir.backend_with_suffix("reserve");
-        Self { path, directory: dir.snap(), volume_bytes, is_supported: true }
+        Self { path, directory: dir.snap(), volume_bytes, is_supported: true, claimed_bytes: 0 }
     }
 
     /// Returns the size of a flush that is small enough for the volume. The reserve must have room for the changes
@@ -70,12 +75,23 @@ impl Reserve {
         self.path.metadata().map_or(0, |file| file.blocks() * 512)
     }
 
-    /// Allocates as much of the reserve as possible, and returns whether the reserve is complete.
+    /// Allocates as much of the reserve as the volume can spare, and returns whether the reserve is complete.
     pub fn refill(&mut self) -> bool {
-        let (free, mut held) = (self.free_bytes(), self.held_bytes());
+        self.refill_from(self.free_bytes())
+    }
+
+    /// Records that the released space is used up. Space that becomes free later is not the reserve's to take back.
+    pub fn record_used_up(&mut self) {
+        self.claimed_bytes = 0;
+    }
+
+    fn refill_from(&mut self, free: u64) -> bool {
+        let mut held = self.held_bytes();
         let wanted =
             bytes_max(self.volume_bytes).min(if free < PLENTY_BYTES { u64::MAX } else { IDLE_BYTES_MAX });
-        let len = wanted.min(held.saturating_add(free.saturating_sub(SLACK_BYTES)));
+        let available = held.saturating_add(free.saturating_sub(SLACK_BYTES));
+        let spare = available.saturating_sub(wanted / 2);
+        let len = spare.max(self.claimed_bytes).min(available).min(wanted);
         if len > held && self.is_supported {
             match self.allocate(len).map_err(quota_as_full) {
                 Ok(()) => held = len,
@@ -86,7 +102,9 @@ impl Reserve {
                 }
             }
         }
-        held >= wanted || !self.is_supported
+        self.claimed_bytes = held;
+        // Only a failed allocation shows that a quota of the file system is exceeded.
+        held >= len && available >= wanted || !self.is_supported
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
@@ -123,6 +141,29 @@ mod tests {
         let reserve = Reserve::for_volume(&dir, 8 << 20);
         assert!(reserve.held_bytes() >= 1 << 20 && reserve.path.metadata().unwrap().len() == 0);
         assert!(reserve.release() && !reserve.release());
+    }
+
+    #[test]
+    fn the_reserve_leaves_the_last_free_space_to_the_host() {
+        const MIB: u64 = 1 << 20;
+        let root = tempfile::tempdir().unwrap();
+        let dir = DataDir::new(root.path().to_str().unwrap(), None);
+        drop(dir.open().unwrap());
+        let refill =
+            |reserve: &mut Reserve, free| (reserve.refill_from(free * MIB), reserve.held_bytes() / MIB);
+        let reserve = &mut Reserve::for_volume(&dir, 64 * MIB);
+        assert_eq!(refill(reserve, 5), (false, 0));
+        assert_eq!(refill(reserve, 7), (false, 2));
+        assert_eq!(refill(reserve, 5), (false, 2));
+        assert_eq!(refill(reserve, 7), (true, 4), "the free space completes the reserve");
+        assert_eq!(refill(reserve, 20), (true, 8));
+        assert_eq!(refill(reserve, 0), (true, 8));
+
+        reserve.release();
+        assert_eq!(refill(reserve, 7), (false, 6), "the reserve takes back what a flush has left of it");
+        reserve.release();
+        reserve.record_used_up();
+        assert_eq!(refill(reserve, 5), (false, 0));
     }
 
     #[test]

@@ -39,6 +39,7 @@ impl Worker {
             }
             // During the first wait, the log gives up its spare files and readers finish.
             if waits == 1 {
+                self.storage.reserve.record_used_up();
                 self.log_full_disk("the reserve is used up: remove other files, or the volume must grow");
             }
             if waits >= 1 {
@@ -87,7 +88,7 @@ impl Worker {
     }
 
     /// On a nearly full disk, waits for the space that a compaction or a defragmentation has freed. The operator's next
-    /// step is to disarm the alarm, which would otherwise be raised again.
+    /// step may be to disarm the alarm, which would otherwise be raised again.
     pub(super) fn reclaim(&mut self) -> Result<(), Interrupt> {
         let is_tight = |this: &mut Self| {
             !this.storage.reserve.refill() || this.storage.reserve.free_bytes() < TIGHT_BYTES

@@ -124,8 +124,8 @@ pub(crate) fn log(event: &NodeEvent, member_id: MemberId, cluster_id: u64) {
         NodeEvent::StrangerIgnored { peer } => tracing::warn!(
             "local-member-id" = local,
             "remote-peer-id" = hex(peer),
-            "ignoring a peer that has this cluster's ID but is not a member; stop it if this member was restored or \
-             forced, and otherwise replace this member"
+            "ignoring a peer that has this cluster's ID but is not a member; stop it if this member was restored, \
+             forced or created anew on purpose, and otherwise replace this member"
         ),
         &NodeEvent::AlarmRaised { member_id, alarm }
             if AlarmMember { member_id, alarm } == AlarmMember::FULL_DISKS =>

@@ -117,6 +117,8 @@ pub enum Input {
     StrangerRefused {
         /// The peer.
         peer: MemberId,
+        /// Whether the peer says that it has no leader, and that its cluster has voters besides these two members.
+        is_stranded: bool,
     },
     /// A peer rejected this member because it was removed. The removal is committed but may never reach this
     /// member's log, because the leader can apply it before replicating it here.

@@ -72,9 +72,15 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// Returns whether `id` was removed from the cluster, in which case its messages are rejected.
     fn is_removed(&self, id: MemberId) -> bool;
     /// Returns whether `id` belongs to another history of this cluster, in which case it is rejected. The call also
-    /// tells the member that this peer has connected.
-    fn refuses_stranger(&self, id: MemberId) -> bool {
-        let _ = id;
+    /// tells the member that this peer has connected, and whether it [is stranded](PeerEvents::is_stranded).
+    fn refuses_stranger(&self, id: MemberId, is_stranded: bool) -> bool {
+        let _ = (id, is_stranded);
+        false
+    }
+    /// Returns whether this member may be left over from an abandoned cluster: it has no leader, and the cluster has
+    /// voters besides this member and `to`.
+    fn is_stranded(&self, to: MemberId) -> bool {
+        let _ = to;
         false
     }
     /// Starts receiving a snapshot that a peer offers. Unlike the other callbacks, this method may block.

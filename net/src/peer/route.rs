@@ -30,6 +30,8 @@ const CAPABILITIES: &str = "x-cairn-capabilities";
 /// [`PeerConfig::created_at`] and [`PeerConfig::undone_at`]. Releases before 0.2.0 do not send these fields.
 const CREATED_AT: &str = "x-cairn-created-at";
 const UNDONE_AT: &str = "x-cairn-undone-at";
+/// Present if the sender [is stranded](PeerEvents::is_stranded). Releases before 0.4.0 do not send this field.
+const STRANDED: &str = "x-cairn-stranded";
 /// The start of the error for a sender from another cluster.
 const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
 
@@ -80,6 +82,11 @@ pub(super) fn add_urls<T>(request: &mut Request<T>, urls: &[String]) {
     {
         request.metadata_mut().insert(PEER_URLS, value);
     }
+}
+
+/// Marks the sender as stranded.
+pub(super) fn add_stranded(metadata: &mut MetadataMap) {
+    metadata.insert(STRANDED, MetadataValue::from_static("true"));
 }
 
 /// Returns the sender's peer URLs, omitting any without a scheme and a host.
@@ -150,7 +157,8 @@ fn check_hop(
     }
     let (from, to) = (MemberId(field(FROM, 16)?), MemberId(field(receiver, 16)?));
     // The recipient does not matter: the peers may have replaced this member since it lost its data.
-    let is_stranger = ![MemberId::NONE, config.member_id].contains(&from) && events.refuses_stranger(from);
+    let is_stranger = ![MemberId::NONE, config.member_id].contains(&from)
+        && events.refuses_stranger(from, metadata.contains_key(STRANDED));
     // Nor does it matter for a removed sender, which must learn of its removal even if all its peers were replaced.
     let is_removed = events.is_removed(from);
     if to != config.member_id && !is_removed {

@@ -436,6 +436,9 @@ impl Link {
         let mut request = route::routed(&self.config, self.id, ());
         route::add_urls(&mut request, &self.own_urls.read().unwrap_or_else(PoisonError::into_inner));
         route::add_capabilities(request.metadata_mut());
+        if self.events.is_stranded(self.id) {
+            route::add_stranded(request.metadata_mut());
+        }
         let (route, ..) = request.into_parts();
         let session = Session::open(&self.config, url, route, [&self.urgent, &self.bulk]).await?;
         self.events.capabilities(self.id, route::capabilities(&session.response));

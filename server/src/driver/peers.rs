@@ -199,13 +199,24 @@ pub(crate) struct Roster {
     removed: BTreeSet<MemberId>,
     /// All members, if this member is the only voter. Any other peer then belongs to another history.
     complete: Option<BTreeSet<MemberId>>,
+    has_leader: bool,
+    /// The voters besides this member, once it has applied all entries that it knows to be committed.
+    other_voters: Option<Vec<MemberId>>,
 }
 
 impl From<&Status> for Roster {
     fn from(status: &Status) -> Self {
         let members = || status.members.iter().map(|member| member.id).collect();
         let removed = status.removed_members.iter().copied().collect();
-        Self { removed, complete: status.knows_all_members.then(members) }
+        let voters = status.members.iter().filter(|member| !member.is_learner).map(|member| member.id);
+        let other_voters = voters.filter(|id| *id != status.member_id);
+        let is_current = !status.members.is_empty() && status.applied >= status.committed;
+        Self {
+            removed,
+            complete: status.knows_all_members.then(members),
+            has_leader: !status.leader.is_none(),
+            other_voters: is_current.then(|| other_voters.collect()),
+        }
     }
 }
 
@@ -352,14 +363,21 @@ impl PeerEvents for Receiver {
         self.roster.read().unwrap_or_else(PoisonError::into_inner).removed.contains(&id)
     }
 
-    fn refuses_stranger(&self, id: MemberId) -> bool {
+    fn refuses_stranger(&self, id: MemberId, is_stranded: bool) -> bool {
         let roster = self.roster.read().unwrap_or_else(PoisonError::into_inner);
         let is_stranger = roster.complete.as_ref().is_some_and(|members| !members.contains(&id));
         drop(roster);
         if is_stranger {
-            self.input(Input::StrangerRefused { peer: id });
+            self.input(Input::StrangerRefused { peer: id, is_stranded });
         }
         is_stranger
+    }
+
+    fn is_stranded(&self, to: MemberId) -> bool {
+        let roster = self.roster.read().unwrap_or_else(PoisonError::into_inner);
+        // A member that is still starting counts as stranded. It dials again, whereas a founder's refusal is final.
+        !roster.has_leader
+            && roster.other_voters.as_ref().is_none_or(|voters| voters.iter().any(|id| *id != to))
     }
 
     fn begin_snapshot(&self, from: MemberId, header: Bytes) -> Result<Box<dyn SnapshotSink>, String> {

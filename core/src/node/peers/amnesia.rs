@@ -10,6 +10,10 @@
 //! to another history. The only voter ignores such a *stranger*. If the voter's own history began with an empty data
 //! directory, the stranger's history is the real one, and the voter stops. A restored or forced member continues.
 //!
+//! The stranger may also be left over from an abandoned cluster, which the voter has replaced on purpose. A stranger
+//! is *stranded* if it has no leader, and its cluster has voters besides these two members. A voter that has the only
+//! copy of some data does not stop for such a stranger. If the old cluster is alive, it elects a leader.
+//!
 //! Invariant: a member publishes its attributes only when it can no longer be blank after a restart. A member that is
 //! really new is therefore never refused, and its messages take no additional round trip.
 
@@ -59,22 +63,38 @@ impl Strangers {
     }
 
     /// Judges a peer that the applied membership lacks, unless the log may add that peer.
-    pub(crate) fn judge(&mut self, replica: &Replica, peer: MemberId) -> Option<Verdict> {
+    pub(crate) fn judge(&mut self, replica: &Replica, peer: MemberId, is_stranded: bool) -> Option<Verdict> {
         assert!(replica.consensus.is_only_voter(), "only the only voter knows all members");
         let may_add = |index| {
             work::add(1);
             replica.consensus.log().entry(index).is_none_or(|entry| entry.kind == EntryKind::ConfChange)
         };
-        if self.reported.contains(&peer) || replica.unapplied().any(may_add) {
+        // A removal may come from `--force-new-cluster`, which abandons members that this member never knew.
+        let is_founder =
+            replica.config.founder_wait.is_some() && replica.state.cluster().removed().next().is_none();
+        let must_stop = is_founder && (!is_stranded || is_unused(replica));
+        if !must_stop && self.reported.contains(&peer) || replica.unapplied().any(may_add) {
             return None;
         }
-        // A removal may come from `--force-new-cluster`, which abandons members that this member never knew.
-        if replica.config.founder_wait.is_some() && replica.state.cluster().removed().next().is_none() {
+        if must_stop {
             let evidence = "belongs to its cluster, but the data directory has no record of that";
-            return Some(Verdict::Stop(already_bootstrapped(replica, peer, evidence)));
+            let mut fatal = already_bootstrapped(replica, peer, evidence);
+            fatal.message += if is_unused(replica) {
+                ". If that cluster is abandoned, stop its members"
+            } else {
+                ". If that cluster is abandoned, keep this data directory and start once with --force-new-cluster"
+            };
+            return Some(Verdict::Stop(fatal));
         }
         (self.reported.len() < STRANGERS_MAX && self.reported.insert(peer)).then_some(Verdict::Report)
     }
+}
+
+/// Returns whether it is certain that no client has stored a key, a user or a role.
+fn is_unused(replica: &Replica) -> bool {
+    replica.unapplied().next().is_none()
+        && replica.state.store().revision() <= 1
+        && replica.state.features().next().is_none()
 }
 
 /// Returns whether the state or the log has a member's attributes. An uncommitted entry is proof too.

@@ -117,6 +117,27 @@ fn a_wiped_founder_that_has_led_and_restarted_stops_when_it_meets_a_peer() {
 }
 
 #[test]
+fn a_founder_with_data_ignores_a_stranger_while_that_is_stranded() {
+    for has_data in [false, true] {
+        let mut cluster = TestCluster::new(1, |config| config.founder_wait = Some(FOUNDER_WAIT));
+        cluster.faults.allow_fatal_errors = true;
+        cluster.run(2 * FOUNDER_WAIT);
+        let founder = cluster.ids()[0];
+        let stops = |cluster: &mut TestCluster, is_stranded| {
+            cluster.input(founder, Input::StrangerRefused { peer: MemberId(7), is_stranded });
+            cluster.events.contains(&(founder, NodeEvent::AlreadyBootstrapped))
+        };
+        if has_data {
+            cluster.put(founder, "a", "new").unwrap();
+            cluster.restart(founder);
+            assert!(!stops(&mut cluster, true));
+            cluster.put(founder, "a", "newer").unwrap();
+        }
+        assert!(stops(&mut cluster, !has_data));
+    }
+}
+
+#[test]
 fn a_wiped_founder_that_has_led_fetches_no_state() {
     let (mut cluster, founder) = grown_with_wiped_founder(|config| config.founder_wait = Some(FOUNDER_WAIT));
     cluster.faults.isolated = [founder].into();
@@ -164,6 +185,6 @@ fn a_founder_does_not_stop_for_a_member_that_its_log_adds() {
     let mut node = Node::start(config, log.recovered(), cluster.initial_backend(), cluster.now).unwrap();
     let status = node.status();
     assert!(status.knows_all_members && status.members.len() == 1, "the addition is not applied yet");
-    node.handle(cluster.now, Input::StrangerRefused { peer: learner });
+    node.handle(cluster.now, Input::StrangerRefused { peer: learner, is_stranded: false });
     assert!(!node.outbox.has_failed());
 }

@@ -19,7 +19,7 @@ impl Node {
             return;
         }
         if self.is_stranger(from) {
-            return self.handle_stranger(from);
+            return self.handle_stranger(from, false);
         }
         let Some(message) = PeerMessage::decode(bytes) else { return };
         if !self.peers.admit(&self.replica, from, via, &message) {
@@ -188,11 +188,11 @@ impl Node {
     }
 
     /// Handles a refused connection or message of a peer that seemed to be a stranger.
-    pub(super) fn handle_stranger(&mut self, peer: MemberId) {
+    pub(super) fn handle_stranger(&mut self, peer: MemberId, is_stranded: bool) {
         if !self.is_stranger(peer) || self.is_removed_peer(peer) {
             return;
         }
-        match self.leadership.strangers.judge(&self.replica, peer) {
+        match self.leadership.strangers.judge(&self.replica, peer, is_stranded) {
             Some(Verdict::Stop(fatal)) => self.outbox.fail(Some(NodeEvent::AlreadyBootstrapped), fatal),
             Some(Verdict::Report) => self.event(NodeEvent::StrangerIgnored { peer }),
             None => {}

@@ -179,7 +179,7 @@ impl Node {
             }
             Input::PeerUnreachable { peer } => self.handle_link_failed(peer),
             Input::PeerLost { peer } => self.handle_link_lost(peer),
-            Input::StrangerRefused { peer } => self.handle_stranger(peer),
+            Input::StrangerRefused { peer, is_stranded } => self.handle_stranger(peer, is_stranded),
             Input::Removed => self.handle_removed(),
             Input::Appended { seq } => self.handle_appended(seq),
             Input::Flushed { size } => self.handle_flushed(size),

@@ -58,6 +58,31 @@ fn the_first_member_of_a_grown_cluster_never_rejoins_without_its_data() {
 }
 
 #[test]
+fn a_recreated_cluster_serves_until_the_old_members_have_a_leader() {
+    let mut cluster = Side::Cairn.start(1, FLAGS);
+    let url = cluster.client_url(0);
+    for name in ["m1", "m2"] {
+        let ports = Ports::free();
+        ctl(&url, &format!("member add {name} --peer-urls={}", ports.peer_url()));
+        cluster.add_member(ports).start().unwrap();
+    }
+    cluster.kill_all();
+    let [first, second, third] = &mut cluster.members[..] else { panic!("there are three members") };
+    wipe(first);
+    first.start().unwrap();
+    ctl(&url, "put key new");
+
+    third.spawn().unwrap();
+    first.process().wait_for_log("ignoring a peer").unwrap();
+    first.restart().unwrap();
+    first.process().wait_for_log("ignoring a peer").unwrap();
+    assert_eq!(ctl(&url, "get key"), "key\nnew\n");
+
+    second.spawn().unwrap();
+    expect_refusal(first, "--force-new-cluster");
+}
+
+#[test]
 fn an_initial_member_stores_nothing_until_it_is_replaced_and_then_joins() {
     let mut cluster = Side::Cairn.start(3, FLAGS);
     let url = cluster.client_url(0);

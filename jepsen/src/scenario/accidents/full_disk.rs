@@ -42,9 +42,12 @@ pub(super) async fn run(cluster: &mut Cluster, is_cairn: bool, seed: u64) -> Res
         let restart = if member.wait_healthy_async(TIMEOUT).await.is_ok() { "works" } else { "fails" };
         return Ok(format!("exits ({reason}); a restart {restart}"));
     }
-    for _ in 0..RETRIES {
+    let mut refused = 0;
+    while refused < RETRIES {
         match client.put(KEY, &value).await {
-            Outcome::Refused(error) if error.contains("database space exceeded") => {}
+            Outcome::Refused(error) if error.contains("database space exceeded") => refused += 1,
+            // The alarm ends if the member's spare files and free blocks have made room.
+            Outcome::Ok(response) => (acknowledged, refused) = (revision(&response.header), 0),
             other => return Err(Error::new(format!("after {refusal}, a put ends with {other:?}"))),
         }
     }

@@ -1,4 +1,4 @@
-//! Performs the simulation's calls with Cairn's client library.
+//! Performs the simulation's calls with Cairn's client library, or with the model of etcd's Go client.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -14,18 +14,23 @@ use cairn_client::proto::etcdserverpb::kv_client::KvClient;
 use cairn_client::proto::etcdserverpb::lease_client::LeaseClient;
 use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use cairn_client::proto::etcdserverpb::{self as pb};
-use cairn_client::proto::v3lockpb::LockRequest;
 use cairn_client::proto::v3lockpb::lock_client::LockClient;
+use cairn_client::proto::v3lockpb::{LockRequest, UnlockRequest};
 use cairn_client::tls::{Connector, TlsOptions};
 use cairn_client::{Pool, error, http1};
 use cairn_core::api::{AlarmKind, AlarmMember, PutRequest, Request, Response, ResponseBody};
 use cairn_core::types::MemberId;
 use cairn_guest::{Answer, Call, Operation, ROOT, Route};
 use tokio::io::AsyncReadExt as _;
+use tokio::time::Instant;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
+use tower::util::Either;
 
 use crate::convert::{Namespace, header};
+use crate::go::GoClient;
+
+type Transport = Either<Pool, GoClient>;
 
 pub(crate) async fn serve() -> Result<(), Box<dyn Error>> {
     let input = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
@@ -33,17 +38,21 @@ pub(crate) async fn serve() -> Result<(), Box<dyn Error>> {
     let mut input = tokio::net::UnixStream::from_std(input)?;
     let dialer =
         Dialer::from(Connector::open(&TlsOptions { skip_verification: true, ..TlsOptions::default() })?);
-    let (mut buffer, mut pools) = (Vec::with_capacity(1 << 16), BTreeMap::new());
+    let (mut buffer, mut transports) = (Vec::with_capacity(1 << 16), BTreeMap::new());
     while input.read_buf(&mut buffer).await? > 0 {
         while let Some((number, call)) = cairn_guest::decode::<Call>(&mut buffer) {
-            let pool = pools.entry(call.route.clone()).or_insert_with_key(|route| open(&dialer, route));
-            tokio::spawn(run(pool.clone(), number, call));
+            let transport =
+                transports.entry(call.route.clone()).or_insert_with_key(|route| open(&dialer, route));
+            tokio::spawn(run(transport.clone(), number, call));
         }
     }
     Ok(())
 }
 
-fn open(dialer: &Dialer, route: &Route) -> Pool {
+fn open(dialer: &Dialer, route: &Route) -> Transport {
+    if let Some(number) = route.go_client {
+        return Either::Right(GoClient::open(dialer, route, number));
+    }
     let options = WaitOptions {
         dial_timeout: Duration::from_secs(2),
         keepalive_time: Duration::from_secs(2),
@@ -52,7 +61,12 @@ fn open(dialer: &Dialer, route: &Route) -> Pool {
     };
     let (dialer, urls) = (dialer.clone(), route.urls.clone());
     let pool = if route.waits { Pool::waiting(dialer, urls, options) } else { Pool::new(dialer, urls) };
-    if route.logs_in { pool.logged_in(ROOT.to_owned(), ROOT.to_owned()) } else { pool }
+    Either::Left(if route.logs_in { pool.logged_in(ROOT.to_owned(), ROOT.to_owned()) } else { pool })
+}
+
+fn pool_of(transport: &Transport) -> &Pool {
+    let Either::Left(pool) = transport else { panic!("the operation needs a pool") };
+    pool
 }
 
 fn send(number: u64, answer: &Answer) {
@@ -63,14 +77,21 @@ fn send(number: u64, answer: &Answer) {
         .expect("the simulation reads");
 }
 
-async fn run(pool: Pool, number: u64, Call { route, namespace, timeout, operation }: Call) {
+async fn run(mut transport: Transport, number: u64, Call { route, namespace, timeout, operation }: Call) {
     let is_wait = matches!(operation, Operation::Watch(_) | Operation::Lock { .. });
-    let work = Box::pin(perform(&pool, number, Namespace(namespace.as_bytes()), operation));
-    let answer = match tokio::time::timeout(Duration::from_nanos(timeout), work).await {
+    let deadline = Instant::now() + Duration::from_nanos(timeout);
+    if let Either::Right(client) = &mut transport {
+        *client = client.with_deadline(Some(deadline));
+    }
+    let work = Box::pin(perform(&transport, number, Namespace(namespace.as_bytes()), operation));
+    let answer = match tokio::time::timeout_at(deadline, work).await {
         Ok(result) => result.unwrap_or_else(|status| Answer::Failed(status.message().to_owned())),
         Err(elapsed) => {
             // A probe of one member must not wait for TCP's retransmissions. Other pools have to recover by themselves.
-            if route.urls.len() == 1 && !is_wait {
+            if route.urls.len() == 1
+                && !is_wait
+                && let Either::Left(pool) = &transport
+            {
                 pool.fail_over();
             }
             Answer::Failed(elapsed.to_string())
@@ -80,7 +101,7 @@ async fn run(pool: Pool, number: u64, Call { route, namespace, timeout, operatio
 }
 
 async fn perform(
-    pool: &Pool,
+    transport: &Transport,
     number: u64,
     namespace: Namespace<'_>,
     operation: Operation,
@@ -94,6 +115,12 @@ async fn perform(
         }),
         Operation::Watch(mut create) => {
             namespace.enter_range(&mut create.key, &mut create.range_end);
+            if let Either::Right(client) = transport {
+                return Err(client
+                    .watch(create.into(), |response| send(number, &namespace.watch(response)))
+                    .await);
+            }
+            let pool = pool_of(transport);
             let mut stream = pool.watch(create.into(), MetadataMap::new()).await?;
             while let Some(response) = stream.message().await? {
                 if response.canceled && response.compact_revision == 0 {
@@ -104,11 +131,22 @@ async fn perform(
             }
             return Err(Status::unavailable("the stream has ended"));
         }
+        Operation::KeepAlive { id, ttl } => {
+            let Either::Right(client) = transport else { panic!("the operation needs a Go client") };
+            return Err(client.keep_alive(id, Duration::from_nanos(ttl)).await);
+        }
         Operation::Lock { name, lease } => {
-            let held = LockClient::new(pool.clone()).lock(LockRequest { name: name.into(), lease }).await?;
+            let held =
+                LockClient::new(transport.clone()).lock(LockRequest { name: name.into(), lease }).await?;
             return Ok(Answer::Locked { revision: header(held.get_ref().header).revision });
         }
+        Operation::Unlock { key } => {
+            let done = LockClient::new(transport.clone()).unlock(UnlockRequest { key: key.into() }).await?;
+            let header = header(done.get_ref().header);
+            return Ok(Answer::Unary(Box::new(Response { header, body: ResponseBody::Done })));
+        }
         Operation::Http { method, path, token, body } => {
+            let pool = pool_of(transport);
             let request =
                 http1::Request::new(&method, &format!("{}{path}", pool.urls()[0])).content(body.into());
             let request = if token.is_empty() { request } else { request.authorization(&token) };
@@ -122,19 +160,19 @@ async fn perform(
             });
         }
     };
-    let (head, body) = unary(pool, namespace, request).await?;
+    let (head, body) = unary(transport, namespace, request).await?;
     Ok(Answer::Unary(Box::new(Response { header: header(head), body })))
 }
 
 /// The body is [`ResponseBody::Done`] if no checker reads it.
 async fn unary(
-    pool: &Pool,
+    transport: &Transport,
     namespace: Namespace<'_>,
     request: Request,
 ) -> Result<(Option<pb::ResponseHeader>, ResponseBody), Status> {
-    let mut kv = KvClient::new(pool.clone()).max_decoding_message_size(usize::MAX);
+    let mut kv = KvClient::new(transport.clone()).max_decoding_message_size(usize::MAX);
     let (mut leases, mut maintenance) =
-        (LeaseClient::new(pool.clone()), MaintenanceClient::new(pool.clone()));
+        (LeaseClient::new(transport.clone()), MaintenanceClient::new(transport.clone()));
     let done = |header| (header, ResponseBody::Done);
     Ok(match request {
         Request::Range(mut range) => {
@@ -165,7 +203,7 @@ async fn unary(
             (response.header, ResponseBody::LeaseGrant { id: response.id, ttl: response.ttl })
         }
         Request::LeaseKeepAlive { id } => {
-            let response = pool.renew_lease(id, MetadataMap::new()).await?;
+            let response = pool_of(transport).renew_lease(id, MetadataMap::new()).await?;
             (response.header, ResponseBody::LeaseKeepAlive { id, ttl: response.ttl })
         }
         Request::LeaseRevoke { id } => {
@@ -177,7 +215,7 @@ async fn unary(
         Request::LeaseLeases => done(leases.lease_leases(pb::LeaseLeasesRequest {}).await?.get_ref().header),
         Request::MemberList { linearizable } => {
             let request = pb::MemberListRequest { linearizable };
-            let response = ClusterClient::new(pool.clone()).member_list(request).await?.into_inner();
+            let response = ClusterClient::new(transport.clone()).member_list(request).await?.into_inner();
             (
                 response.header,
                 ResponseBody::Members { members: response.members.into_iter().map(Into::into).collect() },

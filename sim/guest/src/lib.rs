@@ -20,6 +20,8 @@ pub struct Route {
     pub logs_in: bool,
     /// Whether the pool waits for an endpoint, as that of `cairnctl` does.
     pub waits: bool,
+    /// The number of a client with the rules of etcd's Go client, which replaces the pool.
+    pub go_client: Option<usize>,
 }
 
 /// A task for the client.
@@ -46,10 +48,18 @@ pub enum Operation {
         bytes: usize,
     },
     Watch(WatchCreateRequest),
+    /// Renews a lease through a Go client, and fails when the lease is lost. The TTL is in nanoseconds.
+    KeepAlive {
+        id: i64,
+        ttl: u64,
+    },
     /// A call of the lock service, outside the namespace.
     Lock {
         name: String,
         lease: i64,
+    },
+    Unlock {
+        key: String,
     },
     Http {
         method: String,

@@ -2,6 +2,7 @@
 
 mod client;
 mod convert;
+mod go;
 #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
 mod launch;
 

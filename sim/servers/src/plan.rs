@@ -196,6 +196,8 @@ pub(crate) struct Plan {
     pub(crate) origin: Release,
     /// Whether the run compares Cairn with a single server of etcd, instead of causing random events.
     pub(crate) is_comparison: bool,
+    /// Whether faults hit only a minority, which an application must not notice.
+    pub(crate) spares_majority: bool,
     pub(crate) etcd: Option<PathBuf>,
     pub(crate) is_etcd_old: bool,
     /// Whether the operator prefers a takeover to a conversion.
@@ -251,8 +253,11 @@ impl Plan {
         };
         let workload = Options::draw(seed, 0);
         let [flags, cairn_flags] = draw_flags(rng, &settings, election_ms, is_etcd_old);
+        let spares_majority = seed % 8 == 4;
+        let sizes: &[usize] = if spares_majority { &[3, 3, 5] } else { &[1, 2, 3, 3, 3, 3, 3, 5] };
         Self {
-            voters: pick(rng, &[1, 2, 3, 3, 3, 3, 3, 5]),
+            voters: pick(rng, sizes),
+            spares_majority,
             origin,
             is_comparison,
             etcd: if is_etcd_old { &programs.old_etcd } else { &programs.etcd }.clone(),

@@ -65,7 +65,7 @@ impl Run {
 
     pub(super) fn route(&self, hosts: &[usize]) -> Route {
         let urls = hosts.iter().map(|host| self.client_url(*host)).collect();
-        Route { urls, logs_in: self.plan.has(Setting::Auth), waits: false }
+        Route { urls, logs_in: self.plan.has(Setting::Auth), ..Route::default() }
     }
 
     pub(super) async fn call(&self, call: Call) -> Result<Answer, String> {

@@ -16,6 +16,8 @@ use crate::pairs::exclusion;
 use crate::plan::{Action, Event, Mode, Recovery, Release, Setting, State};
 use cairn_sim::judge::{Effect, HOSTS, Harm, Standing};
 
+const MINORITY_ROUNDS: u64 = 4;
+
 impl Run {
     pub(super) async fn direct(self: &Rc<Self>) {
         self.note(format_args!(
@@ -35,6 +37,14 @@ impl Run {
         self.bootstrap().await;
         if self.plan.has(Setting::Restored) {
             self.recover(Recovery::Restore).await;
+        }
+        if self.plan.spares_majority {
+            for round in 0..MINORITY_ROUNDS {
+                self.make_whole().await;
+                self.audit().await;
+                self.afflict_minority(round).await;
+            }
+            return self.finish().await;
         }
         let mut operator = None;
         for _ in 0..self.plan.events {

@@ -38,6 +38,8 @@ pub(super) struct Recording {
     pub(super) revision: i64,
     /// No compaction has had a higher revision.
     pub(super) compacted: i64,
+    /// The revision up to which each watcher of the application has its events. No workload's compaction passes it.
+    pub(super) delivered: Vec<i64>,
 }
 
 impl Recording {
@@ -167,11 +169,20 @@ impl Run {
             // etcd 3.7 omits the leases from such a response.
             range.keys_only &= !self.is_in_transition.get();
         }
-        let ((route, host), call) = (self.draw_route(), now());
+        let ((mut route, host), call) = (self.draw_route(), now());
+        // Go's client repeats requests for leases that may have taken effect, which a history cannot express.
+        let is_for_keys = matches!(
+            request,
+            Request::Range(_) | Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_)
+        );
+        if is_for_keys && route.urls.len() > 1 && self.plan.origin == Release::Current && self.one_in(2) {
+            route = Route { go_client: Some(0), waits: false, ..route };
+        }
         let number = {
             let mut recording = era.recording.borrow_mut();
-            if let Request::Compact { revision, .. } = request {
-                recording.compacted = recording.compacted.max(revision);
+            if let Request::Compact { revision, .. } = &mut request {
+                *revision = recording.delivered.iter().copied().fold(*revision, i64::min);
+                recording.compacted = recording.compacted.max(*revision);
             }
             let (number, action) = (recording.operations.len() as u64 + 1, convert::action(&request));
             let outcome = Outcome::Unknown { why: "no response".to_owned() };

@@ -2,6 +2,7 @@
 //!
 //! All tasks run on one thread, and hold no borrow while they wait.
 
+mod application;
 mod audit;
 mod calls;
 mod comparison;
@@ -15,6 +16,7 @@ mod ledger;
 mod load;
 mod locks;
 mod membership;
+mod minority;
 mod mistakes;
 mod monitoring;
 mod nemesis;

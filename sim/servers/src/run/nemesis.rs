@@ -161,7 +161,7 @@ impl Run {
     }
 
     /// Lets another program take nearly all free space. That lasts longer than other faults.
-    fn fill_disk(&self, host: usize) {
+    pub(super) fn fill_disk(&self, host: usize) {
         self.host(host).has_asked_for_space &= self.is_affected(host, Effect::FullDisk);
         let left = self.plan.scale * self.pick(&[0, 8 << 10, 64 << 10, 512 << 10]);
         self.machines[host].volume(|volume| volume.occupied += volume.free().saturating_sub(left));
@@ -171,7 +171,7 @@ impl Run {
     }
 
     /// Cuts links between members and proxies. Clients reach all machines.
-    fn cut(&self, is_cut: impl Fn(usize, usize) -> bool, until: u64) {
+    pub(super) fn cut(&self, is_cut: impl Fn(usize, usize) -> bool, until: u64) {
         let links = (0..OFFICE).flat_map(|from| (0..OFFICE).map(move |to| (from, to)));
         let links = links.filter(|(from, to)| from != to && is_cut(*from, *to));
         self.faults.borrow_mut().extend(links.map(|(machine, to)| Active {
@@ -199,7 +199,7 @@ impl Run {
         self.apply_faults();
     }
 
-    fn apply_faults(&self) {
+    pub(super) fn apply_faults(&self) {
         let usual = &self.plan.conditions;
         for (index, machine) in self.machines.iter().enumerate() {
             let has = |effect| self.is_affected(index, effect);

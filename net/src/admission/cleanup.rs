@@ -43,12 +43,16 @@ impl ClientHandle {
         self.clean_up(Request::Txn(txn)).await;
     }
 
-    /// Other failures are ignored, because the lease expires eventually.
+    /// A cleanup is never referred, because no client would repeat it. Other failures are ignored, because the lease
+    /// expires eventually.
     async fn clean_up(&self, request: Request) {
-        if self.request(request.clone(), None).await.is_err_and(|error| is_auth_error(&error)) {
-            let audit = self.audit(Some(&Caller::Internal), || Record::of_request(&request));
+        for caller in self.current_caller().into_iter().chain([Caller::Internal]) {
+            let audit = self.audit(Some(&caller), || Record::of_request(&request));
             let submission = Submission { audit, ..Submission::default() };
-            let _ = self.admission.0.handle.request_as(Caller::Internal, request, submission).await;
+            let result = self.admission.0.handle.request_as(caller, request.clone(), submission).await;
+            if !result.is_err_and(|error| is_auth_error(&error)) {
+                return;
+            }
         }
     }
 }

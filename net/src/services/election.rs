@@ -49,7 +49,7 @@ impl Election for ElectionService {
             value: Some(value),
             expired: Error::LeaseNotFound,
         };
-        let held = recipe::contend(&member.handle, contender).await.map_err(recipe::unknown)?;
+        let held = recipe::contend(&member.handle, contender).await.map_err(recipe::status)?;
         Ok(Response::new(CampaignResponse {
             header: Some(convert::header(held.header)),
             leader: Some(LeaderKey { name, key: held.key, rev: held.create_revision, lease: held.lease }),
@@ -65,7 +65,7 @@ impl Election for ElectionService {
         let leader = require_leader_key(leader)?;
         let header = recipe::proclaim(&member.handle, leader.key, leader.rev, leader.lease, value)
             .await
-            .map_err(recipe::unknown)?;
+            .map_err(recipe::status)?;
         Ok(Response::new(ProclaimResponse { header: Some(convert::header(header)) }))
     }
 
@@ -75,7 +75,7 @@ impl Election for ElectionService {
     ) -> Result<Response<LeaderResponse>, Status> {
         let member = self.0.for_request(&request);
         let prefix = recipe::prefix(&request.into_inner().name);
-        let (header, rows) = recipe::oldest(&member.handle, &prefix).await.map_err(recipe::unknown)?;
+        let (header, rows) = recipe::oldest(&member.handle, &prefix).await.map_err(recipe::status)?;
         match rows.kvs.into_iter().next() {
             Some(kv) => Ok(Response::new(response(header, kv))),
             None => Err(Status::unknown("election: no leader")),
@@ -93,13 +93,13 @@ impl Election for ElectionService {
         let (changes, out) = mpsc::channel(CHANGES_QUEUED);
         let observed = member.clone();
         tokio::spawn(Source::inherited(async move {
-            tokio::select! {
-                Err(error) = observe(&observed, &request.name, &changes) => {
-                    // Sending fails only if the observer has disconnected.
-                    let _ = changes.send(Err(recipe::unknown(error))).await;
-                }
-                () = changes.closed() => {}
-            }
+            let error = tokio::select! {
+                Err(error) = observe(&observed, &request.name, &changes) => error,
+                error = observed.handle.referred() => error,
+                () = changes.closed() => return,
+            };
+            // Sending fails only if the observer has disconnected.
+            let _ = changes.send(Err(recipe::status(error))).await;
         }));
         Ok(member.streaming(&metadata, ReceiverStream::new(out)))
     }
@@ -110,7 +110,7 @@ impl Election for ElectionService {
     ) -> Result<Response<ResignResponse>, Status> {
         let member = self.0.for_request(&request);
         let leader = require_leader_key(request.into_inner().leader)?;
-        let header = recipe::resign(&member.handle, leader.key, leader.rev).await.map_err(recipe::unknown)?;
+        let header = recipe::resign(&member.handle, leader.key, leader.rev).await.map_err(recipe::status)?;
         Ok(Response::new(ResignResponse { header: Some(convert::header(header)) }))
     }
 }

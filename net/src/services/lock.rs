@@ -20,7 +20,7 @@ impl Lock for LockService {
         let LockRequest { name, lease } = request.into_inner();
         let expired = Error::Other("mutex: session is expired".to_owned());
         let contender = recipe::Contender { name, lease, value: None, expired };
-        let held = recipe::contend(&member.handle, contender).await.map_err(recipe::unknown)?;
+        let held = recipe::contend(&member.handle, contender).await.map_err(recipe::status)?;
         Ok(Response::new(LockResponse { header: Some(convert::header(held.header)), key: held.key }))
     }
 
@@ -31,7 +31,7 @@ impl Lock for LockService {
         let member = self.0.for_request(&request);
         let delete = DeleteRangeRequest { key: request.into_inner().key, ..DeleteRangeRequest::default() };
         let reply =
-            member.handle.request(Request::DeleteRange(delete), None).await.map_err(recipe::unknown)?;
+            member.handle.request(Request::DeleteRange(delete), None).await.map_err(recipe::status)?;
         let (header, _) = expect_body!(reply, ResponseBody::DeleteRange(body) => body);
         Ok(Response::new(UnlockResponse { header: Some(convert::header(header)) }))
     }

@@ -29,6 +29,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use crate::admission::{ClientHandle, WatchStream};
+use crate::convert;
 use crate::fair::Source;
 use crate::reply::unexpected_reply;
 
@@ -36,10 +37,16 @@ use crate::reply::unexpected_reply;
 const SESSION_TTL: i64 = 60;
 /// How often a session lease is renewed while its contender waits.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(SESSION_TTL as u64 / 3);
+/// A referred contender keeps its place for at least this long.
+const REPETITION_TIME: Duration = Duration::from_secs(5);
 
-/// Converts an error as etcd does for these services: the code is `Unknown`, and the message is unchanged.
-pub(super) fn unknown(error: Error) -> Status {
-    Status::unknown(error.to_string())
+/// Converts an error as etcd does for these services: the code is `Unknown`, and the message is unchanged. A referral
+/// keeps the status that makes a client repeat the call.
+pub(super) fn status(error: Error) -> Status {
+    match error {
+        Error::Referred(_) => convert::status(error),
+        _ => Status::unknown(error.to_string()),
+    }
 }
 
 /// A holder's key, with the header of a request that found it at the head of the queue.
@@ -96,6 +103,7 @@ async fn run(
             () = sender.closed() => None,
         },
     };
+    let is_referred = matches!(outcome, Some(Err(Error::Referred(_))));
     let holds = match outcome {
         Some(Ok(held)) => sender.send(Ok(held)).is_ok(),
         Some(Err(error)) => {
@@ -104,8 +112,11 @@ async fn run(
         }
         None => false,
     };
-    if !holds {
-        leave(&handle, granted, entered.ok()).await;
+    match entered {
+        _ if holds => {}
+        // A repeated call without a lease gets another lease and another key, so there is no place to keep.
+        Ok(entry) if is_referred && granted.is_none() => leave_unless_repeated(&handle, entry).await,
+        _ => leave(&handle, granted, entered.ok()).await,
     }
 }
 
@@ -215,7 +226,10 @@ async fn wait(handle: &ClientHandle, contender: &Contender, entry: &Entry) -> Re
             return Err(contender.expired.clone());
         }
         let Some(ahead) = first_row(&response, 0)? else { return Ok(held(header)) };
-        until_deleted(handle, ahead.key.clone(), header.revision + 1).await?;
+        tokio::select! {
+            deleted = until_deleted(handle, ahead.key.clone(), header.revision + 1) => deleted?,
+            error = handle.referred() => return Err(error),
+        }
     }
 }
 
@@ -261,6 +275,18 @@ async fn leave(handle: &ClientHandle, granted: Option<LeaseId>, entry: Option<En
         handle.revoke_own_lease(id).await;
     } else if let Some(entry) = entry {
         let spared_if = (!entry.created).then(|| is_oldest(&entry));
+        handle.delete_own_key(entry.key, entry.header.revision, spared_if).await;
+    }
+}
+
+/// Removes a referred contender once this member can write again, unless another call has taken its key over.
+async fn leave_unless_repeated(handle: &ClientHandle, entry: Entry) {
+    tokio::time::sleep(REPETITION_TIME).await;
+    let mut status = handle.status();
+    let has_recovered = status.wait_for(|status| status.referral.is_none()).await.is_ok();
+    if has_recovered {
+        // etcd or an earlier release may have granted the lock to the repeated call without writing the key.
+        let spared_if = Some(is_oldest(&entry));
         handle.delete_own_key(entry.key, entry.header.revision, spared_if).await;
     }
 }

@@ -2,6 +2,8 @@
 
 use cairn_client::proto::v3electionpb as el;
 use cairn_client::proto::v3lockpb as lk;
+use cairn_core::node::condition::{Refer, Referral};
+use cairn_core::referral::NOT_SENT;
 use el::election_client::ElectionClient;
 use lk::lock_client::LockClient;
 use tonic::Code;
@@ -93,6 +95,66 @@ async fn a_repeated_call_takes_over_the_place_and_the_cleanup() {
     assert_eq!(served.member.state.lock().unwrap().keys[b"l/4e".as_slice()].create_revision, 3);
     abandon(&served, second).await;
     assert_eq!(served.member.keys(), ["l/4d"]);
+}
+
+fn refer(served: &Served, refer: Option<Refer>) {
+    served
+        .status
+        .send_modify(|status| status.referral = refer.map(|refer| Referral { refer, mode: "cut_off" }));
+}
+
+#[track_caller]
+fn assert_referred<T: std::fmt::Debug>(result: Result<T, tonic::Status>) {
+    let status = result.unwrap_err();
+    assert_eq!((status.code(), status.message()), (Code::Unavailable, NOT_SENT));
+}
+
+#[tokio::test]
+async fn a_referred_waiter_keeps_its_place_only_if_it_returns() {
+    for returns in [true, false] {
+        let served = with_leases().await;
+        let waiter = start_waiter(&served).await;
+        refer(&served, Some(Refer::Reads));
+        assert_referred(waiter.await.unwrap());
+        refer(&served, None);
+        if returns {
+            let _waiter = start_waiter(&served).await;
+            assert_eq!(served.member.state.lock().unwrap().keys[b"l/4e".as_slice()].create_revision, 3);
+        } else {
+            served.member.until(|state| state.keys.len() == 1).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_cleanup_is_not_referred() {
+    let served = with_leases().await;
+    let waiter = start_waiter(&served).await;
+    refer(&served, Some(Refer::Writes));
+    abandon(&served, waiter).await;
+    assert_eq!(served.member.keys(), ["l/4d"]);
+}
+
+#[tokio::test]
+async fn every_method_is_referred_so_that_a_client_repeats_it() {
+    let served = with_leases().await;
+    let mut locks = LockClient::new(served.channel.clone());
+    let mut elections = ElectionClient::new(served.channel.clone());
+    let name = el::LeaderRequest { name: "e".into() };
+    let leader = elections.campaign(campaign(77, "v")).await.unwrap().into_inner().leader;
+    let mut changes = elections.observe(name.clone()).await.unwrap().into_inner();
+    changes.message().await.unwrap();
+    refer(&served, Some(Refer::Reads));
+    assert_referred(changes.message().await);
+    assert_referred(locks.lock(lock(77)).await);
+    assert_referred(locks.unlock(lk::UnlockRequest { key: "e/4d".into() }).await);
+    assert_referred(elections.campaign(campaign(78, "v")).await);
+    assert_referred(elections.leader(name).await);
+    assert_referred(
+        elections.proclaim(el::ProclaimRequest { leader: leader.clone(), value: "w".into() }).await,
+    );
+    assert_referred(elections.resign(el::ResignRequest { leader }).await);
+    assert_eq!(served.member.state.lock().unwrap().revision, 2);
 }
 
 #[tokio::test]

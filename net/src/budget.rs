@@ -23,6 +23,7 @@ mod tests;
 mod unread;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Poll;
@@ -31,9 +32,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cairn_core::error::Error;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use self::unread::Ledger;
+pub(crate) use self::unread::is_watch;
 pub use self::unread::{Held, Unread};
 use crate::fair::Source;
 
@@ -41,10 +43,11 @@ use crate::fair::Source;
 const DEFAULT_BYTES: usize = 64 << 20;
 /// Responses up to this size need no claim.
 pub const UNCLAIMED_BYTES_MAX: usize = 64 << 10;
-/// The maximum number of waiting claims of one connection.
-const WAITING_MAX: usize = 4096;
-/// The maximum number of waiting claims of all connections.
-const ALL_WAITING_MAX: usize = 4 * WAITING_MAX;
+/// The maximum number of waiting claims of one connection. It must not be below the documented limits on pending
+/// requests, of a member or of a proxy.
+const WAITING_MAX: usize = 50_000;
+/// The maximum number of waiting claims of all connections, which one connection cannot reach.
+const ALL_WAITING_MAX: usize = 65_000;
 /// A claim fails when only this fraction (1/10) of the client's timeout remains: the error must still reach
 /// the client, and a response that starts later is unlikely to arrive in time.
 const TIMEOUT_MARGIN_DIVISOR: u32 = 10;
@@ -58,6 +61,8 @@ const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub struct Budget {
     state: Arc<Mutex<State>>,
     unread: Arc<Ledger>,
+    /// Held by the one waiting claim that checks for stalled connections, so that the others need no timer.
+    stall_check: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Default)]
@@ -75,13 +80,15 @@ struct State {
     /// Whether a thread is in [`Budget::grant_waiting`].
     granting: bool,
     stalls_checked: Option<Instant>,
+    next_ticket: u64,
 }
 
 #[derive(Default)]
 struct Account {
     source: Option<Source>,
     held: usize,
-    waiting: VecDeque<Waiter>,
+    /// The waiting claims, by ticket.
+    waiting: BTreeMap<u64, Waiter>,
 }
 
 struct Waiter {
@@ -127,7 +134,11 @@ impl Budget {
     pub fn new(bytes_max: usize) -> Self {
         let bytes_max = bytes_max.max(8);
         let state = State { bytes_max, share: bytes_max / 8 * 3, ..State::default() };
-        Self { state: Arc::new(Mutex::new(state)), unread: Ledger::new(bytes_max) }
+        Self {
+            state: Arc::new(Mutex::new(state)),
+            unread: Ledger::new(bytes_max),
+            stall_check: Arc::default(),
+        }
     }
 
     /// Claims bytes for `source` if they fit into its share and the budget, and no other claim is waiting for
@@ -153,11 +164,10 @@ impl Budget {
     pub async fn claim(&self, bytes: usize, client_timeout: Option<Duration>) -> Result<Claim, Error> {
         let claim = async {
             let mut queued = self.queue(Source::current(), bytes)?;
-            loop {
-                match timeout(STALL_CHECK_INTERVAL, &mut queued.claim).await {
-                    Ok(claim) => return claim.ok(),
-                    Err(_) => self.close_stalled(STALLED_AFTER),
-                }
+            tokio::select! {
+                biased;
+                claim = &mut queued.claim => claim.ok(),
+                never = self.check_stalls() => match never {},
             }
         };
         let claim = match client_timeout {
@@ -203,10 +213,20 @@ impl Budget {
     }
 
     /// Like [`Self::unread`], for the current connection, if the bytes are a large response.
-    pub(crate) fn unread_if_large<T>(&self, holder: &T, bytes: &[u8]) -> Option<Unread> {
+    pub(crate) fn unread_if_large<T>(&self, holder: &T, bytes: &[u8], is_watch: bool) -> Option<Unread> {
         let source = (bytes.len() > UNCLAIMED_BYTES_MAX).then(Source::current)??;
         let holder = std::ptr::from_ref(holder).addr();
-        Some(self.unread(&source, Held { holder, buffer: bytes.as_ptr().addr(), bytes: bytes.len() }))
+        Some(
+            self.unread(
+                &source,
+                Held { holder, buffer: bytes.as_ptr().addr(), bytes: bytes.len(), is_watch },
+            ),
+        )
+    }
+
+    /// Returns whether unread responses take so much memory that their holders should drop what they can read again.
+    pub fn is_short(&self) -> bool {
+        self.unread.is_half_full()
     }
 
     /// Returns the usage statistics.
@@ -221,12 +241,14 @@ impl Budget {
         let mut state = self.state();
         // A connection can always queue one claim, however many claims of other connections are waiting.
         let room = if state.usage.waiting < ALL_WAITING_MAX { WAITING_MAX } else { 1 };
+        let ticket = state.next_ticket;
+        state.next_ticket += 1;
         state.update(source.as_ref(), |account| {
-            (account.waiting.len() < room).then(|| account.waiting.push_back(Waiter { bytes, granted }))
+            (account.waiting.len() < room).then(|| account.waiting.insert(ticket, Waiter { bytes, granted }))
         })?;
         drop(state);
         self.grant_waiting();
-        Some(QueuedClaim { budget: self, source, claim })
+        Some(QueuedClaim { budget: self, source, ticket, claim })
     }
 
     fn grant(&self, state: &mut State, source: Option<Source>, bytes: usize) -> Claim {
@@ -248,6 +270,14 @@ impl Budget {
             state = self.state();
         }
         state.granting = false;
+    }
+
+    async fn check_stalls(&self) -> Infallible {
+        let _turn = self.stall_check.lock().await;
+        loop {
+            self.close_stalled(STALLED_AFTER);
+            sleep(STALL_CHECK_INTERVAL).await;
+        }
     }
 
     /// Closes the connections that have been stalled longest, until the remaining stalled connections hold at
@@ -338,14 +368,14 @@ impl State {
             if *held >= self.share {
                 return false;
             }
-            let fits = waiting[0].bytes.min(self.share - held) <= room;
+            let fits = waiting.values().next().is_some_and(|next| next.bytes.min(self.share - held) <= room);
             room = room.min(room_to_overtake);
             fits
         })?;
         let key = self.round_robin.remove(position)?;
         self.round_robin.push_back(key);
         let source = self.accounts[&key].source.clone();
-        let next = self.update(source.as_ref(), |account| account.waiting.pop_front())?;
+        let (_, next) = self.update(source.as_ref(), |account| account.waiting.pop_first())?;
         Some((source, next))
     }
 }
@@ -354,6 +384,7 @@ impl State {
 struct QueuedClaim<'a> {
     budget: &'a Budget,
     source: Option<Source>,
+    ticket: u64,
     claim: oneshot::Receiver<Claim>,
 }
 
@@ -361,8 +392,7 @@ impl Drop for QueuedClaim<'_> {
     fn drop(&mut self) {
         if !self.claim.is_terminated() {
             self.claim.close();
-            let leave =
-                |account: &mut Account| account.waiting.retain(|waiting| !waiting.granted.is_closed());
+            let leave = |account: &mut Account| account.waiting.remove(&self.ticket);
             self.budget.state().update(self.source.as_ref(), leave);
             self.budget.grant_waiting();
         }

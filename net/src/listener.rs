@@ -416,6 +416,7 @@ impl Serve {
                 throttle::count_request();
                 let (serve, info, certificate) = (serve.clone(), info.clone(), certificate.clone());
                 let is_grpc = is_grpc(&request);
+                let is_watch = crate::budget::is_watch(request.uri().path());
                 if is_encrypted && !is_grpc {
                     request.extensions_mut().insert(Encrypted);
                 }
@@ -431,7 +432,7 @@ impl Serve {
                     let busy =
                         busy.filter(|_| !serve.options.slots.closes_idle() || response.body().is_stream());
                     Ok::<_, Infallible>(
-                        response.map(|content| OutBody::new(content, &serve.options.budget, busy)),
+                        response.map(|content| OutBody::new(content, &serve.options.budget, is_watch, busy)),
                     )
                 }
             })

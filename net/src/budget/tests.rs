@@ -100,3 +100,12 @@ fn bytes_keep_their_claim_until_the_last_part_is_gone() {
     drop(part);
     assert_eq!(budget.usage().claimed, 0);
 }
+
+#[test]
+fn one_connection_may_have_all_pending_requests_of_a_member_waiting() {
+    let budget = Budget::new(80);
+    let _held = budget.take(100);
+    let _waiting: Vec<_> = (0..50_000).map(|_| budget.queue(None, 30).unwrap()).collect();
+    let other = Some(Source::new(None));
+    let _others: Vec<_> = (0..10_000).map(|_| budget.queue(other.clone(), 30).unwrap()).collect();
+}

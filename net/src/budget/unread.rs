@@ -2,6 +2,9 @@
 //!
 //! These responses exist already, so they delay no other response. Instead, stalled connections may hold the size of the
 //! budget in total, and those beyond it are closed. Bytes that several connections share count once.
+//!
+//! A paused watcher falls behind, but the responses that the transport has taken cannot be withdrawn. Each connection
+//! therefore has an allowance for them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -13,6 +16,14 @@ use crate::panics::lock;
 
 /// A stream has a body and, at a proxy, a queue. A single paused stream is kept, whatever its size.
 const STREAM_HOLDERS_MAX: usize = 2;
+/// The watch events of a connection count only above this size. The transport takes two responses of a stream, and gRPC
+/// clients accept 4 MiB each by default.
+const WATCH_ALLOWANCE_BYTES: usize = 8 << 20;
+
+/// Returns whether a request for `path` opens a watch stream, over gRPC or JSON.
+pub(crate) fn is_watch(path: &str) -> bool {
+    path == "/etcdserverpb.Watch/Watch" || (path.starts_with("/v3") && path.ends_with("/watch"))
+}
 
 /// Bytes that wait for a client. The two addresses serve only as identities.
 #[derive(Clone, Copy, Debug)]
@@ -23,6 +34,8 @@ pub struct Held {
     pub buffer: usize,
     /// The size.
     pub bytes: usize,
+    /// Whether the bytes belong to a watch stream.
+    pub is_watch: bool,
 }
 
 /// The unread responses of all connections.
@@ -81,6 +94,10 @@ impl Ledger {
         (buffers.values().sum(), state.closed)
     }
 
+    pub(super) fn is_half_full(&self) -> bool {
+        self.usage().0 > self.bytes_max / 2
+    }
+
     /// Closes the stalled connections that hold the most. Returns whether another check is needed.
     fn close_stalled(&self, stalled_min: Duration) -> bool {
         let mut state = lock(&self.state);
@@ -90,6 +107,12 @@ impl Ledger {
         let mut stalled: Vec<_> =
             state.entries.values().filter(|(source, _)| is_stalled(source)).cloned().collect();
         drop(state);
+        let mut watch_bytes = BTreeMap::<u64, usize>::new();
+        for (source, held) in stalled.iter().filter(|(_, held)| held.is_watch) {
+            *watch_bytes.entry(source.number()).or_default() += held.bytes;
+        }
+        stalled
+            .retain(|(source, held)| !held.is_watch || watch_bytes[&source.number()] > WATCH_ALLOWANCE_BYTES);
         stalled.sort_by_key(|(source, _)| source.number());
         let total = |entries: &[(Source, Held)]| entries.iter().map(|(_, held)| held.bytes).sum::<usize>();
         let mut connections: Vec<_> = stalled.chunk_by(|a, b| a.0.number() == b.0.number()).collect();
@@ -122,11 +145,11 @@ impl Drop for Unread {
 mod tests {
     use super::*;
 
-    /// Adds ten entries of 30 bytes to a budget of 100. `entry` returns the connection, holder and buffer of each.
-    fn closed(entry: fn(usize) -> [usize; 3]) -> usize {
-        let (ledger, sources) = (Ledger::new(100), [(); 10].map(|()| Source::new(None)));
+    /// Adds ten entries of 3 MB to a budget of 10 MB. `entry` returns the connection, holder and buffer of each.
+    fn closed(is_watch: bool, entry: fn(usize) -> [usize; 3]) -> usize {
+        let (ledger, sources) = (Ledger::new(10_000_000), [(); 10].map(|()| Source::new(None)));
         let add = |[source, holder, buffer]: [usize; 3]| {
-            ledger.add(&sources[source], Held { holder, buffer, bytes: 30 })
+            ledger.add(&sources[source], Held { holder, buffer, bytes: 3_000_000, is_watch })
         };
         let _unread: Vec<_> = (0..10).map(entry).map(add).collect();
         ledger.close_stalled(Duration::ZERO);
@@ -135,9 +158,15 @@ mod tests {
 
     #[tokio::test]
     async fn only_memory_beyond_the_budget_closes_connections() {
-        assert_eq!(closed(|n| [n, n, n]), 7, "separate responses");
-        assert_eq!(closed(|n| [n, n, 0]), 0, "one shared event");
-        assert_eq!(closed(|n| [0, n % 2, n]), 0, "one paused stream");
-        assert_eq!(closed(|n| [0, n, n]), 1, "many streams of one connection");
+        assert_eq!(closed(false, |n| [n, n, n]), 7, "separate responses");
+        assert_eq!(closed(false, |n| [n, n, 0]), 0, "one shared event");
+        assert_eq!(closed(false, |n| [0, n % 2, n]), 0, "one paused stream");
+        assert_eq!(closed(false, |n| [0, n, n]), 1, "many streams of one connection");
+    }
+
+    #[tokio::test]
+    async fn watch_events_count_only_above_the_allowance_of_their_connection() {
+        assert_eq!(closed(true, |n| [n / 2, n / 2, n]), 0, "a paused stream on each connection");
+        assert_eq!(closed(true, |n| [n.min(4), n, n]), 1, "many streams of one connection");
     }
 }

@@ -19,6 +19,7 @@ pub(super) struct OutBody {
     content: Content,
     /// Counts large chunks without a claim. `None` for a response that is known to have no such chunk.
     budget: Option<Budget>,
+    is_watch: bool,
     _busy: Option<Busy>,
 }
 
@@ -36,12 +37,12 @@ impl Content {
 }
 
 impl OutBody {
-    pub(super) fn new(content: Content, budget: &Budget, busy: Option<Busy>) -> Self {
+    pub(super) fn new(content: Content, budget: &Budget, is_watch: bool, busy: Option<Busy>) -> Self {
         let is_counted = match &content {
             Content::Direct(body) => body.is_large() && !body.is_claimed(),
             Content::Routed(_, claim) => claim.is_none(),
         };
-        Self { content, budget: is_counted.then(|| budget.clone()), _busy: busy }
+        Self { content, budget: is_counted.then(|| budget.clone()), is_watch, _busy: busy }
     }
 }
 
@@ -53,7 +54,7 @@ impl Body for OutBody {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Chunk>, axum::Error>>> {
-        let OutBody { content, budget, .. } = self.get_mut();
+        let OutBody { content, budget, is_watch, .. } = self.get_mut();
         let (is_claimed, claim, frame) = match content {
             Content::Direct(body) => (body.is_claimed(), None, Pin::new(body).poll_frame(context)),
             Content::Routed(body, claim) => {
@@ -61,7 +62,8 @@ impl Body for OutBody {
             }
         };
         let chunk = |bytes: Bytes| {
-            let unread = budget.as_ref().and_then(|budget| budget.unread_if_large(content, &bytes));
+            let unread =
+                budget.as_ref().and_then(|budget| budget.unread_if_large(content, &bytes, *is_watch));
             let unsent = (is_claimed || unread.is_some()).then(Source::unsent).flatten();
             Chunk { bytes, unsent, _claim: claim, _unread: unread.map(Box::new) }
         };

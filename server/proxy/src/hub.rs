@@ -8,6 +8,7 @@
 //! Invariant: a watcher receives every event from its start revision, exactly once and in order.
 
 mod client;
+mod paused;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::mem;
@@ -159,6 +160,7 @@ impl Hub {
                     None => break,
                 },
                 _ = clock.tick() => {
+                    self.rewind_paused();
                     if self.pending.as_ref().is_some_and(|(_, since)| since.elapsed() >= PROGRESS_TIMEOUT) {
                         self.repeat_progress_request();
                     } else if progress_at.elapsed() >= PROGRESS_PERIOD {
@@ -387,10 +389,11 @@ impl Hub {
         }
     }
 
+    /// Resumes a client once its backlog can move, or without a backlog, once its queue is empty.
     fn await_capacity(&self, client: u64) {
         let Some(state) = self.clients.get(&client) else { return };
         let (out, commands) = (state.out.clone(), self.commands.clone());
-        let bytes = state.backlog.front().map_or(0, WatchResponse::encoded_len);
+        let bytes = state.backlog.front().map_or(usize::MAX, WatchResponse::encoded_len);
         tokio::spawn(async move {
             out.room_for(bytes).await;
             let _ = commands.send(Command::Unblocked { client });

@@ -1,10 +1,14 @@
 //! The queue of a client's watch responses, which is bounded in number and in bytes.
+//!
+//! The places travel apart from the responses. A withdrawn response thus keeps its places until the client reads again.
 
-use std::sync::Arc;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
 
 use cairn_client::proto::etcdserverpb::WatchResponse;
 use cairn_net::budget::{Budget, Held, Unread};
 use cairn_net::fair::Source;
+use cairn_net::panics::lock;
 use futures::{Stream, StreamExt as _};
 use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -16,12 +20,25 @@ const PLACE_BYTES: usize = 16 << 10;
 /// The budget counts a larger response while it is queued.
 const UNCOUNTED_BYTES_MAX: usize = 1 << 10;
 
-type Queued = Result<(WatchResponse, OwnedSemaphorePermit, Option<Unread>), Status>;
+#[derive(Debug, Default)]
+struct Contents {
+    responses: VecDeque<(WatchResponse, Option<Unread>)>,
+    /// Whether the first response was already waiting at the last call of [`Outbox::check_paused`].
+    is_waiting: bool,
+}
+
+impl Contents {
+    fn take(&mut self) -> Option<WatchResponse> {
+        self.is_waiting = false;
+        self.responses.pop_front().map(|(response, _)| response)
+    }
+}
 
 /// The sending side of the queue.
 #[derive(Clone, Debug)]
 pub(crate) struct Outbox {
-    queue: mpsc::UnboundedSender<Queued>,
+    queue: mpsc::UnboundedSender<Result<OwnedSemaphorePermit, Status>>,
+    contents: Arc<Mutex<Contents>>,
     places: Arc<Semaphore>,
     capacity: usize,
     budget: Budget,
@@ -37,12 +54,18 @@ impl Outbox {
         let (queue, queued) = mpsc::unbounded_channel();
         let outbox = Self {
             queue,
+            contents: Arc::default(),
             places: Arc::new(Semaphore::new(capacity)),
             capacity,
             budget,
             source: Source::current(),
         };
-        (outbox, UnboundedReceiverStream::new(queued).map(|queued| queued.map(|(response, ..)| response)))
+        let contents = outbox.contents.clone();
+        let responses = UnboundedReceiverStream::new(queued).filter_map(move |places| {
+            let response = places.map(|_places| lock(&contents).take());
+            std::future::ready(response.transpose())
+        });
+        (outbox, responses)
     }
 
     fn places_of(&self, bytes: usize) -> u32 {
@@ -63,11 +86,32 @@ impl Outbox {
             .filter(|_| bytes > UNCOUNTED_BYTES_MAX);
         let unread = self.source.as_ref().zip(first).map(|(source, first)| {
             let (holder, buffer) = (Arc::as_ptr(&self.places).addr(), first.key.as_ptr().addr());
-            self.budget.unread(source, Held { holder, buffer, bytes })
+            self.budget.unread(source, Held { holder, buffer, bytes, is_watch: true })
         });
+        lock(&self.contents).responses.push_back((response, unread));
         // A disconnected client is removed by its own task.
-        let _ = self.queue.send(Ok((response, places, unread)));
+        let _ = self.queue.send(Ok(places));
         None
+    }
+
+    /// Returns whether the client has taken none of the responses that were queued at the previous call.
+    pub(crate) fn check_paused(&self) -> bool {
+        let mut contents = lock(&self.contents);
+        let is_waiting = !contents.responses.is_empty();
+        std::mem::replace(&mut contents.is_waiting, is_waiting) && is_waiting
+    }
+
+    /// Returns whether the memory that all queues share is short.
+    pub(crate) fn is_memory_short(&self) -> bool {
+        self.budget.is_short()
+    }
+
+    /// Removes responses from the end of the queue, for as long as `withdraws` returns true.
+    pub(crate) fn withdraw(&self, mut withdraws: impl FnMut(&WatchResponse) -> bool) {
+        let responses = &mut lock(&self.contents).responses;
+        while responses.back().is_some_and(|(response, _)| withdraws(response)) {
+            responses.pop_back();
+        }
     }
 
     /// Ends the stream with an error, after the queued responses.

@@ -13,6 +13,7 @@ pub(crate) const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const GOAWAY: u8 = 7;
+const WINDOW_UPDATE: u8 = 8;
 const CONTINUATION: u8 = 9;
 pub(crate) const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
@@ -113,10 +114,23 @@ impl Connection {
         self
     }
 
+    /// Extends the connection's window by the window of one stream.
+    pub(crate) fn widen(&mut self) -> &mut Self {
+        self.socket.write_all(&frame(WINDOW_UPDATE, 0, 0, &[0, 1, 0, 0])).expect("the server reads");
+        self
+    }
+
     /// Returns once the server has handled all earlier frames.
     pub(crate) fn ping(&mut self) {
         self.socket.write_all(&frame(PING, 0, 0, &[0; 8])).expect("the server reads");
         self.next_of(PING);
+    }
+
+    /// Returns once the server has closed the connection.
+    pub(crate) fn wait_closed(&mut self) {
+        if let Err(error) = std::io::copy(&mut self.socket, &mut std::io::sink()) {
+            assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
+        }
     }
 
     fn send(&mut self, kind: u8, first_flags: u8, last_flags: u8, payload: &[u8]) {

@@ -103,6 +103,29 @@ fn stalled_clients_that_fill_the_budget_are_disconnected() {
 }
 
 #[test]
+fn paused_watchers_keep_their_connections() {
+    let (cluster, port) = loaded();
+    let proxy = Side::Cairn.grpc_proxy(&cluster, "proxy", &["--response-buffer-bytes=4194304"]);
+    let watch = |entry: u16, ends: std::ops::Range<u8>| {
+        let mut connection = Connection::open(entry);
+        for end in ends {
+            // Watchers with different ranges share no events.
+            let create = [field(1, b"a"), field(2, &[b'b', end]), vec![24, 1]].concat();
+            connection.widen().call("/etcdserverpb.Watch/Watch", &field(1, &create));
+            connection.next_header(":status");
+        }
+        connection
+    };
+    for entry in [port, proxy.port] {
+        // At the proxy, two streams exceed the allowance of their connection unless their queues are withdrawn.
+        let mut paused: Vec<_> = (0..4).map(|number| watch(entry, 2 * number..2 * number + 2)).collect();
+        // The end of a later connection with many streams shows that the others have been judged.
+        watch(entry, 10..22).wait_closed();
+        paused.iter_mut().for_each(Connection::ping);
+    }
+}
+
+#[test]
 fn idle_connections_make_room_on_the_metrics_port() {
     let port = free_port();
 

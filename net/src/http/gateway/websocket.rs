@@ -149,10 +149,11 @@ async fn forward_responses(
     responses: &mut SplitSink<WebSocket, Message>,
 ) -> Result<(), Failure> {
     let mut call = Call::open(grpc, method, body, head).await?;
+    let is_watch = crate::budget::is_watch(head.uri.path());
     while let Some(message) = call.next().await? {
         let _unsent = call.claim().and_then(|_| Source::unsent());
         let budget = head.extensions.get::<Budget>().filter(|_| call.claim().is_none());
-        let _unread = budget.and_then(|budget| budget.unread_if_large(&call, message.as_bytes()));
+        let _unread = budget.and_then(|budget| budget.unread_if_large(&call, message.as_bytes(), is_watch));
         send_text(responses, if method.is_server_streaming() { result(&message) } else { message }).await;
     }
     Ok(())

@@ -49,6 +49,16 @@ impl Client {
         true
     }
 
+    /// Removes the newest unsent responses, for as long as `withdraws` returns true.
+    pub(super) fn withdraw(&mut self, mut withdraws: impl FnMut(&WatchResponse) -> bool) {
+        while self.backlog.back().is_some_and(&mut withdraws) {
+            self.backlog.pop_back();
+        }
+        if self.backlog.is_empty() {
+            self.out.withdraw(withdraws);
+        }
+    }
+
     /// Returns a watch ID that is unused on this stream.
     pub(super) fn allocate_id(&mut self) -> i64 {
         while self.watchers.contains_key(&self.next_id) {

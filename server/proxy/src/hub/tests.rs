@@ -10,7 +10,7 @@ struct Fixture {
     hub: Hub,
     member: mpsc::UnboundedReceiver<WatchRequest>,
     clients: Vec<BoxStream<'static, Result<WatchResponse, Status>>>,
-    _commands: mpsc::UnboundedReceiver<Command>,
+    commands: mpsc::UnboundedReceiver<Command>,
 }
 
 fn header(revision: i64) -> Option<ResponseHeader> {
@@ -29,7 +29,7 @@ impl Fixture {
             responses.boxed()
         });
         let clients = clients.collect();
-        Self { hub, member, clients, _commands: command_rx }
+        Self { hub, member, clients, commands: command_rx }
     }
 
     fn watch(&mut self, client: u64, start_revision: i64) {
@@ -238,4 +238,23 @@ async fn a_client_reconnects_if_its_token_has_expired_before_a_failover() {
     let cancel_reason = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token".to_owned();
     fixture.respond(WatchResponse { created: true, canceled: true, cancel_reason, ..Default::default() });
     assert_eq!(fixture.clients[0].next().await.unwrap().unwrap_err().code(), tonic::Code::Unavailable);
+}
+
+#[tokio::test]
+async fn a_rewound_client_reads_its_withdrawn_events_from_the_history() {
+    // With the short queue, the client has a backlog and its watcher is parked already.
+    for queue in [3, 16] {
+        let mut fixture = Fixture::new(1, queue);
+        fixture.watch(0, 0);
+        fixture.created(1, 10);
+        (11..=15).for_each(|revision| fixture.events(1, &[revision]));
+        fixture.hub.rewind(0);
+        assert_eq!(fixture.received(0), "c");
+        let unblocked = fixture.commands.recv().await.unwrap();
+        fixture.hub.handle_command(unblocked);
+        assert_eq!(fixture.requests(), "+0-+11");
+        fixture.created(2, 15);
+        fixture.events(2, &[11, 12, 13, 14, 15]);
+        assert_eq!((fixture.received(0).as_str(), fixture.hub.attached_watchers), ("11 12 13 14 15", 1));
+    }
 }

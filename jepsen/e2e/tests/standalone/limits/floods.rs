@@ -48,14 +48,15 @@ pub(super) fn unread_responses(site: &Site, port: &Port) {
     }
     for (path, message, count) in calls.iter().filter(|_| port.has_grpc) {
         let before = closed();
-        let mut unread: Vec<_> = (0..*count).map(|_| Connection::open(port.number)).collect();
-        for (connection, number) in unread.iter_mut().zip(1..) {
+        let is_watch = path.ends_with("Watch");
+        // A connection may keep the responses of a few watch streams.
+        let streams = if is_watch { 6 } else { 1 };
+        let mut unread: Vec<_> = (0..count / streams).map(|_| Connection::open(port.number)).collect();
+        for number in 0..*count {
             // Watchers with different ranges share no events.
-            let own_end = field(1, &field(2, &[b'm', number]));
-            connection.call(
-                path,
-                &[&message[..], if path.ends_with("Watch") { &own_end[..] } else { &[] }].concat(),
-            );
+            let own_end = field(1, &field(2, &[b'm', number as u8]));
+            let message = [&message[..], if is_watch { &own_end[..] } else { &[] }].concat();
+            unread[number / streams].widen().call(path, &message);
         }
         wait_until(&format!("a client that does not read {path} is disconnected"), || closed() != before);
     }

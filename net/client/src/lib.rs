@@ -25,6 +25,7 @@ pub mod peers;
 pub mod pool;
 pub mod prefixed;
 pub mod proto;
+pub mod referral;
 pub mod registry;
 mod resolver;
 pub mod srv;

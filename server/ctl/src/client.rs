@@ -3,15 +3,16 @@
 //! As in etcdctl, the global flags are validated only at the first connection, so that errors in the
 //! arguments are reported first.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use cairn_client::dial::{Dialer, with_scheme};
 use cairn_client::pool::{DialEvent, FailFastOptions, MessageLimits, WaitOptions};
-use cairn_client::{Pool, advertised};
+use cairn_client::{Pool, advertised, referral};
 use cairn_core::types::ClusterId;
 use cairn_core::url::has_url;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, watch};
 use tokio::time::{Instant, timeout_at};
 use tonic::{Response, Status};
 
@@ -31,6 +32,8 @@ pub(crate) struct Client {
     prepared: Arc<OnceCell<Prepared>>,
     /// The error of the last failed connection attempt, across all of the command's pools.
     dial_error: Arc<Mutex<Option<String>>>,
+    /// The mode of each endpoint that has referred a request, by its URL.
+    referrals: watch::Sender<BTreeMap<String, String>>,
 }
 
 struct Prepared {
@@ -43,7 +46,23 @@ impl Client {
     /// Creates a client without connecting.
     pub(crate) fn new(global: Global) -> Self {
         let format = Format::named(&global.write_out).unwrap_or(Format::Simple);
-        Self { global, format, prepared: Arc::default(), dial_error: Arc::default() }
+        Self {
+            global,
+            format,
+            prepared: Arc::default(),
+            dial_error: Arc::default(),
+            referrals: watch::Sender::default(),
+        }
+    }
+
+    /// Returns a clone, and a future that completes with the reason when a member refers a request of that clone.
+    pub(crate) fn until_referral(&self) -> (Self, impl Future<Output = Option<String>>) {
+        let (referrals, mut receiver) = watch::channel(BTreeMap::<String, String>::new());
+        let referred = async move {
+            receiver.changed().await.ok()?;
+            receiver.borrow().values().next().map(|mode| referral::describe(mode))
+        };
+        (Self { referrals, ..self.clone() }, referred)
     }
 
     /// Validates the flags once, in the order in which etcdctl reports their errors.
@@ -188,9 +207,16 @@ impl Client {
     fn wait_options(&self) -> WaitOptions {
         let Global { debug, dial_timeout, keepalive_time, keepalive_timeout, .. } = self.global;
         let dial_error = self.dial_error.clone();
+        let referrals = self.referrals.clone();
         let on_dial = move |event: DialEvent<'_>| match event {
             DialEvent::Started { url } if debug => eprintln!("connecting to {url}"),
             DialEvent::Started { .. } => {}
+            DialEvent::Referred { url, mode } => {
+                if debug {
+                    eprintln!("{url}: {}", referral::describe(mode));
+                }
+                referrals.send_modify(|referrals| drop(referrals.insert(url.to_owned(), mode.to_owned())));
+            }
             DialEvent::Failed { url, reason } => {
                 let message = format!("cannot connect to {url}: {reason}");
                 if debug {
@@ -214,10 +240,13 @@ impl Client {
     }
 
     /// Returns etcdctl's timeout error, after printing the last connection error, such as a rejected
-    /// certificate.
+    /// certificate, and the reasons for referrals.
     fn timed_out(&self) -> CtlError {
         if let Some(message) = &*self.dial_error.lock().unwrap_or_else(PoisonError::into_inner) {
             eprintln!("{message}");
+        }
+        for (url, mode) in &*self.referrals.borrow() {
+            eprintln!("{url}: {}", referral::describe(mode));
         }
         CtlError::deadline()
     }

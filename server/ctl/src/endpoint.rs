@@ -324,6 +324,7 @@ async fn health(client: &Client, endpoints: Vec<String>) -> Outcome {
 /// shows that the endpoint works.
 async fn check(client: &Client, endpoint: String) -> Health {
     let (start, deadline) = (Instant::now(), client.deadline());
+    let (client, referred) = client.until_referral();
     let read = async {
         let pool = client.connect_to(std::slice::from_ref(&endpoint), Some(deadline)).await?;
         let request = pb::RangeRequest { key: "health".into(), ..Default::default() };
@@ -333,7 +334,10 @@ async fn check(client: &Client, endpoint: String) -> Health {
             Err(_) => Err(CtlError::deadline()),
         }
     };
-    let read = read.await;
+    let read = tokio::select! {
+        read = read => read,
+        Some(reason) = referred => Err(CtlError::new(EXIT_ERROR, reason)),
+    };
     let took = match &read {
         Err(error) if error.code == EXIT_BAD_CONNECTION && Compat::V3_4.applies() => String::new(),
         _ => format_duration(start.elapsed()),

@@ -5,6 +5,7 @@
 
 use std::io::IsTerminal as _;
 
+use cairn_client::referral;
 use cairn_core::error::{Error, Fatal};
 use tonic::{Code, Status};
 
@@ -180,8 +181,11 @@ impl From<std::io::Error> for CtlError {
 }
 
 /// Formats a status as etcdctl does: etcd's errors as they are, timeouts as Go's context error, and others in
-/// gRPC's format.
+/// gRPC's format. The message of a referral may not name its reason, so the member's mode replaces it.
 pub(crate) fn status_text(status: &Status) -> String {
+    if let Some(mode) = referral::mode(status) {
+        return format!("etcdserver: {}", referral::describe(mode));
+    }
     let message = status.message();
     if message.starts_with("etcdserver:") || message.starts_with("auth:") {
         return message.to_owned();
@@ -212,6 +216,13 @@ mod tests {
         let error = CtlError::from(Status::resource_exhausted("etcdserver: mvcc: database space exceeded"));
         assert!(advice(&error.text).is_some_and(|advice| advice.contains("alarm disarm")), "{error}");
         assert_eq!(advice("exit status 3"), None);
+    }
+
+    #[test]
+    fn a_referral_names_the_mode() {
+        let mut status = Status::unavailable(cairn_core::referral::NOT_SENT);
+        status.metadata_mut().insert(cairn_core::referral::HEADER, "cut_off".parse().unwrap());
+        assert_eq!(status_text(&status), "etcdserver: no leader: the member cannot reach a quorum (cut_off)");
     }
 
     #[test]

@@ -455,6 +455,12 @@ impl Hub {
             let resumes = needs_login(&error::of(status)) && !self.clients[&client].watchers.is_empty();
             self.fail(client, if resumes { resume_with_new_token() } else { status.clone() });
         }
+        // The next member starts the response again, and only the client can discard the fragments that it has.
+        let watchers = self.feeds.values().flat_map(|feed| &feed.watchers);
+        let interrupted = watchers.filter(|watcher| watcher.in_fragments).map(|watcher| watcher.client);
+        for client in interrupted.collect::<Vec<_>>() {
+            self.fail(client, Status::unavailable("the member ended the stream within a response"));
+        }
     }
 
     /// Ends a client's stream with an error, after the responses that are already in its channel.

@@ -39,7 +39,7 @@ use axum::extract::Request;
 use bytes::Bytes;
 use cairn_client::proto::etcdserverpb::RangeRequest;
 use cairn_client::proto::etcdserverpb::kv_client::KvClient;
-use cairn_client::{Pool, convert, error};
+use cairn_client::{Pool, convert, error, referral};
 use cairn_core::error::Error;
 use cairn_net::budget::Budget;
 use cairn_net::fair::Source;
@@ -113,6 +113,7 @@ impl GrpcProxy {
     /// Creates a proxy that forwards to `pool` and sends its own requests through `own`. Must be called
     /// inside a runtime.
     pub fn new(pool: Pool, own: Pool, options: ProxyOptions) -> Arc<Self> {
+        let pool = pool.with_patience(referral::PATIENCE);
         Arc::new(Self {
             namespace: Namespace(options.namespace.clone()),
             cache: Mutex::default(),

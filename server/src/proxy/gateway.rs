@@ -3,7 +3,7 @@
 //! It copies bytes without inspecting them, so TLS is end to end. A member that refuses a connection is
 //! skipped for a while, unless all members are in that state. Members that join later are discovered from the
 //! cluster. They are used after the configured endpoints, and only once they have reported the same cluster
-//! ID.
+//! ID. A member that is not ready gets a connection only if no other member takes it.
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -22,6 +22,7 @@ use tokio::time::{sleep, timeout};
 
 use super::flags::GatewayOptions;
 use super::learned::{AdvertisedUrl, is_own, list_members};
+use super::probe::Probe;
 use crate::guards::{Guards, Role};
 use crate::log::{self, LogConfig, LogFormat, LogLevel, LogOutput};
 use crate::sd_notify;
@@ -46,6 +47,13 @@ struct Backend {
     inactive_until: Option<Instant>,
     /// `None` for a configured endpoint.
     learned: Option<Arc<AdvertisedUrl>>,
+    probe: Arc<Probe>,
+}
+
+impl Backend {
+    fn is_active(&self, now: Instant) -> bool {
+        self.inactive_until.is_none_or(|until| until <= now)
+    }
 }
 
 /// Chooses members by priority and weight.
@@ -59,7 +67,7 @@ impl Balancer {
     /// Returns the next member to try, excluding those in `tried`.
     fn pick(&mut self, tried: &[String], now: Instant) -> Option<String> {
         let left = |backend: &&Backend| !tried.contains(&backend.address);
-        let active = |backend: &&Backend| backend.inactive_until.is_none_or(|until| until <= now);
+        let active = |backend: &&Backend| backend.is_active(now);
         let mut choices: Vec<&Backend> = self.backends.iter().filter(left).filter(active).collect();
         if choices.is_empty() {
             choices = self.backends.iter().filter(left).collect();
@@ -88,8 +96,13 @@ impl Balancer {
         }
     }
 
-    fn learned(&self, address: &str) -> Option<Arc<AdvertisedUrl>> {
-        self.backends.iter().find(|backend| backend.address == address)?.learned.clone()
+    fn find(&self, address: &str) -> Option<Backend> {
+        self.backends.iter().find(|backend| backend.address == address).cloned()
+    }
+
+    /// Returns whether an active member other than those in `tried` is left.
+    fn has_alternative(&self, tried: &[String], now: Instant) -> bool {
+        self.backends.iter().any(|backend| backend.is_active(now) && !tried.contains(&backend.address))
     }
 
     /// Replaces the discovered members. Each is given with its address.
@@ -101,6 +114,7 @@ impl Balancer {
         for (address, learned) in members {
             if !self.backends.iter().any(|backend| backend.address == address) {
                 eprintln!("discovered a member at [{address}]");
+                let probe = Arc::new(Probe::new(&learned.url));
                 let learned = Some(Arc::new(learned));
                 self.backends.push(Backend {
                     address,
@@ -108,6 +122,7 @@ impl Balancer {
                     weight: 0,
                     inactive_until: None,
                     learned,
+                    probe,
                 });
             }
         }
@@ -162,7 +177,10 @@ async fn start(options: GatewayOptions) -> Result<(), String> {
             Err(error) => eprintln!("not following the member list: {error}"),
         }
     }
-    let forward = move |client, _| connect(balancer.clone(), client, options.retry_delay, outdated.clone());
+    let prober = dialer(&options).unwrap_or_default();
+    let forward = move |client, _| {
+        connect(balancer.clone(), prober.clone(), client, options.retry_delay, outdated.clone())
+    };
     let serving = listener.serve(Guards::new(Role::Proxy, false).clients, forward);
     tokio::spawn(serving.map_err(|error| error.to_string())?);
     eprintln!("ready to proxy client requests to [{}]", addresses.join(" "));
@@ -173,19 +191,20 @@ async fn start(options: GatewayOptions) -> Result<(), String> {
 
 /// Returns the members' URLs and addresses, from SRV records or from `--endpoints`.
 async fn endpoints(options: &GatewayOptions) -> Result<Vec<(String, Backend)>, String> {
-    let backend = |address: &str, priority, weight| Backend {
+    let backend = |url: &str, address: &str, priority, weight| Backend {
         address: address.to_owned(),
         priority,
         weight,
         inactive_until: None,
         learned: None,
+        probe: Arc::new(Probe::new(url)),
     };
     let found =
         discovered(&options.discovery_srv, &options.discovery_srv_name, options.insecure_discovery).await?;
     if !found.is_empty() {
         let row = |(url, record): (String, Record)| {
             let address = format!("{}:{}", record.target, record.port);
-            (url, backend(&address, record.priority.into(), record.weight.into()))
+            (url.clone(), backend(&url, &address, record.priority.into(), record.weight.into()))
         };
         return Ok(found.into_iter().map(row).collect());
     }
@@ -193,7 +212,7 @@ async fn endpoints(options: &GatewayOptions) -> Result<Vec<(String, Backend)>, S
     for endpoint in options.endpoints.iter().map(|endpoint| endpoint.trim()).filter(|text| !text.is_empty()) {
         let url = if endpoint.contains("://") { endpoint.to_owned() } else { format!("http://{endpoint}") };
         let address = address(&url).ok_or_else(|| format!("error parsing endpoint {endpoint:?}"))?;
-        found.push((url, backend(&address, 0, 0)));
+        found.push((url.clone(), backend(&url, &address, 0, 0)));
     }
     Ok(found)
 }
@@ -239,19 +258,28 @@ fn dialer(options: &GatewayOptions) -> Result<Dialer, String> {
 /// Forwards one connection.
 async fn connect(
     balancer: Arc<Mutex<Balancer>>,
+    prober: Dialer,
     mut client: TcpStream,
     retry_delay: Duration,
     outdated: Arc<Notify>,
 ) {
     let lock = || balancer.lock().unwrap_or_else(PoisonError::into_inner);
     let (mut tried, accepted) = (Vec::new(), Instant::now());
+    let mut unready = Vec::new();
     loop {
-        let (address, learned) = {
-            let mut balancer = lock();
-            let Some(address) = balancer.pick(&tried, Instant::now()) else { return };
-            let learned = balancer.learned(&address);
-            (address, learned)
+        let (backend, has_alternative) = {
+            let (mut balancer, now) = (lock(), Instant::now());
+            let fallback = if balancer.has_alternative(&tried, now) { None } else { unready.pop() };
+            let Some(address) = fallback.or_else(|| balancer.pick(&tried, now)) else { return };
+            let backend = balancer.find(&address);
+            tried.push(address);
+            (backend, balancer.has_alternative(&tried, now))
         };
+        let Some(Backend { address, learned, probe, .. }) = backend else { continue };
+        if has_alternative && probe.is_unready(&prober).await {
+            unready.push(address);
+            continue;
+        }
         let checked = match learned {
             Some(learned) => learned.check(accepted).await,
             None => Ok(()),
@@ -271,7 +299,6 @@ async fn connect(
         };
         eprintln!("deactivated endpoint [{address}] due to {why} for {retry_delay:?}");
         lock().deactivate(&address, Instant::now() + retry_delay);
-        tried.push(address);
         outdated.notify_one();
     }
 }
@@ -320,6 +347,7 @@ mod tests {
             address: (*address).to_owned(),
             priority: *priority,
             weight: *weight,
+            probe: Arc::new(Probe::new(address)),
             learned: None,
             inactive_until: None,
         });

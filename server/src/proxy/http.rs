@@ -1,8 +1,8 @@
 //! `--proxy on|readonly`: forwards every HTTP request to a member, mainly for the v2 API.
 //!
 //! The proxy fetches the member list from the peer ports, persists the peer URLs across restarts, and avoids
-//! members that have recently failed. As in etcd, gRPC is not forwarded; `gateway start` does that. Request
-//! bodies are buffered so that they can be retried on another member, and responses are streamed.
+//! members that have recently failed or referred a request. As in etcd, gRPC is not forwarded; `gateway start` does that.
+//! Request bodies are buffered so that they can be retried on another member, and responses are streamed.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,6 +18,7 @@ use cairn_client::dial::Dialer;
 use cairn_client::follow;
 use cairn_client::http1::{self, SendError, send_once};
 use cairn_client::peers::fetch_members;
+use cairn_client::referral::{self, Attempts};
 use cairn_client::tls::{Connector, TlsOptions};
 use cairn_core::types::ClusterId;
 use cairn_datadir::data_dir::DataDir;
@@ -47,6 +48,9 @@ const BODY_BYTES_MAX: usize = 64 << 20;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The minimum time between two refreshes of the member list.
 const REFRESH_PAUSE: Duration = Duration::from_millis(500);
+
+/// The paths of health checks.
+const PROBES: [&str; 3] = ["/health", "/livez", "/readyz"];
 
 /// Headers that apply to a single connection and are not forwarded.
 const HOP_BY_HOP: [&str; 9] = [
@@ -305,7 +309,7 @@ fn routes(proxy: &Arc<Proxy>) -> RouteTable {
     };
     add("/metrics", Policy::Public, Port::MONITORING, any(metrics));
     add("/v2/config/local/proxy", Policy::Public, Port::HTTP, any(list_endpoints));
-    for path in ["/health", "/livez", "/readyz"] {
+    for path in PROBES {
         add(path, Policy::Forwarded, &[Port::Metrics], get(forward));
     }
     for path in ["/", "/{*path}"] {
@@ -366,16 +370,25 @@ async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response 
     }
     let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
     let started = Instant::now();
-    for endpoint in &endpoints {
+    let is_probe = PROBES.contains(&head.uri.path());
+    let mut attempts = Attempts::new(&endpoints, referral::PATIENCE);
+    let mut last_reply = None;
+    while let Some((endpoint, has_alternative)) = attempts.next().await {
+        referral::declare_alternative(&mut headers, has_alternative);
         let url = format!("{}{path}", endpoint.trim_end_matches('/'));
         let request =
             http1::Request::new(head.method.as_str(), &url).headers(headers.clone()).content(body.clone());
         match proxy.send_request(request).await {
             Ok(reply) => {
-                proxy.metrics.handled(&head.method, reply.status(), started.elapsed());
-                let (mut head, body) = reply.into_response().into_parts();
-                remove_hop_by_hop(&mut head.headers);
-                return Response::from_parts(head, Body::new(body));
+                let reply = last_reply.insert(reply);
+                // The proxy is healthy if any member is.
+                if is_probe && reply.status() == StatusCode::SERVICE_UNAVAILABLE {
+                    continue;
+                }
+                let Some(mode) = referral::http_mode(reply.status(), reply.headers()) else { break };
+                tracing::debug!(endpoint, mode, "a member referred a request");
+                proxy.failed(endpoint);
+                attempts.record_referral(endpoint);
             }
             Err(error) => {
                 tracing::warn!(endpoint, %error, "failed to direct a request");
@@ -384,10 +397,18 @@ async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response 
                 // Do not retry a write that the member may have executed. Only the client knows whether that
                 // is safe.
                 if error.sent && !matches!(head.method, Method::GET | Method::HEAD) {
+                    // An earlier referral would tell the client that the write was not executed.
+                    last_reply = None;
                     break;
                 }
             }
         }
+    }
+    if let Some(reply) = last_reply {
+        proxy.metrics.handled(&head.method, reply.status(), started.elapsed());
+        let (mut head, body) = reply.into_response().into_parts();
+        remove_hop_by_hop(&mut head.headers);
+        return Response::from_parts(head, Body::new(body));
     }
     proxy.metrics.dropped(&head.method, "failed_getting_response");
     error_response(

@@ -11,6 +11,7 @@ mod grpc;
 mod http;
 mod learned;
 mod peers_file;
+mod probe;
 
 use std::process::ExitCode;
 

@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
 
 use cairn_core::types::ClusterId;
 use tokio::time::{Instant, timeout};
@@ -16,6 +17,9 @@ use crate::dial::Dialer;
 use crate::proto::health::HealthCheckRequest;
 use crate::proto::health::health_client::HealthClient;
 
+/// How long an endpoint does not count as an alternative after a failure.
+const FAILURE_MEMORY: Duration = Duration::from_secs(10);
+
 #[derive(Debug)]
 pub(super) struct Endpoint {
     pub(super) url: String,
@@ -26,6 +30,24 @@ pub(super) struct Endpoint {
     dialing: tokio::sync::Mutex<Option<(Instant, String)>>,
     /// Copies of this endpoint with their own connections, by the caller whose bulk streams they carry.
     dedicated: Mutex<HashMap<u64, Weak<Endpoint>>>,
+    /// When an attempt to connect last failed.
+    pub(super) unreachable: FailureTime,
+    /// When the pool last moved on from this endpoint, for any reason.
+    pub(super) demoted: FailureTime,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct FailureTime(Mutex<Option<Instant>>);
+
+impl FailureTime {
+    pub(super) fn record(&self) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    pub(super) fn is_recent(&self) -> bool {
+        let time = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        time.is_some_and(|time| time.elapsed() < FAILURE_MEMORY)
+    }
 }
 
 /// An open channel, with an ID that distinguishes it from earlier and later channels.
@@ -37,8 +59,8 @@ pub(super) struct Link {
 
 impl Endpoint {
     pub(super) fn new(url: String, cluster: Option<ClusterId>) -> Arc<Self> {
-        let (link, dialing, dedicated) = Default::default();
-        Arc::new(Self { url, cluster, link, dialing, dedicated })
+        let (link, dialing, dedicated, unreachable, demoted) = Default::default();
+        Arc::new(Self { url, cluster, link, dialing, dedicated, unreachable, demoted })
     }
 
     /// Returns a copy of this endpoint whose connection only `caller` uses.

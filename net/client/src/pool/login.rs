@@ -11,9 +11,9 @@ use tonic::Status;
 use tonic::metadata::AsciiMetadataValue;
 
 use super::endpoint::Link;
-use crate::error;
 use crate::proto::etcdserverpb::AuthenticateRequest;
 use crate::proto::etcdserverpb::auth_client::AuthClient;
+use crate::{error, referral};
 
 pub(super) struct Login {
     name: String,
@@ -51,6 +51,7 @@ impl Login {
         &self,
         link: &Link,
         per_link: bool,
+        has_alternative: bool,
     ) -> Result<Option<AsciiMetadataValue>, Status> {
         if self.given_token.is_some() {
             return Ok(self.given_token.clone());
@@ -60,6 +61,8 @@ impl Login {
             return Ok(session.token.clone());
         }
         let request = AuthenticateRequest { name: self.name.clone(), password: self.password.clone() };
+        let mut request = tonic::Request::new(request);
+        referral::declare_alternative(request.metadata_mut().as_mut(), has_alternative);
         let token = match AuthClient::new(link.channel.clone()).authenticate(request).await {
             Ok(response) => {
                 let token = response.into_inner().token.parse();

@@ -7,12 +7,14 @@
 //!
 //! # Retry rules
 //!
-//! The pool sends a request again in four cases only:
+//! The pool sends a request again in five cases only:
 //!
 //! 1. The request was certainly not sent, because there was no connection.
 //! 2. The method is idempotent, and the request failed with `Unavailable`.
 //! 3. The server rejected the pool's auth token. The pool logs in again and retries once.
 //! 4. A learner rejected the request. The pool tries each other endpoint once.
+//! 5. A member [referred](crate::referral) the request. The pool tries the other endpoints, and then that member again.
+//!    While all of them refer it, the pool goes on for its [patience](Pool::with_patience).
 //!
 //! A write whose outcome is unknown is therefore never repeated, unless the caller declares it idempotent by
 //! using [`Pool::retry_idempotent`]. A stream is not resumed after it has started, because only its caller
@@ -37,6 +39,7 @@ mod membership;
 mod mode;
 mod response;
 mod rules;
+mod search;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -66,8 +69,9 @@ use self::mode::Mode;
 pub use self::mode::{DialEvent, FailFastOptions, WaitOptions};
 use self::response::{early_status, log_out_on_rejection};
 use self::rules::{Delivery, is_deadline, may_retry};
+use self::search::{RETRY_HEADERS, Search};
 use crate::dial::{Dialer, STAGGER};
-use crate::error;
+use crate::{error, referral};
 
 /// A waiting pool's pause after every endpoint has failed to connect.
 const CONNECT_PAUSE: Duration = Duration::from_millis(100);
@@ -76,8 +80,6 @@ const HEAD_START: Duration = Duration::from_millis(500);
 /// A waiting pool's pause before a retry.
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
 const RETRIES_MAX: u32 = 100;
-/// etcd's clients take this message to mean that a write was never sent, and retry the write.
-const NOT_SENT: &str = "there is no connection available";
 /// Streams that hold memory on the member until the client has read them.
 const BULK_STREAMS: [&str; 2] = ["/etcdserverpb.KV/RangeStream", "/etcdserverpb.Maintenance/Snapshot"];
 
@@ -91,6 +93,7 @@ pub struct Pool {
     /// The proxy's client connection on whose behalf requests are sent.
     caller: Option<u64>,
     limits: MessageLimits,
+    patience: Duration,
 }
 
 #[derive(Debug)]
@@ -117,25 +120,6 @@ pub struct Connection {
     token: Option<AsciiMetadataValue>,
 }
 
-/// The progress of one request through the endpoints.
-struct Search {
-    /// The endpoints that a fail-fast pool has yet to try.
-    untried: std::vec::IntoIter<Arc<Endpoint>>,
-    /// The last `Unavailable` status that a member returned.
-    unavailable: Option<Status>,
-    /// How many more learners the request may skip.
-    learner_skips: usize,
-}
-
-impl Search {
-    /// Returns whether `status` is a learner's rejection and another endpoint is left to try.
-    fn skips_learner(&mut self, status: &Status) -> bool {
-        let skips = self.learner_skips > 0 && error::of(status) == Error::NotSupportedForLearner;
-        self.learner_skips -= usize::from(skips);
-        skips
-    }
-}
-
 impl Pool {
     /// Creates a fail-fast pool for `urls`.
     pub fn new(dialer: Dialer, urls: Vec<String>) -> Self {
@@ -149,7 +133,7 @@ impl Pool {
 
     /// Creates a pool that waits until one of `urls` is available.
     pub fn waiting(dialer: Dialer, urls: Vec<String>, options: WaitOptions) -> Self {
-        Self::with_mode(dialer, urls, Mode::Waiting(options))
+        Self::with_mode(dialer, urls, Mode::Waiting(options)).with_patience(referral::PATIENCE)
     }
 
     fn with_mode(dialer: Dialer, configured: Vec<String>, mode: Mode) -> Self {
@@ -162,7 +146,7 @@ impl Pool {
             failed: Notify::new(),
             has_raced: AtomicBool::new(false),
         });
-        Self { shared, login: None, caller: None, limits: MessageLimits::default() }
+        Self { shared, login: None, caller: None, limits: MessageLimits::default(), patience: Duration::ZERO }
     }
 
     /// Returns a handle to the same connections that authenticates as a user.
@@ -181,6 +165,12 @@ impl Pool {
     #[must_use]
     pub fn with_limits(&self, limits: MessageLimits) -> Self {
         Self { limits, ..self.clone() }
+    }
+
+    /// Returns a handle to the same connections whose requests wait this long while all endpoints refer them.
+    #[must_use]
+    pub fn with_patience(&self, patience: Duration) -> Self {
+        Self { patience, ..self.clone() }
     }
 
     /// Returns the message limits. The caller of [`Connection::watch`] applies them itself.
@@ -233,6 +223,7 @@ impl Pool {
 
     /// Moves `failed` to the end of the list, unless another request has already moved on from it.
     fn demote(&self, failed: &Arc<Endpoint>) {
+        failed.demoted.record();
         let mut endpoints = self.endpoints();
         if endpoints.first().is_some_and(|first| Arc::ptr_eq(first, failed)) {
             endpoints.rotate_left(1);
@@ -278,19 +269,40 @@ impl Pool {
     /// # Errors
     /// The login was rejected, or the pool fails fast and no endpoint is available.
     pub async fn connect(&self) -> Result<Connection, Status> {
-        self.next_connection(&mut self.search(), None).await
+        self.next_connection(&mut self.search(self.patience), None).await
     }
 
-    fn search(&self) -> Search {
-        let endpoints = self.endpoints().clone();
-        let learner_skips = endpoints.len().saturating_sub(1);
-        Search { untried: endpoints.into_iter(), unavailable: None, learner_skips }
+    fn search(&self, patience: Duration) -> Search {
+        Search::new(self.endpoints().clone(), patience)
+    }
+
+    /// Returns how long a request waits while all endpoints refer it.
+    fn patience_for(&self, head: &http::request::Parts) -> Duration {
+        if RETRY_HEADERS.iter().any(|name| head.headers.contains_key(*name)) {
+            // The proxy's client may know another proxy. One pause makes its retries last as long as a wait here.
+            // A sole endpoint sees the client's headers, and paces the retries itself.
+            if self.endpoints().len() > 1 { self.patience.min(referral::PAUSE) } else { Duration::ZERO }
+        } else if self.shared.mode.waits()
+            && may_retry(head.uri.path(), Delivery::Possible, Code::Unavailable)
+        {
+            self.patience.saturating_mul(RETRIES_MAX)
+        } else {
+            self.patience
+        }
     }
 
     async fn next_connection(&self, search: &mut Search, caller: Option<u64>) -> Result<Connection, Status> {
         let mode = &self.shared.mode;
+        if mode.waits() && search.is_repeat() {
+            search.pause().await?;
+        }
         let mut failures = 0;
-        while let Some(endpoint) = if mode.waits() { self.current() } else { search.untried.next() } {
+        loop {
+            let endpoint = match mode.waits().then(|| self.current()).flatten() {
+                Some(current) => current,
+                None => search.next().await?,
+            };
+            search.visit(&endpoint);
             match self.open(&endpoint, caller, search).await? {
                 Ok(connection) => return Ok(connection),
                 Err(reason) => mode.report(DialEvent::Failed { url: &endpoint.url, reason: &reason }),
@@ -300,7 +312,6 @@ impl Pool {
                 sleep(CONNECT_PAUSE).await;
             }
         }
-        Err(search.unavailable.take().unwrap_or_else(|| Status::unavailable(NOT_SENT)))
     }
 
     /// Connects to one endpoint and logs in. The inner error is the reason for the demotion; the outer error is a
@@ -314,6 +325,7 @@ impl Pool {
         let Shared { dialer, mode, configured, .. } = &*self.shared;
         let owner = caller.map_or_else(|| endpoint.clone(), |caller| endpoint.dedicated_to(caller));
         if !owner.is_connected() && self.is_overtaken(endpoint, search).await {
+            endpoint.unreachable.record();
             self.demote(endpoint);
             return Ok(Err("the look-up timed out".to_owned()));
         }
@@ -325,6 +337,7 @@ impl Pool {
         let link = match connected {
             Ok(link) => link,
             Err(reason) => {
+                endpoint.unreachable.record();
                 self.demote(endpoint);
                 return Ok(Err(reason));
             }
@@ -333,12 +346,16 @@ impl Pool {
             Connection { pool: self.clone(), endpoint: endpoint.clone(), owner, link, token: None };
         let Some(login) = &self.login else { return Ok(Ok(connection)) };
 
-        let token = timeout(mode.login_timeout(), login.token(&connection.link, mode.waits())).await;
+        let token = login.token(&connection.link, mode.waits(), search.has_alternative());
+        let token = timeout(mode.login_timeout(), token).await;
         match token.unwrap_or_else(|_| Err(Status::unavailable("the login timed out"))) {
             Ok(token) => Ok(Ok(Connection { token, ..connection })),
             Err(status) if !mode.waits() && error::is_transport_failure(&status) => {
                 connection.close();
                 Ok(Err(status.message().to_owned()))
+            }
+            Err(status) if connection.follow_referral(&status, search) => {
+                Ok(Err("the login was referred to another member".to_owned()))
             }
             Err(status) if search.skips_learner(&status) => {
                 connection.leave();
@@ -360,7 +377,7 @@ impl Pool {
             let patience = sleep(mode.dial_timeout());
             sleep(STAGGER).await;
             let lookups: FuturesUnordered<_> =
-                search.untried.as_slice().iter().map(|other| dialer.look_up(&other.url)).collect();
+                search.remaining.iter().map(|other| dialer.look_up(&other.url)).collect();
             tokio::join!(lookups.any(std::future::ready), patience).0
         };
         Box::pin(async move {
@@ -403,11 +420,13 @@ impl Pool {
         self.limits.check_request(&body)?;
         let method = head.uri.path();
         let caller = self.caller.filter(|_| BULK_STREAMS.contains(&method));
-        let (mut search, mut retries, mut may_log_in) = (self.search(), 0, true);
+        let patience = self.patience_for(&head);
+        let (mut search, mut retries, mut may_log_in) = (self.search(patience), 0, true);
         loop {
             let connection = self.next_connection(&mut search, caller).await;
             let connection = connection.map_err(|status| mode.login_status(status))?;
-            let request = Request::from_parts(head.clone(), Body::new(Full::new(body.clone())));
+            let mut request = Request::from_parts(head.clone(), Body::new(Full::new(body.clone())));
+            search.declare(request.headers_mut());
             let failure = match connection.send(request).await {
                 Ok(response) => {
                     let (response, status) = early_status(method, response).await;
@@ -416,8 +435,11 @@ impl Pool {
                         let response = response.map(|body| self.limits.limit_response(body));
                         return Ok(if caller.is_some() { connection.attach_to(response) } else { response });
                     };
+                    if connection.follow_referral(&status, &mut search) {
+                        continue;
+                    }
                     if may_log_in && self.reset_login_after(&error::of(&status)).await {
-                        (search, may_log_in) = (self.search(), false);
+                        (search, may_log_in) = (self.search(patience), false);
                         continue;
                     }
                     if search.skips_learner(&status) {
@@ -482,6 +504,15 @@ impl Connection {
     /// Moves the pool on to the next endpoint after this endpoint has responded with an error of its own.
     fn leave(&self) {
         if self.pool.shared.mode.waits() { self.close() } else { self.pool.demote(&self.endpoint) }
+    }
+
+    /// Moves on to the next endpoint if `status` is a referral. Returns whether it is.
+    fn follow_referral(&self, status: &Status, search: &mut Search) -> bool {
+        let Some(mode) = referral::mode(status) else { return false };
+        self.pool.shared.mode.report(DialEvent::Referred { url: &self.endpoint.url, mode });
+        self.leave();
+        search.record_referral(&self.endpoint, status.clone());
+        true
     }
 
     async fn send(&self, mut request: Request<Body>) -> Result<Response<Body>, transport::Error> {

@@ -37,7 +37,7 @@ pub struct WaitOptions {
     pub keepalive_time: Duration,
     /// The timeout of a ping.
     pub keepalive_timeout: Duration,
-    /// Called when a connection attempt starts or fails.
+    /// Called when a connection attempt starts or fails, and when a member refers a request.
     pub on_dial: Arc<dyn Fn(DialEvent<'_>) + Send + Sync>,
 }
 
@@ -47,12 +47,13 @@ impl fmt::Debug for WaitOptions {
     }
 }
 
-/// A step of a connection attempt.
+/// A step of the search for an endpoint.
 #[derive(Clone, Copy, Debug)]
 #[allow(missing_docs)]
 pub enum DialEvent<'a> {
     Started { url: &'a str },
     Failed { url: &'a str, reason: &'a str },
+    Referred { url: &'a str, mode: &'a str },
 }
 
 #[derive(Debug)]
@@ -101,6 +102,9 @@ impl Mode {
             (Self::Waiting(options), _) => (options.on_dial)(event),
             (Self::FailFast(_), DialEvent::Failed { url, reason }) => {
                 tracing::debug!(endpoint = url, why = reason, "cannot connect to a member");
+            }
+            (Self::FailFast(_), DialEvent::Referred { url, mode }) => {
+                tracing::debug!(endpoint = url, mode, "a member referred a request");
             }
             (Self::FailFast(_), DialEvent::Started { .. }) => {}
         }

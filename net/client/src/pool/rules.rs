@@ -39,10 +39,18 @@ impl Delivery {
     /// connection closed.
     pub(super) fn after(error: &transport::Error) -> Self {
         let is_unsent = std::iter::successors(error.source(), |&error| error.source()).any(|error| {
-            error.is::<tonic::ConnectError>() || error.downcast_ref().is_some_and(hyper::Error::is_canceled)
+            error.is::<tonic::ConnectError>()
+                || error.downcast_ref().is_some_and(hyper::Error::is_canceled)
+                || error.downcast_ref().is_some_and(is_unprocessed)
         });
         if is_unsent { Self::NotSent } else { Self::Possible }
     }
+}
+
+/// Returns whether the server has declared that it did not process the stream (RFC 9113, section 8.7). h2 gives the
+/// error of a GOAWAY only to the streams above its last stream ID.
+fn is_unprocessed(error: &h2::Error) -> bool {
+    error.is_remote() && error.is_go_away() && error.reason() == Some(h2::Reason::NO_ERROR)
 }
 
 /// Returns whether a call of `method` that failed with `code` may be sent again.

@@ -19,6 +19,7 @@ use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
+use crate::referral;
 
 impl Connection {
     /// Opens a watch stream. `credentials` are a proxy client's; the pool's own token takes precedence.
@@ -37,13 +38,20 @@ impl Connection {
             credentials.insert("token", token.clone());
         }
         credentials.insert("hasleader", MetadataValue::from_static("true"));
+        referral::declare_alternative(credentials.as_mut(), self.has_alternative());
         // hyper resets a stream only after both of its bodies are gone, so the response's body ends the requests.
         let (open, closed) = oneshot::channel::<()>();
         let (open, login) = (Arc::new(open), self.pool.login.clone());
+        let connection = self.clone();
         let channel = self.link.channel.clone().map_response(move |response: http::Response<Body>| {
             response.map(|body| {
                 Body::new(log_out_on_rejection(login, body).map_frame(move |frame| {
                     let _open = &open;
+                    // The caller's next stream must go to another member.
+                    let status = frame.trailers_ref().and_then(Status::from_header_map);
+                    if status.is_some_and(|status| status.code() == Code::Unavailable) {
+                        connection.leave();
+                    }
                     frame
                 }))
             })
@@ -62,6 +70,7 @@ impl Connection {
         requests: impl Stream<Item = LeaseKeepAliveRequest> + Send + 'static,
     ) -> Result<Streaming<LeaseKeepAliveResponse>, Status> {
         let mut request = Request::new(requests);
+        referral::declare_alternative(request.metadata_mut().as_mut(), self.has_alternative());
         if let Some(token) = &self.token {
             request.metadata_mut().insert("token", token.clone());
         }
@@ -73,6 +82,13 @@ impl Connection {
         if !is_refusal(status) && !matches!(status.code(), Code::ResourceExhausted | Code::OutOfRange) {
             self.close();
         }
+    }
+
+    /// Returns whether a stream could go to another endpoint. The caller reopens a stream, so the endpoints themselves
+    /// record which of them it has tried.
+    fn has_alternative(&self) -> bool {
+        let endpoints = self.pool.endpoints();
+        endpoints.iter().any(|other| !Arc::ptr_eq(other, &self.endpoint) && !other.demoted.is_recent())
     }
 }
 
@@ -86,15 +102,22 @@ impl Pool {
         create: WatchCreateRequest,
         credentials: MetadataMap,
     ) -> Result<Streaming<WatchResponse>, Status> {
-        let connection = self.connect().await?;
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        // The request stream stays open, because a member may cancel the watcher when the stream ends.
-        let result = connection.watch(stream::iter([request]).chain(stream::pending()), credentials).await;
-        if let Err(status) = &result {
-            connection.stream_failed(status);
-            self.reset_login_after(&error::of(status)).await;
+        let mut search = self.search(self.patience);
+        loop {
+            let connection = self.next_connection(&mut search, None).await?;
+            // The request stream stays open, because a member may cancel the watcher when the stream ends.
+            let requests = stream::iter([request.clone()]).chain(stream::pending());
+            let result = connection.watch(requests, credentials.clone()).await;
+            if let Err(status) = &result {
+                if connection.follow_referral(status, &mut search) {
+                    continue;
+                }
+                connection.stream_failed(status);
+                self.reset_login_after(&error::of(status)).await;
+            }
+            return result;
         }
-        result
     }
 
     /// Renews a lease once. A TTL of 0 or less in the response means that the lease no longer exists.

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 
 use bytes::Bytes;
+use cairn_core::referral::{ALTERNATIVE_HEADER, HEADER, NOT_SENT};
 use hyper::body::Frame;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message as _;
@@ -26,6 +27,12 @@ enum Step {
     FailLate(Error),
     /// Responds with an empty message, and then with the error.
     FailAfterMessage(Error),
+    /// Refers the request, in the headers.
+    Refer,
+    /// Refers the request, in the trailers.
+    ReferLate,
+    /// Refers a client that is known to retry, and otherwise responds with the error.
+    ReferOr(Error),
     /// Closes the connection after it has received the request.
     HangUp,
     /// Responds at once and never ends the response, as a watch does. Notifies when the client cancels the stream.
@@ -86,8 +93,9 @@ async fn serve(
         }
         let hang_up = hang_up.clone();
         async move {
+            let retries = RETRY_HEADERS.iter().any(|name| request.headers().contains_key(*name));
             let mut requests = request.into_body();
-            if !matches!(step, Step::StayOpen(_)) {
+            if !matches!(step, Step::StayOpen(_) | Step::Refer | Step::ReferLate | Step::ReferOr(_)) {
                 let _ = (&mut requests).collect().await;
             }
             Ok::<_, Infallible>(match step {
@@ -96,7 +104,10 @@ async fn serve(
                     let message = AuthenticateResponse { header: None, token: token.to_owned() };
                     response(Some(message.encode_to_vec()), &Status::ok(""))
                 }
-                Step::Fail(error) => status(error).into_http(),
+                Step::Refer => referred().into_http(),
+                Step::ReferLate => response(None, &referred()),
+                Step::ReferOr(_) if retries => referred().into_http(),
+                Step::Fail(error) | Step::ReferOr(error) => status(error).into_http(),
                 Step::FailLate(error) => response(None, &status(error)),
                 Step::FailAfterMessage(error) => response(Some(Vec::new()), &status(error)),
                 Step::StayOpen(canceled) => {
@@ -138,6 +149,12 @@ fn response(message: Option<Vec<u8>>, status: &Status) -> Response<Body> {
     let data = message.map(|message| Frame::data(Bytes::from(framed(message))));
     let frames = data.into_iter().chain([Frame::trailers(trailers)]).map(Ok::<_, Status>);
     Response::new(Body::new(http_body_util::StreamBody::new(futures::stream::iter(frames))))
+}
+
+fn referred() -> Status {
+    let mut status = Status::unavailable(NOT_SENT);
+    status.metadata_mut().insert(HEADER, "cut_off".parse().unwrap());
+    status
 }
 
 const MODES: [bool; 2] = [false, true];
@@ -368,4 +385,100 @@ async fn an_advertised_url_gets_no_password_until_it_names_its_cluster() {
     let pool = Pool::advertised(Dialer::default(), 7, server.url.clone());
     assert!(get(&pool.logged_in("ann".to_owned(), "secret".to_owned())).await.is_err());
     assert_eq!(server.calls(), "Watch");
+}
+
+#[tokio::test]
+async fn referred_writes_and_logins_go_to_the_next_endpoint() {
+    for waits in MODES {
+        for step in [Step::Refer, Step::ReferLate, Step::ReferOr(Error::Compacted)] {
+            let (sick, healthy) = (Server::start([step.clone()]).await, Server::start([]).await);
+            let pool = pool(waits, &[&sick.url, &healthy.url]);
+            put(&pool).await.unwrap();
+            put(&pool).await.unwrap();
+            assert_eq!([sick.calls(), healthy.calls()], ["Put", "Put Put"]);
+
+            let (sick, healthy) = (Server::start([step]).await, Server::start([Step::Token("t")]).await);
+            put(&logged_in(waits, &[&sick.url, &healthy.url])).await.unwrap();
+            assert_eq!([sick.calls(), healthy.calls()], ["Authenticate", "Authenticate Put:t"]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_write_that_was_delivered_after_a_referral_is_not_declared_retryable() {
+    for waits in MODES {
+        for step in [Step::HangUp, Step::Fail(Error::Timeout)] {
+            let (sick, other) = (Server::start([Step::Refer]).await, Server::start([step]).await);
+            let status = put(&pool(waits, &[&sick.url, &other.url])).await.unwrap_err();
+            assert!(status.message() != NOT_SENT && referral::mode(&status).is_none(), "{status}");
+            assert_eq!([sick.calls(), other.calls()], ["Put", "Put"]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_member_gives_its_own_response_once_the_alternatives_have_failed() {
+    for waits in MODES {
+        let first = Server::start(vec![Step::ReferOr(Error::NoLeader); 4]).await;
+        let second = Server::start(vec![Step::Refer; 4]).await;
+        let pool = || pool(waits, &[&first.url, &second.url, &unreachable()]);
+        // A proxy forwards its client's metadata.
+        let mut request = tonic::Request::new(PutRequest::default());
+        request.metadata_mut().insert("client-api-version", "3.7".parse().unwrap());
+        request.metadata_mut().insert(ALTERNATIVE_HEADER, "true".parse().unwrap());
+        let status = KvClient::new(pool()).put(request).await.unwrap_err();
+        assert_eq!(error::of(&status), Error::NoLeader);
+        let status = pool().watch(Default::default(), MetadataMap::new()).await.unwrap_err();
+        assert_eq!(error::of(&status), Error::NoLeader);
+        assert_eq!([first.calls(), second.calls()], ["Put Put Watch Watch", "Put Watch"]);
+    }
+}
+
+#[tokio::test]
+async fn a_write_that_all_endpoints_refer_waits_for_the_pools_patience() {
+    for waits in MODES {
+        let server = Server::start(vec![Step::Refer; 5]).await;
+        let pool = pool(waits, &[&server.url]);
+        let status = put(&pool.with_patience(Duration::ZERO)).await.unwrap_err();
+        assert_eq!((status.message(), referral::mode(&status)), (NOT_SENT, Some("cut_off")));
+        put(&pool.with_patience(Duration::from_secs(60))).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn the_next_watch_avoids_a_member_that_has_ended_one() {
+    for waits in MODES {
+        let (sick, healthy) = (Server::start([Step::ReferLate]).await, Server::start([]).await);
+        let pool = pool(waits, &[&sick.url, &healthy.url]);
+        let mut responses = pool.watch(Default::default(), MetadataMap::new()).await.unwrap();
+        responses.message().await.unwrap_err();
+        assert_eq!(pool.urls()[0], healthy.url);
+    }
+}
+
+#[tokio::test]
+async fn a_write_is_repeated_after_a_goaway_only_if_the_server_has_not_accepted_it() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    const HEADERS: u8 = 1;
+    for (last_stream, repeated) in [(0, "Put"), (1, "")] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            let (mut socket, _) = listener.accept().await.unwrap();
+            socket.read_exact(&mut [0; 24]).await.unwrap();
+            let mut head = [0; 9];
+            while head[3] != HEADERS {
+                socket.read_exact(&mut head).await.unwrap();
+                socket.read_exact(&mut vec![0; usize::from(head[2])]).await.unwrap();
+            }
+            let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+            let goaway = [0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, last_stream, 0, 0, 0, 0];
+            socket.write_all(&[&settings[..], &goaway].concat()).await.unwrap();
+            socket.shutdown().await.unwrap();
+            let _ = socket.read_to_end(&mut Vec::new()).await;
+        });
+        let other = Server::start([]).await;
+        let result = put(&pool(false, &[&url, &other.url])).await;
+        assert_eq!((other.calls().as_str(), result.is_ok()), (repeated, last_stream == 0));
+    }
 }

@@ -2,13 +2,14 @@
 //!
 //! As in etcdctl, the members' advertised URLs replace the endpoints before a command runs, unless
 //! `--no-sync` is given. A connection error, a timeout or a 5xx status moves on to the next endpoint. Any
-//! other response, including an error, is final.
+//! other response, including an error, is final. Members that refer the request are asked again.
 
 use std::time::Duration;
 
 use cairn_client::dial::Dialer;
 use cairn_client::escape::component;
 use cairn_client::http1::{self, Reply};
+use cairn_client::referral::{self, Attempts};
 use serde::Deserialize;
 use tokio::time::timeout;
 
@@ -37,6 +38,8 @@ pub(crate) struct Response {
     /// `X-Etcd-Index`.
     pub(crate) index: u64,
     pub(crate) body: Vec<u8>,
+    /// The member's mode, if it has referred the request.
+    referral: Option<String>,
 }
 
 impl Response {
@@ -107,28 +110,48 @@ impl Client {
     /// # Errors
     /// All endpoints failed.
     pub(crate) async fn send(&self, request: &Request<'_>) -> Result<Response, Failure> {
-        let mut reasons = Vec::new();
-        for endpoint in &self.endpoints {
+        loop {
+            let mut attempts = Attempts::new(&self.endpoints, self.timeout);
+            let result = self.try_endpoints(&mut attempts, request).await;
+            // A long poll waits for as long as a member is up.
+            if result.is_ok() || !request.is_long_poll || !attempts.is_referred() {
+                return result;
+            }
+        }
+    }
+
+    async fn try_endpoints(
+        &self,
+        attempts: &mut Attempts<'_>,
+        request: &Request<'_>,
+    ) -> Result<Response, Failure> {
+        let mut reasons: Vec<(&str, EndpointFailure)> = Vec::new();
+        while let Some((endpoint, has_alternative)) = attempts.next().await {
             if self.debug {
                 eprintln!("{}", self.curl(endpoint, request));
             }
-            match self.send_to(endpoint, request).await {
+            let member = format!("client: etcd member {endpoint}");
+            let reason = match self.send_to(endpoint, request, has_alternative).await {
+                Ok(Response { referral: Some(mode), .. }) => {
+                    attempts.record_referral(endpoint);
+                    EndpointFailure::Response(format!("{member}: {}", referral::describe(&mode)))
+                }
                 Ok(response) if response.status / 100 == 5 => {
-                    reasons.push(EndpointFailure::Response(match response.status {
-                        503 => format!("client: etcd member {endpoint} has no leader"),
-                        500 => {
-                            format!(
-                                "client: etcd member {endpoint} returns server error [Internal Server Error]"
-                            )
-                        }
-                        status => format!("client: etcd member {endpoint} returns server error [{status}]"),
-                    }))
+                    EndpointFailure::Response(match response.status {
+                        503 => format!("{member} has no leader"),
+                        500 => format!("{member} returns server error [Internal Server Error]"),
+                        status => format!("{member} returns server error [{status}]"),
+                    })
                 }
                 Ok(response) => return Ok(response),
-                Err(reason) => reasons.push(reason),
+                Err(reason) => reason,
+            };
+            match reasons.iter_mut().find(|(failed, _)| *failed == endpoint) {
+                Some((_, earlier)) => *earlier = reason,
+                None => reasons.push((endpoint, reason)),
             }
         }
-        Err(Failure::Cluster(reasons))
+        Err(Failure::Cluster(reasons.into_iter().map(|(_, reason)| reason).collect()))
     }
 
     /// Returns the first endpoint's response, whatever its status.
@@ -137,12 +160,19 @@ impl Client {
     /// No response arrived.
     pub(crate) async fn any(&self, request: &Request<'_>) -> Result<Response, String> {
         let endpoint = self.endpoints.first().ok_or("client: no endpoints available")?;
-        self.send_to(endpoint, request).await.map_err(|reason| reason.to_string())
+        self.send_to(endpoint, request, false).await.map_err(|reason| reason.to_string())
     }
 
-    async fn send_to(&self, endpoint: &str, request: &Request<'_>) -> Result<Response, EndpointFailure> {
+    async fn send_to(
+        &self,
+        endpoint: &str,
+        request: &Request<'_>,
+        has_alternative: bool,
+    ) -> Result<Response, EndpointFailure> {
         let url = format!("{}{}", endpoint.trim_end_matches('/'), request.path);
-        let mut message = http1::Request::new(request.method, &url);
+        let mut headers = Default::default();
+        referral::declare_alternative(&mut headers, has_alternative);
+        let mut message = http1::Request::new(request.method, &url).headers(headers);
         if let Some((kind, body)) = &request.body {
             message = message.body(kind, body.clone().into_bytes());
         }
@@ -197,7 +227,8 @@ impl Client {
 async fn read(mut reply: Reply) -> Result<Response, String> {
     let index = reply.header("x-etcd-index").and_then(|text| text.parse().ok()).unwrap_or(0);
     let body = reply.read(BODY_BYTES_MAX).await?;
-    Ok(Response { status: reply.status(), index, body })
+    let referral = referral::http_mode(reply.status(), reply.headers()).map(str::to_owned);
+    Ok(Response { status: reply.status(), index, body, referral })
 }
 
 /// Encodes fields as a query string or a form.

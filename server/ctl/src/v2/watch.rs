@@ -27,6 +27,7 @@ struct Watcher<'a> {
 
 impl Watcher<'_> {
     async fn next(&mut self) -> Outcome<(Event, u64)> {
+        let mut is_start_implied = false;
         loop {
             let mut fields = vec![("wait", "true".to_owned()), ("recursive", self.recursive.to_string())];
             if self.after != 0 {
@@ -35,9 +36,22 @@ impl Watcher<'_> {
             let mut request = Request::new("GET", path(self.key, &fields));
             request.is_long_poll = true;
             let response = match self.client.keys(&request).await {
-                // A stopping member or a proxy timeout ends a long poll without an event.
-                Ok(Response { body, .. }) if body.is_empty() => continue,
+                // A stopping or sick member, or a proxy timeout, ends a long poll without an event. The next poll
+                // must include the events since this one began.
+                Ok(Response { body, index, .. }) if body.is_empty() => {
+                    if self.after == 0 {
+                        self.after = index;
+                        is_start_implied = true;
+                    }
+                    continue;
+                }
                 Ok(response) => response,
+                // The key was quiet for longer than the history reaches.
+                Err(Failure::Keys { code: EVENT_INDEX_CLEARED, .. }) if is_start_implied => {
+                    self.after = 0;
+                    is_start_implied = false;
+                    continue;
+                }
                 Err(Failure::Keys { code: EVENT_INDEX_CLEARED, text }) => {
                     return Err(CtlError::new(
                         EXIT_SERVER,

@@ -5,13 +5,13 @@
 //! such as a compacted revision, ends the watch.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use cairn_client::Pool;
 use cairn_client::error::{self, is_endpoint_failure};
 use cairn_client::pool::Connection;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::watch_request::RequestUnion;
+use cairn_client::{Pool, referral};
 use cairn_core::error::Error;
 use prost::Message as _;
 use tokio::sync::mpsc::{Sender, channel};
@@ -23,6 +23,8 @@ use crate::error::Outcome;
 
 /// The pause before a stream is reopened.
 const RESUME_PAUSE: Duration = Duration::from_millis(100);
+/// How long a watch waits for a leader after a referral. An open stream would have waited as long by default.
+const LEADERLESS_MAX: Duration = Duration::from_secs(3);
 
 /// Sends progress requests on a running watcher's stream.
 #[derive(Clone, Default)]
@@ -48,12 +50,21 @@ pub(crate) struct ResumingWatcher {
     create: pb::WatchCreateRequest,
     stream: Option<Streaming<pb::WatchResponse>>,
     requester: ProgressRequester,
+    /// When a member last referred the stream.
+    referred_at: Option<Instant>,
 }
 
 impl ResumingWatcher {
     /// Creates a watcher. The stream is opened by the first call to [`Self::next`].
     pub(crate) fn new(pool: Pool, create: pb::WatchCreateRequest) -> Self {
-        Self { pool, connection: None, create, stream: None, requester: ProgressRequester::default() }
+        Self {
+            pool,
+            connection: None,
+            create,
+            stream: None,
+            requester: ProgressRequester::default(),
+            referred_at: None,
+        }
     }
 
     /// Returns a handle for requesting progress notifications.
@@ -78,6 +89,9 @@ impl ResumingWatcher {
                     Err(status) => Err(status),
                 },
             };
+            if received.as_ref().is_err_and(|status| referral::mode(status).is_some()) {
+                self.referred_at = Some(Instant::now());
+            }
             let reason = match &received {
                 Ok(Some(response)) => response.cancel_reason.as_str(),
                 Ok(None) => "",
@@ -113,7 +127,9 @@ impl ResumingWatcher {
     /// endpoint is final.
     fn should_resume(&self, status: &Status) -> bool {
         match error::of(status) {
-            Error::NoLeader => self.pool.urls().len() > 1,
+            Error::NoLeader => {
+                self.pool.urls().len() > 1 || self.referred_at.is_some_and(|at| at.elapsed() < LEADERLESS_MAX)
+            }
             _ => is_endpoint_failure(status),
         }
     }

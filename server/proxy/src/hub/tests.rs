@@ -258,3 +258,17 @@ async fn a_rewound_client_reads_its_withdrawn_events_from_the_history() {
         assert_eq!((fixture.received(0).as_str(), fixture.hub.attached_watchers), ("11 12 13 14 15", 1));
     }
 }
+
+#[test]
+fn a_client_resumes_by_itself_after_a_failover_between_fragments() {
+    let mut fixture = Fixture::new(1, 16);
+    fixture.watch(0, 0);
+    fixture.created(1, 10);
+    let kv = Some(KeyValue { mod_revision: 11, ..Default::default() });
+    let events = vec![Event { kv, ..Default::default() }];
+    fixture.respond(WatchResponse { watch_id: 1, events, fragment: true, ..Default::default() });
+    assert_eq!(fixture.received(0), "c 11");
+    fixture.hub.handle_upstream(Upstream::Down(Status::unavailable("gone")));
+    let end = fixture.clients[0].next().now_or_never().flatten().unwrap();
+    assert_eq!(end.unwrap_err().code(), tonic::Code::Unavailable);
+}

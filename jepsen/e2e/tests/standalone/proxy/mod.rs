@@ -6,6 +6,7 @@ mod access;
 mod advertised;
 mod flags;
 mod leasing;
+mod referrals;
 mod replacement;
 mod watchers;
 

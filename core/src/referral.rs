@@ -1,6 +1,7 @@
 //! The names and texts of a referral: the response with which a member sends a request to the other members.
 //!
-//! Invariant: a referred request has changed nothing, so any client may repeat it.
+//! Invariant: any client may repeat a referred request. It has changed nothing, or it has only queued for a lock or an
+//! election, and the repeated call takes that place over.
 
 /// The response header or trailer that names the member's mode.
 pub const HEADER: &str = "cairn-referral";
@@ -16,6 +17,7 @@ pub fn reason(mode: &str) -> &'static str {
         "log_under_repair" => "the member's log is damaged and not repaired yet",
         "disk_full" | "disk_exhausted" => "the member has no space left on device",
         "log_hangs" => "a write to the member's log hangs",
+        "read_hangs" => "a read of the member's database hangs",
         "apply_hangs" => "the member cannot apply entries",
         "loop_blocked" => "the member's event loop is blocked; the database's disk may hang",
         "behind" | "far_behind" => "the member has fallen behind the other members",

@@ -25,7 +25,6 @@ mod slots;
 mod tests;
 mod throttle;
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
@@ -37,6 +36,7 @@ use std::time::Duration;
 
 use cairn_client::prefixed;
 use cairn_client::tls::{Accepted, Acceptor, PeerCertificate, plain_text};
+use cairn_core::referral;
 use futures::stream::{FuturesUnordered, StreamExt};
 use http::{Request, Response, StatusCode, Version, header};
 use hyper::body::Incoming;
@@ -49,6 +49,7 @@ use tonic::transport::server::TcpConnectInfo;
 use tower::ServiceExt;
 
 use self::body::{Content, OutBody};
+use crate::admission::Reaction;
 use crate::budget::Budget;
 use crate::connection_threads::ConnectionThreads;
 use crate::fair::Counts;
@@ -423,17 +424,20 @@ impl Serve {
                 let method = serve.direct.as_ref().and(Direct::method(&request)).filter(|_| is_grpc);
                 executor.run_next_inline(method.is_some() || is_grpc && Direct::renews_leases(&request));
                 let busy = slot.clone().map(|slot| http1::start_request(slot, request.uri().path()));
+                let is_refusable =
+                    is_grpc && Reaction::needs_refused_stream(request.uri().path(), request.headers());
                 async move {
                     let response = serve.respond(request, is_grpc, method, info, certificate).await;
+                    if is_refusable && response.headers().contains_key(referral::HEADER) {
+                        return Err(h2::Error::from(h2::Reason::REFUSED_STREAM));
+                    }
                     if let (Some(busy), StatusCode::SWITCHING_PROTOCOLS) = (&busy, response.status()) {
                         busy.upgrade();
                     }
                     // A finished response does not keep its slot for a client that does not read it; a stream does.
                     let busy =
                         busy.filter(|_| !serve.options.slots.closes_idle() || response.body().is_stream());
-                    Ok::<_, Infallible>(
-                        response.map(|content| OutBody::new(content, &serve.options.budget, is_watch, busy)),
-                    )
+                    Ok(response.map(|content| OutBody::new(content, &serve.options.budget, is_watch, busy)))
                 }
             })
         };

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use cairn_core::api::{AlarmAction, AlarmRequest, Request, Secret};
 use cairn_core::caller::Caller;
 use cairn_core::error::Error;
-use cairn_core::node::condition::{Limit, Need, Standing};
+use cairn_core::node::condition::{Limit, Need, Referral, Standing};
 use cairn_core::types::MemberId;
 use futures::FutureExt;
 use futures::future::Either;
@@ -98,6 +98,10 @@ impl ClientHandle {
             && let Ok(caller) = shared.auth.identify_now(&self.credentials, is_current)
         {
             return Ok(caller);
+        }
+        // A learner may be far behind, and would most likely refuse the call after the wait.
+        if self.with_status(|status| status.is_limited(Limit::Learner)) && self.reaction.may_move(|| 0) {
+            return Err(Referral::LEARNER.error());
         }
         // Only a member with a current state can check a password, or call a token invalid.
         let identified = async {

@@ -13,10 +13,12 @@ use cairn_core::node::condition::{Need, Referral};
 use cairn_core::referral::ALTERNATIVE_HEADER;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either, select};
+use http::header::USER_AGENT;
 use http::{HeaderMap, HeaderName};
 
 use super::{Admission, ClientHandle};
 use crate::fair::Source;
+use crate::fair::retries::Attempt;
 use crate::timeout;
 
 /// The metadata that etcd's Go client sends with each call.
@@ -24,6 +26,8 @@ static API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 static ALTERNATIVE: HeaderName = HeaderName::from_static(ALTERNATIVE_HEADER);
 /// The methods that etcd's Go client neither repeats nor reopens.
 const UNREPEATED: [&str; 2] = ["/etcdserverpb.KV/RangeStream", "/v3electionpb.Election/Observe"];
+/// The streams that etcd's Go client reopens.
+const REOPENED: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
 /// The wait before the referral of a call that has no other member. The 100 attempts of etcd's Go client then outlast a
 /// request timeout, so the client rides out the same faults as if its call had waited.
 const DELAY: Duration = Duration::from_millis(500);
@@ -36,8 +40,8 @@ pub(crate) enum Reaction {
     /// The client may pass the error to its application.
     #[default]
     Unknown,
-    /// The client repeats the call until this deadline, at its endpoints in turn.
-    Retries(Option<Instant>),
+    /// The client repeats the call at its endpoints in turn.
+    Retries(Attempt),
     /// The client tries another endpoint.
     Moves,
 }
@@ -48,18 +52,27 @@ impl Reaction {
         if headers.get(&ALTERNATIVE).is_some_and(|value| value == "true") {
             Self::Moves
         } else if headers.contains_key(&API_VERSION) && !UNREPEATED.contains(&path) {
-            Self::Retries(timeout::of(headers).map(|timeout| Instant::now() + timeout))
+            let deadline = timeout::of(headers).map(|timeout| Instant::now() + timeout);
+            Self::Retries(Attempt { deadline, is_stream: REOPENED.contains(&path) })
         } else {
             Self::Unknown
         }
+    }
+
+    /// Returns whether a call is referred by refusing its HTTP/2 stream. grpc-go then opens the stream once more, at its
+    /// next endpoint. etcd's client would log in first, and with two endpoints that login would always get the healthy one.
+    pub(crate) fn needs_refused_stream(path: &str, headers: &HeaderMap) -> bool {
+        (REOPENED.contains(&path) || UNREPEATED.contains(&path))
+            && headers.contains_key(&API_VERSION)
+            && headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"grpc-go/"))
     }
 
     /// Records the arrival of a call, and returns whether a referral may still lead that call to another member.
     pub(crate) fn may_move(self, fingerprint: impl FnOnce() -> u32) -> bool {
         match (self, Source::current()) {
             (Self::Moves, _) => true,
-            (Self::Retries(deadline), Some(source)) => {
-                !source.retries().record(Instant::now(), fingerprint(), deadline)
+            (Self::Retries(attempt), Some(source)) => {
+                !source.retries().record(Instant::now(), fingerprint(), attempt)
             }
             (Self::Retries(_), None) | (Self::Unknown, _) => false,
         }
@@ -68,7 +81,7 @@ impl Reaction {
     /// Returns how long a call waits before it is referred, or `None` if the member serves the call.
     fn decide(self, referral: Referral, need: Need, fingerprint: impl FnOnce() -> u32) -> Option<Duration> {
         if !referral.covers(need) {
-            return (referral.offers(need) && !self.stays(fingerprint)).then_some(Duration::ZERO);
+            return (referral.offers(need) && !self.stays(referral, fingerprint)).then_some(Duration::ZERO);
         }
         if need == Need::Probe || self.may_move(fingerprint) {
             return Some(Duration::ZERO);
@@ -79,13 +92,18 @@ impl Reaction {
     }
 
     /// Returns whether a member that may still serve a call keeps that call.
-    fn stays(self, fingerprint: impl FnOnce() -> u32) -> bool {
-        let (Self::Retries(deadline), Some(source)) = (self, Source::current()) else {
+    fn stays(self, referral: Referral, fingerprint: impl FnOnce() -> u32) -> bool {
+        let (Self::Retries(attempt), Some(source)) = (self, Source::current()) else {
             return self != Self::Moves;
         };
         let now = Instant::now();
-        let is_kept = source.retries().keeps(now, fingerprint(), deadline);
-        is_kept || deadline.is_some_and(|deadline| deadline < now + RETRY_TIME)
+        let is_kept = if referral.is_own_fault() {
+            source.retries().keeps(now, fingerprint(), attempt)
+        } else {
+            // Without a quorum a kept call times out, so a wrong guess must not spread to other calls.
+            source.retries().record(now, fingerprint(), attempt)
+        };
+        is_kept || attempt.deadline.is_some_and(|deadline| deadline < now + RETRY_TIME)
     }
 }
 
@@ -119,7 +137,9 @@ impl Accepted {
             // A member that stops ends its calls for that reason.
             let Ok(referral) = changed else { return std::future::pending().await };
             self.referral = referral;
+            // A member that still serves finishes its calls. A client may be unable to log in and reopen a watch.
             if let Some(referral) = referral
+                && (referral.covers(self.need) || !referral.is_own_fault())
                 && self.reaction.decide(referral, self.need, || 0).is_some()
             {
                 return referral.error();
@@ -174,6 +194,13 @@ impl ClientHandle {
             Ok(accepted) => accepted.referred().boxed(),
             Err(referred) => referred.error().boxed(),
         }
+    }
+
+    /// Returns the error of a member that refers every client's calls with this need.
+    pub(crate) fn referral_for(&self, need: Need) -> Option<Error> {
+        self.with_status(|status| status.referral)
+            .filter(|referral| referral.covers(need))
+            .map(Referral::error)
     }
 
     /// Accepts a watch stream, and returns a future like [`Self::referred`]. A client that may have no other member gets

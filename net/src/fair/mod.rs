@@ -6,7 +6,7 @@
 //! the member.
 
 mod limits;
-mod retries;
+pub(crate) mod retries;
 mod source;
 pub mod thresholds;
 

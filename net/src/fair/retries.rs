@@ -12,6 +12,9 @@ const RETURNS_MIN: u32 = 8;
 const RETURNS_FOR: Duration = Duration::from_millis(200);
 /// A later call is a new call. The client's longest pause, before it reopens a stream of renewals, is 500 ms.
 const PAUSE_MAX: Duration = Duration::from_millis(750);
+/// Without a deadline, only the pace tells a retry, which follows after 25 ms, from an application that polls.
+const UNTIMED_PAUSE_MAX: Duration = Duration::from_millis(150);
+const UNTIMED_RETURNS_MIN: u32 = 16;
 /// The precision of a deadline, which is computed from the time of arrival. A call may count towards two intervals.
 const DEADLINE_MILLIS: u128 = 64;
 /// The number of calls that a connection remembers. Further calls count as new.
@@ -19,12 +22,19 @@ const CALLS_MAX: usize = 1024;
 /// A connection without another member is served until it has made no call that could be referred for this long.
 const KEPT_FOR: Duration = Duration::from_secs(10);
 
+/// What the attempts of one call have in common, besides their contents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Attempt {
+    pub(crate) deadline: Option<Instant>,
+    pub(crate) is_stream: bool,
+}
+
 /// The recently referred calls of a connection.
 #[derive(Debug)]
 pub(crate) struct Retries {
     started: Instant,
     /// The arrivals of each fingerprint and deadline.
-    calls: HashMap<(u32, Option<u128>), Arrivals>,
+    calls: HashMap<(u32, bool, Option<u128>), Arrivals>,
     kept_at: Option<Instant>,
 }
 
@@ -32,7 +42,7 @@ pub(crate) struct Retries {
 struct Arrivals {
     count: u32,
     first: Instant,
-    last: Instant,
+    expires: Instant,
 }
 
 impl Retries {
@@ -41,22 +51,26 @@ impl Retries {
     }
 
     /// Records the arrival of a call, and returns whether that call keeps returning.
-    pub(crate) fn record(&mut self, now: Instant, fingerprint: u32, deadline: Option<Instant>) -> bool {
-        self.calls.retain(|_, arrivals| now - arrivals.last <= PAUSE_MAX);
-        let key = (fingerprint, deadline.map(|at| (at - self.started).as_millis() / DEADLINE_MILLIS));
+    pub(crate) fn record(&mut self, now: Instant, fingerprint: u32, attempt: Attempt) -> bool {
+        let Attempt { deadline, is_stream } = attempt;
+        let is_untimed = deadline.is_none() && !is_stream;
+        self.calls.retain(|_, arrivals| now <= arrivals.expires);
+        let key =
+            (fingerprint, is_stream, deadline.map(|at| (at - self.started).as_millis() / DEADLINE_MILLIS));
         if self.calls.len() >= CALLS_MAX && !self.calls.contains_key(&key) {
             return false;
         }
-        let arrivals = self.calls.entry(key).or_insert(Arrivals { count: 0, first: now, last: now });
+        let arrivals = self.calls.entry(key).or_insert(Arrivals { count: 0, first: now, expires: now });
         arrivals.count = arrivals.count.saturating_add(1);
-        arrivals.last = now;
-        arrivals.count >= RETURNS_MIN && now - arrivals.first >= RETURNS_FOR
+        arrivals.expires = now + if is_untimed { UNTIMED_PAUSE_MAX } else { PAUSE_MAX };
+        let returns_min = if is_untimed { UNTIMED_RETURNS_MIN } else { RETURNS_MIN };
+        arrivals.count >= returns_min && now - arrivals.first >= RETURNS_FOR
     }
 
     /// Like [`Self::record`], but one returning call also decides for the connection's next calls.
-    pub(crate) fn keeps(&mut self, now: Instant, fingerprint: u32, deadline: Option<Instant>) -> bool {
+    pub(crate) fn keeps(&mut self, now: Instant, fingerprint: u32, attempt: Attempt) -> bool {
         let is_kept =
-            self.kept_at.is_some_and(|at| now - at < KEPT_FOR) || self.record(now, fingerprint, deadline);
+            self.kept_at.is_some_and(|at| now - at < KEPT_FOR) || self.record(now, fingerprint, attempt);
         self.kept_at = is_kept.then_some(now);
         is_kept
     }
@@ -66,6 +80,7 @@ impl Retries {
 mod tests {
     use super::*;
 
+    const STREAM: Attempt = Attempt { deadline: None, is_stream: true };
     const TIMEOUT: Duration = Duration::from_secs(3);
 
     /// Returns the number of the first call that is kept, among calls that are 25 ms apart.
@@ -75,14 +90,15 @@ mod tests {
         (0..100).find(|number| {
             let now = start + Duration::from_millis(25) * *number;
             let (fingerprint, deadline) = call(*number, start, now);
-            retries.keeps(now, fingerprint, deadline)
+            retries.keeps(now, fingerprint, Attempt { deadline, is_stream: false })
         })
     }
 
     #[test]
     fn only_a_call_with_the_same_contents_and_deadline_is_a_retry() {
         assert_eq!(first_kept(|_, start, _| (1, Some(start + TIMEOUT))), Some(8));
-        assert_eq!(first_kept(|_, _, _| (1, None)), Some(8));
+        assert_eq!(first_kept(|_, _, _| (1, None)), Some(15));
+        assert_eq!(first_kept(|number, _, _| (number % 7, None)), None, "the application polls");
         assert_eq!(first_kept(|_, _, now| (1, Some(now + TIMEOUT))), None);
         assert_eq!(first_kept(|number, _, _| (number, None)), None);
     }
@@ -91,9 +107,9 @@ mod tests {
     fn a_kept_connection_is_served_until_it_is_idle() {
         let start = Instant::now();
         let mut retries = Retries::new(start);
-        assert!((0..RETURNS_MIN).all(|_| !retries.keeps(start, 1, None)));
-        assert!(retries.keeps(start + RETURNS_FOR, 1, None));
-        assert!(retries.keeps(start + KEPT_FOR, 2, None));
-        assert!(!retries.keeps(start + 2 * KEPT_FOR, 3, None));
+        assert!((0..RETURNS_MIN).all(|_| !retries.keeps(start, 1, STREAM)));
+        assert!(retries.keeps(start + RETURNS_FOR, 1, STREAM));
+        assert!(retries.keeps(start + KEPT_FOR, 2, STREAM));
+        assert!(!retries.keeps(start + 2 * KEPT_FOR, 3, STREAM));
     }
 }

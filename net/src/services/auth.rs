@@ -229,12 +229,14 @@ impl Auth for AuthService {
 }
 
 /// Returns the status of a failed login. etcd's client logs in before it reopens a watch. If it knows the message of the error,
-/// it drops the code and ends the watch. The errors that a restart causes therefore get a longer message.
+/// it drops the code and ends the watch. The errors that a restart or an outage causes therefore get a longer message.
 pub(super) fn login_status(error: Error) -> Status {
     match error {
-        Error::Stopped | Error::LeaderChanged | Error::TimeoutLeaderFail | Error::TimeoutConnectionLost => {
-            Status::unavailable(format!("{error}; log in again"))
-        }
+        Error::Stopped
+        | Error::LeaderChanged
+        | Error::Timeout
+        | Error::TimeoutLeaderFail
+        | Error::TimeoutConnectionLost => Status::unavailable(format!("{error}; log in again")),
         error => convert::status(error),
     }
 }

@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use cairn_core::error::Error;
-use cairn_core::node::condition::Limit;
+use cairn_core::node::condition::{Limit, Referral};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::request::Parts;
@@ -117,7 +117,7 @@ where
     }
 
     fn call(&mut self, mut request: Request<In>) -> Self::Future {
-        if let Some(error) = refusal(&self.member, request.uri().path(), request.headers()) {
+        if let Some(error) = refusal(&self.member, request.uri().path(), request.headers(), &[]) {
             let status = if request.uri().path() == LOGIN {
                 auth::login_status(error)
             } else {
@@ -231,24 +231,27 @@ pub(super) fn address(extensions: &Extensions) -> Option<SocketAddr> {
 }
 
 /// Returns the error for a request that must be rejected before it reaches a service. etcd's client gives up
-/// after some of these errors, so a call that may find another member is referred instead.
-pub(super) fn refusal(member: &Member, path: &str, headers: &HeaderMap) -> Option<Error> {
+/// after some of these errors, so a call that may find another member is referred instead. `body` is empty unless it has been read.
+pub(super) fn refusal(member: &Member, path: &str, headers: &HeaderMap, body: &[u8]) -> Option<Error> {
     member.handle.with_status(|status| {
         let error = check_member_state(status, path, headers)?;
         let referred = match (&error, status.referral) {
             (Error::NoLeader, Some(referral)) => referral.error(),
-            (Error::NotSupportedForLearner, _) if path == WATCH => Error::Referred("learner".to_owned()),
+            (Error::NotSupportedForLearner, _) if path == WATCH => Referral::LEARNER.error(),
             _ => return Some(error),
         };
         let reaction = Reaction::of(path, headers);
-        let method = METHODS.iter().position(|(known, _)| *known == path);
-        if reaction.may_move(|| method.map_or(0, |number| number as u32 + 1)) {
+        if reaction.may_move(|| crc32fast::hash(path.as_bytes()) ^ crc32fast::hash(body)) {
             return Some(referred);
         }
         // A referral has ended the client's stream, which could otherwise have waited this long for a leader.
         let grace = member.info.election_timeout * LEADERLESS_TIMEOUTS;
         let is_recent = status.leader_since.and_then(|at| at.elapsed().ok()).is_some_and(|age| age < grace);
-        if error == Error::NoLeader && path == WATCH && reaction != Reaction::Unknown && is_recent {
+        if error == Error::NoLeader
+            && [WATCH, LOGIN].contains(&path)
+            && reaction != Reaction::Unknown
+            && is_recent
+        {
             return None;
         }
         if status.referral_error().is_some() {

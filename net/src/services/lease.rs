@@ -12,12 +12,14 @@ use cairn_client::proto::etcdserverpb::{
 };
 use cairn_core::api::{Request, ResponseBody};
 use cairn_core::error::Error;
+use cairn_core::node::condition::Need;
 use futures::{FutureExt, Stream, StreamExt};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::{Response, Status, Streaming};
 
 use super::{Member, Outgoing, expect_body, guard};
 use crate::convert;
+use crate::fair::Source;
 use crate::reply::Reply;
 use crate::timeout;
 use crate::wake_flag::WakeFlag;
@@ -66,6 +68,11 @@ impl Lease for LeaseService {
         request: tonic::Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let member = self.0.for_request(&request);
+        if let Some(error) = member.handle.referral_for(Need::Renewal) {
+            // The client's only endpoint may be a load balancer, which chooses a member for each connection.
+            Source::drain_current();
+            return Err(convert::read_status(error));
+        }
         let (metadata, _, requests) = request.into_parts();
         Ok(member.streaming(&metadata, renewals(member.clone(), requests)))
     }

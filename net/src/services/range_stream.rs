@@ -88,7 +88,7 @@ pub(super) async fn open(
     range.sort_order = SortOrder::None;
     // One row is enough to confirm the read and to learn the revision.
     let probe = RangeRequest { limit: 1, keys_only: true, ..range.clone() };
-    let reply = member.request(Request::Range(probe)).await?;
+    let reply = member.handle.request(Request::Range(probe), None).await.map_err(convert::read_status)?;
     let (header, _) = expect_body!(reply, ResponseBody::Range(rows) => rows);
     let view =
         member.handle.view_for(range.key.clone(), range.range_end.clone()).await.map_err(convert::status)?;

@@ -11,6 +11,7 @@ mod responses;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use cairn_client::proto::etcdserverpb::watch_request::RequestUnion;
 use cairn_client::proto::etcdserverpb::watch_server::{Watch, WatchServer};
@@ -34,6 +35,9 @@ use crate::fair::Source;
 /// After this many requests, the reader waits until the body is polled again, because each request may add a
 /// response. If the client is not reading, flow control then stops its requests.
 const UNREAD_REQUESTS_MAX: u32 = 16;
+
+/// The time for the last progress notification, which never comes if a watcher is behind or the event loop is blocked.
+const PROGRESS_TIME: Duration = Duration::from_millis(200);
 
 /// Implements `etcdserverpb.Watch`.
 #[derive(Debug)]
@@ -63,6 +67,7 @@ impl Watch for WatchService {
         let (to_body, reader_events) = mpsc::channel(1);
         let (resume, resumed) = mpsc::channel(1);
         let target = watcher.control();
+        let referred = report_progress(referred, watcher.control()).boxed();
         let end = select(member.stream_end(&metadata).boxed(), referred)
             .map(|first| first.factor_first().0)
             .boxed();
@@ -82,6 +87,16 @@ impl Watch for WatchService {
         response.extensions_mut().insert(ResponseBodySlot(Arc::new(Mutex::new(Some(body)))));
         Ok(response)
     }
+}
+
+/// Delays a referral for a last progress notification. The client would otherwise resume a quiet watcher from its last event,
+/// which may have been compacted since.
+async fn report_progress(referred: impl Future<Output = Error>, stream: WatchControl) -> Error {
+    let error = referred.await;
+    if stream.request_progress().is_ok() {
+        tokio::time::sleep(PROGRESS_TIME).await;
+    }
+    error
 }
 
 /// Carries the body that replaces the generated service's body.

@@ -20,6 +20,7 @@ use cairn_core::error::{Fatal, FatalKind};
 use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::data_dir::private_file;
+use crate::open_reads::OPEN_READS;
 use crate::reserve::quota_as_full;
 
 /// A file's I/O status, shared between the file and the storage thread.
@@ -139,7 +140,7 @@ impl DiskFile for BackendFile {
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         cairn_background::pause();
-        self.file.read_at(buf, offset)
+        OPEN_READS.track(|| self.file.read_at(buf, offset))
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

@@ -32,6 +32,7 @@ mod lock;
 mod member_files;
 pub mod miniature;
 mod new_member;
+pub mod open_reads;
 pub mod peer_urls;
 pub mod position;
 mod read_only;

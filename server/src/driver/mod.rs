@@ -38,6 +38,7 @@ use cairn_core::node::condition::Need;
 use cairn_core::node::{Input, Node, NodeEvent, Status, WakeupReason};
 use cairn_core::time::Time;
 use cairn_core::types::MemberId;
+use cairn_datadir::open_reads::OPEN_READS;
 use cairn_net::auth::Authenticator;
 
 use cairn_net::fair::{Counts, InFlight, Source};
@@ -283,6 +284,7 @@ impl Driver {
         if self.workers.status.borrow().referral.is_some_and(|referral| referral.covers(Need::LocalRead)) {
             self.node.record_blocked_loop();
         }
+        self.node.set_read_generation(OPEN_READS.advance());
         let status = self.node.status();
         // Complete a resignation only when there is a new leader, so that clients find one when they fail
         // over.

@@ -36,10 +36,8 @@ pub(super) async fn run(status: watch::Sender<Status>, peers: Arc<Peers>, electi
             let is_blocked = matches!(published.has_changed(), Ok(false));
             if is_blocked {
                 status.condition.pace = Pace::LoopBlocked;
-                // A referral for another cause stays in force.
-                let earlier =
-                    status.referral.filter(|referral| Some(*referral) != status.condition.referral());
-                status.referral = if refers { status.condition.referral() } else { earlier };
+                // A referral stays in force until the loop runs again.
+                status.referral = status.condition.referral().filter(|_| refers).or(status.referral);
             }
             is_blocked
         });

@@ -137,6 +137,7 @@ impl Condition {
             Pace::Lagging               => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Slow,       Nothing),
             Pace::LogHangs              => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  log_hung,   Movable),
             Pace::ApplyHangs            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  apply_hung, Movable),
+            Pace::ReadHangs             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Slow,       Movable),
             Pace::LoopBlocked           => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  apply_hung, Everything),
         };
         // These modes also cover each other mode in which a member falls behind, such as a long snapshot.

@@ -96,6 +96,8 @@ modes! {
         LogHangs = "log_hangs",
         /// No committed entry has been applied for a request timeout.
         ApplyHangs = "apply_hangs",
+        /// A read of the database has not finished for an election timeout, outside the event loop.
+        ReadHangs = "read_hangs",
         /// The event loop has not run for an election timeout. Only a driver can report this mode.
         LoopBlocked = "loop_blocked",
     }

@@ -33,6 +33,8 @@ pub struct Referral {
 impl Referral {
     /// The decision of a member whose peers seem to be down. A firewall that rejects connections looks the same.
     pub const NO_QUORUM: Self = Self { refer: Refer::Movable, mode: "no_quorum" };
+    /// The decision of a learner about the calls that etcd's error for learners does not move in time.
+    pub const LEARNER: Self = Self { refer: Refer::Movable, mode: "learner" };
 
     /// Returns whether the member takes the fault to be its own, rather than the cluster's.
     pub fn is_own_fault(self) -> bool {

@@ -43,11 +43,11 @@ const RULES: &[Rule] = &[
     (|it| it.health > Health::Slow, "database_lost log_under_repair log_hangs apply_hangs loop_blocked"),
     (
         |it| it.health >= Health::Slow,
-        "database_lost log_under_repair log_hangs apply_hangs loop_blocked apply_lags",
+        "database_lost log_under_repair log_hangs apply_hangs loop_blocked read_hangs apply_lags",
     ),
     (
         |it| it.health != Health::Healthy,
-        "database_lost log_under_repair log_hangs apply_hangs loop_blocked apply_lags disk_on_reserve disk_full disk_exhausted",
+        "database_lost log_under_repair log_hangs apply_hangs loop_blocked read_hangs apply_lags disk_on_reserve disk_full disk_exhausted",
     ),
     (|it| it.refer == Refer::Everything, "loop_blocked"),
     (|it| it.refer >= Refer::Renewals, "loop_blocked cut_off leaving removed removed_learner"),
@@ -63,7 +63,7 @@ const RULES: &[Rule] = &[
     (
         |it| it.refer != Refer::Nothing,
         "loop_blocked cut_off leaving removed removed_learner far_behind database_lost database_catching_up log_under_repair \
-         disk_exhausted disk_full log_hangs apply_hangs behind no_quorum",
+         disk_exhausted disk_full log_hangs apply_hangs read_hangs behind no_quorum",
     ),
 ];
 

@@ -3,13 +3,13 @@
 //! The voters report their applied index and their fitness to all members. Times are counted in ticks, so a pause of this
 //! process makes no peer look silent.
 //!
-//! Invariant: a member that reaches a quorum refers requests only while a quorum of *other* voters does better. Overload,
+//! Invariant: a member that reaches a quorum gives up a service only while a quorum of *other* voters does better. Overload,
 //! an election or a stall of all disks therefore never makes more than a minority refer.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::capability::Capability;
-use crate::node::condition::{Condition, Contact, Health, Pace, Refer, Referral};
+use crate::node::condition::{Condition, Contact, Health, Limit, Pace, Refer, Referral};
 use crate::node::peer_message::Vitals;
 use crate::node::peers::Peers;
 use crate::node::replica::Replica;
@@ -51,11 +51,18 @@ impl Comparison {
     }
 
     /// Decides whether the member performs its duty to refer.
-    pub(crate) fn referral(&self, replica: &Replica, condition: Condition) -> Option<Referral> {
+    pub(crate) fn referral(
+        &self,
+        replica: &Replica,
+        peers: &Peers,
+        condition: Condition,
+    ) -> Option<Referral> {
         let referral = condition.referral()?;
         match referral.refer {
             // The member is cut off or removed, so no report reaches it.
             Refer::Renewals | Refer::Everything => Some(referral),
+            // The member would refuse every request anyway.
+            _ if condition.duties().serve.has(Limit::Repair) => (!peers.is_alone()).then_some(referral),
             _ if self.contact == Contact::NoQuorum => Some(Referral::NO_QUORUM),
             // The whole cluster lacks space, and the client must learn that.
             Refer::Writes if replica.is_no_space_active() => None,
@@ -71,7 +78,9 @@ impl Comparison {
     /// Records that a peer's process has most likely exited.
     pub(crate) fn record_exit(&mut self, peer: MemberId) {
         self.running.remove(&peer);
-        self.reports.remove(&peer);
+        if self.contact != Contact::CutOff {
+            self.reports.remove(&peer);
+        }
     }
 
     /// Keeps the member behind for longer than it takes to detect the next fault.
@@ -82,6 +91,10 @@ impl Comparison {
     /// Runs once per tick. `is_working` says that a worker thread is applying a large command.
     pub(crate) fn tick(&mut self, replica: &Replica, peers: &Peers, pace: Pace, is_working: bool) {
         self.ticks += 1;
+        if self.contact == Contact::CutOff {
+            // The links heal one by one, and the member must not take its clients back in between.
+            self.reports.values_mut().for_each(|(at, _)| *at = self.ticks);
+        }
         let valid_ticks = REPORT_TIMEOUTS * replica.config.election_ticks;
         self.reports.retain(|_, (at, _)| self.ticks - *at <= valid_ticks);
         self.running.extend(peers.connected());
@@ -89,38 +102,37 @@ impl Comparison {
             self.advanced = (replica.applied(), self.ticks);
         }
         let voters = replica.voters();
+        if voters.is_empty() {
+            // A member without a state has nothing to compare.
+            return;
+        }
         let quorum = voters.len() / 2 + 1;
-        // A member without a state knows no voters, so any peer counts.
-        let mut others = if voters.is_empty() { peers.connected().collect() } else { voters.clone() };
-        others.retain(|id| *id != replica.id());
+        let others: Vec<MemberId> = voters.into_iter().filter(|id| *id != replica.id()).collect();
         let reports: Vec<Vitals> =
             others.iter().filter_map(|id| self.vitals_of(replica, peers, *id)).collect();
         self.others_serve = reports.iter().filter(|vitals| vitals.serves).count() >= quorum;
         self.others_are_fit = reports.iter().filter(|vitals| vitals.is_fit).count() >= quorum;
-        if voters.is_empty() {
-            return;
-        }
         let lag = self.measure_lag(replica, reports, quorum);
         self.contact = self.measure_isolation(replica, peers, &others, quorum).unwrap_or(lag);
-        let hangs_alone = pace == Pace::LogHangs && self.others_are_fit;
+        let hangs_alone = matches!(pace, Pace::LogHangs | Pace::ReadHangs) && self.others_are_fit;
         if hangs_alone || !matches!(self.contact, Contact::InStep | Contact::NoQuorum) {
             self.record_setback(replica);
         }
     }
 
-    /// Returns this member's report if one is due. `is_log_waiting` says that an append is well on its way to hanging.
+    /// Returns this member's report if one is due. `is_disk_waiting` says that the disk is well on its way to hanging.
     pub(crate) fn report(
         &self,
         replica: &Replica,
         condition: Condition,
-        is_log_waiting: bool,
+        is_disk_waiting: bool,
     ) -> Option<Vitals> {
         let duties = condition.duties();
         let is_due = self.ticks.is_multiple_of(REPORT_TICKS) && replica.is_voter();
         is_due.then(|| Vitals {
             applied: replica.applied(),
             serves: duties.refer <= Refer::Movable,
-            is_fit: duties.refer == Refer::Nothing && duties.health == Health::Healthy && !is_log_waiting,
+            is_fit: duties.refer == Refer::Nothing && duties.health == Health::Healthy && !is_disk_waiting,
             reaches_quorum: self.reaches_quorum,
         })
     }
@@ -178,6 +190,11 @@ impl Comparison {
             return None;
         }
         let silent = unreached.iter().filter(|id| self.running.contains(id)).count();
-        Some(if silent >= quorum { Contact::CutOff } else { Contact::NoQuorum })
+        Some(match self.contact {
+            // The first verdict stands, because connections come and go during an outage.
+            Contact::CutOff | Contact::NoQuorum => self.contact,
+            _ if silent >= quorum => Contact::CutOff,
+            _ => Contact::NoQuorum,
+        })
     }
 }

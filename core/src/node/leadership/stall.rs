@@ -26,6 +26,9 @@ const SLOW_APPENDS_MIN: u32 = 5;
 pub(crate) struct Stalls {
     log_wait: Wait,
     apply_wait: Wait,
+    read_wait: Wait,
+    /// The driver's last generation of reads, and whether that generation was reported twice.
+    reads: (u64, bool),
     /// How long the current sample of `log_latency` has been pending.
     sample_wait: Wait,
     log_latency: Latency,
@@ -66,6 +69,10 @@ impl Stalls {
         }
     }
 
+    pub(crate) fn record_reads(&mut self, generation: u64) {
+        self.reads = (generation, generation == self.reads.0);
+    }
+
     /// Runs once per tick.
     pub(crate) fn tick(&mut self, replica: &Replica, appends: &Appends) {
         let applicable = replica.consensus.committed().min(replica.consensus.last_persisted());
@@ -73,13 +80,19 @@ impl Stalls {
         let sample = self.log_latency.pending.map(|(seq, _)| seq);
         self.sample_wait.tick(sample.unwrap_or(0), sample.map_or(0, |_| u64::MAX));
         self.apply_wait.tick(replica.applied().0, applicable.0);
+        let (generation, is_unfinished) = self.reads;
+        self.read_wait.tick(generation, generation + u64::from(is_unfinished));
     }
 
     pub(crate) fn pace(&self, config: &Config) -> Pace {
         if self.log_wait.ticks as usize >= config.election_ticks {
             Pace::LogHangs
         } else if (self.apply_wait.ticks as usize) < config.election_ticks {
-            Pace::Steady
+            if self.read_wait.ticks as usize >= config.election_ticks {
+                Pace::ReadHangs
+            } else {
+                Pace::Steady
+            }
         } else if config.heartbeat * self.apply_wait.ticks < config.request_timeout() {
             // A large command or a flush backlog is ordinary load, and gets more time.
             Pace::Lagging
@@ -88,9 +101,9 @@ impl Stalls {
         }
     }
 
-    /// Returns whether an append has waited for half the time after which the log counts as hung.
-    pub(crate) fn is_log_waiting(&self, config: &Config) -> bool {
-        2 * self.log_wait.ticks as usize >= config.election_ticks
+    /// Returns whether an append or a read has waited for half the time after which it counts as hung.
+    pub(crate) fn is_disk_waiting(&self, config: &Config) -> bool {
+        2 * self.log_wait.ticks.max(self.read_wait.ticks) as usize >= config.election_ticks
     }
 
     /// Returns why this member should hand its leadership to a healthy voter, if it should.
@@ -116,7 +129,7 @@ impl Stalls {
             Pace::ApplyHangs => Some(Stall::ApplyHangs),
             // Renewals at every member wait for the leader's state.
             Pace::Lagging if contact == Contact::FarBehind => Some(Stall::ApplyHangs),
-            Pace::Steady | Pace::Lagging | Pace::LogHangs | Pace::LoopBlocked => {
+            Pace::Steady | Pace::Lagging | Pace::LogHangs | Pace::ReadHangs | Pace::LoopBlocked => {
                 is_slow.then_some(Stall::LogIsSlow)
             }
         }

@@ -119,6 +119,11 @@ impl Link {
         self.silence >= timing.timeout && self.relayed.is_empty()
     }
 
+    /// Returns whether the peer was heard directly in the last `ticks` ticks.
+    pub(super) fn was_heard_within(&self, ticks: usize) -> bool {
+        self.silence < ticks
+    }
+
     /// Returns whether messages arrive in both directions.
     pub(super) fn works(&self, timing: Timing) -> bool {
         !self.is_silent(timing) && (!self.unheard || self.relay.is_some())

@@ -42,11 +42,16 @@ impl Peers {
         self.links.iter().filter_map(|(peer, link)| Some((*peer, link.relay?))).collect()
     }
 
-    /// Returns whether this member and a peer hear each other. Without probes, only the transport can tell.
+    /// Returns whether this member and a peer hear each other.
     pub(crate) fn reaches(&self, replica: &Replica, peer: MemberId) -> bool {
         match self.links.get(&peer) {
             Some(link) if self.can_relay(replica, peer) => link.works(Timing::of(&replica.config)),
-            _ => self.is_connected(replica, peer),
+            // Without probes an idle link is silent, but some member leads or campaigns.
+            _ => {
+                let ticks = replica.config.election_ticks * 5 / 4;
+                self.is_connected(replica, peer)
+                    && self.links.values().any(|link| link.was_heard_within(ticks))
+            }
         }
     }
 

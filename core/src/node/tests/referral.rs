@@ -131,3 +131,25 @@ fn a_log_that_hangs_again_and_again_does_not_make_a_member_flap() {
         cluster.resume(follower);
     }
 }
+
+#[test]
+fn a_member_refers_while_a_read_of_its_database_hangs() {
+    let (mut cluster, leader, follower) = cluster(3);
+    cluster.member(follower).node.set_read_generation(1);
+    assert_eq!(observe(&mut cluster, leader, 20, 1), BTreeMap::new());
+    cluster.member(follower).node.set_read_generation(1);
+    let seen = observe(&mut cluster, leader, 20, 1);
+    assert_eq!(seen[&follower][0], Referral { refer: Refer::Movable, mode: "read_hangs" });
+}
+
+#[test]
+fn a_member_notices_that_it_is_cut_off_from_peers_without_capabilities() {
+    let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});
+    for peer in cluster.others(follower) {
+        cluster.input(follower, Input::PeerConnected { peer });
+    }
+    cluster.faults.isolated.insert(follower);
+    let seen = observe(&mut cluster, leader, 25, 1);
+    assert_eq!(seen.keys().collect::<Vec<_>>(), [&follower]);
+    assert_eq!(seen[&follower][0].mode, "cut_off");
+}

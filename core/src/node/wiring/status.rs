@@ -37,7 +37,12 @@ impl Node {
 
     /// Returns which requests the driver must send to the other members.
     pub fn referral(&self) -> Option<Referral> {
-        self.leadership.comparison.referral(&self.replica, self.condition())
+        self.leadership.comparison.referral(&self.replica, &self.peers, self.condition())
+    }
+
+    /// Records a number that stays the same only while a read of the database, on any thread, remains unfinished.
+    pub fn set_read_generation(&mut self, generation: u64) {
+        self.leadership.stalls.record_reads(generation);
     }
 
     /// Records that the driver has referred requests while this node was blocked.

@@ -140,9 +140,9 @@ impl Node {
     fn compare_with_voters(&mut self) {
         let pace = self.leadership.stalls.pace(&self.replica.config);
         self.leadership.comparison.tick(&self.replica, &self.peers, pace, self.apply_queue.is_offloaded());
-        let is_log_waiting = self.leadership.stalls.is_log_waiting(&self.replica.config);
+        let is_disk_waiting = self.leadership.stalls.is_disk_waiting(&self.replica.config);
         if let Some(vitals) =
-            self.leadership.comparison.report(&self.replica, self.condition(), is_log_waiting)
+            self.leadership.comparison.report(&self.replica, self.condition(), is_disk_waiting)
         {
             let peers: Vec<MemberId> =
                 self.peers.ids().filter(|peer| self.peer_supports(*peer, Capability::Progress)).collect();

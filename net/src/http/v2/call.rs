@@ -10,6 +10,7 @@ use axum::extract::FromRequestParts;
 use axum::response::Response;
 use cairn_core::api::{Request, V2Request};
 use cairn_core::error::Error;
+use cairn_core::node::condition::Need;
 use http::request::Parts;
 
 use super::auth::Sender;
@@ -33,6 +34,10 @@ impl FromRequestParts<Arc<V2Http>> for V2Call {
     async fn from_request_parts(head: &mut Parts, api: &Arc<V2Http>) -> Result<Self, Response> {
         let mut client: ClientHandle =
             head.extensions.remove().expect("admission runs before every v2 route");
+        // The first request loads the users through the event loop.
+        if let Some(error) = client.referral_for(Need::LocalRead) {
+            return Err(keys::internal_error_reply(&error).into());
+        }
         let method = admit::audited_method(head);
         let sender = api.sender(&head.headers, client.certificate_name()).await;
         let sender = sender.map_err(|error| keys::internal_error_reply(&error))?;

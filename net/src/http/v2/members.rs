@@ -161,6 +161,7 @@ fn error_response(error: &Error) -> Response {
     match error {
         Error::MemberExists => message(StatusCode::CONFLICT, "membership: ID exists"),
         Error::PeerUrlExists => message(StatusCode::CONFLICT, "membership: peerURL exists"),
+        Error::Referred(_) => admit::rejection_response(error.clone()),
         error if is_auth_error(error) => admit::rejection_response(error.clone()),
         error => {
             // As in etcd, the client gets no details. The reason goes to the log.

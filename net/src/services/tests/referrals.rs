@@ -80,6 +80,7 @@ async fn a_waiting_read_and_a_watch_are_referred_but_a_submitted_write_is_not() 
     served.member.until(|state| state.requests.len() == 2).await;
     refer(&served, Refer::Everything);
     assert!(is_referral(&read.await.unwrap().unwrap_err()));
+    assert_eq!(watch.get_mut().message().await.unwrap().unwrap().watch_id, -1, "a progress notification");
     assert!(is_referral(&watch.get_mut().message().await.unwrap_err()));
     // This drops the responder of the write.
     served.member.mute();

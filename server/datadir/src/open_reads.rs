@@ -1,0 +1,58 @@
+//! Tracks the unfinished reads of database files, so that a member notices a read that hangs on any thread.
+//!
+//! Reads are counted by generation, which needs no clock. A new generation starts only when the one before the current one
+//! has finished, so two counters suffice.
+
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+/// The reads of this process.
+pub static OPEN_READS: OpenReads = OpenReads::new();
+
+/// Counts unfinished reads.
+#[derive(Debug)]
+pub struct OpenReads {
+    generation: AtomicU64,
+    open: [AtomicUsize; 2],
+}
+
+impl OpenReads {
+    const fn new() -> Self {
+        Self { generation: AtomicU64::new(0), open: [AtomicUsize::new(0), AtomicUsize::new(0)] }
+    }
+
+    /// Returns a number that stays the same between calls only while one read remains unfinished.
+    pub fn advance(&self) -> u64 {
+        let next = self.generation.load(Ordering::Relaxed) + 1;
+        if self.count(next).load(Ordering::Relaxed) == 0 {
+            self.generation.store(next, Ordering::Relaxed);
+        }
+        self.generation.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn track<T>(&self, read: impl FnOnce() -> T) -> T {
+        let count = self.count(self.generation.load(Ordering::Relaxed));
+        count.fetch_add(1, Ordering::Relaxed);
+        let result = read();
+        count.fetch_sub(1, Ordering::Relaxed);
+        result
+    }
+
+    fn count(&self, generation: u64) -> &AtomicUsize {
+        &self.open[(generation % 2) as usize]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hung_read_holds_the_generation_while_other_reads_finish() {
+        let reads = OpenReads::new();
+        assert_eq!([reads.track(|| reads.advance()), reads.track(|| reads.advance())], [1, 2]);
+        reads.track(|| {
+            assert_eq!([reads.advance(), reads.track(|| reads.advance()), reads.advance()], [3; 3])
+        });
+        assert_eq!(reads.advance(), 4);
+    }
+}

@@ -17,6 +17,7 @@ use cairn_client::proto::etcdserverpb::watch_request::RequestUnion;
 use cairn_client::proto::etcdserverpb::watch_server::{Watch, WatchServer};
 use cairn_client::proto::etcdserverpb::{WatchRequest, WatchResponse};
 use cairn_core::error::Error;
+use cairn_core::node::condition::Need;
 use futures::FutureExt;
 use futures::future::{BoxFuture, select};
 use responses::{ReaderEvent, Responses};
@@ -67,7 +68,11 @@ impl Watch for WatchService {
         let (to_body, reader_events) = mpsc::channel(1);
         let (resume, resumed) = mpsc::channel(1);
         let target = watcher.control();
-        let referred = report_progress(referred, watcher.control()).boxed();
+        let referred = match member.handle.referral_for(Need::Read) {
+            // The client reopens such a stream again and again, and its application would see each notification.
+            Some(_) => referred,
+            None => report_progress(referred, watcher.control()).boxed(),
+        };
         let end = select(member.stream_end(&metadata).boxed(), referred)
             .map(|first| first.factor_first().0)
             .boxed();

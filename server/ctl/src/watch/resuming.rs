@@ -4,6 +4,7 @@
 //! The caller therefore receives every event exactly once. Only an error that concerns the watcher itself,
 //! such as a compacted revision, ends the watch.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -28,12 +29,16 @@ const LEADERLESS_MAX: Duration = Duration::from_secs(3);
 
 /// Sends progress requests on a running watcher's stream.
 #[derive(Clone, Default)]
-pub(crate) struct ProgressRequester(Arc<Mutex<Option<Sender<pb::WatchRequest>>>>);
+pub(crate) struct ProgressRequester {
+    sender: Arc<Mutex<Option<Sender<pb::WatchRequest>>>>,
+    was_used: Arc<AtomicBool>,
+}
 
 impl ProgressRequester {
     /// Requests a progress notification. Does nothing while the watcher is reconnecting.
     pub(crate) async fn request(&self) {
-        let sender = self.0.lock().ok().and_then(|sender| sender.clone());
+        self.was_used.store(true, Ordering::Relaxed);
+        let sender = self.sender.lock().ok().and_then(|sender| sender.clone());
         if let Some(sender) = sender {
             let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
             let _ = sender.send(pb::WatchRequest { request_union: Some(request) }).await;
@@ -109,7 +114,11 @@ impl ResumingWatcher {
                     self.pool.limits().check_response(response.encoded_len())?;
                     let is_first = response.created && !response.canceled;
                     self.advance(&response);
-                    if !is_first {
+                    // A member reports the progress of a stream before it refers that stream.
+                    let is_unrequested = response.watch_id == -1
+                        && !response.canceled
+                        && !self.requester.was_used.load(Ordering::Relaxed);
+                    if !is_first && !is_unrequested {
                         return Ok(response);
                     }
                 }
@@ -139,7 +148,7 @@ impl ResumingWatcher {
         // The request stream must stay open, because closing it ends the watcher.
         let (sender, receiver) = channel(1);
         let _ = sender.send(pb::WatchRequest { request_union: Some(create) }).await;
-        if let Ok(mut requester) = self.requester.0.lock() {
+        if let Ok(mut requester) = self.requester.sender.lock() {
             *requester = Some(sender);
         }
         self.connection.insert(connection).watch(ReceiverStream::new(receiver), MetadataMap::new()).await

@@ -1,6 +1,6 @@
 //! Starts, stops and kills members through the harness, and records each event on the report's timeline.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
 use cairn_checkers::page::Kind;
@@ -139,13 +139,19 @@ pub fn with_logs(cluster: &Cluster, mut error: Error) -> Error {
 /// Copies all logs to a directory that outlives the cluster.
 fn save_logs(cluster: &Cluster) -> std::io::Result<PathBuf> {
     let saved = TempDir::with_prefix("cairn-jepsen-logs-")?.keep();
+    copy_logs(cluster, &saved)?;
+    Ok(saved)
+}
+
+/// Copies all logs to the directory `saved`.
+pub(crate) fn copy_logs(cluster: &Cluster, saved: &Path) -> std::io::Result<()> {
     for entry in std::fs::read_dir(cluster.directory())? {
         let entry = entry?;
         if entry.path().extension().is_some_and(|extension| extension == "log") {
             std::fs::copy(entry.path(), saved.join(entry.file_name()))?;
         }
     }
-    Ok(saved)
+    Ok(())
 }
 
 /// Returns the segment files of a member's write-ahead log in order. The last segment is the active one.

@@ -13,8 +13,8 @@ use cairn_harness::{Binary, Error, Result};
 use cairn_jepsen::report;
 use cairn_jepsen::scenario::{
     Accidents, BitFlips, BlockDamage, CheckFile, ConvertRun, CorruptLog, CountEvents, Environment, ForceNew,
-    GrowShrink, HalfFailures, KillLeader, KillSingle, Leasing, Mixed, OddRequests, Running, Transition,
-    Upgrade, Verdicts, Watchers, WipedDisk,
+    GrowShrink, HalfFailures, KillLeader, KillSingle, Leasing, Mixed, OddRequests, Running, SickMember,
+    Transition, Upgrade, Verdicts, Watchers, WipedDisk,
 };
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -64,6 +64,8 @@ enum Command {
     Environment(Environment),
     /// Compare Cairn and etcd under pauses, partitions, and slow and hung disks (needs root)
     HalfFailures(HalfFailures),
+    /// Check that etcd's Go client does not notice one sick member, in each of its modes (needs root and Go)
+    SickMember(SickMember),
     /// Mix partitions, pauses, disk faults, kills and membership changes on five members (needs root)
     Mixed(Mixed),
     /// Mix partitions, kills and replacements on three members of etcd and Cairn (needs root)
@@ -161,6 +163,7 @@ async fn run(command: Command, report: &Path) -> Result<Figures> {
         Command::Watchers(scenario) => scenario.run(&binary, &std::env::current_exe()?).await,
         Command::Environment(scenario) => scenario.run(&binary).await,
         Command::HalfFailures(scenario) => scenario.run(&binary, &report.with_extension("runs")).await,
+        Command::SickMember(scenario) => scenario.run(&binary, &report.with_extension("runs")).await,
         Command::Mixed(scenario) => scenario.run(&binary).await,
         Command::Transition(scenario) => scenario.run(&binary).await,
         Command::OddRequests(scenario) => scenario.run(&binary).await,

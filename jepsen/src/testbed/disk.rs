@@ -1,4 +1,4 @@
-//! A disk whose syncs can be delayed or blocked while a server runs, and which can have bad blocks.
+//! A disk whose syncs or reads can be delayed or blocked while a server runs, and which can have bad blocks.
 //!
 //! The disk is a FUSE mount of an ordinary directory, so it works for any program. A sync does not reach the
 //! host's disk: no scenario cuts the power, and the host's other work must not add to the delay.
@@ -9,12 +9,12 @@ use std::fs::{self, File};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairn_harness::{Error, Result, programs};
 use rustix::io::Errno;
 
-use super::fuse::{self, BadBlocks, Files, Request};
+use super::fuse::{self, BadBlocks, Calls, Files, Request};
 
 /// How long a blocked sync takes if the disk is never repaired.
 pub(super) const FOREVER: Duration = Duration::MAX;
@@ -29,11 +29,22 @@ pub(crate) struct Disk {
     delay: Arc<Delay>,
 }
 
-/// The duration of a sync.
+/// The slow calls and their duration.
 #[derive(Debug, Default)]
 struct Delay {
-    current: Mutex<Duration>,
+    current: Mutex<(Calls, Duration)>,
     changed: Condvar,
+}
+
+impl Delay {
+    /// Blocks for the duration, which may change meanwhile.
+    fn wait(&self) {
+        let start = Instant::now();
+        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        while let Some(rest) = current.1.checked_sub(start.elapsed()) {
+            current = self.changed.wait_timeout(current, rest).unwrap_or_else(PoisonError::into_inner).0;
+        }
+    }
 }
 
 impl Disk {
@@ -53,9 +64,14 @@ impl Disk {
         Ok(Self { path, delay })
     }
 
-    /// Makes every sync take `delay`. A delay of zero also completes the pending syncs.
+    /// Makes every sync take `delay`. A delay of zero also completes the pending calls.
     pub(super) fn delay_syncs(&self, delay: Duration) {
-        *self.delay.current.lock().unwrap_or_else(PoisonError::into_inner) = delay;
+        self.delay_calls(Calls::Syncs, delay);
+    }
+
+    /// Makes only these calls take `delay`, and those that are pending.
+    pub(super) fn delay_calls(&self, calls: Calls, delay: Duration) {
+        *self.delay.current.lock().unwrap_or_else(PoisonError::into_inner) = (calls, delay);
         self.delay.changed.notify_all();
     }
 }
@@ -92,16 +108,16 @@ fn serve(device: &Arc<File>, mut files: Files, delay: &Weak<Delay>) {
             Err(Some(Errno::INTR | Errno::NOENT)) => continue,
             Err(_) => return,
         };
-        let duration = *delay.current.lock().unwrap_or_else(PoisonError::into_inner);
-        if request.is_sync() && !duration.is_zero() {
+        let Some(response) = files.handle(&request) else { continue };
+        let (calls, duration) = *delay.current.lock().unwrap_or_else(PoisonError::into_inner);
+        if !duration.is_zero() && files.is_among(&request, calls) {
             // Each waiting thread of the server occupies one thread here.
             let (device, id) = (device.clone(), request.id);
             std::thread::spawn(move || {
-                let current = delay.current.lock().unwrap_or_else(PoisonError::into_inner);
-                drop(delay.changed.wait_timeout_while(current, duration, |current| !current.is_zero()));
-                fuse::respond(&device, id, Ok(Vec::new()));
+                delay.wait();
+                fuse::respond(&device, id, response);
             });
-        } else if let Some(response) = files.handle(&request) {
+        } else {
             fuse::respond(device, request.id, response);
         }
     }

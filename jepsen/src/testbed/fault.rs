@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::fuse::Calls;
 use super::network::Loss;
 
 /// A fault, which lasts until the testbed is healed.
@@ -15,6 +16,8 @@ pub enum Fault {
     SlowDisk(usize, Duration),
     /// Blocks a member's syncs.
     HungDisk(usize),
+    /// Makes some calls to a member's disk take this long.
+    SlowCalls(usize, Calls, Duration),
     /// Breaks links, each from its first member to its second.
     Partition(Vec<(usize, usize)>, Loss),
 }
@@ -38,10 +41,16 @@ impl Fault {
             Self::Pause(index) if *index == member => Some("paused".to_owned()),
             Self::SlowDisk(index, delay) if *index == member => Some(format!("syncs take {delay:?}")),
             Self::HungDisk(index) if *index == member => Some("disk hangs".to_owned()),
+            Self::SlowCalls(index, calls, _) if *index == member => Some(format!("slow calls: {calls:?}")),
             Self::Partition(links, loss) => {
                 let senders: Vec<&str> =
                     links.iter().filter(|(_, to)| *to == member).map(|(from, _)| names[*from]).collect();
-                let lost = if *loss == Loss::Data { "data" } else { "packets" };
+                let lost = match loss {
+                    Loss::Packets => "packets",
+                    Loss::Data => "data",
+                    Loss::Connections => "connections",
+                    Loss::Bandwidth => "fast link",
+                };
                 (!senders.is_empty()).then(|| format!("no {lost} from {}", senders.join(" ")))
             }
             _ => None,

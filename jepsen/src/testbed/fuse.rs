@@ -57,6 +57,20 @@ const FATTR_SIZE: u32 = 1 << 3;
 const FUSE_BIG_WRITES: u32 = 1 << 5;
 const FOPEN_KEEP_CACHE: u32 = 1 << 1;
 
+/// The calls that a slow disk delays.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Calls {
+    /// The syncs of all files and directories.
+    #[default]
+    Syncs,
+    /// The syncs of the log's segments.
+    LogSyncs,
+    /// The syncs of the database.
+    DatabaseSyncs,
+    /// The reads that miss the kernel's cache.
+    Reads,
+}
+
 /// A request of the kernel, whose layout is trusted.
 pub(super) struct Request<'a> {
     pub(super) id: u64,
@@ -69,10 +83,6 @@ impl<'a> Request<'a> {
     pub(super) fn parse(bytes: &'a [u8]) -> Self {
         let header = Self { id: 0, opcode: 0, node: 0, body: bytes };
         Self { opcode: header.u32(4), id: header.u64(8), node: header.u64(16), body: &bytes[40..] }
-    }
-
-    pub(super) fn is_sync(&self) -> bool {
-        matches!(self.opcode, FSYNC | FSYNCDIR)
     }
 
     fn u32(&self, offset: usize) -> u32 {
@@ -114,6 +124,20 @@ pub(super) struct Files {
 impl Files {
     pub(super) fn new(root: &Path, bad_blocks: BadBlocks) -> io::Result<Self> {
         Ok(Self { nodes: BTreeMap::from([(ROOT, (File::open(root)?, 1))]), bad_blocks })
+    }
+
+    /// Returns whether a request is one of `calls`.
+    pub(super) fn is_among(&self, request: &Request<'_>, calls: Calls) -> bool {
+        let has_suffix = |suffix: &[u8]| {
+            let name = self.file(request.node).and_then(|file| fs::read_link(path(file)));
+            name.is_ok_and(|name| name.as_os_str().as_bytes().ends_with(suffix))
+        };
+        match calls {
+            Calls::Syncs => matches!(request.opcode, FSYNC | FSYNCDIR),
+            Calls::LogSyncs => request.opcode == FSYNC && has_suffix(b".wal"),
+            Calls::DatabaseSyncs => request.opcode == FSYNC && has_suffix(b"/db"),
+            Calls::Reads => request.opcode == READ,
+        }
     }
 
     /// Performs a request, and returns its response if it has one.

@@ -20,14 +20,16 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 pub(crate) use self::disk::Disk;
 pub use self::fault::Fault;
 use self::fuse::BadBlocks;
+pub use self::fuse::Calls;
 pub use self::network::Loss;
 use self::network::{Interface, Network};
 use crate::endpoint::Endpoint;
 use crate::{control, report};
 
 /// The programs that a testbed runs, with their Debian packages.
-const PROGRAMS: [(&str, &str); 6] = [
+const PROGRAMS: [(&str, &str); 7] = [
     ("ip", "iproute2"),
+    ("tc", "iproute2"),
     ("nft", "nftables"),
     ("mount", "mount"),
     ("umount", "mount"),
@@ -191,6 +193,7 @@ impl Testbed {
             Fault::Pause(index) => self.member(index).process().signal(Signal::STOP),
             Fault::SlowDisk(index, delay) => self.hosts[index].disk.delay_syncs(delay),
             Fault::HungDisk(index) => self.hosts[index].disk.delay_syncs(disk::FOREVER),
+            Fault::SlowCalls(index, calls, delay) => self.hosts[index].disk.delay_calls(calls, delay),
             Fault::Partition(ref links, loss) => {
                 let address = |index: usize| self.hosts[index].interface.address;
                 self.network.cut(links.iter().map(|(from, to)| (address(*from), address(*to))), loss)?;

@@ -18,6 +18,10 @@ pub enum Loss {
     Packets,
     /// Every packet that carries data. Handshakes and acknowledgements arrive, so the other direction works.
     Data,
+    /// Every connection. The router responds with a reset, as a host does at a closed port.
+    Connections,
+    /// The bandwidth above 300 kB/s, which the slow links to one member share.
+    Bandwidth,
 }
 
 /// One member's connection to the router.
@@ -38,6 +42,8 @@ impl Interface {
 #[derive(Debug)]
 pub(super) struct Network {
     interfaces: u16,
+    /// The number of interfaces that have a slow queue.
+    shaped: u16,
     rules: String,
 }
 
@@ -46,7 +52,7 @@ impl Network {
         std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").map_err(|error| {
             Error::new(format!("cannot enable forwarding in a network namespace: {error}"))
         })?;
-        let network = Self { interfaces: 0, rules: String::new() };
+        let network = Self { interfaces: 0, shaped: 0, rules: String::new() };
         network.apply()?;
         Ok(network)
     }
@@ -82,6 +88,11 @@ impl Network {
         let verdict = match loss {
             Loss::Packets => "drop",
             Loss::Data => "jump drop_data",
+            Loss::Connections => "meta l4proto tcp reject with tcp reset",
+            Loss::Bandwidth => {
+                self.add_slow_queues()?;
+                "meta priority set 1:1"
+            }
         };
         self.rules.extend(links.map(|(from, to)| format!("ip saddr {from} ip daddr {to} {verdict}\n")));
         self.apply()
@@ -95,6 +106,19 @@ impl Network {
     /// Repairs all links.
     pub(super) fn heal(&mut self) -> Result<()> {
         if std::mem::take(&mut self.rules).is_empty() { Ok(()) } else { self.apply() }
+    }
+
+    /// Gives each interface a slow queue for the packets with the priority 1:1. Other packets bypass that queue.
+    fn add_slow_queues(&mut self) -> Result<()> {
+        for number in std::mem::replace(&mut self.shaped, self.interfaces)..self.interfaces {
+            let script = format!(
+                "qdisc add dev veth{number} root handle 1: htb\n\
+                 class add dev veth{number} parent 1: classid 1:1 htb rate 1gbit quantum 1500\n\
+                 qdisc add dev veth{number} parent 1:1 tbf rate 300kbps burst 4k limit 64k\n"
+            );
+            run_script(programs::command("tc").args(["-batch", "-"]), &script)?;
+        }
+        Ok(())
     }
 
     fn apply(&self) -> Result<()> {

@@ -1,0 +1,338 @@
+//! One run: starts a cluster and the application, makes a member sick, and heals it.
+//!
+//! Other programs change the sick member's files, because this process must not access a testbed's disk.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime};
+
+use cairn_client::http1::{Request, send_once};
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_harness::{Binary, Deadline, Error, Result, TIMEOUT, programs};
+use tokio::time::sleep;
+
+use super::application::Application;
+use super::case::Case;
+use super::case::Sickness::*;
+use super::site::{SICK, Site};
+use super::verdict::{ELECTION_TIMEOUT, GRACE, RETURN_MAX, Verdict};
+use crate::control;
+use crate::testbed::{Calls, Fault, Loss, Testbed, sandbox};
+
+/// How long a fault lasts. The application's leases have a TTL of 10 s.
+const FAULT_TIME: Duration = Duration::from_secs(12);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MEGABYTE: usize = 1_000_000;
+
+/// Runs a case, and copies the logs of the members and of the application to `logs`.
+pub(super) async fn run(case: Case, server: Binary, program: PathBuf, logs: PathBuf) -> Result<Verdict> {
+    let mut flags = vec!["--bcrypt-cost=4", "--strict-reconfig-check=false", "--pre-vote"];
+    match case.sickness {
+        Snapshot | SnapshotRestart | InstallHangs | RecordHangs | Repair | RepairHangs => {
+            flags.extend(["--snapshot-count=20", "--snapshot-catchup-entries=20"]);
+        }
+        Diverged => flags.push("--enable-v2"),
+        _ => {}
+    }
+    let founders = if case.sickness.is_among_etcd() { Binary::etcd()? } else { server.clone() };
+    sandbox::run(async move |memory| {
+        let scenario = async move |testbed: &mut Testbed| {
+            let verdict =
+                async { Run::prepare(testbed, case, server, &memory).await?.measure(&program).await }.await;
+            fs::create_dir_all(&logs)?;
+            control::copy_logs(testbed.cluster(), &logs)?;
+            Ok(verdict)
+        };
+        Testbed::run(&founders, 0, &flags, scenario).await?
+    })
+    .await
+}
+
+struct Run<'a> {
+    site: Site<'a>,
+    case: Case,
+    server: Binary,
+    /// The file that fills the sick member's volume.
+    filler: File,
+    /// The start of the fault, and each later time at which a member is stopped.
+    onsets: Vec<SystemTime>,
+    /// The modes that the member has reported since the fault.
+    seen: BTreeSet<String>,
+}
+
+impl<'a> Run<'a> {
+    async fn prepare(testbed: &'a mut Testbed, case: Case, server: Binary, memory: &Path) -> Result<Self> {
+        let sickness = case.sickness;
+        let volume = memory.join(SICK.to_string());
+        fs::create_dir(&volume)?;
+        if matches!(sickness, Reserve | FlushFails | DiskFull) {
+            sandbox::mount_memory(&volume, "200m")?;
+        }
+        let hangs = matches!(
+            sickness,
+            Sync | SyncBacklog | FlushHangs | ReadsHang | RepairHangs | InstallHangs | RecordHangs
+        );
+        for _ in 0..case.members {
+            let index = testbed.add_member()?;
+            // A testbed's disk costs more CPU time than files in memory.
+            if index != SICK || !hangs {
+                testbed.member(index).data_dir = memory.join(format!("{index}/data"));
+            }
+        }
+        let mut site = Site::start(testbed).await?;
+        // A slow link must need longer than the fault for a copy of the state.
+        let is_large = matches!(sickness, Repair | Snapshot | SnapshotRestart | ReadsHang);
+        site.populate(if is_large { 6000 } else { 10 }).await?;
+        match sickness {
+            // A restart empties the member's cache.
+            ReadsHang => site.restart(SICK).await?,
+            Transition | Diverged => {
+                site.elect(SICK + 1).await?;
+                site.replace(&server.path).await?;
+                site.promote().await?;
+                site.wait_serving(SICK).await?;
+            }
+            _ => {}
+        }
+        site.elect(if case.leads { SICK } else { SICK + 1 }).await?;
+        Ok(Self {
+            site,
+            case,
+            server,
+            filler: File::create(volume.join("filler"))?,
+            onsets: Vec::new(),
+            seen: BTreeSet::new(),
+        })
+    }
+
+    async fn measure(mut self, program: &Path) -> Result<Verdict> {
+        let cluster = self.site.testbed.cluster();
+        let mut application = Application::start(program, cluster.directory(), &cluster.client_urls())?;
+        let served = application.time_until_served(self.site.id, SystemTime::now(), TIMEOUT).await?;
+        served.ok_or_else(|| Error::new("the member serves no client before the fault"))?;
+
+        self.onsets.push(SystemTime::now());
+        self.inject().await?;
+        self.hold().await?;
+        let has_exited = self.site.testbed.has_exited(SICK);
+        let is_down = !self.site.sick().is_running();
+        self.heal().await?;
+        let healed = SystemTime::now();
+        // gRPC's pause grows with each refused connection, and no server can shorten it.
+        if is_down && self.site.wait_serving(SICK).await.is_ok() {
+            application.reconnect();
+        }
+        let back = application.time_until_served(self.site.id, healed, 2 * RETURN_MAX).await?;
+        // A member that returns too early fails the requests of this period.
+        sleep(ELECTION_TIMEOUT).await;
+        let (requests, summary) = application.finish().await?;
+
+        let mut missing = if self.server.cairn { self.case.sickness.modes().to_vec() } else { Vec::new() };
+        if matches!(self.case.sickness, Snapshot | SnapshotRestart) {
+            missing.push("receiving_snapshot");
+        }
+        missing.retain(|mode| !self.seen.contains(*mode));
+        Ok(Verdict { requests, summary, onsets: self.onsets, back, has_exited, modes: self.seen, missing })
+    }
+
+    async fn inject(&mut self) -> Result<()> {
+        let database = self.site.sick().data_dir.join("member/snap/db");
+        let sickness = self.case.sickness;
+        match sickness {
+            Kill => self.fault(&Fault::Kill(SICK)),
+            Rolling => {
+                self.site.restart(SICK).await?;
+                for index in SICK + 1..self.case.members {
+                    sleep(GRACE + ELECTION_TIMEOUT).await;
+                    self.onsets.push(SystemTime::now());
+                    self.site.restart(index).await?;
+                }
+                Ok(())
+            }
+            Cut | Transition => self.set_links(Loss::Packets),
+            Refused => {
+                self.set_links(Loss::Connections)?;
+                // The router resets only the sender's end, so the connections from the peers would stay open.
+                let wrapper = &self.site.sick().wrapper;
+                let abort = ["ss", "--kill", "--tcp", "sport = :2380"];
+                programs::output(programs::command(&wrapper[0]).args(&wrapper[1..]).args(abort)).map(drop)
+            }
+            SlowLink => self.set_links(Loss::Bandwidth),
+            Reserve | FlushFails => self.fill_disk().await,
+            DiskFull => {
+                self.fill_disk().await?;
+                // These writes use up the rest of the log.
+                self.site.write_ballast(6, MEGABYTE).await
+            }
+            Sync => self.fault(&Fault::HungDisk(SICK)),
+            SyncBacklog => {
+                self.fault(&Fault::HungDisk(SICK))?;
+                self.site.write_ballast(3, MEGABYTE).await
+            }
+            FlushHangs => self.fill_memory().await,
+            ReadsHang => {
+                self.fault(&Fault::SlowCalls(SICK, Calls::Reads, Duration::MAX))?;
+                // This drops the file from the kernel's cache.
+                let input = format!("if={}", database.display());
+                programs::output(programs::command("dd").args([&input, "iflag=nocache", "count=0"])).map(drop)
+            }
+            Repair | RepairHangs => {
+                // etcd would rebuild its database from a log that was never trimmed.
+                self.site.write_ballast(60, 1).await?;
+                self.onsets = vec![SystemTime::now()];
+                self.fault(&Fault::Kill(SICK))?;
+                programs::output(programs::command("rm").arg(&database))?;
+                self.come_back().await
+            }
+            LogCut => {
+                self.fault(&Fault::Kill(SICK))?;
+                let segment = control::wal_segments(self.site.sick())?.pop();
+                programs::output(programs::command("truncate").arg("--size=32K").args(segment))?;
+                self.set_links(Loss::Connections)?;
+                self.site.testbed.start(SICK)
+            }
+            Snapshot | SnapshotRestart | InstallHangs | RecordHangs => {
+                match sickness {
+                    SnapshotRestart => self.fault(&Fault::Kill(SICK))?,
+                    _ => self.set_links(Loss::Connections)?,
+                }
+                // The leader drops the entries that the member lacks.
+                for _ in 0..15 {
+                    self.site.write_ballast(8, 1).await?;
+                    sleep(POLL_INTERVAL).await;
+                }
+                self.come_back().await
+            }
+            Learner | Shadow => self.site.replace(&self.server.path).await,
+            LearnerRemoved => {
+                self.site.replace(&self.server.path).await?;
+                self.wait_for_mode("learner").await?;
+                sleep(GRACE).await;
+                self.onsets.push(SystemTime::now());
+                self.site.replace(&self.server.path).await
+            }
+            Diverged => {
+                let request = Request::new("PUT", &format!("{}/v2/keys/a", self.site.peer().url));
+                send_once(&self.site.dialer, &request).await.map(drop).map_err(Error::new)
+            }
+        }
+    }
+
+    /// Lets the member fetch a state, and keeps it from finishing.
+    async fn come_back(&mut self) -> Result<()> {
+        let is_link_slow = matches!(self.case.sickness, Repair | Snapshot | SnapshotRestart);
+        if is_link_slow {
+            self.set_links(Loss::Bandwidth)?;
+        } else {
+            // Each step then lasts long enough to be seen and stopped.
+            self.fault(&Fault::SlowCalls(SICK, Calls::LogSyncs, 7 * POLL_INTERVAL))?;
+            self.site.testbed.replace(&Fault::Partition(Vec::new(), Loss::Packets))?;
+        }
+        if !self.site.sick().is_running() {
+            self.site.testbed.start(SICK)?;
+        }
+        if !is_link_slow {
+            for mode in self.case.sickness.modes() {
+                self.wait_for_mode(mode).await?;
+            }
+            self.fault(&Fault::SlowCalls(SICK, Calls::LogSyncs, Duration::MAX))?;
+        }
+        Ok(())
+    }
+
+    /// Writes until the member has used up the space that it had set aside. The fault begins with the last write.
+    async fn fill_disk(&mut self) -> Result<()> {
+        let (mode, deadline) = (self.case.sickness.modes()[0], Deadline::after(TIMEOUT));
+        let block = vec![0; MEGABYTE];
+        while self.filler.write_all(&block).is_ok() {}
+        while self.site.sick().is_running() && !self.look().await.contains(mode) {
+            self.onsets = vec![SystemTime::now()];
+            // The filler also takes the reserve that the member releases.
+            while self.case.sickness != Reserve && self.filler.write_all(&block).is_ok() {}
+            self.site.write_ballast(1, MEGABYTE).await?;
+            sleep(POLL_INTERVAL).await;
+            deadline.pause_async(mode).await?;
+        }
+        Ok(())
+    }
+
+    /// Blocks the member's flushes, and writes until it stops applying. The fault begins with that stop.
+    async fn fill_memory(&mut self) -> Result<()> {
+        self.fault(&Fault::SlowCalls(SICK, Calls::DatabaseSyncs, Duration::MAX))?;
+        self.site.write_ballast(1, MEGABYTE).await?;
+        // This request stores the value again, without the cost of sending it.
+        let copy = pb::PutRequest { key: "ballast".into(), ignore_value: true, ..Default::default() };
+        let deadline = Deadline::after(TIMEOUT);
+        while !self.look().await.iter().any(|mode| mode.starts_with("apply_")) {
+            self.onsets = vec![SystemTime::now() - ELECTION_TIMEOUT];
+            for _ in 0..5 {
+                self.site.peer().put_with(copy.clone()).await;
+            }
+            sleep(POLL_INTERVAL).await;
+            deadline.pause_async("apply_lags").await?;
+        }
+        Ok(())
+    }
+
+    /// Lets the fault last.
+    async fn hold(&mut self) -> Result<()> {
+        let (start, mut written) = (Instant::now(), 0);
+        let end = start + if self.case.sickness == Rolling { GRACE } else { FAULT_TIME };
+        while Instant::now() < end {
+            self.look().await;
+            if self.case.sickness == SlowLink {
+                // The writes need twice the link's bandwidth, however long each takes.
+                let due = start.elapsed().as_millis() as usize / 50;
+                self.site.write_ballast(due - written, 30_000).await?;
+                written = due;
+            }
+            sleep(4 * POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn heal(&mut self) -> Result<()> {
+        self.filler.set_len(0)?;
+        self.site.testbed.heal()?;
+        match self.case.sickness {
+            Learner | LearnerRemoved | Shadow => self.site.promote().await,
+            // Cairn cannot follow a cluster that has had v2 keys.
+            Diverged => {
+                self.onsets.push(SystemTime::now());
+                self.site.replace(&programs::etcd()?).await?;
+                self.site.promote().await
+            }
+            _ if self.site.testbed.has_exited(SICK) => self.site.testbed.start(SICK),
+            _ => Ok(()),
+        }
+    }
+
+    async fn wait_for_mode(&mut self, mode: &str) -> Result<()> {
+        let deadline = Deadline::after(TIMEOUT / 2);
+        while !self.look().await.contains(mode) {
+            sleep(POLL_INTERVAL).await;
+            deadline.pause_async(mode).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the member's current modes, and records them.
+    async fn look(&mut self) -> BTreeSet<String> {
+        let modes = self.site.modes().await;
+        self.seen.extend(modes.iter().cloned());
+        modes
+    }
+
+    fn fault(&mut self, fault: &Fault) -> Result<()> {
+        self.site.testbed.inject(fault)
+    }
+
+    /// Sets what the links between the sick member and its peers lose.
+    fn set_links(&mut self, loss: Loss) -> Result<()> {
+        self.site
+            .testbed
+            .replace(&Fault::cut_one_way(self.case.members, loss, |from, to| from == SICK || to == SICK))
+    }
+}

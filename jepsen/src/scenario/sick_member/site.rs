@@ -1,0 +1,186 @@
+//! A cluster with mutual TLS on its client and peer ports, and what an operator does to it.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use cairn_client::dial::Dialer;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::tls::{Connector, TlsOptions};
+use cairn_e2e::certificates::{Ca, Spec};
+use cairn_harness::client::{Client, member_id, put_op, retry};
+use cairn_harness::{Deadline, Error, Member, Result, TIMEOUT, http, initial_cluster};
+use tokio::task::JoinSet;
+
+use crate::control;
+use crate::testbed::Testbed;
+
+/// The index of the member that falls sick.
+pub(super) const SICK: usize = 0;
+/// The number of keys that the application uses.
+const KEYS: usize = 1000;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) struct Site<'a> {
+    pub(super) testbed: &'a mut Testbed,
+    /// Has the certificate of the user `root`.
+    pub(super) dialer: Dialer,
+    clients: Vec<Client>,
+    /// The sick member's ID.
+    pub(super) id: u64,
+}
+
+impl<'a> Site<'a> {
+    /// Starts the members that the testbed has configured.
+    pub(super) async fn start(testbed: &'a mut Testbed) -> Result<Self> {
+        let (directory, members) = (testbed.cluster().directory(), &testbed.cluster().members);
+        let ca = Ca::new("ca");
+        let trusted = ca.write_own(directory, "ca").cert;
+        let hosts = members.iter().map(|member| member.address.to_string()).collect();
+        let root = ca.issue(directory, "root", &Spec { hosts, ..Spec::new("root") }, "");
+        ca.issue(directory, "client", &Spec::new("client"), "");
+        let all = with_tls(&initial_cluster(members));
+        for index in 0..members.len() {
+            let member = testbed.member(index);
+            let (peer_url, metrics_url) = (with_tls(&member.peer_url()), metrics_url(member));
+            member.client_tls = true;
+            member.initial_cluster.clone_from(&all);
+            member.flags.extend([
+                format!("--listen-peer-urls={peer_url}"),
+                format!("--initial-advertise-peer-urls={peer_url}"),
+                format!("--listen-metrics-urls={metrics_url}"),
+            ]);
+            for port in ["", "peer-"] {
+                let files =
+                    [("cert-file", &root.cert), ("key-file", &root.key), ("trusted-ca-file", &trusted)];
+                member.flags.extend(files.map(|(name, path)| format!("--{port}{name}={}", path.display())));
+                member.flags.push(format!("--{port}client-cert-auth"));
+            }
+            testbed.start(index)?;
+        }
+        let options = TlsOptions {
+            cert_file: Some(root.cert),
+            key_file: Some(root.key),
+            trusted_ca_file: Some(trusted),
+            ..TlsOptions::default()
+        };
+        let dialer = Dialer::from(Connector::open(&options).map_err(Error::new)?);
+        let mut clients = Vec::new();
+        for url in testbed.cluster().client_urls() {
+            clients.push(Client::connect(&dialer, &url, REQUEST_TIMEOUT).await?);
+        }
+        let id = member_id(&retry("status", || clients[SICK].status()).await?.header);
+        Ok(Self { testbed, dialer, clients, id })
+    }
+
+    pub(super) fn sick(&mut self) -> &mut Member {
+        self.testbed.member(SICK)
+    }
+
+    /// Returns the client of a healthy member.
+    pub(super) fn peer(&self) -> &Client {
+        &self.clients[SICK + 1]
+    }
+
+    /// Writes the application's keys.
+    pub(super) async fn populate(&self, value_bytes: usize) -> Result<()> {
+        let value = "v".repeat(value_bytes);
+        let puts: Vec<_> = (0..KEYS).map(|number| put_op(&format!("key/{number}"), &value)).collect();
+        for batch in puts.chunks(100) {
+            let request = pb::TxnRequest { success: batch.to_vec(), ..Default::default() };
+            retry("write the keys", || self.peer().txn(request.clone())).await?;
+        }
+        for client in &self.clients {
+            retry("catch up", || client.read("ballast")).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes `count` values that the application does not watch.
+    pub(super) async fn write_ballast(&self, count: usize, bytes: usize) -> Result<()> {
+        let mut writes = JoinSet::new();
+        for _ in 0..count {
+            let (client, value) = (self.peer().clone(), "b".repeat(bytes));
+            writes.spawn(
+                async move { retry("write ballast", || client.put("ballast", &value)).await.map(drop) },
+            );
+        }
+        writes.join_all().await.into_iter().collect()
+    }
+
+    /// Makes a member the leader.
+    pub(super) async fn elect(&self, index: usize) -> Result<()> {
+        let deadline = Deadline::after(TIMEOUT);
+        loop {
+            let status = retry("status", || self.clients[index].status()).await?;
+            let id = member_id(&status.header);
+            if status.leader == id {
+                return Ok(());
+            }
+            for client in &self.clients {
+                // Only the leader accepts the request.
+                client.move_leader(id).await;
+            }
+            deadline.pause_async("the leadership to move").await?;
+        }
+    }
+
+    /// Stops a member with SIGTERM, starts it and waits until it serves.
+    pub(super) async fn restart(&mut self, index: usize) -> Result<()> {
+        control::terminate(self.testbed.member(index)).await?;
+        self.testbed.start(index)?;
+        self.wait_serving(index).await
+    }
+
+    pub(super) async fn wait_serving(&mut self, index: usize) -> Result<()> {
+        let member = self.testbed.member(index);
+        let url = metrics_url(member);
+        member.process().wait_healthy_async(&url, TIMEOUT).await.map(drop)
+    }
+
+    /// Removes the sick member, and starts an empty learner of `binary` at its URLs.
+    pub(super) async fn replace(&mut self, binary: &Path) -> Result<()> {
+        self.peer().with_timeout(TIMEOUT).member_remove(self.id).await.or_fail("remove the member")?;
+        self.sick().process().wait_exit_async(TIMEOUT).await?;
+        // The addition is sent once, so it must wait for a leader.
+        self.write_ballast(1, 1).await?;
+        let url = with_tls(&self.sick().peer_url());
+        let added =
+            self.peer().with_timeout(TIMEOUT).member_add(&url, true).await.or_fail("add a learner")?;
+        self.id = added.member.unwrap_or_default().id;
+        for client in &self.clients[SICK + 1..] {
+            retry("apply the addition", || client.read("ballast")).await?;
+        }
+        let member = self.sick();
+        std::fs::remove_dir_all(&member.data_dir)?;
+        member.existing = true;
+        member.binary = binary.to_owned();
+        self.testbed.start(SICK)
+    }
+
+    pub(super) async fn promote(&self) -> Result<()> {
+        // A follower cannot forward the identity of a certificate.
+        self.elect(SICK + 1).await?;
+        retry("promote the learner", || self.peer().member_promote(self.id)).await.map(drop)
+    }
+
+    /// Returns the sick member's modes, and `receiving_snapshot` during a transfer. A silent member has none.
+    pub(super) async fn modes(&mut self) -> BTreeSet<String> {
+        let url = format!("{}/metrics", metrics_url(self.sick()));
+        let page = http::get_async(&url, REQUEST_TIMEOUT).await.unwrap_or_default();
+        let modes = page.lines().filter_map(|line| match line.strip_suffix("\"} 1")?.split_once('{')? {
+            ("cairn_server_mode", label) => label.strip_prefix("mode=\""),
+            ("etcd_network_snapshot_receive_inflights_total", _) => Some("receiving_snapshot"),
+            _ => None,
+        });
+        modes.map(str::to_owned).collect()
+    }
+}
+
+fn with_tls(urls: &str) -> String {
+    urls.replace("http:", "https:")
+}
+
+fn metrics_url(member: &Member) -> String {
+    format!("http://{}:2381", member.address)
+}

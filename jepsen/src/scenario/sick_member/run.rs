@@ -33,6 +33,7 @@ pub(super) async fn run(case: Case, server: Binary, program: PathBuf, logs: Path
         Snapshot | SnapshotRestart | InstallHangs | RecordHangs | Repair | RepairHangs => {
             flags.extend(["--snapshot-count=20", "--snapshot-catchup-entries=20"]);
         }
+        ScrubHangs => flags.push("--scrub-interval=1s"),
         Diverged => flags.push("--enable-v2"),
         _ => {}
     }
@@ -72,7 +73,13 @@ impl<'a> Run<'a> {
         }
         let hangs = matches!(
             sickness,
-            Sync | SyncBacklog | FlushHangs | ReadsHang | RepairHangs | InstallHangs | RecordHangs
+            Sync | SyncBacklog
+                | FlushHangs
+                | ReadsHang
+                | ScrubHangs
+                | RepairHangs
+                | InstallHangs
+                | RecordHangs
         );
         for _ in 0..case.members {
             let index = testbed.add_member()?;
@@ -172,7 +179,7 @@ impl<'a> Run<'a> {
                 self.site.write_ballast(3, MEGABYTE).await
             }
             FlushHangs => self.fill_memory().await,
-            ReadsHang => {
+            ReadsHang | ScrubHangs => {
                 self.fault(&Fault::SlowCalls(SICK, Calls::Reads, Duration::MAX))?;
                 // This drops the file from the kernel's cache.
                 let input = format!("if={}", database.display());

@@ -42,8 +42,8 @@ async fn acquire(session: &mut Session, lease: i64, repetitions: usize) -> Optio
         let client = session.any_endpoint().client;
         calls.spawn(async move { client.lock(NAME, lease).await.ok() });
         session.count(REPEATED, usize::from(attempt > 0));
-        let patience = Duration::from_millis(1 << session.rng.below(10));
-        if let Ok(Some(Ok(Some(held)))) = timeout(patience, calls.join_next()).await {
+        let wait = Duration::from_millis(1 << session.rng.below(10));
+        if let Ok(Some(Ok(Some(held)))) = timeout(wait, calls.join_next()).await {
             return Some(held);
         }
     }

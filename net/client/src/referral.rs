@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 /// How long a request waits while all members refer it. A member lets a request wait as long by default.
-pub const PATIENCE: Duration = Duration::from_secs(7);
+pub const TIMEOUT: Duration = Duration::from_secs(7);
 /// The pause before members that have all referred a request are asked again.
 pub(crate) const PAUSE: Duration = Duration::from_millis(100);
 
@@ -47,21 +47,27 @@ pub struct Attempts<'a> {
     referring: VecDeque<&'a str>,
     is_first_round: bool,
     start: Instant,
-    patience: Duration,
+    referral_timeout: Duration,
 }
 
 impl<'a> Attempts<'a> {
-    /// Starts at the first endpoint. Rounds after the second begin only within `patience`.
-    pub fn new(endpoints: &'a [String], patience: Duration) -> Self {
+    /// Starts at the first endpoint. Rounds after the second begin only within `referral_timeout`.
+    pub fn new(endpoints: &'a [String], referral_timeout: Duration) -> Self {
         let remaining = endpoints.iter().map(String::as_str).collect();
-        Self { remaining, referring: VecDeque::new(), is_first_round: true, start: Instant::now(), patience }
+        Self {
+            remaining,
+            referring: VecDeque::new(),
+            is_first_round: true,
+            start: Instant::now(),
+            referral_timeout,
+        }
     }
 
     /// Returns the next endpoint, and whether the request has an alternative to it.
     pub async fn next(&mut self) -> Option<(&'a str, bool)> {
         if self.remaining.is_empty() && self.is_referred() {
             if !std::mem::take(&mut self.is_first_round) {
-                if self.start.elapsed() >= self.patience {
+                if self.start.elapsed() >= self.referral_timeout {
                     return None;
                 }
                 sleep(PAUSE).await;

@@ -142,6 +142,10 @@ impl Accepted {
                 && (referral.covers(self.need) || !referral.is_own_fault())
                 && self.reaction.decide(referral, self.need, || 0).is_some()
             {
+                // A client that only holds streams returns too slowly to be recognized behind a load balancer.
+                if matches!(self.reaction, Reaction::Retries(Attempt { is_stream: true, .. })) {
+                    Source::drain_current();
+                }
                 return referral.error();
             }
         }

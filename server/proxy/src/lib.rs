@@ -113,7 +113,7 @@ impl GrpcProxy {
     /// Creates a proxy that forwards to `pool` and sends its own requests through `own`. Must be called
     /// inside a runtime.
     pub fn new(pool: Pool, own: Pool, options: ProxyOptions) -> Arc<Self> {
-        let pool = pool.with_patience(referral::PATIENCE);
+        let pool = pool.with_referral_timeout(referral::TIMEOUT);
         Arc::new(Self {
             namespace: Namespace(options.namespace.clone()),
             cache: Mutex::default(),

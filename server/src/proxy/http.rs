@@ -371,7 +371,7 @@ async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response 
     let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
     let started = Instant::now();
     let is_probe = PROBES.contains(&head.uri.path());
-    let mut attempts = Attempts::new(&endpoints, referral::PATIENCE);
+    let mut attempts = Attempts::new(&endpoints, referral::TIMEOUT);
     let mut last_reply = None;
     while let Some((endpoint, has_alternative)) = attempts.next().await {
         referral::declare_alternative(&mut headers, has_alternative);

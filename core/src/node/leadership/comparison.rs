@@ -112,7 +112,13 @@ impl Comparison {
             others.iter().filter_map(|id| self.vitals_of(replica, peers, *id)).collect();
         self.others_serve = reports.iter().filter(|vitals| vitals.serves).count() >= quorum;
         self.others_are_fit = reports.iter().filter(|vitals| vitals.is_fit).count() >= quorum;
-        let lag = self.measure_lag(replica, reports, quorum);
+        let lag = match (self.contact, self.measure_lag(replica, reports, quorum)) {
+            // Measuring a lag takes an election timeout, so an outage lasts until the member has caught up.
+            (Contact::CutOff | Contact::NoQuorum, Contact::InStep) if !self.has_caught_up(replica, peers) => {
+                self.contact
+            }
+            (_, lag) => lag,
+        };
         self.contact = self.measure_isolation(replica, peers, &others, quorum).unwrap_or(lag);
         let hangs_alone = matches!(pace, Pace::LogHangs | Pace::ReadHangs) && self.others_are_fit;
         if hangs_alone || !matches!(self.contact, Contact::InStep | Contact::NoQuorum) {
@@ -148,6 +154,13 @@ impl Comparison {
             is_fit: replica.consensus.is_outpaced(),
             reaches_quorum: true,
         })
+    }
+
+    fn has_caught_up(&self, replica: &Replica, peers: &Peers) -> bool {
+        // Under load, a member is always a little behind the latest report, so progress counts too.
+        let is_applying = self.advanced.1 == self.ticks;
+        let leader = self.vitals_of(replica, peers, replica.leader);
+        replica.is_leader() || leader.is_some_and(|leader| is_applying || leader.applied <= replica.applied())
     }
 
     fn measure_lag(&mut self, replica: &Replica, mut reports: Vec<Vitals>, quorum: usize) -> Contact {

@@ -86,7 +86,7 @@ fn applying_pauses_while_flushes_are_stalled() {
     let status = cluster.members[&follower].node.status();
     assert!(status.committed > status.applied + 100, "the follower still acknowledges entries: {status:?}");
     cluster.input(follower, Input::StorageFull);
-    assert_eq!(cluster.put(follower, "a", "1"), Err(Error::NoSpace));
+    assert_eq!(cluster.put(follower, "a", "1"), Err(Error::Referred("disk_exhausted".to_owned())));
     // Space becomes available again.
     assert_eq!(cluster.member(follower).delayed.len(), 1);
     cluster.resume(follower);

@@ -153,3 +153,19 @@ fn a_member_notices_that_it_is_cut_off_from_peers_without_capabilities() {
     assert_eq!(seen.keys().collect::<Vec<_>>(), [&follower]);
     assert_eq!(seen[&follower][0].mode, "cut_off");
 }
+
+#[test]
+fn a_member_that_cannot_catch_up_after_an_outage_refers_without_a_gap() {
+    let (mut cluster, leader, follower) = cluster(5);
+    cluster.faults.isolated.insert(follower);
+    for peer in cluster.others(follower) {
+        cluster.input(follower, Input::PeerLost { peer });
+    }
+    observe(&mut cluster, leader, 20, 1);
+    cluster.stall(follower, Task::Append);
+    // A member without space applies nothing ahead of its log.
+    cluster.input(follower, Input::DatabaseSpace { has_reserve: false });
+    cluster.faults.isolated.clear();
+    cluster.announce_capabilities();
+    assert_eq!(observe(&mut cluster, leader, 30, 1)[&follower].len(), 30);
+}

@@ -14,7 +14,7 @@
 //! 3. The server rejected the pool's auth token. The pool logs in again and retries once.
 //! 4. A learner rejected the request. The pool tries each other endpoint once.
 //! 5. A member [referred](crate::referral) the request. The pool tries the other endpoints, and then that member again.
-//!    While all of them refer it, the pool goes on for its [patience](Pool::with_patience).
+//!    While all of them refer it, the pool goes on for its [timeout](Pool::with_referral_timeout).
 //!
 //! A write whose outcome is unknown is therefore never repeated, unless the caller declares it idempotent by
 //! using [`Pool::retry_idempotent`]. A stream is not resumed after it has started, because only its caller
@@ -93,7 +93,7 @@ pub struct Pool {
     /// The proxy's client connection on whose behalf requests are sent.
     caller: Option<u64>,
     limits: MessageLimits,
-    patience: Duration,
+    referral_timeout: Duration,
 }
 
 #[derive(Debug)]
@@ -133,7 +133,7 @@ impl Pool {
 
     /// Creates a pool that waits until one of `urls` is available.
     pub fn waiting(dialer: Dialer, urls: Vec<String>, options: WaitOptions) -> Self {
-        Self::with_mode(dialer, urls, Mode::Waiting(options)).with_patience(referral::PATIENCE)
+        Self::with_mode(dialer, urls, Mode::Waiting(options)).with_referral_timeout(referral::TIMEOUT)
     }
 
     fn with_mode(dialer: Dialer, configured: Vec<String>, mode: Mode) -> Self {
@@ -146,7 +146,13 @@ impl Pool {
             failed: Notify::new(),
             has_raced: AtomicBool::new(false),
         });
-        Self { shared, login: None, caller: None, limits: MessageLimits::default(), patience: Duration::ZERO }
+        Self {
+            shared,
+            login: None,
+            caller: None,
+            limits: MessageLimits::default(),
+            referral_timeout: Duration::ZERO,
+        }
     }
 
     /// Returns a handle to the same connections that authenticates as a user.
@@ -169,8 +175,8 @@ impl Pool {
 
     /// Returns a handle to the same connections whose requests wait this long while all endpoints refer them.
     #[must_use]
-    pub fn with_patience(&self, patience: Duration) -> Self {
-        Self { patience, ..self.clone() }
+    pub fn with_referral_timeout(&self, referral_timeout: Duration) -> Self {
+        Self { referral_timeout, ..self.clone() }
     }
 
     /// Returns the message limits. The caller of [`Connection::watch`] applies them itself.
@@ -269,25 +275,29 @@ impl Pool {
     /// # Errors
     /// The login was rejected, or the pool fails fast and no endpoint is available.
     pub async fn connect(&self) -> Result<Connection, Status> {
-        self.next_connection(&mut self.search(self.patience), None).await
+        self.next_connection(&mut self.search(self.referral_timeout), None).await
     }
 
-    fn search(&self, patience: Duration) -> Search {
-        Search::new(self.endpoints().clone(), patience)
+    fn search(&self, referral_timeout: Duration) -> Search {
+        Search::new(self.endpoints().clone(), referral_timeout)
     }
 
     /// Returns how long a request waits while all endpoints refer it.
-    fn patience_for(&self, head: &http::request::Parts) -> Duration {
+    fn referral_timeout_for(&self, head: &http::request::Parts) -> Duration {
         if RETRY_HEADERS.iter().any(|name| head.headers.contains_key(*name)) {
             // The proxy's client may know another proxy. One pause makes its retries last as long as a wait here.
             // A sole endpoint sees the client's headers, and paces the retries itself.
-            if self.endpoints().len() > 1 { self.patience.min(referral::PAUSE) } else { Duration::ZERO }
+            if self.endpoints().len() > 1 {
+                self.referral_timeout.min(referral::PAUSE)
+            } else {
+                Duration::ZERO
+            }
         } else if self.shared.mode.waits()
             && may_retry(head.uri.path(), Delivery::Possible, Code::Unavailable)
         {
-            self.patience.saturating_mul(RETRIES_MAX)
+            self.referral_timeout.saturating_mul(RETRIES_MAX)
         } else {
-            self.patience
+            self.referral_timeout
         }
     }
 
@@ -374,11 +384,11 @@ impl Pool {
     fn is_overtaken<'a>(&'a self, endpoint: &'a Endpoint, search: &'a Search) -> BoxFuture<'a, bool> {
         let Shared { dialer, mode, .. } = &*self.shared;
         let has_alternative = async move {
-            let patience = sleep(mode.dial_timeout());
+            let dial_timeout = sleep(mode.dial_timeout());
             sleep(STAGGER).await;
             let lookups: FuturesUnordered<_> =
                 search.remaining.iter().map(|other| dialer.look_up(&other.url)).collect();
-            tokio::join!(lookups.any(std::future::ready), patience).0
+            tokio::join!(lookups.any(std::future::ready), dial_timeout).0
         };
         Box::pin(async move {
             tokio::select! {
@@ -420,8 +430,8 @@ impl Pool {
         self.limits.check_request(&body)?;
         let method = head.uri.path();
         let caller = self.caller.filter(|_| BULK_STREAMS.contains(&method));
-        let patience = self.patience_for(&head);
-        let (mut search, mut retries, mut may_log_in) = (self.search(patience), 0, true);
+        let referral_timeout = self.referral_timeout_for(&head);
+        let (mut search, mut retries, mut may_log_in) = (self.search(referral_timeout), 0, true);
         loop {
             let connection = self.next_connection(&mut search, caller).await;
             let connection = connection.map_err(|status| mode.login_status(status))?;
@@ -439,7 +449,7 @@ impl Pool {
                         continue;
                     }
                     if may_log_in && self.reset_login_after(&error::of(&status)).await {
-                        (search, may_log_in) = (self.search(patience), false);
+                        (search, may_log_in) = (self.search(referral_timeout), false);
                         continue;
                     }
                     if search.skips_learner(&status) {

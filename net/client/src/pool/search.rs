@@ -29,21 +29,21 @@ pub(super) struct Search {
     /// The last referral of this round.
     referral: Option<Status>,
     /// How long the request waits while all endpoints refer it, and since when it has.
-    patience: Duration,
+    referral_timeout: Duration,
     waiting_since: Option<Instant>,
     /// How many more learners the request may skip.
     learner_skips: usize,
 }
 
 impl Search {
-    pub(super) fn new(endpoints: Vec<Arc<Endpoint>>, patience: Duration) -> Self {
+    pub(super) fn new(endpoints: Vec<Arc<Endpoint>>, referral_timeout: Duration) -> Self {
         Self {
             remaining: endpoints.clone().into(),
             untried: endpoints.clone(),
             is_repeat: false,
             unavailable: None,
             referral: None,
-            patience,
+            referral_timeout,
             waiting_since: None,
             learner_skips: endpoints.len().saturating_sub(1),
             endpoints,
@@ -63,7 +63,7 @@ impl Search {
     /// Pauses after a referral. Returns that referral instead if the request has waited long enough.
     pub(super) async fn pause(&mut self) -> Result<(), Status> {
         let Some(status) = self.referral.take() else { return Ok(()) };
-        if self.waiting_since.get_or_insert_with(Instant::now).elapsed() >= self.patience {
+        if self.waiting_since.get_or_insert_with(Instant::now).elapsed() >= self.referral_timeout {
             return Err(status);
         }
         sleep(referral::PAUSE).await;

@@ -103,7 +103,7 @@ impl Pool {
         credentials: MetadataMap,
     ) -> Result<Streaming<WatchResponse>, Status> {
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        let mut search = self.search(self.patience);
+        let mut search = self.search(self.referral_timeout);
         loop {
             let connection = self.next_connection(&mut search, None).await?;
             // The request stream stays open, because a member may cancel the watcher when the stream ends.

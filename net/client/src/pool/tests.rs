@@ -435,13 +435,13 @@ async fn a_member_gives_its_own_response_once_the_alternatives_have_failed() {
 }
 
 #[tokio::test]
-async fn a_write_that_all_endpoints_refer_waits_for_the_pools_patience() {
+async fn a_write_that_all_endpoints_refer_waits_for_the_pools_timeout() {
     for waits in MODES {
         let server = Server::start(vec![Step::Refer; 5]).await;
         let pool = pool(waits, &[&server.url]);
-        let status = put(&pool.with_patience(Duration::ZERO)).await.unwrap_err();
+        let status = put(&pool.with_referral_timeout(Duration::ZERO)).await.unwrap_err();
         assert_eq!((status.message(), referral::mode(&status)), (NOT_SENT, Some("cut_off")));
-        put(&pool.with_patience(Duration::from_secs(60))).await.unwrap();
+        put(&pool.with_referral_timeout(Duration::from_secs(60))).await.unwrap();
     }
 }
 

@@ -58,9 +58,9 @@ impl Run {
         };
         let draw_time = || log_uniform(&mut self.rng.borrow_mut(), MS, 2 * SECOND);
         for _ in 0..self.below(REPETITIONS_MAX + 1) {
-            let patience = draw_time();
-            let call = Box::pin(lock(patience + draw_time()));
-            if let Either::Left((Ok(answer), _)) = select(call, sleep(patience)).await {
+            let wait = draw_time();
+            let call = Box::pin(lock(wait + draw_time()));
+            if let Either::Left((Ok(answer), _)) = select(call, sleep(wait)).await {
                 return Ok(answer);
             }
         }

@@ -22,6 +22,7 @@ const RULE: &str = "lock";
 const CONTENDERS: u64 = 2;
 const REPETITIONS_MAX: u64 = 3;
 const TTL_SECONDS: i64 = 8;
+const WAIT_MAX: u64 = TTL_SECONDS.unsigned_abs() * SECOND;
 
 impl Run {
     pub(super) fn start_contenders(self: &Rc<Self>) {
@@ -42,7 +43,9 @@ impl Run {
         let ResponseBody::LeaseGrant { id, .. } = granted.body else {
             unreachable!("the request is a grant")
         };
-        if let Ok(Answer::Locked { revision }) = self.acquire(name, id).await
+        let answer =
+            if self.one_in(2) { self.acquire(name, id).await } else { self.repeat_in_order(name, id).await };
+        if let Ok(Answer::Locked { revision }) = answer
             && let Ok(Some(what)) = self.hold(name, id, revision, self.draw_route().0).await
             && !era.is_over.get()
         {
@@ -51,20 +54,54 @@ impl Run {
         self.request(self.draw_route().0, Request::LeaseRevoke { id }).await.map(drop)
     }
 
+    /// Makes several calls, which may reach their members in any order.
     async fn acquire(&self, name: &str, lease: LeaseId) -> Result<Answer, String> {
-        let lock = |timeout| {
-            let operation = Operation::Lock { name: name.to_owned(), lease };
-            self.call(Call { route: self.draw_route().0, namespace: String::new(), timeout, operation })
-        };
-        let draw_time = || log_uniform(&mut self.rng.borrow_mut(), MS, 2 * SECOND);
         for _ in 0..self.below(REPETITIONS_MAX + 1) {
-            let wait = draw_time();
-            let call = Box::pin(lock(wait + draw_time()));
-            if let Either::Left((Ok(answer), _)) = select(call, sleep(wait)).await {
+            if let Some(answer) = self.try_lock(self.draw_route().0, name, lease).await {
                 return Ok(answer);
             }
         }
-        lock(TTL_SECONDS.unsigned_abs() * SECOND).await
+        self.lock(self.draw_route().0, name, lease, WAIT_MAX).await
+    }
+
+    /// Repeats a call whose key is in the queue. The end of that call must not make the repetition fail.
+    async fn repeat_in_order(&self, name: &str, lease: LeaseId) -> Result<Answer, String> {
+        let [first, second] = [(); 2].map(|()| self.route(&[self.any_member()]));
+        if let Some(answer) = self.try_lock(first, name, lease).await {
+            return Ok(answer);
+        }
+        let queue = self.read_queue(second.clone(), name, 0).await?;
+        let own = queue.into_iter().find(|kv| kv.lease == lease).ok_or("the call has no key")?;
+        let answer = self.lock(second.clone(), name, lease, WAIT_MAX).await;
+        if answer.as_ref().is_err_and(|error| error == "mutex: session is expired") {
+            self.request(second, check_key(name, own)).await?;
+            self.fail(RULE, format_args!("{name}/{lease:x} has lost its place although its lease lives"));
+        }
+        answer
+    }
+
+    /// Waits for a call for a while, and then leaves it running for another while.
+    async fn try_lock(&self, route: Route, name: &str, lease: LeaseId) -> Option<Answer> {
+        let wait = log_uniform(&mut self.rng.borrow_mut(), MS, SECOND);
+        let call = self.lock(route, name, lease, wait + self.below(500 * MS));
+        match select(Box::pin(call), sleep(wait)).await {
+            Either::Left((answer, _)) => answer.ok(),
+            Either::Right(_) => None,
+        }
+    }
+
+    async fn lock(&self, route: Route, name: &str, lease: LeaseId, timeout: u64) -> Result<Answer, String> {
+        let operation = Operation::Lock { name: name.to_owned(), lease };
+        self.call(Call { route, namespace: String::new(), timeout, operation }).await
+    }
+
+    async fn read_queue(&self, route: Route, name: &str, revision: i64) -> Result<Vec<KeyValue>, String> {
+        let (key, range_end) = (format!("{name}/").into(), format!("{name}0").into());
+        let read = Request::Range(RangeRequest { key, range_end, revision, ..RangeRequest::default() });
+        let ResponseBody::Range(queue) = self.request(route, read).await?.body else {
+            unreachable!("the request is a range")
+        };
+        Ok(queue.kvs)
     }
 
     /// Returns what is wrong with a lock that was granted at `revision`.
@@ -75,12 +112,8 @@ impl Run {
         revision: i64,
         route: Route,
     ) -> Result<Option<&'static str>, String> {
-        let (key, range_end) = (format!("{name}/").into(), format!("{name}0").into());
-        let read = Request::Range(RangeRequest { key, range_end, revision, ..RangeRequest::default() });
-        let ResponseBody::Range(queue) = self.request(route.clone(), read).await?.body else {
-            unreachable!("the request is a range")
-        };
-        let oldest = queue.kvs.into_iter().min_by_key(|kv| kv.create_revision);
+        let queue = self.read_queue(route.clone(), name, revision).await?;
+        let oldest = queue.into_iter().min_by_key(|kv| kv.create_revision);
         let Some(own) = oldest.filter(|kv| kv.lease == lease) else {
             return Ok(Some("was not the oldest key"));
         };

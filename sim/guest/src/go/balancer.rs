@@ -62,8 +62,26 @@ impl Balancer {
         }
     }
 
+    /// Opens a stream, which is repeated in the same way.
     pub(super) async fn stream(&self, head: &Parts, mut messages: Body) -> Result<Response<Body>, Status> {
-        let (response, mut sender) = self.open(head).await;
+        let (mut may_repeat, mut sent) = (true, Vec::<Bytes>::new());
+        let (response, mut sender) = loop {
+            let (mut response, mut sender) = self.open(head).await;
+            sent.iter().for_each(|data| drop(sender.send_data(data.clone(), false)));
+            let result = loop {
+                let data = tokio::select! {
+                    biased;
+                    result = &mut response => break result,
+                    Some(Ok(frame)) = messages.frame() => frame.into_data().unwrap_or_default(),
+                };
+                sent.push(data.clone());
+                let _ = sender.send_data(data, false);
+            };
+            match result {
+                Err(error) if may_repeat && is_unprocessed(&error) => may_repeat = false,
+                result => break (result.map_err(status)?, sender),
+            }
+        };
         let forward = async move {
             while let Some(Ok(frame)) = messages.frame().await {
                 let _ = sender.send_data(frame.into_data().unwrap_or_default(), false);
@@ -76,7 +94,7 @@ impl Balancer {
             let _forwarding = &forwarding;
             frame
         };
-        Ok(response.await.map_err(status)?.map(|received| Body::new(body(received).map_frame(hold))))
+        Ok(response.map(|received| Body::new(body(received).map_frame(hold))))
     }
 
     /// Waits for a ready connection, and opens a stream on the next one.

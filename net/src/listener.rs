@@ -424,8 +424,7 @@ impl Serve {
                 let method = serve.direct.as_ref().and(Direct::method(&request)).filter(|_| is_grpc);
                 executor.run_next_inline(method.is_some() || is_grpc && Direct::renews_leases(&request));
                 let busy = slot.clone().map(|slot| http1::start_request(slot, request.uri().path()));
-                let is_refusable =
-                    is_grpc && Reaction::needs_refused_stream(request.uri().path(), request.headers());
+                let is_refusable = Reaction::needs_transport_error(request.uri().path(), request.headers());
                 async move {
                     let response = serve.respond(request, is_grpc, method, info, certificate).await;
                     if is_refusable && response.headers().contains_key(referral::HEADER) {

@@ -59,12 +59,22 @@ impl Reaction {
         }
     }
 
-    /// Returns whether a call is referred by refusing its HTTP/2 stream. grpc-go then opens the stream once more, at its
-    /// next endpoint. etcd's client would log in first, and with two endpoints that login would always get the healthy one.
-    pub(crate) fn needs_refused_stream(path: &str, headers: &HeaderMap) -> bool {
-        (REOPENED.contains(&path) || UNREPEATED.contains(&path))
-            && headers.contains_key(&API_VERSION)
-            && headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"grpc-go/"))
+    /// Returns whether only a transport error moves this call. Its referral then refuses the HTTP/2 stream, or closes the
+    /// HTTP/1.1 connection.
+    pub(crate) fn needs_transport_error(path: &str, headers: &HeaderMap) -> bool {
+        let agent = headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
+        let needs_error = if agent.starts_with("grpc-go/") {
+            // gRPC opens a refused stream once more, at its next endpoint. etcd's client would log in first, and with two
+            // endpoints that login would always get the healthy one.
+            (REOPENED.contains(&path) || UNREPEATED.contains(&path)) && headers.contains_key(&API_VERSION)
+        } else {
+            // jetcd repeats no write itself. python-etcd and Patroni 3 stay at any member that responds.
+            agent.starts_with("grpc-java")
+                || agent.starts_with("Patroni/")
+                || (agent.starts_with("python-urllib3/") && path.starts_with("/v2/"))
+        };
+        // A proxy needs the response, to know that a write was not executed.
+        needs_error && !headers.contains_key(&ALTERNATIVE) && !headers.contains_key("x-forwarded-for")
     }
 
     /// Records the arrival of a call, and returns whether a referral may still lead that call to another member.
@@ -222,5 +232,28 @@ impl ClientHandle {
             return Err(referred.error().await);
         }
         Ok(Referred { delay: DELAY, ..referred }.error().boxed())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_clients_that_ignore_a_referral_get_a_transport_error() {
+        for (agent, path, other, expected) in [
+            ("Patroni/3.0.2 Python/3.11.2 Linux", "/v3/kv/txn", "accept", true),
+            ("Patroni/3.0.2 Python/3.11.2 Linux", "/v2/keys/a", "x-forwarded-for", false),
+            ("python-urllib3/1.26.12", "/v2/keys/a", "accept", true),
+            ("curl/7.88.1", "/v2/keys/a", "accept", false),
+            ("grpc-java-netty/1.70.0", "/etcdserverpb.KV/Put", "te", true),
+            ("grpc-go/1.83.2", "/etcdserverpb.KV/Put", "client-api-version", false),
+            ("grpc-go/1.83.2", "/etcdserverpb.Watch/Watch", "client-api-version", true),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(USER_AGENT, agent.parse().unwrap());
+            headers.insert(other, "1".parse().unwrap());
+            assert_eq!(Reaction::needs_transport_error(path, &headers), expected, "{agent} at {path}");
+        }
     }
 }

@@ -34,7 +34,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use cairn_core::api::{Request, WatchBatch};
 use cairn_core::error::{Error, Fatal};
-use cairn_core::node::condition::Need;
+use cairn_core::node::condition::Pace;
 use cairn_core::node::{Input, Node, NodeEvent, Status, WakeupReason};
 use cairn_core::time::Time;
 use cairn_core::types::MemberId;
@@ -280,8 +280,8 @@ impl Driver {
     fn publish_status(&mut self, now: Time) {
         self.status_due = false;
         self.status_at = now;
-        // Only the watchdog refers local reads.
-        if self.workers.status.borrow().referral.is_some_and(|referral| referral.covers(Need::LocalRead)) {
+        if matches!(&*self.workers.status.borrow(), last if last.condition.pace == Pace::LoopBlocked && last.referral.is_some())
+        {
             self.node.record_blocked_loop();
         }
         self.node.set_read_generation(OPEN_READS.advance());

@@ -114,8 +114,8 @@ impl Condition {
         let database = match database {
             Database::Intact            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Nothing),
             // The membership is lost too, so a voter and a learner are both `Unlisted`.
-            Database::Lost              => row(&[Repair],          Silent,    Later,     Entries, YES,    NO,    NO,     YES,  NO,        NO,   Absent,     Reads),
-            Database::CatchingUp        => row(&[Repair],          ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        NO,   Healthy,    Reads),
+            Database::Lost              => row(&[Repair],          Silent,    Later,     Entries, YES,    NO,    NO,     YES,  NO,        NO,   Absent,     Everything),
+            Database::CatchingUp        => row(&[Repair],          ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        NO,   Healthy,    Everything),
             // The member has no peers, and must lead to confirm its reads.
             Database::ReadOnly          => row(&[ReadOnly],        ByLog,     OnTimeout, All,     YES,    NO,    NO,     NO,   NO,        NO,   Healthy,    Nothing),
         };

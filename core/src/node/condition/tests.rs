@@ -49,8 +49,11 @@ const RULES: &[Rule] = &[
         |it| it.health != Health::Healthy,
         "database_lost log_under_repair log_hangs apply_hangs loop_blocked read_hangs apply_lags disk_on_reserve disk_full disk_exhausted",
     ),
-    (|it| it.refer == Refer::Everything, "loop_blocked"),
-    (|it| it.refer >= Refer::Renewals, "loop_blocked cut_off leaving removed removed_learner"),
+    (|it| it.refer == Refer::Everything, "loop_blocked database_lost database_catching_up"),
+    (
+        |it| it.refer >= Refer::Renewals,
+        "loop_blocked cut_off leaving removed removed_learner database_lost database_catching_up",
+    ),
     (
         |it| it.refer >= Refer::Reads,
         "loop_blocked cut_off leaving removed removed_learner far_behind database_lost database_catching_up log_under_repair",

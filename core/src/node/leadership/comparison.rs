@@ -59,10 +59,10 @@ impl Comparison {
     ) -> Option<Referral> {
         let referral = condition.referral()?;
         match referral.refer {
-            // The member is cut off or removed, so no report reaches it.
-            Refer::Renewals | Refer::Everything => Some(referral),
             // The member would refuse every request anyway.
             _ if condition.duties().serve.has(Limit::Repair) => (!peers.is_alone()).then_some(referral),
+            // The member is cut off or removed, so no report reaches it.
+            Refer::Renewals | Refer::Everything => Some(referral),
             _ if self.contact == Contact::NoQuorum => Some(Referral::NO_QUORUM),
             // The whole cluster lacks space, and the client must learn that.
             Refer::Writes if replica.is_no_space_active() => None,

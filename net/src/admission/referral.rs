@@ -24,6 +24,8 @@ use crate::timeout;
 /// The metadata that etcd's Go client sends with each call.
 static API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 static ALTERNATIVE: HeaderName = HeaderName::from_static(ALTERNATIVE_HEADER);
+/// The start of jetcd's user agent.
+const JAVA_AGENT: &str = "grpc-java";
 /// The methods that etcd's Go client neither repeats nor reopens.
 const UNREPEATED: [&str; 2] = ["/etcdserverpb.KV/RangeStream", "/v3electionpb.Election/Observe"];
 /// The streams that etcd's Go client reopens.
@@ -40,6 +42,8 @@ pub(crate) enum Reaction {
     /// The client may pass the error to its application.
     #[default]
     Unknown,
+    /// The client's gRPC library repeats a refused call once, at its next endpoint.
+    RetriesOnce,
     /// The client repeats the call at its endpoints in turn.
     Retries(Attempt),
     /// The client tries another endpoint.
@@ -54,6 +58,8 @@ impl Reaction {
         } else if headers.contains_key(&API_VERSION) && !UNREPEATED.contains(&path) {
             let deadline = timeout::of(headers).map(|timeout| Instant::now() + timeout);
             Self::Retries(Attempt { deadline, is_stream: REOPENED.contains(&path) })
+        } else if user_agent(headers).starts_with(JAVA_AGENT) {
+            Self::RetriesOnce
         } else {
             Self::Unknown
         }
@@ -62,14 +68,14 @@ impl Reaction {
     /// Returns whether only a transport error moves this call. Its referral then refuses the HTTP/2 stream, or closes the
     /// HTTP/1.1 connection.
     pub(crate) fn needs_transport_error(path: &str, headers: &HeaderMap) -> bool {
-        let agent = headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
+        let agent = user_agent(headers);
         let needs_error = if agent.starts_with("grpc-go/") {
             // gRPC opens a refused stream once more, at its next endpoint. etcd's client would log in first, and with two
             // endpoints that login would always get the healthy one.
             (REOPENED.contains(&path) || UNREPEATED.contains(&path)) && headers.contains_key(&API_VERSION)
         } else {
             // jetcd repeats no write itself. python-etcd and Patroni 3 stay at any member that responds.
-            agent.starts_with("grpc-java")
+            agent.starts_with(JAVA_AGENT)
                 || agent.starts_with("Patroni/")
                 || (agent.starts_with("python-urllib3/") && path.starts_with("/v2/"))
         };
@@ -84,7 +90,7 @@ impl Reaction {
             (Self::Retries(attempt), Some(source)) => {
                 !source.retries().record(Instant::now(), fingerprint(), attempt)
             }
-            (Self::Retries(_), None) | (Self::Unknown, _) => false,
+            (Self::Retries(_), None) | (Self::Unknown | Self::RetriesOnce, _) => false,
         }
     }
 
@@ -98,7 +104,7 @@ impl Reaction {
         }
         // The client's only endpoint may be a load balancer, which chooses a member for each connection.
         Source::drain_current();
-        Some(if self == Self::Unknown { Duration::ZERO } else { DELAY })
+        Some(if matches!(self, Self::Retries(_)) { DELAY } else { Duration::ZERO })
     }
 
     /// Returns whether a member that may still serve a call keeps that call.
@@ -115,6 +121,10 @@ impl Reaction {
         };
         is_kept || attempt.deadline.is_some_and(|deadline| deadline < now + RETRY_TIME)
     }
+}
+
+fn user_agent(headers: &HeaderMap) -> &str {
+    headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default()
 }
 
 /// A call that the member has accepted, and may have to refer later.

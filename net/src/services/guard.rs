@@ -249,7 +249,7 @@ pub(super) fn refusal(member: &Member, path: &str, headers: &HeaderMap, body: &[
         let is_recent = status.leader_since.and_then(|at| at.elapsed().ok()).is_some_and(|age| age < grace);
         if error == Error::NoLeader
             && [WATCH, LOGIN].contains(&path)
-            && reaction != Reaction::Unknown
+            && matches!(reaction, Reaction::Retries(_))
             && is_recent
         {
             return None;

@@ -45,6 +45,7 @@ pub mod decode;
 pub mod disk;
 pub mod error;
 pub mod etcd_release;
+pub mod export;
 pub mod feature;
 pub mod go;
 pub mod lease;

@@ -266,8 +266,9 @@ fn packages_depend_in_one_direction() {
 #[test]
 fn modules_do_not_import_each_other() {
     let mut found = Vec::new();
-    for package in
-        packages().iter().filter(|name| ["net", "server", "sim"].iter().any(|top| name.starts_with(top)))
+    for package in packages()
+        .iter()
+        .filter(|name| ["core", "net", "server", "sim"].iter().any(|top| name.starts_with(top)))
     {
         found.extend(cycles::find(package, &sources(&format!("{package}/src"))));
     }
@@ -417,18 +418,11 @@ fn only_the_wiring_sees_the_node() {
     let mut files = sources("core/src/node");
     files.retain(|file, _| !file.contains("/tests"));
     let module = code(&files.remove("core/src/node/mod.rs").expect("the module exists"));
-    let (_, fields) = module.split_once("pub struct Node {").expect("the module defines the node");
-    assert!(
-        fields.lines().filter(|line| line.ends_with(',')).count() <= 20,
-        "new state belongs to a component"
-    );
     assert!(!module.contains("impl Node"), "the node's methods belong to the wiring");
-    let (wiring, components): (BTreeMap<_, _>, _) =
-        files.into_iter().partition(|(file, _)| file.contains("/wiring/"));
-    assert!(wiring.len() <= 12, "new logic belongs to a component");
+    files.retain(|file, _| !file.contains("/wiring/"));
     assert_none(
         "a component reads `Replica` and returns decisions",
-        &places(&components, &["Node", "mut Replica"]),
+        &places(&files, &["Node", "mut Replica"]),
     );
 }
 

@@ -16,9 +16,9 @@ use std::time::Instant;
 
 use bytes::{Buf as _, Bytes};
 use cairn_core::api::{RangeRequest, RangeResponse};
-use cairn_core::bolt::export::Snapshot;
 use cairn_core::bolt::write::{Plan, WriteError};
 use cairn_core::error::{Error, Fatal};
+use cairn_core::export::Snapshot;
 use cairn_core::mvcc::{Groups, GroupsRequest, KeyChange, RangeOutcome, Selected, StoreView};
 use cairn_core::types::{KeyValue, Revision};
 use cairn_net::services::{Export, Views};

@@ -5,7 +5,7 @@
 //! attaches keys to. Each need is then checked separately, against the range that the server would really
 //! touch (etcd GHSA-xg4h-6gfc-h4m8).
 
-use super::keys::KeySet;
+use super::keys::{KeySet, is_degenerate};
 use super::{Auth, ROOT, User};
 use crate::api::{Compare, DeleteRangeRequest, Permission, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use crate::error::{Error, Fatal};
@@ -65,7 +65,7 @@ impl Grants {
     }
 
     pub(super) fn of<'a>(permissions: impl Iterator<Item = &'a Permission> + Clone) -> Self {
-        let is_regular = |permission: &Permission| !super::etcd::is_degenerate(&permission.range);
+        let is_regular = |permission: &Permission| !is_degenerate(&permission.range);
         let for_entries =
             (!permissions.clone().all(is_regular)).then(|| Box::new(Self::union(permissions.clone())));
         Self { for_entries, ..Self::union(permissions.filter(|permission| is_regular(permission))) }

@@ -96,6 +96,11 @@ impl KeySet {
     }
 }
 
+/// Returns whether a range has no start or no keys.
+pub(super) fn is_degenerate(range: &KeyRange) -> bool {
+    range.start().is_empty() || range.is_empty()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -222,7 +222,7 @@ impl Auth {
 
     fn grant_permission(&mut self, role: &str, permission: &Permission) -> Result<Vec<AuthRow>, Error> {
         let range = &permission.range;
-        if etcd::is_degenerate(range) {
+        if keys::is_degenerate(range) {
             return Err(Error::InvalidAuthManagement);
         }
         let permissions = &mut self.roles.get_mut(role).ok_or(Error::RoleNotFound)?.permissions;

@@ -12,13 +12,10 @@
 //!
 //! Invariant: reading and writing hold at most one page per tree level in memory.
 
-pub mod auth;
-pub mod export;
 pub mod message;
 pub mod read;
 pub mod rows;
 pub mod text;
-pub mod v2;
 pub mod write;
 
 #[cfg(test)]

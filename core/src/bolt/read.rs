@@ -121,7 +121,7 @@ impl<'a, F: ReadAt + ?Sized> Reader<'a, F> {
     }
 
     /// Returns the ID of the last transaction that wrote to the file.
-    pub(super) fn transaction(&self) -> u64 {
+    pub(crate) fn transaction(&self) -> u64 {
         self.transaction
     }
 

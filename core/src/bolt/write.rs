@@ -24,7 +24,7 @@ const VALUE_BYTES_MAX: usize = (1 << 31) - 2;
 const FREELIST_PAGE: u64 = 2;
 const FIRST_PAGE: u64 = 3;
 /// The transaction ID of every written file.
-pub(super) const TRANSACTION: u64 = 2;
+pub(crate) const TRANSACTION: u64 = 2;
 
 /// An error while writing a bbolt file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

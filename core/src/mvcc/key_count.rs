@@ -9,12 +9,11 @@
 //! store must be marked as compacted.
 
 use std::cmp::Reverse;
-use std::collections::VecDeque;
 use std::ops::{Bound, ControlFlow};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
+use super::recent_counts::KeyCount;
 use super::record::{IndexRow, RecordRef};
 use super::view::{RowBudget, StoreView, bounds};
 use crate::backend::Table;
@@ -22,8 +21,6 @@ use crate::error::Fatal;
 use crate::types::{KeyRange, Revision};
 use crate::work;
 
-/// The number of remembered counts. Each list in progress needs one.
-const COUNTS_MAX: usize = 512;
 /// The count of a range with a longer bound is not remembered.
 const KEY_BYTES_MAX: usize = 4096;
 /// The maximum number of index rows between a remembered start and a new start. A client may send the pages in
@@ -31,33 +28,6 @@ const KEY_BYTES_MAX: usize = 4096;
 const GAP_ROWS_MAX: usize = 1 << 15;
 /// Reading a change costs about as much as reading this many index rows.
 const CHANGE_COST: i64 = 16;
-
-/// The recent counts of a store, shared by its views.
-#[derive(Clone, Debug, Default)]
-pub(super) struct KeyCounts(Arc<Mutex<VecDeque<KeyCount>>>);
-
-/// The number of keys in `start..end` at a revision.
-#[derive(Clone, Debug)]
-struct KeyCount {
-    start: Bytes,
-    end: Option<Bytes>,
-    revision: i64,
-    keys: i64,
-}
-
-impl KeyCounts {
-    fn lock(&self) -> MutexGuard<'_, VecDeque<KeyCount>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn remember(&self, count: KeyCount) {
-        let mut counts = self.lock();
-        if counts.len() == COUNTS_MAX {
-            counts.pop_front();
-        }
-        counts.push_back(count);
-    }
-}
 
 impl KeyCount {
     /// Returns the number of changes that cost as much as counting these keys again.

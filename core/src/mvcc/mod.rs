@@ -32,6 +32,7 @@ mod large;
 mod logged_puts;
 mod meta;
 mod readable;
+mod recent_counts;
 mod record;
 mod salvage;
 mod scan;

@@ -17,8 +17,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::compact::Compaction;
 use super::counts::{ReadCounts, StoreCounts};
-use super::key_count::KeyCounts;
 use super::meta::{META_COMPACT_REVISION, META_COMPACTED, META_KEYS, META_REVISION, meta_number, meta_row};
+use super::recent_counts::KeyCounts;
 use super::record::{IndexRow, Meta, Record, corrupt, to_u32};
 use super::view::{Change, StoreView, Version};
 use crate::api::{DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, ResponseBody};

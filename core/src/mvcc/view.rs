@@ -13,8 +13,8 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 
 use super::counts::ReadCounts;
-use super::key_count::KeyCounts;
 use super::meta::{META_COMPACT_REVISION, META_KEYS, META_REVISION};
+use super::recent_counts::KeyCounts;
 use super::record::{IndexRow, Meta, Record, corrupt, to_u32};
 use crate::api::{RangeRequest, RangeResponse};
 use crate::auth::access::Attached;

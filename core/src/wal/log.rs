@@ -22,15 +22,15 @@ use super::codec::{self, Link, SegmentHeader};
 use super::end::{CLOSED, END_FILE, EndRecord};
 use super::extent::Extent;
 use super::replay::{self, ReplayedLog};
-use super::segment::{ActiveSegment, Segment, segment_name, segment_names, void_replaced, write_zeros};
+use super::segment::{
+    ActiveSegment, GROW_BYTES, Segment, segment_name, segment_names, void_replaced, write_zeros,
+};
 use super::{Append, AppendStats, Damaged, HardState, LogEntry, LogStart, Metadata, WalError, WalOptions};
 use crate::disk::{Disk, DiskFile, SECTOR};
 use crate::types::{Index, Term};
 
 /// The number of released files that are kept for future segments.
 const SPARES_MAX: usize = 4;
-/// The number of zero bytes that are preallocated per step.
-pub(super) const GROW_BYTES: u64 = 1 << 20;
 
 pub(super) const SPARE_SUFFIX: &str = ".spare";
 

@@ -20,10 +20,10 @@ use super::codec::{
 };
 use super::end::{EndRecord, Place};
 use super::extent::Extent;
-use super::log::GROW_BYTES;
 use super::repair::{Hole, RepairedBatch, repair};
 use super::segment::{
-    ActiveSegment, Segment, parse_segment_name, read_up_to, segment_name, segment_names, void_replaced,
+    ActiveSegment, GROW_BYTES, Segment, parse_segment_name, read_up_to, segment_name, segment_names,
+    void_replaced,
 };
 use super::{Damaged, EntryId, HardState, Recovered, TailReport, WalError, WalOptions};
 use crate::disk::{Disk, DiskFile, SECTOR};

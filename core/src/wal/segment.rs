@@ -12,6 +12,8 @@ use crate::types::Index;
 /// One page. Linux caches a larger write as one large page, which every small append would then dirty as a whole.
 static ZEROS: [u8; 4096] = [0; 4096];
 pub(super) const SEGMENT_SUFFIX: &str = ".wal";
+/// The number of zero bytes that are preallocated per step.
+pub(super) const GROW_BYTES: u64 = 1 << 20;
 
 /// A segment's name and the range of entries that it holds.
 #[derive(Debug, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 mod requests;
 
 use cairn_core::api::{MigrationStatus, SwitchOp};
-use cairn_core::bolt::auth::{encode_role, encode_user};
 use cairn_core::error::Error;
+use cairn_core::export::auth::{encode_role, encode_user};
 use cairn_core::referral;
 use cairn_core::switch::Attempt;
 use cairn_core::types::Revision;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use cairn_core::bolt::export;
 use cairn_core::bolt::rows::{self, decode_member};
 use cairn_core::bolt::write::{Plan, Rows, WriteError};
 use cairn_core::error::Fatal;
+use cairn_core::export;
 use cairn_core::mvcc::StoreView;
 use cairn_core::types::Index;
 use futures::StreamExt as _;

@@ -2,7 +2,7 @@
 
 use cairn_client::proto::migrationpb as pb;
 use cairn_core::api::{MigrationOp, MigrationStatus, SourceAuth, SourceChange, SwitchOp, V2Op};
-use cairn_core::bolt::auth::{decode_role, decode_user};
+use cairn_core::export::auth::{decode_role, decode_user};
 use cairn_core::switch::Attempt;
 use cairn_core::types::{KeyValue, Revision};
 use cairn_core::v2;

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cairn_core::bolt::rows::parse_revision_key;
-use cairn_core::bolt::v2;
 use cairn_core::error::{Fatal, FatalKind};
+use cairn_core::export::v2;
 use time::UtcDateTime;
 
 use crate::data_dir::{private_file, sync_parent};

@@ -8,9 +8,9 @@ use std::io::{BufWriter, Write as _};
 use std::path::Path;
 
 use aws_lc_rs::digest::{Context, SHA256};
-use cairn_core::bolt::export::Snapshot;
 use cairn_core::bolt::write::{Plan, Rows, WriteError};
 use cairn_core::error::Fatal;
+use cairn_core::export::Snapshot;
 use cairn_core::mvcc::StoreView;
 
 use crate::data_dir::{DataDir, new_private_file, sync_parent};

@@ -7,18 +7,13 @@ mod index;
 mod sort;
 
 use super::access::{Attached, Need};
+use super::keys::is_degenerate;
 use super::{Auth, AuthRow};
 use crate::api::{AuthOp, Permission};
 use crate::bolt::text;
 use crate::error::{Error, Fatal};
 use crate::etcd_release::EtcdRelease;
-use crate::types::KeyRange;
 use index::Index;
-
-/// Returns whether a range has no start or no keys.
-pub(super) fn is_degenerate(range: &KeyRange) -> bool {
-    range.start().is_empty() || range.is_empty()
-}
 
 impl Auth {
     /// Like [`Auth::apply`], by the rules of a release of etcd.

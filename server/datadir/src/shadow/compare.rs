@@ -16,11 +16,12 @@ use std::ops::Bound;
 
 use cairn_core::api::{AuthOp, Member};
 use cairn_core::backend::Table;
-use cairn_core::bolt::export::Snapshot;
+use cairn_core::bolt::rows;
 use cairn_core::bolt::write::{Rows, WriteError};
-use cairn_core::bolt::{auth, rows};
 use cairn_core::command::Op;
 use cairn_core::error::Fatal;
+use cairn_core::export::Snapshot;
+use cairn_core::export::auth;
 use cairn_core::lease::Lease;
 use cairn_core::mvcc::{HistoryLimits, StoreView};
 use cairn_core::types::{KeyValue, KeyValueRef, LeaseId, MemberId, Revision};

@@ -3,16 +3,18 @@
 //! The export includes rows that are logically compacted but not yet physically removed. The file records
 //! both the scheduled and the finished compaction, so etcd completes the compaction at startup.
 
+pub mod auth;
+pub mod v2;
+
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::rows::{self, BUCKETS, LeaseRow};
-use super::write::{EachLength, EachRow, Rows, WriteError};
-use super::{auth as auth_rows, v2};
 use crate::auth::Auth;
 use crate::backend::Table;
+use crate::bolt::rows::{self, BUCKETS, LeaseRow};
+use crate::bolt::write::{EachLength, EachRow, Rows, WriteError};
 use crate::cluster::decode_member;
 use crate::error::Fatal;
 use crate::lease::Lease;
@@ -89,13 +91,13 @@ impl Snapshot {
         let auth = Auth::load(auth).map_err(|what| damaged(Table::Auth, b"", &what))?;
         put("auth", rows::AUTH_REVISION, &auth.revision().to_be_bytes());
         if auth.revision() > 1 {
-            put("auth", auth_rows::ENABLED, &[u8::from(auth.is_enabled())]);
+            put("auth", auth::ENABLED, &[u8::from(auth.is_enabled())]);
         }
         for (name, user) in auth.users() {
-            put("authUsers", &super::text::bytes(name), &auth_rows::encode_user(name, user));
+            put("authUsers", &crate::bolt::text::bytes(name), &auth::encode_user(name, user));
         }
         for (name, role) in auth.roles() {
-            put("authRoles", &super::text::bytes(name), &auth_rows::encode_role(name, role));
+            put("authRoles", &crate::bolt::text::bytes(name), &auth::encode_role(name, role));
         }
         for alarm in decode_alarms(&alarms)? {
             put("alarm", &rows::alarm_key(alarm.member_id, alarm.alarm), &[]);

@@ -10,11 +10,11 @@ use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 
-use super::message::{Field, fields, put_bytes, put_int};
-use super::read::{ReadAt, Reader};
-use super::rows::CONSISTENT_INDEX;
-use super::write::{EachRow, TRANSACTION, WriteError};
 use crate::backend::Table;
+use crate::bolt::message::{Field, fields, put_bytes, put_int};
+use crate::bolt::read::{ReadAt, Reader};
+use crate::bolt::rows::CONSISTENT_INDEX;
+use crate::bolt::write::{EachRow, TRANSACTION, WriteError};
 use crate::error::Fatal;
 use crate::mvcc::StoreView;
 use crate::types::Index;

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::message::{Field, fields, put_bytes, put_int};
-use super::text::{bytes as raw, text};
 use crate::api::{Permission, PermissionKind, Secret};
 use crate::auth::{Role, User};
+use crate::bolt::message::{Field, fields, put_bytes, put_int};
+use crate::bolt::text::{bytes as raw, text};
 use crate::types::KeyRange;
 
 /// A key in the `auth` bucket. Its value is one byte: 1 if authentication is enabled.

@@ -19,6 +19,7 @@ eventually() {
 # Starts a program in the background with its output in NAME.log.
 start() { local name=$1; shift; "$@" >"$name.log" 2>&1 & eval "pid_${name//-/_}=$!"; }
 stop() { local pid="pid_${1//-/_}"; kill -9 "${!pid}"; wait "${!pid}" 2>/dev/null || true; }
+exited() { local pid="pid_${1//-/_}"; ! kill -0 "${!pid}"; }
 
 healthy() { curl -sf "http://$1/health" | grep >/dev/null true; }
 use_name_server() { echo "nameserver $1" >resolv.conf; mount --bind resolv.conf /etc/resolv.conf; }

@@ -46,6 +46,8 @@ run_member m4 4 "$cluster,m4=http://127.0.1.4:2380" existing
 eventually healthy 127.0.1.4:2379
 first=$(at 127.0.1.2:2379 member list | grep ', m1, ' | cut -d , -f 1)
 eventually etcdctl member remove "$first"
+# The removed member exits by itself, and frees the ports for the restored member below.
+eventually exited m1
 eventually healthy 127.0.1.4:2379
 [ "$(at 127.0.1.4:2379 member list | wc -l)" = 3 ]
 eventually watched

@@ -224,6 +224,11 @@ impl Client {
         self.attempt(self.maintenance().status(pb::StatusRequest {})).await
     }
 
+    /// Defragments the member's database.
+    pub async fn defragment(&self) -> Outcome<pb::DefragmentResponse> {
+        self.attempt(self.maintenance().defragment(pb::DefragmentRequest {})).await
+    }
+
     /// Returns the hash of the member's data at `revision`.
     pub async fn hash_kv(&self, revision: i64) -> Outcome<pb::HashKvResponse> {
         self.attempt(self.maintenance().hash_kv(pb::HashKvRequest { revision })).await

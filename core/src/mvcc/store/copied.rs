@@ -12,7 +12,7 @@ use super::{Store, lease_key};
 use crate::api::SourceChange;
 use crate::backend::Table;
 use crate::error::Fatal;
-use crate::mvcc::key_count::KeyCounts;
+use crate::mvcc::recent_counts::KeyCounts;
 use crate::mvcc::record::Meta;
 use crate::types::Revision;
 

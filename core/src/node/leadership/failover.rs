@@ -8,12 +8,15 @@
 //! together and split the vote. If a vote is split anyway, because one follower could not reach the other
 //! during its turn, they take turns again in the new term.
 //!
+//! A leader can also lose its term without a successor, to a follower that returns in a later term. That leader starts a
+//! pre-vote at once, which tells its followers to give up its lease.
+//!
 //! Invariant: a false report does not disturb a live leader. A pre-vote (Raft thesis 9.6) changes no term,
 //! and members that have heard from the leader within the election timeout reject it. The leader's next
 //! heartbeat makes this member a follower again.
 
-use crate::node::Role;
 use crate::node::replica::Replica;
+use crate::node::{RaftMessage, Role};
 use crate::rng::Rng;
 use crate::time::Time;
 use crate::types::{MemberId, Term};
@@ -95,6 +98,21 @@ impl Failover {
             self.0 = Some(Turn { term, at, ..turn });
         }
     }
+}
+
+/// Returns whether a message ends this leader's term without naming a leader or a candidate, so that this member should
+/// campaign at once. If another member does lead, its followers reject the pre-vote.
+pub(crate) fn deposes_without_successor(replica: &Replica, message: &RaftMessage) -> bool {
+    let raft = &replica.consensus;
+    let deposes = raft.role() == Role::Leader && message.is_append_response() && message.term > raft.term();
+    // The only voter must sync its log before it campaigns.
+    deposes && replica.config.pre_vote && !raft.has_one_voter() && !replica.state.is_in_transition()
+}
+
+/// Returns whether a message is a campaign of this member's own leader, which therefore no longer leads.
+pub(crate) fn is_from_deposed_leader(replica: &Replica, message: &RaftMessage) -> bool {
+    let raft = &replica.consensus;
+    message.candidate_position().is_some() && message.from == raft.leader() && message.term > raft.term()
 }
 
 /// Returns this member's position in the campaign order of the remaining voters.

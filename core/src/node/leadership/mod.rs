@@ -2,7 +2,7 @@
 
 mod comparison;
 mod evidence;
-mod failover;
+pub(crate) mod failover;
 mod handover;
 mod stall;
 mod survey;

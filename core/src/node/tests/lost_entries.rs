@@ -43,6 +43,21 @@ fn a_member_without_its_acknowledged_entries_elects_no_lagging_member() {
 }
 
 #[test]
+fn a_member_that_returns_in_the_next_term_costs_no_election_timeout() {
+    for size in [3, 5] {
+        let (mut cluster, leader, damaged) = TestCluster::settled(size, |_| {});
+        cluster.run(Duration::from_secs(1));
+        cluster.put(leader, "acknowledged", "1").unwrap();
+        let term = cluster.members[&leader].node.status().term;
+        lose_entries(&mut cluster, damaged, true);
+        cluster.run(Duration::from_millis(300));
+        assert_eq!(cluster.leader(), Some(leader));
+        assert_eq!(cluster.members[&leader].node.status().term, term.next().next());
+        assert_eq!(cluster.members[&damaged].log.promised, None);
+    }
+}
+
+#[test]
 fn a_rolled_back_member_stops_with_advice_when_its_leader_counts_on_lost_entries() {
     let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});
     lose_entries(&mut cluster, follower, false);

@@ -3,7 +3,8 @@
 use crate::caller::Caller;
 use crate::capability::Capability;
 use crate::error::Fatal;
-use crate::node::condition::{Log, Source, Vote};
+use crate::node::condition::{Campaign, Log, Source, Vote};
+use crate::node::leadership::failover;
 use crate::node::peer_message::{PeerMessage, Probe};
 use crate::node::peers::amnesia::{self, Verdict};
 use crate::node::proposals::Proposal;
@@ -122,9 +123,16 @@ impl Node {
         };
         if duties.vote == Vote::ByLog || !is_behind_promise() {
             let is_from_candidate = message.is_vote_request();
+            let deposes = failover::deposes_without_successor(&self.replica, &message);
+            if failover::is_from_deposed_leader(&self.replica, &message) {
+                self.replica.consensus.give_up_leader();
+            }
             self.replica.consensus.step(message);
             if is_from_candidate {
                 self.announce_graces(Some(from));
+            }
+            if deposes && duties.campaign == Campaign::OnTimeout {
+                self.replica.consensus.campaign();
             }
         }
     }

@@ -120,6 +120,9 @@ impl<'a> Run<'a> {
         let served = application.time_until_served(self.site.id, SystemTime::now(), TIMEOUT).await?;
         served.ok_or_else(|| Error::new("the member serves no client before the fault"))?;
 
+        if self.case.sickness == ScrubHangs {
+            self.site.cache_keys().await?;
+        }
         self.onsets.push(SystemTime::now());
         self.inject().await?;
         self.hold().await?;

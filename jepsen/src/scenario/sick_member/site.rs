@@ -8,7 +8,7 @@ use cairn_client::dial::Dialer;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::tls::{Connector, TlsOptions};
 use cairn_e2e::certificates::{Ca, Spec};
-use cairn_harness::client::{Client, member_id, put_op, retry};
+use cairn_harness::client::{Client, member_id, prefix_range, put_op, retry};
 use cairn_harness::{Deadline, Error, Member, Result, TIMEOUT, http, initial_cluster};
 use tokio::task::JoinSet;
 
@@ -92,6 +92,17 @@ impl<'a> Site<'a> {
         }
         for client in &self.clients {
             retry("catch up", || client.read("ballast")).await?;
+        }
+        Ok(())
+    }
+
+    /// Brings the application's keys into the sick member's memory, where they stay until its next flush, 10 s later.
+    pub(super) async fn cache_keys(&self) -> Result<()> {
+        let client = self.clients[SICK].with_timeout(TIMEOUT);
+        // A defragmentation flushes, and the cache admits a leaf on its second read.
+        client.defragment().await.or_fail("defragment")?;
+        for _ in 0..2 {
+            retry("read the keys", || client.range(prefix_range("key/"))).await?;
         }
         Ok(())
     }

@@ -58,6 +58,7 @@ pub fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     version::log();
+    cairn_datadir::miniature::warn_if_enabled();
     crate::log::write_notices(&notices);
     if let Err(error) = profiled {
         tracing::warn!(%error, "heap profiles are unavailable");

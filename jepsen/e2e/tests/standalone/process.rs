@@ -39,6 +39,19 @@ fn failed_start(member: &mut Member) -> String {
 }
 
 #[test]
+fn a_server_in_miniature_warns_and_only_the_value_1_shrinks_it() {
+    const VARIABLE: &str = "SIMULATE_CAIRN_IN_MINIATURE";
+    let start = |value: &str| {
+        let mut cluster = Cluster::new(&Side::Cairn.binary(), &[Ports::free()], &[]).unwrap();
+        let member = &mut cluster.members[0];
+        member.wrapper = vec!["env".to_owned(), format!("{VARIABLE}={value}")];
+        member.start().unwrap();
+        member.log().lines().any(|line| line.contains(r#""level":"warn""#) && line.contains(VARIABLE))
+    };
+    assert_eq!(["1", "0", ""].map(start), [true, false, false]);
+}
+
+#[test]
 fn a_start_without_the_log_keeps_the_database() {
     let mut cluster = with_separate_log();
     let (volume, away) = (cluster.directory().join("volume"), cluster.directory().join("away"));

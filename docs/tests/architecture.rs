@@ -21,9 +21,10 @@ const LINES_MAX: usize = 1000;
 const USES: &[(&str, &[&str])] = &[
     ("core", &[]),
     ("core/archive", &["core"]),
-    ("net", &["background", "client", "core"]),
-    ("net/background", &[]),
+    ("net", &["background", "client", "core", "platform"]),
+    ("net/background", &["platform"]),
     ("net/client", &["core", "x509"]),
+    ("net/platform", &[]),
     ("net/rafthttp", &["background", "client", "core", "net"]),
     ("net/x509", &[]),
     (
@@ -38,14 +39,15 @@ const USES: &[(&str, &[&str])] = &[
             "datadir",
             "net",
             "nss",
+            "platform",
             "proxy",
             "rafthttp",
         ],
     ),
     ("server/allocator", &[]),
     ("server/bucket", &["archive", "client"]),
-    ("server/ctl", &["archive", "bucket", "client", "core", "datadir", "nss"]),
-    ("server/datadir", &["background", "core"]),
+    ("server/ctl", &["archive", "bucket", "client", "core", "datadir", "nss", "platform"]),
+    ("server/datadir", &["background", "core", "platform"]),
     ("server/nss", &[]),
     ("server/proxy", &["client", "core", "net"]),
     ("sim", &["archive", "checkers", "core"]),
@@ -389,6 +391,18 @@ fn unsafe_code_is_only_in_the_allocator_and_the_c_bindings() {
     for file in ["server/allocator/src/lib.rs", "server/nss/src/lib.rs"] {
         assert_eq!(found.iter().filter(|place| place.starts_with(file)).count(), 2, "{found:?}");
     }
+}
+
+/// `.ci/macos` finds the calls that this list lacks, except for the syncs, which compile there.
+#[test]
+fn the_product_is_portable_outside_one_file() {
+    let mut product = all_sources();
+    product.retain(|file, _| ["net/", "server/"].iter().any(|top| file.starts_with(top)));
+    let syncs = places(&product, &["fs::fsync", "unistd::fsync", "fdatasync"]);
+    assert_none("only the standard library's syncs are durable on macOS", &syncs);
+    product.remove("net/platform/src/linux.rs").expect("the file exists");
+    let calls = places(&product, &["os::linux", "fallocate", "fadvise", "set_tcp_notsent_lowat"]);
+    assert_none("a call that only Linux has belongs in net/platform, with a fallback", &calls);
 }
 
 #[test]

@@ -45,11 +45,12 @@ pub(crate) struct Guards {
 }
 
 impl Guards {
-    /// Raises the soft limit to the hard limit, and divides it.
+    /// Raises the soft limit as far as the system allows, and divides it.
     pub(crate) fn new(role: Role, serves_dns: bool) -> Self {
-        let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-        let limit = match setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
-            Ok(()) => maximum,
+        let given @ Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+        let raised = cairn_platform::open_files_max(given);
+        let limit = match setrlimit(Resource::Nofile, Rlimit { current: raised, maximum }) {
+            Ok(()) => raised,
             Err(error) => {
                 tracing::warn!(%error, limit = current, "cannot raise the limit on open files");
                 current
@@ -122,6 +123,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn the_soft_limit_is_raised_to_the_hard_limit() {
         Guards::new(Role::Member, false);
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);

@@ -4,8 +4,6 @@
 
 use std::ffi::OsStr;
 use std::io;
-#[cfg(target_os = "linux")]
-use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
@@ -21,9 +19,8 @@ pub(crate) fn ready() {
 
 fn send(name: &OsStr) -> io::Result<()> {
     let address = match name.as_bytes().strip_prefix(b"@") {
-        #[cfg(target_os = "linux")]
-        Some(name) => SocketAddr::from_abstract_name(name)?,
-        _ => SocketAddr::from_pathname(name)?,
+        Some(name) => cairn_platform::abstract_address(name)?,
+        None => SocketAddr::from_pathname(name)?,
     };
     UnixDatagram::unbound()?.send_to_addr(b"READY=1\n", &address).map(drop)
 }
@@ -39,7 +36,7 @@ mod tests {
         let path = dir.path().join("notify");
         let name = format!("cairn-ready-{}", std::process::id());
         let with_path = (UnixDatagram::bind(&path).unwrap(), path.into_os_string());
-        let address = SocketAddr::from_abstract_name(&name).unwrap();
+        let address = cairn_platform::abstract_address(name.as_bytes()).unwrap();
         let with_name = (UnixDatagram::bind_addr(&address).unwrap(), format!("@{name}").into());
         for (socket, name) in [with_path, with_name] {
             send(&name).unwrap();

@@ -11,8 +11,6 @@
 
 use std::cell::Cell;
 use std::io;
-#[cfg(target_os = "linux")]
-use std::num::NonZeroU64;
 use std::thread::{self, Builder, JoinHandle, Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
@@ -69,23 +67,13 @@ fn cpu_time() -> Duration {
 }
 
 fn sleep_briefly() {
-    if !SLACK_REDUCED.replace(true) {
-        reduce_timer_slack();
+    if !SLACK_REDUCED.replace(true)
+        && let Err(error) = cairn_platform::reduce_timer_slack()
+    {
+        tracing::debug!(%error, "cannot reduce the timer slack of a background thread");
     }
     thread::sleep(SLEEP_TIME);
 }
-
-/// By default, Linux lets a timer fire up to 50 us late to save wake-ups.
-#[cfg(target_os = "linux")]
-fn reduce_timer_slack() {
-    const SLACK_NANOSECONDS: NonZeroU64 = NonZeroU64::MIN;
-    if let Err(error) = rustix::thread::set_current_timer_slack(Some(SLACK_NANOSECONDS)) {
-        tracing::debug!(%error, "cannot reduce the timer slack of a background thread");
-    }
-}
-
-#[cfg(not(target_os = "linux"))]
-fn reduce_timer_slack() {}
 
 /// Starts a background thread.
 ///

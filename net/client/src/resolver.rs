@@ -6,17 +6,13 @@
 
 use std::sync::Arc;
 
-use hickory_resolver::config::{ProtocolConfig, ResolverConfig, ResolverOpts};
+use hickory_resolver::config::{ResolverConfig, ResolverOpts};
 use hickory_resolver::net::DnsHandle as _;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::net::xfer::FirstAnswer as _;
 use hickory_resolver::proto::op::{DnsRequestOptions, Query};
 use hickory_resolver::proto::rr::{Name, Record, RecordType};
-use hickory_resolver::system_conf::parse_resolv_conf;
 use hickory_resolver::{NameServerPool, PoolContext, TlsConfig};
-
-/// The variables that amend the file, each with the keyword of the line that it stands for.
-const VARIABLES: [(&str, &str); 2] = [("LOCALDOMAIN", "search"), ("RES_OPTIONS", "options")];
 
 /// The name servers, the search list and the options.
 pub(crate) struct Resolver {
@@ -24,9 +20,26 @@ pub(crate) struct Resolver {
     options: ResolverOpts,
 }
 
+#[cfg(target_vendor = "apple")]
+impl Resolver {
+    /// Reads the system's configuration. macOS keeps it in a database, so the library has no parser of the file there.
+    pub(crate) fn of_system() -> Result<Self, String> {
+        let (config, options) =
+            hickory_resolver::system_conf::read_system_conf().map_err(|error| error.to_string())?;
+        if config.name_servers.is_empty() {
+            return Err("the system has no name server".to_owned());
+        }
+        Ok(Self { config, options })
+    }
+}
+
+#[cfg(not(target_vendor = "apple"))]
 impl Resolver {
     /// Reads the system's configuration. A missing file counts as an empty file.
     pub(crate) fn of_system() -> Result<Self, String> {
+        /// The variables that amend the file, each with the keyword of the line that it stands for.
+        const VARIABLES: [(&str, &str); 2] = [("LOCALDOMAIN", "search"), ("RES_OPTIONS", "options")];
+
         let file = std::fs::read("/etc/resolv.conf").unwrap_or_default();
         let mut text = String::from_utf8_lossy(&file).into_owned();
         for (variable, keyword) in VARIABLES {
@@ -38,6 +51,9 @@ impl Resolver {
     }
 
     fn parse(text: &str) -> Result<Self, String> {
+        use hickory_resolver::config::ProtocolConfig;
+        use hickory_resolver::system_conf::parse_resolv_conf;
+
         // The parser rejects a file without a name server or with an invalid search domain. Other resolvers fall
         // back to localhost, and still find absolute names.
         let (search, server) = ("\nsearch .", "\nnameserver 127.0.0.1");
@@ -54,7 +70,9 @@ impl Resolver {
         }
         Ok(Self { config, options })
     }
+}
 
+impl Resolver {
     /// Returns the records of the first completion of `name` that has any.
     pub(crate) async fn look_up(&mut self, name: &str, kind: RecordType) -> Result<Vec<Record>, String> {
         let mut failure = None;
@@ -115,6 +133,7 @@ impl Resolver {
     }
 }
 
+#[cfg(not(target_vendor = "apple"))]
 #[cfg(test)]
 mod tests {
     use std::time::Duration;

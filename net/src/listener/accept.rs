@@ -4,6 +4,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,7 +90,7 @@ pub(super) async fn tcp(socket: &TcpListener) -> io::Result<(TcpStream, TcpConne
     let (stream, remote) = socket.accept().await?;
     // The connection also works without these options.
     let _ = stream.set_nodelay(true);
-    let _ = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+    cairn_platform::limit_unsent(stream.as_fd(), UNSENT_BYTES_MAX);
     let keepalive = TcpKeepalive::new().with_time(TCP_KEEPALIVE).with_interval(TCP_KEEPALIVE);
     let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
     let local_addr = stream.local_addr().ok().map(canonical);

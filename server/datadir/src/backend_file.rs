@@ -17,7 +17,6 @@ use std::time::{Duration, Instant};
 use cairn_core::backend::tree::TreeOptions;
 use cairn_core::disk::DiskFile;
 use cairn_core::error::{Fatal, FatalKind};
-use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::data_dir::private_file;
 use crate::open_reads::OPEN_READS;
@@ -159,7 +158,7 @@ impl DiskFile for BackendFile {
 
     fn discard(&self, offset: u64, len: u64) -> io::Result<()> {
         cairn_background::pause();
-        Ok(fallocate(&*self.file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, len)?)
+        cairn_platform::punch_hole(&self.file, offset, len)
     }
 
     fn has_external_reader(&self) -> bool {

@@ -6,12 +6,12 @@
 //! Invariant: the reserve grows only while half of its full size stays free for the host's other programs. That free
 //! space counts towards the reserve, so the member stops storing data before it would use that space itself.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::fs::statvfs;
 
 use crate::data_dir::{DataDir, private_file};
 
@@ -38,6 +38,8 @@ pub struct Reserve {
     directory: PathBuf,
     /// The size of the volume; 0 if it is unknown.
     volume_bytes: u64,
+    /// The system call, which a test replaces.
+    allocate_ahead: fn(&File, u64) -> io::Result<()>,
     /// False once the file system has refused to allocate space ahead.
     is_supported: bool,
     /// The space that the reserve held after its last refill, and may take back after a release.
@@ -54,7 +56,15 @@ impl Reserve {
     /// Like [`Reserve::new`], for a volume of the given size.
     pub fn for_volume(dir: &DataDir, volume_bytes: u64) -> Self {
         let path = dir.backend_with_suffix("reserve");
-        Self { path, directory: dir.snap(), volume_bytes, is_supported: true, claimed_bytes: 0 }
+        let allocate_ahead = cairn_platform::allocate_ahead;
+        Self {
+            path,
+            directory: dir.snap(),
+            volume_bytes,
+            allocate_ahead,
+            is_supported: true,
+            claimed_bytes: 0,
+        }
     }
 
     /// Returns the size of a flush that is small enough for the volume. The reserve must have room for the changes
@@ -108,13 +118,13 @@ impl Reserve {
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
-        Ok(fallocate(private_file(&self.path)?, FallocateFlags::KEEP_SIZE, 0, len)?)
+        (self.allocate_ahead)(&private_file(&self.path)?, len)
     }
 
     /// Returns the reserve to the file system. Returns false if nothing was reserved.
     pub fn release(&self) -> bool {
         // Some file systems free the blocks of a removed file only later.
-        let _ = fs::File::options().write(true).truncate(true).open(&self.path);
+        let _ = File::options().write(true).truncate(true).open(&self.path);
         fs::remove_file(&self.path).is_ok()
     }
 }
@@ -164,6 +174,17 @@ mod tests {
         reserve.release();
         reserve.record_used_up();
         assert_eq!(refill(reserve, 5), (false, 0));
+    }
+
+    #[test]
+    fn a_system_that_cannot_allocate_ahead_needs_no_reserve() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = DataDir::new(root.path().to_str().unwrap(), None);
+        drop(dir.open().unwrap());
+        let mut reserve = Reserve::for_volume(&dir, 8 << 20);
+        reserve.allocate_ahead = cairn_platform::fallback::allocate_ahead;
+        assert!(reserve.refill_from(4 << 20) && reserve.refill_from(0), "the member accepts writes");
+        assert_eq!(reserve.held_bytes(), 0);
     }
 
     #[test]

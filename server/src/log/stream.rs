@@ -12,8 +12,6 @@ use rustix::io::Errno;
 
 /// How long to wait for a slow reader. After a line has been dropped, writes do not wait at all.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(100);
-/// A writable pipe accepts this many bytes without blocking (`PIPE_BUF`).
-const PIECE_BYTES: usize = 4096;
 
 /// A writer that drops lines instead of blocking.
 pub(super) struct Stream<W> {
@@ -31,7 +29,7 @@ impl<W: Write + AsFd> Stream<W> {
     /// Writes a line or drops it.
     pub(super) fn write(&mut self, line: &str) -> io::Result<()> {
         let timeout = if self.lost == 0 { WRITE_TIMEOUT } else { Duration::ZERO };
-        for (number, piece) in line.as_bytes().chunks(PIECE_BYTES).enumerate() {
+        for (number, piece) in line.as_bytes().chunks(cairn_platform::PIPE_BYTES).enumerate() {
             if !self.has_room(timeout) {
                 self.lost += 1;
                 self.torn |= number > 0;

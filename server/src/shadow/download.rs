@@ -46,7 +46,7 @@ impl Download {
             let (is_last, end) = (buffer.len() < STEP_BYTES, offset + buffer.len() as u64);
             let written = tokio::task::spawn_blocking(move || {
                 download.0.write_all(&buffer)?;
-                start_writing(&download.0, offset);
+                cairn_platform::start_writing(&download.0, offset);
                 if step % SYNC_STEPS == 0 {
                     download.0.sync_data()?;
                 }
@@ -69,16 +69,6 @@ impl Download {
         Ok(SnapshotFile::from_file(file, "its snapshot".into())?)
     }
 }
-
-/// Starts to write the pages from `offset` on. Linux keeps them cached, because they are still dirty.
-#[cfg(target_os = "linux")]
-fn start_writing(file: &File, offset: u64) {
-    // After a failure, the next sync writes the pages.
-    let _ = rustix::fs::fadvise(file, offset, None, rustix::fs::Advice::DontNeed);
-}
-
-#[cfg(not(target_os = "linux"))]
-fn start_writing(_: &File, _: u64) {}
 
 impl Drop for Download {
     fn drop(&mut self) {

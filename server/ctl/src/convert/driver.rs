@@ -3,7 +3,7 @@
 //! A wait for a member has no time limit. A request that keeps failing in a healthy cluster ends the command.
 
 use std::collections::BTreeSet;
-use std::os::unix::net::UnixDatagram;
+use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use cairn_client::proto::etcdserverpb as pb;
@@ -106,7 +106,7 @@ impl<'a> Driver<'a> {
     }
 
     /// Excludes other commands, and takes a survey that none of them can have outdated.
-    pub(super) async fn lock(&mut self) -> Outcome<Option<UnixDatagram>> {
+    pub(super) async fn lock(&mut self) -> Outcome<Option<OwnedFd>> {
         let lock = plan_file::lock(self.survey.cluster)?;
         self.look().await?;
         Ok(lock)

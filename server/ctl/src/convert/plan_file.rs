@@ -4,11 +4,10 @@
 //!
 //! Invariant: the file is replaced atomically, and is durable before the first change that it describes.
 
-use std::fs::File;
-use std::io::{self, ErrorKind, Write as _};
-use std::os::linux::net::SocketAddrExt as _;
+use std::fs::{File, TryLockError};
+use std::io::{self, Write as _};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 
 use cairn_core::types::ClusterId;
@@ -39,14 +38,13 @@ pub(super) struct PlanFile {
 }
 
 /// Excludes other commands on this host from changing a cluster, until the result is dropped or the process ends.
-pub(super) fn lock(cluster: ClusterId) -> Outcome<Option<UnixDatagram>> {
-    let name = SocketAddr::from_abstract_name(format!("{PREFIX}{cluster:x}"))?;
-    match UnixDatagram::bind_addr(&name) {
-        Err(error) if error.kind() == ErrorKind::AddrInUse => {
+pub(super) fn lock(cluster: ClusterId) -> Outcome<Option<OwnedFd>> {
+    match cairn_platform::try_lock_name(&format!("{PREFIX}{cluster:x}")) {
+        Err(TryLockError::WouldBlock) => {
             Err(refusal("another \"convert\" command on this host is changing the cluster; end it first"))
         }
-        // A sandbox may forbid such sockets.
-        bound => Ok(bound.ok()),
+        // A sandbox may forbid the lock.
+        locked => Ok(locked.ok()),
     }
 }
 

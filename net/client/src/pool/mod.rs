@@ -14,7 +14,7 @@
 //! 3. The server rejected the pool's auth token. The pool logs in again and retries once.
 //! 4. A learner rejected the request. The pool tries each other endpoint once.
 //! 5. A member [referred](crate::referral) the request. The pool tries the other endpoints, and then that member again.
-//!    While all of them refer it, the pool goes on for its [timeout](Pool::with_referral_timeout).
+//!    While all of them refer it, the pool keeps trying for its [timeout](Pool::with_referral_timeout).
 //!
 //! A write whose outcome is unknown is therefore never repeated, unless the caller declares it idempotent by
 //! using [`Pool::retry_idempotent`]. A stream is not resumed after it has started, because only its caller

@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
+use cairn_harness::programs;
+
 use self::pages::root;
 
 mod cycles;
@@ -292,6 +294,23 @@ fn versions_and_lints_are_set_by_the_workspace() {
         broken.extend(versions.map(|line| format!("{package}: {line}")));
     }
     assert_none("one table of versions, one list of lints", &broken);
+}
+
+#[test]
+fn the_tests_reuse_the_dependencies_of_a_plain_build() {
+    let crates = |selection: &[&str]| -> BTreeSet<String> {
+        let mut cargo = programs::command(env!("CARGO"));
+        cargo.args(["tree", "--locked", "--prefix=none", "--format={p} {f}", "--edges=normal,no-proc-macro"]);
+        let tree =
+            programs::output(cargo.args(selection).current_dir(root())).expect("cargo lists the crates");
+        tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+    };
+    let with_tests = crates(&["--workspace", "--edges=dev"]);
+    let changed: Vec<String> = crates(&[]).difference(&with_tests).cloned().collect();
+    assert_none(
+        "the tests add features to these crates; enable them in jepsen/smoke/Cargo.toml too",
+        &changed,
+    );
 }
 
 #[test]

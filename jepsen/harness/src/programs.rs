@@ -43,6 +43,16 @@ pub fn cairnctl() -> Result<PathBuf> {
     workspace_binary("cairnctl")
 }
 
+/// Returns the workspace's `cairn-guest`, which only the simulation of whole servers needs.
+///
+/// # Errors
+/// The binary does not exist or cannot be built.
+pub fn guest() -> Result<PathBuf> {
+    static DIRECTORY: LazyLock<Result<PathBuf>> =
+        LazyLock::new(|| build(&["cairn", "cairnctl", "cairn-guest"]));
+    built(&DIRECTORY.clone()?, "cairn-guest")
+}
+
 /// Returns a symlink to `cairnctl` with another name, such as `etcdctl`, which makes it behave like that program.
 ///
 /// # Errors
@@ -181,15 +191,23 @@ fn existing(path: PathBuf, advice: &str) -> Result<PathBuf> {
 }
 
 fn workspace_binary(name: &str) -> Result<PathBuf> {
-    static DIRECTORY: LazyLock<Result<PathBuf>> = LazyLock::new(|| {
-        let executable = env::current_exe().context("cannot locate the running executable")?;
-        let directory = profile_directory(&executable);
-        if let (Some(cargo), Some(package)) = (env::var_os("CARGO"), env::var_os("CARGO_MANIFEST_DIR")) {
-            output(build_command(&cargo, directory).current_dir(package))?;
-        }
-        Ok(directory.to_owned())
-    });
-    existing(DIRECTORY.clone()?.join(name), "build it with `cargo build`, in the same profile")
+    static DIRECTORY: LazyLock<Result<PathBuf>> = LazyLock::new(|| build(&["cairn", "cairnctl"]));
+    built(&DIRECTORY.clone()?, name)
+}
+
+fn built(directory: &Path, name: &str) -> Result<PathBuf> {
+    existing(directory.join(name), "build it with `cargo build --workspace`, in the same profile")
+}
+
+/// Brings binaries up to date if this process runs under cargo, and returns their directory.
+fn build(names: &[&str]) -> Result<PathBuf> {
+    let executable = env::current_exe().context("cannot locate the running executable")?;
+    let directory = profile_directory(&executable);
+    if let (Some(cargo), Some(package)) = (env::var_os("CARGO"), env::var_os("CARGO_MANIFEST_DIR")) {
+        let targets = names.iter().map(|name| format!("--bin={name}"));
+        output(build_command(&cargo, directory).args(targets).current_dir(package))?;
+    }
+    Ok(directory.to_owned())
 }
 
 /// Returns the directory that holds the binaries. Cargo puts test executables into its subdirectory `deps`.
@@ -198,19 +216,15 @@ fn profile_directory(executable: &Path) -> &Path {
     directories.find(|directory| !directory.ends_with("deps")).unwrap_or(executable)
 }
 
-/// Returns the command that builds the binaries into `directory`.
-///
-/// Dev-dependencies enable features in crates that the binaries use, and cargo includes them only if it builds a test.
-/// With `--workspace` and one small test, the features are therefore those of `cargo test --workspace`, and nothing is
-/// compiled twice.
+/// Returns the command that builds binaries into `directory`. With `--workspace`, the dependencies have the features of a
+/// plain `cargo build`, whichever package is being tested.
 fn build_command(cargo: &OsStr, directory: &Path) -> Command {
     let name = directory.file_name().unwrap_or_default();
     // The profiles `dev` and `test` share a directory.
     let profile = if name == "debug" { OsStr::new("test") } else { name };
     let mut command = Command::new(cargo);
     remove_variables(&mut command, &CARGO_RUN_PREFIXES);
-    command.args(["build", "--workspace", "--bin", "cairn", "--bin", "cairnctl", "--bin", "cairn-guest"]);
-    command.args(["--test", "binaries"]);
+    command.args(["build", "--workspace"]);
     command.arg("--profile").arg(profile);
     command.arg("--target-dir").arg(directory.parent().unwrap_or(directory));
     command

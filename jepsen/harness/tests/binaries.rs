@@ -1,4 +1,4 @@
-//! The harness builds the workspace's binaries on demand. Its build command names this test target.
+//! The harness builds the workspace's binaries on demand.
 
 use cairn_harness::programs;
 

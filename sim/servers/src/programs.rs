@@ -28,7 +28,7 @@ impl Programs {
     /// # Errors
     /// The build fails.
     pub fn find(directory: Option<PathBuf>) -> Result<Self, String> {
-        let built = || cairn_harness::programs::cairnctl().map(|path| path.with_file_name(""));
+        let built = || cairn_harness::programs::guest().map(|path| path.with_file_name(""));
         let directory = directory.map_or_else(built, Ok).map_err(|error| error.to_string())?;
         let env = INHERITED
             .iter()

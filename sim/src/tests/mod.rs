@@ -1,6 +1,4 @@
 //! Tests of the simulator's public interface. Hand-written scenarios are in `simulation/tests`.
-//!
-//! A separate test target would make `cargo test` optimise the simulator twice.
+//! The fixed seeds are in `jepsen/smoke`, so that a plain `cargo test` runs them.
 
 mod disks;
-mod seeds;

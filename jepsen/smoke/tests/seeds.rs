@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::{Options, migration, run};
+use cairn_sim::{Options, migration, run};
 
 /// The simulated seconds of faults in a short run.
 const SECONDS: u64 = 4;

@@ -26,7 +26,12 @@ pub struct Endpoint {
 impl Endpoint {
     /// Creates an endpoint that records in the current report.
     pub(crate) fn new(url: &str) -> Self {
-        Self { client: Client::new(url, TIMEOUT), boot: Arc::default(), report: report::current() }
+        Self::of(Client::new(url, TIMEOUT), report::current())
+    }
+
+    /// Creates an endpoint with the connection and the timeout of `client`.
+    pub(crate) fn of(client: Client, report: Report) -> Self {
+        Self { client, boot: Arc::default(), report }
     }
 
     /// Records that the member's previous process has ended and that another one is about to start.

@@ -5,25 +5,20 @@
 //! and etcd.
 //!
 //! - [`scenario`] has one type per scenario, such as [`scenario::KillLeader`]. Its fields are the scenario's flags.
-//! - [`load::Load`] runs the writers and records every operation.
+//! - [`workload`] runs the clients, records every operation through [`endpoint`] and [`wire`], and checks the history.
 //! - [`control`] starts and kills members and records these events.
-//! - [`testbed`] is a cluster with partitions, pauses and disk faults. Its clients use [`endpoint`] and [`wire`].
-//! - [`workload`] has the register, append, lease, lock and watch workloads for a testbed.
-//! - [`verify`] collects the members' final state, and [`check`] runs the checkers of `cairn-checkers` on it.
+//! - [`testbed`] is a cluster with partitions, pauses and disk faults.
 //! - [`report`] writes the history, the faults and the verdicts as an HTML page.
 //!
 //! Scenarios poll for readiness and sleep only to pace a load. A writer sends each request once and records an
 //! unknown outcome as such, because a retry would hide the behaviour under test.
 
-pub mod check;
 pub mod control;
 mod damage;
 pub mod endpoint;
-pub mod load;
 pub mod proxy;
 pub mod report;
 pub mod scenario;
 pub mod testbed;
-pub mod verify;
 pub mod wire;
 pub mod workload;

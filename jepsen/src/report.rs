@@ -12,13 +12,16 @@ use std::time::Instant;
 
 use cairn_checkers::history::NEVER;
 use cairn_checkers::page::{Kind, Mark, Page};
-use cairn_checkers::{Change, History, Operation, Verdict, Verdicts, Violation, suite};
+use cairn_checkers::{History, Operation, Verdict, Verdicts, Violation};
 use cairn_harness::figures::Figures;
 use cairn_harness::{Error, Result};
 
 tokio::task_local! {
     static CURRENT: Report;
 }
+
+/// Checks a history and notes each verdict, as [`cairn_checkers::suite::check`] does.
+pub type Checkers = fn(&History, &mut Verdicts) -> std::result::Result<(), Violation>;
 
 /// The data recorded so far. Clones share the data.
 #[derive(Clone, Debug)]
@@ -50,6 +53,33 @@ impl Report {
     /// Gives access to the history.
     pub fn history<T>(&self, body: impl FnOnce(&mut History) -> T) -> T {
         self.with(|recorded| body(&mut recorded.history))
+    }
+
+    /// Runs `checkers` on the history, and records and prints their verdicts.
+    ///
+    /// # Errors
+    /// Returns the first violation, with its operations and those around the first one.
+    pub fn check(&self, checkers: Checkers) -> Result<()> {
+        self.with(|recorded| {
+            let mut verdicts = Verdicts::default();
+            let outcome = checkers(&recorded.history, &mut verdicts);
+            for Verdict { checker, checked, what, .. } in verdicts.0.iter().filter(|verdict| verdict.holds) {
+                println!("{checker:<44} holds for {} {what}", checked.unwrap_or(0));
+            }
+            recorded.verdicts.0.extend(verdicts.0);
+            let Err(violation) = outcome else { return Ok(()) };
+            let operations = &recorded.history.operations;
+            let blamed = operations.iter().filter(|op| violation.operations.contains(&op.number));
+            let mut error = blamed.take(20).fold(Error::new(&violation), Error::with);
+            if let Some(at) =
+                operations.iter().position(|op| violation.operations.first() == Some(&op.number))
+            {
+                let around = operations.iter().skip(at.saturating_sub(12)).take(24);
+                error = around.fold(error.with("the surrounding operations:"), Error::with);
+            }
+            recorded.violation = Some(violation);
+            Err(error)
+        })
     }
 
     /// Replaces the history with one from a file.
@@ -214,35 +244,9 @@ pub fn operations(operations: &[Operation], begin: Instant) {
     });
 }
 
-/// Records the changes that the cluster has reported.
-pub fn changes(changes: Vec<Change>) {
-    update(|_, recorded| recorded.history.changes = Some(changes));
-}
-
 /// Records figures that the report shows even if the scenario fails.
 pub fn figures(figures: Figures) {
     update(|_, recorded| recorded.figures.extend(figures));
-}
-
-/// Runs all checkers on the report's history, and records and prints their verdicts.
-///
-/// # Errors
-/// Returns the first violation, with its operations.
-pub fn check() -> Result<()> {
-    current().with(|recorded| {
-        let mut verdicts = Verdicts::default();
-        let outcome = suite::check(&recorded.history, &mut verdicts);
-        for Verdict { checker, checked, what, .. } in verdicts.0.iter().filter(|verdict| verdict.holds) {
-            println!("{checker:<44} holds for {} {what}", checked.unwrap_or(0));
-        }
-        recorded.verdicts.0.extend(verdicts.0);
-        let Err(violation) = outcome else { return Ok(()) };
-        let blamed =
-            recorded.history.operations.iter().filter(|op| violation.operations.contains(&op.number));
-        let error = blamed.take(20).fold(Error::new(&violation), Error::with);
-        recorded.violation = Some(violation);
-        Err(error)
-    })
 }
 
 /// Records the checkers' verdicts and the violation that they found, if any.

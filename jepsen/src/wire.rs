@@ -1,14 +1,12 @@
 //! Converts between the checkers' types and etcd's messages.
 
 use cairn_checkers::history::{Relation, Target};
-use cairn_checkers::{Action, Body, Compare, Keys, Outcome, watch};
+use cairn_checkers::{Action, Body, Compare, Keys, Kv, Outcome, watch};
 use cairn_client::proto::{etcdserverpb as pb, mvccpb};
-use cairn_harness::client::{self, Client, revision};
+use cairn_harness::client::{self, Client, revision, text};
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request;
 use pb::response_op::Response;
-
-use crate::check::kv;
 
 /// Returns a put.
 pub fn put(key: &str, value: String, lease: i64) -> Action {
@@ -202,5 +200,17 @@ pub(crate) fn event(event: &mvccpb::Event) -> watch::Event {
         delete: event.r#type() == mvccpb::event::EventType::Delete,
         kv: event.kv.as_ref().map(kv).unwrap_or_default(),
         prev: event.prev_kv.as_ref().map(kv),
+    }
+}
+
+/// Converts a key from a response.
+pub(crate) fn kv(kv: &mvccpb::KeyValue) -> Kv {
+    Kv {
+        key: text(&kv.key),
+        value: text(&kv.value),
+        create_revision: kv.create_revision,
+        mod_revision: kv.mod_revision,
+        version: kv.version,
+        lease: kv.lease,
     }
 }

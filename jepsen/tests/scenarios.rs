@@ -7,10 +7,12 @@ mod support;
 
 use std::path::Path;
 
+use cairn_harness::{Cluster, TIMEOUT};
 use cairn_jepsen::scenario::{
     BitFlips, Check, CorruptLog, Environment, ForceNew, GrowShrink, KillLeader, KillSingle, Leasing, Upgrade,
     Watchers, WipedDisk,
 };
+use cairn_jepsen::workload::{Plan, WRITER_PREFIX, Workloads};
 
 use self::support::{MACHINE, binary, check_running_cluster, passes};
 
@@ -113,6 +115,26 @@ async fn corrupt_files_and_a_directory_in_use_are_reported() {
 async fn a_running_cluster_is_checked_and_reported() {
     let _shared = MACHINE.read().await;
     check_running_cluster(&binary()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_that_no_writer_made_is_a_violation() {
+    for (deletes, expected) in [(false, "no request wrote"), (true, "no request deleted")] {
+        let cluster = Cluster::start(&binary().path, 1, &[]).unwrap();
+        let plan = Plan { writers: 2, keys: 4, value_bytes: 0, pause_ms: 2, seed: 1 };
+        let mut load = Workloads::start_writers(cluster.clients(), plan);
+        load.wait_for_write().await.unwrap();
+        let client = cluster.client(0).with_timeout(TIMEOUT);
+        if deletes {
+            client.delete_prefix(WRITER_PREFIX).await.or_fail("delete").unwrap();
+        } else {
+            client.put(WRITER_PREFIX, "foreign").await.or_fail("put").unwrap();
+        }
+        load.wait_for_write().await.unwrap();
+        load.stop().await.unwrap();
+        let error = load.check(&cluster.clients(), None).await.unwrap_err();
+        assert!(error.to_string().contains(expected), "{error}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -23,6 +23,8 @@ use tonic::{Code, Status, Streaming};
 use crate::error::Context as _;
 use crate::{Deadline, Error, Result, TIMEOUT, grpc};
 
+/// The usual timeout of a request, which the clients of a [`crate::Cluster`] have.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest message. A range over a million keys must fit.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
 /// The pause between two attempts of [`retry`].

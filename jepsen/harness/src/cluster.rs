@@ -5,12 +5,9 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::client::Client;
+use crate::client::{Client, REQUEST_TIMEOUT};
 use crate::error::Context as _;
 use crate::{Deadline, Member, Ports, Result, TIMEOUT, block_on, grpc, initial_cluster};
-
-/// The request timeout of [`Cluster::client`].
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A cluster's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,6 +157,11 @@ impl Cluster {
     /// Returns a client of one member.
     pub fn client(&self, index: usize) -> Client {
         Client::new(&self.client_url(index), REQUEST_TIMEOUT)
+    }
+
+    /// Returns a client of each member.
+    pub fn clients(&self) -> Vec<Client> {
+        (0..self.members.len()).map(|index| self.client(index)).collect()
     }
 
     /// Returns a member's client URL.

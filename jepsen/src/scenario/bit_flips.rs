@@ -12,8 +12,8 @@ use cairn_core::rng::Rng;
 use cairn_harness::figures::Figures;
 use cairn_harness::{Binary, Cluster, Deadline, Error, Member, Result, TIMEOUT, http};
 
-use crate::load::{Load, Plan};
-use crate::{control, verify};
+use crate::control;
+use crate::workload::{Plan, Workloads};
 
 /// The server logs this message when it starts a repair.
 const DAMAGED: &str = "the database is damaged; fetching a state";
@@ -57,14 +57,13 @@ impl BitFlips {
         control::terminate(&mut cluster.members[0]).await?;
         control::spawn(&mut cluster.members[0])?;
         cluster.members[0].wait_healthy_async(TIMEOUT).await?;
-        let pause = Duration::from_millis(40);
-        let plan = Plan { writers: self.writers, keys: 200, value_bytes: 64, pause, seed: self.seed };
-        let load = Load::start(&cluster.client_urls(), &plan);
+        let plan = Plan { writers: self.writers, keys: 200, value_bytes: 64, pause_ms: 40, seed: self.seed };
+        let load = Workloads::start_writers(cluster.clients(), plan);
         let outcome = self.faults(&mut cluster, &load).await;
-        verify::finish(&cluster, load, self.seed, outcome).await
+        load.finish(&cluster, outcome).await
     }
 
-    async fn faults(&self, cluster: &mut Cluster, load: &Load) -> Result<Figures> {
+    async fn faults(&self, cluster: &mut Cluster, load: &Workloads) -> Result<Figures> {
         let mut rng = Rng::new(self.seed);
         // The numbers of flips and repairs, while the member runs and while it is stopped.
         let mut counts = [(0, 0); 2];

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use cairn_checkers::History;
+use cairn_checkers::{History, suite};
 use cairn_harness::figures::Figures;
 use cairn_harness::{Error, Result};
 
@@ -37,8 +37,9 @@ impl CheckFile {
     /// Returns the first violation.
     pub fn run(history: History) -> Result<Figures> {
         let complete = history.changes.is_some();
-        report::current().import(history);
-        report::check()?;
+        let report = report::current();
+        report.import(history);
+        report.check(suite::check)?;
         let mut figures = Figures::default();
         if !complete {
             figures.add(

@@ -12,13 +12,13 @@ use cairn_client::dial::Dialer;
 use cairn_client::tls::{Connector, TlsOptions};
 use cairn_core::rng::Rng;
 use cairn_e2e::certificates::{Ca, Files, Spec};
-use cairn_harness::client::{Client, retry};
+use cairn_harness::client::{Client, REQUEST_TIMEOUT, retry};
 use cairn_harness::figures::{Figures, ms};
 use cairn_harness::{Binary, Cluster, Deadline, Error, Hosts, Ports, Process, Result, TIMEOUT, programs};
 use tokio::task::JoinSet;
 
-use crate::load::{Load, Plan, REQUEST_TIMEOUT};
-use crate::{control, report, verify};
+use crate::workload::{Plan, Workloads};
+use crate::{control, report};
 
 const ROOT: &str = "root:secret";
 /// A direction has this many events: each member is removed, stopped, added, started and promoted.
@@ -73,9 +73,8 @@ impl ConvertRun {
         for client in site.clients.clone() {
             observers.spawn(observe(client, site.seen.clone()));
         }
-        let plan =
-            Plan { writers: 4, keys: 64, value_bytes: 64, pause: Duration::from_millis(20), seed: self.seed };
-        let load = Load::start_with(site.clients.clone(), &plan);
+        let plan = Plan { writers: 4, keys: 64, value_bytes: 64, pause_ms: 20, seed: self.seed };
+        let load = Workloads::start_writers(site.clients.clone(), plan);
         let outcome = async {
             let mut figures = Figures::default();
             for side in ["cairn", "etcd"] {
@@ -93,7 +92,7 @@ impl ConvertRun {
             Ok(figures)
         };
         let outcome = outcome.await;
-        verify::finish_with(&site.cluster, &site.clients, load, self.seed, outcome).await
+        load.finish_with(&site.cluster, &site.clients, outcome).await
     }
 
     async fn start(&self, binary: &Binary) -> Result<Site> {

@@ -10,8 +10,8 @@ use std::time::Duration;
 use cairn_harness::figures::{Figures, ms};
 use cairn_harness::{Binary, Cluster, Error, Member, Result, TIMEOUT};
 
-use crate::load::{Load, Plan};
-use crate::{control, verify};
+use crate::control;
+use crate::workload::{Plan, Workloads};
 
 const VALUE_BYTES: usize = 512;
 /// The server logs this message when all entries are repaired.
@@ -48,19 +48,14 @@ impl CorruptLog {
             ));
         }
         let mut cluster = control::start_cluster(binary, 3, &[])?;
-        let plan = Plan {
-            writers: self.writers,
-            keys: 500,
-            value_bytes: VALUE_BYTES,
-            pause: Duration::from_millis(1),
-            seed: self.seed,
-        };
-        let load = Load::start(&cluster.client_urls(), &plan);
+        let plan =
+            Plan { writers: self.writers, keys: 500, value_bytes: VALUE_BYTES, pause_ms: 1, seed: self.seed };
+        let load = Workloads::start_writers(cluster.clients(), plan);
         let outcome = self.faults(&mut cluster, &load).await;
-        verify::finish(&cluster, load, self.seed, outcome).await
+        load.finish(&cluster, outcome).await
     }
 
-    async fn faults(&self, cluster: &mut Cluster, load: &Load) -> Result<Figures> {
+    async fn faults(&self, cluster: &mut Cluster, load: &Workloads) -> Result<Figures> {
         let mut figures = Figures::default();
         let mut repaired = 0;
         for round in 1..=self.rounds {

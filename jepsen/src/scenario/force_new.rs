@@ -7,14 +7,14 @@
 //! Cairn must keep the extra write too.
 
 use std::fs;
-use std::time::Duration;
+use std::time::Instant;
 
 use cairn_harness::client::{member_id, retry};
 use cairn_harness::figures::{Figures, ms};
 use cairn_harness::{Binary, Cluster, Error, Result, TIMEOUT};
 
-use crate::load::{Load, Plan};
-use crate::{control, verify};
+use crate::control;
+use crate::workload::{Plan, Workloads};
 
 /// The key of the extra write. No writer uses this key.
 const LAST: &str = "last";
@@ -40,22 +40,16 @@ impl ForceNew {
     /// A write is lost, the survivor does not start alone, or the cluster does not grow.
     pub async fn run(&self, binary: &Binary) -> Result<Figures> {
         let mut cluster = control::start_cluster(binary, 3, &[])?;
-        let plan = Plan {
-            writers: self.writers,
-            keys: 500,
-            value_bytes: 256,
-            pause: Duration::from_millis(2),
-            seed: self.seed,
-        };
-        let mut load = Load::start(&cluster.client_urls(), &plan);
-        let outcome = self.faults(&mut cluster, &mut load, binary.cairn).await;
-        verify::finish(&cluster, load, self.seed, outcome).await
+        let plan = Plan { writers: self.writers, keys: 500, value_bytes: 256, pause_ms: 2, seed: self.seed };
+        let load = Workloads::start_writers(cluster.clients(), plan);
+        let outcome = self.faults(&mut cluster, &load, binary.cairn).await;
+        load.finish(&cluster, outcome).await
     }
 
-    async fn faults(&self, cluster: &mut Cluster, load: &mut Load, keeps_last: bool) -> Result<Figures> {
+    async fn faults(&self, cluster: &mut Cluster, load: &Workloads, keeps_last: bool) -> Result<Figures> {
         let mut figures = Figures::default();
         load.wait_for_operations(self.between, "the loss").await?;
-        load.pause().await?;
+        let paused = load.pause().await;
         let leader = control::leader(cluster).await?.index;
         cluster.client(leader).put(LAST, "").await.or_fail("the last write")?;
         let survivor = (leader + 1) % 3;
@@ -70,12 +64,12 @@ impl ForceNew {
             fs::remove_dir_all(&lost.data_dir)?;
             control::fault(&lost, "permanently lost");
         }
-        let begin = load.now();
+        let begin = Instant::now();
         control::spawn_with(&mut member, &["--force-new-cluster"])?;
         cluster.members.push(member);
-        load.set_endpoints(&cluster.client_urls());
+        load.set_members(cluster.clients());
         cluster.members[0].wait_healthy_async(TIMEOUT).await?;
-        let took = Duration::from_nanos(load.now() - begin);
+        let took = begin.elapsed();
         figures.add(format!("{} alone and healthy after", cluster.members[0].name), ms(took));
         let listed = cluster.client(0).member_list().await.or_fail("member list")?;
         if listed.members.len() != 1 || listed.members[0].id != id {
@@ -86,7 +80,7 @@ impl ForceNew {
         if keeps_last && !kept {
             return Err(Error::new("the extra write is lost"));
         }
-        load.resume();
+        drop(paused);
         load.wait_for_operations(self.between, "the restart without the flag").await?;
 
         control::kill(&mut cluster.members[0]);
@@ -102,7 +96,7 @@ impl ForceNew {
             let joined = control::join(cluster, member)?;
             cluster.members[joined].wait_healthy_async(TIMEOUT).await?;
             cluster.wait_caught_up(joined, 0, TIMEOUT).await?;
-            load.set_endpoints(&cluster.client_urls());
+            load.set_members(cluster.clients());
         }
         load.wait_for_operations(self.between, "the end").await?;
         Ok(figures)

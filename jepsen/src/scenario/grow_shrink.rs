@@ -9,8 +9,8 @@ use cairn_harness::client::{Client, Outcome, retry};
 use cairn_harness::figures::{Figures, ms};
 use cairn_harness::{Binary, Cluster, Error, Leader, Member, Result, TIMEOUT};
 
-use crate::load::{Load, Plan};
-use crate::{control, verify};
+use crate::control;
+use crate::workload::{Plan, Workloads};
 
 /// The message that a removed member must log.
 const REMOVED: &str = "permanently removed from the cluster";
@@ -36,26 +36,20 @@ impl GrowShrink {
     /// A write is lost, the members' data differs, or a membership change fails.
     pub async fn run(&self, binary: &Binary) -> Result<Figures> {
         let mut cluster = control::start_cluster(binary, 1, &[])?;
-        let plan = Plan {
-            writers: self.writers,
-            keys: 64,
-            value_bytes: 64,
-            pause: Duration::from_millis(5),
-            seed: self.seed,
-        };
-        let load = Load::start(&cluster.client_urls(), &plan);
+        let plan = Plan { writers: self.writers, keys: 64, value_bytes: 64, pause_ms: 5, seed: self.seed };
+        let load = Workloads::start_writers(cluster.clients(), plan);
         let mut removed = Vec::new();
         let mut outcome = self.changes(&mut cluster, &load, &mut removed).await;
         if let Err(error) = outcome {
             outcome = Err(removed.iter().fold(error, |error, member| error.with(member.log_tail())));
         }
-        verify::finish(&cluster, load, self.seed, outcome).await
+        load.finish(&cluster, outcome).await
     }
 
     async fn changes(
         &self,
         cluster: &mut Cluster,
-        load: &Load,
+        load: &Workloads,
         removed: &mut Vec<Member>,
     ) -> Result<Figures> {
         let mut figures = Figures::default();
@@ -82,7 +76,7 @@ impl GrowShrink {
             remove(&client, id).await?;
             control::fault(&cluster.members[index], "removed from the cluster");
             removed.push(cluster.members.remove(index));
-            load.set_endpoints(&cluster.client_urls());
+            load.set_members(cluster.clients());
             let member = removed.last_mut().expect("a member was pushed above");
             let status = member.process().wait_exit_async(TIMEOUT).await?;
             figures.add(format!("{step} ({}) removed, exited after", member.name), ms(begin.elapsed()));
@@ -102,7 +96,7 @@ impl GrowShrink {
     }
 }
 
-async fn grow(cluster: &mut Cluster, load: &Load, name: &str, learner: bool) -> Result<Duration> {
+async fn grow(cluster: &mut Cluster, load: &Workloads, name: &str, learner: bool) -> Result<Duration> {
     let member = control::new_member(cluster, name);
     let leader = control::leader(cluster).await?.index;
     let client = cluster.client(leader);
@@ -116,7 +110,7 @@ async fn grow(cluster: &mut Cluster, load: &Load, name: &str, learner: bool) -> 
     }
     cluster.members[index].wait_healthy_async(TIMEOUT).await?;
     cluster.wait_caught_up(index, leader, TIMEOUT).await?;
-    load.set_endpoints(&cluster.client_urls());
+    load.set_members(cluster.clients());
     Ok(begin.elapsed())
 }
 

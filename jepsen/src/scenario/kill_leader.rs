@@ -3,14 +3,13 @@
 //! Each round measures the time from the kill until a write that started after the kill is acknowledged. The
 //! member is then restarted and must catch up, so that a quorum survives the next kill.
 
-use std::time::Duration;
-
+use cairn_harness::client::{Client, REQUEST_TIMEOUT};
 use cairn_harness::figures::{Figures, ms, percentile};
 use cairn_harness::{Binary, Cluster, Error, Leader, Result, TIMEOUT};
 
-use crate::load::{Load, Plan};
 use crate::proxy::Proxy;
-use crate::{control, report, verify};
+use crate::workload::{Plan, Workloads};
+use crate::{control, report};
 
 /// The flags of `kill-leader`.
 #[derive(Clone, Debug, clap::Args)]
@@ -43,29 +42,23 @@ impl KillLeader {
     pub async fn run(&self, binary: &Binary) -> Result<Figures> {
         let mut cluster = control::start_cluster(binary, 3, &[])?;
         let proxy = self.proxy.as_ref().map(|kind| Proxy::start(binary, kind, &cluster, &[])).transpose()?;
-        let urls = proxy.as_ref().map_or_else(|| cluster.client_urls(), |proxy| vec![proxy.url.clone()]);
-        let plan = Plan {
-            writers: self.writers,
-            keys: 64,
-            value_bytes: 64,
-            pause: Duration::from_millis(2),
-            seed: self.seed,
-        };
-        let mut load = Load::start(&urls, &plan);
-        let outcome = self.faults(&mut cluster, &mut load).await;
-        verify::finish(&cluster, load, self.seed, outcome).await
+        let members = proxy
+            .as_ref()
+            .map_or_else(|| cluster.clients(), |it| vec![Client::new(&it.url, REQUEST_TIMEOUT)]);
+        let plan = Plan { writers: self.writers, keys: 64, value_bytes: 64, pause_ms: 2, seed: self.seed };
+        let load = Workloads::start_writers(members, plan);
+        let outcome = self.faults(&mut cluster, &load).await;
+        load.finish(&cluster, outcome).await
     }
 
-    async fn faults(&self, cluster: &mut Cluster, load: &mut Load) -> Result<Figures> {
+    async fn faults(&self, cluster: &mut Cluster, load: &Workloads) -> Result<Figures> {
         let mut figures = Figures::default();
         let mut gaps = Vec::new();
         for kill in 1..=self.kills {
             load.wait_for_operations(self.between, &format!("kill {kill}")).await?;
             let Leader { index: leader, term, .. } = control::leader(cluster).await?;
             control::kill(&mut cluster.members[leader]);
-            let at = load.now();
-            let gap = load.acked_after(at).await;
-            let gap = gap.ok_or_else(|| Error::new(format!("writes never resumed after kill {kill}")))?;
+            let gap = load.wait_for_write().await.map_err(|error| error.with(format!("kill {kill}")))?;
             let name = &cluster.members[leader].name;
             figures.add(format!("kill {kill}: {name}, term {term}; next ack after"), ms(gap));
             gaps.push(gap);

@@ -9,8 +9,8 @@ use cairn_core::rng::Rng;
 use cairn_harness::figures::{Figures, ms, percentile};
 use cairn_harness::{Binary, Cluster, Error, Result};
 
-use crate::load::{Load, Plan};
-use crate::{control, report, verify};
+use crate::workload::{Plan, Workloads};
+use crate::{control, report};
 
 /// A restarted member must be healthy within this time.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,19 +43,13 @@ impl KillSingle {
     pub async fn run(&self, binary: &Binary) -> Result<Figures> {
         let count = self.snapshot_count.to_string();
         let mut cluster = control::start_cluster(binary, 1, &["--snapshot-count", &count])?;
-        let plan = Plan {
-            writers: self.writers,
-            keys: 64,
-            value_bytes: 128,
-            pause: Duration::ZERO,
-            seed: self.seed,
-        };
-        let load = Load::start(&cluster.client_urls(), &plan);
+        let plan = Plan { writers: self.writers, keys: 64, value_bytes: 128, pause_ms: 0, seed: self.seed };
+        let load = Workloads::start_writers(cluster.clients(), plan);
         let outcome = self.faults(&mut cluster, &load).await;
-        verify::finish(&cluster, load, self.seed, outcome).await
+        load.finish(&cluster, outcome).await
     }
 
-    async fn faults(&self, cluster: &mut Cluster, load: &Load) -> Result<Figures> {
+    async fn faults(&self, cluster: &mut Cluster, load: &Workloads) -> Result<Figures> {
         let mut rng = Rng::new(self.seed);
         let mut starts = Vec::new();
         for kill in 1..=self.kills {

@@ -15,14 +15,13 @@ use cairn_checkers::{
 };
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::rng::Rng;
-use cairn_harness::client::{Client, Outcome, prefix_range, put_op, retry, revision};
+use cairn_harness::client::{Client, Outcome, REQUEST_TIMEOUT, prefix_range, put_op, retry, revision};
 use cairn_harness::figures::{Figures, ms};
 use cairn_harness::{Binary, Cluster, Deadline, Error, Result, TIMEOUT, http};
 use tokio::task::JoinSet;
 
-use crate::check::kv;
-use crate::load::REQUEST_TIMEOUT;
 use crate::proxy::Proxy;
+use crate::wire::kv;
 use crate::{control, report};
 
 /// The prefix of the keys that record ownership.

@@ -1,6 +1,6 @@
 //! The scenarios. Each scenario is a struct of flags with a `run` method that returns its figures.
 //!
-//! Most scenarios only inject faults and wait for recovery. [`crate::verify`] then checks the data.
+//! Most scenarios only inject faults and wait for recovery. [`crate::workload`] then checks the data.
 
 mod accidents;
 mod bit_flips;

@@ -4,17 +4,15 @@
 //! faults, but the operator may kill members meanwhile. All keys share one prefix, which is deleted before
 //! and after the run.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cairn_checkers::page::Kind;
-use cairn_harness::client::{Client, Outcome, revision};
+use cairn_harness::client::{Client, REQUEST_TIMEOUT, revision};
 use cairn_harness::figures::Figures;
-use cairn_harness::{Error, Result, TIMEOUT};
+use cairn_harness::{Error, Result};
 
-use crate::check::{Known, operations};
-use crate::load::{Load, PREFIX, Plan, REQUEST_TIMEOUT};
 use crate::report;
-use crate::verify::{HASH_INTERVAL, check_history};
+use crate::workload::{Plan, WRITER_PREFIX, Workloads};
 
 /// The flags of `running`.
 #[derive(Clone, Debug, clap::Args)]
@@ -50,20 +48,14 @@ impl Running {
         }
         let first = delete_keys(&clients[0]).await? + 1;
 
-        let pause = Duration::from_millis(2);
-        let plan = Plan { writers: self.writers, keys: 64, value_bytes: 64, pause, seed: self.seed };
-        let mut load = Load::start(&urls, &plan);
+        let plan = Plan { writers: self.writers, keys: 64, value_bytes: 64, pause_ms: 2, seed: self.seed };
+        let mut load = Workloads::start_writers(clients.clone(), plan);
         tokio::time::sleep(Duration::from_secs(self.seconds)).await;
-        let ops = load.stop().await;
-        report::operations(&operations(&ops), load.begin());
-        if !ops.iter().any(|op| matches!(op.known, Known::Wrote(_))) {
-            let last = ops.last().map(ToString::to_string).unwrap_or_default();
-            return Err(Error::new("no write was acknowledged").with(last));
+        load.stop().await?;
+        if !load.has_written() {
+            return Err(Error::new("no write was acknowledged").with(load.tail(1)));
         }
-        let (at, hash) = equal_hashes(&clients).await?;
-        report::holds("equal data (HashKV)", clients.len() as u64, "members");
-        figures.extend(check_history(&urls, &ops, first).await?);
-        figures.add("hash of all members", format!("{hash:08x} at revision {at}"));
+        figures.extend(load.check(&clients, Some(first)).await?);
         delete_keys(&clients[0]).await?;
         Ok(figures)
     }
@@ -80,33 +72,5 @@ fn url(endpoint: &str) -> Result<String> {
 
 /// Deletes all keys of the load and returns the resulting revision.
 async fn delete_keys(client: &Client) -> Result<i64> {
-    Ok(revision(&client.delete_prefix(PREFIX).await.or_fail("delete the load's keys")?.header))
-}
-
-/// Waits until all members report the same hash at one revision, and returns that revision and the hash.
-/// Other clients may keep writing.
-async fn equal_hashes(clients: &[Client]) -> Result<(i64, u32)> {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let newest = clients[0].read(PREFIX).await.or_fail("read the last revision")?;
-        let at = revision(&newest.header);
-        let mut outcomes = Vec::new();
-        for client in clients {
-            outcomes.push(client.hash_kv(at).await);
-        }
-        let hashes = outcomes.iter().map(|outcome| match outcome {
-            Outcome::Ok(response) => Some((response.compact_revision, response.hash)),
-            _ => None,
-        });
-        let hashes: Vec<_> = hashes.collect();
-        if let Some((_, hash)) = hashes[0]
-            && hashes.iter().all(|other| *other == hashes[0])
-        {
-            return Ok((at, hash));
-        }
-        if Instant::now() > deadline {
-            return Err(Error::new(format!("members differ at revision {at}: {outcomes:?}")));
-        }
-        tokio::time::sleep(HASH_INTERVAL).await;
-    }
+    Ok(revision(&client.delete_prefix(WRITER_PREFIX).await.or_fail("delete the load's keys")?.header))
 }

@@ -16,8 +16,8 @@ use pb::downgrade_request::DowngradeAction;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::load::{Endpoints, Load, PREFIX, Plan};
-use crate::{control, report, verify};
+use crate::workload::{Plan, WRITER_PREFIX, Workloads};
+use crate::{control, report};
 
 /// The TTL of the leases in seconds.
 const LEASE_TTL: i64 = 5;
@@ -63,29 +63,23 @@ impl Upgrade {
             return Err(Error::new(format!("--old must be another version: {old} is identical to {new}")));
         }
         let mut cluster = control::start_cluster(&old, 3, &[])?;
-        let plan = Plan {
-            writers: self.writers,
-            keys: 64,
-            value_bytes: 64,
-            pause: Duration::from_millis(2),
-            seed: self.seed,
-        };
-        let mut load = Load::start(&cluster.client_urls(), &plan);
-        let outcome = self.replace_all(&mut cluster, &mut load, [&old, binary]).await;
-        verify::finish(&cluster, load, self.seed, outcome).await
+        let plan = Plan { writers: self.writers, keys: 64, value_bytes: 64, pause_ms: 2, seed: self.seed };
+        let load = Workloads::start_writers(cluster.clients(), plan);
+        let outcome = self.replace_all(&mut cluster, &load, [&old, binary]).await;
+        load.finish(&cluster, outcome).await
     }
 
     async fn replace_all(
         &self,
         cluster: &mut Cluster,
-        load: &mut Load,
+        load: &Workloads,
         [old, new]: [&Binary; 2],
     ) -> Result<Figures> {
         let watchers: Vec<Watcher> =
-            (0..self.watchers).map(|first| Watcher::start(load.endpoints(), first)).collect();
+            (0..self.watchers).map(|first| Watcher::start(cluster.clients(), first)).collect();
         let mut holders = Vec::new();
         for number in 0..self.leases {
-            holders.push(LeaseHolder::start(load.endpoints(), number).await?);
+            holders.push(LeaseHolder::start(cluster.clients(), number).await?);
         }
         let mut figures = Figures::default();
         for (step, binary) in [("upgrade", new), ("downgrade", old), ("second upgrade", new)] {
@@ -119,7 +113,7 @@ impl Upgrade {
         if downgrading(cluster).await? {
             return Err(Error::new("the downgrade is still in progress after the upgrade"));
         }
-        load.pause().await?;
+        let _paused = load.pause().await;
         figures.add("events seen by each watcher, once and in order", check_events(cluster, watchers).await?);
         for holder in holders {
             holder.finish(cluster).await?;
@@ -154,9 +148,9 @@ async fn downgrading(cluster: &Cluster) -> Result<bool> {
 
 /// Compares the events that each watcher received with the complete change log.
 async fn check_events(cluster: &Cluster, watchers: Vec<Watcher>) -> Result<usize> {
-    let all = cluster.client(0).range(prefix_range(PREFIX)).await.or_fail("read the last revision")?;
+    let all = cluster.client(0).range(prefix_range(WRITER_PREFIX)).await.or_fail("read the last revision")?;
     let newest = all.kvs.iter().map(|kv| kv.mod_revision).max().unwrap_or(0);
-    let expected = cluster.client(0).events(PREFIX, 1, newest).await?;
+    let expected = cluster.client(0).events(WRITER_PREFIX, 1, newest).await?;
     let count = watchers.len();
     for (number, watcher) in watchers.into_iter().enumerate() {
         let seen = watcher.finish(newest).await?;
@@ -180,14 +174,14 @@ struct Watcher {
 }
 
 impl Watcher {
-    fn start(endpoints: &Endpoints, first: usize) -> Self {
+    fn start(members: Vec<Client>, first: usize) -> Self {
         let (reached, newest) = watch::channel(0);
         let seen = Arc::new(Mutex::new(Vec::new()));
-        let (events, endpoints) = (seen.clone(), endpoints.clone());
+        let events = seen.clone();
         let task = tokio::spawn(async move {
-            for attempt in first.. {
+            for member in members.iter().cycle().skip(first) {
                 // The stream's error is irrelevant. The final comparison detects missing events.
-                let _ = follow(&endpoints.get(attempt), &events, &reached).await;
+                let _ = follow(member, &events, &reached).await;
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
         });
@@ -209,7 +203,7 @@ impl Watcher {
 /// Watches from the last received revision and appends events until the stream ends.
 async fn follow(client: &Client, events: &Mutex<Vec<Event>>, reached: &watch::Sender<i64>) -> Result<()> {
     let last = *reached.borrow();
-    let mut watch = client.watch(vec![prefix_watcher(PREFIX, last + 1)]).await?;
+    let mut watch = client.watch(vec![prefix_watcher(WRITER_PREFIX, last + 1)]).await?;
     loop {
         let response = watch.next_events().await?;
         let new: Vec<Event> =
@@ -229,15 +223,14 @@ struct LeaseHolder {
 }
 
 impl LeaseHolder {
-    async fn start(endpoints: &Endpoints, number: usize) -> Result<Self> {
-        let client = endpoints.get(number);
+    async fn start(members: Vec<Client>, number: usize) -> Result<Self> {
+        let client = &members[number % members.len()];
         let lease = client.grant(LEASE_TTL).await.or_fail("grant a lease")?.id;
         let key = format!("held/{number}");
         let created = revision(&client.put_leased(&key, "", lease).await.or_fail("put a leased key")?.header);
-        let endpoints = endpoints.clone();
         let task = tokio::spawn(async move {
-            for attempt in number.. {
-                while renew(&endpoints.get(attempt), lease).await {
+            for member in members.iter().cycle().skip(number) {
+                while renew(member, lease).await {
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
                 tokio::time::sleep(RETRY_INTERVAL).await;

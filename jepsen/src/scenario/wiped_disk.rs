@@ -1,14 +1,14 @@
 //! Wipes a member's data directory under load. The member is removed and rejoins as a new member.
 
 use std::fs;
-use std::time::Duration;
+use std::time::Instant;
 
 use cairn_harness::client::{member_id, retry};
 use cairn_harness::figures::{Figures, ms};
 use cairn_harness::{Binary, Cluster, Result, TIMEOUT};
 
-use crate::load::{Load, Plan};
-use crate::{control, verify};
+use crate::control;
+use crate::workload::{Plan, Workloads};
 
 /// The flags of `wiped-disk`.
 #[derive(Clone, Debug, clap::Args)]
@@ -38,19 +38,13 @@ impl WipedDisk {
     pub async fn run(&self, binary: &Binary) -> Result<Figures> {
         let count = self.snapshot_count.to_string();
         let mut cluster = control::start_cluster(binary, 3, &["--snapshot-count", &count])?;
-        let plan = Plan {
-            writers: self.writers,
-            keys: 500,
-            value_bytes: 512,
-            pause: Duration::from_millis(2),
-            seed: self.seed,
-        };
-        let load = Load::start(&cluster.client_urls(), &plan);
+        let plan = Plan { writers: self.writers, keys: 500, value_bytes: 512, pause_ms: 2, seed: self.seed };
+        let load = Workloads::start_writers(cluster.clients(), plan);
         let outcome = self.faults(&mut cluster, &load).await;
-        verify::finish(&cluster, load, self.seed, outcome).await
+        load.finish(&cluster, outcome).await
     }
 
-    async fn faults(&self, cluster: &mut Cluster, load: &Load) -> Result<Figures> {
+    async fn faults(&self, cluster: &mut Cluster, load: &Workloads) -> Result<Figures> {
         let mut figures = Figures::default();
         for round in 1..=self.rounds {
             load.wait_for_operations(self.between, &format!("round {round}")).await?;
@@ -63,18 +57,18 @@ impl WipedDisk {
             control::kill(&mut member);
             fs::remove_dir_all(&member.data_dir)?;
             control::fault(&member, "its disk is wiped");
-            load.set_endpoints(&cluster.client_urls());
+            load.set_members(cluster.clients());
             let leader = control::leader(cluster).await?.index;
             let client = cluster.client(leader);
             retry("member remove", || client.member_remove(id)).await?;
             let peer_url = member.peer_url();
             retry("member add", || client.member_add(&peer_url, false)).await?;
-            let begin = load.now();
+            let begin = Instant::now();
             let joined = control::join(cluster, member)?;
             cluster.members[joined].wait_healthy_async(TIMEOUT).await?;
             cluster.wait_caught_up(joined, 0, TIMEOUT).await?;
-            load.set_endpoints(&cluster.client_urls());
-            let took = Duration::from_nanos(load.now() - begin);
+            load.set_members(cluster.clients());
+            let took = begin.elapsed();
             let name = &cluster.members[joined].name;
             figures.add(format!("round {round}: {name} rejoined and caught up after"), ms(took));
         }

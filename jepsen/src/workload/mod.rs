@@ -1,34 +1,40 @@
-//! The register, append, lease, lock and watch workloads for real processes. They record in the report's
-//! history what the checkers of `cairn-checkers` need.
+//! The clients of the scenarios. They record in the report's history what the checkers of `cairn-checkers` need.
+//!
+//! A scenario runs either many fast writers, or the light register, append, lease, lock and watch workloads.
 //!
 //! **Invariant:** a client sends each recorded request once, and never writes a value twice.
 
 mod append;
+mod finish;
 mod lease;
 mod lock;
 mod lock_service;
 mod register;
 mod session;
 mod watch;
+mod writer;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use cairn_checkers::Outcome;
-use cairn_harness::client::{prefix_range, retry};
+use cairn_harness::client::{Client, prefix_range, retry};
 use cairn_harness::figures::Figures;
 use cairn_harness::{Deadline, Error, Result, TIMEOUT};
+use tokio::sync::RwLockWriteGuard;
 use tokio::task::JoinSet;
 
-use self::session::{Session, Shared, TICK};
+use self::session::{Session, Shared, TICK, body};
+pub use self::writer::{Plan, WRITER_PREFIX};
 use crate::endpoint::Endpoint;
 use crate::{report, wire};
 
-/// The prefix of all keys.
-pub const ROOT: &str = "jepsen";
-/// The prefix of the keys in the history.
+/// The prefix of all keys of the light workloads.
+const ROOT: &str = "jepsen";
+/// The prefix of those keys that are in the history.
 pub const PREFIX: &str = "jepsen/";
 
 /// A run proves too little if a workload achieves its purpose less often than once in this time.
@@ -56,17 +62,20 @@ const WORKLOADS: [(Workload, &str, Range<u64>, &[&str]); 6] = [
 /// The client number of the final write.
 const CLOSER: u64 = 19;
 
-/// The running clients of all workloads. Dropping them cancels their requests.
+/// The running clients. Dropping them cancels their requests.
 #[derive(Debug)]
 pub struct Workloads {
     begin: Instant,
+    seed: u64,
+    /// Whether the clients are writers instead of the light workloads.
+    has_writers: bool,
     shared: Arc<Shared>,
     clients: JoinSet<()>,
     watchers: JoinSet<()>,
 }
 
 impl Workloads {
-    /// Starts the clients. `repeats_locks` must be false with etcd, where a repeated call can lose its lock.
+    /// Starts the light workloads. `repeats_locks` must be false with etcd, where a repeated call can lose its lock.
     pub fn start(endpoints: Vec<Endpoint>, seed: u64, repeats_locks: bool) -> Self {
         let shared = Arc::new(Shared::new(report::current(), endpoints));
         let (mut clients, mut watchers) = (JoinSet::new(), JoinSet::new());
@@ -79,12 +88,97 @@ impl Workloads {
                 };
             }
         }
-        Self { begin: Instant::now(), shared, clients, watchers }
+        Self { begin: Instant::now(), seed, has_writers: false, shared, clients, watchers }
+    }
+
+    /// Starts writers, which send their requests through `members`.
+    pub fn start_writers(members: Vec<Client>, plan: Plan) -> Self {
+        let (shared, seed) = (Arc::new(Shared::new(report::current(), Vec::new())), plan.seed);
+        let (clients, watchers) = (JoinSet::new(), JoinSet::new());
+        let mut started = Self { begin: Instant::now(), seed, has_writers: true, shared, clients, watchers };
+        started.set_members(members);
+        for number in 0..plan.writers {
+            started
+                .clients
+                .spawn(writer::run(Session::new(started.shared.clone(), number.into(), seed), plan));
+        }
+        started
     }
 
     /// Sets the members that the clients choose from.
     pub fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
         self.shared.state().endpoints = endpoints;
+    }
+
+    /// Like [`Self::set_endpoints`], with a client of each member.
+    pub fn set_members(&self, members: Vec<Client>) {
+        let endpoint = |client| Endpoint::of(client, self.shared.report.clone());
+        self.set_endpoints(members.into_iter().map(endpoint).collect());
+    }
+
+    /// Lets each writer finish its operation, and pauses it until the result is dropped.
+    pub async fn pause(&self) -> RwLockWriteGuard<'_, ()> {
+        self.shared.pause.write().await
+    }
+
+    /// Waits until `count` more operations have completed.
+    ///
+    /// # Errors
+    /// The clients make too little progress. The message names `next_step`.
+    pub async fn wait_for_operations(&self, count: usize, next_step: &str) -> Result<()> {
+        let (goal, deadline) = (self.completed() + count, Deadline::after(TIMEOUT));
+        while self.completed() < goal {
+            deadline.pause_async(format!("{count} operations before {next_step}")).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until a write that starts after this call is acknowledged, and returns how long that took.
+    ///
+    /// # Errors
+    /// No write is acknowledged in time.
+    pub async fn wait_for_write(&self) -> Result<Duration> {
+        let (report, deadline) = (&self.shared.report, Deadline::after(TIMEOUT));
+        let (first, begin) = (self.completed(), report.now());
+        loop {
+            let acknowledged = report.history(|history| {
+                let mut recent = history.operations[first..].iter();
+                recent.find(|op| op.call > begin && writer::has_written(op)).map(|op| op.ret)
+            });
+            match acknowledged {
+                Some(end) => return Ok(Duration::from_nanos(end - begin)),
+                None => deadline.pause_async("an acknowledged write").await?,
+            }
+        }
+    }
+
+    /// Returns whether any write was acknowledged.
+    pub fn has_written(&self) -> bool {
+        self.shared.report.history(|history| history.operations.iter().any(writer::has_written))
+    }
+
+    /// Returns the longest time from the start of a failed attempt to the same client's next success.
+    pub fn longest_failure(&self) -> Duration {
+        let (mut failing, mut longest) = (BTreeMap::<u64, u64>::new(), 0);
+        self.shared.report.history(|history| {
+            for op in &history.operations {
+                if body(op).is_none() {
+                    failing.entry(op.client).or_insert(op.call);
+                } else if let Some(since) = failing.remove(&op.client) {
+                    longest = u64::max(longest, op.ret - since);
+                }
+            }
+        });
+        let now = self.shared.report.now();
+        Duration::from_nanos(failing.into_values().map(|since| now - since).fold(longest, u64::max))
+    }
+
+    /// Formats the last `count` completed operations, one per line.
+    pub fn tail(&self, count: usize) -> String {
+        self.shared.report.history(|history| {
+            let first = history.operations.len().saturating_sub(count);
+            history.operations[first..].iter().map(|op| format!("  {op}\n")).collect()
+        })
     }
 
     /// Lets the clients finish, and completes their history.
@@ -138,6 +232,9 @@ impl Workloads {
 
     /// Returns what each workload has done.
     pub fn figures(&self) -> Figures {
+        if self.has_writers {
+            return self.shared.report.history(|history| writer::figures(history));
+        }
         let mut figures = Figures::default();
         for (workload, name, clients, counted) in WORKLOADS {
             let mut parts: Vec<String> =
@@ -151,7 +248,7 @@ impl Workloads {
         figures
     }
 
-    /// Checks that every workload has done enough for its checker's verdict to mean something.
+    /// Checks that every light workload has done enough for its checker's verdict to mean something.
     ///
     /// # Errors
     /// A workload has achieved its purpose too rarely, or most of its requests have failed.
@@ -168,6 +265,10 @@ impl Workloads {
             }
         }
         Ok(())
+    }
+
+    fn completed(&self) -> usize {
+        self.shared.report.history(|history| history.operations.len())
     }
 
     fn count(&self, what: &str) -> u64 {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use cairn_checkers::lock::LockEvent;
 use cairn_checkers::{Action, Body, Operation, Outcome};
 use cairn_core::rng::Rng;
+use tokio::sync::RwLock;
 
 use crate::endpoint::Endpoint;
 use crate::report::Report;
@@ -24,6 +25,8 @@ const EPOCH: Duration = Duration::from_secs(30);
 pub(super) struct Shared {
     pub(super) report: Report,
     pub(super) stopped: AtomicBool,
+    /// A writer holds this lock for reading while its request is in flight.
+    pub(super) pause: RwLock<()>,
     state: Mutex<State>,
 }
 
@@ -43,12 +46,19 @@ impl Shared {
         Self {
             report,
             stopped: AtomicBool::new(false),
+            pause: RwLock::new(()),
             state: Mutex::new(State { endpoints, ..State::default() }),
         }
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns endpoint `number`, wrapping around at the end of the list.
+    pub(super) fn endpoint(&self, number: usize) -> Endpoint {
+        let endpoints = &self.state().endpoints;
+        endpoints[number % endpoints.len()].clone()
     }
 }
 

@@ -9,17 +9,13 @@ mod transition;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cairn_checkers::{Change, Kv, Replay, durability};
-use cairn_client::proto::etcdserverpb as pb;
-use cairn_harness::client::{Client, prefix_range, prefix_watcher};
 use cairn_harness::figures::Figures;
-use cairn_harness::{Binary, Cluster, Error, Result, TIMEOUT};
+use cairn_harness::{Binary, Error, Result};
 
 use self::nemesis::Nemesis;
-use crate::check::kv;
+use crate::report;
 use crate::testbed::Testbed;
-use crate::workload::{PREFIX, ROOT, Workloads};
-use crate::{report, verify, wire};
+use crate::workload::Workloads;
 
 const MEMBERS: usize = 5;
 
@@ -105,7 +101,7 @@ async fn run(
     let checked = async {
         survived?;
         workloads.settle(&testbed.endpoints()[0]).await?;
-        check(testbed.cluster()).await?;
+        workloads.check(&testbed.cluster().clients(), None).await?;
         workloads.check_progress()
     };
     let checked = checked.await;
@@ -118,48 +114,4 @@ async fn run(
             Err(error)
         }
     }
-}
-
-/// Reads the changes from the newest member, and checks the history and each member's final state against them.
-async fn check(cluster: &Cluster) -> Result<()> {
-    let (last, _) = verify::wait_for_equal_data(cluster).await?;
-    report::holds("equal data (HashKV)", cluster.members.len() as u64, "members");
-    let clients: Vec<Client> = cluster.client_urls().iter().map(|url| Client::new(url, TIMEOUT)).collect();
-    let changes = tokio::time::timeout(TIMEOUT, changes(&clients[clients.len() - 1], last)).await;
-    let changes =
-        changes.map_err(|_| Error::new(format!("the changes up to revision {last} did not arrive")))??;
-    let replay = Replay::new(&changes);
-    report::changes(changes);
-    report::check()?;
-    let replay = replay.map_err(Error::new)?;
-    for client in &clients {
-        let request = pb::RangeRequest { revision: last, ..prefix_range(PREFIX) };
-        let state: Vec<Kv> =
-            client.range(request).await.or_fail("read the final state")?.kvs.iter().map(kv).collect();
-        durability::state(&state, &replay)
-            .map_err(|violation| Error::new(format!("{}: {violation}", client.url)))?;
-    }
-    report::holds("the final state", clients.len() as u64, "members");
-    Ok(())
-}
-
-/// Returns the changes up to revision `last`.
-async fn changes(client: &Client, last: i64) -> Result<Vec<Change>> {
-    let mut watch = client.watch(vec![prefix_watcher(ROOT, 1)]).await?;
-    let mut changes: Vec<Change> = Vec::new();
-    while changes.last().is_none_or(|change| change.revision < last) {
-        for event in watch.next_events().await?.iter().map(wire::event) {
-            let Kv { key, value, mod_revision, lease, .. } = event.kv;
-            changes.push(Change {
-                revision: mod_revision,
-                key,
-                value: (!event.delete).then_some(value),
-                lease,
-            });
-        }
-    }
-    // A request whose outcome is unknown may take effect this late.
-    changes.retain(|change| change.revision <= last);
-    changes.retain(|change| change.key.starts_with(PREFIX));
-    Ok(changes)
 }

@@ -9,8 +9,12 @@ use cairn_harness::Binary;
 use cairn_jepsen::scenario::{
     Accidents, BlockDamage, Check, Environment, Leasing, OddRequests, SickMember, Upgrade,
 };
+use tokio::sync::RwLock;
 
-use self::support::{MACHINE, binary, check_running_cluster, passes};
+use self::support::{binary, check_running_cluster, passes};
+
+/// A scenario that bounds a recovery time takes this lock exclusively. The other scenarios share the machine.
+static MACHINE: RwLock<()> = RwLock::const_new(());
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_versions_upgrade_and_downgrade_under_load() {

@@ -1,6 +1,6 @@
 //! Runs the scenarios with small sizes. Needs no other programs or privileges.
 //!
-//! Time bounds are looser than the defaults of `cairn-jepsen`, because the machine may be busy with other work.
+//! These tests do not bound recovery times, because the machine may be busy. The README has commands that do.
 
 mod histories;
 mod support;
@@ -14,76 +14,77 @@ use cairn_jepsen::scenario::{
 };
 use cairn_jepsen::workload::{Plan, WRITER_PREFIX, Workloads};
 
-use self::support::{MACHINE, binary, check_running_cluster, passes};
+use self::support::{binary, check_running_cluster, passes};
+
+/// The limit of every other wait, which only detects a hang.
+const TIMEOUT_MS: u64 = TIMEOUT.as_millis() as u64;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn killing_the_leader_loses_no_writes() {
-    let _exclusive = MACHINE.write().await;
-    let scenario = KillLeader { kills: 3, writers: 16, resume_ms: 4_000, between: 300, seed: 1, proxy: None };
+    let scenario =
+        KillLeader { kills: 3, writers: 16, resume_ms: TIMEOUT_MS, between: 300, seed: 1, proxy: None };
     passes(scenario.run(&binary()).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn killing_the_leader_behind_a_proxy_loses_no_writes() {
-    let _exclusive = MACHINE.write().await;
     for (seed, proxy) in [(7, "grpc-proxy"), (8, "gateway")] {
         let proxy = Some(proxy.to_owned());
-        let scenario = KillLeader { kills: 3, writers: 8, resume_ms: 6_000, between: 200, seed, proxy };
+        let scenario = KillLeader { kills: 3, writers: 8, resume_ms: TIMEOUT_MS, between: 200, seed, proxy };
         passes(scenario.run(&binary()).await);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn killing_a_single_member_loses_no_writes() {
-    let _exclusive = MACHINE.write().await;
-    let scenario = KillSingle { kills: 15, writers: 16, between: 400, snapshot_count: 500, seed: 4 };
+    let scenario = KillSingle {
+        kills: 15,
+        writers: 16,
+        restart_ms: TIMEOUT_MS,
+        between: 400,
+        snapshot_count: 500,
+        seed: 4,
+    };
     passes(scenario.run(&binary()).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_a_wiped_disk_rejoins() {
-    let _shared = MACHINE.read().await;
     let scenario = WipedDisk { rounds: 2, writers: 8, between: 1_000, snapshot_count: 200, seed: 2 };
     passes(scenario.run(&binary()).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forced_new_cluster_keeps_all_writes_and_grows() {
-    let _shared = MACHINE.read().await;
     let scenario = ForceNew { writers: 8, between: 500, seed: 5 };
     passes(scenario.run(&binary()).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_grows_and_shrinks_under_load() {
-    let _shared = MACHINE.read().await;
     let scenario = GrowShrink { writers: 8, between: 100, seed: 3 };
     passes(scenario.run(&binary()).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_corrupt_log_is_repaired_from_other_members() {
-    let _shared = MACHINE.read().await;
     let scenario = CorruptLog { rounds: 3, writers: 8, between: 400, seed: 6 };
     passes(scenario.run(&binary()).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_corrupt_database_is_repaired_from_other_members() {
-    let _shared = MACHINE.read().await;
     passes(BitFlips { flips: 4, writers: 4, between: 10, seed: 10 }.run(&binary()).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_leasing_proxy_leaves_keys_linearizable() {
-    let _shared = MACHINE.read().await;
     let scenario = Leasing { clients: 6, keys: 4, operations: 2_000, seed: 9, alone: true };
     passes(scenario.run(&binary()).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_watchers_catch_up() {
-    let _shared = MACHINE.read().await;
     let scenario = Watchers {
         streams: 20,
         keys: 50,
@@ -97,7 +98,6 @@ async fn stalled_watchers_catch_up() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_watchers_catch_up_or_are_cancelled_after_a_compaction() {
-    let _shared = MACHINE.read().await;
     let scenario =
         Watchers { streams: 4, keys: 50, events: 10_000, value_bytes: 2_048, growth_mib: 256, compact: true };
     passes(scenario.run(&binary(), Path::new(env!("CARGO_BIN_EXE_cairn-jepsen"))).await);
@@ -105,7 +105,6 @@ async fn stalled_watchers_catch_up_or_are_cancelled_after_a_compaction() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn corrupt_files_and_a_directory_in_use_are_reported() {
-    let _shared = MACHINE.read().await;
     let checks = vec![Check::DirectoryInUse, Check::CorruptLog, Check::CorruptDatabase];
     let scenario = Environment { disk_mib: 160, written_mib: 80, checks };
     passes(scenario.run(&binary()).await);
@@ -113,7 +112,6 @@ async fn corrupt_files_and_a_directory_in_use_are_reported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_cluster_is_checked_and_reported() {
-    let _shared = MACHINE.read().await;
     check_running_cluster(&binary()).await;
 }
 

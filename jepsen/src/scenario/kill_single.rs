@@ -12,9 +12,6 @@ use cairn_harness::{Binary, Cluster, Error, Result};
 use crate::workload::{Plan, Workloads};
 use crate::{control, report};
 
-/// A restarted member must be healthy within this time.
-const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// The flags of `kill-single`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct KillSingle {
@@ -24,6 +21,9 @@ pub struct KillSingle {
     /// Number of concurrent writers.
     #[arg(long, default_value_t = 16)]
     pub writers: u32,
+    /// A restarted member must be healthy within this many milliseconds.
+    #[arg(long, default_value_t = 10_000)]
+    pub restart_ms: u64,
     /// Maximum number of operations between two kills.
     #[arg(long, default_value_t = 400)]
     pub between: u64,
@@ -60,7 +60,7 @@ impl KillSingle {
             control::spawn(member)?;
             starts.push(
                 member
-                    .wait_healthy_async(RESTART_TIMEOUT)
+                    .wait_healthy_async(Duration::from_millis(self.restart_ms))
                     .await
                     .map_err(|error| error.with(format!("kill {kill}")))?,
             );

@@ -4,10 +4,6 @@ use cairn_harness::figures::Figures;
 use cairn_harness::{Binary, Result};
 use cairn_jepsen::scenario::Running;
 use cairn_jepsen::{control, report};
-use tokio::sync::RwLock;
-
-/// A scenario that bounds a recovery time takes this lock exclusively. The other scenarios share the machine.
-pub(crate) static MACHINE: RwLock<()> = RwLock::const_new(());
 
 /// Returns the server under test.
 pub(crate) fn binary() -> Binary {

@@ -11,7 +11,8 @@ use cairn_harness::{Binary, Process, Signal, poll, programs};
 use cairn_jepsen::report;
 use cairn_jepsen::scenario::{Case, CheckFile, HalfFailures, Mixed, Sample, Transition};
 
-use crate::support::{MACHINE, binary, passes};
+use crate::MACHINE;
+use crate::support::{binary, passes};
 
 const TOOL: &str = env!("CARGO_BIN_EXE_cairn-jepsen");
 

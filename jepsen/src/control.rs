@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
+use std::time::{Duration, Instant};
 
 use cairn_checkers::page::Kind;
-use cairn_harness::{
-    Binary, Cluster, Error, Leader, Member, Ports, Result, Signal, TIMEOUT, initial_cluster,
-};
+use cairn_harness::client::retry;
+use cairn_harness::{Binary, Cluster, Error, Leader, Member, Ports, Result, Signal, TIMEOUT};
 use tempfile::TempDir;
 
 use crate::report;
@@ -35,24 +35,26 @@ pub fn start_cluster(binary: &Binary, size: usize, flags: &[&str]) -> Result<Clu
     Ok(cluster)
 }
 
-/// Configures a member with the first member's binary and flags, for [`join`].
-pub fn new_member(cluster: &Cluster, name: &str) -> Member {
-    let first = &cluster.members[0];
-    let mut member = Member::new(&first.binary, cluster.directory(), name, Ports::free());
-    member.flags.clone_from(&first.flags);
-    member
-}
-
-/// Starts a member that `MemberAdd` has already added, and returns its index in the cluster.
+/// Adds a member to the running cluster, starts it and promotes it if it is a learner. Returns the time from its start
+/// until it is healthy and has caught up.
 ///
 /// # Errors
-/// The process cannot be started.
-pub fn join(cluster: &mut Cluster, mut member: Member) -> Result<usize> {
-    member.initial_cluster = initial_cluster(cluster.members.iter().chain([&member]));
-    member.existing = true;
-    spawn(&mut member)?;
+/// One of these steps fails or times out.
+pub async fn grow(cluster: &mut Cluster, name: &str, ports: Ports, is_learner: bool) -> Result<Duration> {
+    let (leader, new) = (leader(cluster).await?.index, cluster.members.len());
+    let member = cluster.new_member(name, ports);
+    let id = cluster.announce(&member, is_learner).await?;
+    let begin = Instant::now();
     cluster.members.push(member);
-    Ok(cluster.members.len() - 1)
+    spawn(&mut cluster.members[new])?;
+    if is_learner {
+        // A learner rejects linearizable reads, so its /health may stay false until it is promoted.
+        let client = cluster.client(leader);
+        retry(&format!("promote {name}"), || client.member_promote(id)).await?;
+    }
+    cluster.members[new].wait_healthy_async(TIMEOUT).await?;
+    cluster.wait_caught_up(new, leader, TIMEOUT).await?;
+    Ok(begin.elapsed())
 }
 
 /// Starts a member's process without waiting for it.

@@ -50,6 +50,15 @@ impl<T> Outcome<T> {
         }
     }
 
+    /// Converts the response if the request succeeded.
+    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> Outcome<U> {
+        match self {
+            Outcome::Ok(value) => Outcome::Ok(convert(value)),
+            Outcome::Refused(error) => Outcome::Refused(error),
+            Outcome::Unknown(error) => Outcome::Unknown(error),
+        }
+    }
+
     /// Returns the response of a request that must succeed.
     ///
     /// # Errors

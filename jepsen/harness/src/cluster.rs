@@ -1,11 +1,11 @@
 //! A statically bootstrapped cluster in a temporary directory.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::client::{Client, REQUEST_TIMEOUT};
+use crate::client::{Client, Outcome, REQUEST_TIMEOUT, member_id, retry};
 use crate::error::Context as _;
 use crate::{Deadline, Member, Ports, Result, TIMEOUT, block_on, grpc, initial_cluster};
 
@@ -101,21 +101,89 @@ impl Cluster {
         self.members.iter_mut().try_for_each(Member::wait_healthy)
     }
 
+    /// Like [`Self::start_all`], but lets other tasks run, and checks each member's health once.
+    ///
+    /// # Errors
+    /// A member does not become healthy.
+    pub async fn start_all_async(&mut self) -> Result<()> {
+        self.spawn_all()?;
+        for member in &mut self.members {
+            member.wait_healthy_async(TIMEOUT).await?;
+        }
+        Ok(())
+    }
+
     /// Kills every member and keeps the files.
     pub fn kill_all(&mut self) {
         self.members.iter_mut().for_each(Member::kill);
     }
 
-    /// Configures one more member with the first member's binary and flags. The caller adds it to the running cluster
-    /// with `MemberAdd` and starts it.
-    pub fn add_member(&mut self, ports: Ports) -> &mut Member {
-        let (first, index) = (&self.members[0], self.members.len());
-        let mut member = Member::new(&first.binary, self.directory(), &format!("m{index}"), ports);
+    /// Sends SIGTERM to one member after the other, and waits for each exit.
+    ///
+    /// # Errors
+    /// A member does not exit in time.
+    pub fn terminate_all(&mut self) -> Result<()> {
+        self.members.iter_mut().try_for_each(|member| member.terminate().map(drop))
+    }
+
+    /// Configures a member that joins the present members, with the first member's binary and flags. Neither starts it
+    /// nor adds it to [`Self::members`].
+    pub fn new_member(&self, name: &str, ports: Ports) -> Member {
+        let first = &self.members[0];
+        let mut member = Member::new(&first.binary, self.directory(), name, ports);
         member.initial_cluster = initial_cluster(self.members.iter().chain([&member]));
         member.existing = true;
         member.flags.clone_from(&first.flags);
-        self.members.push(member);
+        member
+    }
+
+    /// Appends a [`Self::new_member`] to the members. The caller announces it to the running cluster and starts it.
+    pub fn add_member(&mut self, ports: Ports) -> &mut Member {
+        let index = self.members.len();
+        self.members.push(self.new_member(&format!("m{index}"), ports));
         &mut self.members[index]
+    }
+
+    /// Sends `MemberAdd` for `member` to the leader until it takes effect, and returns the member's ID.
+    ///
+    /// # Errors
+    /// There is no leader, or it refuses the member for longer than [`TIMEOUT`].
+    pub async fn announce(&self, member: &Member, is_learner: bool) -> Result<u64> {
+        let (leader, url) = (self.client(self.leader_async().await?.index), member.peer_url());
+        let attempt = || async {
+            // An earlier attempt may have lost its response. A member has no name before its first start.
+            let listed = leader.member_list().await.ok().unwrap_or_default().members;
+            match listed.iter().find(|it| it.name.is_empty() && it.peer_ur_ls.contains(&url)) {
+                Some(added) => Outcome::Ok(added.id),
+                None => leader.member_add(&url, is_learner).await.map(|it| it.member.unwrap_or_default().id),
+            }
+        };
+        retry(&format!("member add {}", member.name), attempt).await
+    }
+
+    /// Returns the ID of the member at `index`.
+    ///
+    /// # Errors
+    /// The member does not respond within [`TIMEOUT`].
+    pub async fn member_id(&self, index: usize) -> Result<u64> {
+        let client = self.client(index);
+        Ok(member_id(&retry("status", || client.status()).await?.header))
+    }
+
+    /// Transfers the leadership to the member at `index`.
+    ///
+    /// # Errors
+    /// The transfer does not succeed within [`TIMEOUT`].
+    pub async fn move_leader(&self, index: usize) -> Result<()> {
+        let id = self.member_id(index).await?;
+        let transfer = || async {
+            match self.leader_async().await {
+                Ok(leader) if leader.id == id => Outcome::Ok(()),
+                Ok(leader) => self.client(leader.index).move_leader(id).await.map(drop),
+                Err(error) => Outcome::Unknown(error.to_string()),
+            }
+        };
+        retry("transfer the leadership", transfer).await
     }
 
     /// Waits until a member reports that it is the leader, and returns its index.
@@ -172,6 +240,11 @@ impl Cluster {
     /// Returns all client URLs.
     pub fn client_urls(&self) -> Vec<String> {
         self.members.iter().map(Member::client_url).collect()
+    }
+
+    /// Returns a member's data directory.
+    pub fn data_dir(&self, index: usize) -> PathBuf {
+        self.members[index].data_dir.clone()
     }
 
     /// Returns the temporary directory, in which a test may keep its own files too.

@@ -4,6 +4,7 @@
 //! knows a server only by its command line and its ports, so the same code drives Cairn and etcd.
 //!
 //! - [`Cluster`] is a set of members in a temporary directory. Most tests begin with [`Cluster::start`].
+//!   It also finds and moves the leader, and adds members.
 //! - [`Member`] is one server's configuration and files. It outlives its processes, so it can be killed,
 //!   reconfigured and restarted.
 //! - [`Process`] is any child process with a log file, such as a proxy. Dropping it kills the process.

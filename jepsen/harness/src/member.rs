@@ -34,6 +34,7 @@ pub struct Member {
     pub flags: Vec<String>,
     /// A program with arguments that runs the server, such as `unshare --pid --fork`. Empty by default.
     pub wrapper: Vec<String>,
+    peer_tls: bool,
     log: PathBuf,
     process: Option<Process>,
 }
@@ -52,6 +53,7 @@ impl Member {
             existing: false,
             flags: Vec::new(),
             wrapper: Vec::new(),
+            peer_tls: false,
             log: directory.join(format!("{name}.log")),
             process: None,
         }
@@ -65,7 +67,19 @@ impl Member {
 
     /// Returns the peer URL.
     pub fn peer_url(&self) -> String {
-        format!("http://{}:{}", self.address, self.ports.peer)
+        let scheme = if self.peer_tls { "https" } else { "http" };
+        format!("{scheme}://{}:{}", self.address, self.ports.peer)
+    }
+
+    /// Makes both ports use TLS with `cert` and `key`, and demand a certificate from `ca`. All members must do so.
+    pub fn use_mutual_tls(&mut self, ca: &Path, cert: &Path, key: &Path) {
+        (self.client_tls, self.peer_tls) = (true, true);
+        self.initial_cluster = self.initial_cluster.replace("http:", "https:");
+        for port in ["", "peer-"] {
+            let files = [("cert-file", cert), ("key-file", key), ("trusted-ca-file", ca)];
+            self.flags.extend(files.map(|(name, path)| format!("--{port}{name}={}", path.display())));
+            self.flags.push(format!("--{port}client-cert-auth"));
+        }
     }
 
     /// Returns the command that starts the member.

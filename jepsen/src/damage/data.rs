@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::rng::Rng;
-use cairn_harness::client::{Client, Outcome, member_id, prefix_range, retry, text};
+use cairn_harness::client::{Client, prefix_range, retry, text};
 use cairn_harness::{Cluster, Result, TIMEOUT};
 
 use super::VICTIM;
@@ -133,27 +133,6 @@ impl Write {
 pub(crate) async fn read(client: &Client) -> Option<State> {
     let kvs = client.range(prefix_range(PREFIX)).await.ok()?.kvs;
     Some(kvs.iter().map(|kv| (text(&kv.key), (text(&kv.value), kv.lease))).collect())
-}
-
-/// Starts the members that are not running, and waits until all are healthy.
-pub(crate) async fn start(cluster: &mut Cluster) -> Result<()> {
-    cluster.spawn_all()?;
-    for member in &mut cluster.members {
-        member.wait_healthy_async(TIMEOUT).await?;
-    }
-    Ok(())
-}
-
-/// Transfers the leadership to a member.
-pub(crate) async fn make_leader(cluster: &Cluster, index: usize) -> Result<()> {
-    let client = cluster.client(index);
-    let id = member_id(&retry("status", || client.status()).await?.header);
-    let transfer = async || match cluster.leader_async().await {
-        Ok(leader) if leader.id == id => Outcome::Ok(pb::MoveLeaderResponse::default()),
-        Ok(leader) => cluster.client(leader.index).move_leader(id).await,
-        Err(error) => Outcome::Unknown(error.to_string()),
-    };
-    retry("transfer the leadership", &transfer).await.map(drop)
 }
 
 fn key(number: u64) -> String {

@@ -107,20 +107,8 @@ impl ConvertRun {
             _ => format!("--auth-token=jwt,priv-key={},sign-method=ES256,ttl=3s", own.key.display()),
         };
         for member in &mut cluster.members {
-            let peer_url = member.peer_url().replace("http:", "https:");
-            (member.client_tls, member.initial_cluster) =
-                (true, member.initial_cluster.replace("http:", "https:"));
-            member.flags = vec![
-                format!("--listen-peer-urls={peer_url}"),
-                format!("--initial-advertise-peer-urls={peer_url}"),
-                "--bcrypt-cost=4".to_owned(),
-                tokens.clone(),
-            ];
-            for port in ["", "peer-"] {
-                let files = [("cert-file", &own.cert), ("key-file", &own.key), ("trusted-ca-file", &ca_file)];
-                member.flags.extend(files.map(|(name, path)| flag(&format!("{port}{name}"), path)));
-                member.flags.push(format!("--{port}client-cert-auth"));
-            }
+            member.flags = vec!["--bcrypt-cost=4".to_owned(), tokens.clone()];
+            member.use_mutual_tls(&ca_file, &own.cert, &own.key);
             control::spawn(member)?;
         }
         let login = directory.join("login");

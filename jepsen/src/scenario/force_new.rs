@@ -9,9 +9,8 @@
 use std::fs;
 use std::time::Instant;
 
-use cairn_harness::client::{member_id, retry};
 use cairn_harness::figures::{Figures, ms};
-use cairn_harness::{Binary, Cluster, Error, Result, TIMEOUT};
+use cairn_harness::{Binary, Cluster, Error, Ports, Result, TIMEOUT};
 
 use crate::control;
 use crate::workload::{Plan, Workloads};
@@ -54,8 +53,7 @@ impl ForceNew {
         cluster.client(leader).put(LAST, "").await.or_fail("the last write")?;
         let survivor = (leader + 1) % 3;
         cluster.wait_caught_up(survivor, leader, TIMEOUT).await?;
-        let id =
-            member_id(&cluster.client(survivor).status().await.or_fail("status of the survivor")?.header);
+        let id = cluster.member_id(survivor).await?;
 
         let mut member = cluster.members.swap_remove(survivor);
         control::kill(&mut member);
@@ -88,14 +86,7 @@ impl ForceNew {
         cluster.members[0].wait_healthy_async(TIMEOUT).await?;
         for name in ["new1", "new2"] {
             load.wait_for_operations(self.between, name).await?;
-            let member = control::new_member(cluster, name);
-            let leader = control::leader(cluster).await?.index;
-            let client = cluster.client(leader);
-            let peer_url = member.peer_url();
-            retry("member add", || client.member_add(&peer_url, false)).await?;
-            let joined = control::join(cluster, member)?;
-            cluster.members[joined].wait_healthy_async(TIMEOUT).await?;
-            cluster.wait_caught_up(joined, 0, TIMEOUT).await?;
+            control::grow(cluster, name, Ports::free(), false).await?;
             load.set_members(cluster.clients());
         }
         load.wait_for_operations(self.between, "the end").await?;

@@ -3,11 +3,11 @@
 //! One of the new members joins as a learner and is promoted. The removed members, which include the leader,
 //! must exit cleanly on their own and log the reason.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use cairn_harness::client::{Client, Outcome, retry};
 use cairn_harness::figures::{Figures, ms};
-use cairn_harness::{Binary, Cluster, Error, Leader, Member, Result, TIMEOUT};
+use cairn_harness::{Binary, Cluster, Error, Leader, Member, Ports, Result, TIMEOUT};
 
 use crate::control;
 use crate::workload::{Plan, Workloads};
@@ -55,7 +55,8 @@ impl GrowShrink {
         let mut figures = Figures::default();
         for (name, learner) in [("m1", false), ("m2", true), ("m3", false), ("m4", false)] {
             load.wait_for_operations(self.between, name).await?;
-            let took = grow(cluster, load, name, learner).await?;
+            let took = control::grow(cluster, name, Ports::free(), learner).await?;
+            load.set_members(cluster.clients());
             let how = if learner { "added as a learner and promoted" } else { "added" };
             figures.add(format!("{name} {how}, caught up after"), ms(took));
         }
@@ -93,47 +94,6 @@ impl GrowShrink {
             return Err(Error::new(format!("expected three voting members, found {:?}", listed.members)));
         }
         Ok(figures)
-    }
-}
-
-async fn grow(cluster: &mut Cluster, load: &Workloads, name: &str, learner: bool) -> Result<Duration> {
-    let member = control::new_member(cluster, name);
-    let leader = control::leader(cluster).await?.index;
-    let client = cluster.client(leader);
-    let (what, peer_url) = (format!("member add {name}"), member.peer_url());
-    let added = retry(&what, || add_once(&client, &peer_url, learner)).await?;
-    let begin = Instant::now();
-    let index = control::join(cluster, member)?;
-    if learner {
-        // A learner rejects linearizable reads, so its /health may stay false until it is promoted.
-        retry(&format!("promote {name}"), || client.member_promote(added)).await?;
-    }
-    cluster.members[index].wait_healthy_async(TIMEOUT).await?;
-    cluster.wait_caught_up(index, leader, TIMEOUT).await?;
-    load.set_members(cluster.clients());
-    Ok(begin.elapsed())
-}
-
-/// Adds a member and returns its ID. Does nothing if an earlier attempt, whose response was lost, already
-/// added the member.
-async fn add_once(client: &Client, peer_url: &str, learner: bool) -> Outcome<u64> {
-    let known = match client.member_list().await {
-        Outcome::Ok(listed) => {
-            listed.members.into_iter().find(|m| m.peer_ur_ls.iter().any(|url| url == peer_url))
-        }
-        Outcome::Refused(error) => return Outcome::Refused(error),
-        Outcome::Unknown(error) => return Outcome::Unknown(error),
-    };
-    if let Some(member) = known {
-        return Outcome::Ok(member.id);
-    }
-    match client.member_add(peer_url, learner).await {
-        Outcome::Ok(response) => match response.member {
-            Some(member) => Outcome::Ok(member.id),
-            None => Outcome::Unknown("the response contains no member".to_owned()),
-        },
-        Outcome::Refused(error) => Outcome::Refused(error),
-        Outcome::Unknown(error) => Outcome::Unknown(error),
     }
 }
 

@@ -1,11 +1,10 @@
 //! Wipes a member's data directory under load. The member is removed and rejoins as a new member.
 
 use std::fs;
-use std::time::Instant;
 
-use cairn_harness::client::{member_id, retry};
+use cairn_harness::client::retry;
 use cairn_harness::figures::{Figures, ms};
-use cairn_harness::{Binary, Cluster, Result, TIMEOUT};
+use cairn_harness::{Binary, Cluster, Result};
 
 use crate::control;
 use crate::workload::{Plan, Workloads};
@@ -51,8 +50,7 @@ impl WipedDisk {
             // Odd rounds wipe a follower, and even rounds wipe the leader.
             let leader = control::leader(cluster).await?.index;
             let lost = if round % 2 == 1 { (leader + 1) % 3 } else { leader };
-            let status = cluster.client(lost).status().await.or_fail("status of the member to wipe")?;
-            let id = member_id(&status.header);
+            let id = cluster.member_id(lost).await?;
             let mut member = cluster.members.remove(lost);
             control::kill(&mut member);
             fs::remove_dir_all(&member.data_dir)?;
@@ -61,15 +59,9 @@ impl WipedDisk {
             let leader = control::leader(cluster).await?.index;
             let client = cluster.client(leader);
             retry("member remove", || client.member_remove(id)).await?;
-            let peer_url = member.peer_url();
-            retry("member add", || client.member_add(&peer_url, false)).await?;
-            let begin = Instant::now();
-            let joined = control::join(cluster, member)?;
-            cluster.members[joined].wait_healthy_async(TIMEOUT).await?;
-            cluster.wait_caught_up(joined, 0, TIMEOUT).await?;
+            let name = &member.name;
+            let took = control::grow(cluster, name, member.ports, false).await?;
             load.set_members(cluster.clients());
-            let took = begin.elapsed();
-            let name = &cluster.members[joined].name;
             figures.add(format!("round {round}: {name} rejoined and caught up after"), ms(took));
         }
         Ok(figures)

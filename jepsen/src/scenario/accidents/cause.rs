@@ -4,12 +4,11 @@ use std::path::Path;
 use std::{fmt, fs};
 
 use cairn_core::rng::Rng;
-use cairn_harness::client::retry;
 use cairn_harness::{Cluster, Error, Result, TIMEOUT};
 
 use crate::control;
 use crate::damage::VICTIM;
-use crate::damage::data::{self, Data};
+use crate::damage::data::Data;
 use crate::damage::effect::{Effect, Kind};
 use crate::damage::image::{BLOCK, Image, is_log};
 use crate::testbed::{Disk, sandbox};
@@ -93,14 +92,14 @@ impl Accident {
 
     /// Starts the cluster, writes the data and causes the accident.
     pub(super) async fn cause(self, cluster: &mut Cluster, seed: u64) -> Result<Scene> {
-        data::start(cluster).await?;
+        cluster.start_all_async().await?;
         let (mut data, earlier) = Data::write_older(cluster, seed).await?;
         if self == Self::EmptyFirstVolume {
             grow(cluster).await?;
             grow(cluster).await?;
         }
         if self.victim() == Victim::Follower {
-            data::make_leader(cluster, VICTIM + 1).await?;
+            cluster.move_leader(VICTIM + 1).await?;
         }
         let term = cluster.leader_async().await?.term;
         data.write_recent(cluster).await?;
@@ -163,10 +162,9 @@ fn damage_value(
 
 /// Adds a voter.
 async fn grow(cluster: &mut Cluster) -> Result<()> {
-    let (client, index) = (cluster.client(VICTIM), sandbox::add_member(cluster));
+    let index = sandbox::add_member(cluster);
+    cluster.announce(&cluster.members[index], false).await?;
     let member = &mut cluster.members[index];
-    let url = member.peer_url();
-    retry("member add", || client.member_add(&url, false)).await?;
     member.spawn()?;
     member.wait_healthy_async(TIMEOUT).await.map(drop)
 }

@@ -22,7 +22,7 @@ pub(super) async fn run(cluster: &mut Cluster, is_cairn: bool, seed: u64) -> Res
     let directory = &cluster.members[VICTIM].data_dir;
     fs::create_dir(directory)?;
     sandbox::mount_memory(directory, &format!("{DISK_MIB}m"))?;
-    data::start(cluster).await?;
+    cluster.start_all_async().await?;
     let (mut data, _) = Data::write_older(cluster, seed).await?;
     let (client, member) = (cluster.client(VICTIM), &mut cluster.members[VICTIM]);
     let (value, deadline, mut acknowledged) = ("x".repeat(VALUE_BYTES), Deadline::after(TIMEOUT), 0);

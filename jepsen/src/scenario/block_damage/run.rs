@@ -14,7 +14,7 @@ use cairn_harness::{Cluster, Deadline, Error, Member, Result, TIMEOUT};
 
 use super::table::Ending;
 use crate::control;
-use crate::damage::data::{self, Data};
+use crate::damage::data::Data;
 use crate::damage::effect::Effect;
 use crate::damage::image::{Image, is_log};
 use crate::damage::observe::{self, QUICK_SCRUB, Start};
@@ -81,7 +81,7 @@ impl Fixture {
 
     async fn write(directory: &Path, binary: PathBuf, setup: Setup, seed: u64) -> Result<Self> {
         let mut cluster = sandbox::cluster(directory, &binary, setup.size, &FLAGS)?;
-        data::start(&mut cluster).await?;
+        cluster.start_all_async().await?;
         for member in &cluster.members {
             wait_for_preallocation(member).await?;
         }
@@ -89,7 +89,7 @@ impl Fixture {
         if setup.size > 1 {
             // The victim is the leader in one of the two setups, and the seed decides in which.
             let leader = if setup.killed == seed.is_multiple_of(2) { VICTIM } else { WITNESS };
-            data::make_leader(&cluster, leader).await?;
+            cluster.move_leader(leader).await?;
             control::terminate(&mut cluster.members[LAGGING]).await?;
         }
         data.write_recent(&cluster).await?;

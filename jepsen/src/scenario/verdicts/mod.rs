@@ -11,12 +11,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cairn_core::rng::Rng;
-use cairn_harness::client::{member_id, retry};
+use cairn_harness::client::retry;
 use cairn_harness::figures::{Figures, mib, ms};
 use cairn_harness::http::{self, Request};
-use cairn_harness::{
-    Binary, Cluster, Deadline, Error, Member, Ports, Process, Result, initial_cluster, programs,
-};
+use cairn_harness::{Binary, Cluster, Deadline, Error, Member, Ports, Process, Result, programs};
 use serde_json::Value;
 
 use self::data::{Age, Data};
@@ -69,7 +67,8 @@ impl Verdicts {
     pub async fn run(&self, binary: &Binary) -> Result<Figures> {
         let etcd = control::start_cluster(&Binary::at(self.etcd.clone())?, 3, &ETCD_FLAGS)?;
         let data = Data::fill(&etcd, self.megabytes, self.seed).await?;
-        let shadow = Member::new(&binary.path, etcd.directory(), "shadow", Ports::free());
+        let mut shadow = etcd.new_member("shadow", Ports::free());
+        (shadow.binary, shadow.flags) = (binary.path.clone(), vec![ETCD_FLAGS[1].to_owned()]);
         let mut site = Site { shadow, etcd, data };
         let outcome = self.examine(&mut site).await;
         outcome.map_err(|error| error.with(format!("seed: {}\n{}", self.seed, site.shadow.log_tail())))
@@ -128,18 +127,10 @@ impl Verdicts {
 }
 
 impl Site {
-    async fn add_learner(etcd: &Cluster, member: &mut Member) -> Result<u64> {
-        let (client, url) = (etcd.client(0), member.peer_url());
-        let added = retry("add a learner", || client.member_add(&url, true)).await?;
-        (member.initial_cluster, member.existing) =
-            (initial_cluster(etcd.members.iter().chain([&*member])), true);
-        member.spawn()?;
-        Ok(added.member.unwrap_or_default().id)
-    }
-
     async fn measure_beside_learner(&mut self, duration: Duration) -> Result<Duration> {
-        let mut learner = control::new_member(&self.etcd, "learner");
-        let id = Self::add_learner(&self.etcd, &mut learner).await?;
+        let mut learner = self.etcd.new_member("learner", Ports::free());
+        let id = self.etcd.announce(&learner, true).await?;
+        learner.spawn()?;
         self.etcd.members.push(learner);
         // After a snapshot, a member of etcd starts to serve only once it has applied a further entry.
         while self.etcd.wait_caught_up(3, 0, Duration::from_secs(1)).await.is_err() {
@@ -156,8 +147,8 @@ impl Site {
     }
 
     async fn join(&mut self) -> Result<u64> {
-        self.shadow.flags.push(ETCD_FLAGS[1].to_owned());
-        let id = Self::add_learner(&self.etcd, &mut self.shadow).await?;
+        let id = self.etcd.announce(&self.shadow, true).await?;
+        self.shadow.spawn()?;
         self.await_verified().await.map(|()| id)
     }
 
@@ -215,7 +206,7 @@ impl Site {
     /// Starts the command that replaces a follower by the shadow.
     async fn replace(&self) -> Result<Process> {
         let follower = (self.etcd.leader_async().await?.index + 1) % 3;
-        let old = member_id(&self.etcd.client(follower).status().await.or_fail("read the status")?.header);
+        let old = self.etcd.member_id(follower).await?;
         let line = format!(
             "--endpoints={} convert replace {old:x} --name=shadow --peer-urls={} --client-url={}",
             self.etcd.client_urls().join(","),

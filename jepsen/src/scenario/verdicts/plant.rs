@@ -18,7 +18,7 @@ use cairn_core::types::{KeyValue, MemberId, Revision};
 use cairn_datadir::backend_file::BackendFile;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::shadow::Marker;
-use cairn_harness::client::{member_id, text};
+use cairn_harness::client::text;
 use cairn_harness::{Cluster, Error, Member, Ports, Result};
 
 use super::data::{Age, Data, LEASE_TTL, ROLE};
@@ -95,8 +95,7 @@ impl Difference {
         data: &Data,
         rng: &mut Rng,
     ) -> Result<Self> {
-        let follower = etcd.client((etcd.leader_async().await?.index + 1) % etcd.members.len());
-        let follower = member_id(&follower.status().await.or_fail("read the status")?.header);
+        let follower = etcd.member_id((etcd.leader_async().await?.index + 1) % etcd.members.len()).await?;
         let (key, lease) = (data.key(etcd, age, rng).await?, data.lease(age));
         let victims = Victims { key, lease, user: age.user(), follower, unused: rng.next_u64() >> 1 };
         let plant = || -> Fallible<Self> {

@@ -2,10 +2,10 @@
 
 use cairn_e2e::ctl::{Tool, output, restore_command};
 use cairn_e2e::servers::Side;
-use cairn_harness::{Member, Ports, free_port, http, loopback_url};
+use cairn_harness::{Cluster, Member, Ports, free_port, http, loopback_url};
 
 use super::preflight::run_to_exit;
-use super::site::{ROOT, Site, ctl, v2};
+use super::site::{ROOT, ctl, first_as, start_as, start_etcd, v2};
 
 fn post(url: &str, path: &str, token: &str, body: &str) -> serde_json::Value {
     let request =
@@ -16,37 +16,37 @@ fn post(url: &str, path: &str, token: &str, body: &str) -> serde_json::Value {
 }
 
 /// Starts a single etcd member that writes no snapshot file during the test.
-fn without_snapshots(flags: &[&str]) -> (Site, Member) {
-    let mut site = Site::of_etcd(1);
-    site.kill();
-    let mut etcd = site.first_as(Side::Etcd);
+fn without_snapshots(flags: &[&str]) -> (Cluster, Member) {
+    let mut cluster = start_etcd(1);
+    cluster.kill_all();
+    let mut etcd = first_as(&cluster, Side::Etcd);
     etcd.flags = flags.iter().map(ToString::to_string).collect();
     etcd.start().unwrap();
-    (site, etcd)
+    (cluster, etcd)
 }
 
 #[test]
 fn a_member_added_after_a_takeover_gets_the_restored_keys() {
-    let mut site = Site::of_etcd(1);
-    let url = site.url(0);
-    let (file, data) = (site.directory().join("saved.db"), site.data(0));
+    let mut cluster = start_etcd(1);
+    let url = cluster.client_url(0);
+    let (file, data) = (cluster.directory().join("saved.db"), cluster.data_dir(0));
     ctl(&url, &["put", "restored", "value"]);
     ctl(&url, &["snapshot", "save", file.to_str().unwrap()]);
-    site.kill();
+    cluster.kill_all();
     std::fs::remove_dir_all(&data).unwrap();
-    output(&mut restore_command(Tool::Etcdctl.binary(), &file, &site.0.members[0]));
-    site.start(Side::Cairn);
+    output(&mut restore_command(Tool::Etcdctl.binary(), &file, &cluster.members[0]));
+    start_as(&mut cluster, Side::Cairn);
 
     let ports = Ports::free();
     ctl(&url, &["member", "add", "m1", "--peer-urls", &ports.peer_url()]);
-    site.0.add_member(ports).start().unwrap();
+    cluster.add_member(ports).start().unwrap();
     assert_eq!(ctl(&ports.client_url(), &["get", "restored"]), "restored\nvalue\n");
 }
 
 #[test]
 fn a_learner_that_etcd_rejected_is_not_a_member() {
-    let (mut site, mut etcd) = without_snapshots(&[]);
-    let url = site.url(0);
+    let (mut cluster, mut etcd) = without_snapshots(&[]);
+    let url = cluster.client_url(0);
     let add = || ctl(&url, &["member", "add", "l", "--learner", "--peer-urls", &loopback_url(free_port())]);
     assert!(add().contains("added to cluster"));
     // One rejected request lies before the consistent index, which only the put advances, and one lies after
@@ -57,28 +57,28 @@ fn a_learner_that_etcd_rejected_is_not_a_member() {
     assert!(add().contains("too many learner members"));
     let members = ctl(&url, &["member", "list"]);
     etcd.terminate().unwrap();
-    site.start(Side::Cairn);
+    start_as(&mut cluster, Side::Cairn);
     assert_eq!(ctl(&url, &["member", "list"]), members);
 }
 
 #[test]
 fn v2_writes_under_an_alarm_are_kept() {
-    let (mut site, mut etcd) = without_snapshots(&["--enable-v2"]);
-    let url = site.url(0);
+    let (mut cluster, mut etcd) = without_snapshots(&["--enable-v2"]);
+    let url = cluster.client_url(0);
     let raised =
         post(&url, "maintenance/alarm", "", r#"{"action":"ACTIVATE","memberID":"1","alarm":"NOSPACE"}"#);
     assert!(raised["alarms"].is_array(), "{raised}");
     assert_eq!(v2(&url, &["set", "/key", "value"]), "value\n");
     ctl(&url, &["alarm", "disarm"]);
     etcd.terminate().unwrap();
-    site.start(Side::Cairn);
+    start_as(&mut cluster, Side::Cairn);
     assert_eq!(v2(&url, &["get", "/key"]), "value\n");
 }
 
 #[test]
 fn an_entry_on_which_releases_disagree_is_left_to_etcd() {
-    let (mut site, etcd) = without_snapshots(&["--bcrypt-cost=4", "--backend-batch-interval=1h"]);
-    let url = site.url(0);
+    let (mut cluster, etcd) = without_snapshots(&["--bcrypt-cost=4", "--backend-batch-interval=1h"]);
+    let url = cluster.client_url(0);
     for line in [
         "user add root:secret",
         "user grant-role root root",
@@ -95,11 +95,11 @@ fn an_entry_on_which_releases_disagree_is_left_to_etcd() {
     let txn = r#"{"success":[{"request_put":{"key":"a2V5","value":"dg==","prev_kv":true}}]}"#;
     assert_eq!(post(&url, "kv/txn", login["token"].as_str().unwrap(), txn)["succeeded"], true);
     drop(etcd);
-    let (succeeded, printed) = run_to_exit(&site, &[]);
+    let (succeeded, printed) = run_to_exit(&cluster, &[]);
     assert!(!succeeded && printed.contains("some releases of etcd apply it"), "{printed}");
 
-    site.start(Side::Etcd);
-    site.stop();
-    site.start(Side::Cairn);
+    start_as(&mut cluster, Side::Etcd);
+    cluster.terminate_all().unwrap();
+    start_as(&mut cluster, Side::Cairn);
     assert_eq!(ctl(&url, &["--user", ROOT, "get", "key"]), "key\nv\n");
 }

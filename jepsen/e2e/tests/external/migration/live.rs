@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use super::site::{
-    ROOT, Site, assert_same, check_permissions, ctl, ctl_with, enable_auth, fill, observe, v2,
+    ROOT, assert_same, check_permissions, ctl, ctl_with, enable_auth, fill, observe, start_etcd, v2,
 };
 
 /// Writes per second.
@@ -126,8 +126,8 @@ async fn take(stream: &mut Streaming<pb::WatchResponse>, count: usize) -> Vec<i6
 
 #[test]
 fn a_running_etcd_is_switched_to_cairn_under_load() {
-    let source = Site::of_etcd(1);
-    let from = source.url(0);
+    let source = start_etcd(1);
+    let from = source.client_url(0);
     let leases = fill(&from);
     enable_auth(&from);
     let mut target = new_cluster(3);
@@ -196,14 +196,14 @@ fn a_running_etcd_is_switched_to_cairn_under_load() {
 
 #[test]
 fn an_unsuitable_target_is_rejected_and_the_source_keeps_serving() {
-    let source = Site::of_etcd(1);
-    let from = source.url(0);
+    let source = start_etcd(1);
+    let from = source.client_url(0);
     assert_eq!(ctl(&from, &["put", "a", "b"]), "OK\n");
     let used = new_cluster(1);
     assert_eq!(ctl(&used.client_url(0), &["put", "a", "b"]), "OK\n");
     expect(migrate(&from, &used.client_url(0), &["--switch"]), false, "needs an empty one");
-    let etcd = Site::of_etcd(1);
-    expect(migrate(&from, &etcd.url(0), &["--switch"]), false, "is not a Cairn cluster");
+    let etcd = start_etcd(1);
+    expect(migrate(&from, &etcd.client_url(0), &["--switch"]), false, "is not a Cairn cluster");
     assert_eq!(ctl(&from, &["put", "a", "c"]), "OK\n");
     assert_eq!(ctl(&used.client_url(0), &["put", "a", "c"]), "OK\n");
     expect(migrate(&from, &from, &[]), false, "name the same cluster");
@@ -212,8 +212,8 @@ fn an_unsuitable_target_is_rejected_and_the_source_keeps_serving() {
 
 #[test]
 fn the_copy_restarts_if_the_source_has_compacted_the_missing_revisions() {
-    let source = Site::of_etcd(1);
-    let (from, target) = (source.url(0), new_cluster(1));
+    let source = start_etcd(1);
+    let (from, target) = (source.client_url(0), new_cluster(1));
     let to = target.client_url(0);
     let put = |key: &str| assert_eq!(ctl(&from, &["put", key, "x"]), "OK\n");
     ["a", "b", "c"].into_iter().for_each(put);

@@ -3,78 +3,79 @@
 use std::net::TcpListener;
 
 use cairn_e2e::servers::Side;
+use cairn_harness::Cluster;
 
-use super::site::{Site, ctl};
+use super::site::{ctl, first_as, old_files, start_as, start_etcd};
 use super::takeover::relative_files;
 
-/// Runs Cairn as the site's first member with additional flags until it exits. Returns whether it succeeded,
+/// Runs Cairn as the cluster's first member with additional flags until it exits. Returns whether it succeeded,
 /// and its output.
-pub(crate) fn run_to_exit(site: &Site, flags: &[&str]) -> (bool, String) {
-    let mut member = site.first_as(Side::Cairn);
+pub(crate) fn run_to_exit(cluster: &Cluster, flags: &[&str]) -> (bool, String) {
+    let mut member = first_as(cluster, Side::Cairn);
     let status = member.spawn_with(flags).unwrap().wait_exit().unwrap();
     (status.success(), member.log())
 }
 
-fn assert_refused(site: &Site, flags: &[&str], reason: &str) {
+fn assert_refused(cluster: &Cluster, flags: &[&str], reason: &str) {
     for dry_run in ["--dry-run=true", "--dry-run=false"] {
-        let (succeeded, printed) = run_to_exit(site, &[flags, &[dry_run]].concat());
+        let (succeeded, printed) = run_to_exit(cluster, &[flags, &[dry_run]].concat());
         assert!(!succeeded && printed.contains(reason), "{flags:?} {dry_run}: {printed}");
-        assert_eq!(site.old_files(), None, "{flags:?} {dry_run}");
+        assert_eq!(old_files(cluster), None, "{flags:?} {dry_run}");
     }
 }
 
 #[test]
 fn ports_certificates_and_output_files_are_checked_before_the_conversion() {
-    let mut site = Site::of_etcd(1);
-    site.kill();
-    let old = relative_files(&site.data(0));
+    let mut cluster = start_etcd(1);
+    cluster.kill_all();
+    let old = relative_files(&cluster.data_dir(0));
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let missing = site.directory().join("missing/file").display().to_string();
+    let missing = cluster.directory().join("missing/file").display().to_string();
     assert_refused(
-        &site,
+        &cluster,
         &["--listen-metrics-urls", &format!("http://{}", taken.local_addr().unwrap())],
         "address already in use",
     );
-    assert_refused(&site, &["--peer-cert-file", &missing, "--peer-key-file", &missing], &missing);
-    assert_refused(&site, &["--audit-log", &missing], "audit log");
-    assert!(relative_files(&site.data(0)) == old);
+    assert_refused(&cluster, &["--peer-cert-file", &missing, "--peer-key-file", &missing], &missing);
+    assert_refused(&cluster, &["--audit-log", &missing], "audit log");
+    assert!(relative_files(&cluster.data_dir(0)) == old);
 }
 
 #[test]
 fn a_member_whose_peers_run_etcd_is_not_converted() {
-    let mut site = Site::of_etcd(3);
-    let (succeeded, printed) = run_to_exit(&site, &["--dry-run"]);
+    let mut cluster = start_etcd(3);
+    let (succeeded, printed) = run_to_exit(&cluster, &["--dry-run"]);
     assert!(succeeded && printed.contains("once the running server is stopped"), "{printed}");
     assert!(printed.contains("can be taken over") && printed.contains("warning: the peer at"), "{printed}");
-    assert_eq!(ctl(&site.url(0), &["put", "a", "b"]), "OK\n");
-    site.kill_first();
-    assert_refused(&site, &[], "runs etcd");
-    site.first_as(Side::Etcd).start().unwrap();
+    assert_eq!(ctl(&cluster.client_url(0), &["put", "a", "b"]), "OK\n");
+    cluster.members[0].kill();
+    assert_refused(&cluster, &[], "runs etcd");
+    first_as(&cluster, Side::Etcd).start().unwrap();
 }
 
 #[test]
 fn a_dry_run_writes_nothing() {
-    let mut site = Site::of_etcd(1);
-    let (data, new) = (site.data(0), site.data(0).join("new").display().to_string());
-    let config = site.directory().join("config.yaml");
-    let ports = site.0.members[0].ports;
+    let mut cluster = start_etcd(1);
+    let (data, new) = (cluster.data_dir(0), cluster.data_dir(0).join("new").display().to_string());
+    let config = cluster.directory().join("config.yaml");
+    let ports = cluster.members[0].ports;
     let (client, peer) = (ports.client_url(), ports.peer_url());
     let urls =
         format!("listen-client-urls: {client}\nadvertise-client-urls: {client}\nlisten-peer-urls: {peer}");
     std::fs::write(&config, format!("data-dir: {}\n{urls}\n", data.display())).unwrap();
     // First on etcd's files, then on Cairn's.
     for _ in 0..2 {
-        site.kill();
+        cluster.kill_all();
         let old = relative_files(&data);
         for flags in [
             &["--auto-tls", "--peer-auto-tls", "--log-outputs", &new, "--audit-log", &new][..],
             &["--data-dir", &new],
             &["--config-file", config.to_str().unwrap()],
         ] {
-            let (succeeded, printed) = run_to_exit(&site, &[flags, &["--dry-run"]].concat());
+            let (succeeded, printed) = run_to_exit(&cluster, &[flags, &["--dry-run"]].concat());
             assert!(succeeded && printed.contains("would succeed."), "{flags:?}: {printed}");
         }
         assert!(relative_files(&data) == old && !data.join("new").exists());
-        site.start(Side::Cairn);
+        start_as(&mut cluster, Side::Cairn);
     }
 }

@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use cairn_e2e::servers::Side;
+use cairn_harness::Cluster;
 
 use super::preflight::run_to_exit;
-use super::site::{Site, fill};
+use super::site::{fill, start_as, start_etcd};
 
 /// Returns the last file in a directory with this suffix.
 fn newest(directory: &Path, suffix: &str) -> PathBuf {
@@ -13,9 +14,9 @@ fn newest(directory: &Path, suffix: &str) -> PathBuf {
     files.filter(|path| path.to_string_lossy().ends_with(suffix)).max().unwrap()
 }
 
-/// Starts Cairn on the site's files, which must fail, and returns the error line.
-fn refusal(site: &Site) -> String {
-    let (succeeded, log) = run_to_exit(site, &[]);
+/// Starts Cairn on the cluster's files, which must fail, and returns the error line.
+fn refusal(cluster: &Cluster) -> String {
+    let (succeeded, log) = run_to_exit(cluster, &[]);
     assert!(!succeeded, "{log}");
     let last = log.lines().rev().find(|line| line.contains("failed to start etcd"));
     last.unwrap_or_else(|| panic!("the log gives no reason: {log}")).to_owned()
@@ -23,10 +24,10 @@ fn refusal(site: &Site) -> String {
 
 #[test]
 fn damaged_files_are_named_with_the_remedy() {
-    let mut site = Site::of_etcd(1);
-    fill(&site.url(0));
-    site.stop();
-    let member = site.data(0).join("member");
+    let mut cluster = start_etcd(1);
+    fill(&cluster.client_url(0));
+    cluster.terminate_all().unwrap();
+    let member = cluster.data_dir(0).join("member");
     let log = newest(&member.join("wal"), ".wal");
     let snap = newest(&member.join("snap"), ".snap");
     let database = member.join("snap/db");
@@ -49,17 +50,17 @@ fn damaged_files_are_named_with_the_remedy() {
         let mut bad = good.clone();
         damage(&mut bad);
         std::fs::write(path, &bad).unwrap();
-        let error = refusal(&site);
+        let error = refusal(&cluster);
         assert!(error.contains(path.file_name().unwrap().to_str().unwrap()), "{error}");
         assert!(error.contains(wanted) && error.contains("snapshot"), "{error}");
         assert_eq!(std::fs::read(path).unwrap(), bad, "the file was changed");
-        assert!(!site.data(0).join("member.takeover").exists(), "the takeover left files behind");
+        assert!(!cluster.data_dir(0).join("member.takeover").exists(), "the takeover left files behind");
         std::fs::write(path, good).unwrap();
     }
     let wal = member.join("wal");
-    let elsewhere = site.directory().join("wal");
+    let elsewhere = cluster.directory().join("wal");
     std::fs::rename(&wal, &elsewhere).unwrap();
-    assert!(refusal(&site).contains("holds the data of an etcd"));
+    assert!(refusal(&cluster).contains("holds the data of an etcd"));
     std::fs::rename(&elsewhere, &wal).unwrap();
-    site.start(Side::Cairn);
+    start_as(&mut cluster, Side::Cairn);
 }

@@ -4,19 +4,19 @@ use cairn_e2e::ctl::{Tool, restore_command, run};
 use cairn_e2e::servers::Side;
 use cairn_harness::{Cluster, Ports};
 
-use super::site::{ROOT, Site, assert_same, check_permissions, ctl, enable_auth, fill, observe};
+use super::site::{ROOT, assert_same, check_permissions, ctl, enable_auth, fill, observe, start_etcd};
 
 #[test]
 fn each_member_of_a_new_cluster_gets_everything() {
-    let mut source = Site::of_etcd(1);
-    let url = source.url(0);
+    let mut source = start_etcd(1);
+    let url = source.client_url(0);
     let leases = fill(&url);
     enable_auth(&url);
     let before = observe(&url, &leases);
     let file = source.directory().join("snapshot.db");
     let saved = ctl(&url, &["--user", ROOT, "snapshot", "save", file.to_str().unwrap()]);
     assert!(saved.contains("Snapshot saved at"), "{saved}");
-    source.kill();
+    source.kill_all();
 
     let mut target = Cluster::new(&Side::Cairn.binary(), &Ports::for_members(3), &[]).unwrap();
     for member in &target.members {

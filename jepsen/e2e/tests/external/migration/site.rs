@@ -1,99 +1,54 @@
-//! A cluster whose members switch between etcd and Cairn, its test data, and the state that its clients see.
+//! Switches a cluster's members between etcd and Cairn, writes its test data, and reads the state that its clients see.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use cairn_e2e::ctl::{Tool, run_with_input};
 use cairn_e2e::servers::Side;
-use cairn_harness::{Cluster, Member, programs};
+use cairn_harness::{Cluster, Member, Ports, programs};
 use regex::Regex;
 
 /// The credentials used for all requests once authentication is enabled.
 pub(crate) const ROOT: &str = "root:secret";
 
-/// A cluster whose directories and ports outlive its servers.
-pub(crate) struct Site(pub(crate) Cluster);
+const ETCD_FLAGS: [&str; 2] = ["--enable-v2=true", "--snapshot-count=10"];
 
-impl Site {
-    /// Starts an etcd cluster that writes a snapshot file every 10 entries.
-    pub(crate) fn of_etcd(size: usize) -> Self {
-        Self(Side::Etcd.start(size, &["--enable-v2=true", "--snapshot-count=10"]))
-    }
+/// Starts an etcd cluster that writes a snapshot file every 10 entries.
+pub(crate) fn start_etcd(size: usize) -> Cluster {
+    Side::Etcd.start(size, &ETCD_FLAGS)
+}
 
-    /// Starts a single etcd member with a separate `--wal-dir`.
-    pub(crate) fn with_separate_log() -> Self {
-        let mut site = Self::of_etcd(1);
-        site.kill();
-        std::fs::remove_dir_all(site.data(0)).unwrap();
-        let flag = format!("--wal-dir={}", site.directory().join("log").display());
-        site.0.members[0].flags.push(flag);
-        site.start(Side::Etcd);
-        site
-    }
+/// Starts a single etcd member with a separate `--wal-dir`.
+pub(crate) fn start_etcd_with_separate_log() -> Cluster {
+    let mut cluster = Cluster::new(&Side::Etcd.binary(), &[Ports::free()], &ETCD_FLAGS).unwrap();
+    let flag = format!("--wal-dir={}", cluster.directory().join("log").display());
+    cluster.members[0].flags.push(flag);
+    cluster.start_all().unwrap();
+    cluster
+}
 
-    /// Starts every member on its existing files, and waits until all are healthy.
-    pub(crate) fn start(&mut self, side: Side) {
-        for member in &mut self.0.members {
-            assert!(!member.is_running(), "{} is still running", member.name);
-            member.binary = side.binary();
-        }
-        self.0.start_all().unwrap();
+/// Starts every member on its existing files, and waits until all are healthy.
+pub(crate) fn start_as(cluster: &mut Cluster, side: Side) {
+    for member in &mut cluster.members {
+        assert!(!member.is_running(), "{} is still running", member.name);
+        member.binary = side.binary();
     }
+    cluster.start_all().unwrap();
+}
 
-    /// Returns a copy of the first member, with the same ports, files and flags. It is not started.
-    pub(crate) fn first_as(&self, side: Side) -> Member {
-        let first = &self.0.members[0];
-        let mut member = Member::new(&side.binary(), self.directory(), &first.name, first.ports);
-        member.initial_cluster.clone_from(&first.initial_cluster);
-        member.flags.clone_from(&first.flags);
-        member
-    }
+/// Returns a copy of the first member, with the same ports, files and flags. It is not started.
+pub(crate) fn first_as(cluster: &Cluster, side: Side) -> Member {
+    let first = &cluster.members[0];
+    let mut member = Member::new(&side.binary(), cluster.directory(), &first.name, first.ports);
+    member.initial_cluster.clone_from(&first.initial_cluster);
+    member.flags.clone_from(&first.flags);
+    member
+}
 
-    /// Starts Cairn on the first member's ports and files, without waiting for it.
-    pub(crate) fn spawn_cairn(&self) -> Member {
-        let mut member = self.first_as(Side::Cairn);
-        member.spawn().unwrap();
-        member
-    }
-
-    /// Terminates all members, one after the other.
-    pub(crate) fn stop(&mut self) {
-        for member in &mut self.0.members {
-            member.terminate().unwrap();
-        }
-    }
-
-    /// Kills the first member; the others keep running.
-    pub(crate) fn kill_first(&mut self) {
-        self.0.members[0].kill();
-    }
-
-    pub(crate) fn kill(&mut self) {
-        self.0.kill_all();
-    }
-
-    pub(crate) fn directory(&self) -> &Path {
-        self.0.directory()
-    }
-
-    /// Returns a member's data directory.
-    pub(crate) fn data(&self, member: usize) -> PathBuf {
-        self.0.members[member].data_dir.clone()
-    }
-
-    /// Returns the directory to which a takeover moved etcd's files, or `None` before a takeover.
-    pub(crate) fn old_files(&self) -> Option<PathBuf> {
-        let mut entries = std::fs::read_dir(self.data(0)).unwrap().map(|entry| entry.unwrap().path());
-        entries.find(|path| path.display().to_string().contains("member.etcd"))
-    }
-
-    pub(crate) fn log(&self, member: usize) -> String {
-        self.0.members[member].full_log()
-    }
-
-    pub(crate) fn url(&self, member: usize) -> String {
-        self.0.client_url(member)
-    }
+/// Returns the directory to which a takeover moved the first member's files, or `None` before a takeover.
+pub(crate) fn old_files(cluster: &Cluster) -> Option<PathBuf> {
+    let mut entries = std::fs::read_dir(cluster.data_dir(0)).unwrap().map(|entry| entry.unwrap().path());
+    entries.find(|path| path.display().to_string().contains("member.etcd"))
 }
 
 /// Runs `etcdctl` with `input`. Returns stdout and stderr, without the client library's warnings.

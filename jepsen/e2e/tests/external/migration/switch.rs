@@ -7,7 +7,7 @@ use cairn_e2e::wait::wait_until;
 use cairn_harness::{Signal, http};
 
 use super::live::{expect, migrate, new_cluster, spawn_until};
-use super::site::{Site, ctl, v2};
+use super::site::{ctl, start_etcd, v2};
 
 fn put_leased(url: &str, key: &str, ttl: &str) {
     let granted = ctl(url, &["lease", "grant", ttl]);
@@ -20,8 +20,8 @@ fn await_expiry(url: &str, prefix: &str) {
 
 #[test]
 fn a_lock_stays_held_until_its_lease_ends_at_the_source_or_the_source_is_stopped() {
-    let (mut source, mut target) = (Site::of_etcd(1), new_cluster(1));
-    let (from, to) = (source.url(0), target.client_url(0));
+    let (mut source, mut target) = (start_etcd(1), new_cluster(1));
+    let (from, to) = (source.client_url(0), target.client_url(0));
     let [_holder, crashing] = ["kept", "abandoned"].map(|name| {
         spawn_until(
             source.directory(),
@@ -42,15 +42,15 @@ fn a_lock_stays_held_until_its_lease_ends_at_the_source_or_the_source_is_stopped
     await_expiry(&to, "abandoned");
     assert!(ctl(&to, &["get", "--prefix", "kept"]).contains("kept/"));
     drop(release);
-    source.kill();
+    source.kill_all();
     expect(migrate(&from, &to, &["--source-stopped"]), true, "holds no copied leases");
     await_expiry(&to, "kept");
 }
 
 #[test]
 fn no_command_unblocks_the_source_of_an_open_target() {
-    let (source, target, other) = (Site::of_etcd(1), new_cluster(1), new_cluster(1));
-    let (from, to) = (source.url(0), target.client_url(0));
+    let (source, target, other) = (start_etcd(1), new_cluster(1), new_cluster(1));
+    let (from, to) = (source.client_url(0), target.client_url(0));
     let mut stalled = spawn_until(source.directory(), migrate(&from, &to, &["--switch"]), "Blocking writes");
     stalled.signal(Signal::STOP);
     expect(migrate(&from, &to, &["--switch"]), true, "The target is open");
@@ -64,8 +64,8 @@ fn no_command_unblocks_the_source_of_an_open_target() {
 
 #[test]
 fn a_corrupt_source_is_refused_and_keeps_its_alarm() {
-    let (source, target) = (Site::of_etcd(1), new_cluster(1));
-    let (from, to) = (source.url(0), target.client_url(0));
+    let (source, target) = (start_etcd(1), new_cluster(1));
+    let (from, to) = (source.client_url(0), target.client_url(0));
     let alarm = r#"{"action":"ACTIVATE","memberID":7,"alarm":"CORRUPT"}"#;
     let request =
         http::Request::new("POST", &format!("{from}/v3/maintenance/alarm")).body("application/json", alarm);
@@ -95,8 +95,8 @@ fn a_switch_survives_the_loss_of_a_member_on_each_side_and_then_the_target_is_re
 
 #[test]
 fn v2_indexes_continue_and_missing_events_are_reported() {
-    let (source, target) = (Site::of_etcd(1), new_cluster(1));
-    let (from, to) = (source.url(0), target.client_url(0));
+    let (source, target) = (start_etcd(1), new_cluster(1));
+    let (from, to) = (source.client_url(0), target.client_url(0));
     for _ in 0..5 {
         v2(&from, &["set", "/key", "x"]);
     }
@@ -113,10 +113,10 @@ fn v2_indexes_continue_and_missing_events_are_reported() {
 
 #[test]
 fn v2_keys_are_copied_to_a_target_that_does_not_serve_them_yet() {
-    let (source, target) = (Site::of_etcd(1), Side::Cairn.start(1, &[]));
-    v2(&source.url(0), &["set", "/key", "x"]);
+    let (source, target) = (start_etcd(1), Side::Cairn.start(1, &[]));
+    v2(&source.client_url(0), &["set", "/key", "x"]);
     let output = expect(
-        migrate(&source.url(0), &target.client_url(0), &["--switch"]),
+        migrate(&source.client_url(0), &target.client_url(0), &["--switch"]),
         true,
         "v2 keys and directories: 1",
     );

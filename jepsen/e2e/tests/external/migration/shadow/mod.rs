@@ -30,7 +30,7 @@ use cairn_e2e::ctl::{Tool, ctl, run, try_ctl};
 use cairn_e2e::servers::{Side, await_logged, await_ready};
 use cairn_e2e::wait::{eventually, wait_until};
 use cairn_harness::http::{self, Request};
-use cairn_harness::{Cluster, Member, Ports, initial_cluster, poll};
+use cairn_harness::{Cluster, Member, Ports, poll};
 
 use self::site::Site;
 use super::release::Release;
@@ -311,39 +311,24 @@ fn a_shadow_works_with_mutual_tls_and_authentication() {
     for release in Release::all() {
         let mut etcd = Cluster::new(&release.server, &Ports::for_members(1), &[]).unwrap();
         let (directory, ca) = (etcd.directory().to_owned(), Ca::new("ca"));
-        let mut shadow = Member::new(&Side::Cairn.binary(), &directory, "shadow", Ports::free());
+        let mut shadow = etcd.new_member("shadow", Ports::free());
+        shadow.binary = Side::Cairn.binary();
         let (ca_file, files) =
             (ca.write_own(&directory, "ca").cert, ca.issue(&directory, "own", &Spec::new("own"), ""));
-        let [ca_file, cert, key] = [ca_file, files.cert, files.key].map(|path| path.display().to_string());
-        let secure = |urls: String| urls.replace("http:", "https:");
-        shadow.initial_cluster = initial_cluster([&etcd.members[0], &shadow]);
         for member in [&mut etcd.members[0], &mut shadow] {
-            (member.client_tls, member.initial_cluster) = (true, secure(member.initial_cluster.clone()));
-            for flag in ["--listen-peer-urls", "--initial-advertise-peer-urls"] {
-                member.flags.push(format!("{flag}={}", secure(member.peer_url())));
-            }
-            for side in ["--", "--peer-"] {
-                let files = [
-                    format!("cert-file={cert}"),
-                    format!("key-file={key}"),
-                    format!("trusted-ca-file={ca_file}"),
-                ];
-                member.flags.extend(
-                    files.iter().chain([&"client-cert-auth".to_owned()]).map(|flag| format!("{side}{flag}")),
-                );
-            }
+            member.use_mutual_tls(&ca_file, &files.cert, &files.key);
         }
+        let [ca_file, cert, key] = [ca_file, files.cert, files.key].map(|path| path.display().to_string());
         await_ready(etcd.members[0].spawn().unwrap());
         let call = |url: &str, line: &str| {
             try_ctl(url, &format!("--cacert={ca_file} --cert={cert} --key={key} {line}"))
         };
-        let add = format!("member add shadow --learner --peer-urls={}", secure(shadow.peer_url()));
+        let add = format!("member add shadow --learner --peer-urls={}", shadow.peer_url());
         for line in
             [&add, "put key value", &format!("user add {ROOT}"), "user grant-role root root", "auth enable"]
         {
             call(&etcd.client_url(0), line).unwrap();
         }
-        shadow.existing = true;
         shadow.flags.push("--shadow-check-interval=100ms".into());
         let shows = |shadow: &Member, texts: [&str; 2]| {
             let line = format!("--cacert={ca_file} --cert={cert} --key={key} convert status");

@@ -4,7 +4,7 @@ use cairn_client::proto::etcdserverpb as pb;
 use cairn_e2e::ctl::ctl;
 use cairn_e2e::servers::Side;
 use cairn_e2e::wait::{eventually, wait_until};
-use cairn_harness::{Cluster, Member, Ports, http, initial_cluster, poll};
+use cairn_harness::{Cluster, Member, Ports, http, poll};
 use serde_json::Value;
 
 use crate::migration::lives::client::Client;
@@ -35,9 +35,8 @@ impl Site {
 
     /// Configures a shadow for a cluster.
     pub(super) fn of(etcd: Cluster) -> Self {
-        let mut shadow = Member::new(&Side::Cairn.binary(), etcd.directory(), "shadow", Ports::free());
-        (shadow.initial_cluster, shadow.existing) =
-            (initial_cluster(etcd.members.iter().chain([&shadow])), true);
+        let mut shadow = etcd.new_member("shadow", Ports::free());
+        shadow.binary = Side::Cairn.binary();
         let login = etcd.directory().join("login");
         std::fs::write(&login, ROOT).unwrap();
         shadow.flags =

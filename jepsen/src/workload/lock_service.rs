@@ -10,7 +10,7 @@ use cairn_checkers::lock::{LockEvent, Step};
 use cairn_checkers::{Action, Body, Outcome};
 use cairn_client::proto::etcdserverpb::RangeRequest;
 use cairn_client::proto::v3lockpb::LockResponse;
-use cairn_harness::client::{prefix_range, revision, text};
+use cairn_harness::client::{member_id, prefix_range, revision, text};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -57,9 +57,14 @@ async fn acquire(session: &mut Session, lease: i64, repetitions: usize) -> Optio
 /// Checks that the key was the oldest at the revision of the grant, and that it lasts as long as its lease.
 async fn hold(session: &mut Session, lease: i64, call: u64, held: &LockResponse) {
     let (client, key, granted) = (session.any_endpoint().client, text(&held.key), revision(&held.header));
-    let fail = |what| session.shared.state().violations.push(format!("{key}, locked at {granted}, {what}"));
+    let member = member_id(&held.header);
+    let describe = |what| format!("{key}, which member {member:x} locked at {granted}, {what}");
+    let fail = |what| session.shared.state().violations.push(describe(what));
     let queue = RangeRequest { revision: granted, ..prefix_range(NAME) };
     let Some(queue) = client.range(queue).await.ok() else { return };
+    if queue.kvs.iter().all(|kv| kv.key != held.key) {
+        return session.shared.state().expired_grants.push((member, describe("had expired by then")));
+    }
     let oldest = queue.kvs.iter().min_by_key(|kv| kv.create_revision);
     let Some(token) = oldest.filter(|kv| kv.key == held.key).map(|kv| kv.create_revision) else {
         return fail("was not the oldest key");

@@ -198,6 +198,17 @@ impl Workloads {
         self.shared.state().violations.first().map_or(Ok(()), |violation| Err(Error::new(violation)))
     }
 
+    /// After [`Self::stop`], checks that only members of etcd have granted a lock whose key had expired. etcd 3.4 does not look
+    /// for the key again when the wait ends (etcd #11456).
+    ///
+    /// # Errors
+    /// Another member has done so.
+    pub fn check_grants(&self, etcd_members: &[u64]) -> Result<()> {
+        let state = self.shared.state();
+        let grant = state.expired_grants.iter().find(|(member, _)| !etcd_members.contains(member));
+        grant.map_or(Ok(()), |(_, violation)| Err(Error::new(violation)))
+    }
+
     /// After [`Self::stop`], waits until all leases have expired and all watchers have received the last event.
     ///
     /// # Errors

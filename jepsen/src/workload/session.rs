@@ -39,6 +39,8 @@ pub(super) struct State {
     pub(super) locks: BTreeMap<String, Vec<(i64, LockEvent)>>,
     /// What the clients have found wrong outside the history.
     pub(super) violations: Vec<String>,
+    /// Each lock that was granted after its key had expired, with the member that granted it.
+    pub(super) expired_grants: Vec<(u64, String)>,
 }
 
 impl Shared {

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_harness::client::retry;
-use cairn_harness::{Cluster, Deadline, Error, Member, Result, programs};
+use cairn_harness::{Cluster, Deadline, Error, Member, Result, TIMEOUT, programs};
 
 use super::cause::{Accident, Scene, Victim};
 use crate::control;
@@ -62,7 +61,11 @@ async fn recover_quorum(cluster: &mut Cluster, data: &mut Data) -> Result<String
     let (client, target) = (cluster.client(VICTIM), cluster.directory().join("recovered"));
     let survivor = &mut cluster.members[VICTIM];
     survivor.spawn()?;
-    retry("status", || client.status()).await?;
+    // As in etcd, a member serves clients only after it has applied a publication of its URLs, which its log may lack.
+    let deadline = Deadline::after(TIMEOUT);
+    while client.status().await.ok().is_none() && !survivor.log().contains("failed to publish local member") {
+        deadline.pause_async("the survivor's start").await?;
+    }
     if data::read(&client).await.is_some() {
         return Err(Error::new("a linearizable read succeeds without a quorum"));
     }

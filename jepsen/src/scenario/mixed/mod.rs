@@ -97,7 +97,9 @@ async fn run(
     let mut nemesis = Nemesis::new(testbed, &workloads, seed, transition);
     let survived = nemesis.run(duration).await;
     let mut figures = nemesis.figures();
+    let etcd_members = nemesis.etcd_members();
     workloads.stop().await?;
+    workloads.check_grants(&etcd_members)?;
     let checked = async {
         survived?;
         workloads.settle(&testbed.endpoints()[0]).await?;

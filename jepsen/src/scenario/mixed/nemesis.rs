@@ -164,6 +164,11 @@ impl<'a> Nemesis<'a> {
         }
     }
 
+    /// Returns the members of etcd in a transition.
+    pub(super) fn etcd_members(&self) -> Vec<u64> {
+        self.transition.as_ref().map(Transition::etcd_members).unwrap_or_default()
+    }
+
     pub(super) fn figures(&mut self) -> Figures {
         let mut figures = Figures::default();
         figures.add("faults", self.schedule.summary());

@@ -73,6 +73,11 @@ impl Transition {
         self.members.insert(id, (member.name.clone(), self.is_cairn(member)));
     }
 
+    /// Returns the members that are known to run etcd.
+    pub(super) fn etcd_members(&self) -> Vec<u64> {
+        self.members.iter().filter(|(_, (_, is_cairn))| !is_cairn).map(|(id, _)| *id).collect()
+    }
+
     /// Records the leader of a cluster in which no replacement is in progress.
     pub(super) fn record_leader(&mut self, members: &[Member], leader: usize) {
         let cairns = members.iter().filter(|member| self.is_cairn(member)).count();

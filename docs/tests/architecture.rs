@@ -57,7 +57,6 @@ const USES: &[(&str, &[&str])] = &[
     ("sim/checkers", &[]),
     ("sim/guest", &["client", "core"]),
     ("sim/machine", &["core", "sim"]),
-    ("sim/mutants", &[]),
     ("sim/servers", &["checkers", "core", "guest", "harness", "machine", "sim"]),
 ];
 

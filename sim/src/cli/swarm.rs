@@ -38,7 +38,7 @@ struct Outcome {
     coverage: Coverage,
 }
 
-/// Runs seeds in this process, and prints the lines that [`Swarm`] and `cairn-mutants` parse.
+/// Runs seeds in this process, and prints the lines that [`Swarm`] and `cargo mutated` parse.
 pub fn batch(start: u64, seeds: u64, seconds: u64) {
     for seed in start..start + seeds {
         println!("begin {seed}");

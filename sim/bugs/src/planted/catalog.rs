@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use crate::edit::{Edit, Line, SWITCH};
+use super::edit::{Edit, Line, SWITCH};
+use crate::tree;
 
 const DIRECTORY: &str = "sim/bugs";
 
@@ -60,8 +61,7 @@ pub(crate) fn read(root: &Path) -> Result<Vec<Bug>, String> {
     files.sort();
     let mut bugs: Vec<Bug> = Vec::new();
     for file in files {
-        let text = fs::read_to_string(root.join(&file)).map_err(|error| format!("{file}: {error}"))?;
-        for bug in parse(&file, &text)? {
+        for bug in parse(&file, &tree::read(root, &file)?)? {
             if bugs.iter().any(|other| other.name == bug.name) {
                 return Err(format!("{file}: another bug is also called {}", bug.name));
             }

@@ -4,9 +4,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::find::{self, Mutant};
+use super::find::{self, Mutant};
+use crate::tree;
 
-const PARTS: &str = include_str!("../../coverage/parts.txt");
+const PARTS: &str = include_str!("../../../coverage/parts.txt");
 
 fn hash(seed: u64, name: &str) -> u64 {
     let start = 0xcbf2_9ce4_8422_2325 ^ seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -32,7 +33,7 @@ fn sources(directory: &Path, into: &mut Vec<PathBuf>) -> Result<(), String> {
 ///
 /// # Errors
 /// A source file cannot be read or parsed.
-pub fn all(root: &Path, seed: u64) -> Result<Vec<Mutant>, String> {
+pub(crate) fn all(root: &Path, seed: u64) -> Result<Vec<Mutant>, String> {
     let mut files = Vec::new();
     for line in PARTS.lines().filter(|line| !line.starts_with('#')) {
         match line.strip_prefix('-') {
@@ -42,8 +43,8 @@ pub fn all(root: &Path, seed: u64) -> Result<Vec<Mutant>, String> {
     }
     let mut found = Vec::new();
     for path in files {
-        let text = fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))?;
         let name = path.strip_prefix(root).unwrap_or(&path).display().to_string();
+        let text = tree::read(root, &name)?;
         found.extend(find::mutants(&name, &text).map_err(|error| format!("{name}: {error}"))?);
     }
     found.sort_by_cached_key(|mutant| (hash(seed, &mutant.name), mutant.name.clone()));

@@ -2,10 +2,11 @@
 
 use std::ops::Range;
 
-use crate::find::{Change, Mutant};
+use super::find::{Change, Mutant};
+use crate::tree::NO_WARNINGS;
 
 /// The module that is added to the core.
-pub const SWITCH: &str = r#"//! Selects the active mutant.
+pub(crate) const SWITCH: &str = r#"//! Selects the active mutant.
 use std::io::Write as _;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -34,20 +35,20 @@ fn record(number: usize) {
 "#;
 
 /// An instrumented file with the locations of its mutants.
-#[derive(Debug, Default)]
-pub struct InstrumentedFile {
+#[derive(Debug)]
+pub(crate) struct InstrumentedFile {
     /// The instrumented source.
-    pub text: String,
+    pub(crate) text: String,
     /// Each mutant's number and byte range in `text`. An outer mutant follows its inner mutants.
-    pub places: Vec<(usize, Range<usize>)>,
+    pub(crate) places: Vec<(usize, Range<usize>)>,
 }
 
 /// Inserts the numbered mutants into a file's source.
-pub fn instrument(text: &str, mutants: &[(usize, &Mutant)]) -> InstrumentedFile {
+pub(crate) fn instrument(text: &str, mutants: &[(usize, &Mutant)]) -> InstrumentedFile {
     let mut sorted = mutants.to_vec();
     // An outer mutant sorts before its inner mutants.
     sorted.sort_by_key(|(number, mutant)| (mutant.place.start, usize::MAX - mutant.place.end, *number));
-    let mut out = InstrumentedFile::default();
+    let mut out = InstrumentedFile { text: NO_WARNINGS.to_owned(), places: Vec::new() };
     write(text, 0..text.len(), &sorted, &mut out);
     out
 }
@@ -113,7 +114,7 @@ fn write(text: &str, range: Range<usize>, mutants: &[(usize, &Mutant)], out: &mu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::find::mutants;
+    use crate::mutants::find::mutants;
 
     const SOURCE: &str = "
         struct Counter { n: u64 }
@@ -158,6 +159,6 @@ mod tests {
             assert!(instrumented.text.contains(&format!("on({number})")), "{}", instrumented.text);
         }
         syn::parse_file(&instrumented.text).expect("the instrumented source is valid Rust");
-        assert_eq!(instrument(SOURCE, &[]).text, SOURCE);
+        assert_eq!(instrument(SOURCE, &[]).text, [NO_WARNINGS, SOURCE].concat());
     }
 }

@@ -7,8 +7,9 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::catalog::{Bug, Finder};
-use crate::copy::{self, PatchedCopy};
+use super::catalog::{Bug, Finder};
+use crate::jobs::in_parallel;
+use crate::tree::{SERVERS, SIMULATOR, Tree};
 
 /// A search for injected bugs.
 #[derive(Debug)]
@@ -24,11 +25,13 @@ type Finding = Result<String, String>;
 
 impl Search<'_> {
     /// Returns whether all bugs were found.
-    pub(crate) fn run(&self, copy: &PatchedCopy) -> Result<bool, String> {
+    pub(crate) fn run(&self, copy: &Tree) -> Result<bool, String> {
         let is_simulated = |bug: &&Bug| matches!(bug.finder, Finder::Simulator { .. });
-        let simulator = self.bugs.iter().any(is_simulated).then(|| copy.build_simulator()).transpose()?;
+        let simulator =
+            self.bugs.iter().any(is_simulated).then(|| copy.build_release(SIMULATOR)).transpose()?;
+        let simulator = simulator.map(|programs| programs.join("cairn-sim"));
         let needs_servers = self.bugs.iter().any(|bug| matches!(bug.finder, Finder::Servers));
-        let programs = needs_servers.then(|| copy.build_servers()).transpose()?;
+        let programs = needs_servers.then(|| copy.build_release(SERVERS)).transpose()?;
         let targets = self.bugs.iter().filter_map(|bug| match &bug.finder {
             Finder::Test { target, .. } => Some(target),
             Finder::Simulator { .. } | Finder::Servers => None,
@@ -36,29 +39,27 @@ impl Search<'_> {
         for target in targets.collect::<BTreeSet<_>>() {
             let mut cargo = self.cargo_test(copy, target);
             cargo.arg("--no-run");
-            copy::build(cargo)?;
+            copy.build(cargo)?;
         }
         println!("| Bug | Description | Found by |\n|---|---|---|");
-        let (next, found) = (AtomicUsize::new(0), AtomicUsize::new(0));
-        let work = || {
-            while let Some(bug) = self.bugs.get(next.fetch_add(1, Ordering::Relaxed)) {
-                let finding = match &bug.finder {
-                    Finder::Simulator { method, recorded } => {
-                        let simulator = simulator.as_deref().expect("the simulator was built for this bug");
-                        self.simulate(simulator, bug, method, recorded.as_deref())
-                    }
-                    Finder::Servers => self.simulate_servers(
-                        programs.as_deref().expect("the programs were built for this bug"),
-                        bug,
-                    ),
-                    Finder::Test { target, name, .. } => self.test(copy, bug, target, name),
-                };
-                found.fetch_add(usize::from(finding.is_ok()), Ordering::Relaxed);
-                let text = finding.unwrap_or_else(|reason| format!("**MISSED**: {reason}"));
-                println!("| `{}` | {} | {} |", bug.name, bug.description, text.replace('|', "/"));
-            }
-        };
-        std::thread::scope(|scope| (0..self.jobs).for_each(|_| drop(scope.spawn(work))));
+        let found = AtomicUsize::new(0);
+        in_parallel(self.bugs.len(), self.jobs, |at| {
+            let bug = self.bugs[at];
+            let finding = match &bug.finder {
+                Finder::Simulator { method, recorded } => {
+                    let simulator = simulator.as_deref().expect("the simulator was built for this bug");
+                    self.simulate(simulator, bug, method, recorded.as_deref())
+                }
+                Finder::Servers => self.simulate_servers(
+                    programs.as_deref().expect("the programs were built for this bug"),
+                    bug,
+                ),
+                Finder::Test { target, name, .. } => self.test(copy, bug, target, name),
+            };
+            found.fetch_add(usize::from(finding.is_ok()), Ordering::Relaxed);
+            let text = finding.unwrap_or_else(|reason| format!("**MISSED**: {reason}"));
+            println!("| `{}` | {} | {} |", bug.name, bug.description, text.replace('|', "/"));
+        });
         let found = found.into_inner();
         println!("\n{found} of {} found", self.bugs.len());
         Ok(found == self.bugs.len())
@@ -75,7 +76,7 @@ impl Search<'_> {
         find(command.args(self.options.chunks(2).filter(|option| option[0] != "--seconds").flatten()), bug)
     }
 
-    fn test(&self, copy: &PatchedCopy, bug: &Bug, target: &[String], name: &str) -> Finding {
+    fn test(&self, copy: &Tree, bug: &Bug, target: &[String], name: &str) -> Finding {
         let passes = |cargo: &mut Command| run(cargo.arg(name)).map(|output| output.status.success());
         if passes(self.cargo_test(copy, target).env("CAIRN_BUG", &bug.name))? {
             Err(format!("no test called `{name}` fails"))
@@ -87,12 +88,12 @@ impl Search<'_> {
     }
 
     /// Selects the same packages for all tests, because each selection needs its own build of the dependencies.
-    fn cargo_test(&self, copy: &PatchedCopy, target: &[String]) -> Command {
+    fn cargo_test(&self, copy: &Tree, target: &[String]) -> Command {
         let packages = self.bugs.iter().filter_map(|bug| match &bug.finder {
             Finder::Test { package, .. } => Some(format!("--package={package}")),
             Finder::Simulator { .. } | Finder::Servers => None,
         });
-        let mut cargo = copy.cargo_test();
+        let mut cargo = copy.cargo("test", "tests");
         cargo.args(packages.collect::<BTreeSet<_>>()).args(target);
         cargo
     }

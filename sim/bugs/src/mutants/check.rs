@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
+
+use crate::jobs::in_parallel;
 
 /// A run hangs if it takes this much longer than ten runs without the mutant.
 const HANG_MARGIN: Duration = Duration::from_secs(20);
@@ -19,16 +20,16 @@ const UNMODIFIED_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A simulation, with its arguments before the seed.
 #[derive(Clone, Debug)]
-pub struct Simulation {
+pub(crate) struct Simulation {
     /// The executable.
-    pub program: PathBuf,
+    pub(crate) program: PathBuf,
     /// The arguments.
-    pub args: Vec<String>,
+    pub(crate) args: Vec<String>,
 }
 
 /// The result of one process.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// The process has ended without a failure.
     Passed,
     /// The first failure.
@@ -39,22 +40,14 @@ pub enum Outcome {
 
 /// The runs of one simulation with one mutant.
 #[derive(Clone, Debug, Default)]
-pub struct Attempt {
+pub(crate) struct Attempt {
     /// The mutant's number.
-    pub number: usize,
+    pub(crate) number: usize,
     /// The number of runs.
-    pub runs: usize,
+    pub(crate) runs: usize,
     /// How the mutant was detected, if it was.
-    pub failure: Option<String>,
+    pub(crate) failure: Option<String>,
     spent: Duration,
-}
-
-/// Calls `work` with each number below `count`.
-pub fn in_parallel(count: usize, jobs: usize, work: impl Fn(usize) + Sync) {
-    let next = AtomicUsize::new(0);
-    let numbers =
-        || std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(|at| *at < count);
-    thread::scope(|scope| (0..jobs).for_each(|_| drop(scope.spawn(|| numbers().for_each(&work)))));
 }
 
 impl Simulation {
@@ -64,7 +57,7 @@ impl Simulation {
     }
 
     /// Runs until the first failure, and returns the time that this took. Number 0 is the unmodified code.
-    pub fn run(&self, seed: usize, number: usize, limit: Duration) -> (Outcome, Duration) {
+    pub(crate) fn run(&self, seed: usize, number: usize, limit: Duration) -> (Outcome, Duration) {
         let (mut command, start) = (Command::new(&self.program), Instant::now());
         command.args(&self.args).arg(seed.to_string()).env("CAIRN_MUTANT", number.to_string());
         command.env("CAIRN_REACHED", self.reached_file(seed)).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -89,7 +82,7 @@ impl Simulation {
 
     /// Tries the seeds from 1 on, until each mutant is detected or has spent its `budget`. Also returns the failures of the
     /// unmodified code, whose seeds count for no mutant.
-    pub fn check(
+    pub(crate) fn check(
         &self,
         numbers: &[usize],
         seeds: usize,

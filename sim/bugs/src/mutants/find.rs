@@ -11,7 +11,7 @@ use syn::{Attribute, BinOp, Block, Expr, ImplItemFn, Item, ItemFn, ItemImpl, Ret
 
 /// The kind of a mutation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
+pub(crate) enum Change {
     /// Replaces a binary operator.
     Operator {
         /// The left operand's bytes.
@@ -33,25 +33,25 @@ pub enum Change {
 
 /// One mutation at one place.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mutant {
+pub(crate) struct Mutant {
     /// The file's path, relative to the workspace root.
-    pub file: String,
+    pub(crate) file: String,
     /// The bytes that are replaced.
-    pub place: Range<usize>,
+    pub(crate) place: Range<usize>,
     /// The line number.
-    pub line: usize,
+    pub(crate) line: usize,
     /// The mutation.
-    pub change: Change,
+    pub(crate) change: Change,
     /// Identifies the mutant by file, function and source text. It stays valid while that function is
     /// unchanged.
-    pub name: String,
+    pub(crate) name: String,
 }
 
 /// Returns all mutants of a file.
 ///
 /// # Errors
 /// The file is not valid Rust.
-pub fn mutants(file: &str, text: &str) -> Result<Vec<Mutant>, syn::Error> {
+pub(crate) fn mutants(file: &str, text: &str) -> Result<Vec<Mutant>, syn::Error> {
     let parsed = syn::parse_file(text)?;
     let mut finder = Finder { file, text, owner: String::new(), function: None, found: Vec::new() };
     finder.visit_file(&parsed);

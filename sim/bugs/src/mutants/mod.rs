@@ -1,20 +1,32 @@
-//! The command line of the mutation tests.
+//! `cargo mutated`: measures the simulations on random small mistakes in the product.
+//!
+//! - [`find`] lists each [`Mutant`]: a place in the source and a small change to it.
+//! - [`sample`] orders the mutants pseudo-randomly, so that a prefix is a stable sample.
+//! - [`instrument`] inserts mutants into a file. The environment variable `CAIRN_MUTANT` enables one of them.
+//! - [`build`] writes and compiles the instrumented copy of the workspace.
+//! - [`mod@check`] runs the simulations against each mutant.
+
+mod build;
+mod check;
+mod find;
+mod instrument;
+mod sample;
 
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 use std::time::Duration;
 
-use cairn_mutants::build::Tree;
-use cairn_mutants::check::{Outcome, Simulation, in_parallel};
-use cairn_mutants::find::Mutant;
-use cairn_mutants::sample;
 use clap::{Args, Parser};
+
+use self::check::{Outcome, Simulation};
+use self::find::Mutant;
+use crate::jobs::in_parallel;
+use crate::tree::{self, root};
 
 /// Measures the simulations on mutants. See papers/mutants.md.
 #[derive(Debug, Parser)]
 #[command(bin_name = "cargo mutated")]
 enum Command {
-    /// Prints a sample of mutants that compile, for sim/mutants/sample.txt.
+    /// Prints a sample of mutants that compile, for sim/bugs/mutants/sample.txt.
     Sample {
         /// Number of mutants.
         #[arg(long, default_value_t = 100)]
@@ -55,9 +67,18 @@ struct Trial {
 
 const DETECTED_PERCENT_MIN: usize = 85;
 /// The committed sample.
-const SAMPLE: &str = "sim/mutants/sample.txt";
+const SAMPLE: &str = "sim/bugs/mutants/sample.txt";
 /// The prefix of an indented remark that marks the mutant above it as undetectable by any test.
 const EQUIVALENT: &str = "equivalent:";
+
+/// Runs the command, whose name is the first argument, and returns whether its checks have passed.
+pub(crate) fn run(args: &[String]) -> Result<bool, String> {
+    match Command::parse_from(args) {
+        Command::Sample { count, seed } => print_sample(count, seed),
+        Command::Check { trial, seeds, server_seeds, flags } => check(trial, [seeds, server_seeds], flags),
+        Command::Compare(trial) => compare(trial),
+    }
+}
 
 /// Returns the names in a sample, and whether each mutant is equivalent to the unmodified code.
 fn read(text: &str) -> Vec<(&str, bool)> {
@@ -71,15 +92,10 @@ fn read(text: &str) -> Vec<(&str, bool)> {
     names
 }
 
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the package is in sim/mutants")
-}
-
 impl Trial {
     /// Selects the mutants. Returns the whole sample, and the directory of its programs.
     fn build(&mut self) -> Result<(Vec<Mutant>, PathBuf), String> {
-        let text =
-            std::fs::read_to_string(root().join(SAMPLE)).map_err(|error| format!("{SAMPLE}: {error}"))?;
+        let text = tree::read(root(), SAMPLE)?;
         let (all, names) = (sample::all(root(), 0)?, read(&text));
         let find = |(name, _): &(&str, bool)| {
             let found = all.iter().find(|mutant| mutant.name == *name).cloned();
@@ -91,7 +107,7 @@ impl Trial {
         } else if !self.numbers.iter().all(|number| (1..=names.len()).contains(number)) {
             return Err(format!("the sample has the numbers 1 to {}", names.len()));
         }
-        Tree::new(root()).build(&mutants).map(|programs| (mutants, programs))
+        build::programs(root(), &mutants).map(|programs| (mutants, programs))
     }
 }
 
@@ -164,25 +180,10 @@ fn compare(mut trial: Trial) -> Result<bool, String> {
 
 fn print_sample(count: usize, seed: u64) -> Result<bool, String> {
     let all = sample::all(root(), seed)?;
-    let chosen = Tree::new(root()).compiling(&all, count)?;
+    let chosen = build::compiling(root(), &all, count)?;
     println!("# {} of {} mutants, by `cargo mutated sample --seed {seed}`.", chosen.len(), all.len());
     chosen.iter().for_each(|mutant| println!("{}", mutant.name));
     Ok(true)
-}
-
-fn main() -> ExitCode {
-    let result = match Command::parse() {
-        Command::Sample { count, seed } => print_sample(count, seed),
-        Command::Check { trial, seeds, server_seeds, flags } => check(trial, [seeds, server_seeds], flags),
-        Command::Compare(trial) => compare(trial),
-    };
-    match result {
-        Ok(enough) => ExitCode::from(u8::from(!enough)),
-        Err(error) => {
-            eprintln!("{error}");
-            ExitCode::from(2)
-        }
-    }
 }
 
 #[cfg(test)]

@@ -6,7 +6,6 @@ use std::net::TcpStream;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Stdio;
-use std::time::{Duration, Instant};
 
 use cairn_core::backend::Backend;
 use cairn_core::backend::tree::{TreeBackend, TreeOptions};
@@ -130,17 +129,6 @@ fn the_exit_status_reports_the_terminating_signal() {
         process.signal(signal);
         assert_eq!(process.wait_exit().unwrap().signal(), Some(signal.as_raw()), "{}", process.log());
     }
-}
-
-/// No other member can take over the leadership, so there is no election to wait for.
-#[test]
-fn a_single_member_stops_without_waiting_for_an_election() {
-    const ELECTION: Duration = Duration::from_secs(50);
-    let election = format!("--election-timeout={}", ELECTION.as_millis());
-    let mut cluster = Side::Cairn.start(1, &["--heartbeat-interval=5000", &election]);
-    let start = Instant::now();
-    cluster.members[0].terminate().unwrap();
-    assert!(start.elapsed() < ELECTION / 2, "{:?}", start.elapsed());
 }
 
 #[test]

@@ -20,6 +20,7 @@ fn expect_refusal(member: &mut Member, text: &str) {
     assert!(member.log().contains(text), "{}", member.log_tail());
 }
 
+/// A start beside a running peer depends on timing, so `sim/servers` tests it in simulated time.
 #[test]
 fn the_first_member_of_a_grown_cluster_never_rejoins_without_its_data() {
     let mut cluster = Side::Cairn.start(1, FLAGS);
@@ -30,16 +31,9 @@ fn the_first_member_of_a_grown_cluster_never_rejoins_without_its_data() {
     let [first, second] = &mut cluster.members[..] else { panic!("there are two members") };
     wait_until("the peer has the key", || try_ctl(&second.client_url(), "get key").is_ok());
 
-    // On a busy host, the peer may miss the short wait. The member then exits later, and keeps its files.
-    wait_until("a start is refused before it serves, and leaves no database", || {
-        wipe(first);
-        first.spawn().unwrap();
-        expect_refusal(first, "has already been bootstrapped");
-        !first.data_dir.join("member/snap/db").exists()
-    });
-
     // Without a running peer, nothing distinguishes this start from the start of a new cluster.
     second.kill();
+    wipe(first);
     first.start().unwrap();
     ctl(&url, "put key new");
     first.restart().unwrap();

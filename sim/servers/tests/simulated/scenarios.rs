@@ -1,12 +1,14 @@
 //! Scripted accidents on simulated machines.
 
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use cairn_core::rng::Rng;
 use cairn_machine::world::{self, sleep};
-use cairn_machine::{Conditions, Finished, Machine, Process, Trigger, Volume};
+use cairn_machine::{Conditions, Exit, Finished, Machine, Process, Program, Trigger, Volume};
 use cairn_servers::Programs;
-use cairn_sim::time::SECOND;
+use cairn_sim::time::{MS, SECOND};
+use madsim::time::timeout;
 
 struct Host {
     machine: Machine,
@@ -31,11 +33,13 @@ fn simulate<const N: usize, T: Send>(seed: u64, scenario: impl AsyncFnOnce([Host
 
 impl Host {
     fn serve(&self, flags: &str) -> Process {
-        let (process, log) = self
-            .machine
-            .spawn(self.programs.command("cairn", &format!("--name=only {} {flags}", self.urls())));
+        let (process, log) = self.machine.spawn(self.server(flags));
         madsim::task::spawn(async { println!("{}", Finished::collect(log).await.text) });
         process
+    }
+
+    fn server(&self, flags: &str) -> Program {
+        self.programs.command("cairn", &format!("--name=only {} {flags}", self.urls()))
     }
 
     fn urls(&self) -> String {
@@ -106,6 +110,53 @@ fn a_young_member_without_its_segments_does_not_start_empty() {
         });
         let server = host.serve("--data-dir=/data");
         assert!(host.has_key().await.is_err() && !server.is_running());
+    });
+}
+
+#[test]
+fn a_wiped_founder_with_a_running_peer_is_refused_before_it_serves() {
+    // On one host, the founder waits for a shorter time, and its peer dials more often.
+    for (own, other, other_host) in [("192.0.2.1", "192.0.2.2", 1), ("127.0.0.1", "127.0.0.1", 0)] {
+        simulate(1, async move |hosts: [Host; 2]| {
+            let (own, other) = (format!("http://{own}:2380"), format!("http://{other}:2480"));
+            let urls = |url| format!("--listen-peer-urls={url} --initial-advertise-peer-urls={url}");
+            let (founder, flags) = (&hosts[0], format!("--data-dir=/data {}", urls(&own)));
+            let server = founder.serve(&flags);
+            founder.control(&format!("member add second --peer-urls={other}")).await.unwrap();
+            hosts[other_host].serve(&format!(
+                "--name=second --initial-cluster-state=existing --initial-cluster=only={own},second={other} \
+                 --listen-client-urls=http://127.0.0.1:2479 {}",
+                urls(&other)
+            ));
+            founder.put().await;
+            server.kill();
+            // The starts fall into different parts of the peer's pause between two dials.
+            for downtime in [0, 30, 170, 410, 1_300, 5_000] {
+                founder.machine.volume(|volume| volume.remove("/data"));
+                sleep(downtime * MS).await;
+                let (_server, log) = founder.machine.spawn(founder.server(&flags));
+                let refused = timeout(Duration::from_secs(20), Finished::collect(log)).await;
+                let Finished { exit, text } = refused.expect("the founder exits");
+                assert!(exit == Exit::Code(1) && text.contains("has already been bootstrapped"), "{text}");
+                assert!(!text.contains("ready to serve client requests"), "after {downtime} ms: {text}");
+                let files = founder.machine.volume(|volume| volume.files("/data"));
+                assert!(!files.iter().any(|path| path.ends_with("/snap/db")), "{files:?}");
+            }
+        });
+    }
+}
+
+/// No other member can take over the leadership, so there is no election to wait for.
+#[test]
+fn a_single_member_stops_without_waiting_for_an_election() {
+    simulate(1, async |[host]| {
+        // The member waits for as long before its first election.
+        let server = host.serve("--heartbeat-interval=5000 --election-timeout=50000");
+        sleep(50 * SECOND).await;
+        host.put().await;
+        server.terminate();
+        sleep(5 * SECOND).await;
+        assert!(!server.is_running());
     });
 }
 

@@ -290,7 +290,9 @@ mod tests {
         assert_eq!(measured.done(), 99);
         assert!(measured.latency.max() >= 390_000, "{}", measured.latency.max());
         assert!(measured.latency.value_at_quantile(0.5) >= 150_000);
-        assert!(measured.service.value_at_quantile(0.5) < 150_000);
+        // The service times of one client do not overlap, so the longer half of them fits into the run.
+        let service = Duration::from_micros(measured.service.value_at_quantile(0.5));
+        assert!(49 * service <= measured.elapsed, "{service:?} in {:?}", measured.elapsed);
     }
 
     #[tokio::test]

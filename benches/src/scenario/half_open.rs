@@ -22,6 +22,8 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
+use super::shared::LatencyBound;
+
 /// A client's pause between two puts, and between two new connections.
 const PACE: Duration = Duration::from_millis(2);
 const CONNECT_PACE: Duration = Duration::from_millis(20);
@@ -45,9 +47,9 @@ pub struct HalfOpen {
     /// Duration of a phase in milliseconds.
     #[arg(long = "phase", default_value_t = 4_000)]
     pub phase_ms: u64,
-    /// Fail if the half-open connections multiply a p99 by this factor or more.
-    #[arg(long, default_value_t = 2.0)]
-    pub p99_ratio_max: f64,
+    /// Fail if the half-open connections multiply a p99 by this factor or more; `none` skips this check.
+    #[arg(long, default_value = "2")]
+    pub p99_ratio_max: LatencyBound,
     /// Member memory that each half-open connection may use, in KiB.
     #[arg(long = "kib-each", default_value_t = 20)]
     pub kib_per_connection: u64,
@@ -111,10 +113,11 @@ impl HalfOpen {
             let counts = format!("{} and {}", control.len(), loaded.len());
             let text = format!("{} and {}, {ratio:.2} times ({counts} samples)", ms(quiet), ms(crowded));
             figures.add(format!("p99 of {what} without and with {} half-open", self.connections), &text);
-            if ratio >= self.p99_ratio_max {
-                violations.push(format!("{what}: p99 {text}, allowed {} times", self.p99_ratio_max));
+            if let Some(max) = self.p99_ratio_max.0.filter(|max| ratio >= *max) {
+                violations.push(format!("{what}: p99 {text}, allowed {max} times"));
             }
         }
+        self.p99_ratio_max.report("the p99 ratio", &mut figures);
         figures.add("server memory growth", mib(grown));
         if grown > (self.connections as u64 * self.kib_per_connection) << 10 {
             violations.push(format!("the server's memory grew by {}", mib(grown)));

@@ -16,6 +16,7 @@ use cairn_harness::figures::{Figures, ms, percentile};
 use cairn_harness::{Binary, Cluster, Error, Leader, Result, TIMEOUT};
 use tokio::task::JoinSet;
 
+use super::shared::LatencyBound;
 use flood::{Flood, FloodStats};
 
 /// How long the server's capacity is measured.
@@ -47,9 +48,10 @@ pub struct Overload {
     /// Fraction of their throughput that the ordinary clients must keep.
     #[arg(long, default_value_t = 0.8)]
     pub throughput_min: f64,
-    /// Fail if the ordinary clients' p99 exceeds that of the control phases by more than this factor.
-    #[arg(long, default_value_t = 2.0)]
-    pub p99_ratio_max: f64,
+    /// Fail if the ordinary clients' p99 exceeds that of the control phases by more than this factor; `none` skips
+    /// this check.
+    #[arg(long, default_value = "2")]
+    pub p99_ratio_max: LatencyBound,
     /// Number of members.
     #[arg(long, default_value_t = 1)]
     pub members: usize,
@@ -131,7 +133,7 @@ impl Overload {
         if kept < self.throughput_min {
             violations.push(format!("the other clients keep only {kept:.2} of their throughput"));
         }
-        if ratio > self.p99_ratio_max {
+        if self.p99_ratio_max.is_exceeded(ratio, &mut figures) {
             violations.push(format!("the other clients' p99 is multiplied by {ratio:.2}"));
         }
         if lost > 0 {

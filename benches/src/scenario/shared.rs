@@ -13,15 +13,21 @@ use tokio::task::JoinSet;
 /// Operations per transaction while keys are loaded. This is etcd's default limit.
 const BATCH: usize = 128;
 
-/// An optional upper bound on the ratio of two p99 latencies. Its flag takes a number or `none`.
+/// An optional upper bound on a latency, or on the ratio of two. Its flag takes a number or `none`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct LatencyBound(pub Option<f64>);
 
 impl LatencyBound {
     /// Returns whether `ratio` exceeds the bound, and reports the bound or its absence in `figures`.
     pub(super) fn is_exceeded(self, ratio: f64, figures: &mut Figures) -> bool {
-        figures.add("bound on the p99 ratio", self.0.map_or("NOT CHECKED".to_owned(), |max| max.to_string()));
+        self.report("the p99 ratio", figures);
         self.0.is_some_and(|max| ratio > max)
+    }
+
+    /// Reports the bound on `what`, or its absence, in `figures`.
+    pub(super) fn report(self, what: &str, figures: &mut Figures) {
+        figures
+            .add(format!("bound on {what}"), self.0.map_or("NOT CHECKED".to_owned(), |max| max.to_string()));
     }
 }
 

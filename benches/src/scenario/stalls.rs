@@ -13,7 +13,7 @@ use cairn_harness::client::{Client, Watch, prefix_range, prefix_watcher, revisio
 use cairn_harness::figures::{Figures, ms};
 use cairn_harness::{Binary, Cluster, Deadline, Error, Result, Signal, TIMEOUT, signal};
 
-use super::shared::{baseline, load_keys};
+use super::shared::{LatencyBound, baseline, load_keys};
 
 /// Concurrent requests while data is loaded.
 const LOADERS: usize = 64;
@@ -50,12 +50,12 @@ pub struct Stalls {
     #[arg(long, default_value_t = 5_000)]
     pub waiting: usize,
     /// Maximum latency of a put in milliseconds. During the deletion, etcd's latency is the bound if it is
-    /// higher.
-    #[arg(long, default_value_t = 250)]
-    pub put_ms: u64,
-    /// Maximum time until the isolated member accepts a put again, in milliseconds.
-    #[arg(long, default_value_t = 1_000)]
-    pub resume_ms: u64,
+    /// higher. With `none`, every put must succeed instead.
+    #[arg(long, default_value = "250")]
+    pub put_ms: LatencyBound,
+    /// Maximum time until the isolated member accepts a put again, in milliseconds, or `none`.
+    #[arg(long, default_value = "1000")]
+    pub resume_ms: LatencyBound,
     /// Do not measure the deletion on etcd for comparison.
     #[arg(long)]
     pub alone: bool,
@@ -69,9 +69,11 @@ impl Stalls {
     pub async fn run(&self, binary: &Binary) -> Result<Figures> {
         let plan = if self.full { self.at_full_size() } else { self.clone() };
         let extra = ["--quota-backend-bytes", "8589934592"];
-        let etcd = baseline(binary, plan.alone)?;
+        let etcd = baseline(binary, plan.alone || plan.put_ms.0.is_none())?;
         let mut figures = Figures::default();
-        let mut deletion = Duration::from_millis(plan.put_ms);
+        plan.put_ms.report("a put, in ms", &mut figures);
+        plan.resume_ms.report("the first put after the isolation, in ms", &mut figures);
+        let mut deletion = duration_max(plan.put_ms);
         if let Some(etcd) = etcd {
             let cluster = Cluster::start(&etcd.path, 3, &extra)?;
             let slowest =
@@ -98,7 +100,7 @@ impl Stalls {
     }
 
     async fn steps(&self, cluster: &Cluster, deletion: Duration, figures: &mut Figures) -> Result<()> {
-        let limit = Duration::from_millis(self.put_ms);
+        let limit = duration_max(self.put_ms);
         let term = cluster.leader_async().await?.term;
         let mut slow = Vec::new();
         let mut record = |what: String, slowest: Duration, limit: Duration, figures: &mut Figures| {
@@ -117,7 +119,7 @@ impl Stalls {
         record(format!("the deletion of {} keys", self.keys), slowest, deletion, figures);
         let resumed = self.isolate_member(cluster).await?;
         figures.add(format!("first put of a member with {} pending writes", self.waiting), ms(resumed));
-        if resumed > Duration::from_millis(self.resume_ms) {
+        if resumed > duration_max(self.resume_ms) {
             slow.push(format!("the isolated member accepted a put only after {}", ms(resumed)));
         }
         let after = cluster.leader_async().await?.term;
@@ -142,7 +144,7 @@ impl Stalls {
             let put = client.put(&format!("large/{number}"), &value).await.or_fail("put a large value")?;
             first = if first == 0 { revision(&put.header) } else { first };
         }
-        slowest_put_during(&url, async {
+        self.slowest_put_during(&url, async {
             let mut stream = client.watch(vec![prefix_watcher("large/", first)]).await?;
             let mut left = self.large_values;
             while left > 0 {
@@ -160,7 +162,7 @@ impl Stalls {
         let first = Client::new(&url, LONG_TIMEOUT).put("event/", "first").await.or_fail("put")?;
         let first = revision(&first.header);
         load_keys(&url, "event/", self.events, 300, LOADERS).await?;
-        slowest_put_during(&url, async {
+        self.slowest_put_during(&url, async {
             let mut streams = Vec::new();
             for _ in 0..self.streams {
                 // Each stream has its own connection, because unread events would block the other streams of
@@ -192,7 +194,7 @@ impl Stalls {
             }));
         }
         join_all(writers).await?;
-        slowest_put_during(&url, async {
+        self.slowest_put_during(&url, async {
             let request = pb::RangeRequest { key: "hot".into(), revision: first, ..Default::default() };
             let found = client.range(request).await.or_fail("read the first version")?;
             let value = found.kvs.first().map(|kv| kv.value.clone());
@@ -210,7 +212,7 @@ impl Stalls {
         let url = leader_url(cluster).await?;
         load_keys(&url, "key/", self.keys, 20, LOADERS).await?;
         let client = Client::new(&url, LONG_TIMEOUT);
-        slowest_put_during(&url, async {
+        self.slowest_put_during(&url, async {
             // The request may time out and still be applied, so poll for its effect.
             client.delete_prefix("key/").await;
             let deadline = Deadline::after(LONG_TIMEOUT);
@@ -267,6 +269,45 @@ impl Stalls {
         join_all(writers).await?;
         Ok(resumed)
     }
+
+    /// Sends small puts while `work` runs, and returns the highest latency.
+    async fn slowest_put_during(
+        &self,
+        url: &str,
+        work: impl Future<Output = Result<()>>,
+    ) -> Result<Duration> {
+        let stop = Arc::new(AtomicBool::new(false));
+        let putting = {
+            let (client, stop) = (Client::new(url, TIMEOUT), stop.clone());
+            let has_bound = self.put_ms.0.is_some();
+            tokio::spawn(async move {
+                let mut slowest = Duration::ZERO;
+                while !stop.load(Ordering::Relaxed) {
+                    let begin = Instant::now();
+                    let put = client.put("probe", "value").await;
+                    let elapsed = begin.elapsed();
+                    // Under a bound, a put that the server timed out is not an error. Its waiting time counts as
+                    // its latency.
+                    if elapsed < SERVER_TIMEOUT || !has_bound {
+                        put.or_fail("a small put")?;
+                    }
+                    slowest = slowest.max(elapsed);
+                    tokio::time::sleep(PACE).await;
+                }
+                Ok::<_, Error>(slowest)
+            })
+        };
+        let done = work.await;
+        stop.store(true, Ordering::Relaxed);
+        let slowest = putting.await?;
+        done?;
+        slowest
+    }
+}
+
+/// Converts a bound in milliseconds.
+fn duration_max(bound: LatencyBound) -> Duration {
+    bound.0.map_or(Duration::MAX, |millis| Duration::from_micros((millis * 1e3) as u64))
 }
 
 /// Returns the kernel's description of a process's state, such as `T (stopped)` or `Z (zombie)`.
@@ -278,35 +319,6 @@ fn process_state(pid: u32) -> String {
 async fn leader_url(cluster: &Cluster) -> Result<String> {
     let leader = cluster.leader_async().await?.index;
     Ok(cluster.client_url(leader))
-}
-
-/// Sends small puts while `work` runs, and returns the highest latency.
-async fn slowest_put_during(url: &str, work: impl Future<Output = Result<()>>) -> Result<Duration> {
-    let stop = Arc::new(AtomicBool::new(false));
-    let putting = {
-        let (client, stop) = (Client::new(url, TIMEOUT), stop.clone());
-        tokio::spawn(async move {
-            let mut slowest = Duration::ZERO;
-            while !stop.load(Ordering::Relaxed) {
-                let begin = Instant::now();
-                let put = client.put("probe", "value").await;
-                let elapsed = begin.elapsed();
-                // A put that the server timed out is not an error here. Its waiting time counts as its
-                // latency.
-                if elapsed < SERVER_TIMEOUT {
-                    put.or_fail("a small put")?;
-                }
-                slowest = slowest.max(elapsed);
-                tokio::time::sleep(PACE).await;
-            }
-            Ok::<_, Error>(slowest)
-        })
-    };
-    let done = work.await;
-    stop.store(true, Ordering::Relaxed);
-    let slowest = putting.await?;
-    done?;
-    slowest
 }
 
 async fn join_all(tasks: Vec<tokio::task::JoinHandle<Result<()>>>) -> Result<()> {

@@ -1,7 +1,7 @@
 //! The stress scenarios with small sizes.
 //!
-//! A shared machine makes latencies unreliable, so the latency bounds are loose or switched off. `cairn-bench` has the
-//! full sizes and the strict bounds as its defaults.
+//! A shared machine makes latencies unreliable, so the latency bounds are switched off. `cairn-bench` has the full
+//! sizes and the bounds as its defaults.
 
 use cairn_benches::scenario::{Big, HalfOpen, LatencyBound, Overload, Stalls};
 use cairn_harness::Binary;
@@ -34,7 +34,7 @@ async fn a_greedy_client_does_not_starve_other_clients() {
         rounds: 2,
         phase_ms: 1_500,
         throughput_min: 0.5,
-        p99_ratio_max: 5.0,
+        p99_ratio_max: LatencyBound(None),
         members: 1,
     };
     println!("{}", scenario.run(&Binary::under_test().unwrap()).await.unwrap());
@@ -51,8 +51,8 @@ async fn expensive_requests_cause_no_election() {
         versions: 3_000,
         keys: 10_000,
         waiting: 2_000,
-        put_ms: 5_000,
-        resume_ms: 10_000,
+        put_ms: LatencyBound(None),
+        resume_ms: LatencyBound(None),
         alone: true,
     };
     println!("{}", scenario.run(&Binary::under_test().unwrap()).await.unwrap());
@@ -64,10 +64,9 @@ async fn half_open_connections_do_not_block_other_clients() {
     let scenario = HalfOpen {
         connections: 500,
         clients: 4,
-        // With 100 new connections or fewer, their p99 would be the maximum.
         rounds: 4,
         phase_ms: 2_000,
-        p99_ratio_max: 20.0,
+        p99_ratio_max: LatencyBound(None),
         kib_per_connection: 60,
     };
     println!("{}", scenario.run(&Binary::under_test().unwrap()).await.unwrap());

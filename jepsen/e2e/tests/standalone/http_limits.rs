@@ -4,9 +4,9 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::thread;
-use std::time::{Duration, Instant};
 
 use cairn_e2e::servers::Side;
+use cairn_e2e::wait::wait_until;
 use cairn_e2e::websocket::dial;
 use cairn_harness::{Cluster, http};
 
@@ -140,10 +140,6 @@ fn slow_requests_do_not_block_other_clients() {
 
     // The server times out headers that never end, even if bytes keep arriving.
     let mut stream = dial(&url);
-    let begin = Instant::now();
     stream.write_all(PUT.as_bytes()).unwrap();
-    while stream.write_all(b"X").is_ok() {
-        assert!(begin.elapsed() < Duration::from_secs(60), "the server keeps waiting");
-        thread::sleep(Duration::from_millis(100));
-    }
+    wait_until("the server closes the connection", || stream.write_all(b"X").is_err());
 }

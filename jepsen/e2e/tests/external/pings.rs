@@ -13,6 +13,8 @@ use cairn_harness::Ports;
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 const PING: &[u8] = b"\0\0\x08\x06\0\0\0\0\0pingpong";
 const PINGS: usize = 8;
+/// Enough pings that some follow each other closely, even on a busy host.
+const MANY_PINGS: usize = 10_000;
 
 /// Returns the frames that open a watch stream and watch the key "a".
 fn watch(stream: u8) -> Vec<u8> {
@@ -63,10 +65,10 @@ impl Client {
         }
     }
 
-    /// Pings until the server ends the connection, and returns the outcome of each ping.
-    fn flood(&mut self, pause: Duration) -> Vec<String> {
+    /// Pings `count` times or until the server ends the connection, and returns the outcome of each ping.
+    fn flood(&mut self, count: usize, pause: Duration) -> Vec<String> {
         let mut outcomes = Vec::new();
-        for _ in 0..PINGS {
+        for _ in 0..count {
             // The server enforces a minimum time between pings, so this test has to let time pass.
             std::thread::sleep(pause);
             self.send(PING);
@@ -78,7 +80,7 @@ impl Client {
                 }
             }
         }
-        if outcomes.len() < PINGS || outcomes.last().is_some_and(|last| !last.starts_with("ack")) {
+        if outcomes.len() < count || outcomes.last().is_some_and(|last| !last.starts_with("ack")) {
             outcomes.push(self.until(6).expect_err("nothing is served after GOAWAY"));
         }
         outcomes
@@ -89,16 +91,19 @@ impl Client {
 fn outcomes(side: Side, min_time: &str) -> [Vec<String>; 3] {
     let ports = Ports::free();
     let _cluster = side.start_on(&[ports], &[&format!("--grpc-keepalive-min-time={min_time}")]);
-    let idle = Client::connect(ports).flood(Duration::ZERO);
-    let streaming = |pause| {
+    let idle = Client::connect(ports).flood(PINGS, Duration::ZERO);
+    let streaming = |count, pause| {
         let mut client = Client::connect(ports);
         client.send(&watch(1));
         client.until(0).expect("the watcher is created");
-        client.flood(pause)
+        client.flood(count, pause)
     };
-    // On a busy host, a round trip can take longer than the short minimum time.
-    let flood = if min_time == "10ms" { Vec::new() } else { streaming(Duration::ZERO) };
-    [idle, flood, streaming(Duration::from_millis(15))]
+    let mut flood = streaming(MANY_PINGS, Duration::ZERO);
+    // A round trip can take longer than the short minimum time, so the number of acknowledgements varies.
+    if min_time == "10ms" {
+        flood.dedup();
+    }
+    [idle, flood, streaming(PINGS, Duration::from_millis(15))]
 }
 
 #[test]
@@ -106,7 +111,9 @@ fn a_flood_of_pings_ends_the_connection_as_in_etcd() {
     for min_time in ["5s", "10ms"] {
         let [etcd, ours] = Side::BOTH.map(|side| outcomes(side, min_time));
         assert_eq!(etcd, ours, "--grpc-keepalive-min-time={min_time}");
-        assert!(ours[0].iter().any(|outcome| outcome.contains("too_many_pings")), "{ours:?}");
+        for flood in &ours[..2] {
+            assert!(flood.iter().any(|outcome| outcome.contains("too_many_pings")), "{ours:?}");
+        }
         let all_acknowledged = ours[2].len() == PINGS;
         assert_eq!(all_acknowledged, min_time == "10ms", "{ours:?}");
     }

@@ -78,12 +78,14 @@ fn stalled_connections_keep_one_share_while_others_wait() {
     assert!(!sources[0].is_closed(), "its response is still being built");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_claim_fails_before_the_client_times_out() {
     let budget = Budget::new(80);
     let held = budget.take(100);
     let client_timeout = Duration::from_millis(500);
+    let start = tokio::time::Instant::now();
     let claim = timeout(client_timeout, budget.claim(1, Some(client_timeout))).await.unwrap();
+    assert!(start.elapsed() < client_timeout, "the refusal needs time to reach the client");
     assert_eq!(claim.unwrap_err(), Error::TooManyRequests);
     assert_eq!(budget.usage(), Usage { claimed: 100, waiting: 0, refused: 1, closed: 0 });
     drop(held);

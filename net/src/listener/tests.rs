@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use cairn_client::http1;
+use cairn_client::tls::{Connector, TlsOptions, create_self_signed};
 use hyper_util::rt::TokioExecutor;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
@@ -192,6 +194,35 @@ async fn a_silent_client_is_closed() {
         let closed = tokio::time::timeout(Duration::from_secs(10), stream.read_to_end(&mut rest)).await;
         assert!(closed.is_ok(), "{start:?} is still open");
     }
+}
+
+/// The handshakes never time out, so a client that waited for one of them would never be served.
+#[tokio::test]
+async fn stalled_handshakes_do_not_block_a_new_client() {
+    let directory = tempfile::tempdir().unwrap();
+    let (cert, key) = create_self_signed(directory.path(), &["127.0.0.1".to_owned()], 1).unwrap();
+    let files = TlsOptions { cert_file: Some(cert), key_file: Some(key), ..TlsOptions::default() };
+    let options = ListenerOptions {
+        encryption: Encryption::Required(Acceptor::open(&files, false).unwrap()),
+        header_timeout: Duration::from_secs(86_400),
+        ..ListenerOptions::for_test()
+    };
+    let listener = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
+    let address = listener.local_addr().unwrap();
+    let _serving = listener.serve(hello(), Routes::default(), options).unwrap();
+    let client = Connector::open(&TlsOptions { skip_verification: true, ..TlsOptions::default() }).unwrap();
+    let served = async {
+        let mut stalled = Vec::new();
+        // Every second connection sends the header of a handshake record.
+        for start in [&b""[..], &[0x16, 3, 1, 2, 0]].repeat(100) {
+            let mut stream = TcpStream::connect(address).await.unwrap();
+            stream.write_all(start).await.unwrap();
+            stalled.push(stream);
+        }
+        let request = http1::Request::new("GET", &format!("https://{address}/hello"));
+        http1::send(&client.into(), request).await.unwrap().status()
+    };
+    assert_eq!(tokio::time::timeout(Duration::from_secs(60), served).await, Ok(200));
 }
 
 #[test]

@@ -11,6 +11,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use cairn_client::date::{self, Precision};
 use cairn_core::api::Request;
 use cairn_core::node::condition::{Changeover, Limit};
 use cairn_core::types::MemberId;
@@ -103,9 +104,9 @@ impl Backups {
         loop {
             sleep(CHECK_PERIOD).await;
             let part = Part::of(&self.handle.status().borrow(), |id| self.peers.etcd_for(id).is_some());
-            let due = backups::name(self.options.schedule.last_due(SystemTime::now()));
+            let due = name_at(self.options.schedule.last_due(SystemTime::now()));
             // The upper bound matters when the clock was set back.
-            if part == Part::None || (newest >= due && newest <= backups::name(SystemTime::now())) {
+            if part == Part::None || (newest >= due && newest <= name_at(SystemTime::now())) {
                 continue;
             }
             if let Part::StandIn { after } = &part
@@ -150,7 +151,7 @@ impl Backups {
     /// Writes one backup and returns its name.
     async fn write(&self) -> Result<String, String> {
         let started = Instant::now();
-        let name = backups::name(SystemTime::now());
+        let name = name_at(SystemTime::now());
         let status = self.export(name.clone()).await?;
         self.metrics.backups().succeeded(SystemTime::now(), started.elapsed());
         let path = self.options.directory.join(&name);
@@ -212,7 +213,7 @@ impl Backups {
 /// Returns the name of the newest backup that is not dated in the future, or an empty string.
 fn newest_name(directory: &Path) -> Result<String, String> {
     let names = backups::list(directory)?.into_iter().map(|backup| backup.name);
-    let now = backups::name(SystemTime::now());
+    let now = name_at(SystemTime::now());
     let (mut past, future): (Vec<_>, Vec<_>) = names.partition(|name| *name <= now);
     if !future.is_empty() {
         tracing::warn!(names = future.join(","), "ignoring backups that are dated in the future");
@@ -234,6 +235,11 @@ fn rotate(options: &BackupOptions, newest: &str) -> Result<(), String> {
         tracing::info!(names = deleted.join(","), "deleted old backups");
     }
     Ok(())
+}
+
+/// Returns the file name for a backup taken at `time`.
+fn name_at(time: SystemTime) -> String {
+    backups::name(&date::rfc3339(time, Precision::Seconds))
 }
 
 #[cfg(test)]

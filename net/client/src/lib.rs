@@ -13,6 +13,7 @@
 pub mod advertised;
 pub mod codec;
 pub mod convert;
+pub mod date;
 pub mod dial;
 pub mod error;
 pub mod escape;

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use cairn_client::date::{self, Precision};
 use cairn_datadir::backups::{self, Backup, Position};
 use clap::Subcommand;
 
@@ -144,7 +145,7 @@ fn choose(directory: &Path) -> Result<PathBuf, String> {
     if all.is_empty() {
         return Err(format!("{} has no backup", directory.display()));
     }
-    let now = backups::name(SystemTime::now() + CLOCK_SKEW_MAX);
+    let now = backups::name(&date::rfc3339(SystemTime::now() + CLOCK_SKEW_MAX, Precision::Seconds));
     let mut ranked: Vec<_> = all.iter().rev().map(|backup| (backup, Position::of(&backup.path))).collect();
     ranked.sort_by_key(|(backup, position)| {
         (position.as_ref().is_ok_and(|at| at.is_empty()), backup.name > now)

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::panic::Location;
 use std::time::SystemTime;
 
-use time::UtcDateTime;
+use cairn_client::date::{self, Precision};
 
 use crate::compat::Compat;
 use crate::output::json::{self, Object};
@@ -29,8 +29,7 @@ pub(crate) fn offline_json(level: &str, message: &str, fields: &[(&str, String)]
     if !Compat::V3_5.applies() {
         return json_line(level, message, fields);
     }
-    let (date, time, _) = now();
-    let mut line = format!("{date}T{time}Z\t{level}\t{}\t{message}", caller());
+    let mut line = format!("{}\t{level}\t{}\t{message}", now(Precision::Seconds), caller());
     if !fields.is_empty() {
         let fields = fields.iter().map(|(name, value)| format!("\"{name}\": {value}"));
         let _ = write!(line, "\t{{{}}}", fields.collect::<Vec<_>>().join(", "));
@@ -41,8 +40,7 @@ pub(crate) fn offline_json(level: &str, message: &str, fields: &[(&str, String)]
 /// Prints a line about the environment like etcdctl 3.4. `level` is a letter.
 pub(crate) fn flags(level: char, message: &str) {
     if Compat::V3_4.applies() {
-        let (date, time, micros) = now();
-        eprint!("{date} {time}.{micros:06} {level} | ");
+        eprint!("{} {level} | ", now(Precision::Micros).trim_end_matches('Z').replace('T', " "));
     }
     eprintln!("pkg/flags: {message}");
 }
@@ -54,8 +52,7 @@ fn encoded<'a>(fields: &[(&'a str, &str)]) -> Vec<(&'a str, String)> {
 #[track_caller]
 fn json_line(level: &str, message: &str, fields: &[(&str, String)]) {
     if Compat::V3_4.applies() {
-        let (date, time, micros) = now();
-        let line = Object::new().text("level", level).text("ts", &format!("{date}T{time}.{micros:06}Z"));
+        let line = Object::new().text("level", level).text("ts", &now(Precision::Micros));
         let line = line.text("caller", &caller()).text("msg", message);
         eprintln!("{}", fields.iter().fold(line, |line, (name, value)| line.raw(name, value)).end());
     }
@@ -67,10 +64,6 @@ fn caller() -> String {
     format!("{}:{}", location.file().replace("server/ctl/src", "ctl"), location.line())
 }
 
-/// Returns the date, the time of day and the microseconds, in UTC.
-fn now() -> (String, String, u32) {
-    let now = UtcDateTime::from(SystemTime::now());
-    let (hour, minute, second) = now.as_hms();
-    let date = format!("{:04}-{:02}-{:02}", now.year(), u8::from(now.month()), now.day());
-    (date, format!("{hour:02}:{minute:02}:{second:02}"), now.microsecond())
+fn now(precision: Precision) -> String {
+    date::rfc3339(SystemTime::now(), precision)
 }

@@ -9,12 +9,11 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use cairn_core::bolt::rows::parse_revision_key;
 use cairn_core::error::{Fatal, FatalKind};
 use cairn_core::export::v2;
-use time::UtcDateTime;
 
 use crate::data_dir::{private_file, sync_parent};
 use crate::import::Source;
@@ -85,12 +84,11 @@ impl Position {
     }
 }
 
-/// Returns the file name for a backup taken at `time`.
-pub fn name(time: SystemTime) -> String {
-    let time = UtcDateTime::UNIX_EPOCH + time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let (year, month, day) = (time.year(), u8::from(time.month()), time.day());
-    let (hour, minute, second) = time.as_hms();
-    format!("backup-{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z.db")
+/// Returns the file name for a backup taken at `time`, which has the form `2026-12-18T02:15:00Z`.
+pub fn name(time: &str) -> String {
+    let name = format!("backup-{}.db", time.replace(['-', ':'], ""));
+    assert!(is_name(&name), "{time} is not a time in UTC with whole seconds");
+    name
 }
 
 fn is_name(name: &str) -> bool {
@@ -196,7 +194,7 @@ mod tests {
     #[test]
     fn an_unreadable_backup_is_kept_and_a_damaged_one_is_not() {
         let directory = tempfile::tempdir().unwrap();
-        let names = [0, 1, 2].map(|second| name(UNIX_EPOCH + Duration::from_secs(second)));
+        let names = [0, 1, 2].map(|second| name(&format!("1970-01-01T00:00:0{second}Z")));
         let [unreadable, damaged, newest] = names.each_ref().map(|name| directory.path().join(name));
         // Not even root can open a link to itself.
         std::os::unix::fs::symlink(&unreadable, &unreadable).unwrap();
@@ -210,16 +208,16 @@ mod tests {
 
     #[test]
     fn names_encode_the_time_and_sort_by_it() {
-        let at = |seconds| name(UNIX_EPOCH + Duration::from_secs(seconds));
-        assert_eq!(at(1_797_560_100), "backup-20261218T021500Z.db");
-        assert!(is_name(&at(0)) && at(0) < at(1_797_560_100));
+        let (early, late) = (name("1970-01-01T00:00:00Z"), name("2026-12-18T02:15:00Z"));
+        assert_eq!(late, "backup-20261218T021500Z.db");
+        assert!(is_name(&early) && early < late);
         assert!(!is_name("backup-20261218T021500Z.db.part") && !is_name("backup-2026T1Z.db"));
     }
 
     #[test]
     fn the_newest_are_kept_and_other_files_are_left_alone() {
         let directory = tempfile::tempdir().unwrap();
-        let names: Vec<_> = (0..5).map(|day| name(UNIX_EPOCH + Duration::from_secs(day * 86_400))).collect();
+        let names: Vec<_> = (1..=5).map(|day| name(&format!("1970-01-0{day}T00:00:00Z"))).collect();
         for name in names.iter().map(String::as_str).chain(["notes.db", "backup-x.db"]) {
             fs::write(directory.path().join(name), name).unwrap();
         }

@@ -2,11 +2,11 @@
 //!
 //! Keys are in zap's order: `level`, `ts`, `caller`, `msg`, then the event's fields in the order given.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
+
+use cairn_client::date::{self, Precision};
 
 use super::Record;
-
-use time::UtcDateTime;
 
 /// Formats a record as one line, including the newline.
 pub(super) fn line(record: &Record) -> String {
@@ -28,9 +28,5 @@ pub(super) fn line(record: &Record) -> String {
 
 /// Formats a time as `2006-01-02T15:04:05.000000Z`, always in UTC.
 pub(crate) fn timestamp(time: SystemTime) -> String {
-    let time = UtcDateTime::UNIX_EPOCH + time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let (year, month, day) = (time.year(), u8::from(time.month()), time.day());
-    let (hour, minute, second) = time.as_hms();
-    let micros = time.microsecond();
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{micros:06}Z")
+    date::rfc3339(time, Precision::Micros)
 }

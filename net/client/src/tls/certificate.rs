@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use rustls::pki_types::CertificateDer;
 use x509_parser::asn1_rs::Tag;
 use x509_parser::extensions::GeneralName;
-use x509_parser::prelude::{ASN1Time, AttributeTypeAndValue, FromDer, X509Certificate};
+use x509_parser::prelude::{AttributeTypeAndValue, FromDer, X509Certificate};
 use x509_parser::public_key::PublicKey;
 
 const SECONDS_A_DAY: i64 = 24 * 60 * 60;
@@ -136,19 +136,4 @@ pub(super) fn hexadecimal(bytes: &[u8]) -> String {
     }
     let digits = text.trim_start_matches('0');
     if digits.is_empty() { "0".to_owned() } else { digits.to_owned() }
-}
-
-/// Formats Unix seconds as `2026-12-17T21:35:46Z`.
-pub(super) fn timestamp(seconds: i64) -> String {
-    let Ok(time) = ASN1Time::from_timestamp(seconds) else { return seconds.to_string() };
-    let time = time.to_datetime();
-    format!(
-        "{:04}-{:02}-{:02}T{:02}:{:02}:{:02}Z",
-        time.year(),
-        u8::from(time.month()),
-        time.day(),
-        time.hour(),
-        time.minute(),
-        time.second()
-    )
 }

@@ -9,7 +9,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible};
 
-use super::certificate::{Certificate, timestamp};
+use super::certificate::Certificate;
+use crate::date;
 
 /// The maximum number of rejections that are logged per second.
 const LINES_MAX: u64 = 100;
@@ -97,10 +98,15 @@ impl fmt::Display for Fault {
         match self {
             Self::Malformed => f.write_str("x509: malformed certificate"),
             Self::Expired { now, not_after } => {
-                write!(f, "{DATES} {} is after {}", timestamp(*now), timestamp(*not_after))
+                write!(f, "{DATES} {} is after {}", date::from_seconds(*now), date::from_seconds(*not_after))
             }
             Self::NotYetValid { now, not_before } => {
-                write!(f, "{DATES} {} is before {}", timestamp(*now), timestamp(*not_before))
+                write!(
+                    f,
+                    "{DATES} {} is before {}",
+                    date::from_seconds(*now),
+                    date::from_seconds(*not_before)
+                )
             }
             Self::WrongUsage => f.write_str("x509: certificate specifies an incompatible key usage"),
             Self::UnknownIssuer => f.write_str("x509: certificate signed by unknown authority"),

@@ -2,9 +2,10 @@
 //! not be valid UTF-8, which the usual encoders reject.
 
 use std::io::Write as _;
+use std::time::{Duration, UNIX_EPOCH};
 
+use cairn_client::date::{self, Precision};
 use cairn_core::v2::{Event, KeyNode, UnixNanos, V2Error};
-use time::UtcDateTime;
 
 /// Appends a quoted string. `<`, `>`, `&` and invalid UTF-8 are escaped as in Go.
 pub(super) fn string(out: &mut Vec<u8>, text: &[u8]) {
@@ -45,13 +46,7 @@ pub(super) fn string(out: &mut Vec<u8>, text: &[u8]) {
 
 /// Formats a time like Go's `RFC3339Nano`, without trailing zeros.
 pub(super) fn timestamp(at: UnixNanos) -> String {
-    let time = UtcDateTime::UNIX_EPOCH + time::Duration::nanoseconds(at.max(0));
-    let (year, month, day) = (time.year(), u8::from(time.month()), time.day());
-    let (hour, minute, second) = time.as_hms();
-    let nanos = time.nanosecond();
-    let fraction = if nanos == 0 { String::new() } else { format!(".{nanos:09}") };
-    let fraction = fraction.trim_end_matches('0');
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z")
+    date::rfc3339(UNIX_EPOCH + Duration::from_nanos(at.max(0).unsigned_abs()), Precision::Nanos)
 }
 
 /// Formats an event as a line; `quiet` omits the nodes.

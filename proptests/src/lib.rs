@@ -1,5 +1,4 @@
-//! Support for Cairn's property tests: the model tests in `tests/models`, and the differential test against etcd in
-//! `tests/external`.
+//! Support for Cairn's property tests: the model tests in `tests/models`.
 //!
 //! Each property takes a list of operations, applies it to the real code and to a reference, and panics if the two
 //! disagree.

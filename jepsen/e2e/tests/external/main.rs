@@ -5,6 +5,7 @@
 mod archive;
 mod bolt;
 mod container;
+mod differential;
 mod flags;
 mod gateway;
 mod jwt;

@@ -1,14 +1,9 @@
 //! Sends odd requests to a member of etcd and to a Cairn voter, and checks that both keep serving the same state.
 //!
-//! [`generate`] builds requests from the protobuf descriptors of the [`methods`], [`exclusions`] withholds those that
-//! break etcd itself, [`phase`] switches authentication and alarms, and [`state`] compares the members.
+//! [`request`] gives each generated request a caller and a target, [`phase`] switches authentication and alarms, and
+//! [`state`] compares the members.
 
-mod client;
-mod exclusions;
 mod flags;
-mod generate;
-mod message;
-mod methods;
 mod pair;
 mod phase;
 mod request;
@@ -17,10 +12,10 @@ mod state;
 
 use std::num::NonZeroU16;
 
+use cairn_e2e::comparison::defects;
 use cairn_harness::figures::Figures;
-use cairn_harness::{Binary, Error, Result, programs};
+use cairn_harness::{Binary, Error, Result};
 
-use self::exclusions::Release;
 pub use self::flags::OddRequests;
 use self::run::Run;
 
@@ -33,7 +28,7 @@ impl OddRequests {
     /// # Errors
     /// A member exits or stops serving, or the members differ.
     pub async fn run(&self, binary: &Binary) -> Result<Figures> {
-        let release = self.release()?;
+        let release = defects::release(&self.etcd)?;
         let mut flags = self.clone();
         let mut failure: Option<Error> = None;
         // A failure is replayed without concurrency, and then with a comparison after each request.
@@ -60,14 +55,5 @@ impl OddRequests {
             println!("{error}\n\nreplaying with {flags}");
             failure = Some(error);
         }
-    }
-
-    fn release(&self) -> Result<Release> {
-        let text = programs::output(programs::command(&self.etcd).arg("--version"))?;
-        let mut numbers =
-            text.lines().next().unwrap_or_default().split('.').skip(1).map(|it| it.parse().ok());
-        let release = numbers.next().flatten().zip(numbers.next().flatten());
-        release
-            .ok_or_else(|| Error::new(format!("{} reports no release of etcd: {text}", self.etcd.display())))
     }
 }

@@ -3,15 +3,16 @@
 use std::path::Path;
 use std::time::Duration;
 
+use cairn_e2e::comparison::defects::Release;
+use cairn_e2e::comparison::{Client, Message};
 use cairn_harness::{Binary, Cluster, Deadline, Error, Ports, Result, TIMEOUT, http};
 
-use super::client::Client;
-use super::exclusions::Release;
-use super::message::Message;
 use super::request::{CAIRN, ETCD, MEMBER_NAMES};
 
 const FLAGS: [&str; 4] =
     ["--bcrypt-cost=4", "--strict-reconfig-check=false", "--snapshot-count=10000", "--log-level=error"];
+/// Exceeds the 7 s after which a server gives up on a request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The members' files are in memory if this much of it is free.
 const MEMORY_BYTES_MIN: u64 = 2 << 30;
 
@@ -35,7 +36,7 @@ impl Pair {
         // With its other logger, etcd 3.4 ignores the level.
         cluster.members[ETCD].flags.push("--logger=zap".to_owned());
         if release.0 == 5 {
-            // After a larger batch, etcd 3.5 may check a permission against an outdated user in its read buffer.
+            // See the defect `outdated-user`.
             cluster.members[ETCD].flags.push("--backend-batch-limit=1".to_owned());
         }
         cluster.start_all()?;
@@ -44,7 +45,7 @@ impl Pair {
         if binary.cairn {
             member.flags.push("--shadow-check-interval=1h".to_owned());
         }
-        let clients = [ETCD, CAIRN].map(|index| Client::new(&cluster.client_url(index)));
+        let clients = [ETCD, CAIRN].map(|index| Client::new(&cluster.client_url(index), REQUEST_TIMEOUT));
         let [etcd_url, cairn_url] = [ETCD, CAIRN].map(|index| cluster.members[index].peer_url());
         let learner = vec![("peerURLs", cairn_url.as_str().into()), ("isLearner", 1.into())];
         let added = clients[ETCD].must("MemberAdd", learner).await?;

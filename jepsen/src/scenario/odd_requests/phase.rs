@@ -4,12 +4,10 @@
 
 use std::collections::BTreeMap;
 
+use cairn_e2e::comparison::generate::{LEASES, LONG_TTL, PASSWORDS};
+use cairn_e2e::comparison::{Client, Message, Value, methods};
 use cairn_harness::{Error, Result};
 
-use super::client::Client;
-use super::generate::{LEASES, LONG_TTL, PASSWORDS};
-use super::message::{Message, Value};
-use super::methods;
 use super::pair::Pair;
 use super::request::ETCD;
 
@@ -85,7 +83,7 @@ impl Phase {
 
 /// Gives the pair's clients a new token, or none if authentication is disabled.
 pub(super) async fn log_keeper_in(pair: &mut Pair) -> Result<()> {
-    let token = match pair.clients[ETCD].login(KEEPER.as_bytes(), PASSWORD).await {
+    let token = match pair.clients[ETCD].login(KEEPER, PASSWORD).await {
         Ok(token) => token,
         Err(status) if status.code() == tonic::Code::FailedPrecondition => String::new(),
         Err(status) => return Err(Error::new(format!("{KEEPER} cannot log in: {}", status.message()))),
@@ -113,7 +111,7 @@ async fn revoke_stray_leases(etcd: &Client) -> Result<()> {
 }
 
 async fn restore_user(etcd: &Client, name: &str) -> Result<String> {
-    if let Ok(token) = etcd.login(name.as_bytes(), PASSWORD).await {
+    if let Ok(token) = etcd.login(name, PASSWORD).await {
         return Ok(token);
     }
     if name == "root" {
@@ -122,7 +120,7 @@ async fn restore_user(etcd: &Client, name: &str) -> Result<String> {
         let _ = etcd.call("UserDelete", vec![("name", name.into())]).await;
         add_user(etcd, name).await?;
     }
-    let token = etcd.login(name.as_bytes(), PASSWORD).await;
+    let token = etcd.login(name, PASSWORD).await;
     token.map_err(|status| Error::new(format!("{name} cannot log in: {}", status.message())))
 }
 

@@ -3,10 +3,8 @@
 use std::fmt;
 
 use cairn_core::rng::Rng;
-
-use super::generate::{self, Facts, LONG_TTL};
-use super::message::Message;
-use super::methods;
+use cairn_e2e::comparison::generate::{self, Facts, LONG_TTL, Style};
+use cairn_e2e::comparison::{Message, methods};
 
 /// The indexes of the two members.
 pub(super) const ETCD: usize = 0;
@@ -30,14 +28,16 @@ pub(super) struct Request {
 }
 
 impl Request {
-    pub(super) fn generate(number: u64, facts: &Facts, has_auth: bool, rng: &mut Rng) -> Self {
+    pub(super) fn generate(facts: &Facts, has_auth: bool, rng: &mut Rng) -> Self {
+        let number = facts.number;
         // A change of users or roles fails the requests that race with it, so most such changes come in bursts.
         let is_burst = number % 100 >= 80;
-        let mut method = methods::choose(rng);
+        let mut method = methods::choose(&methods::WRITING, rng);
         while needs_root(method) != is_burst && !rng.chance(1, 30) {
-            method = methods::choose(rng);
+            method = methods::choose(&methods::WRITING, rng);
         }
-        let message = generate::request(methods::find(method).input(), facts, number, rng);
+        let style = if rng.chance(1, 2) { Style::Odd } else { Style::Unusual };
+        let message = generate::request(method, style, facts, rng);
         let caller = match rng.below(30) {
             0 => Caller::InvalidToken,
             1 => Caller::Nobody,
@@ -49,6 +49,23 @@ impl Request {
             _ => Caller::User("root"),
         };
         Self { number, method, message, caller, target: if rng.chance(2, 3) { ETCD } else { CAIRN } }
+    }
+
+    /// Returns how the request would break the scenario's cluster.
+    pub(super) fn harm(&self, facts: &Facts, no_auth: bool) -> Option<&'static str> {
+        let (message, (cairn, cairn_url)) = (&self.message, &facts.voters[CAIRN]);
+        let (id, urls) = (message.int("ID"), message.strings("peerURLs"));
+        let (is_voter, is_refused) = (facts.voters.iter().any(|it| it.0 == id), facts.has_etcd_url(message));
+        let keeps_url =
+            id == *cairn && matches!(urls[..], [url] if url.eq_ignore_ascii_case(cairn_url.as_bytes()));
+        Some(match self.method {
+            "AuthEnable" if no_auth => "enables authentication despite --no-auth",
+            "Downgrade" if message.variant("action") == 1 => "starts a downgrade",
+            "MemberAdd" if message.int("isLearner") == 0 && !urls.is_empty() && !is_refused => "adds a voter",
+            "MemberRemove" if is_voter => "removes a voter",
+            "MemberUpdate" if is_voter && !is_refused && !keeps_url => "makes a voter unreachable",
+            _ => return None,
+        })
     }
 
     /// Returns whether a success would end the phase, lock root out, or leave a lease that expires. Such a request

@@ -6,15 +6,15 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use cairn_core::rng::Rng;
+use cairn_e2e::comparison::Response;
+use cairn_e2e::comparison::defects::{self, Release};
+use cairn_e2e::comparison::generate::Facts;
 use cairn_harness::figures::Figures;
 use cairn_harness::{Binary, Error, Result, free_port};
 use tokio::task::JoinSet;
 use tonic::Code;
 
-use super::client::Response;
-use super::exclusions::{self, Context, Release};
 use super::flags::OddRequests;
-use super::generate::Facts;
 use super::pair::Pair;
 use super::phase::{Phase, ROUND, Tokens, log_keeper_in};
 use super::request::{CAIRN, Caller, ETCD, Request};
@@ -103,7 +103,7 @@ impl Run {
             }
             let request = self.generate(number);
             let (method, disturbs) = (request.method, request.disturbs(self.phase.alarm.is_some()));
-            let recreates = exclusions::may_recreate_key(&request);
+            let recreates = defects::may_recreate_key(&request.message);
             let is_alone = disturbs || recreates || request.changes_members();
             self.drain_to(if is_alone { 0 } else { usize::from(concurrency.get()) - 1 }).await?;
             self.send(request);
@@ -114,9 +114,7 @@ impl Run {
                 && let Some((request, Ok(response))) = self.recent.last()
                 && request.has_changed(response)
             {
-                self.facts
-                    .recreations
-                    .extend(response.messages("header").iter().map(|it| it.int("revision")));
+                self.facts.recreations.insert(response.revision());
             }
             let is_undone = disturbs && self.recent.last().is_some_and(|(_, response)| response.is_ok());
             if is_undone && method.starts_with("Auth") {
@@ -139,16 +137,12 @@ impl Run {
 
     fn generate(&mut self, number: u64) -> Request {
         let mut rng = Rng::derive(self.flags.seed, &[number]);
+        self.facts.number = number;
         loop {
-            let request = Request::generate(number, &self.facts, self.phase.has_auth, &mut rng);
+            let request = Request::generate(&self.facts, self.phase.has_auth, &mut rng);
             let is_for_etcd = request.target == ETCD || !self.has_cairn;
-            let context = Context {
-                release: self.release,
-                facts: &self.facts,
-                no_auth: self.flags.no_auth,
-                is_for_etcd,
-            };
-            match exclusions::reason(&request, &context) {
+            let harm = defects::harm(&request.message, self.release, is_for_etcd, &self.facts);
+            match harm.or_else(|| request.harm(&self.facts, self.flags.no_auth)) {
                 Some(reason) => *self.counts.excluded.entry(reason).or_default() += 1,
                 None => return request,
             }
@@ -164,7 +158,7 @@ impl Run {
         self.sent += 1;
         self.in_flight.spawn(async move {
             let begin = Instant::now();
-            let response = client.send(request.method, &request.message).await;
+            let response = client.send(&request.message).await;
             if begin.elapsed() > SLOW {
                 println!("took {:.1?}: {:.500}", begin.elapsed(), request.to_string());
             }
@@ -198,8 +192,10 @@ impl Run {
             Ok(response) => {
                 counts[usize::from(!request.has_changed(response))] += 1;
                 let (facts, part) = (&mut self.facts, |name| response.messages(name).pop());
-                facts.revision =
-                    facts.revision.max(part("header").map_or(0, |header| header.int("revision")));
+                facts.revision = facts.revision.max(response.revision());
+                if request.method == "Compact" {
+                    facts.compacted = facts.compacted.max(request.message.int("revision"));
+                }
                 facts.learner = part("member").map_or(facts.learner, |member| member.int("ID"));
                 if let Some(leader) = part("leader") {
                     facts.leader = Some(leader.clone());
@@ -218,7 +214,7 @@ impl Run {
         self.tokens = self.phase.restore(&mut self.pair).await?;
         // Cairn must know the new tokens and alarms, or a replay could differ.
         self.pair.settle(ETCD).await?;
-        self.facts.compared_revision = self.facts.revision;
+        self.facts.compared_revision = Some(self.facts.revision);
         Ok(())
     }
 

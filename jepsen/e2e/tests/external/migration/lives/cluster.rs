@@ -2,13 +2,15 @@
 //!
 //! `nodes` is the expected member list. Each membership change is repeated until every running member shows
 //! it, so a lost response does not make that list uncertain.
+//!
+//! Unlike the harness's cluster, this one does not own its directory. The files of a failed life must outlast it.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_e2e::ctl::{output, restore_command};
-use cairn_harness::{Member, Ports, free_port, http};
+use cairn_harness::{Member, Ports, free_port, http, initial_cluster};
 use serde_json::Value;
 
 use super::client::{Client, Rpc, retry};
@@ -18,40 +20,41 @@ const FLAGS: [&str; 4] =
     ["--election-timeout=500", "--pre-vote=true", "--strict-reconfig-check=false", "--bcrypt-cost=4"];
 
 pub(super) struct Node {
-    pub(super) name: String,
-    pub(super) ports: Ports,
+    pub(super) member: Member,
     /// The member ID, or 0 until the cluster has reported it.
     pub(super) id: u64,
     pub(super) is_learner: bool,
-    /// Whether the member has ever run.
-    pub(super) started: bool,
-    joined: bool,
-    process: Option<(Member, Client)>,
+    /// Present while the member is meant to run.
+    client: Option<Client>,
 }
 
 impl Node {
-    fn new() -> Self {
+    fn new(binary: &Path, directory: &Path) -> Self {
         let ports = Ports::free();
-        let name = format!("m{}", ports.client);
-        Self { name, ports, id: 0, is_learner: false, started: false, joined: false, process: None }
+        let member = Member::new(binary, directory, &format!("m{}", ports.client), ports);
+        Self { member, id: 0, is_learner: false, client: None }
     }
 
     pub(super) fn runs(&self) -> bool {
-        self.process.is_some()
+        self.client.is_some()
+    }
+
+    pub(super) fn has_started(&self) -> bool {
+        self.member.pid().is_some()
     }
 
     pub(super) fn client(&self) -> &Client {
-        &self.process.as_ref().expect("the member runs").1
+        self.client.as_ref().expect("the member runs")
     }
 
     pub(super) fn kill(&mut self) {
-        self.process = None;
+        self.member.kill();
+        self.client = None;
     }
 
     pub(super) fn terminate(&mut self) {
-        if let Some((mut member, client)) = self.process.take() {
-            drop(client);
-            member.terminate().unwrap();
+        if self.client.take().is_some() {
+            self.member.terminate().unwrap();
         }
     }
 
@@ -59,8 +62,8 @@ impl Node {
     /// even on a learner.
     fn known_members(&self) -> Result<Vec<Value>, String> {
         let body =
-            http::get(&format!("{}/members", self.ports.peer_url())).map_err(|error| error.to_string())?;
-        serde_json::from_str(&body).map_err(|_| format!("{} responds with {body:?}", self.name))
+            http::get(&format!("{}/members", self.member.peer_url())).map_err(|error| error.to_string())?;
+        serde_json::from_str(&body).map_err(|_| format!("{} responds with {body:?}", self.member.name))
     }
 }
 
@@ -75,50 +78,37 @@ impl Cluster {
     /// Configures a cluster without starting it.
     pub(super) fn new(binary: PathBuf, directory: &Path, size: usize, flags: Vec<String>) -> Self {
         std::fs::create_dir_all(directory).unwrap();
-        Self {
-            nodes: (0..size).map(|_| Node::new()).collect(),
-            binary,
-            flags,
-            directory: directory.to_owned(),
-        }
+        let nodes = (0..size).map(|_| Node::new(&binary, directory)).collect();
+        Self { nodes, binary, flags, directory: directory.to_owned() }
     }
 
     /// Restores the data directories from a snapshot.
-    pub(super) fn restore(&self, tool: &Path, snapshot: &[u8], flags: &[&str]) {
-        let file = self.directory.join("snapshot.db");
+    pub(super) fn restore(&mut self, tool: &Path, snapshot: &[u8], flags: &[&str]) {
+        let (file, all) = (self.directory.join("snapshot.db"), self.initial_cluster());
         std::fs::write(&file, snapshot).unwrap();
-        for node in &self.nodes {
-            output(restore_command(tool, &file, &self.member(node)).args(flags));
+        for Node { member, .. } in &mut self.nodes {
+            member.initial_cluster.clone_from(&all);
+            output(restore_command(tool, &file, member).args(flags));
         }
     }
 
-    fn member(&self, node: &Node) -> Member {
-        let mut member = Member::new(&self.binary, &self.directory, &node.name, node.ports);
-        member.initial_cluster = self.initial_cluster();
-        member.existing = node.joined;
-        member.flags = FLAGS.map(String::from).into_iter().chain(self.flags.clone()).collect();
-        member
-    }
-
-    /// Starts a member unless it is running. Does not wait for it.
-    pub(super) fn spawn(&mut self, index: usize) {
-        let mut member = self.member(&self.nodes[index]);
-        let node = &mut self.nodes[index];
-        node.started = true;
-        if !node.runs() {
-            member.spawn().unwrap();
-            node.process = Some((member, Client::new(node.ports.client_url())));
-        }
-    }
-
+    /// Starts the members that are not running, and waits for all.
     pub(super) fn start(&mut self, indexes: &[usize]) {
-        indexes.iter().for_each(|index| self.spawn(*index));
+        let all = self.initial_cluster();
+        for index in indexes {
+            if let Node { member, client: client @ None, .. } = &mut self.nodes[*index] {
+                (member.binary, member.initial_cluster) = (self.binary.clone(), all.clone());
+                member.flags = FLAGS.map(String::from).into_iter().chain(self.flags.clone()).collect();
+                member.spawn().unwrap();
+                *client = Some(Client::new(member.client_url()));
+            }
+        }
         self.settle();
     }
 
     /// Starts all members, except those that were added and have never run.
     pub(super) fn start_all(&mut self) {
-        self.start(&self.select(|node| node.started || !node.joined));
+        self.start(&self.select(|node| node.has_started() || !node.member.existing));
     }
 
     pub(super) fn kill_all(&mut self) {
@@ -142,7 +132,7 @@ impl Cluster {
     pub(super) fn settle(&mut self) {
         self.wait("the members serve", |cluster| {
             cluster.nodes.iter().filter(|node| node.runs()).try_for_each(|node| {
-                http::get(&format!("{}/version", node.ports.client_url()))
+                http::get(&format!("{}/version", node.member.client_url()))
                     .map(drop)
                     .map_err(|error| error.to_string())
             })
@@ -176,8 +166,9 @@ impl Cluster {
 
     /// Adds a member and does not start it.
     pub(super) fn add(&mut self, is_learner: bool) -> usize {
-        let node = Node { is_learner, joined: true, ..Node::new() };
-        let request = pb::MemberAddRequest { peer_ur_ls: vec![node.ports.peer_url()], is_learner };
+        let mut node = Node::new(&self.binary, &self.directory);
+        (node.is_learner, node.member.existing) = (is_learner, true);
+        let request = pb::MemberAddRequest { peer_ur_ls: vec![node.member.peer_url()], is_learner };
         let leader = self.leader();
         self.nodes.push(node);
         self.change(leader, request);
@@ -202,13 +193,13 @@ impl Cluster {
 
     /// Restarts a member with another peer URL.
     pub(super) fn update(&mut self, index: usize) {
-        let ports = Ports { peer: free_port(), ..self.nodes[index].ports };
+        let ports = Ports { peer: free_port(), ..self.nodes[index].member.ports };
         let leader = self.leader();
         let request =
             pb::MemberUpdateRequest { id: self.nodes[index].id, peer_ur_ls: vec![ports.peer_url()] };
         self.nodes[leader].client().must(request);
         self.nodes[index].kill();
-        self.nodes[index].ports = ports;
+        self.nodes[index].member.ports = ports;
         self.start(&[index]);
     }
 
@@ -216,15 +207,15 @@ impl Cluster {
     pub(super) fn assert_members(&self, index: usize) {
         let member = |node: &Node| pb::Member {
             id: node.id,
-            name: if node.started { node.name.clone() } else { String::new() },
-            peer_ur_ls: vec![node.ports.peer_url()],
-            client_ur_ls: node.started.then(|| node.ports.client_url()).into_iter().collect(),
+            name: if node.has_started() { node.member.name.clone() } else { String::new() },
+            peer_ur_ls: vec![node.member.peer_url()],
+            client_ur_ls: node.has_started().then(|| node.member.client_url()).into_iter().collect(),
             is_learner: node.is_learner,
         };
         let mut expected: Vec<_> = self.nodes.iter().map(member).collect();
         expected.sort_by_key(|member| member.id);
         let listed = self.nodes[index].client().must(pb::MemberListRequest { linearizable: true }).members;
-        assert_eq!(listed, expected, "the members that {} lists", self.nodes[index].name);
+        assert_eq!(listed, expected, "the members that {} lists", self.nodes[index].member.name);
     }
 
     /// Requests a membership change that `nodes` already reflects, and waits until it has taken effect.
@@ -244,19 +235,19 @@ impl Cluster {
         for index in self.select(Node::runs) {
             let known = self.nodes[index].known_members()?;
             let is_known = |node: &mut Node| {
-                known.iter().find(|member| member["peerURLs"][0] == node.ports.peer_url()).is_some_and(
+                known.iter().find(|member| member["peerURLs"][0] == node.member.peer_url()).is_some_and(
                     |member| {
                         if node.id == 0 {
                             node.id = member["id"].as_u64().unwrap();
                         }
                         member["id"] == node.id
                             && member["isLearner"].as_bool().unwrap_or(false) == node.is_learner
-                            && (!node.runs() || member["clientURLs"][0] == node.ports.client_url())
+                            && (!node.runs() || member["clientURLs"][0] == node.member.client_url())
                     },
                 )
             };
             if known.len() != self.nodes.len() || !self.nodes.iter_mut().all(is_known) {
-                let (name, expected) = (&self.nodes[index].name, self.initial_cluster());
+                let (name, expected) = (&self.nodes[index].member.name, self.initial_cluster());
                 return Err(format!("{name} knows {}, expected {expected}", Value::from(known)));
             }
         }
@@ -266,15 +257,14 @@ impl Cluster {
     /// Like [`retry`], but fails at once when a member has exited.
     fn wait<T>(&mut self, what: &str, mut attempt: impl FnMut(&mut Self) -> Result<T, String>) -> T {
         retry(what, || {
-            for (member, _) in self.nodes.iter_mut().filter_map(|node| node.process.as_mut()) {
-                member.process().check_running().unwrap();
+            for node in self.nodes.iter_mut().filter(|node| node.runs()) {
+                node.member.process().check_running().unwrap();
             }
             attempt(self)
         })
     }
 
     fn initial_cluster(&self) -> String {
-        let entries = self.nodes.iter().map(|node| format!("{}={}", node.name, node.ports.peer_url()));
-        entries.collect::<Vec<_>>().join(",")
+        initial_cluster(self.nodes.iter().map(|node| &node.member))
     }
 }

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::rng::Rng;
+use cairn_e2e::comparison::State;
 use cairn_e2e::ctl::output;
 use cairn_harness::{free_port, loopback_url, programs};
 use pb::alarm_request::AlarmAction;
@@ -14,8 +15,7 @@ use pb::alarm_request::AlarmAction;
 use super::client::retry;
 use super::cluster::{Cluster, Node};
 use super::requests::Requests;
-use super::state::State;
-use super::{Journal, pick};
+use super::{Journal, pick, state};
 use crate::migration::release::Release;
 
 const MEMBERS_MAX: usize = 4;
@@ -63,11 +63,11 @@ impl<'a> Life<'a> {
     pub(super) fn state(&mut self) -> State {
         // A no-op write settles the outcome of every entry whose request timed out.
         self.cluster.client().must(pb::DeleteRangeRequest { key: "absent".into(), ..Default::default() });
-        let state = State::read(self.cluster.client());
+        let state = state::read(self.cluster.client());
         self.cluster.assert_members(self.cluster.serving()[0]);
         for index in self.cluster.serving().into_iter().skip(1) {
             let node = &self.cluster.nodes[index];
-            State::read(node.client()).assert_equals(&state, &node.name);
+            State::compare(("expected", &state), (&node.member.name, &state::read(node.client()))).unwrap();
         }
         state
     }
@@ -108,7 +108,7 @@ impl<'a> Life<'a> {
         self.cluster.binary = self.release.server.clone();
         self.cluster.start_all();
         // A learner's state cannot be read, so there would be no way to know when it has applied the change.
-        for learner in self.cluster.select(|node| node.is_learner && node.started) {
+        for learner in self.cluster.select(|node| node.is_learner && node.has_started()) {
             self.cluster.promote(learner);
         }
         self.cluster.client().must(pb::PutRequest { key: "any".into(), ..Default::default() });
@@ -196,8 +196,7 @@ impl<'a> Life<'a> {
         for _ in 0..requests.rng.below(14) {
             match requests.rng.below(8) {
                 0 | 1 => requests.change_users(),
-                2 => requests.write_as_user(),
-                _ => requests.write(),
+                kind => requests.write(kind != 2),
             }
         }
     }
@@ -205,7 +204,7 @@ impl<'a> Life<'a> {
     fn expire_lease(&mut self) {
         const ID: i64 = 99;
         let mut requests = self.requests();
-        let put = pb::PutRequest { lease: ID, ..requests.put() };
+        let put = requests.put(ID);
         requests.send("lease that expires", pb::LeaseGrantRequest { id: ID, ttl: 1 });
         requests.send("put with a lease", put);
         retry("the lease expires", || {
@@ -224,7 +223,7 @@ impl<'a> Life<'a> {
 
     fn refused_change(&mut self, voter: usize) {
         let node = &self.cluster.nodes[voter];
-        let (id, peer_ur_ls) = (node.id, vec![node.ports.peer_url()]);
+        let (id, peer_ur_ls) = (node.id, vec![node.member.peer_url()]);
         let other = self.cluster.nodes.iter().map(|node| node.id).find(|other| *other != id).unwrap_or(1);
         let requests = self.requests();
         match requests.rng.below(4) {
@@ -271,7 +270,7 @@ impl<'a> Life<'a> {
     /// Leaves a leader with entries that are never committed, while the other members elect a new leader.
     fn depose(&mut self, leader: usize) {
         self.record("lagging leader with uncommitted entries", leader);
-        let puts = (0..60).map(|_| self.requests().put()).collect();
+        let puts = (0..60).map(|_| self.requests().put(0)).collect();
         self.cluster.move_leader(leader);
         let id = self.cluster.nodes[leader].id;
         let others = self.cluster.select(|node| node.runs() && node.id != id);
@@ -314,15 +313,15 @@ impl<'a> Life<'a> {
     }
 
     fn lagging(&self) -> Option<usize> {
-        self.cluster.select(|node| node.started && !node.runs()).pop()
+        self.cluster.select(|node| node.has_started() && !node.runs()).pop()
     }
 
     fn requests(&mut self) -> Requests<'_> {
         let client = self.cluster.nodes[pick(&mut self.rng, &self.cluster.serving())].client();
-        Requests { client, rng: &mut self.rng, journal: self.journal }
+        Requests { client, release: self.release, rng: &mut self.rng, journal: self.journal }
     }
 
     fn record(&self, kind: &str, index: usize) {
-        self.journal.record(kind, &self.cluster.nodes[index].name);
+        self.journal.record(kind, &self.cluster.nodes[index].member.name);
     }
 }

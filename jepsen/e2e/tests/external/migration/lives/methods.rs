@@ -7,13 +7,13 @@ use std::path::Path;
 
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::rng::Rng;
+use cairn_e2e::comparison::State;
 use cairn_e2e::ctl::{Tool, output};
 use cairn_e2e::servers::Side;
 use cairn_harness::programs;
 
 use super::cluster::Cluster;
-use super::state::State;
-use super::{Journal, pick};
+use super::{Journal, pick, state};
 use crate::migration::site::ROOT;
 
 pub(super) struct Methods<'a> {
@@ -34,7 +34,7 @@ impl Methods<'_> {
         let mut cluster = self.new_cluster("live");
         cluster.start_all();
         let [from, to] = [source, &cluster]
-            .map(|side| side.nodes[pick(&mut self.rng, &side.serving())].ports.client_url());
+            .map(|side| side.nodes[pick(&mut self.rng, &side.serving())].member.client_url());
         output(
             programs::command(Tool::Cairnctl.binary())
                 .args(["migrate", "--switch", "--from", &from, "--to", &to, "--user", ROOT])
@@ -86,7 +86,7 @@ impl Methods<'_> {
                 found.kvs[0].create_revision,
                 expected.revision + 1,
                 "the next revision at {}",
-                node.name
+                node.member.name
             );
         }
     }
@@ -95,11 +95,11 @@ impl Methods<'_> {
     fn replace_member(&mut self, cluster: &mut Cluster) {
         let old = pick(&mut self.rng, &cluster.serving());
         if let Some(learner) = cluster.select(|node| node.is_learner).pop() {
-            self.journal.record("Cairn: promotion of etcd's learner", &cluster.nodes[learner].name);
+            self.journal.record("Cairn: promotion of etcd's learner", &cluster.nodes[learner].member.name);
             cluster.promote(learner);
         }
         let new = cluster.add(true);
-        let names = format!("{} by {}", cluster.nodes[old].name, cluster.nodes[new].name);
+        let names = format!("{} by {}", cluster.nodes[old].member.name, cluster.nodes[new].member.name);
         self.journal.record("Cairn: replacement of a member", names);
         cluster.promote(new);
         cluster.remove(old);
@@ -107,9 +107,9 @@ impl Methods<'_> {
 }
 
 /// Compares one member with the expected state, and returns its hash.
-fn compare(cluster: &Cluster, index: usize, expected: &State) -> u32 {
-    let state = State::read(cluster.nodes[index].client());
-    state.assert_equals(expected, &cluster.nodes[index].name);
+fn compare(cluster: &Cluster, index: usize, expected: &State) -> i64 {
+    let state = state::read(cluster.nodes[index].client());
+    State::compare(("expected", expected), (&cluster.nodes[index].member.name, &state)).unwrap();
     cluster.assert_members(index);
     state.hash
 }

@@ -114,7 +114,7 @@ fn run_life(mut rng: Rng, release: &Release, directory: &Path, journal: &Journal
     journal.method("in place", || methods.take_over(&mut life.cluster, life.deposed, &state));
     // A takeover correctly refuses an unapplied entry whose permission check differs between etcd's patch
     // releases.
-    let had_auth = journal.steps.borrow().iter().any(|(kind, _)| kind == "auth enable");
+    let had_auth = journal.steps.borrow().iter().any(|(kind, _)| kind == "AuthEnable");
     let is_ambiguous = |error: &mut String| had_auth && error.contains("some releases of etcd apply it");
     if journal.failures.borrow_mut().pop_if(is_ambiguous).is_some() {
         let state = life.apply_log();

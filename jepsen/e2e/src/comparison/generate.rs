@@ -1,24 +1,34 @@
 //! Generates a request by walking its descriptor.
 //!
-//! A field's name only selects a pool of likely values, so a new field gets values without a change here. Half of the
-//! requests are plain. In the others, each choice may be odd.
+//! A field's name only selects a pool of likely values, so a new field gets values without a change here. The pools are
+//! small, so requests collide and etcd refuses some of them. Most refused requests are still in its log.
 //!
-//! Invariant: a peer URL is invalid or names a loopback port of this run, because the members dial such URLs.
+//! Invariants:
+//!
+//! - A peer URL is invalid or names a loopback port of this run, because the members dial such URLs.
+//! - The revisions in [`Facts`] affect only the revisions in a request, so a list of seeds can be shrunk.
 
 use std::collections::BTreeSet;
 
 use cairn_core::rng::Rng;
+use cairn_core::types::prefix_end;
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 
 use super::message::{Message, Value};
+use super::methods;
 
-pub(super) const PASSWORDS: [&str; 2] = ["secret", "other"];
+/// The users' passwords. The first is that of `root`.
+pub const PASSWORDS: [&str; 2] = ["secret", "other"];
 /// The IDs of the leases that may outlast a round.
-pub(super) const LEASES: [i64; 5] = [1, 2, 3, -1, i64::MAX];
+pub const LEASES: [i64; 8] = [1, 0x1234_5678_9abc, i64::MAX, 2, 3, 4, 5, -1];
 /// A lease with this TTL does not expire during a run.
-pub(super) const LONG_TTL: i64 = 100_000;
+pub const LONG_TTL: i64 = 100_000;
 
-const KEYS: [&str; 12] = ["a", "a/1", "a/2", "b", "b/1", "c", "d", "e", "f", "g", "m", "z"];
+const KEYS: [&str; 16] =
+    ["a", "a/1", "a/2", "b", "a/3", "a/4", "b/1", "b/2", "b/3", "c", "d", "e", "f", "g", "m", "z"];
+const UNUSUAL_KEYS: [&[u8]; 8] = [b"a/", b"a/", b"a/", b"\xff", b"\xff", b"a/1\0", b"\0", b""];
+/// The only end of a plain permission for each of the first keys.
+const PERMISSION_ENDS: [&str; 4] = ["zz", "b0", "", "\0"];
 const ENDS: [&str; 7] = ["a0", "b", "b0", "d", "h", "zz", "\0"];
 const USERS: [&str; 6] = ["ann", "bob", "cy", "cy", "dee", "root"];
 const ROLES: [&str; 8] = ["ann", "bob", "ann", "bob", "red", "red", "blue", "root"];
@@ -46,29 +56,55 @@ const TXN_OPS_MAX: u64 = 128;
 /// Below this depth, repeated fields are empty.
 const DEPTH_MAX: u32 = 5;
 
-/// What the generator knows about the cluster.
-#[derive(Debug, Default)]
-pub(super) struct Facts {
-    /// The highest revision in a response.
-    pub(super) revision: i64,
-    /// The revision of the last comparison. A compaction beyond it could erase a difference, and so is rare.
-    pub(super) compared_revision: i64,
-    /// The revisions in which a transaction may have deleted a key and put it again.
-    pub(super) recreations: BTreeSet<i64>,
-    /// The IDs and peer URLs of etcd's voter and Cairn's.
-    pub(super) voters: [(i64, String); 2],
-    /// The ID of the latest learner, which may have been removed.
-    pub(super) learner: i64,
-    /// A port that this run has reserved, and on which nothing listens.
-    pub(super) unused_port: u16,
-    /// The `LeaderKey` of the latest campaign.
-    pub(super) leader: Option<Message>,
+/// How far a request may depart from ordinary use. Each style includes the values of the previous one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Style {
+    /// Well-formed requests. They never name `root`, an empty range, a range of keys without an end, or two permissions
+    /// that start at the same key. They use the first three of the [`LEASES`].
+    Plain,
+    /// Also edge cases with a specified response: empty keys and operations, contradictory flags, and TTLs that are too long.
+    Unusual,
+    /// Also unknown and repeated fields, unknown enum values, extreme numbers, and strings that are huge or not UTF-8.
+    Odd,
 }
 
-/// Generates the request with this number.
-pub(super) fn request(descriptor: MessageDescriptor, facts: &Facts, number: u64, rng: &mut Rng) -> Message {
-    let is_odd = rng.chance(1, 2);
-    let mut generator = Generator { facts, number, rng, is_odd };
+/// What the generator knows about the cluster.
+#[derive(Debug, Default)]
+pub struct Facts {
+    /// The highest revision in a response.
+    pub revision: i64,
+    /// The revision of the last compaction.
+    pub compacted: i64,
+    /// The revision of the last comparison of two states. A compaction beyond it could erase a difference, and so is rare.
+    pub compared_revision: Option<i64>,
+    /// The revisions in which a transaction may have deleted a key and put it again.
+    pub recreations: BTreeSet<i64>,
+    /// The IDs and peer URLs of etcd's voter and Cairn's.
+    pub voters: [(i64, String); 2],
+    /// The ID of the latest learner, which may have been removed.
+    pub learner: i64,
+    /// A port that this run has reserved, and on which nothing listens.
+    pub unused_port: u16,
+    /// The `LeaderKey` of the latest campaign.
+    pub leader: Option<Message>,
+    /// The number of the request, which makes the name of a lock or an election unique.
+    pub number: u64,
+}
+
+impl Facts {
+    /// Returns whether a membership change has the URL of etcd's voter. etcd logs such a change, and then refuses it.
+    pub fn has_etcd_url(&self, request: &Message) -> bool {
+        request.strings("peerURLs").contains(&self.voters[0].1.as_bytes())
+    }
+}
+
+/// Generates a request for a method. For `Watch`, it generates the request that creates a watcher.
+pub fn request(method: &str, style: Style, facts: &Facts, rng: &mut Rng) -> Message {
+    let mut descriptor = methods::find(method).input();
+    if let Some(Kind::Message(create)) = descriptor.get_field_by_name("create_request").map(|it| it.kind()) {
+        descriptor = create;
+    }
+    let mut generator = Generator { facts, rng, style, key: b"" };
     let mut message = generator.message(descriptor.clone(), 0);
     if descriptor.name() == "TxnRequest" && generator.odd(100) {
         let Some(Kind::Message(op)) = descriptor.get_field_by_name("success").map(|field| field.kind())
@@ -85,9 +121,10 @@ pub(super) fn request(descriptor: MessageDescriptor, facts: &Facts, number: u64,
 
 struct Generator<'a> {
     facts: &'a Facts,
-    number: u64,
     rng: &'a mut Rng,
-    is_odd: bool,
+    style: Style,
+    /// The latest key from a pool, on which the end of its range depends.
+    key: &'static [u8],
 }
 
 impl Generator<'_> {
@@ -103,7 +140,8 @@ impl Generator<'_> {
         }
         for oneof in descriptor.oneofs() {
             let mut members: Vec<_> = oneof.fields().collect();
-            let count = if self.odd(20) { self.pick(&[0, 2, 2, 3]) } else { 1 };
+            let is_empty = self.unusual(if descriptor.name() == "Compare" { 25 } else { 100 });
+            let count = if self.odd(20) { self.pick(&[0, 2, 2, 3]) } else { usize::from(!is_empty) };
             for _ in 0..count.min(members.len()) {
                 // Most operations of a transaction should be puts.
                 let put = members.iter().position(|member| member.name() == "request_put");
@@ -117,9 +155,19 @@ impl Generator<'_> {
         let fields = chosen.iter().map(|field| (field.number(), self.value(field, depth))).collect();
         let mut message = Message { descriptor, fields };
         for (flag, ignored) in [("ignore_value", "value"), ("ignore_lease", "lease")] {
-            if message.int(flag) != 0 && !self.odd(4) {
+            if message.int(flag) != 0 && !self.unusual(4) {
                 message.remove(ignored);
             }
+        }
+        if message.descriptor.name() == "Compare" && self.style != Style::Odd && !self.unusual(8) {
+            // The operands have the order of the targets.
+            if let Some(&(operand @ 4..=8, _)) = message.fields.last() {
+                message.set("target", i64::from(operand) - 4);
+            }
+        }
+        // See the defect `empty-range-end`.
+        if self.style != Style::Odd && message.bytes("range_end").is_empty() {
+            message.remove("range_end");
         }
         if self.odd(8) {
             self.add_unknown_field(&mut message);
@@ -138,6 +186,7 @@ impl Generator<'_> {
                 "peerURLs" if self.odd(3) => self.rng.below(3),
                 "peerURLs" => 1,
                 _ if depth == 0 && self.odd(300) => TXN_OPS_MAX - 1 + self.rng.below(3),
+                "filters" => self.pick(&[0, 0, 0, 0, 1, 1, 2]),
                 "compare" => self.pick(&[0, 0, 1, 1, 2]),
                 _ if depth == 0 => self.pick(&[0, 1, 1, 2, 2, 3]),
                 _ => self.pick(&[0, 1, 1, 2]),
@@ -150,11 +199,19 @@ impl Generator<'_> {
             _ if self.odd(25) => return self.pick(&[0, 1, 2]),
             ("LockRequest" | "CampaignRequest", "lease") => 95,
             (_, "ignore_value" | "ignore_lease") => 6,
-            ("RangeRequest", "revision") => 10,
-            (_, "lease" | "no_password" | "physical") => 20,
-            (_, "range_end" | "hashedPassword") => 35,
-            (_, "isLearner" | "password" | "options") => 75,
-            ("RangeRequest", name) if name != "key" => 20,
+            (_, "hashedPassword") if self.style == Style::Plain => 0,
+            (_, "password") if self.style == Style::Plain => 100,
+            (name, "range_end") if self.style == Style::Plain && name.contains("Permission") => 100,
+            ("RangeRequest" | "WatchCreateRequest", "range_end") => 60,
+            // A failing read makes its whole transaction fail.
+            ("RangeRequest", "revision") if depth > 0 => 15,
+            ("RangeRequest" | "HashKVRequest", "revision") | (_, "start_revision") => 60,
+            (_, "sort_order" | "sort_target") => 70,
+            (_, "serializable" | "prev_kv" | "physical") => 40,
+            (_, "range_end" | "hashedPassword" | "limit") => 35,
+            (_, "lease" | "no_password" | "keys_only" | "watch_id") => 20,
+            (_, "isLearner" | "password" | "options" | "keys") => 75,
+            ("RangeRequest", name) if name != "key" => 10,
             _ if field.kind() == Kind::Bool => 30,
             _ => 100,
         };
@@ -167,6 +224,8 @@ impl Generator<'_> {
             _ if self.odd(1000) => Value::Fixed32,
             Kind::Message(inner) if self.odd(40) => Message::new(inner, Vec::new()).into(),
             Kind::Message(inner) => self.message(inner, depth).into(),
+            // See the defect `sort-option`.
+            _ if field.name() == "sort_order" && depth == 1 && self.unusual(70) => Value::Int(7),
             Kind::Enum(variants) => {
                 let count = variants.values().len() as i64;
                 let odd = if self.rng.chance(1, 3) { count } else { self.pick(&ODD_VARIANTS) };
@@ -189,13 +248,38 @@ impl Generator<'_> {
                 self.pick(&[etcd, cairn, facts.learner, facts.learner, 5])
             }
             "memberID" => self.pick(&[etcd, cairn, 5]),
-            "ID" | "lease" if self.rng.chance(3, 4) => self.pick(&LEASES[..2]),
+            "lease" if parent == "Compare" && self.rng.chance(1, 4) => 0,
+            "ID" | "lease" if self.style == Style::Plain => self.pick(&LEASES[..3]),
+            "ID" | "lease" if self.rng.chance(2, 3) => self.pick(&LEASES[..2]),
             "ID" | "lease" => self.pick(&LEASES),
             "TTL" if self.odd(8) => self.below(4),
-            "TTL" => LONG_TTL + self.below(100),
-            _ if parent == "CompactionRequest" && !self.odd(4) => facts.compared_revision - self.below(20),
-            _ if name.contains("rev") && self.rng.chance(3, 4) => facts.revision + 2 - self.below(20),
-            _ => self.below(4),
+            "TTL" if self.unusual(5) => self.pick(&[9_000_000, 9_000_000_001]),
+            "TTL" => LONG_TTL + self.below(1000),
+            "limit" => self.below(8) - 1,
+            "watch_id" if self.rng.chance(4, 5) => 1,
+            "watch_id" => 1 + self.below(6),
+            _ if name.contains("rev") => self.revision(parent),
+            _ => self.below(5),
+        }
+    }
+
+    /// Generates current, old, compacted and future revisions.
+    fn revision(&mut self, parent: &str) -> i64 {
+        let Facts { revision, compacted, compared_revision, .. } = *self.facts;
+        if let Some(compared) = compared_revision.filter(|_| parent == "CompactionRequest" && !self.odd(4)) {
+            return compared - self.below(20);
+        }
+        let oldest = compacted.max(1);
+        match self.below(16) {
+            _ if parent == "Compare" && self.rng.chance(1, 3) => 0,
+            0..=5 => oldest + self.below((revision - oldest).max(0) + 1),
+            6 => self.below(revision + 2),
+            7..=9 => (revision + 2 - self.below(20)).max(0),
+            10 | 11 => revision + self.pick(&[0, 0, 1, 1, 2, 3, 8]),
+            12 | 13 => (compacted - self.pick(&[0, 0, 0, 1, 1, 2, 3])).max(0),
+            // A watcher that starts this far ahead would hold up all progress requests.
+            14 if matches!(parent, "RangeRequest" | "Compare") => self.pick(&[1, 1000, i64::MAX]),
+            _ => self.pick(&[-1, -1, 0, 1, 2, 3]),
         }
     }
 
@@ -204,25 +288,61 @@ impl Generator<'_> {
             "peerURLs" => return self.url(parent),
             "name" if matches!(parent, "LockRequest" | "CampaignRequest") => {
                 let start = self.string(parent, "key");
-                return [start, format!(".{}", self.number).into_bytes()].concat();
+                return [start, format!(".{}", self.facts.number).into_bytes()].concat();
             }
             _ if self.odd(150) => return self.long_string(),
             "hashedPassword" if self.odd(2) => self.pick(&ODD_HASHES),
             _ if self.odd(12) => return self.pick(&ODD_STRINGS).to_vec(),
             "hashedPassword" => HASH,
             "password" if self.odd(10) => return vec![b'p'; self.pick(&[72, 73])],
+            "password" if self.style == Style::Plain && self.rng.chance(1, 2) => PASSWORDS[0],
             "password" => self.pick(&PASSWORDS),
-            "role" => self.pick(&ROLES),
-            "name" if parent.starts_with("AuthRole") => self.pick(&ROLES),
-            "name" | "user" if parent.starts_with("Auth") => self.pick(&USERS),
+            "role" => self.name(&ROLES),
+            "name" if parent.starts_with("AuthRole") => self.name(&ROLES),
+            "name" | "user" if parent.starts_with("Auth") => self.name(&USERS),
             "version" => self.pick(&["3.3", "3.4", "3.5.0", "3.6", "3.7", "4", "x"]),
-            "value" => return format!("v{}", self.below(20)).into_bytes(),
-            "range_end" => self.pick(&ENDS),
-            // Few keys, so that revocations find their permission.
-            _ if parent.contains("Permission") => self.pick(&KEYS[..4]),
-            _ => self.pick(&KEYS),
+            "value" if self.unusual(10) => return vec![self.below(256) as u8; 300],
+            "value" => {
+                let bound = self.pick(&[20, 20, 1 << 16]);
+                // The largest values span more than one page of etcd's database.
+                let repetitions = self.pick(&[0, 1, 1, 1, 1, 1, 1, 2, 20, 1100]);
+                return format!("{:04x}", self.below(bound)).repeat(repetitions).into_bytes();
+            }
+            "range_end" => return self.range_end(parent),
+            _ => {
+                self.key = self.pooled_key(parent);
+                return self.key.to_vec();
+            }
         };
         text.into()
+    }
+
+    fn name(&mut self, pool: &[&'static str]) -> &'static str {
+        self.pick(if self.style == Style::Plain { &pool[..2] } else { pool })
+    }
+
+    fn pooled_key(&mut self, parent: &str) -> &'static [u8] {
+        match parent {
+            // Few keys, so that revocations find their permission.
+            _ if parent.contains("Permission") => self.pick(&KEYS[..PERMISSION_ENDS.len()]).as_bytes(),
+            _ if self.unusual(8) => self.pick(&UNUSUAL_KEYS),
+            _ => self.pick(&KEYS).as_bytes(),
+        }
+    }
+
+    fn range_end(&mut self, parent: &str) -> Vec<u8> {
+        let (key, other) = (self.key, self.pooled_key(parent));
+        match (self.style, parent.contains("Permission"), self.below(8)) {
+            (Style::Plain, true, _) => {
+                let index = KEYS.iter().position(|it| it.as_bytes() == key);
+                PERMISSION_ENDS[index.expect("a plain key is in the pool")].into()
+            }
+            (Style::Plain, ..) if other > key => other.to_vec(),
+            (Style::Plain, ..) | (_, false, 0 | 1) => prefix_end(key).to_vec(),
+            (_, false, 2 | 3) => other.to_vec(),
+            (_, false, 4) => vec![0],
+            _ => self.pick(&ENDS).into(),
+        }
     }
 
     fn long_string(&mut self) -> Vec<u8> {
@@ -237,7 +357,7 @@ impl Generator<'_> {
     fn url(&mut self, parent: &str) -> Vec<u8> {
         let [(_, etcd), (_, cairn)] = &self.facts.voters;
         let unused = format!("127.0.0.1:{}", self.facts.unused_port);
-        let url = match self.rng.below(if self.is_odd { 12 } else { 4 }) {
+        let url = match self.rng.below(if self.style == Style::Odd { 12 } else { 4 }) {
             0 => etcd.clone(),
             // The second spelling lets an update succeed, and leaves the member reachable.
             1 | 2 if parent == "MemberUpdateRequest" => cairn.replace("http", self.pick(&["http", "HTTP"])),
@@ -274,7 +394,12 @@ impl Generator<'_> {
 
     /// Returns true once in `period` calls, if the request is odd.
     fn odd(&mut self, period: u64) -> bool {
-        self.is_odd && self.rng.chance(1, period)
+        self.style == Style::Odd && self.rng.chance(1, period)
+    }
+
+    /// Returns true once in `period` calls, unless the request is plain.
+    fn unusual(&mut self, period: u64) -> bool {
+        self.style >= Style::Unusual && self.rng.chance(1, period)
     }
 
     fn pick<T: Clone>(&mut self, pool: &[T]) -> T {

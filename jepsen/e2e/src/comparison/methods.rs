@@ -10,7 +10,7 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 const PACKAGES: [&str; 3] = ["etcdserverpb", "v3lockpb", "v3electionpb"];
 
 /// The methods that write to the log in some release, with their weights.
-pub(super) const GENERATED: [(&str, u64); 34] = [
+pub const WRITING: [(&str, u64); 34] = [
     ("Put", 260),
     ("DeleteRange", 50),
     ("Txn", 330),
@@ -47,17 +47,19 @@ pub(super) const GENERATED: [(&str, u64); 34] = [
     ("Downgrade", 4),
 ];
 
-/// Returns the method with this name, which is unique among etcd's services.
-pub(super) fn find(name: &str) -> &'static MethodDescriptor {
-    static METHODS: LazyLock<BTreeMap<String, MethodDescriptor>> =
-        LazyLock::new(|| all().into_iter().map(|method| (method.name().to_owned(), method)).collect());
+/// Returns the method with this name, which is unique among etcd's services, or the first with this type of request.
+pub fn find(name: &str) -> &'static MethodDescriptor {
+    static METHODS: LazyLock<BTreeMap<String, MethodDescriptor>> = LazyLock::new(|| {
+        let names = |it: MethodDescriptor| [(it.name().into(), it.clone()), (it.input().name().into(), it)];
+        all().into_iter().rev().flat_map(names).collect()
+    });
     &METHODS[name]
 }
 
-/// Chooses a method by the weights.
-pub(super) fn choose(rng: &mut Rng) -> &'static str {
-    let (point, mut sum) = (rng.below(GENERATED.iter().map(|(_, weight)| weight).sum()), 0);
-    let chosen = GENERATED.iter().find(|(_, weight)| {
+/// Chooses an item by the weights.
+pub fn choose<T: Copy>(weights: &[(T, u64)], rng: &mut Rng) -> T {
+    let (point, mut sum) = (rng.below(weights.iter().map(|(_, weight)| weight).sum()), 0);
+    let chosen = weights.iter().find(|(_, weight)| {
         sum += weight;
         point < sum
     });
@@ -85,7 +87,7 @@ mod tests {
 
     #[test]
     fn each_method_is_generated_or_writes_nothing() {
-        let mut listed: Vec<_> = GENERATED.iter().map(|(name, _)| *name).collect();
+        let mut listed: Vec<_> = WRITING.iter().map(|(name, _)| *name).collect();
         listed.extend(NOT_WRITING.iter().flat_map(|(names, _)| *names));
         let mut defined: Vec<_> = all().iter().map(|method| method.name().to_owned()).collect();
         listed.sort_unstable();

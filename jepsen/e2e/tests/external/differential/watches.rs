@@ -17,38 +17,38 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An event or a cancellation that a watcher received. The grouping of events into responses is not recorded.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Item {
+pub(super) enum Item {
     Event(Event),
     Canceled { compact_revision: i64, reason: String },
 }
 
 /// The response to a create request.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Created {
-    pub(crate) watch_id: i64,
-    pub(crate) revision: i64,
-    pub(crate) canceled: bool,
-    pub(crate) reason: String,
+pub(super) struct Created {
+    pub(super) watch_id: i64,
+    pub(super) revision: i64,
+    pub(super) canceled: bool,
+    pub(super) reason: String,
 }
 
 /// The responses that a stream has received and the test has not taken yet.
 #[derive(Debug, Default)]
-pub(crate) struct Log {
-    pub(crate) created: Vec<Created>,
-    pub(crate) progress: Vec<i64>,
-    pub(crate) items: BTreeMap<i64, Vec<Item>>,
+pub(super) struct Log {
+    pub(super) created: Vec<Created>,
+    pub(super) progress: Vec<i64>,
+    pub(super) items: BTreeMap<i64, Vec<Item>>,
     /// Errors that need no comparison: events out of order, a revision split over responses, or the end of
     /// the stream.
-    pub(crate) violations: Vec<String>,
+    pub(super) violations: Vec<String>,
     last_revision: BTreeMap<i64, i64>,
 }
 
 impl Log {
-    pub(crate) fn events(&self, watch_id: i64) -> usize {
+    pub(super) fn events(&self, watch_id: i64) -> usize {
         self.items.get(&watch_id).map_or(0, Vec::len)
     }
 
-    pub(crate) fn canceled(&self, watch_id: i64) -> bool {
+    pub(super) fn canceled(&self, watch_id: i64) -> bool {
         self.items.get(&watch_id).is_some_and(|items| matches!(items.last(), Some(Item::Canceled { .. })))
     }
 
@@ -89,14 +89,14 @@ impl Log {
 
 /// A watch stream, read by a background task.
 #[derive(Debug)]
-pub(crate) struct Stream {
+pub(super) struct Stream {
     requests: mpsc::Sender<WatchRequest>,
     log: Arc<Mutex<Log>>,
     changed: watch::Receiver<()>,
 }
 
 impl Stream {
-    pub(crate) async fn open(channel: Channel) -> Stream {
+    pub(super) fn open(channel: Channel) -> Stream {
         let (requests, receiver) = mpsc::channel(16);
         let log = Arc::new(Mutex::new(Log::default()));
         let (changes, changed) = watch::channel(());
@@ -122,13 +122,14 @@ impl Stream {
         Stream { requests, log, changed }
     }
 
-    pub(crate) async fn send(&self, request: RequestUnion) {
+    pub(super) async fn send(&self, request: RequestUnion) {
         let request = WatchRequest { request_union: Some(request) };
-        self.requests.send(request).await.expect("the stream's task keeps the receiver");
+        // The end of the stream is among the violations.
+        let _ = self.requests.send(request).await;
     }
 
-    /// Waits until the condition condition. Returns `false` on a timeout.
-    pub(crate) async fn wait_until(&mut self, condition: impl Fn(&Log) -> bool) -> bool {
+    /// Waits until the condition holds. Returns `false` on a timeout.
+    pub(super) async fn wait_until(&mut self, condition: impl Fn(&Log) -> bool) -> bool {
         let waiting = async {
             while !condition(&self.log.lock().unwrap()) {
                 if self.changed.changed().await.is_err() {
@@ -140,7 +141,7 @@ impl Stream {
         tokio::time::timeout(RESPONSE_TIMEOUT, waiting).await.unwrap_or(false)
     }
 
-    pub(crate) fn log<T>(&self, read: impl FnOnce(&mut Log) -> T) -> T {
+    pub(super) fn log<T>(&self, read: impl FnOnce(&mut Log) -> T) -> T {
         read(&mut self.log.lock().unwrap())
     }
 }

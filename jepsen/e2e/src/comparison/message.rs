@@ -4,34 +4,51 @@
 //! not UTF-8.
 
 use std::fmt;
+use std::hash::{DefaultHasher, Hasher as _};
 
 use cairn_core::bolt::message::{Field, fields};
 use prost::encoding::{WireType, encode_key, encode_varint};
 use prost_reflect::{Kind, MessageDescriptor};
 
-/// Longer strings are abbreviated when they are printed.
+use super::methods;
+
+/// Longer strings are printed as their start, their length and their hash.
 const PRINTED_BYTES_MAX: usize = 100;
 
+/// A request, a response or a part of one.
 #[derive(Clone, Debug)]
-pub(super) struct Message {
-    pub(super) descriptor: MessageDescriptor,
+pub struct Message {
+    /// The message's type.
+    pub descriptor: MessageDescriptor,
     /// Numbers and values, in their order on the wire.
-    pub(super) fields: Vec<(u32, Value)>,
+    pub fields: Vec<(u32, Value)>,
 }
 
+/// The value of a field.
 #[derive(Clone, Debug)]
-pub(super) enum Value {
+pub enum Value {
+    /// A number, a flag or an enum.
     Int(i64),
+    /// A string.
     Bytes(Vec<u8>),
+    /// A nested message.
     Message(Message),
+    /// Four arbitrary bytes. etcd's API has no field of this or the following wire types.
     Fixed32,
+    /// Eight arbitrary bytes.
     Fixed64,
+    /// An empty group.
     Group,
 }
 
 impl Message {
+    /// Creates a request for a method from the names and values of its fields.
+    pub fn request(method: &str, values: Vec<(&str, Value)>) -> Self {
+        Self::new(methods::find(method).input(), values)
+    }
+
     /// Creates a message from the names and values of its fields.
-    pub(super) fn new(descriptor: MessageDescriptor, values: Vec<(&str, Value)>) -> Self {
+    pub fn new(descriptor: MessageDescriptor, values: Vec<(&str, Value)>) -> Self {
         let number = |name| descriptor.get_field_by_name(name).expect("the message has this field").number();
         let fields = values.into_iter().map(|(name, value)| (number(name), value)).collect();
         Self { descriptor, fields }
@@ -86,40 +103,80 @@ impl Message {
         out
     }
 
+    /// Converts the message into its generated type, without the fields of a wrong wire type. etcd 3.7 takes those for
+    /// unknown fields.
+    pub fn typed<T: prost::Message + Default>(&self) -> T {
+        let mut message = self.clone();
+        message.remove_fixed_fields();
+        T::decode(&message.encode()[..]).expect("the remaining fields have their declared wire types")
+    }
+
+    /// Returns the name of a request's method.
+    pub fn method(&self) -> &'static str {
+        match self.descriptor.name() {
+            "WatchCreateRequest" => "Watch",
+            name => methods::find(name).name(),
+        }
+    }
+
+    /// Returns the revision in a response's header, or 0.
+    pub fn revision(&self) -> i64 {
+        self.messages("header").first().map_or(0, |header| header.int("revision"))
+    }
+
     /// Returns a field's last number, as a decoder does.
-    pub(super) fn int(&self, name: &str) -> i64 {
+    pub fn int(&self, name: &str) -> i64 {
         let ints = self.values(name).filter_map(|it| if let Value::Int(it) = it { Some(*it) } else { None });
         ints.last().unwrap_or(0)
     }
 
     /// Returns an enum's number, of which a decoder keeps 32 bits.
-    pub(super) fn variant(&self, name: &str) -> i32 {
+    pub fn variant(&self, name: &str) -> i32 {
         self.int(name) as i32
     }
 
     /// Returns a field's last string.
-    pub(super) fn bytes(&self, name: &str) -> &[u8] {
+    pub fn bytes(&self, name: &str) -> &[u8] {
         self.strings(name).pop().unwrap_or_default()
     }
 
-    pub(super) fn strings(&self, name: &str) -> Vec<&[u8]> {
+    /// Returns all strings of a field.
+    pub fn strings(&self, name: &str) -> Vec<&[u8]> {
         self.values(name)
             .filter_map(|it| if let Value::Bytes(it) = it { Some(&it[..]) } else { None })
             .collect()
     }
 
-    pub(super) fn messages(&self, name: &str) -> Vec<&Self> {
+    /// Returns all messages of a field.
+    pub fn messages(&self, name: &str) -> Vec<&Self> {
         self.values(name).filter_map(|it| if let Value::Message(it) = it { Some(it) } else { None }).collect()
     }
 
     /// Returns whether this message or one within it satisfies `test`.
-    pub(super) fn contains(&self, test: &impl Fn(&Self) -> bool) -> bool {
+    pub fn contains(&self, test: &impl Fn(&Self) -> bool) -> bool {
         test(self) || self.fields.iter().any(|(_, it)| matches!(it, Value::Message(it) if it.contains(test)))
     }
 
-    pub(super) fn remove(&mut self, name: &str) {
+    /// Returns the messages in all fields.
+    pub fn children(&mut self) -> impl Iterator<Item = &mut Self> {
+        self.fields.iter_mut().filter_map(|(_, it)| if let Value::Message(it) = it { Some(it) } else { None })
+    }
+
+    /// Replaces the value of a field, if the message's type has that field.
+    pub fn set(&mut self, name: &str, value: impl Into<Value>) {
+        self.remove(name);
+        self.fields.extend(self.number(name).map(|number| (number, value.into())));
+    }
+
+    /// Removes all values of a field.
+    pub fn remove(&mut self, name: &str) {
         let removed = self.number(name);
         self.fields.retain(|(number, _)| Some(*number) != removed);
+    }
+
+    fn remove_fixed_fields(&mut self) {
+        self.fields.retain(|(_, value)| !matches!(value, Value::Fixed32));
+        self.children().for_each(Self::remove_fixed_fields);
     }
 
     fn values(&self, name: &str) -> impl Iterator<Item = &Value> {
@@ -147,7 +204,9 @@ impl fmt::Display for Value {
         match self {
             Self::Int(value) => write!(f, "{value}"),
             Self::Bytes(bytes) if bytes.len() > PRINTED_BYTES_MAX => {
-                write!(f, "\"{}...\" ({} bytes)", bytes[..8].escape_ascii(), bytes.len())
+                let mut hash = DefaultHasher::new();
+                hash.write(bytes);
+                write!(f, "\"{}...\" ({} bytes, {:x})", bytes[..8].escape_ascii(), bytes.len(), hash.finish())
             }
             Self::Bytes(bytes) => write!(f, "\"{}\"", bytes.escape_ascii()),
             Self::Message(message) => write!(f, "{message}"),

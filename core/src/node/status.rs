@@ -101,6 +101,8 @@ pub struct Status {
     pub members: Vec<Member>,
     /// Whether any peer outside `members` belongs to another history, because this member is the only voter.
     pub knows_all_members: bool,
+    /// Whether a peer is known to run etcd or a release before 0.4.0.
+    pub has_older_peers: bool,
     pub removed_members: Vec<MemberId>,
     /// Each peer that this member reaches only through another member, with that member.
     pub relays: BTreeMap<MemberId, MemberId>,

@@ -140,14 +140,16 @@ impl Accepted {
     /// Awaits the result of `work`, which must be safe to repeat, unless the member refers the call first.
     pub(super) async fn run<T>(self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         // The box keeps the future of every request small, and is allocated only if the work has to wait.
-        let referred = async { Box::pin(self.referred()).await };
+        let is_short = matches!(self.reaction, Reaction::Retries(Attempt { is_stream: false, .. }));
+        let referred = async move { Box::pin(self.referred(is_short)).await };
         match select(pin!(work), pin!(referred)).await {
             Either::Left((result, _)) => result,
             Either::Right((error, _)) => Err(error),
         }
     }
 
-    async fn referred(mut self) -> Error {
+    /// With `is_short`, the call is a single read that its client repeats at once.
+    async fn referred(mut self, is_short: bool) -> Error {
         let mut status = self.admission.status();
         loop {
             let changed = status
@@ -157,9 +159,9 @@ impl Accepted {
             // A member that stops ends its calls for that reason.
             let Ok(referral) = changed else { return std::future::pending().await };
             self.referral = referral;
-            // A member that still serves finishes its calls. A client may be unable to log in and reopen a watch.
+            // A member that still serves finishes its long calls. A client may be unable to log in and reopen a watch.
             if let Some(referral) = referral
-                && (referral.covers(self.need) || !referral.is_own_fault())
+                && (is_short || referral.covers(self.need) || !referral.is_own_fault())
                 && self.reaction.decide(referral, self.need, || 0).is_some()
             {
                 // A client that only holds streams returns too slowly to be recognized behind a load balancer.
@@ -215,7 +217,7 @@ impl ClientHandle {
     /// Completes with its error when a call that waits for an event must go to another member.
     pub(crate) fn referred(&self) -> BoxFuture<'static, Error> {
         match self.accept(Need::Read, || 0) {
-            Ok(accepted) => accepted.referred().boxed(),
+            Ok(accepted) => accepted.referred(false).boxed(),
             Err(referred) => referred.error().boxed(),
         }
     }
@@ -234,7 +236,7 @@ impl ClientHandle {
     /// The stream is referred before it opens.
     pub(crate) async fn accept_watch(&self) -> Result<BoxFuture<'static, Error>, Error> {
         let referred = match self.accept(Need::Read, || 0) {
-            Ok(accepted) => return Ok(accepted.referred().boxed()),
+            Ok(accepted) => return Ok(accepted.referred(false).boxed()),
             Err(referred) => referred,
         };
         let may_move = referred.delay.is_zero() && self.reaction != Reaction::Unknown;

@@ -12,7 +12,8 @@
 //!
 //! - A call that finds the key takes it over by writing it again, and a cleanup spares a key that was written since.
 //! - Only the call that has created the key may delete it at the head of the queue. Any other call may be an
-//!   abandoned one that has arrived after its own repetition.
+//!   abandoned one that has arrived after its own repetition. etcd and earlier releases grant the lock to a repeated call
+//!   without writing the key, so beside them no call deletes a key at the head of the queue.
 
 use std::time::Duration;
 
@@ -274,7 +275,8 @@ async fn leave(handle: &ClientHandle, granted: Option<LeaseId>, entry: Option<En
     if let Some(id) = granted {
         handle.revoke_own_lease(id).await;
     } else if let Some(entry) = entry {
-        let spared_if = (!entry.created).then(|| is_oldest(&entry));
+        let may_be_held = !entry.created || handle.with_status(|status| status.has_older_peers);
+        let spared_if = may_be_held.then(|| is_oldest(&entry));
         handle.delete_own_key(entry.key, entry.header.revision, spared_if).await;
     }
 }
@@ -285,9 +287,7 @@ async fn leave_unless_repeated(handle: &ClientHandle, entry: Entry) {
     let mut status = handle.status();
     let has_recovered = status.wait_for(|status| status.referral.is_none()).await.is_ok();
     if has_recovered {
-        // etcd or an earlier release may have granted the lock to the repeated call without writing the key.
-        let spared_if = Some(is_oldest(&entry));
-        handle.delete_own_key(entry.key, entry.header.revision, spared_if).await;
+        leave(handle, None, Some(entry)).await;
     }
 }
 

@@ -69,6 +69,7 @@ impl Publisher {
             referral: status.referral,
             stop_reason: status.stop_reason.clone(),
             is_in_transition: status.is_in_transition,
+            has_older_peers: status.has_older_peers,
             cluster_version: status.cluster_version.clone().unwrap_or_default(),
             alarms: status.alarms.clone(),
             members: status.members.clone(),

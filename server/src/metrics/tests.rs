@@ -64,6 +64,7 @@ fn status() -> Status {
         v2_changes: Stats { sets_success: 3, sets_fail: 1, expire_count: 5, ..Stats::default() },
         published: true,
         knows_all_members: false,
+        has_older_peers: false,
         held_leases: 0,
         cluster_version: Some("3.7.0".to_owned()),
         etcd_version: None,

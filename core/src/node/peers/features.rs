@@ -40,6 +40,13 @@ impl Peers {
             && self.capabilities.get(&peer).is_some_and(|announced| announced.contains(&capability))
     }
 
+    /// Returns whether a peer is known to run etcd or a release before 0.4.0.
+    pub(crate) fn has_older(&self, replica: &Replica) -> bool {
+        let is_older =
+            |peer| self.capabilities.get(&peer).is_some_and(|it| !it.contains(&Capability::Progress));
+        replica.state.is_in_transition() || self.ids().any(is_older)
+    }
+
     /// Checks that a command of this feature may be proposed.
     pub(crate) fn check_feature(&self, replica: &Replica, feature: Feature) -> Result<(), Error> {
         // In a transition, the encoder refuses what etcd lacks.

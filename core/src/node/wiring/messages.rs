@@ -3,7 +3,7 @@
 use crate::caller::Caller;
 use crate::capability::Capability;
 use crate::error::Fatal;
-use crate::node::condition::{Campaign, Log, Source, Vote};
+use crate::node::condition::{Campaign, Health, Log, Source, Vote};
 use crate::node::leadership::failover;
 use crate::node::peer_message::{PeerMessage, Probe};
 use crate::node::peers::amnesia::{self, Verdict};
@@ -131,7 +131,8 @@ impl Node {
             if is_from_candidate {
                 self.announce_graces(Some(from));
             }
-            if deposes && duties.campaign == Campaign::OnTimeout {
+            // A member that would hand the leadership over leaves the election to the others.
+            if deposes && duties.campaign == Campaign::OnTimeout && duties.health == Health::Healthy {
                 self.replica.consensus.campaign();
             }
         }

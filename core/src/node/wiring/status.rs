@@ -171,6 +171,7 @@ impl Node {
             features: self.replica.state.features().collect(),
             members: self.replica.state.members(),
             knows_all_members: self.knows_all_members(),
+            has_older_peers: self.peers.has_older(&self.replica),
             removed_members: self.replica.state.cluster().removed().collect(),
             relays: self.peers.relays(),
             appends_sent: self.peers.appends_sent,

@@ -26,6 +26,7 @@ mod offline;
 mod permissions;
 mod process;
 mod proxy;
+mod referrals;
 mod released;
 mod replace;
 mod response_budget;

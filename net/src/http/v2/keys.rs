@@ -240,8 +240,9 @@ impl V2Call {
         }
         let since = watch.since.max(stored.index + 1);
         (self.observer)(KeysEvent::PollBegan);
-        let poll =
-            Poll { state: self.clone(), watch: Watch { since, ..watch }, stream, ended: false, _permit };
+        let is_resumable = watch.since != 0;
+        let watch = Watch { since, ..watch };
+        let poll = Poll { state: self.clone(), watch, stream, is_resumable, ended: false, _permit };
         let events = stream::unfold((poll, first), |(mut poll, first)| async move {
             let event = match first {
                 Some(event) => event,
@@ -261,6 +262,8 @@ struct Poll {
     state: V2Call,
     watch: Watch,
     stream: bool,
+    /// Whether the client has named an index, so that its next poll finds the events that this poll misses.
+    is_resumable: bool,
     ended: bool,
     _permit: OwnedSemaphorePermit,
 }
@@ -284,6 +287,7 @@ impl Poll {
                 }
                 // The node still holds polls whose clients have left. The history keeps the events meanwhile.
                 Err(Error::TooManyRequests) => tokio::time::sleep(RETRY_PAUSE).await,
+                Err(Error::Referred(_)) if !self.is_resumable => tokio::time::sleep(RETRY_PAUSE).await,
                 Ok(_) | Err(_) => self.ended = true,
             }
         }

@@ -127,6 +127,31 @@ async fn a_referred_waiter_keeps_its_place_only_if_it_returns() {
 }
 
 #[tokio::test]
+async fn a_referred_waiter_that_does_not_return_does_not_take_the_lock() {
+    let served = with_leases().await;
+    let waiter = start_waiter(&served).await;
+    refer(&served, Some(Refer::Reads));
+    assert_referred(waiter.await.unwrap());
+    served.member.delete("l/4d");
+    refer(&served, None);
+    served.member.until(|state| state.keys.is_empty()).await;
+}
+
+#[tokio::test]
+async fn a_cleanup_spares_a_lock_that_an_older_peer_may_have_granted() {
+    for (has_older_peers, keys) in [(false, &[][..]), (true, &["l/4e"])] {
+        let served = with_leases().await;
+        served.status.send_modify(|status| status.has_older_peers = has_older_peers);
+        let waiter = start_waiter(&served).await;
+        // The call misses the release, as at a paused member.
+        served.member.state.lock().unwrap().watchers.clear();
+        served.member.delete("l/4d");
+        abandon(&served, waiter).await;
+        assert_eq!(served.member.keys(), keys);
+    }
+}
+
+#[tokio::test]
 async fn a_cleanup_is_not_referred() {
     let served = with_leases().await;
     let waiter = start_waiter(&served).await;

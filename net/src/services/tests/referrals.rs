@@ -88,6 +88,19 @@ async fn a_waiting_read_and_a_watch_are_referred_but_a_submitted_write_is_not() 
 }
 
 #[tokio::test]
+async fn a_waiting_read_of_the_go_client_leaves_a_member_that_falls_behind() {
+    let served = serve().await;
+    served.member.mute();
+    let mut request = Request::new(get("k", false));
+    request.metadata_mut().insert("client-api-version", "3.7".parse().unwrap());
+    let mut kv = KvClient::new(served.channel.clone());
+    let read = tokio::spawn(async move { kv.range(request).await });
+    served.member.until(|state| state.requests.len() == 1).await;
+    refer(&served, Refer::Movable);
+    assert!(is_referral(&read.await.unwrap().unwrap_err()));
+}
+
+#[tokio::test]
 async fn a_client_without_another_endpoint_is_served_if_the_member_can_serve() {
     let served = serve().await;
     refer(&served, Refer::Movable);

@@ -191,6 +191,11 @@ impl Referred {
 }
 
 impl ClientHandle {
+    /// Returns this handle for a client with that reaction.
+    pub(crate) fn with_reaction(&self, reaction: Reaction) -> Self {
+        Self { reaction, ..self.clone() }
+    }
+
     /// Decides about a call that has just arrived.
     pub(super) fn accept(&self, need: Need, fingerprint: impl FnOnce() -> u32) -> Result<Accepted, Referred> {
         let referral = self.with_status(|status| status.referral);

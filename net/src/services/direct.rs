@@ -28,7 +28,7 @@ use super::contents::Exchange;
 use super::kv::{self, RangeReply};
 use super::report::ActiveCall;
 use super::{GRPC_OVERHEAD_BYTES, Member, ServerInfo, guard};
-use crate::admission::Admission;
+use crate::admission::{Admission, Reaction};
 use crate::budget::{Claim, UNCLAIMED_BYTES_MAX};
 use crate::call_report::Contents;
 use crate::convert;
@@ -153,6 +153,12 @@ impl Direct {
                     if !member.handle.admission().is_open() {
                         // Boxed, to keep the future small when admission has nothing to do.
                         return Box::pin(perform_for(member, client, &parts, decoded, left)).await;
+                    }
+                    if matches!(decoded, Call::Range(_)) {
+                        // A read may be referred while it waits, which depends on its client.
+                        let handle =
+                            member.handle.with_reaction(Reaction::of(PATHS[method.0], &parts.headers));
+                        return perform(&member.with_handle(handle), decoded, left).await;
                     }
                     perform(member, decoded, left).await
                 });

@@ -1,5 +1,7 @@
 //! What clients see of a member that refers requests.
 
+use std::time::Duration;
+
 use cairn_client::proto::etcdserverpb::kv_client::KvClient;
 use cairn_client::proto::etcdserverpb::watch_client::WatchClient;
 use cairn_client::proto::etcdserverpb::{PutRequest, RangeRequest};
@@ -97,7 +99,8 @@ async fn a_waiting_read_of_the_go_client_leaves_a_member_that_falls_behind() {
     let read = tokio::spawn(async move { kv.range(request).await });
     served.member.until(|state| state.requests.len() == 1).await;
     refer(&served, Refer::Movable);
-    assert!(is_referral(&read.await.unwrap().unwrap_err()));
+    let result = tokio::time::timeout(Duration::from_secs(60), read).await.expect("the read is referred");
+    assert!(is_referral(&result.unwrap().unwrap_err()));
 }
 
 #[tokio::test]

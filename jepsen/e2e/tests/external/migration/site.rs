@@ -62,7 +62,9 @@ pub(crate) fn ctl_with(input: &str, url: &str, api: &str, args: &[&str]) -> Stri
 }
 
 pub(crate) fn ctl(url: &str, args: &[&str]) -> String {
-    ctl_with("", url, "3", args)
+    // The dial timeout also covers the login, whose password check can take longer than the default 2 s on a busy host.
+    let timeout: &[&str] = if args.contains(&"--user") { &["--dial-timeout=30s"] } else { &[] };
+    ctl_with("", url, "3", &[timeout, args].concat())
 }
 
 pub(crate) fn v2(url: &str, args: &[&str]) -> String {

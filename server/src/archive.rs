@@ -53,7 +53,7 @@ impl Archiver {
         let member = Host { inbox, handle, metrics, runtime, started: Instant::now(), shared };
         let (stop, (done, finished)) = (watch::Sender::new(()), oneshot::channel());
 
-        let (host, store, mut stopped) = (member.clone(), Store::open(&options.store, 0)?, stop.subscribe());
+        let (host, store, mut stopped) = (member.clone(), Store::open(&options.store)?, stop.subscribe());
         spawn("archive-log", async move || {
             let mut writer = LogWriter::new(&host, &store, &host.shared);
             tokio::select! {
@@ -63,7 +63,7 @@ impl Archiver {
             }
             let _ = done.send(writer.finish().await);
         })?;
-        let (store, mut stopped) = (Store::open(&options.store, 0)?, stop.subscribe());
+        let (store, mut stopped) = (Store::open(&options.store)?, stop.subscribe());
         spawn("archive-base", async move || {
             let mut writer = BaseWriter::new(&member, &store, &member.shared);
             tokio::select! {

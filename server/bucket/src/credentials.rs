@@ -12,6 +12,12 @@ use async_trait::async_trait;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential};
 use object_store::{CredentialProvider, StaticCredentialProvider};
 
+use crate::text;
+
+const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
+const SECRET_KEY: &str = "AWS_SECRET_ACCESS_KEY";
+const TOKEN: &str = "AWS_SESSION_TOKEN";
+
 /// The value of `--archive-credentials`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CredentialSource {
@@ -47,6 +53,11 @@ impl FromStr for CredentialSource {
 
 impl CredentialSource {
     pub(crate) const NAMES: &str = "env, file:PATH, web-identity, container or instance-metadata";
+
+    /// Returns whether the credentials come from a service outside the machine's own network link.
+    pub(crate) fn is_remote(&self) -> bool {
+        *self == Self::WebIdentity
+    }
 
     pub(crate) fn configure(
         &self,
@@ -98,9 +109,9 @@ fn keys(setting: impl Fn(&str) -> Option<String>) -> Result<AwsCredential, Strin
     };
     let required = |name| optional(name)?.ok_or_else(|| format!("{name} is not set"));
     Ok(AwsCredential {
-        key_id: required("AWS_ACCESS_KEY_ID")?,
-        secret_key: required("AWS_SECRET_ACCESS_KEY")?,
-        token: optional("AWS_SESSION_TOKEN")?,
+        key_id: required(KEY_ID)?,
+        secret_key: required(SECRET_KEY)?,
+        token: optional(TOKEN)?,
     })
 }
 
@@ -113,8 +124,7 @@ struct CredentialFile {
 impl CredentialFile {
     fn read(&self) -> Result<AwsCredential, String> {
         let (path, profile) = (self.path.display(), &self.profile);
-        let bytes = std::fs::read(&self.path).map_err(|error| format!("cannot read {path}: {error}"))?;
-        parse(&String::from_utf8_lossy(&bytes), profile)
+        parse(&text::read(&self.path)?, profile)
             .map_err(|error| format!("{error} in the profile {profile:?} of {path}"))
     }
 }
@@ -132,17 +142,64 @@ impl CredentialProvider for CredentialFile {
 
 /// Parses a file in the format of `~/.aws/credentials`, or a file of variable assignments.
 fn parse(text: &str, profile: &str) -> Result<AwsCredential, String> {
-    let (mut section, mut settings) = ("default", BTreeMap::new());
-    for line in text.trim_start_matches('\u{feff}').split(['\r', '\n']).map(str::trim) {
-        let line = line.split(" #").next().unwrap_or(line);
+    let mut section = "default";
+    let mut settings = BTreeMap::new();
+    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
         if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-            section = name.trim().trim_start_matches("profile ");
-        } else if let Some((name, value)) = line.split_once('=').filter(|_| section == profile) {
-            let name = name.trim_start_matches("export ").trim().to_ascii_uppercase();
-            settings.insert(name, value.trim().trim_matches(['"', '\'']).to_owned());
+            section = name.trim().trim_start_matches("profile ").trim_start();
+            continue;
+        }
+        let is_prefix =
+            |prefix: &&str| line.get(..prefix.len()).is_some_and(|it| it.eq_ignore_ascii_case(prefix));
+        let command = ["export ", "set ", "$env:"].into_iter().find(is_prefix).unwrap_or_default();
+        let Some((name, rest)) = line[command.len()..].split_once(['=', ':']) else { continue };
+        let name = name.trim().to_ascii_uppercase();
+        if section == profile && [KEY_ID, SECRET_KEY, TOKEN].contains(&name.as_str()) {
+            let value = value(rest.trim(), !command.is_empty());
+            settings.insert(name, value.map_err(|defect| format!("line {number} {defect}"))?.to_owned());
         }
     }
     keys(|name| settings.get(name).cloned())
+}
+
+/// Returns the value at the start of `text`, without its quotes, its comment and the semicolon that ends a command.
+fn value(text: &str, is_command: bool) -> Result<&str, &'static str> {
+    let is_end = |rest: &str| {
+        let rest = rest.trim_start();
+        let rest = if is_command { rest.trim_start_matches(';').trim_start() } else { rest };
+        rest.is_empty() || rest.starts_with(['#', ';'])
+    };
+    let quote = text.chars().next().filter(|first| ['"', '\''].contains(first));
+    let value = match quote {
+        Some(quote) => {
+            let end = text.match_indices(quote).skip(1).map(|(at, _)| at).find(|at| is_end(&text[at + 1..]));
+            let value = &text[1..end.ok_or("lacks a closing quote, or has more text after it")?];
+            if is_command && value.contains(quote) {
+                return Err("has more than one quoted value");
+            }
+            value
+        }
+        None if is_command => {
+            let (value, rest) = text.split_at(text.find([' ', '\t', ';']).unwrap_or(text.len()));
+            if !is_end(rest) {
+                return Err("has more text after its value");
+            }
+            value
+        }
+        None if text.starts_with("# ") => "",
+        // A secret may contain `#` and `;`, so a comment needs a space before it.
+        None => {
+            let mut spaces = text.match_indices([' ', '\t']).map(|(at, _)| at);
+            &text[..spaces.find(|at| is_end(&text[*at..])).unwrap_or(text.len())]
+        }
+    };
+    if is_command && quote != Some('\'') && value.starts_with(['$', '`']) {
+        return Err("needs a shell to expand its value");
+    }
+    if value.contains([char::REPLACEMENT_CHARACTER, '\u{2018}', '\u{201c}']) {
+        return Err("has typographic quotes, or is not UTF-8");
+    }
+    Ok(value)
 }
 
 #[cfg(test)]
@@ -158,10 +215,30 @@ mod tests {
             ),
             ("[profile x]\naws_access_key_id=a # new\n# aws_access_key_id=c\naws_secret_access_key=b=", "x"),
             ("export AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=\"b=\"\n", "default"),
+            ("export AWS_ACCESS_KEY_ID=a;\nexport AWS_SECRET_ACCESS_KEY=\"b=\"; # new", "default"),
+            ("SET AWS_ACCESS_KEY_ID=a\r$Env:AWS_SECRET_ACCESS_KEY='b='", "default"),
+            ("aws_access_key_id: a\t# new\naws_secret_access_key : b= ; new", "default"),
         ] {
+            let text = &text::decode(text.as_bytes()).unwrap();
             let found = parse(text, profile).unwrap();
             assert_eq!((found.key_id.as_str(), found.secret_key.as_str()), ("a", "b="), "{text}");
             assert!(parse(text, "other").is_err());
+        }
+    }
+
+    #[test]
+    fn a_secret_arrives_unchanged_or_its_line_is_named() {
+        let secret =
+            |line: &str| parse(&format!("aws_access_key_id = a\n{line}"), "default").map(|it| it.secret_key);
+        for text in ["a#b;", ";a", "#a", "a b:c=", "a'", "$a"] {
+            assert_eq!(secret(&format!("aws_secret_access_key = {text}")).as_deref(), Ok(text));
+        }
+        assert_eq!(secret("export AWS_SECRET_ACCESS_KEY='$a #b;'").as_deref(), Ok("$a #b;"));
+        for text in ["\"a", "a; export B=b", "\"a\"; export B=\"b\"", "$OTHER", "\u{201c}a\u{201d}"] {
+            assert!(
+                secret(&format!("export AWS_SECRET_ACCESS_KEY={text}")).unwrap_err().starts_with("line 2 "),
+                "{text}"
+            );
         }
     }
 

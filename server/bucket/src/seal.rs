@@ -12,6 +12,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use cairn_archive::{Error, Result};
 
+use crate::text;
+
 /// The limit of an object before compression. It exceeds the limit of a member's unarchived entries.
 pub(crate) const OBJECT_BYTES_MAX: usize = 1 << 30;
 const MAGIC: &[u8] = b"CAIRNARC";
@@ -59,21 +61,24 @@ impl Key {
 
 impl Keys {
     pub(crate) fn read(path: &Path) -> std::result::Result<Self, String> {
-        let bytes =
-            std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-        Self::parse(&String::from_utf8_lossy(&bytes)).ok_or_else(|| {
+        Self::parse(&text::read(path)?).map_err(|defect| {
             format!(
-                "each line of {} must be a key of 32 bytes in hexadecimal or base64; `openssl rand -hex 32` prints one",
+                "each line of {} must be a key of 32 bytes in hexadecimal or base64, but {defect}; `openssl rand -hex 32` \
+                 prints one",
                 path.display()
             )
         })
     }
 
-    fn parse(text: &str) -> Option<Self> {
-        let lines = text.trim_start_matches('\u{feff}').split(['\r', '\n']);
-        let lines =
-            lines.filter_map(|line| line.split('#').next()).map(str::trim).filter(|line| !line.is_empty());
-        lines.map(Key::parse).collect::<Option<Vec<_>>>().filter(|keys| !keys.is_empty()).map(Self)
+    fn parse(text: &str) -> std::result::Result<Self, String> {
+        let mut keys = Vec::new();
+        for (number, line) in (1..).zip(text.lines()) {
+            let line = line.split('#').next().unwrap_or_default().trim();
+            if !line.is_empty() {
+                keys.push(Key::parse(line).ok_or_else(|| format!("line {number} is not"))?);
+            }
+        }
+        if keys.is_empty() { Err("the file has no key".to_owned()) } else { Ok(Self(keys)) }
     }
 
     pub(crate) fn seal(&self, name: &str, data: &[u8]) -> Vec<u8> {
@@ -195,8 +200,10 @@ mod tests {
     fn key_files_are_read_as_people_write_them() {
         let text =
             format!("\u{feff}# keys\r\n {} # new\r\n\r\n{}", "aB".repeat(32), STANDARD.encode([7; 32]));
+        let text = text::decode(text.as_bytes()).unwrap();
         let found: Vec<_> = Keys::parse(&text).unwrap().0.iter().map(|key| key.0).collect();
         assert_eq!(found, [[0xab; 32], [7; 32]]);
-        assert!(["", "# none", "password", &"ab".repeat(31)].iter().all(|text| Keys::parse(text).is_none()));
+        assert!(["", "# none", "password", &"ab".repeat(31)].iter().all(|text| Keys::parse(text).is_err()));
+        assert_eq!(Keys::parse(&format!("{text}\nabc")).unwrap_err(), "line 5 is not");
     }
 }

@@ -186,7 +186,7 @@ pub(super) fn archive(values: &Values) -> Result<Option<ArchiveOptions>, ConfigE
         let text = "--archive-url needs either --archive-key-file or --archive-unencrypted";
         return Err(values.error("archive-url", text));
     }
-    Store::open(&store, 0).map_err(|error| values.error("archive-url", error))?;
+    Store::open(&store).map_err(|error| values.error("archive-url", error))?;
     let duration = |name, seconds| match values.duration(name) {
         duration if duration.as_secs() >= seconds => Ok(duration),
         _ => Err(values.error(name, format!("--{name} must be at least {seconds}s"))),

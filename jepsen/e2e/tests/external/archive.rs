@@ -1,6 +1,7 @@
-//! The continuous archive on a real S3 server.
+//! The continuous archive on a real S3 server, and in a directory of another user.
 
 use std::fs;
+use std::process::Command;
 
 use cairn_e2e::ctl::{Tool, ctl, output, restore_command, run};
 use cairn_e2e::servers::Side;
@@ -36,4 +37,23 @@ fn etcd_restores_a_point_from_s3_after_new_credentials_and_retention() {
     output(&mut restore_command(Tool::Etcdctl.binary(), &snapshot, &etcd));
     etcd.start().unwrap();
     assert_eq!(ctl(&etcd.client_url(), "get a"), format!("a\n{}\n", revision - 1));
+}
+
+#[test]
+fn the_receipt_of_root_belongs_to_the_owner_of_the_archive() {
+    let archive = Archive::new(None).unwrap();
+    let flags = archive.server_flags();
+    let mut cluster = Side::Cairn.start(1, &flags.iter().map(String::as_str).collect::<Vec<_>>());
+    archive.wait_for(1).unwrap();
+    cluster.kill_all();
+    let root = archive.path("archive");
+    let find = |test: &str| output(Command::new("find").arg(&root).args(test.split(' ')));
+    output(Command::new("chown").args(["-R", "4321:4321"]).arg(&root));
+    for _ in 0..2 {
+        output(&mut archive.command("verify"));
+        assert_eq!(find("-path */verified/* -uid 4321").lines().count(), 1);
+        assert_eq!(find("! -uid 4321 -o ! -gid 4321"), "");
+        // Release 0.3.0 left this directory to root.
+        find("-name verified -exec chown 0:0 {} +");
+    }
 }

@@ -4,6 +4,7 @@ use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::mpsc;
 
 use cairn_e2e::ctl::{Tool, ctl, enable_auth, output, restore_command, run, try_ctl};
@@ -119,6 +120,88 @@ fn a_revert_names_a_value_at_the_request_limit_and_continues() {
     assert!(String::from_utf8_lossy(&result.stdout).contains(&format!("skip \"{key}\"")));
     assert!(String::from_utf8_lossy(&result.stderr).contains("only 1 of 2 keys are reverted"));
     assert_eq!(ctl(&url, "get k --prefix"), "kz\nsmall\n");
+}
+
+#[test]
+fn a_revert_names_the_keys_that_it_cannot_write_and_reverts_the_others() {
+    let (cluster, archive) = start(1, &["--max-txn-ops=3", "--bcrypt-cost=4"]);
+    let url = cluster.client_url(0);
+    let root =
+        |script: &str| script.split(';').for_each(|line| drop(ctl(&url, &format!("--user=root:r {line}"))));
+    enable_auth(&url);
+    root("user add ann:a;role add app;user grant-role ann app");
+    root("role grant-permission app read k --prefix;role grant-permission app write k1 k7");
+    (0..7).for_each(|number| root(&format!("put k{number} old")));
+    root("del k --prefix;put k3 bad;put k4 bad");
+    archive.wait_for(11).unwrap();
+
+    // The command waits at its key file, after it has started and before it compares the keys.
+    let key = fs::read(archive.path("key")).unwrap();
+    fs::remove_file(archive.path("key")).unwrap();
+    output(Command::new("mkfifo").arg(archive.path("key")));
+    let revert_during = |script: &str| {
+        let mut command = archive.command("revert");
+        command.args(["k", "--prefix", "--revision=8", "--yes", "--user=ann:a", "--endpoints", &url]);
+        let revert = std::thread::spawn(move || run(&mut command));
+        let mut pipe = fs::File::create(archive.path("key")).unwrap();
+        root(script);
+        pipe.write_all(&key).unwrap();
+        drop(pipe);
+        revert.join().unwrap()
+    };
+    let keys = || ctl(&url, "--user=root:r get k --prefix").replace('\n', " ");
+
+    let first = revert_during("put k2 new;put k3 new;del k4;put k45 new");
+    let changed = |key| format!("skip \"{key}\": another client has changed it\n");
+    let skipped =
+        ["skip \"k0\": permission denied\n".to_owned(), changed("k2"), changed("k3"), changed("k4")];
+    assert!(!first.success() && first.text().contains(&skipped.concat()), "{}", first.text());
+    assert!(first.stderr.contains("only 3 of 7 keys are reverted"), "{}", first.stderr);
+    assert_eq!(keys(), "k1 old k2 new k3 new k45 new k5 old k6 old ");
+
+    let revision = ctl(&url, "--user=root:r get k -w fields");
+    let revision = revision.lines().find_map(|line| line.strip_prefix("\"Revision\" : ")).unwrap();
+    let second = revert_during(&format!("put k3 newer;compaction {}", revision.parse::<i64>().unwrap() + 1));
+    assert!(second.text().contains(&changed("k3")), "{}", second.text());
+    assert_eq!(keys(), "k1 old k2 old k3 newer k4 old k5 old k6 old ");
+}
+
+#[test]
+fn choosing_one_of_several_clusters_does_not_allow_foreign_endpoints() {
+    let (source, archive) = start(1, &[]);
+    ctl(&source.client_url(0), "put a 1");
+    archive.wait_for(2).unwrap();
+    let foreign = Side::Cairn.start(1, &[]);
+    let url = foreign.client_url(0);
+    let archived = output(&mut archive.command("list")).split(',').next().unwrap().to_owned();
+    let selection = format!("--cluster={archived}");
+    let revert = |flags: &[&str]| {
+        run(archive.command("revert").args(["a", "--revision=2", "--endpoints", &url]).args(flags))
+    };
+    let refusal = revert(&[]).into_result().unwrap_err();
+    let running = refusal.split_once("--target-cluster ").unwrap().1.split_whitespace().next().unwrap();
+    assert!(revert(&[&selection]).success());
+
+    fs::create_dir(archive.path("archive/1234")).unwrap();
+    assert!(revert(&[&selection, "--yes"]).stderr.contains("pass --target-cluster"));
+    assert!(revert(&[&selection, "--yes", "--target-cluster=1234"]).stderr.contains("not to 1234"));
+    assert_eq!(ctl(&url, "get a"), "");
+    assert!(revert(&[&selection, "--yes", "--target-cluster", running]).success());
+    assert_eq!(ctl(&url, "get a"), "a\n1\n");
+
+    fs::create_dir(archive.path(&format!("archive/{running}"))).unwrap();
+    assert!(revert(&[&selection]).success());
+}
+
+#[test]
+fn a_replay_needs_no_writable_tmpdir() {
+    let (cluster, archive) = start(1, &[]);
+    let url = cluster.client_url(0);
+    for (subcommand, words) in
+        [("verify", &[][..]), ("history", &["a"]), ("revert", &["a", "--revision=1", "--endpoints", &url])]
+    {
+        output(archive.command(subcommand).args(words).env("TMPDIR", archive.path("missing")));
+    }
 }
 
 #[test]

@@ -1,12 +1,12 @@
 //! A connection that carries one request after another.
 
-use http::{HeaderValue, header};
+use http::{HeaderMap, HeaderValue, header};
 use hyper::body::Body;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use tokio::task::AbortHandle;
 
-use super::{Reply, SendError, unsent};
+use super::{Reply, SendError, proxy, unsent};
 use crate::dial::{Dialer, Target};
 use crate::tls::Protocol;
 
@@ -14,7 +14,10 @@ use crate::tls::Protocol;
 #[derive(Debug)]
 pub struct Connection<B> {
     sender: SendRequest<B>,
-    host: HeaderValue,
+    /// The headers that each request gets.
+    headers: HeaderMap,
+    /// The scheme and the host, if a proxy reads the requests and therefore needs absolute URLs.
+    origin: Option<String>,
     task: AbortHandle,
 }
 
@@ -27,11 +30,34 @@ where
     /// # Errors
     /// The URL is invalid, or the server cannot be reached.
     pub async fn open(dialer: &Dialer, url: &str) -> Result<Self, SendError> {
+        Self::open_through(dialer, url, None).await
+    }
+
+    /// Like [`Self::open`], through the HTTP proxy at the URL `proxy`, which may contain a user and a password.
+    ///
+    /// # Errors
+    /// A URL is invalid, the proxy refuses the connection, or the server cannot be reached.
+    pub async fn open_through(dialer: &Dialer, url: &str, proxy: Option<&str>) -> Result<Self, SendError> {
         let target = Target::parse(url).map_err(unsent)?;
-        let host = HeaderValue::from_str(target.authority()).map_err(unsent)?;
-        let stream = dialer.connect(&target, Protocol::Http1).await.map_err(unsent)?;
-        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(unsent)?;
-        Ok(Self { sender, host, task: tokio::spawn(async { drop(connection.await) }).abort_handle() })
+        let mut headers = HeaderMap::new();
+        headers.insert(header::HOST, HeaderValue::from_str(target.authority()).map_err(unsent)?);
+        let mut origin = None;
+        if let Some(proxy) = proxy.filter(|_| !target.is_tls()) {
+            proxy::authorize(proxy, &mut headers);
+            origin = Some(format!("http://{}", target.authority()));
+        }
+        let stream = match proxy {
+            Some(proxy) => proxy::connect(dialer, proxy, &target).await,
+            None => dialer.connect(&target, Protocol::Http1).await,
+        };
+        let (sender, connection) =
+            http1::handshake(TokioIo::new(stream.map_err(unsent)?)).await.map_err(unsent)?;
+        Ok(Self {
+            sender,
+            headers,
+            origin,
+            task: tokio::spawn(async { drop(connection.await) }).abort_handle(),
+        })
     }
 
     /// Returns whether the server has closed the connection.
@@ -44,7 +70,12 @@ where
     /// # Errors
     /// No response arrived.
     pub async fn send(&mut self, mut request: http::Request<B>) -> Result<Reply, SendError> {
-        request.headers_mut().insert(header::HOST, self.host.clone());
+        for (name, value) in &self.headers {
+            request.headers_mut().insert(name, value.clone());
+        }
+        if let Some(origin) = &self.origin {
+            *request.uri_mut() = format!("{origin}{}", request.uri()).parse().map_err(unsent)?;
+        }
         self.sender.ready().await.map_err(unsent)?;
         let response = self.sender.send_request(request).await;
         response.map(|response| Reply { response }).map_err(super::sent)

@@ -82,7 +82,7 @@ pub(crate) async fn history(client: &Client, args: &HistoryArgs) -> Outcome {
         if from.mark.time >= args.since && period.bases[0].manifest.end.mark.index < from.mark.index {
             from.mark.index -= 1;
         }
-        let scratch = Scratch::new(&std::env::temp_dir());
+        let scratch = Scratch::new(super::temporary::directory());
         let mut replay = Replay::to(&store, &scratch, &from).await?;
         while replay.mark.index < to.mark.index {
             let before = replay.mark.counters.revision;

@@ -113,7 +113,7 @@ pub(crate) async fn verify(client: &Client, args: &VerifyArgs) -> Outcome {
             }
         };
         let bases = &period.bases[if args.all { 0 } else { period.bases.len().saturating_sub(2) }..];
-        cairn_archive::verify(&store, &Scratch::new(&std::env::temp_dir()), period, bases).await?;
+        cairn_archive::verify(&store, &Scratch::new(super::temporary::directory()), period, bases).await?;
         output::print_line(&format!(
             "timeline {}: whole from {} to {}; bases compared with the replay: {}",
             period.timeline,

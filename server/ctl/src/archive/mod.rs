@@ -8,6 +8,7 @@ mod inspect;
 mod revert;
 mod scratch;
 mod source;
+mod temporary;
 
 pub(crate) use export::{ExportArgs, export};
 pub(crate) use history::{HistoryArgs, history};

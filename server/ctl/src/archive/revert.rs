@@ -1,13 +1,16 @@
 //! `backup revert`, which copies keys from a point of an archive into the running cluster, as ordinary writes.
 //!
-//! **Invariant:** a key is written only if it has not changed since the command compared it, and a second run continues
-//! an interrupted one.
+//! **Invariants:**
+//! - A key is written only if it is still as it was at the command's start. One transaction tests that and writes.
+//! - A key that cannot be written does not keep the other keys from being reverted.
+//! - A second run continues an interrupted one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cairn_archive::format::show_mark;
-use cairn_archive::{Replay, Target};
+use cairn_archive::{Bucket as _, Replay, Target};
+use cairn_bucket::Store;
 use cairn_client::Pool;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
@@ -17,16 +20,18 @@ use cairn_client::proto::etcdserverpb::request_op::Request;
 use cairn_core::api::RangeRequest;
 use cairn_core::error::Error;
 use cairn_core::mvcc::{RangeOutcome, StoreView};
-use cairn_core::types::KeyValue;
+use cairn_core::types::{ClusterId, KeyValue};
 use clap::Args;
 use prost::Message as _;
 
 use super::scratch::Scratch;
 use super::source::{self, At, Source};
+use super::temporary;
 use crate::args::Words;
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::output::{self, Format, quote};
+use crate::parse;
 
 /// The number of keys in one response of the cluster.
 const PAGE_KEYS: i64 = 100;
@@ -51,12 +56,15 @@ pub(crate) struct RevertArgs {
     /// Make the changes, instead of only showing them
     #[arg(long)]
     yes: bool,
+    /// Cluster ID of the endpoints, to copy the keys into another cluster
+    #[arg(long, value_parser = parse::member_id)]
+    target_cluster: Option<ClusterId>,
     /// Maximum number of keys in one transaction
     #[arg(long, default_value = "128", value_parser = clap::value_parser!(u32).range(1..))]
     max_txn_ops: u32,
 }
 
-/// The keys that differ, each with its `mod_revision` in the cluster, or 0 if the cluster lacks the key.
+/// The keys that differ, each with the `mod_revision` that it must still have, or 0 if the key must still be absent.
 type Differences = BTreeMap<Bytes, i64>;
 
 /// Runs `backup revert`.
@@ -71,25 +79,18 @@ pub(crate) async fn revert(client: &Client, args: &RevertArgs) -> Outcome {
         return Err(client.format.unsupported());
     }
     let (key, range_end) = source::range(args.words.bytes(1), args.prefix)?;
+    let range = pb::RangeRequest { key, range_end, limit: PAGE_KEYS, ..Default::default() };
+    // The start comes first, because reading the archive can take minutes, in which other clients write.
+    let pool = client.connect().await?;
+    let probe = pb::RangeRequest { count_only: true, ..range.clone() };
+    let start = client.call(KvClient::new(pool.clone()).range(probe)).await?.header.unwrap_or_default();
+
     let (store, catalog) = args.source.open(&args.words.text(0)).await?;
     let point = catalog.locate(&store, target).await?;
-    let pool = client.connect().await?;
-    let range = pb::RangeRequest { key, range_end, limit: PAGE_KEYS, ..Default::default() };
-    let probe = client
-        .call(KvClient::new(pool.clone()).range(pb::RangeRequest { count_only: true, ..range.clone() }))
-        .await?;
-    let (running, archived) = (probe.header.unwrap_or_default().cluster_id, point.period.timeline.cluster);
-    if running != archived && args.source.cluster.is_none() {
-        return Err(CtlError::new(
-            EXIT_ERROR,
-            format!(
-                "the endpoints belong to cluster {running:x}; to copy the keys of another cluster, pass --cluster {archived:x}"
-            ),
-        ));
-    }
-    let view = Replay::to(&store, &Scratch::new(&std::env::temp_dir()), &point).await?.state.view();
+    check_cluster(args, &store, start.cluster_id, point.period.timeline.cluster).await?;
+    let view = Replay::to(&store, &Scratch::new(temporary::directory()), &point).await?.state.view();
     let revert = Revert { client, args, pool, view };
-    let differences = revert.compare(range).await?;
+    let differences = revert.compare(range, start.revision).await?;
     if differences.is_empty() {
         source::hint_prefix(args.prefix);
     }
@@ -100,16 +101,54 @@ pub(crate) async fn revert(client: &Client, args: &RevertArgs) -> Outcome {
             "Keys to revert to {state}: {count}. Nothing is changed without --yes."
         ));
     }
-    let done = revert.apply(changes).await?;
-    if done < count {
-        return Err(CtlError::new(
-            EXIT_ERROR,
-            format!(
-                "only {done} of {count} keys are reverted; raise the servers' --max-request-bytes, and repeat the command"
-            ),
-        ));
+    let mut tally = Tally::default();
+    let ending = match revert.apply(changes, &mut tally).await {
+        Ok(()) if tally.done == count => {
+            return output::print_line(&format!("Keys reverted to {state}: {count}."));
+        }
+        Ok(()) => format!("the others are named above: {}", Vec::from_iter(tally.remedies).join("; ")),
+        Err(error) => error.text,
+    };
+    Err(CtlError::new(EXIT_ERROR, format!("only {} of {count} keys are reverted; {ending}", tally.done)))
+}
+
+/// Refuses endpoints that the operator may have named by mistake.
+async fn check_cluster(args: &RevertArgs, store: &Store, running: ClusterId, archived: ClusterId) -> Outcome {
+    let refusal =
+        |advice| CtlError::new(EXIT_ERROR, format!("the endpoints belong to cluster {running:x}{advice}"));
+    match args.target_cluster {
+        Some(target) if target != running => return Err(refusal(format!(", not to {target:x}"))),
+        Some(_) => return Ok(()),
+        None if running == archived => return Ok(()),
+        None => {}
     }
-    output::print_line(&format!("Keys reverted to {state}: {count}."))
+    if args.source.cluster.is_some() {
+        let names = store.directories("").await?;
+        let clusters: Vec<_> = names.iter().filter_map(|name| parse::member_id(name).ok()).collect();
+        // Among several clusters, the flag only selects one, and the endpoints must belong to the archive, as after a
+        // restore. With a single cluster, the flag has no other purpose than to allow the copy.
+        if clusters.contains(&running) || clusters == [archived] {
+            eprintln!("note: the keys of cluster {archived:x} go to cluster {running:x}");
+            return Ok(());
+        }
+    }
+    Err(refusal(format!(
+        "; to copy the keys of cluster {archived:x} into it, pass --target-cluster {running:x}"
+    )))
+}
+
+/// The result of the writes so far.
+#[derive(Default)]
+struct Tally {
+    done: usize,
+    /// What would help the skipped keys.
+    remedies: BTreeSet<&'static str>,
+}
+
+/// Why the cluster has rejected a transaction, which one of its keys can cause.
+struct Obstacle {
+    reason: &'static str,
+    remedy: &'static str,
 }
 
 struct Revert<'a> {
@@ -121,7 +160,8 @@ struct Revert<'a> {
 }
 
 impl Revert<'_> {
-    async fn compare(&self, mut page: pb::RangeRequest) -> Outcome<Differences> {
+    /// Compares the archived keys with the cluster's keys at the revision `start`.
+    async fn compare(&self, mut page: pb::RangeRequest, start: i64) -> Outcome<Differences> {
         let all = RangeRequest {
             key: page.key.clone(),
             range_end: page.range_end.clone(),
@@ -130,8 +170,16 @@ impl Revert<'_> {
         };
         let mut differences: Differences = self.read(&all)?.into_iter().map(|kv| (kv.key, 0)).collect();
         let mut kv = KvClient::new(self.pool.clone()).max_decoding_message_size(usize::MAX);
+        page.revision = start;
         loop {
-            let response = self.client.call(kv.range(page.clone())).await?;
+            let response = match self.client.call(kv.range(page.clone())).await {
+                // The current keys also show whether they have changed since the start.
+                Err(error) if page.revision != 0 && error.cause() == Some(Error::Compacted) => {
+                    page.revision = 0;
+                    continue;
+                }
+                response => response?,
+            };
             for live in &response.kvs {
                 if self
                     .archived(&live.key)?
@@ -140,7 +188,7 @@ impl Revert<'_> {
                     differences.remove(&live.key);
                 } else {
                     // The key would otherwise keep the whole response in memory.
-                    differences.insert(Bytes::copy_from_slice(&live.key), live.mod_revision);
+                    differences.insert(Bytes::copy_from_slice(&live.key), live.mod_revision.min(start));
                 }
             }
             match response.kvs.last().filter(|_| response.more) {
@@ -185,9 +233,9 @@ impl Revert<'_> {
         Ok(changes)
     }
 
-    /// Returns the number of keys that it has changed.
-    async fn apply(&self, changes: Differences) -> Outcome<usize> {
-        let (mut txn, mut bytes, mut done) = (pb::TxnRequest::default(), 0, 0);
+    async fn apply(&self, changes: Differences, tally: &mut Tally) -> Outcome {
+        let mut txn = pb::TxnRequest::default();
+        let mut bytes = 0;
         for (key, revision) in changes {
             let request = match self.archived(&key)? {
                 Some(KeyValue { key, value, lease, .. }) => {
@@ -201,7 +249,7 @@ impl Revert<'_> {
             let operation = pb::RequestOp { request: Some(request) };
             let size = operation.encoded_len() + key.len();
             if txn.success.len() == self.args.max_txn_ops as usize || bytes + size > TXN_BYTES_MAX {
-                done += self.commit(std::mem::take(&mut txn), done).await?;
+                self.commit(std::mem::take(&mut txn), tally).await?;
                 bytes = 0;
             }
             let (target, target_union) =
@@ -210,36 +258,63 @@ impl Revert<'_> {
             txn.success.push(operation);
             bytes += size;
         }
-        Ok(done + self.commit(txn, done).await?)
+        self.commit(txn, tally).await
     }
 
-    /// Returns the number of keys that the transaction has changed.
-    async fn commit(&self, mut txn: pb::TxnRequest, done: usize) -> Outcome<usize> {
-        let count = txn.success.len();
-        if count == 0 {
-            return Ok(0);
+    /// Halves a rejected transaction until the keys that cause the rejection are alone, and names those keys.
+    async fn commit(&self, txn: pb::TxnRequest, tally: &mut Tally) -> Outcome {
+        let mut pending = vec![txn];
+        while let Some(mut txn) = pending.pop() {
+            let Some(first) = txn.compare.first().map(|compare| quote(&compare.key)) else { continue };
+            let count = txn.success.len();
+            // After an unknown outcome, a repetition could undo a deletion that has followed the first attempt.
+            let obstacle = self.send(txn.clone()).await.map_err(|error| {
+                let text = format!(
+                    "{}; the keys from {first} on are not confirmed, and another run plans them",
+                    error.text
+                );
+                CtlError::new(EXIT_ERROR, text)
+            })?;
+            match obstacle {
+                None => tally.done += count,
+                Some(Obstacle { reason, remedy }) if count == 1 => {
+                    output::print_line(&format!("skip {first}: {reason}"))?;
+                    tally.remedies.insert(remedy);
+                }
+                Some(_) => {
+                    let compare = txn.compare.split_off(count / 2);
+                    let success = txn.success.split_off(count / 2);
+                    pending.extend([pb::TxnRequest { compare, success, ..Default::default() }, txn]);
+                }
+            }
         }
-        let key = txn.compare[0].key.clone();
-        let reason = match self.client.call(KvClient::new(self.pool.clone()).txn(txn.clone())).await {
-            Ok(response) if response.succeeded => return Ok(count),
-            Ok(_) => "another client has changed one of the keys".to_owned(),
-            // A value at the request limit leaves no room for its comparison. A plain put could overwrite a change.
-            Err(error) if count == 1 && error.cause() == Some(Error::RequestTooLarge) => {
-                return output::print_line(&format!("skip {}: its request is too large", quote(&key)))
-                    .map(|()| 0);
+        Ok(())
+    }
+
+    async fn send(&self, txn: pb::TxnRequest) -> Outcome<Option<Obstacle>> {
+        let obstacle = |reason, remedy| Ok(Some(Obstacle { reason, remedy }));
+        let error = match self.client.call(KvClient::new(self.pool.clone()).txn(txn)).await {
+            Ok(response) if response.succeeded => return Ok(None),
+            Ok(_) => {
+                return obstacle(
+                    "another client has changed it",
+                    "to overwrite a changed key, stop its writer, and repeat the command",
+                );
             }
-            Err(error) if error.cause() == Some(Error::RequestTooLarge) => {
-                let (compare, success) = (txn.compare.split_off(count / 2), txn.success.split_off(count / 2));
-                let first = Box::pin(self.commit(txn, done)).await?;
-                let rest = pb::TxnRequest { compare, success, ..Default::default() };
-                return Ok(first + Box::pin(self.commit(rest, done + first)).await?);
-            }
-            Err(error) => error.text,
+            Err(error) => error,
         };
-        Err(CtlError::new(
-            EXIT_ERROR,
-            format!("{reason}; only {done} of these changes are confirmed, and another run plans the rest"),
-        ))
+        match error.cause() {
+            // A value at the request limit leaves no room for its comparison. A plain put could overwrite a change.
+            Some(Error::RequestTooLarge | Error::TooManyOps) => obstacle(
+                "its request is too large",
+                "raise the servers' --max-request-bytes, and repeat the command",
+            ),
+            Some(Error::PermissionDenied) => {
+                obstacle("permission denied", "repeat the command as a user who may write them")
+            }
+            Some(Error::LeaseNotFound) => obstacle("its lease has ended", "a key cannot outlive its lease"),
+            _ => Err(error),
+        }
     }
 
     fn archived(&self, key: &Bytes) -> Outcome<Option<KeyValue>> {

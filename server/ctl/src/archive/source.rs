@@ -14,9 +14,6 @@ use clap::Args;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::parse;
 
-/// One failed request must not end a long restore.
-const RETRIES: usize = 5;
-
 /// The flags that open an archive.
 #[derive(Debug, Args)]
 pub(crate) struct Source {
@@ -51,7 +48,8 @@ impl Source {
             credentials: self.archive_credentials.clone(),
             ca_file: self.archive_ca_file.clone(),
         };
-        let store = Store::open(&options, RETRIES).map_err(CtlError::args)?;
+        let store =
+            Store::open_patient(&options, |reason| eprintln!("warning: {reason}")).map_err(CtlError::args)?;
         let mut catalog = Catalog::read(&store).await?;
         if catalog.timelines.is_empty() {
             return Err(CtlError::new(

@@ -136,7 +136,8 @@ impl Probes {
     async fn health(&self, serializable: bool, excluded: &[&str]) -> Result<(), String> {
         let status = self.admission.status().borrow().clone();
         if let Some(error) = status.stop_error() {
-            return Err(error.to_string());
+            // Liveness probes use the serializable check.
+            return if serializable { Ok(()) } else { Err(error.to_string()) };
         }
         let mut alarms = status.alarms.iter().map(|alarm| alarm.alarm.name());
         if let Some(name) = alarms.find(|name| !excluded.contains(&name.as_str())) {
@@ -162,6 +163,8 @@ impl Probes {
         for &(name, test) in checks {
             let stop = self.admission.with_status(MemberStatus::stop_error);
             let result = match (stop, test) {
+                // A restart does not help, and the cluster needs this member's vote.
+                (Some(_), _) if kind == LIVEZ.name => Ok(()),
                 (Some(error), _) => Err(error.to_string()),
                 (None, Test::SerializableRead) if let Some(error) = self.blocked(kind) => {
                     Err(error.to_string())
@@ -225,8 +228,8 @@ impl Probes {
             return Err(error.to_string());
         }
         match tokio::time::timeout(self.timeout, self.admission.probe(serializable, self.timeout)).await {
-            // A restart would only begin the repair again.
-            Ok(Err(Error::Repairing)) if serializable => Ok(()),
+            // A restart would only begin the repair again. A read can show a stop before the status does.
+            Ok(Err(Error::Repairing | Error::Diverged(_))) if serializable => Ok(()),
             Ok(result) => result.map_err(|error| error.to_string()),
             Err(_) => Err("context deadline exceeded".to_owned()),
         }

@@ -123,14 +123,16 @@ async fn health_reports_the_reason_for_a_failure() {
 }
 
 #[tokio::test]
-async fn a_stopped_member_fails_every_probe_with_the_reason() {
+async fn a_stopped_member_is_live_and_fails_the_other_probes_with_the_reason() {
     let stopped =
         routes(true, MemberStatus { stop_reason: Some("a reason".to_owned()), ..with_leader() }, "*", &[]);
-    for path in ["/health", "/health?serializable=true", "/livez", "/readyz", "/readyz/data_corruption"] {
+    for path in ["/health", "/readyz", "/readyz/data_corruption"] {
         let (status, body) = get(&stopped, path).await;
         assert!(status == 503 && body.contains("has stopped serving: a reason"), "{path}: {body}");
     }
-    assert_eq!(get(&stopped, "/livez?exclude=serializable_read").await.0, 200);
+    for path in ["/livez", "/livez?exclude=serializable_read", "/health?serializable=true"] {
+        assert_eq!(get(&stopped, path).await.0, 200, "{path}");
+    }
 }
 
 #[tokio::test]

@@ -162,6 +162,9 @@ fn a_write_to_the_v2_api_stops_a_voter_from_serving() {
     wait_until("the probe names the stop", || {
         http::send(&Request::new("GET", &format!("{url}/health"))).unwrap().text().contains("v2 API")
     });
+    for liveness in ["livez", "health?serializable=true"] {
+        http::get(&format!("{url}/{liveness}")).unwrap();
+    }
     let refusal = try_ctl(&url, "endpoint health --command-timeout=60s").unwrap_err();
     assert!(refusal.contains("v2 API"), "{refusal}");
 

@@ -5,7 +5,7 @@
 //! Commands in `<!--sh ... -->` are hidden from readers; they set up what the page assumes, or wait.
 //! A block marked `text output` must equal the standard output of the commands directly above it.
 //!
-//! The binaries are already built, so `cargo` is a shell function that does nothing.
+//! `CHECKOUT` names the repository. The binaries are already built, so `cargo` is a shell function that does nothing.
 
 #![allow(clippy::unwrap_used, reason = "the whole crate is a test")]
 
@@ -82,7 +82,8 @@ fn run(page: &Path) -> usize {
     let mut shell = programs::command("unshare");
     shell.args(["--map-root-user", "--net", "--pid", "--fork", "--kill-child", "timeout", SECONDS_MAX]);
     shell.args(["bash", "-exuo", "pipefail", "-c", &format!("{BEFORE}{script}{AFTER}")]);
-    let finished = programs::run(shell.env("PATH", path).current_dir(&directory)).unwrap();
+    let finished =
+        programs::run(shell.env("PATH", path).env("CHECKOUT", root()).current_dir(&directory)).unwrap();
     let trace: Vec<&str> = finished.stderr.lines().collect();
     let tail = trace[trace.len().saturating_sub(60)..].join("\n");
     assert!(finished.success(), "{}: exit code {:?}\n{tail}", page.display(), finished.code);

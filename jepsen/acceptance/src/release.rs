@@ -26,6 +26,14 @@ pub(crate) fn run() {
     let [etcd, etcdctl, etcdutl] = ["etcd", "etcdctl", "etcdutl"]
         .map(|program| extract_alone(&archive, &name, program, &directory.path().join(program)));
 
+    let hook = extract_alone(&archive, &name, "cairn-convert-hook", &directory.path().join("hook"));
+    assert!(
+        programs::run(&mut programs::command(hook))
+            .expect("the hook is executable")
+            .stderr
+            .starts_with("usage:")
+    );
+
     let (series, _) = version.rsplit_once('.').expect("a version has three numbers");
     for (tool, path) in [("etcdctl", &etcdctl), ("etcdutl", &etcdutl)] {
         let printed = output(programs::command(path).env_remove("CAIRNCTL_COMPAT").arg("version"));

@@ -25,6 +25,8 @@ pub struct Progress {
     pub applied: Index,
     /// The revision of the keys.
     pub revision: i64,
+    /// The size of the database file.
+    pub database_bytes: u64,
 }
 
 /// Returns the progress of the member `id`.
@@ -37,7 +39,11 @@ pub async fn progress(pool: &Pool, id: MemberId) -> Result<Progress, String> {
     if MemberId(header.member_id) != id {
         return Err(format!("its client URL leads to member {:x}", header.member_id));
     }
-    Ok(Progress { applied: Index(status.raft_applied_index), revision: header.revision })
+    Ok(Progress {
+        applied: Index(status.raft_applied_index),
+        revision: header.revision,
+        database_bytes: u64::try_from(status.db_size).unwrap_or_default(),
+    })
 }
 
 /// Returns the changes of all keys in `revisions`, which the member must have applied. A deletion has the version 0.

@@ -138,6 +138,26 @@ pub enum ClusterState {
     Existing,
 }
 
+/// The comparison with etcd that a new member must pass before its promotion.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Comparison {
+    /// The keys and the whole state.
+    Full,
+    /// The keys of a small database, for which the peer ports suffice.
+    KeysOnly,
+}
+
+impl Comparison {
+    /// Reads the value of `--dry-run-successor`.
+    fn parse(value: &str) -> Option<Self> {
+        match value {
+            "full" => Some(Self::Full),
+            "keys-only" => Some(Self::KeysOnly),
+            _ => None,
+        }
+    }
+}
+
 /// The TLS flags for either client or peer connections.
 #[derive(Debug, Clone)]
 pub struct Tls {
@@ -182,6 +202,7 @@ pub struct Config {
     pub shadow_login_file: Option<PathBuf>,
     /// Whether to only check that a start would succeed.
     pub dry_run: bool,
+    pub dry_run_successor: Option<Comparison>,
     pub strict_reconfig_check: bool,
     pub force_new_cluster: bool,
     pub max_learners: i64,
@@ -327,9 +348,13 @@ fn load_with(
     // A configuration file overrides flags and variables, but must not turn a dry run into a start.
     let dry_run = values.bool("dry-run")
         || env.get("ETCD_DRY_RUN").is_some_and(|value| syntax::parse_bool(value) == Some(true));
+    let successor = Comparison::parse(values.str("dry-run-successor"))
+        .or_else(|| Comparison::parse(env.get("ETCD_DRY_RUN_SUCCESSOR")?));
     match resolve(values, env, read_file, default_host, &mut notices) {
-        Ok(config) => {
-            Loaded::Run { config: Box::new(Config { dry_run: dry_run || config.dry_run, ..config }), notices }
+        Ok(mut config) => {
+            config.dry_run_successor = successor.or(config.dry_run_successor);
+            config.dry_run |= dry_run || config.dry_run_successor.is_some();
+            Loaded::Run { config: Box::new(config), notices }
         }
         Err(error) => error.into_exit(),
     }

@@ -312,6 +312,7 @@ pub static FLAGS: &[Flag] = &[
     flag("Unsafe", "unsafe-no-fsync", "false", Bool, "3.4", Works, "Disable fsync. A crash can lose acknowledged writes."),
     // Other
     flag("Other", "dry-run", "false", Bool, "cairn", Works, "Report whether a start would succeed, and exit. Writes nothing."),
+    flag("Other", "dry-run-successor", "off", Enum(&["off", "full", "keys-only"]), "cairn", Works, "Dry run for a conversion, beside the member with the same URLs. With keys-only, access to the client ports is optional."),
     flag("Other", "config-file", "", Str, "3.4", Works, "YAML file; when given, other flags and variables are ignored."),
     flag("Other", "version", "false", Bool, "3.4", Works, "Print versions and exit."),
     // Deprecated

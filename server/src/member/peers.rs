@@ -61,7 +61,13 @@ impl Network {
         transport.set_own_urls(urls.clone());
         let transition = initial_state.marker.is_in_transition().then(|| {
             let report = initial_state.marker.report().cloned();
-            let shadow = Arc::new(Shadow::new(receiver.clone(), transport.clone(), ids.cluster_id, report));
+            let shadow = Arc::new(Shadow::new(
+                receiver.clone(),
+                transport.clone(),
+                ids.cluster_id,
+                report,
+                initial_state.restarted,
+            ));
             let dialer = security.dialer.clone();
             let options = cairn_rafthttp::Options { ids, urls, dialer, bcrypt_cost: config.bcrypt_cost };
             let etcd = receiver

@@ -2,7 +2,9 @@
 //!
 //! Invariant: the password goes only to a URL that has reported the IDs of the cluster and of the member.
 
-use cairn_client::dial::Dialer;
+use std::time::Duration;
+
+use cairn_client::dial::{Dialer, Target};
 use cairn_client::tls::{Connector, TlsOptions};
 use cairn_client::{Pool, advertised};
 use cairn_core::api::Member;
@@ -22,17 +24,44 @@ const REFUSALS: [&str; 5] = [
     "user not found",
     "authentication failed",
 ];
+/// How often a check is attempted, and the pause between two attempts. An election can interrupt one.
+const ATTEMPTS: u32 = 3;
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Checks that a voter of `cluster` would send a snapshot. Returns the first member's problem as the error.
 pub(crate) async fn check_access(config: &Config, cluster: &Cluster) -> Result<(), String> {
     let mut first = None;
     for member in cluster.voters() {
-        match async { client::check_root(&connect(config, cluster.id(), member).await?).await }.await {
-            Ok(()) => return Ok(()),
+        match connect_as_root(config, cluster.id(), member).await {
+            Ok(_) => return Ok(()),
             Err(why) => first = first.or(Some(problem(member.id, &why).text)),
         }
     }
     first.map_or(Ok(()), Err)
+}
+
+/// Returns the size of the snapshot that `member` would send.
+pub(crate) async fn database_bytes(
+    config: &Config,
+    cluster: ClusterId,
+    member: &Member,
+) -> Result<u64, String> {
+    let attempt =
+        async || client::progress(&connect_as_root(config, cluster, member).await?, member.id).await;
+    let mut result = attempt().await;
+    for _ in 1..ATTEMPTS {
+        if result.is_err() {
+            tokio::time::sleep(RETRY_DELAY).await;
+            result = attempt().await;
+        }
+    }
+    result.map(|progress| progress.database_bytes).map_err(|why| problem(member.id, &why).text)
+}
+
+async fn connect_as_root(config: &Config, cluster: ClusterId, member: &Member) -> Result<Pool, String> {
+    let pool = connect(config, cluster, member).await?;
+    client::check_root(&pool).await?;
+    Ok(pool)
 }
 
 /// Returns a client of one member. The files are read each time, so that an operator can replace them.
@@ -44,6 +73,8 @@ pub(super) async fn connect(config: &Config, cluster: ClusterId, member: &Member
         key_file,
         client_cert_file,
         client_key_file,
+        // Nobody can verify the certificates that members with this flag generate.
+        skip_verification: config.client_tls.auto && trusted_ca_file.is_none(),
         trusted_ca_file,
         ..Default::default()
     };
@@ -59,12 +90,25 @@ pub(super) async fn connect(config: &Config, cluster: ClusterId, member: &Member
         let checked = advertised::check_member_at(&dialer, url, cluster, member.id);
         async move { checked.await.map(|()| url.to_owned()) }
     });
-    let url = checked.await.map_err(|why| format!("its client URL is not usable: {why}"))?;
+    let url =
+        checked.await.map_err(|why| format!("its client URL is not usable: {why}{}", advice(&tls, &urls)))?;
     let pool = Pool::advertised(dialer, cluster, url);
     Ok(match login {
         Some((name, password)) => pool.logged_in(name, password),
         None => pool,
     })
+}
+
+/// Returns the usual remedy for a failed handshake. The status is public, so the text names no file.
+fn advice(tls: &TlsOptions, urls: &[String]) -> &'static str {
+    if tls.skip_verification || !urls.iter().any(|url| Target::parse(url).is_ok_and(|target| target.is_tls()))
+    {
+        ""
+    } else if tls.trusted_ca_file.is_some() {
+        "; if that member runs, check that --client-cert-file, or else --cert-file, has a certificate with the usage clientAuth"
+    } else {
+        "; if that member has a certificate of a private CA, name the CA's file in the variable SSL_CERT_FILE"
+    }
 }
 
 /// Describes a failed request to a member, with the remedy if the shadow lacks a login.
@@ -81,7 +125,7 @@ pub(super) fn problem(member: MemberId, why: &str) -> Problem {
 }
 
 /// Returns the first success, or the last error.
-pub(super) async fn try_urls<'a, T, F>(urls: &'a [String], query: impl Fn(&'a str) -> F) -> Result<T, String>
+pub(crate) async fn try_urls<'a, T, F>(urls: &'a [String], query: impl Fn(&'a str) -> F) -> Result<T, String>
 where
     F: Future<Output = Result<T, String>>,
 {

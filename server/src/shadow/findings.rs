@@ -1,7 +1,7 @@
 //! What earlier comparisons have found, and later comparisons must clear up.
 //!
 //! Invariant: a member that has differed counts as differing until a comparison that covers as much agrees with that same
-//! member, or until the member leaves.
+//! member, or until the member leaves. A restart loses the differences, so the shadow then looks for them again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,16 +18,28 @@ pub(super) struct Findings {
     dissenters: BTreeMap<MemberId, bool>,
     /// The shadow's password hashes whose difference from a member's is explained, with their users.
     explained: BTreeSet<(String, u32)>,
+    /// After a restart, the members that have agreed since, and whether a snapshot has shown that.
+    agreed_since_restart: Option<BTreeMap<MemberId, bool>>,
 }
 
 impl Findings {
+    pub(super) fn new(has_restarted: bool) -> Self {
+        Self { agreed_since_restart: has_restarted.then(BTreeMap::new), ..Self::default() }
+    }
+
     /// Forgets the members that have left.
     pub(super) fn retain(&mut self, voters: &[Member]) {
         self.dissenters.retain(|id, _| voters.iter().any(|voter| voter.id == *id));
     }
 
-    pub(super) fn dissents(&self, member: MemberId) -> bool {
-        self.dissenters.contains_key(&member)
+    /// Returns whether a comparison must include `member`, even if another member agrees.
+    pub(super) fn must_ask(&self, member: MemberId, kind: Kind) -> bool {
+        let may_have_differed = self.agreed_since_restart.as_ref().is_some_and(|agreed| match kind {
+            Kind::Changes { .. } => false,
+            Kind::Hash => !agreed.contains_key(&member),
+            Kind::Snapshot => agreed.get(&member) != Some(&true),
+        });
+        may_have_differed || self.dissenters.contains_key(&member)
     }
 
     /// Returns the problem that keeps every comparison from passing.
@@ -41,6 +53,11 @@ impl Findings {
     }
 
     pub(super) fn agrees(&mut self, member: MemberId, kind: Kind) {
+        if let Some(agreed) = &mut self.agreed_since_restart
+            && !matches!(kind, Kind::Changes { .. })
+        {
+            *agreed.entry(member).or_default() |= matches!(kind, Kind::Snapshot);
+        }
         self.dissenters.retain(|id, needs_snapshot| match kind {
             _ if *id != member => true,
             Kind::Changes { .. } => true,
@@ -98,6 +115,22 @@ mod tests {
         findings.differs(MemberId(1), Kind::Snapshot);
         findings.retain(&[]);
         assert!(findings.dissent().is_none());
+    }
+
+    #[test]
+    fn a_restart_compares_with_each_member_once() {
+        let asked = |findings: &Findings| {
+            [Kind::Hash, Kind::Snapshot].map(|kind| findings.must_ask(MemberId(1), kind))
+        };
+        assert_eq!(asked(&Findings::new(false)), [false, false]);
+        let mut findings = Findings::new(true);
+        findings.agrees(MemberId(2), Kind::Snapshot);
+        findings.agrees(MemberId(1), Kind::Changes { after: 1, until: 2 });
+        assert_eq!(asked(&findings), [true, true]);
+        findings.agrees(MemberId(1), Kind::Hash);
+        assert_eq!(asked(&findings), [false, true]);
+        findings.agrees(MemberId(1), Kind::Snapshot);
+        assert_eq!(asked(&findings), [false, false]);
     }
 
     #[test]

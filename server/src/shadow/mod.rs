@@ -27,8 +27,9 @@ use cairn_net::peer::PeerEvents as _;
 use cairn_rafthttp::{Events, Snapshot, USES_V2};
 use tokio::sync::watch;
 
-pub(crate) use self::access::check_access;
+pub(crate) use self::access::{check_access, database_bytes, try_urls};
 pub(crate) use self::compare::Verifier;
+use self::findings::Findings;
 use self::journal::Journal;
 use crate::driver::Receiver;
 
@@ -40,6 +41,7 @@ pub(crate) struct Shadow {
     cluster_id: ClusterId,
     journal: Journal,
     report: watch::Sender<Option<Report>>,
+    has_restarted: bool,
 }
 
 impl Shadow {
@@ -49,9 +51,17 @@ impl Shadow {
         cairn: cairn_net::peer::Transport,
         cluster_id: ClusterId,
         report: Option<Report>,
+        has_restarted: bool,
     ) -> Self {
         receiver.metrics.shadow().enable();
-        Self { receiver, cairn, cluster_id, journal: Journal::default(), report: watch::Sender::new(report) }
+        Self {
+            receiver,
+            cairn,
+            cluster_id,
+            journal: Journal::default(),
+            report: watch::Sender::new(report),
+            has_restarted,
+        }
     }
 
     /// Compares with etcd until the transition ends. Returns whether the member is an ordinary one from then on.
@@ -63,7 +73,7 @@ impl Shadow {
             tokio::select! {
                 biased;
                 _ = async { reported.wait_for(Option::is_some).await.map(drop) } => {}
-                report = verifier.run(&self.journal) => self.stop(report),
+                report = verifier.run(&self.journal, Findings::new(self.has_restarted)) => self.stop(report),
             }
             if let Some(Report { reason, details }) = self.report.borrow().clone() {
                 tracing::error!(

@@ -48,12 +48,12 @@ struct Round<'a> {
 
 impl Verifier {
     /// Runs until the shadow has to stop.
-    pub(super) async fn run(&self, journal: &Journal) -> Report {
+    pub(super) async fn run(&self, journal: &Journal, mut findings: Findings) -> Report {
         if let Some(Err(error)) = self.config.shadow_login_file.as_deref().map(read_login) {
             tracing::warn!(error, "the shadow cannot log in to etcd until the file is corrected");
         }
         let (interval, metrics) = (self.config.shadow_check_interval, self.metrics.shadow());
-        let (mut findings, mut turn) = (Findings::default(), 0);
+        let mut turn = 0;
         // The end of the last attempt at a snapshot, and whether it has passed.
         let (mut last_snapshot, mut has_passed) = (None::<Instant>, false);
         loop {
@@ -159,10 +159,10 @@ impl Verifier {
     /// Compares with one member after the other until one agrees, and returns whether the comparison has passed.
     async fn check(&self, kind: Kind, round: &Round<'_>, findings: &mut Findings) -> Result<bool, Report> {
         let mut members: Vec<&Member> = round.members.iter().collect();
-        members.sort_by_key(|member| !findings.dissents(member.id));
+        members.sort_by_key(|member| !findings.must_ask(member.id, kind));
         let (mut agreed, mut differing, mut obstacle, mut doubts) = (None, Vec::new(), None, None);
         for member in members {
-            if agreed.is_some() && doubts.is_none() && !findings.dissents(member.id) {
+            if agreed.is_some() && doubts.is_none() && !findings.must_ask(member.id, kind) {
                 break;
             }
             match self.compare(kind, member, round.journal).await {

@@ -25,7 +25,9 @@ pub(crate) async fn dry_run(mut config: Config) -> ExitCode {
     let mut report = Report { running: dir.is_in_use(), ..Report::default() };
     report.add(Verdict::Passed, "the flags are valid");
     report.check_directory("data directory", dir.root());
-    if config.runs_as_proxy(&dir) {
+    if let Some(comparison) = config.dry_run_successor {
+        super::successor::check(&mut report, &config, comparison).await;
+    } else if config.runs_as_proxy(&dir) {
         config.listen_peer_urls.clear();
         report.check_host(&config, &dir);
         report.add(Verdict::Unchecked, "the members behind the proxy");

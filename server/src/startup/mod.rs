@@ -13,8 +13,10 @@ mod dry_run;
 mod first_start;
 mod founder;
 mod missing_wal;
+mod peer_path;
 mod preflight;
 mod shadow;
+mod successor;
 mod takeover;
 
 use std::fs;

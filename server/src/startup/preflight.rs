@@ -14,7 +14,9 @@ use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::takeover::check_writable;
 use cairn_net::auth::Jwt;
 use cairn_net::listener::{BindError, Listener, SocketOptions};
+use futures::future::join_all;
 
+use super::peer_path::{Proxy, find_proxy};
 use crate::config::{Config, Tls};
 use crate::dns::Dns;
 use crate::log::LogOutput;
@@ -31,6 +33,13 @@ pub(super) enum Verdict {
     Warning,
     Unchecked,
     Failed,
+}
+
+/// The peer URLs of a member that is taken over, and those of each member that it will connect to.
+#[derive(Default)]
+pub(super) struct PeerUrls {
+    pub(super) own: Vec<String>,
+    pub(super) others: Vec<Vec<String>>,
 }
 
 /// The results of the checks.
@@ -83,9 +92,17 @@ impl Report {
         self.check_certificates(config, dir)
     }
 
-    /// Checks that no peer runs etcd. A peer that cannot be reached does not block the start.
-    pub(super) async fn check_peers(&mut self, dialer: &Dialer, urls: &[String]) {
-        for (url, kind) in probe_peers(dialer, urls, PROBE_TIMEOUT).await {
+    /// Checks that no peer runs etcd, and that no proxy blocks the peers. A peer that cannot be reached does not block
+    /// the start.
+    pub(super) async fn check_peers(&mut self, dialer: &Dialer, urls: &PeerUrls) {
+        if urls.others.is_empty() {
+            return;
+        }
+        let others = urls.others.concat();
+        let members = [&urls.others[..], std::slice::from_ref(&urls.own)].concat();
+        let (kinds, ()) =
+            tokio::join!(probe_peers(dialer, &others, PROBE_TIMEOUT), self.check_paths(dialer, &members));
+        for (url, kind) in kinds {
             match kind {
                 PeerKind::Etcd => self.add(
                     if self.running { Verdict::Warning } else { Verdict::Failed },
@@ -97,6 +114,22 @@ impl Report {
                 PeerKind::Other => self.add(Verdict::Passed, format!("the peer at {url} does not run etcd")),
                 PeerKind::Silent(why) => self.add(Verdict::Unchecked, format!("the peer at {url} cannot be reached: {why}")),
             }
+        }
+    }
+
+    /// Checks that HTTP/2 can reach each of the `members`, which are given by their peer URLs.
+    pub(super) async fn check_paths(&mut self, dialer: &Dialer, members: &[Vec<String>]) {
+        const NEED: &str = "Cairn's peers need HTTP/2 from end to end";
+        let proxies = join_all(members.iter().map(|urls| find_proxy(dialer, urls))).await;
+        if proxies.iter().all(Option::is_none) {
+            self.add(Verdict::Unchecked, format!("proxies without a header of their own; {NEED}"));
+        }
+        for Proxy { url, name, refuses_http2 } in proxies.into_iter().flatten() {
+            let (verdict, text) = match refuses_http2 {
+                true => (Verdict::Failed, "that refuses HTTP/2; remove it, or let it forward TCP"),
+                false => (Verdict::Warning, "that must forward gRPC streams"),
+            };
+            self.add(verdict, format!("{NEED}, but {url} leads to an HTTP proxy ({name}) {text}"));
         }
     }
 
@@ -145,16 +178,22 @@ impl Report {
                 }
                 // SO_REUSEPORT would take connections away from the running server.
                 let listener = Listener::bind(&url.to_string(), &SocketOptions::default());
-                bound.extend(self.check_bound(&address, listener, config.socket_reuse_port));
+                bound.extend(self.check_bound(&address, listener, self.running || config.socket_reuse_port));
             }
         }
         if let Some(dns) = Dns::bind(&config.dns).transpose() {
-            self.check_bound("the DNS port", dns, false);
+            // A predecessor runs etcd, which has no DNS port.
+            self.check_bound("the DNS port", dns, self.running && config.dry_run_successor.is_none());
         }
     }
 
-    fn check_bound<T>(&mut self, address: &str, bound: Result<T, BindError>, shared: bool) -> Option<T> {
-        if (self.running || shared) && bound.as_ref().is_err_and(|error| error.kind == ErrorKind::AddrInUse) {
+    fn check_bound<T>(
+        &mut self,
+        address: &str,
+        bound: Result<T, BindError>,
+        may_be_in_use: bool,
+    ) -> Option<T> {
+        if may_be_in_use && bound.as_ref().is_err_and(|error| error.kind == ErrorKind::AddrInUse) {
             self.add(Verdict::Unchecked, format!("{address} is in use, presumably by the running server"));
             return None;
         }

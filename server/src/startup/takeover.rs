@@ -7,7 +7,7 @@ use cairn_datadir::etcd::log::{EtcdEntry, EtcdEntryKind};
 use cairn_datadir::takeover::{Options, Takeover, TakeoverSummary, begin};
 use cairn_net::convert::etcd_log::{self, EntryPosition};
 
-use super::preflight::{Report, Verdict};
+use super::preflight::{PeerUrls, Report, Verdict};
 use crate::config::Config;
 use crate::log::hex;
 
@@ -25,12 +25,15 @@ pub(super) fn options(config: &Config) -> Options {
     Options { translate, learners_max: usize::try_from(config.max_learners).unwrap_or(1) }
 }
 
-/// Returns the peer URLs that this member will connect to.
-pub(super) fn peer_urls(config: &Config, takeover: &Takeover) -> Vec<String> {
+/// Returns the peer URLs that the members will connect to.
+pub(super) fn peer_urls(config: &Config, takeover: &Takeover) -> PeerUrls {
     if config.force_new_cluster {
-        return Vec::new();
+        return PeerUrls::default();
     }
-    takeover.peers().flat_map(|member| member.peer_urls.clone()).collect()
+    PeerUrls {
+        own: takeover.own_peer_urls(),
+        others: takeover.peers().map(|member| member.peer_urls.clone()).collect(),
+    }
 }
 
 /// Takes over the data directory if etcd wrote it.

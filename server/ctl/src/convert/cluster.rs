@@ -223,10 +223,18 @@ impl<'a> Cluster<'a> {
                     );
                 });
             }
-            if keys.unwrap_or_default()["node"]["nodes"].as_array().is_some_and(|nodes| !nodes.is_empty()) {
+            let root = &keys.unwrap_or_default()["node"];
+            if root["nodes"].as_array().is_some_and(|nodes| !nodes.is_empty()) {
                 return Err(refusal(
                     "the cluster has keys of the v2 API; delete them, or use \"migrate\" or a takeover",
                 ));
+            } else if root.is_object() {
+                self.v2_warning.call_once(|| {
+                    eprintln!(
+                        "Warning: etcd serves the v2 API, where one write would stop all Cairn members. Restart etcd's \
+                         members with --enable-v2=false to rule that out."
+                    );
+                });
             }
         }
         Ok(())

@@ -262,6 +262,38 @@ impl<'a> Driver<'a> {
         self.cluster.client.call(migration.finish_conversion(FinishConversionRequest {})).await.map(drop)
     }
 
+    /// Waits until each member that responds has recorded the finish, so that the limits of a conversion are over. The
+    /// finish is committed, so a member that is down or late causes only a warning.
+    pub(super) async fn await_finish(&mut self) -> Outcome {
+        let deadline = Instant::now() + FAILURE_TIME_MAX;
+        loop {
+            if let Ok(survey) = self.cluster.survey().await {
+                self.survey = survey;
+            }
+            let mut late = Vec::new();
+            for Surveyed { member, program } in &self.survey.members {
+                // A member shows this status until its disk has the record.
+                let shown = async || self.cluster.shadow_status(member.id, &member.client_urls).await;
+                match program {
+                    Program::Cairn { in_transition: false }
+                        if shown().await.is_none_or(|(_, status)| !status["keys"].is_object()) => {}
+                    Program::Cairn { .. } => late.push(member.id),
+                    _ => {}
+                }
+            }
+            if late.is_empty() || Instant::now() >= deadline {
+                for it in self.survey.voters().filter(|it| it.is_absent() || late.contains(&it.member.id)) {
+                    eprintln!(
+                        "Warning: member {:x} has not confirmed the finish, and records it once it has caught up.",
+                        it.member.id
+                    );
+                }
+                return Ok(());
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
     async fn add(&self, replacement: &Replacement) -> Outcome<Attempt> {
         let mut cluster = ClusterClient::new(self.cluster.leader(&self.survey).await?);
         let request = pb::MemberAddRequest { peer_ur_ls: replacement.peer_urls.clone(), is_learner: true };

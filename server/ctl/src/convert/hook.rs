@@ -33,6 +33,8 @@ pub(super) struct Hook {
     pub(super) log: PathBuf,
     pub(super) side: Side,
     pub(super) has_auth: bool,
+    /// Whether the new member can be verified without access to the client ports.
+    pub(super) is_keys_only: bool,
 }
 
 impl Hook {
@@ -57,7 +59,8 @@ impl Hook {
         }
     }
 
-    /// Runs the command for the host of a replacement, and returns its output. Only `start` has an `initial_cluster`.
+    /// Runs the command for the host of a replacement, and returns its output. `start` has an `initial_cluster`, and
+    /// so has the `check` of a member that has not left yet.
     pub(super) async fn run(
         &self,
         action: &str,
@@ -83,6 +86,7 @@ impl Hook {
             ("ACTION", action),
             ("PROGRAM", self.side.binary()),
             ("AUTH", if self.has_auth { "true" } else { "false" }),
+            ("COMPARISON", if self.is_keys_only { "keys-only" } else { "full" }),
             ("NAME", &member.name),
             ("HOST", host(&member.peer_urls)),
             ("PEER_URLS", &member.peer_urls.join(",")),
@@ -127,7 +131,7 @@ mod tests {
     fn hook(directory: &tempfile::TempDir, command: &str, timeout: Duration) -> Hook {
         let (command, log) =
             (format!("cd {}; {command}", directory.path().display()), directory.path().join("log"));
-        Hook { command, timeout, log, side: Side::Cairn, has_auth: false }
+        Hook { command, timeout, log, side: Side::Cairn, has_auth: false, is_keys_only: false }
     }
 
     const LONG: Duration = Duration::from_secs(60);

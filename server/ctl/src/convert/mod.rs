@@ -83,11 +83,12 @@ fn printable(text: &str) -> String {
 }
 
 async fn finish(client: &Client, voters: Option<usize>) -> Outcome {
-    let driver = Driver::open(client).await?;
+    let mut driver = Driver::open(client).await?;
     if !driver.survey.is_converted() {
         let open = driver.file.read_open(&driver.survey)?;
         driver.survey.check_finish(voters.or(open.map(|open| open.voters))).map_err(refusal)?;
         driver.finish().await?;
     }
+    driver.await_finish().await?;
     print_line("The conversion is finished.")
 }

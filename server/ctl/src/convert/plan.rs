@@ -121,6 +121,11 @@ fn print_proposal(survey: &Survey, side: Side, next: &Replacement, flags: &str) 
         Side::Cairn => print_line(&proposal)?,
         Side::Etcd => eprintln!("{proposal}"),
     }
+    if next.is_in_place && !is_alone && side == Side::Cairn {
+        eprintln!(
+            "That member leaves first. Before, run \"cairn --dry-run-successor=full\" on its host, with the flags and the user of the new member."
+        );
+    }
     if !is_alone {
         eprintln!("{all}, with prompts or with --exec COMMAND, run:\n  cairnctl convert run{to}{flags}");
     }

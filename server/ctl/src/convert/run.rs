@@ -3,6 +3,7 @@
 //! Invariant: a host's member is stopped, and its data moved away, only while the cluster has no member with its peer
 //! URLs. A repeated run therefore never takes the data of a member that has joined.
 
+use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::types::MemberId;
 use clap::Args;
 use pb::auth_client::AuthClient;
+use pb::maintenance_client::MaintenanceClient;
 use tokio::time::Instant;
 
 use super::driver::{Driver, FAILURE_TIME_MAX};
@@ -20,6 +22,10 @@ use super::survey::{Program, Side, Surveyed, check_release, numbers};
 use super::{printable, refusal};
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_BAD_CONNECTION, Outcome};
+
+/// The most data of etcd for which a shadow compares hashes. The shadow's limit is 32 MiB of its own database, which can
+/// be a quarter larger.
+const HASHED_BYTES_MAX: i64 = 25 << 20;
 
 /// The flags of `convert run`.
 #[derive(Debug, Args)]
@@ -50,8 +56,10 @@ struct Conversion<'a> {
     side: Side,
     hook: Option<Hook>,
     size: Option<usize>,
-    /// Whether this process has checked the hosts.
+    /// Whether this process has checked all hosts.
     has_checked: bool,
+    /// The warnings of the hook that have been shown.
+    warnings: BTreeSet<String>,
 }
 
 /// What this process knows of a learner that the hook is responsible for.
@@ -72,9 +80,22 @@ impl Run {
         (driver.keys_only, driver.problem_time_max) = (self.keys_only, self.exec_timeout);
         let _lock = driver.lock().await?;
         let (side, log) = (self.to, driver.file.path.with_extension("log"));
-        let hook =
-            self.exec.map(|command| Hook { command, timeout: self.exec_timeout, log, side, has_auth: false });
-        let mut conversion = Conversion { driver, side, hook, size: self.voters, has_checked: false };
+        let hook = self.exec.map(|command| Hook {
+            command,
+            timeout: self.exec_timeout,
+            log,
+            side,
+            has_auth: false,
+            is_keys_only: false,
+        });
+        let mut conversion = Conversion {
+            driver,
+            side,
+            hook,
+            size: self.voters,
+            has_checked: false,
+            warnings: BTreeSet::new(),
+        };
         conversion.convert().await?;
         conversion.finish(self.finish).await
     }
@@ -129,11 +150,18 @@ impl Conversion<'_> {
             self.driver.wait(&format!("Waiting for {text}.")).await?;
         }
         loop {
-            match self.driver.cluster.has_auth(&self.driver.survey).await {
-                Ok(has_auth) => {
-                    hook.has_auth = has_auth;
-                    return Ok(());
+            let Driver { cluster, survey, keys_only, .. } = &self.driver;
+            let described = async {
+                hook.has_auth = cluster.has_auth(survey).await?;
+                if *keys_only {
+                    let mut maintenance = MaintenanceClient::new(cluster.leader(survey).await?);
+                    let status = cluster.client.call(maintenance.status(pb::StatusRequest {})).await?;
+                    hook.is_keys_only = status.db_size_in_use <= HASHED_BYTES_MAX;
                 }
+                Outcome::Ok(())
+            };
+            match described.await {
+                Ok(()) => return Ok(()),
                 Err(error) => self.driver.retry_after(error).await?,
             }
         }
@@ -237,25 +265,24 @@ impl Conversion<'_> {
             }
             self.driver.retry_after(error).await?;
         }
-        if std::mem::replace(&mut self.has_checked, true) {
-            return Ok(());
-        }
+        let has_checked = std::mem::replace(&mut self.has_checked, true);
         if self.hook.is_none() {
-            let login = if self.side == Side::Cairn {
-                ", and with --shadow-login-file if authentication is enabled"
-            } else {
-                ""
+            let question = match self.side {
+                _ if has_checked => return Ok(()),
+                Side::Cairn => {
+                    "Has \"cairn --dry-run-successor=full\" passed on every host, with the flags and the user of the new member?"
+                }
+                Side::Etcd => "Is etcd ready on every host, with that member's flags?",
             };
-            let question = format!(
-                "Each member is removed before its successor starts. Is {} ready on every host, with that member's flags{login}?",
-                self.side
-            );
-            return self.confirm(&question);
+            return self.confirm(&format!("Each member is removed before its successor starts. {question}"));
         }
+        // A host may have changed since the first check, so each one is checked again right before its member leaves.
         let voters = self.driver.survey.voters().filter(|it| it.side() != Some(self.side));
+        let voters = voters.filter(|it| !has_checked || it.member.id == replacement.old);
         for Surveyed { member, .. } in voters.cloned().collect::<Vec<_>>() {
             let client_url = member.client_urls.first().cloned().unwrap_or_default();
             self.check_host(&Replacement {
+                old: member.id,
                 name: member.name,
                 peer_urls: member.peer_urls,
                 client_url,
@@ -279,12 +306,19 @@ impl Conversion<'_> {
     }
 
     /// Has the hook print the version of the program that it would start. That also exposes a hook which ignores its action,
-    /// before it has touched a second host.
+    /// before it has touched a second host. While the old member is listed, the hook can also rehearse the start.
     async fn check_host(&mut self, member: &Replacement) -> Outcome {
         let Some(hook) = &self.hook else { return Ok(()) };
         let (name, side) = (printable(&member.name), self.side);
         self.driver.report.waiting(&format!("Checking the host of {name}."))?;
-        let output = hook.run("check", member, "").await?;
+        let survey = &self.driver.survey;
+        let members = survey.find(member.old).map(|_| member.initial_cluster(survey, member.old));
+        let output = hook.run("check", member, &members.unwrap_or_default()).await?;
+        for warning in output.lines().filter_map(|line| line.strip_prefix("warning: ")) {
+            if self.warnings.insert(warning.to_owned()) {
+                self.driver.report.line(&format!("Warning for {name}: {}", printable(warning)))?;
+            }
+        }
         let version = |label: &str| output.lines().find_map(|line| line.strip_prefix(label)).map(str::trim);
         let releases = self.etcd_releases().await;
         let is_other = |version| {
@@ -423,6 +457,7 @@ impl Conversion<'_> {
                 Err(error) => driver.retry_after(error).await?,
             }
         }
+        driver.await_finish().await?;
         driver.report.line("The conversion is finished.")
     }
 }

@@ -26,7 +26,7 @@ use cairn_core::wal::Metadata;
 use self::exchange::StagingDir;
 use self::layout::Layout;
 use self::plan::Plan;
-pub use self::space::check_writable;
+pub use self::space::{check_shadow_space, check_writable};
 use crate::data_dir::DataDir;
 use crate::etcd::{self, log::EtcdEntry};
 use crate::import::{ImportSummary, Progress, Source};
@@ -106,6 +106,12 @@ impl Takeover {
     /// Returns the other members of the cluster.
     pub fn peers(&self) -> impl Iterator<Item = &Member> {
         self.plan.latest.members().filter(|member| member.id != self.plan.commands.log.metadata.member_id)
+    }
+
+    /// Returns the URLs at which the peers reach this member.
+    pub fn own_peer_urls(&self) -> Vec<String> {
+        let own = self.plan.latest.member(self.plan.commands.log.metadata.member_id);
+        own.map(|member| member.peer_urls.clone()).unwrap_or_default()
     }
 }
 

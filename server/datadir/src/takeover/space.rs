@@ -4,24 +4,43 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use cairn_core::wal::WalOptions;
-use rustix::fs::{Access, access, statvfs};
+use rustix::fs::{Access, StatVfs, access, statvfs};
 
 use super::layout::Layout;
+use crate::data_dir::DataDir;
 
 /// The space that the member needs on each volume for its first writes.
 const RESERVE_BYTES: u64 = 2 << 20;
+/// The space that a shadow needs for its log and its first writes.
+const SHADOW_BYTES: u64 = 40 << 20;
 
 /// Checks that a path can be written, or created together with its parents.
 ///
 /// # Errors
 /// The nearest existing ancestor is not a directory or is not writable.
 pub fn check_writable(path: &Path) -> Result<(), String> {
-    let existing = path.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
+    let existing = existing(path);
     if existing != path && !existing.is_dir() {
         return Err(format!("{} is not a directory", existing.display()));
     }
     access(existing, Access::WRITE_OK)
         .map_err(|error| format!("cannot write to {}: {error}", existing.display()))
+}
+
+/// Checks that a shadow has room for its database, a snapshot from the leader and one to compare, if etcd's database
+/// file has `file_bytes`.
+///
+/// # Errors
+/// The volume is too small, or cannot be examined.
+pub fn check_shadow_space(dir: &DataDir, file_bytes: u64) -> Result<(), String> {
+    let directory = existing(dir.root());
+    let volume = statvfs(directory).map_err(|error| format!("{}: {error}", directory.display()))?;
+    check_free(
+        "the new member",
+        directory,
+        &volume,
+        file_bytes.saturating_mul(3).saturating_add(SHADOW_BYTES),
+    )
 }
 
 /// Checks that the volumes have room for a database and a log of these sizes.
@@ -36,24 +55,33 @@ pub(super) fn check(layout: &Layout, database_bytes: u64, log_bytes: u64) -> Res
     for (directory, own) in [(&layout.base, database_bytes), (log, log_bytes)] {
         check_writable(directory)?;
         let volume = statvfs(directory).map_err(|error| format!("{}: {error}", directory.display()))?;
-        let free = volume.f_bavail.saturating_mul(volume.f_frsize);
         let mut needed = RESERVE_BYTES + if shared { database_bytes + log_bytes } else { own };
         // The member also raises NOSPACE if the reserve of its database is incomplete.
         if directory == &layout.base {
             needed += crate::reserve::bytes_max(volume.f_blocks.saturating_mul(volume.f_frsize));
         }
-        // Some file systems report no size.
-        if volume.f_blocks > 0 && free < needed {
-            return Err(format!(
-                "not enough space in {}: the takeover needs about {} MiB, and {} MiB are free. Free some space or enlarge \
-                 the volume",
-                directory.display(),
-                needed.div_ceil(1 << 20),
-                free >> 20
-            ));
-        }
+        check_free("the takeover", directory, &volume, needed)?;
     }
     Ok(())
+}
+
+fn check_free(user: &str, directory: &Path, volume: &StatVfs, needed: u64) -> Result<(), String> {
+    let free = volume.f_bavail.saturating_mul(volume.f_frsize);
+    // Some file systems report no size.
+    if volume.f_blocks > 0 && free < needed {
+        return Err(format!(
+            "not enough space in {}: {user} needs about {} MiB, and {} MiB are free. Free some space or enlarge the volume",
+            directory.display(),
+            needed.div_ceil(1 << 20),
+            free >> 20
+        ));
+    }
+    Ok(())
+}
+
+/// Returns the path, or its nearest ancestor that exists.
+fn existing(path: &Path) -> &Path {
+    path.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."))
 }
 
 #[cfg(test)]
@@ -65,6 +93,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let layout = Layout { base: directory.path().to_owned(), by_file: false, log: None };
         check(&layout, 1, 1).unwrap();
+        let missing = DataDir::new(directory.path().join("a/b").to_str().unwrap(), None);
+        check_shadow_space(&missing, 1).unwrap();
+        assert!(check_shadow_space(&missing, 1 << 62).unwrap_err().contains("not enough space"));
         for (database, log) in [(1 << 62, 0), (0, 1 << 62)] {
             let error = check(&layout, database, log).unwrap_err();
             assert!(

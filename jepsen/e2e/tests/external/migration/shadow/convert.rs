@@ -204,6 +204,10 @@ fn a_cluster_is_converted_returned_and_finished() {
             output.matches("Verified member").count() == 2 && output.contains("The conversion is finished."),
             "{output}"
         );
+        for url in site.cluster.client_urls() {
+            let status = try_ctl(&url, "convert status").unwrap_err();
+            assert!(status.contains("the conversion is finished"), "{status}");
+        }
         assert_eq!(site.ctl("convert finish").unwrap().trim(), "The conversion is finished.");
         assert!(site.ctl(&site.replacement(0)).unwrap_err().contains("not being converted"));
 
@@ -240,6 +244,8 @@ fn a_cluster_with_separate_http_ports_is_converted_and_returned() {
         let output = site.complete(site.spawn_run(""));
         // The second member has just been verified for its promotion.
         assert_eq!(output.matches("Verified member").count(), 1, "{output}");
+        // All hosts are checked at first, and each later one again before its member leaves.
+        assert_eq!(output.matches("Checking the host").count(), 3 + 2, "{output}");
         assert!(!output.contains("the request for a comparison failed"), "{output}");
         assert!(site.complete(site.spawn_run("--to etcd")).contains("All members run etcd."));
         assert!(site.ctl("get key").unwrap().contains("value"));

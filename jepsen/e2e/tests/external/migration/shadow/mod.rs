@@ -6,6 +6,7 @@
 mod convert;
 mod load;
 mod site;
+mod successor;
 mod verdict;
 mod voter;
 

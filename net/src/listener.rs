@@ -68,8 +68,6 @@ pub use slots::{Busy, Slot, Slots, WhenFull};
 const CANCELLED_UNSERVED_MAX: usize = 1 << 16;
 /// The send buffer of one stream. Further data waits at its producer until the client reads.
 const SEND_BYTES_MAX: usize = 64 << 10;
-/// The maximum number of TLS handshakes in progress. Beyond it, the oldest handshake is aborted.
-const HANDSHAKES_MAX: usize = 8192;
 
 /// Whether connections are encrypted.
 #[derive(Clone, Debug, Default)]
@@ -355,14 +353,11 @@ impl Serve {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let mut phases = self.phases.clone();
-        // Stalled handshakes must not use up all connections.
-        let slots = &self.options.slots;
-        let max =
-            if slots.closes_idle() { HANDSHAKES_MAX } else { HANDSHAKES_MAX.min(slots.count().div_ceil(2)) };
+        let is_full = || self.options.slots.is_awaited();
         let timeout = self.options.header_timeout;
         let accepted = tokio::select! {
             () = wait_for_phase(&mut phases, Phase::Draining) => return,
-            accepted = tls.accept(stream, client.info.remote_addr, timeout, max) => accepted,
+            accepted = tls.accept(stream, client.info.remote_addr, timeout, is_full) => accepted,
         };
         let client = Client { is_encrypted: matches!(accepted, Ok(Accepted::Tls(..))), ..client };
         let (stream, certificate): (BoxedStream, _) = match accepted {

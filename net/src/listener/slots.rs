@@ -39,6 +39,8 @@ pub struct Slots {
     free: Arc<Semaphore>,
     /// The connections that may be closed.
     taken: Mutex<Vec<Weak<Slot>>>,
+    /// Each connection that waits for a slot holds a clone.
+    waiting: Arc<()>,
     warned: Mutex<Option<Instant>>,
 }
 
@@ -64,7 +66,14 @@ impl Slots {
     pub fn new(count: usize, when_full: WhenFull) -> Arc<Self> {
         let count = count.clamp(1, Semaphore::MAX_PERMITS);
         let free = Arc::new(Semaphore::new(count));
-        Arc::new(Self { count, when_full, free, taken: Mutex::default(), warned: Mutex::default() })
+        Arc::new(Self {
+            count,
+            when_full,
+            free,
+            taken: Mutex::default(),
+            waiting: Arc::default(),
+            warned: Mutex::default(),
+        })
     }
 
     /// Returns the number of slots.
@@ -76,8 +85,14 @@ impl Slots {
         self.when_full == WhenFull::CloseIdle
     }
 
+    /// Returns whether all slots are taken and a connection waits for one.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.free.available_permits() == 0 && Arc::strong_count(&self.waiting) > 1
+    }
+
     /// Waits for a slot.
     pub(super) async fn take(&self, source: Source) -> Arc<Slot> {
+        let _waiting = self.waiting.clone();
         let _permit = loop {
             match self.when_full {
                 _ if self.free.available_permits() > 0 => {}

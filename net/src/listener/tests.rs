@@ -196,20 +196,44 @@ async fn a_silent_client_is_closed() {
     }
 }
 
-/// The handshakes never time out, so a client that waited for one of them would never be served.
-#[tokio::test]
-async fn stalled_handshakes_do_not_block_a_new_client() {
+/// Serves TLS with `slots` connections, whose handshakes never time out.
+fn serve_tls(slots: usize) -> (SocketAddr, Serving, tempfile::TempDir) {
     let directory = tempfile::tempdir().unwrap();
     let (cert, key) = create_self_signed(directory.path(), &["127.0.0.1".to_owned()], 1).unwrap();
     let files = TlsOptions { cert_file: Some(cert), key_file: Some(key), ..TlsOptions::default() };
     let options = ListenerOptions {
         encryption: Encryption::Required(Acceptor::open(&files, false).unwrap()),
         header_timeout: Duration::from_secs(86_400),
+        slots: Slots::new(slots, WhenFull::Wait),
         ..ListenerOptions::for_test()
     };
     let listener = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
     let address = listener.local_addr().unwrap();
-    let _serving = listener.serve(hello(), Routes::default(), options).unwrap();
+    (address, listener.serve(hello(), Routes::default(), options).unwrap(), directory)
+}
+
+#[tokio::test]
+async fn every_slot_may_be_in_its_handshake() {
+    let (address, _serving, _directory) = serve_tls(20);
+    let mut slow = Vec::new();
+    for _ in 0..19 {
+        slow.push(TcpStream::connect(address).await.unwrap());
+    }
+    // Once this client is served, the listener has accepted all earlier connections.
+    let client = Connector::open(&TlsOptions { skip_verification: true, ..TlsOptions::default() }).unwrap();
+    let request = http1::Request::new("GET", &format!("https://{address}/hello"));
+    assert_eq!(http1::send(&client.into(), request).await.unwrap().status(), 200);
+    for mut stream in slow {
+        // Only a handshake that is still in progress responds to this empty ClientHello, with an alert.
+        stream.write_all(&[0x16, 3, 1, 0, 4, 1, 0, 0, 0]).await.unwrap();
+        assert_eq!(stream.read_u8().await.unwrap(), 0x15);
+    }
+}
+
+/// A client that waited for the timeout of a stalled handshake would never be served.
+#[tokio::test]
+async fn stalled_handshakes_do_not_block_a_new_client() {
+    let (address, _serving, _directory) = serve_tls(200);
     let client = Connector::open(&TlsOptions { skip_verification: true, ..TlsOptions::default() }).unwrap();
     let served = async {
         let mut stalled = Vec::new();

@@ -4,9 +4,9 @@
 //! listener also has an `http` URL. Until that byte arrives, a connection costs only a socket and a few
 //! hundred bytes.
 //!
-//! Invariant: a handshake ends within the listener's `header_timeout`, and at most `handshakes_max`
-//! handshakes are in progress. Sessions are never resumed, because resumption would bypass later changes to
-//! the CAs, the revocation list and the allowed names.
+//! Invariant: a handshake ends within the listener's `header_timeout`, and sooner only if it has stalled in a
+//! crowd. Sessions are never resumed, because resumption would bypass later changes to the CAs, the revocation
+//! list and the allowed names.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -21,16 +21,18 @@ use tokio_rustls::server::TlsStream;
 
 use super::certificate::Certificate;
 use super::files::{Identity, identity, pair};
-use super::pending::Pending;
 use super::profile::Role;
 use super::reject::{NOT_TLS, Rejection};
 use super::reload::Reloaded;
+use super::stalled::unless_stalled;
 use super::verify::{ClientVerifier, Policy, record, with_details};
 use super::{PeerCertificate, TlsError, TlsOptions, address};
 use crate::prefixed::Prefixed;
 
 /// The first byte of a TLS handshake.
 const HANDSHAKE_FIRST_BYTE: u8 = 0x16;
+/// Stalled handshakes beyond this number are aborted, to limit their memory.
+const HANDSHAKES_MAX: usize = 8192;
 
 /// Performs server-side handshakes. Clones share the configuration.
 #[derive(Clone, Debug)]
@@ -42,7 +44,8 @@ struct Shared {
     identity: Arc<Reloaded<Identity>>,
     policy: Option<Arc<Policy>>,
     check_address: bool,
-    pending: Arc<Pending>,
+    /// Each handshake in progress holds a clone.
+    pending: Arc<()>,
 }
 
 /// An accepted connection.
@@ -97,24 +100,26 @@ impl Acceptor {
         (self.0.identity.current().certificate.clone(), cas)
     }
 
-    /// Performs the handshake within `timeout`. At most `max` handshakes run concurrently.
+    /// Performs the handshake within `timeout`. A stalled handshake is aborted while `is_full` says that another
+    /// connection waits for its place.
     pub async fn accept<S>(
         &self,
         stream: S,
         remote: Option<SocketAddr>,
         timeout: Duration,
-        max: usize,
+        is_full: impl Fn() -> bool,
     ) -> Result<Accepted<S>, Rejection>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let mut slot = self.0.pending.enter(max);
-        let accepted = tokio::time::timeout(timeout, self.0.handshake(stream, remote.map(|addr| addr.ip())));
-        tokio::select! {
-            accepted = accepted => {
-                accepted.unwrap_or_else(|_| Err(Rejection::new("tls: the handshake took too long")))
-            }
-            () = slot.evicted() => Err(Rejection::new("tls: too many handshakes in progress")),
+        let pending = self.0.pending.clone();
+        let is_crowded = || is_full() || Arc::strong_count(&pending) > HANDSHAKES_MAX;
+        // Pinned here, or the future below would hold two copies of it.
+        let handshake = std::pin::pin!(self.0.handshake(stream, remote.map(|addr| addr.ip())));
+        match tokio::time::timeout(timeout, unless_stalled(handshake, is_crowded)).await {
+            Ok(Some(accepted)) => accepted,
+            Ok(None) => Err(Rejection::new("tls: too many handshakes in progress")),
+            Err(_) => Err(Rejection::new("tls: the handshake took too long")),
         }
     }
 }

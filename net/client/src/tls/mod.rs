@@ -23,11 +23,11 @@ mod der;
 mod files;
 mod p521;
 mod path;
-mod pending;
 mod profile;
 mod reject;
 mod reload;
 mod self_signed;
+mod stalled;
 mod stream;
 mod suites;
 #[cfg(test)]

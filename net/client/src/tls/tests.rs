@@ -81,7 +81,7 @@ async fn handshake(
 
 async fn serve(acceptor: &Acceptor, stream: DuplexStream) -> Served {
     let remote = SocketAddr::from(([127, 0, 0, 1], 5));
-    match acceptor.accept(stream, Some(remote), LIMIT, 9).await? {
+    match acceptor.accept(stream, Some(remote), LIMIT, || false).await? {
         Accepted::Tls(mut stream, certificate) => {
             let mut received = String::new();
             stream.read_to_string(&mut received).await.map_err(|error| Rejection::new(error.to_string()))?;
@@ -171,7 +171,7 @@ async fn a_certificate_without_its_key_is_rejected() {
             let (near, far) = tokio::io::duplex(1 << 16);
             let client = tokio_rustls::TlsConnector::from(Arc::new(config));
             let client = client.connect("127.0.0.1".try_into().unwrap(), near);
-            let (accepted, _connected) = tokio::join!(acceptor.accept(far, None, LIMIT, 9), client);
+            let (accepted, _connected) = tokio::join!(acceptor.accept(far, None, LIMIT, || false), client);
             assert_eq!(accepted.is_ok(), is_accepted, "{version:?}");
         }
     }

@@ -2,11 +2,14 @@
 //!
 //! glibc 2.34 and later contain the sources `files` and `dns`. For any other source in `/etc/nsswitch.conf`, such as
 //! `myhostname`, even a static glibc loads a module and with it the host's own C library, which can crash the program.
+//!
+//! glibc also returns only a name's first line in `/etc/hosts`, unless the host has `multi on` in `/etc/host.conf`. A
+//! static program also runs on hosts without that file, and must try all addresses there too.
 
 use std::ffi::CStr;
 
 /// Restricts a static program's host lookups to `/etc/hosts` and DNS, like those of Go's resolver in etcd. Call this
-/// before the first lookup. A dynamically linked program keeps all of the host's sources.
+/// at the start of `main`, before any thread starts. A dynamically linked program keeps the host's sources and settings.
 pub fn use_builtin_sources() {
     if cfg!(target_feature = "crt-static") {
         let settings = std::fs::read("/etc/nsswitch.conf").unwrap_or_default();
@@ -30,15 +33,27 @@ fn builtin_sources(settings: &str) -> &'static CStr {
 }
 
 #[cfg(target_env = "gnu")]
-#[allow(unsafe_code, reason = "no crate wraps this function of <nss.h>")]
+#[allow(unsafe_code, reason = "no crate wraps these functions of <nss.h> and <resolv.h>")]
 fn configure(sources: &'static CStr) {
     use std::ffi::{c_char, c_int};
 
+    /// Overrides `multi` in `/etc/host.conf`.
+    const MULTI: &str = "RESOLV_MULTI";
+
     unsafe extern "C" {
         fn __nss_configure_lookup(database: *const c_char, sources: *const c_char) -> c_int;
+        fn __res_init() -> c_int;
     }
-    // SAFETY: both arguments are static C strings, which glibc only reads.
-    let status = unsafe { __nss_configure_lookup(c"hosts".as_ptr(), sources.as_ptr()) };
+    // SAFETY: no other thread uses the environment yet. Both arguments are static C strings, which glibc only reads.
+    let status = unsafe {
+        if std::env::var_os(MULTI).is_none() {
+            // glibc reads the variable once, when it sets up the resolver. Child processes must not inherit it.
+            std::env::set_var(MULTI, "on");
+            __res_init();
+            std::env::remove_var(MULTI);
+        }
+        __nss_configure_lookup(c"hosts".as_ptr(), sources.as_ptr())
+    };
     assert_eq!(status, 0, "glibc refuses the sources {sources:?}");
 }
 

@@ -6,7 +6,9 @@ trap '[ $? = 0 ] || cat log >&2' EXIT
 echo '__attribute__((constructor)) static void crash(void) { __builtin_trap(); }' |
     "$CC" -shared -nostdlib -x c -o libnss_foreign.so.2 -
 echo 'hosts: foreign files dns' >nsswitch.conf
-echo '127.0.0.1 localhost from-file' >hosts
+# Only the second address of `from-file` has a server, and no `multi on` tells glibc to return it.
+printf '127.0.1.1 from-file\n127.0.0.1 localhost from-file\n' >hosts
+export RESOLV_HOST_CONF=/dev/null
 printf 'nameserver 127.0.0.1\nsearch cairn.test\n' >resolv.conf
 for file in nsswitch.conf hosts resolv.conf; do mount --bind $file /etc/$file; done
 ip link set lo up

@@ -4,6 +4,7 @@
 //! endpoint does not hide the results of the others.
 
 use std::fmt::Write as _;
+use std::os::fd::{AsFd as _, BorrowedFd};
 
 use cairn_client::Pool;
 use cairn_client::error::is_refusal;
@@ -16,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::args::Words;
 use crate::client::Client;
-use crate::compat::Compat;
+use crate::compat::{Compat, Tool};
 use crate::error::{CtlError, EXIT_BAD_CONNECTION, EXIT_ERROR, Outcome};
 use crate::output::{self, Format, json, json::Object, table};
 use crate::parse::integer;
@@ -364,10 +365,25 @@ async fn alarm_error(pool: Pool, deadline: Instant) -> String {
     }
 }
 
+/// Returns whether the healthy endpoints go to stdout as well as to stderr.
+///
+/// A deployer for etcd 3.5 or later, such as kubespray, compares the healthy lines on stdout with the unhealthy lines on
+/// stderr. It would take one failed member for a lost quorum, and delete data to recover. A script for 3.4 that merges the
+/// two streams must still see each endpoint once.
+fn repeats_healthy(results: &[Health]) -> bool {
+    let file =
+        |stream: BorrowedFd<'_>| rustix::fs::fstat(stream).map(|status| (status.st_dev, status.st_ino));
+    Tool::current() == Tool::Etcdctl
+        && Compat::current() == Compat::Native
+        && results.iter().any(|result| !result.error.is_empty())
+        && file(std::io::stdout().as_fd()) != file(std::io::stderr().as_fd())
+}
+
 fn show_health(format: Format, results: &[Health]) -> Outcome {
     match format {
         Format::Simple => {
             // etcdctl 3.4 prints all results on stderr, including the healthy endpoints.
+            let is_repeated = repeats_healthy(results);
             for Health { endpoint, took, error } in results {
                 let healthy =
                     format!("{endpoint} is healthy: successfully committed proposal: took = {took}");
@@ -377,6 +393,9 @@ fn show_health(format: Format, results: &[Health]) -> Outcome {
                     output::print_line(&healthy)?;
                 } else {
                     eprintln!("{healthy}");
+                    if is_repeated {
+                        output::print_line(&healthy)?;
+                    }
                 }
             }
             Ok(())

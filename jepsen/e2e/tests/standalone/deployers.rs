@@ -2,10 +2,10 @@
 
 use cairn_client::dial::Dialer;
 use cairn_client::tls::{Connector, TlsOptions};
-use cairn_e2e::ctl::ctl;
+use cairn_e2e::ctl::{cairnctl_as, ctl, run};
 use cairn_e2e::servers::{Side, await_logged, await_ready, logged};
 use cairn_e2e::wait::eventually;
-use cairn_harness::{Cluster, Ports, free_port, http, loopback_url};
+use cairn_harness::{Cluster, Ports, free_port, http, loopback_url, programs};
 
 const CONNECTED: &str = "established TCP streaming connection with remote peer";
 const OTHER_CLUSTER: &str = r#""error":"cluster ID mismatch""#;
@@ -24,6 +24,21 @@ fn the_metrics_port_answers_before_the_first_quorum() {
     let health = http::send(&http::Request::new("GET", &format!("{url}/health"))).unwrap();
     assert_eq!(health.status, 503);
     assert!(health.text().contains("RAFT NO LEADER"), "{}", health.text());
+}
+
+/// kubespray deletes data if stdout has fewer healthy endpoints than stderr has unhealthy ones.
+#[test]
+fn the_packaged_etcdctl_shows_a_quorum_on_stdout_and_each_endpoint_once_when_merged() {
+    let cluster = Side::Cairn.start(1, &[]);
+    let endpoints = format!("{},{}", cluster.client_url(0), loopback_url(free_port()));
+    let health = |redirection: &str| {
+        let line =
+            format!("\"$0\" --endpoints={endpoints} --command-timeout=2s endpoint health {redirection}");
+        let finished = run(programs::command("sh").args(["-c", &line]).arg(cairnctl_as("etcdctl")));
+        [&finished.stdout, &finished.stderr].map(|text| text.matches(" is healthy").count())
+    };
+    assert_eq!(health(""), [1, 1]);
+    assert_eq!(health("2>&1"), [1, 0]);
 }
 
 #[test]

@@ -7,12 +7,15 @@
 use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, kill_process, wait};
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 
 const FORWARDED: [i32; 6] = [SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2];
+/// How long the server may take to stop. The StatefulSet's grace period is far longer, so it ends no server that hangs.
+const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns whether this process is PID 1.
 pub(crate) fn is_pid1() -> bool {
@@ -51,6 +54,13 @@ fn supervise() -> io::Result<ExitCode> {
         } else if let Some(signal) = Signal::from_named_raw(signal) {
             // The child may have just exited.
             let _ = kill_process(child, signal);
+            if signal == Signal::TERM {
+                // This process ends with the child, so the ID cannot belong to another process by then.
+                let _ = std::thread::Builder::new().spawn(move || {
+                    std::thread::sleep(STOP_TIMEOUT);
+                    kill_process(child, Signal::KILL)
+                });
+            }
         }
     }
     Ok(ExitCode::FAILURE)

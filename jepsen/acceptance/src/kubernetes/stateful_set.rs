@@ -321,7 +321,8 @@ impl Set {
             output(Command::new("openssl").args(line.split_whitespace()).current_dir(&self.directory));
         };
         issue("ca", "ca", "");
-        let hosts = "-addext subjectAltName=DNS:*.cairn,DNS:*.cairn.default.svc.cluster.local,IP:127.0.0.1";
+        let hosts = "-addext subjectAltName=DNS:cairn-0.cairn,DNS:cairn-1.cairn,DNS:cairn-2.cairn,DNS:*.cairn,\
+                     DNS:*.cairn.default.svc.cluster.local,IP:127.0.0.1";
         for (secret, name, hosts) in [("cairn-member", "cairn-member", hosts), ("cairn-root", "root", "")] {
             issue(
                 "tls",

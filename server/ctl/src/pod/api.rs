@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::identity::{Identity, variable};
 use super::plan::{REPLACE_WIPED, Record, Spec};
-use crate::error::{CtlError, EXIT_ERROR, Outcome};
+use crate::error::{CtlError, EXIT_BAD_CONNECTION, EXIT_ERROR, Outcome};
 
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -76,23 +76,25 @@ impl Api {
         self.send(request.body("application/apply-patch+yaml", map.to_string())).await.map(drop)
     }
 
-    /// Returns the object in the response, or `None` if Kubernetes says that the object does not exist.
+    /// Returns the object in the response, or `None` if Kubernetes says that the object does not exist. An error has
+    /// the code [`EXIT_BAD_CONNECTION`] unless Kubernetes has refused the request.
     async fn send(&self, request: Request) -> Outcome<Option<Value>> {
         // The kubelet replaces the token before it expires.
         let request = request.authorization(&format!("Bearer {}", account("token")?));
         let exchange = async {
-            let mut reply = send_once(&self.dialer, &request).await.map_err(failure)?;
-            let body = reply.read(BODY_BYTES_MAX).await.map_err(failure)?;
+            let mut reply = send_once(&self.dialer, &request).await.map_err(outage)?;
+            let body = reply.read(BODY_BYTES_MAX).await.map_err(outage)?;
             match (reply.status(), serde_json::from_slice::<Value>(&body)) {
                 (200 | 201, Ok(object)) => Ok(Some(object)),
                 // A 404 without a name is about the path, and may come from a proxy.
                 (404, Ok(status)) if status["details"]["name"].is_string() => Ok(None),
                 (status, _) => {
-                    Err(failure(format!("status {status}: {}", String::from_utf8_lossy(&body).trim())))
+                    let text = format!("status {status}: {}", String::from_utf8_lossy(&body).trim());
+                    Err(if status == 429 || status >= 500 { outage(text) } else { failure(text) })
                 }
             }
         };
-        tokio::time::timeout(TIMEOUT, exchange).await.map_err(failure)?
+        tokio::time::timeout(TIMEOUT, exchange).await.map_err(outage)?
     }
 }
 
@@ -103,4 +105,8 @@ fn account(file: &str) -> Outcome<String> {
 
 fn failure(reason: impl std::fmt::Display) -> CtlError {
     CtlError::new(EXIT_ERROR, format!("Kubernetes API: {reason}"))
+}
+
+fn outage(reason: impl std::fmt::Display) -> CtlError {
+    CtlError { code: EXIT_BAD_CONNECTION, ..failure(reason) }
 }

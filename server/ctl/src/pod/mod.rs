@@ -14,6 +14,7 @@ mod api;
 mod context;
 mod identity;
 mod plan;
+mod quorum;
 mod shrink;
 mod start;
 mod volume;
@@ -33,7 +34,7 @@ pub(crate) enum PodCommand {
     Start(Words),
     /// Records the cluster's ID, and keeps removing the members beyond the number of replicas
     Sync(Words),
-    /// Removes this pod's member if it is beyond the number of replicas
+    /// Waits while the quorum needs this pod, and removes its member if it is beyond the number of replicas
     Leave(Words),
 }
 

@@ -2,45 +2,108 @@
 //!
 //! `leave` keeps a departing pod running until its member is removed, because the remaining pods may be no quorum
 //! before that. `sync` runs in every pod, and covers the pods that ended without their hook.
+//!
+//! `leave` also holds any pod that the quorum needs. A rollout ignores both the disruption budget and the pods with lower
+//! ordinals, so nothing else keeps it from stopping a second member.
 
+use std::io::Write as _;
 use std::time::Duration;
 
 use cairn_core::api::Member;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::context::{Context, RETRY_PAUSE};
-use super::plan::{Record, surplus};
+use super::plan::{Record, Spec, surplus};
+use super::quorum::{Quorum, Voters};
 use super::volume;
-use crate::error::{CtlError, EXIT_ERROR, Outcome};
+use crate::error::{CtlError, EXIT_BAD_CONNECTION, EXIT_ERROR, Outcome};
 use crate::member::replace;
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(10);
-/// How often `leave` asks Kubernetes in vain before it lets the pod stop as a member.
+/// How often in a row `leave` asks Kubernetes in vain before it lets the pod stop as a member.
 const API_FAILURES_MAX: u32 = 5;
+/// Fewer pods never have a quorum without one of them, so waiting would not help.
+const REDUNDANT_REPLICAS_MIN: u32 = 3;
+/// How long `leave` waits for a quorum, which may only be electing a leader.
+const ELECTION_WAIT: Duration = Duration::from_secs(15);
+/// How long `leave` tries to remove a member that no quorum needs.
+const REMOVAL_WAIT: Duration = Duration::from_secs(120);
 
-/// Returns when the pod may stop. The pod's grace period limits the wait.
-///
-/// A successful removal is not enough: the last remaining voter may still have to learn from this member that the
-/// removal is committed. A later list proves that the others work alone.
+/// Returns when the pod may stop. Only a quorum that needs the pod delays that without a limit.
 pub(super) async fn leave(context: &mut Context) -> Outcome {
-    let (own, mut failures) = (context.pod.ordinal, 0);
+    let own = context.pod.ordinal;
+    let mut known = None;
+    let mut voters = Voters::default();
+    let mut last_needed = Instant::now();
+    let mut is_announced = false;
     // A pod without data has no vote to contribute.
     while volume::has_log(&context.dir)? {
-        match context.api.spec().await {
-            Ok(spec) if !spec.is_surplus(own) => break,
-            Ok(spec) => match shrink(context, (0..spec.replicas).chain([own])).await {
-                Ok(members) if members.iter().all(|member| context.pod.ordinal_of(member) != Some(own)) => {
-                    break;
+        let (spec, record) = read_or_recall(context, &mut known).await?;
+        let is_surplus = spec.is_surplus(own);
+        if !is_surplus && spec.replicas < REDUNDANT_REPLICAS_MIN {
+            break;
+        }
+        let ordinals = (0..spec.replicas).chain(is_surplus.then_some(own));
+        if is_surplus && has_left(context, ordinals.clone()).await {
+            break;
+        }
+        let quorum = match context.ask(record, ordinals).await {
+            Some(running) => voters.check(&context.pod, &running).await,
+            None => Quorum::Lost,
+        };
+        let wait_max = if is_surplus { REMOVAL_WAIT } else { ELECTION_WAIT };
+        match quorum {
+            Quorum::NeedsPod => {
+                last_needed = Instant::now();
+                if !std::mem::replace(&mut is_announced, true) {
+                    announce(
+                        "waiting: the quorum needs this pod, so it stops only after another voter has returned",
+                    );
                 }
-                Ok(_) => {}
-                Err(error) => eprintln!("waiting: {error}"),
-            },
-            Err(error) if failures == API_FAILURES_MAX => return Err(error),
-            Err(_) => failures += 1,
+            }
+            Quorum::Safe if !is_surplus => break,
+            Quorum::Safe | Quorum::Lost if last_needed.elapsed() >= wait_max => break,
+            Quorum::Safe | Quorum::Lost => {}
         }
         sleep(RETRY_PAUSE).await;
     }
     Ok(())
+}
+
+/// Reads the StatefulSet and the record. During an outage of Kubernetes, their last values stand in. They do not after a
+/// refusal, because deleting the manifests also deletes the pod's permissions.
+async fn read_or_recall(context: &Context, known: &mut Option<(Spec, Record)>) -> Outcome<(Spec, Record)> {
+    let mut failures = 0;
+    loop {
+        let read = async { Outcome::Ok((context.api.spec().await?, context.api.record().await?)) };
+        match (read.await, *known) {
+            (Ok(current), _) => return Ok(*known.insert(current)),
+            (Err(error), Some(last)) if error.code == EXIT_BAD_CONNECTION => return Ok(last),
+            (Err(error), _) if failures == API_FAILURES_MAX => return Err(error),
+            (Err(_), _) => failures += 1,
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Tries to remove the surplus members, and returns whether this pod's member was gone before that.
+///
+/// A successful removal is not enough: the last remaining voter may still have to learn from this member that the
+/// removal is committed. A later list proves that the others work alone.
+async fn has_left(context: &mut Context, ordinals: impl Iterator<Item = u32>) -> bool {
+    let members = shrink(context, ordinals).await.inspect_err(|error| eprintln!("waiting: {error}"));
+    let pod = &context.pod;
+    members.is_ok_and(|members| members.iter().all(|member| pod.ordinal_of(member) != Some(pod.ordinal)))
+}
+
+/// Prints a line, and copies it to the server's log, because Kubernetes shows a hook's output only after a failure.
+fn announce(line: &str) {
+    eprintln!("{line}");
+    if std::fs::read_link("/proc/1/exe").is_ok_and(|program| program.ends_with("cairn"))
+        && let Ok(mut log) = std::fs::File::options().append(true).open("/proc/1/fd/2")
+    {
+        let _ = log.write_all(format!("{line}\n").as_bytes());
+    }
 }
 
 /// Runs until the process is terminated.

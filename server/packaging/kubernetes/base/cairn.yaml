@@ -45,7 +45,8 @@ spec:
     spec:
       serviceAccountName: cairn
       enableServiceLinks: false    # a service's variables could be mistaken for settings
-      terminationGracePeriodSeconds: 120
+      # A year, because the preStop hook holds a pod for as long as the quorum needs it. Any other stop has its own limit.
+      terminationGracePeriodSeconds: 31536000
       securityContext:
         runAsNonRoot: true
         runAsUser: 1000
@@ -75,7 +76,8 @@ spec:
           readOnlyRootFilesystem: true
           allowPrivilegeEscalation: false
           capabilities: {drop: [ALL]}
-        startupProbe: {httpGet: {path: /livez, port: 2381}, periodSeconds: 2, failureThreshold: 300}
+        # A year too: a restart does not help a pod that waits to join, and would end a restore that runs in it.
+        startupProbe: {httpGet: {path: /livez, port: 2381}, periodSeconds: 2, failureThreshold: 15768000}
         livenessProbe: {httpGet: {path: /livez, port: 2381}, timeoutSeconds: 15, failureThreshold: 8}
         readinessProbe: {httpGet: {path: /readyz, port: 2381}, timeoutSeconds: 15}
         volumeMounts: [{name: data, mountPath: /data}]

@@ -9,7 +9,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use crate::config::{self, Loaded};
-use crate::{lifecycle, pid1, profile, version};
+use crate::{former_directory, lifecycle, pid1, profile, version};
 
 /// Runs the process and returns its exit code.
 pub fn main() -> ExitCode {
@@ -31,7 +31,7 @@ pub fn main() -> ExitCode {
     }
     let read = |path: &str| std::fs::read(path).and_then(config::decode_text);
     let loaded = config::load(args.into_iter(), &env, &read);
-    let (config, notices) = match loaded {
+    let (mut config, mut notices) = match loaded {
         Loaded::Exit { code, stdout, stderr } => {
             print!("{stdout}");
             eprint!("{stderr}");
@@ -39,6 +39,9 @@ pub fn main() -> ExitCode {
         }
         Loaded::Run { config, notices } => (*config, notices),
     };
+    if let Some(former) = env.get(former_directory::VARIABLE) {
+        notices.extend(former_directory::adopt(&mut config, former.as_ref()));
+    }
     if config.dry_run {
         // Opening the configured log outputs would create files.
         let log = crate::log::LogConfig {

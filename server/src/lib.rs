@@ -32,6 +32,7 @@ mod discovery;
 mod dns;
 mod driver;
 mod events;
+mod former_directory;
 mod guards;
 mod lifecycle;
 mod log;

@@ -13,6 +13,7 @@ mod large_ranges;
 mod metrics;
 mod migration;
 mod networks;
+mod packages;
 mod pings;
 mod power_loss;
 mod proxy;

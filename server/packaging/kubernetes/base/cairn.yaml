@@ -41,7 +41,9 @@ spec:
   podManagementPolicy: Parallel    # no member is ready without a quorum
   selector: {matchLabels: {app: cairn}}
   template:
-    metadata: {labels: {app: cairn}}
+    metadata:
+      labels: {app: cairn}
+      annotations: {cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp}
     spec:
       serviceAccountName: cairn
       enableServiceLinks: false    # a service's variables could be mistaken for settings
@@ -80,7 +82,7 @@ spec:
         startupProbe: {httpGet: {path: /livez, port: 2381}, periodSeconds: 2, failureThreshold: 15768000}
         livenessProbe: {httpGet: {path: /livez, port: 2381}, timeoutSeconds: 15, failureThreshold: 8}
         readinessProbe: {httpGet: {path: /readyz, port: 2381}, timeoutSeconds: 15}
-        volumeMounts: [{name: data, mountPath: /data}]
+        volumeMounts: [{name: data, mountPath: /data}, {name: tmp, mountPath: /tmp}]
       - name: sync
         image: cairn
         command: [cairnctl, pod, sync]
@@ -88,6 +90,8 @@ spec:
         env: *identity
         securityContext: *restricted
         volumeMounts: [{name: data, mountPath: /data, readOnly: true}]
+      # `cairnctl backup` replays an archive here. A pod's shared memory is too small, and /data must not fill up.
+      volumes: [{name: tmp, emptyDir: {}}]
   volumeClaimTemplates:
   - metadata: {name: data}
     spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 8Gi}}}

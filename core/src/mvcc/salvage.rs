@@ -5,6 +5,9 @@
 //! and then in the log. A history row never changes, so any copy of it is valid, but the index decides whether it is still the key's latest change.
 //! Memory use grows with the number of keys.
 //!
+//! A key whose value is lost keeps the revisions, the version and the lease of its index row, because the entries that the
+//! caller applies next may compare them.
+//!
 //! **Invariant:** a key that differs from its last flushed state is named by a [`KeyLoss`], or is missing and lies in
 //! the range of a [`KeyLoss::Unknown`].
 
@@ -25,10 +28,11 @@ use crate::types::{LeaseId, Revision};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum KeyLoss {
-    /// The key was written at `revision`, and no value since its creation is readable.
-    Missing { key: Bytes, revision: i64 },
+    /// The key was written at `revision`, and no value since its creation is readable. The store has the key with an empty
+    /// value, which the caller must delete unless an entry replaces it.
+    Missing { key: Bytes, revision: i64, value_len: u32 },
     /// The key was written at `revision`, but has its older value of revision `kept`.
-    Outdated { key: Bytes, revision: i64, kept: i64 },
+    Outdated { key: Bytes, revision: i64, value_len: u32, kept: i64 },
     /// The key has its state of revision `kept`. A later change or deletion may be lost.
     Doubtful { key: Bytes, kept: i64 },
     /// The key's value is from a leaf whose checksum is lost.
@@ -82,6 +86,17 @@ enum Source {
     Stray(usize),
     /// A value from the log, or from a damaged leaf.
     Value(Bytes),
+    /// The value of an earlier change of the key.
+    Earlier(Box<Change>),
+    /// No value is readable.
+    Lost,
+}
+
+impl Change {
+    /// Returns the change whose value this one has.
+    fn holder(&self) -> &Self {
+        if let Source::Earlier(earlier) = &self.source { earlier } else { self }
+    }
 }
 
 impl Evidence {
@@ -128,11 +143,12 @@ pub fn salvage_keys(
                 .is_none_or(|gap| gap.to.as_ref().is_some_and(|to| to[..] <= latest.to_bytes()[..]));
         let was_deleted = !evidence.is_indexed && (!is_in(&index_gaps, &key) || removed.contains(&latest));
         if !was_deleted && let Some(change) = choose(&key, evidence, (&fragments, logged), &mut losses) {
-            if matches!(change.source, Source::Stray(at) if !remains.strays()[at].is_verified) {
+            let holder = change.holder();
+            if matches!(holder.source, Source::Stray(at) if !remains.strays()[at].is_verified) {
                 losses.push(KeyLoss::Unverified { key: key.clone() });
             }
-            if !is_certain && !change.meta.tombstone {
-                losses.push(KeyLoss::Doubtful { key: key.clone(), kept: change.at.main });
+            if !is_certain && !change.meta.tombstone && !matches!(change.source, Source::Lost) {
+                losses.push(KeyLoss::Doubtful { key: key.clone(), kept: holder.at.main });
             }
             kept.insert(key, change);
         }
@@ -294,11 +310,13 @@ fn choose(
         return Some(Change { at: row.latest, meta: row.meta, source: Source::Value(value) });
     }
     let older = change.filter(|change| change.meta.create_revision == row.meta.create_revision);
+    let value_len = row.value_len;
     losses.push(match &older {
-        Some(older) => KeyLoss::Outdated { key, revision, kept: older.at.main },
-        None => KeyLoss::Missing { key, revision },
+        Some(older) => KeyLoss::Outdated { key, revision, value_len, kept: older.at.main },
+        None => KeyLoss::Missing { key, revision, value_len },
     });
-    older
+    let source = older.map_or(Source::Lost, |older| Source::Earlier(Box::new(older)));
+    Some(Change { at: row.latest, meta: row.meta, source })
 }
 
 /// Passes the changes of the kept keys to `each`, in the order of their revisions.
@@ -312,28 +330,38 @@ fn kept_changes(
     others.sort_by_key(|(_, change)| change.at);
     let mut others = others.into_iter().peekable();
     let mut leaf = (usize::MAX, Vec::new());
-    let mut read = |key: &Bytes, change: &Change| match &change.source {
-        Source::Stray(number) => {
-            if leaf.0 != *number {
-                leaf = (*number, stray_changes(remains, &remains.strays()[*number]));
+    // The values in the tree that a later change takes over.
+    let mut earlier = BTreeMap::new();
+    let mut read = |key: &Bytes, change: &Change, earlier: &mut BTreeMap<Revision, Bytes>| {
+        let holder = change.holder();
+        let value = match &holder.source {
+            Source::Stray(number) => {
+                if leaf.0 != *number {
+                    leaf = (*number, stray_changes(remains, &remains.strays()[*number]));
+                }
+                leaf.1.iter().find(|(at, _)| *at == holder.at).map(|(_, record)| record.value.clone())
             }
-            let found = leaf.1.iter().find(|(at, _)| *at == change.at).map(|(_, record)| record.clone());
-            found.ok_or_else(|| {
-                Fatal::corrupt(
-                    "a block has become unreadable; copy the file, and salvage the copy".to_owned(),
-                )
-            })
-        }
-        Source::Value(value) => Ok(Record { key: key.clone(), value: value.clone(), meta: change.meta }),
-        Source::Tree => unreachable!("the tree's changes are read in order"),
+            Source::Tree => earlier.remove(&holder.at),
+            Source::Value(value) => Some(value.clone()),
+            Source::Lost => Some(Bytes::new()),
+            Source::Earlier(_) => unreachable!("an earlier change has a value of its own"),
+        };
+        let unreadable = || {
+            Fatal::corrupt("a block has become unreadable; copy the file, and salvage the copy".to_owned())
+        };
+        value.map(|value| Record { key: key.clone(), value, meta: change.meta }).ok_or_else(unreadable)
     };
     changes(remains, |at, record| {
         while let Some((key, change)) = others.next_if(|(_, change)| change.at < at) {
-            each(change.at, read(key, change)?)?;
+            each(change.at, read(key, change, &mut earlier)?)?;
         }
-        if kept.get(&record.key).is_some_and(|latest| at <= latest.at) { each(at, record) } else { Ok(()) }
+        let Some(latest) = kept.get(&record.key).filter(|latest| at <= latest.at) else { return Ok(()) };
+        if at < latest.at && at == latest.holder().at {
+            earlier.insert(at, record.value.clone());
+        }
+        each(at, record)
     })?;
-    others.try_for_each(|(key, change)| each(change.at, read(key, change)?))
+    others.try_for_each(|(key, change)| each(change.at, read(key, change, &mut earlier)?))
 }
 
 /// Returns whether a key lies in one of a table's gaps.

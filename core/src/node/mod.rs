@@ -77,7 +77,8 @@ pub use peer_message::{Shortage, may_overtake, required_capability};
 pub use raft_types::{RaftMessage, SnapshotPosition};
 pub use reads::ReadTask;
 pub use recovery::{
-    Recovered, apply_offline, check_continuity, diagnose, force_new_cluster, open_log, unapplied_log,
+    OfflineState, Recovered, apply_offline, check_continuity, diagnose, force_new_cluster, open_log,
+    unapplied_log,
 };
 pub use replica::BOOTSTRAP_TERM;
 pub use status::{Progress, Role, Status, Summary, WORK_KINDS, Wakeup, WakeupReason};

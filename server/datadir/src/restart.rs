@@ -85,7 +85,8 @@ pub fn open_files<D: Disk>(
         ),
     }
     let (ids, tail, log) = (found.metadata, found.tail.clone(), Recovered::from(found));
-    let (database, damage, error) = open_database(dir, ids, &log, options, open)?;
+    let has_damaged_log = wal.superseded().is_some() || !log.damaged.is_empty();
+    let (database, damage, error) = open_database(dir, ids, (&log, has_damaged_log), options, open)?;
     if in_transition && (error.is_some() || !log.damaged.is_empty()) {
         return Err(Fatal::corrupt(
             "the files are damaged, and cannot be repaired before \"cairnctl convert finish\": remove this member, and \
@@ -99,7 +100,7 @@ pub fn open_files<D: Disk>(
 fn open_database(
     dir: &DataDir,
     ids: Metadata,
-    log: &Recovered,
+    (log, has_damaged_log): (&Recovered, bool),
     options: Options,
     open: &dyn Fn() -> Result<Database, Fatal>,
 ) -> Result<(Database, Option<Damage>, Option<Fatal>), Fatal> {
@@ -115,9 +116,9 @@ fn open_database(
         check_continuity(backend.clone(), log).map_err(described)?;
         Ok((backend, file))
     };
-    // Opening for writing gives up the commit before the last, which a salvage may need.
-    let is_intact = || open_read_only(dir).and_then(|backend| backend.verify()).is_ok();
-    if exists && !dir.is_suspect() && (options.verify_all || !options.force_new_cluster || is_intact()) {
+    let may_write =
+        || crate::salvage::may_open_for_writing(dir, options.force_new_cluster || has_damaged_log);
+    if exists && !dir.is_suspect() && (options.verify_all || may_write()) {
         match attempt() {
             Ok(database) if !options.verify_all => return Ok((database, None, None)),
             Ok(_) => {}

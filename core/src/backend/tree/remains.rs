@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::head::Head;
 use super::node::{BLOCK, Pointer};
 use super::pages::{Pages, check_level};
+use super::space::Space;
 use super::strays::{self, Stray};
 use crate::backend::Table;
 use crate::disk::DiskFile;
@@ -61,6 +62,27 @@ impl Remains {
     pub fn previous(&self) -> Option<Self> {
         let number = self.head.as_ref().ok()?.number;
         Head::all(&*self.pages.file).find(|head| head.number < number).map(|head| self.at(Ok(head)))
+    }
+
+    /// Returns whether a node that the last commit has written is damaged, while the commit before it is still in the file.
+    /// Only those nodes are read. Damage to any other node affects both commits.
+    pub fn needs_previous(&self) -> bool {
+        let previous = self.previous().and_then(|previous| previous.head.ok());
+        let (Ok(last), Some(previous)) = (&self.head, previous) else { return false };
+        // An interrupted commit has begun to overwrite the older commit if its map is unreadable.
+        let Some(map) = previous.map.and_then(|map| self.pages.read_map(map).ok()) else { return false };
+        let shared = Space::from_bytes(&map, previous.blocks);
+        let mut pending: Vec<Pointer> = last.roots.iter().flatten().copied().collect();
+        while let Some(at) = pending.pop() {
+            if shared.is_used(at.block) {
+                continue;
+            }
+            let Ok(node) = self.pages.read(at) else { return true };
+            if node.level() > 0 {
+                pending.extend((0..node.len()).map(|item| node.pointer(item)));
+            }
+        }
+        false
     }
 
     /// Returns the same file without its heads, so that all of its leaves are strays.

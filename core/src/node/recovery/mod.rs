@@ -9,7 +9,7 @@ mod reconcile;
 pub use damage::{check_continuity, diagnose};
 pub use force::force_new_cluster;
 pub use lost_entries::open_log;
-pub use offline::{apply_offline, unapplied_log};
+pub use offline::{OfflineState, apply_offline, unapplied_log};
 pub(crate) use reconcile::{applied_from_etcd, recover_log};
 
 use crate::wal::{self, Damaged, HardState, LogEntry, LogStart};

@@ -11,7 +11,7 @@ use crate::command::Command;
 use crate::error::Fatal;
 use crate::mvcc::StoreView;
 use crate::node::Config;
-use crate::state::{Replicated, Step};
+use crate::state::{Applied, Replicated, Step};
 use crate::time::Time;
 use crate::wal::{LogEntry, LogStart, Metadata};
 
@@ -38,19 +38,66 @@ pub fn apply_offline(
     backend: Arc<dyn Backend>,
     entries: &[LogEntry],
 ) -> Result<StoreView, Fatal> {
-    let options = Config::new(ids.member_id, ids.cluster_id, 0, 0).state_options();
-    let mut state = Replicated::open(backend, options)?;
-    for entry in entries {
-        let at = LogStart { index: entry.index, term: entry.term };
-        if entry.data.is_empty() {
-            state.apply_empty(at);
-            continue;
-        }
-        let command = Command::decode(&entry.data)
-            .map_err(|what| Fatal::corrupt(format!("log entry {} cannot be applied: {what}", entry.index)))?;
-        if let Step::Large(command) = state.apply(at, command, Time(0))? {
-            state.adopt(command.run()?);
-        }
+    let mut offline = OfflineState::open(ids, backend)?;
+    offline.apply_entries(entries)?;
+    Ok(offline.pin())
+}
+
+/// A member's state in memory, for a tool that needs the result of each command.
+#[derive(Debug)]
+pub struct OfflineState(Replicated);
+
+impl OfflineState {
+    /// Loads the state of a backend.
+    ///
+    /// # Errors
+    /// The backend cannot be read.
+    pub fn open(ids: Metadata, backend: Arc<dyn Backend>) -> Result<Self, Fatal> {
+        let options = Config::new(ids.member_id, ids.cluster_id, 0, 0).state_options();
+        Replicated::open(backend, options).map(Self)
     }
-    Ok(state.pin())
+
+    /// Returns an entry's command, unless the entry is empty.
+    ///
+    /// # Errors
+    /// This version does not support the entry.
+    pub fn decode(entry: &LogEntry) -> Result<Option<Command>, Fatal> {
+        let decoded = (!entry.data.is_empty()).then(|| Command::decode(&entry.data)).transpose();
+        decoded.map_err(|what| Fatal::corrupt(format!("log entry {} cannot be applied: {what}", entry.index)))
+    }
+
+    /// Applies the entries from [`unapplied_log`].
+    ///
+    /// # Errors
+    /// The backend cannot be read, or this version does not support an entry.
+    pub fn apply_entries(&mut self, entries: &[LogEntry]) -> Result<(), Fatal> {
+        for entry in entries {
+            match Self::decode(entry)? {
+                Some(command) => drop(self.apply(entry.position(), command)?),
+                None => self.0.apply_empty(entry.position()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies the command at the next position of the log.
+    ///
+    /// # Errors
+    /// The backend cannot be read, or this version does not support the command.
+    pub fn apply(&mut self, at: LogStart, command: Command) -> Result<Applied, Fatal> {
+        Ok(match self.0.apply(at, command, Time(0))? {
+            Step::Done(applied) => applied,
+            Step::Large(command) => self.0.adopt(command.run()?),
+        })
+    }
+
+    /// Returns the current state.
+    pub fn state(&self) -> &Replicated {
+        &self.0
+    }
+
+    /// Returns a view of the current state that includes its applied position.
+    pub fn pin(&mut self) -> StoreView {
+        self.0.pin()
+    }
 }

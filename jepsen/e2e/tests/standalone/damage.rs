@@ -146,6 +146,9 @@ fn a_single_member_raises_an_alarm_and_is_salvaged() {
     }
     enable_auth(&url);
     let member = &mut cluster.members[0];
+    // A start verifies the blocks of the last commit, so another run makes the values older than that commit.
+    member.terminate().unwrap();
+    member.start().unwrap();
     member.terminate().unwrap();
     damage(member, &large("overwritten"));
     damage(member, &large("rotten"));

@@ -7,7 +7,6 @@ use cairn_core::mvcc::LoggedPuts;
 use cairn_core::types::{Index, Term};
 use cairn_core::wal::{LogEntry, LogStart, Metadata, Recovered, Remains, Wal, WalOptions};
 
-use super::loosen::loosen;
 use crate::data_dir::DataDir;
 use crate::read_only::log_copy;
 
@@ -41,6 +40,10 @@ impl Log {
                 {
                     format!("the member had not yet regained the entries after {}", log.last().index)
                 }
+                Ok((wal, log)) if wal.superseded().is_some() => {
+                    let remains = Remains::read(&log_copy(dir)?).unwrap_or_default();
+                    return Ok(Self::intact(log).preceded_by(&remains));
+                }
                 Ok((_, log)) => return Ok(Self::intact(log)),
                 Err(error) => error.to_string(),
             };
@@ -64,6 +67,16 @@ impl Log {
             last: last.index,
             open_end,
         }
+    }
+
+    /// Adds the earlier entries that only the damaged files of a rebuilt log have.
+    fn preceded_by(mut self, remains: &Remains) -> Self {
+        let start = self.start.unwrap_or_default();
+        let mut earlier = remains.entries_after(LogStart::default());
+        earlier.retain(|entry| entry.index <= start.index && entry.term <= start.term);
+        self.entries.splice(..0, earlier);
+        self.start = remains.runs.first().map(|run| run.start).or(self.start);
+        self
     }
 
     fn damaged(remains: &Remains, error: String) -> Self {
@@ -111,14 +124,9 @@ impl Log {
         self.open_end.is_none() && self.has_all(applied.index + 1..=self.last)
     }
 
-    /// Returns the entries to apply to a state at `applied` and `revision`, numbered without gaps, and reports the missing
-    /// entries. Without a position, these are all entries.
-    pub(super) fn after(
-        &self,
-        applied: Option<LogStart>,
-        revision: i64,
-        findings: &mut Vec<String>,
-    ) -> Vec<LogEntry> {
+    /// Returns the entries to apply to a state at `applied`, and reports the missing entries. Without a position, these are
+    /// all entries.
+    pub(super) fn after(&self, applied: Option<LogStart>, findings: &mut Vec<String>) -> Vec<LogEntry> {
         let start = applied.unwrap_or_default();
         let mut entries = Vec::new();
         // A snapshot has replaced a log that conflicts with the database.
@@ -156,16 +164,7 @@ impl Log {
             findings
                 .push(format!("lost: any change that was only in the log, also to users and roles: {error}"));
         }
-        if let Some(first) = applied.map_or(Some(0), |_| first_gap) {
-            entries = loosen(entries, first, revision);
-        }
-        start
-            .index
-            .next()
-            .through(Index::MAX)
-            .zip(entries)
-            .map(|(index, entry)| LogEntry { index, ..entry })
-            .collect()
+        entries
     }
 
     /// Empties the entries that change users, roles or the authentication status.

@@ -7,7 +7,7 @@
 //! 3. The commit before the last, if it is intact and the log continues it.
 //! 4. The readable rows of the last commit, completed from stray leaves and from the log.
 //!
-//! The rest of the log is applied on top, and the result is restored like a snapshot, with a higher revision that is
+//! The rest of the log is applied on top (`apply`), and the result is restored like a snapshot, with a higher revision that is
 //! marked as compacted.
 //!
 //! Invariants:
@@ -15,10 +15,14 @@
 //! - The summary lists everything that may differ from the source.
 //! - Authentication is never turned off unless the operator asks for that.
 
+mod apply;
+mod compare;
+mod keys;
 mod log;
-mod loosen;
 mod meta;
+mod plan;
 mod replay;
+mod shift;
 #[cfg(test)]
 mod tests;
 mod unchecked;
@@ -36,21 +40,19 @@ use cairn_core::disk::{Disk as _, DiskFile, MemDisk};
 use cairn_core::error::Fatal;
 use cairn_core::feature::Feature;
 use cairn_core::lease::Lease;
-use cairn_core::mvcc::{Import, KeyLoss, Span, StoreView, salvage_keys};
-use cairn_core::node::apply_offline;
+use cairn_core::mvcc::{Import, Span, StoreView, salvage_keys};
+use cairn_core::node::OfflineState;
 use cairn_core::types::{Index, Revision};
 
+use self::apply::{Checks, Damage, LOST_LEASE_TTL, Position, apply_entries, lost_ttl};
 use self::log::Log;
 use self::meta::MetaRows;
 use crate::backend_file::{self, BackendFile};
 use crate::data_dir::DataDir;
 use crate::export;
 use crate::import::Progress;
-use crate::read_only::{adds_member, foreign_log, refuse_etcd};
+use crate::read_only::{adds_member, foreign_log, open_read_only, refuse_etcd};
 use crate::restore::{RestoreOptions, RestoreSummary, restore_from};
-
-/// The TTL of a lease whose row is lost, in seconds.
-const LOST_LEASE_TTL: i64 = 300;
 
 /// The result of a salvage.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,6 +107,17 @@ pub fn has_traces_of_writes(dir: &DataDir) -> Result<bool, Fatal> {
     Ok(MetaRows::newest_stray(&remains).is_some() || meta::has_other_keys(&remains)?)
 }
 
+/// Returns whether a start may open the database for writing, without costing a later salvage any data.
+///
+/// That opening gives up the commit before the last, and later flushes release the damaged files of the log. The
+/// blocks of the last commit are therefore verified first, and with `verifies_all` the whole database.
+pub(crate) fn may_open_for_writing(dir: &DataDir, verifies_all: bool) -> bool {
+    if verifies_all {
+        return open_read_only(dir).and_then(|backend| backend.verify()).is_ok();
+    }
+    BackendFile::read_only(&dir.backend()).is_ok_and(|file| !Remains::open(file).needs_previous())
+}
+
 struct Salvage {
     remains: Remains,
     log: Log,
@@ -155,11 +168,10 @@ impl Salvage {
             (keys, meta) = (keys.without_heads("the head is lost"), Some(newer));
         }
         let backend = TreeBackend::open(scratch()?, backend_file::options(false))?;
-        self.copy(&keys, meta.as_ref(), (&backend, scratch()?), discard_auth)?;
+        let damage = self.copy(&keys, meta.as_ref(), (&backend, scratch()?), discard_auth)?;
 
         let is_exact = self.findings.len() == unreadable_count;
-        let (applied, revision) = meta.map(|meta| (meta.applied, meta.revision)).unzip();
-        let mut entries = self.log.after(applied, revision.unwrap_or(1), &mut self.findings);
+        let mut entries = self.log.after(meta.map(|meta| meta.applied), &mut self.findings);
         if !is_exact && !entries.is_empty() {
             self.note(format!(
                 "doubtful: the last {} log entries may have rewritten the items above, or depended on them",
@@ -169,7 +181,8 @@ impl Salvage {
         if discard_auth && !self.rows(Table::Auth)?.1 {
             self.findings.extend(unchecked::review(&mut entries));
         }
-        apply_offline(self.log.ids, Arc::new(backend), &entries)
+        let state = OfflineState::open(self.log.ids, Arc::new(backend))?;
+        apply_entries(state, damage, &entries, &mut self.findings)
     }
 
     /// Returns whether the database's tables of members are intact, and neither they nor the log know the log's owner.
@@ -181,21 +194,23 @@ impl Salvage {
         Ok(is_decidable && !is_known && !adds_member(&self.log.entries, id))
     }
 
-    /// Fills `backend` with the keys of `keys` and with the other tables.
+    /// Fills `backend` with the keys of `keys` and with the other tables. Returns how the result may differ from the original.
     fn copy(
         &mut self,
         keys: &Remains,
         meta: Option<&MetaRows>,
         (backend, scratch): (&TreeBackend, impl DiskFile + 'static),
         discard_auth: bool,
-    ) -> Result<(), Fatal> {
+    ) -> Result<Damage, Fatal> {
         let mut changes = self.auth(discard_auth)?;
+        let mut position = Position::Unknown;
         let mut span = Span { revision: 1, compacted: -1, is_closed: false };
         match meta {
             Some(meta) => {
                 changes.extend(puts(Table::Meta, meta.rows.clone()));
                 let is_closed = !meta.is_stray || self.log.is_complete_after(meta.applied);
                 span = Span { revision: meta.revision, compacted: meta.compacted, is_closed };
+                position = if meta.is_stray { Position::OtherCommit { revision: meta.revision } } else { Position::Exact };
                 if meta.is_stray {
                     self.note(
                         "doubtful: the database's position in the log is from another commit, so the last changes to users, \
@@ -231,19 +246,33 @@ impl Salvage {
         let logged = self.log.puts(meta.map_or(Index::ZERO, |meta| meta.applied.index));
         let has_lease = |id| !has_leases || leases.contains_key(&id);
         let salvaged = salvage_keys(keys, (&logged, &has_lease), &Import::new(backend, scratch), span)?;
-        self.findings.extend(salvaged.losses.iter().map(describe));
         if !has_leases {
             self.note("lost: the unreadable leases that have no keys");
         }
+        let mut assumed_leases = salvaged.leases;
+        assumed_leases.retain(|id| !leases.contains_key(id));
         let mut changes = Vec::new();
-        for id in salvaged.leases.into_iter().filter(|id| !leases.contains_key(id)) {
-            self.note(format!(
-                "doubtful: lease {id:016x} has lost its TTL, and has {LOST_LEASE_TTL} s instead"
-            ));
+        for &id in &assumed_leases {
+            self.note(lost_ttl(id));
             changes.push(Lease { id, ttl: LOST_LEASE_TTL, remaining_ttl: 0 }.row());
         }
         changes.sort();
-        backend.commit(&Batch { changes })
+        backend.commit(&Batch { changes })?;
+        let checks = self.checks(discard_auth)?;
+        Ok(Damage { losses: salvaged.losses, position, lacks_leases: !has_leases, assumed_leases, checks })
+    }
+
+    /// Returns what the checks of permissions and alarms lack.
+    fn checks(&self, discard_auth: bool) -> Result<Checks, Fatal> {
+        // An empty table has no block to lose, so with a head, an unreadable table shows that an alarm was active.
+        if !self.rows(Table::Alarms)?.1 && self.remains.missing_head().is_none() {
+            return Ok(Checks::LackAlarms);
+        }
+        Ok(match self.rows(Table::Auth)?.1 {
+            true => Checks::Complete,
+            false if discard_auth => Checks::LackAllUsers,
+            false => Checks::LackSomeUsers,
+        })
     }
 
     /// Returns the rows of the users and roles.
@@ -308,40 +337,6 @@ fn gaps(remains: &Remains) -> Result<Vec<(Table, Gap)>, Fatal> {
         gaps.extend(remains.rows(table, &mut |_, _| Ok(()))?.into_iter().map(|gap| (table, gap)));
     }
     Ok(gaps)
-}
-
-fn describe(loss: &KeyLoss) -> String {
-    let quoted = |key: &Bytes| format!("\"{}\"", key.escape_ascii());
-    match loss {
-        KeyLoss::Missing { key, revision } => {
-            format!("lost: key {}, written at revision {revision}", quoted(key))
-        }
-        KeyLoss::Outdated { key, revision, kept } => {
-            format!(
-                "lost: the value of key {} at revision {revision}; it has its value of revision {kept}",
-                quoted(key)
-            )
-        }
-        KeyLoss::Doubtful { key, kept } => {
-            format!(
-                "doubtful: key {} is as at revision {kept}; a later change or deletion may be lost",
-                quoted(key)
-            )
-        }
-        KeyLoss::Unverified { key } => {
-            format!("doubtful: key {} has a value whose checksum is lost", quoted(key))
-        }
-        KeyLoss::Logged { key } => {
-            format!(
-                "doubtful: key {} has a value from the log, whose put may not have taken effect",
-                quoted(key)
-            )
-        }
-        KeyLoss::Unknown(Gap { from, to, .. }) => {
-            let to = to.as_ref().map_or_else(|| "the end".to_owned(), quoted);
-            format!("doubtful: keys from {} to {to} may be missing", quoted(from))
-        }
-    }
 }
 
 fn puts(table: Table, rows: Vec<(Bytes, Bytes)>) -> impl Iterator<Item = RowChange> {

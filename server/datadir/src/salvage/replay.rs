@@ -17,11 +17,12 @@ use cairn_core::command::{Command, Op};
 use cairn_core::error::Fatal;
 use cairn_core::lease::Lease;
 use cairn_core::mvcc::{StoreView, compare_history, is_index_leaf};
-use cairn_core::node::{apply_offline, cluster_batch};
+use cairn_core::node::{OfflineState, cluster_batch};
 use cairn_core::v2;
 use cairn_core::v2::import::MemoryRows;
 use cairn_core::wal::{LogEntry, LogStart};
 
+use super::apply::{Damage, apply_entries};
 use super::log::Log;
 use super::meta::{MetaRows, table_rows};
 
@@ -34,7 +35,7 @@ pub(super) fn from_start(
 ) -> Option<StoreView> {
     let start = log.cluster_start()?;
     let mut found = Vec::new();
-    let entries = log.after(Some(start), meta.map_or(1, |meta| meta.revision), &mut found);
+    let entries = log.after(Some(start), &mut found);
     let flushed = meta.map_or(start, |meta| meta.applied).index.checked_since(start.index)?;
     let flushed = entries.get(..usize::try_from(flushed).ok()?)?;
     // Entries that are missing in the log may be intact in the database.
@@ -43,7 +44,9 @@ pub(super) fn from_start(
     if !has_flushed && !log.is_complete_after(start) {
         return None;
     }
-    let (before, view) = (apply(log, start, flushed).ok()?, apply(log, start, &entries).ok()?);
+    let state_after = |entries: &[LogEntry]| apply(log, start, entries, &mut Vec::new());
+    let before = state_after(flushed).ok()?;
+    let view = apply(log, start, &entries, &mut found).ok()?;
     let history = compare_history(remains, &view).ok()?;
     if history == Some(false)
         || meta.is_some_and(|meta| meta.revision != before.revision())
@@ -51,7 +54,7 @@ pub(super) fn from_start(
             Some(_) => has_stored_rows(&before, remains, &[Table::Leases, Table::Auth, Table::V2]).ok()?,
             None => {
                 explains_leases(remains, &view, &entries).ok()?
-                    && explains_v2(remains, &view, &entries, |first| apply(log, start, first)).ok()?
+                    && explains_v2(remains, &view, &entries, state_after).ok()?
             }
         }
         || !explains_auth(remains, &view, &entries).ok()?
@@ -75,10 +78,15 @@ pub(super) fn from_start(
     Some(view)
 }
 
-fn apply(log: &Log, start: LogStart, entries: &[LogEntry]) -> Result<StoreView, Fatal> {
+fn apply(
+    log: &Log,
+    start: LogStart,
+    entries: &[LogEntry],
+    findings: &mut Vec<String>,
+) -> Result<StoreView, Fatal> {
     let backend = Arc::new(MemBackend::new());
     backend.commit(&cluster_batch(&Cluster::default(), start))?;
-    apply_offline(log.ids, backend, entries)
+    apply_entries(OfflineState::open(log.ids, backend)?, Damage::default(), entries, findings)
 }
 
 /// Returns whether `replayed` has the keys of all readable rows of `tables`.

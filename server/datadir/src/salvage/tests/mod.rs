@@ -11,13 +11,14 @@ use cairn_core::caller::Caller;
 use cairn_core::cluster::Cluster;
 use cairn_core::command::{Command, CommandId, Op};
 use cairn_core::mvcc::{Compaction, RangeOutcome};
-use cairn_core::node::bootstrap_batch;
+use cairn_core::node::{apply_offline, bootstrap_batch};
 use cairn_core::rng::Rng;
 use cairn_core::types::Term;
 use cairn_core::wal::{LogEntry, LogStart};
 
 use super::*;
 
+mod outcomes;
 mod position;
 
 const BLOCK: usize = 4096;

@@ -15,7 +15,8 @@
 //!
 //! Background tasks run beside the node: the continuous archive (`archive`),
 //! scheduled backups (`backup`), hash comparisons (`corruption`),
-//! the scrub (`damage`), learner promotion (`promote`), comparisons with etcd (`shadow`) and the DNS server (`dns`). Operators observe the member through `log`,
+//! the scrub (`damage`), learner promotion (`promote`), the reset of a lost password (`root_password`),
+//! comparisons with etcd (`shadow`) and the DNS server (`dns`). Operators observe the member through `log`,
 //! `metrics`, `audit`, `profile` and the status page in `ui`. [`version`] holds the version numbers and the
 //! commit.
 
@@ -44,6 +45,7 @@ mod profile;
 mod promote;
 mod proxy;
 mod readiness;
+mod root_password;
 mod sd_notify;
 mod security;
 mod settings_log;

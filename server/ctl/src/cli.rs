@@ -137,6 +137,9 @@ pub(crate) enum Command {
     /// Creates a new member from the survivors of a cluster that has lost its quorum
     #[command(override_usage = "<data directory or export>... [options]", display_order = BEYOND_ETCDCTL)]
     Recover(Box<crate::salvage::RecoverArgs>),
+    /// Sets a new password for root, which the cluster adopts at this member's next start
+    #[command(display_order = BEYOND_ETCDCTL)]
+    ResetRootPassword(crate::root_password::ResetArgs),
     /// Prints the flags of all commands
     #[command(display_order = SINCE_3_7)]
     Options(Words),

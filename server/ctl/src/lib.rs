@@ -40,6 +40,7 @@ mod parse;
 mod pod;
 mod progress;
 mod role;
+mod root_password;
 mod salvage;
 mod schema;
 mod snapshot;
@@ -180,6 +181,7 @@ async fn dispatch(mut cli: Cli, line: &[OsString]) -> Outcome {
         Command::Verify(args) => utl::verify(&args),
         Command::Salvage(args) => salvage::run(*args),
         Command::Recover(args) => salvage::recover(*args),
+        Command::ResetRootPassword(args) => root_password::reset(&args),
         Command::Version(_) | Command::Help(_) | Command::Options(_) | Command::Completion(_) => Ok(()),
     }
 }

@@ -6,7 +6,7 @@ use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::recover::{RecoverSummary, recover as recover_member};
 use cairn_datadir::restore::{RestoreOptions, RestoreSummary};
 use cairn_datadir::salvage::{SalvageSummary, salvage};
-use clap::Args;
+use clap::{ArgAction, Args};
 
 use crate::args::Words;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
@@ -36,6 +36,9 @@ pub(crate) struct SalvageArgs {
 pub(crate) struct RecoverArgs {
     #[command(flatten)]
     words: Words,
+    /// Path to a survivor's WAL directory; repeat it for each data directory that has a separate one, in the same order
+    #[arg(long, action = ArgAction::Append)]
+    from_wal_dir: Vec<String>,
     #[command(flatten)]
     new: NewMemberArgs,
     /// Initial cluster token of the new cluster
@@ -111,7 +114,7 @@ pub(crate) fn recover(args: RecoverArgs) -> Outcome {
     let sources: Vec<_> = args.words.args.iter().map(PathBuf::from).collect();
     let options = args.new.into_options(args.initial_cluster_token);
     let RecoverSummary { restored, findings } =
-        with_progress(|report| recover_member(&sources, &options, report))?;
+        with_progress(|report| recover_member(&sources, &args.from_wal_dir, &options, report))?;
     findings.iter().for_each(|finding| println!("{finding}"));
     print_summary("recovered", &restored, "", &options);
     Ok(())

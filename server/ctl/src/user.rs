@@ -279,7 +279,7 @@ async fn add(client: &Client, args: AddArgs) -> Outcome {
     )
 }
 
-fn new_password(name: &str, how: &Interactive) -> Outcome<String> {
+pub(crate) fn new_password(name: &str, how: &Interactive) -> Outcome<String> {
     if !how.interactive {
         return read_line();
     }

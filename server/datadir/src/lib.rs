@@ -15,7 +15,8 @@
 //! - [`restart`] decides how a member starts on its files.
 //! - [`verify`] checks a directory without changing it, and [`copy`] defragments or copies one.
 //! - [`shadow`] imports and compares the snapshots of an etcd cluster that the member follows.
-//! - [`schema`] prepares etcd's directory for another etcd release.
+//! - [`schema`] prepares etcd's directory for another etcd release, and [`downgrade`] Cairn's for an old Cairn release.
+//! - [`root_password`] passes a new password for `root` to the member's next start.
 //!
 //! Most errors are strings for the operator, which name the file and the remedy.
 
@@ -24,6 +25,7 @@ pub mod backups;
 pub mod copy;
 pub mod copy_on_write;
 pub mod data_dir;
+pub mod downgrade;
 pub mod etcd;
 pub mod export;
 pub mod hash;
@@ -40,6 +42,7 @@ pub mod recover;
 pub mod reserve;
 pub mod restart;
 pub mod restore;
+pub mod root_password;
 pub mod salvage;
 pub mod schema;
 pub mod shadow;

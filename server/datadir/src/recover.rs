@@ -7,11 +7,11 @@
 //! Invariant: if there is no finding that starts with `lost:` or `may be lost:`, the new cluster has every acknowledged
 //! write.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use cairn_core::types::{Index, MemberId, Term};
-use cairn_core::wal::LogStart;
+use cairn_core::wal::{LogStart, Wal};
 
 use crate::data_dir::DataDir;
 use crate::export;
@@ -20,6 +20,7 @@ use crate::member_files::MemberFiles;
 use crate::position::Position;
 use crate::restore::{RestoreOptions, RestoreSummary, new_cluster, restore_from};
 use crate::snapshot::SnapshotFile;
+use crate::wal_disk::FsDisk;
 
 /// The result of a recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,27 +32,24 @@ pub struct RecoverSummary {
 }
 
 /// Creates the member that `options` describes from the best of `sources`, which are data directories or exports.
+/// `wal_dirs` has the logs of the data directories without a log of their own, in the same order.
 ///
 /// # Errors
 /// A source is unusable or belongs to another cluster, or the new member cannot be written. No partial files remain.
 pub fn recover(
     sources: &[PathBuf],
+    wal_dirs: &[String],
     options: &RestoreOptions,
     progress: Progress<'_>,
 ) -> Result<RecoverSummary, String> {
     let (mut survivors, mut locks) = (Vec::new(), Vec::new());
+    let dirs = data_dirs(sources, wal_dirs)?;
     for path in sources {
-        let position = match data_dir(path) {
+        let position = match dirs.get(path.as_path()) {
             Some(dir) => {
                 locks.push(dir.lock_stopped()?);
                 dir.check_not_refused()?;
-                if dir.has_member() && !dir.wal().exists() {
-                    return Err(format!(
-                        "{} does not exist. If the member has a --wal-dir, give the result of snapshot export instead",
-                        dir.wal().display()
-                    ));
-                }
-                MemberFiles::read(&dir, |files| files.position()).map_err(|error| {
+                MemberFiles::read(dir, |files| files.position()).map_err(|error| {
                     format!("{error}. If the member is damaged, leave it out, or run cairnctl salvage on it")
                 })?
             }
@@ -74,15 +72,45 @@ pub fn recover(
             new.id()
         ));
     }
-    let open = |new: &DataDir| match data_dir(chosen) {
-        Some(dir) => MemberFiles::read(&dir, |files| export::temporary(files.state(&dir)?, &new.snap())),
+    let open = |new: &DataDir| match dirs.get(chosen) {
+        Some(dir) => MemberFiles::read(dir, |files| export::temporary(files.state(dir)?, &new.snap())),
         None => SnapshotFile::open(chosen),
     };
     Ok(RecoverSummary { restored: restore_from(options, open, progress)?, findings })
 }
 
-fn data_dir(path: &Path) -> Option<DataDir> {
-    path.is_dir().then(|| DataDir::new(&path.to_string_lossy(), None))
+/// Returns the data directories among `sources`, each with its log.
+fn data_dirs<'a>(sources: &'a [PathBuf], wal_dirs: &[String]) -> Result<BTreeMap<&'a Path, DataDir>, String> {
+    let has_log =
+        |dir: &DataDir| FsDisk::read_only(dir.wal()).and_then(|disk| Wal::exists(&disk)).unwrap_or(false);
+    let mut wal_dirs = wal_dirs.iter();
+    let mut dirs = BTreeMap::new();
+    for path in sources.iter().filter(|path| path.is_dir()) {
+        let root = path.to_string_lossy();
+        let mut dir = DataDir::new(&root, None);
+        if dir.has_member() && !has_log(&dir) {
+            match wal_dirs.next() {
+                Some(wal) => dir = DataDir::new(&root, Some(wal)),
+                None if dir.wal().exists() => {}
+                None => {
+                    return Err(format!(
+                        "{} does not exist. If the member has a --wal-dir, give it as --from-wal-dir",
+                        dir.wal().display()
+                    ));
+                }
+            }
+            if !dir.wal().exists() {
+                return Err(format!("--from-wal-dir {} does not exist", dir.wal().display()));
+            }
+        }
+        dirs.insert(path.as_path(), dir);
+    }
+    match wal_dirs.next() {
+        Some(wal) => Err(format!(
+            "--from-wal-dir {wal} belongs to no source; give the flag once for each data directory without a log of its own"
+        )),
+        None => Ok(dirs),
+    }
 }
 
 /// Orders log positions as an election does.

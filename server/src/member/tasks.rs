@@ -18,8 +18,8 @@ use crate::backup::Backups;
 use crate::corruption::Checks;
 use crate::driver::peer_calls;
 use crate::ports::ClientServices;
-use crate::promote;
 use crate::shadow::Verifier;
+use crate::{promote, root_password};
 
 /// How often the JWT key files are checked for changes.
 const JWT_KEY_CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -51,6 +51,7 @@ impl Tasks {
             tokio::spawn(peer_calls::probe(peers.clone(), status.clone(), metrics.clone())),
             tokio::spawn(publisher.follow(status, metrics.clone())),
             tokio::spawn(watchdog),
+            tokio::spawn(root_password::reset(context.dir.clone(), handle.clone())),
         ];
         if config.jwt.is_some() {
             tasks.push(tokio::spawn(reload_keys(services.info.auth.clone())));

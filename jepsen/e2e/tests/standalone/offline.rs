@@ -1,9 +1,8 @@
-//! The `cairnctl` commands that work on a stopped member's data directory: `verify`, `hashkv`, `defrag` and
-//! `backup`.
+//! The `cairnctl` commands that work on a member's data directory, such as `verify`, `salvage` and `recover`.
 
 use std::path::Path;
 
-use cairn_e2e::ctl::{Tool, cairnctl_as, output, run, try_ctl};
+use cairn_e2e::ctl::{Tool, cairnctl_as, enable_auth, output, run, run_with_input, try_ctl};
 use cairn_e2e::servers::Side;
 use cairn_e2e::wait::wait_until;
 use cairn_harness::{Member, Ports, http, programs};
@@ -328,4 +327,145 @@ fn verify_creates_no_wal_directory() {
     let finished = run(Tool::Cairnctl.command("verify --data-dir").arg(data));
     assert!(!finished.success() && finished.text().contains("--wal-dir"), "{}", finished.text());
     assert!(!data.join("member/wal").exists());
+}
+
+/// Overwrites the blocks of the member's database that contain `text`, and returns the file's new contents.
+fn lose_database_blocks(member: &Member, text: &str) -> Vec<u8> {
+    let path = member.data_dir.join("member/snap/db");
+    let mut bytes = std::fs::read(&path).unwrap();
+    let has_text = |block: &&mut [u8]| block.windows(text.len()).any(|part| part == text.as_bytes());
+    bytes.chunks_mut(4096).filter(has_text).for_each(|block| block.fill(0));
+    std::fs::write(path, &bytes).unwrap();
+    bytes
+}
+
+/// Starts a member, which must find the damage in its database before it runs.
+fn start_damaged(member: &mut Member) {
+    member.spawn().unwrap();
+    wait_until("the start decides", || {
+        member.data_dir.join("member/snap/db.suspect").exists() || member.log().contains("ready to serve")
+    });
+    member.kill();
+    let log = member.log();
+    assert!(log.contains("verifying the whole database") && !log.contains("restarting the member"), "{log}");
+}
+
+#[test]
+fn a_start_keeps_the_commit_before_a_damaged_one() {
+    let mut cluster = Side::Cairn.start(1, &[]);
+    let url = cluster.client_url(0);
+    try_ctl(&url, "put a latest-value").unwrap();
+    await_flush(&url, &try_ctl(&url, "endpoint status -w json").unwrap());
+    let member = &mut cluster.members[0];
+    member.kill();
+    let damaged = lose_database_blocks(member, "latest-value");
+    start_damaged(member);
+    assert!(std::fs::read(member.data_dir.join("member/snap/db")).unwrap() == damaged);
+}
+
+#[test]
+fn a_start_keeps_the_old_entries_of_a_damaged_log() {
+    let mut cluster = Side::Cairn.start(1, &[]);
+    let (url, directory) = (cluster.client_url(0), cluster.directory().to_owned());
+    // The value gets a leaf of its own, which an ordinary start does not read.
+    for line in [&format!("put a {}", "old-value".repeat(8_000)), "put gap in-the-gap", "del gap"] {
+        try_ctl(&url, line).unwrap();
+    }
+    let member = &mut cluster.members[0];
+    // After another run, both commits share the leaf with the value.
+    member.terminate().unwrap();
+    member.start().unwrap();
+    member.terminate().unwrap();
+    lose_database_blocks(member, "old-value");
+    lose_log_block(member, "in-the-gap");
+    start_damaged(member);
+    let mut salvage = Tool::Cairnctl.command("salvage --data-dir salvaged --from-data-dir");
+    let salvaged = run(salvage.arg(&member.data_dir).current_dir(directory));
+    assert!(salvaged.stdout.contains(r#"key "a" has a value from the log"#), "{salvaged:?}");
+    assert!(salvaged.stderr.contains("salvaged 1 keys"), "{salvaged:?}");
+}
+
+#[test]
+fn a_recovery_reads_separate_wal_directories() {
+    let mut cluster = Side::Cairn.start(3, &["--heartbeat-interval=50", "--election-timeout=500"]);
+    wait_until("the put succeeds", || try_ctl(&cluster.client_url(0), "put key value").is_ok());
+    cluster.kill_all();
+    for at in [0, 2] {
+        let wal = cluster.data_dir(at).join("member/wal");
+        std::fs::rename(wal, cluster.directory().join(format!("wal{at}"))).unwrap();
+    }
+    let recover = |flags: &str| {
+        let line = format!("recover m0.data m1.data m2.data --data-dir new --wal-dir new-wal {flags}");
+        run(Tool::Cairnctl.command(&line).current_dir(cluster.directory()))
+    };
+    for (flags, error) in [
+        ("--from-wal-dir wal0", "m2.data/member/wal does not exist"),
+        ("--from-wal-dir wal0 --from-wal-dir typo", "--from-wal-dir typo does not exist"),
+        ("--from-wal-dir wal0 --from-wal-dir wal2 --from-wal-dir more", "more belongs to no source"),
+    ] {
+        let refused = recover(flags);
+        assert!(!refused.success() && refused.stderr.contains(error), "{refused:?}");
+    }
+    let recovered = recover("--from-wal-dir wal0 --from-wal-dir wal2");
+    assert!(recovered.stderr.contains("recovered 1 keys"), "{recovered:?}");
+    assert!(!recovered.stdout.contains("may be lost"), "{recovered:?}");
+}
+
+/// Follows the steps in `docs/users.md`.
+#[test]
+fn a_lost_root_password_is_reset_on_all_members() {
+    for size in [1, 3] {
+        let flags = ["--bcrypt-cost=4", "--heartbeat-interval=50", "--election-timeout=500"];
+        let mut cluster = Side::Cairn.start(size, &flags);
+        let urls = cluster.client_urls();
+        let data = cluster.data_dir(0);
+        let reset = |input: &str| {
+            let mut command = Tool::Cairnctl.command("reset-root-password --interactive=false --data-dir");
+            run_with_input(command.arg(&data), input)
+        };
+        try_ctl(&urls[0], "put key value").unwrap();
+        assert!(reset("new\n").stderr.contains("has no user root"));
+        enable_auth(&urls[0]);
+        assert!(reset("\n").stderr.contains("1 to 72 bytes"));
+
+        reset("new\n").into_result().unwrap();
+        let member = &mut cluster.members[0];
+        member.terminate().unwrap();
+        member.start().unwrap();
+        wait_until("the password is reset", || member.log().contains("\"reset the password of root"));
+        for url in &urls {
+            wait_until("the new password works", || try_ctl(url, "--user=root:new get key").is_ok());
+            assert_eq!(try_ctl(url, "--user=root:new get key").unwrap(), "key\nvalue\n");
+            assert!(try_ctl(url, "--user=root:r get key").is_err() && try_ctl(url, "get key").is_err());
+        }
+        assert!(!data.join("member/snap/db.password").exists(), "a later start would repeat the reset");
+    }
+}
+
+#[test]
+fn a_directory_is_prepared_for_a_downgrade_only_while_it_is_intact_and_unused() {
+    let mut cluster = Side::Cairn.start(1, &[]);
+    let url = cluster.client_url(0);
+    let data = cluster.data_dir(0);
+    let prepare = || run(Tool::Cairnctl.command("downgrade prepare --data-dir").arg(&data));
+    let names = |directory: &str| {
+        let files = std::fs::read_dir(data.join("member").join(directory)).unwrap();
+        let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
+        Vec::from_iter(names.filter(|name| !name.ends_with(".spare")))
+    };
+    try_ctl(&url, "put key in-the-gap").unwrap();
+    assert!(prepare().stderr.contains("in use by another process"));
+    let member = &mut cluster.members[0];
+    member.terminate().unwrap();
+    lose_log_block(member, "in-the-gap");
+    assert!(prepare().stderr.contains("let it finish the repair") && names("wal").len() == 2);
+
+    member.start().unwrap();
+    member.kill();
+    prepare().into_result().unwrap();
+    // Release 0.1.0 knows only these files. A new kind of file needs a rule in "Changing a format".
+    assert_eq!(names("snap"), ["db"]);
+    assert!(matches!(&names("wal")[..], [only] if only.ends_with(".wal")), "{:?}", names("wal"));
+    member.start().unwrap();
+    assert_eq!(try_ctl(&url, "get key").unwrap(), "key\nin-the-gap\n");
 }

@@ -1,0 +1,48 @@
+//! Proposes the password that `cairnctl reset-root-password` has left in the data directory.
+//!
+//! Invariant: the password changes through an ordinary log entry, so all members agree on it.
+
+use std::time::Duration;
+
+use cairn_core::api::{AuthOp, AuthRequest, Request};
+use cairn_core::auth::ROOT;
+use cairn_core::error::Error;
+use cairn_datadir::data_dir::DataDir;
+use cairn_datadir::root_password;
+use cairn_net::handle::Handle;
+
+/// The delay between attempts.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Changes the password if the directory has a new one. Tries again until the cluster has a quorum.
+pub(crate) async fn reset(dir: DataDir, handle: Handle) {
+    let password = match root_password::pending(&dir) {
+        Ok(Some(password)) => password,
+        Ok(None) => return,
+        Err(error) => return tracing::error!(error = error.message, "cannot reset the password of root"),
+    };
+    let change = AuthOp::UserChangePassword { name: ROOT.to_owned(), password };
+    let mut last_error = None;
+    let is_reset = loop {
+        match handle.request(Request::Auth(AuthRequest::Change(change.clone())), None).await {
+            Ok(_) => break true,
+            Err(Error::UserNotFound) => break false,
+            Err(error) if last_error.as_ref() != Some(&error) => {
+                tracing::info!(%error, "cannot reset the password of root yet; trying again");
+                last_error = Some(error);
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    };
+    // The file goes after the change, so that a crash cannot lose the reset. It goes before the log line, after which the
+    // operator may set another password.
+    if let Err(error) = root_password::clear(&dir) {
+        tracing::error!(error = error.message, "the next start will reset the password of root again");
+    }
+    if is_reset {
+        tracing::warn!("reset the password of root");
+    } else {
+        tracing::error!("cannot reset the password of root, because the user has been deleted");
+    }
+}

@@ -9,8 +9,9 @@
 //! entry.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
-use cairn_core::api::DeleteRangeRequest;
+use cairn_core::api::{DeleteRangeRequest, RequestOp, TxnRequest};
 use cairn_core::auth::ROOT;
 use cairn_core::caller::Caller;
 use cairn_core::command::{Command, CommandId, Op};
@@ -133,6 +134,10 @@ impl Replay {
         let has_leases = !self.leases.doubts_others && self.leases.doubts.is_empty();
         let is_exact = self.keys.are_exact() && has_leases && self.checks == Checks::Complete;
         let plan = if is_exact { Plan::default() } else { self.plan(&mut command.op)? };
+        if let Op::Txn(txn) = &mut command.op {
+            let store = self.offline.state().store();
+            avoid_history(txn, &(store.compact_revision()..=store.revision()));
+        }
         for &id in &plan.leases {
             if !self.offline.state().lessor().contains(id) && !self.leases.revoked.contains(&id) {
                 let op = Op::LeaseGrant { id, ttl: LOST_LEASE_TTL };
@@ -236,6 +241,17 @@ impl Replay {
             store.delete_range(&DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() })?;
         }
         Ok(store.view())
+    }
+}
+
+/// Makes the reads of `readable` revisions read the current one. The history may have holes, and nobody needs their results.
+fn avoid_history(txn: &mut TxnRequest, readable: &RangeInclusive<i64>) {
+    for op in txn.success.iter_mut().chain(&mut txn.failure) {
+        match op {
+            RequestOp::Range(range) if readable.contains(&range.revision) => range.revision = 0,
+            RequestOp::Txn(nested) => avoid_history(nested, readable),
+            _ => {}
+        }
     }
 }
 

@@ -28,7 +28,7 @@ enum Mix {
     All,
 }
 
-/// A member that has flushed once, and has logged more entries since.
+/// A member with a flushed database, and the entries that it has logged since.
 struct Original {
     offline: OfflineState,
     rng: Rng,
@@ -59,14 +59,12 @@ fn state_of(view: &StoreView) -> State {
 
 impl Original {
     fn new(seed: u64, mix: Mix) -> Self {
-        let disk = MemDisk::new();
-        let backend = TreeBackend::open(disk.create("db").unwrap(), backend_file::options(false)).unwrap();
-        let backend = Arc::new(backend);
+        let backend = Arc::new(TreeBackend::in_memory(backend_file::options(false)).unwrap());
         let start = LogStart { index: Index(9), term: Term(2) };
         backend.commit(&cairn_core::node::cluster_batch(&Cluster::default(), start)).unwrap();
         let log = Log { last: start.index, ..Log::default() };
         let mut original = Self {
-            offline: OfflineState::open(log.ids, backend.clone()).unwrap(),
+            offline: OfflineState::open(log.ids, backend).unwrap(),
             rng: Rng::new(seed),
             database: Vec::new(),
             log,
@@ -75,13 +73,20 @@ impl Original {
             changed: BTreeMap::new(),
         };
         original.run(STORED_ENTRIES, mix);
-        original.flushed = original.log.last;
-        flush(&backend, &original.offline.pin(), original.flushed.0);
-        backend.seal().unwrap();
-        original.database = disk.bytes("db").unwrap();
-        original.log.entries.clear();
-        original.log.start = Some(LogStart { index: original.flushed, term: Term(2) });
+        original.flush();
         original
+    }
+
+    /// Stores the state in a new database, and releases the log.
+    fn flush(&mut self) {
+        let disk = MemDisk::new();
+        let backend = TreeBackend::open(disk.create("db").unwrap(), backend_file::options(false)).unwrap();
+        self.flushed = self.log.last;
+        flush(&backend, &self.offline.pin(), self.flushed.0);
+        backend.seal().unwrap();
+        self.database = disk.bytes("db").unwrap();
+        self.log.entries.clear();
+        self.log.start = Some(LogStart { index: self.flushed, term: Term(2) });
     }
 
     fn view(&self) -> StoreView {
@@ -353,4 +358,19 @@ fn a_write_that_is_refused_after_the_lost_end_of_an_alarm_is_named() {
     original.apply(Op::Put(put("after", String::new())));
     let (_, _, findings) = original.salvage(&BTreeSet::from([lost]));
     assert!(findings.contains(r#"key "after" lacks the write"#), "{findings}");
+}
+
+#[test]
+fn a_read_of_a_lost_revision_does_not_stop_the_replay() {
+    let mut original = Original::new(0, Mix::Careful);
+    let key = Bytes::from("gone");
+    original.apply(Op::Put(put("gone", format!("{MARK}gone").repeat(7_000))));
+    let revision = original.view().revision();
+    original.apply(Op::DeleteRange(DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() }));
+    original.flush();
+    let read = RequestOp::Range(RangeRequest { key, revision, ..RangeRequest::default() });
+    let success = vec![read, RequestOp::Put(put("after", String::new()))];
+    original.apply(Op::Txn(TxnRequest { success, ..TxnRequest::default() }));
+    original.lose_block(&format!("{MARK}gone"));
+    assert_eq!(original.salvage(&BTreeSet::new()).0, BTreeSet::new());
 }

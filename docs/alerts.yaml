@@ -122,6 +122,21 @@ groups:
         annotations:
           summary: "A write on {{ $labels.instance }} has waited {{ $value | humanizeDuration }} for the archive."
           description: "The logs of this member and of the leader have the reason (docs/backup.md)."
+      - alert: CairnArchiveFailing
+        expr: increase(cairn_archive_failures_total[2m]) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} keeps failing to use the archive."
+          description: "The status page and the member's log have the reason (docs/backup.md)."
+      - alert: CairnArchiveGap
+        expr: time() - cairn_archive_gap_timestamp_seconds < 86400
+        labels:
+          severity: warning
+        annotations:
+          summary: "The archive of {{ $labels.instance }} has a new gap, in which no point can be restored."
+          description: "cairnctl backup list shows the gap (docs/backup.md)."
       - alert: CairnArchiveUnverified
         expr: time() - cairn_archive_last_verification_timestamp_seconds > 172800
         for: 1h

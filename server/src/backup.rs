@@ -15,6 +15,7 @@ use cairn_client::date::{self, Precision};
 use cairn_core::api::Request;
 use cairn_core::node::condition::{Changeover, Limit};
 use cairn_core::types::MemberId;
+use cairn_datadir::backups::Position;
 use cairn_datadir::snapshot::SnapshotStatus;
 use cairn_datadir::{backups, data_dir, export};
 use cairn_net::handle::{Handle, MemberStatus};
@@ -22,6 +23,7 @@ use futures::future::join_all;
 use serde_json::Value;
 use tokio::process::Command;
 use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::config::BackupOptions;
@@ -101,8 +103,10 @@ impl Backups {
     pub(crate) async fn run(self) {
         // The name of the newest known backup. Names sort by time.
         let mut newest = String::new();
+        let mut has_compared = false;
         loop {
             sleep(CHECK_PERIOD).await;
+            has_compared = has_compared || self.compare_with_cluster().await;
             let part = Part::of(&self.handle.status().borrow(), |id| self.peers.etcd_for(id).is_some());
             let due = name_at(self.options.schedule.last_due(SystemTime::now()));
             // The upper bound matters when the clock was set back.
@@ -139,6 +143,30 @@ impl Backups {
                 }
             }
         }
+    }
+
+    /// Protects the backups that have data which the cluster lacks. A loss involves a start, and new writes could hide it
+    /// before the next backup. Returns false if the member cannot read the cluster's state yet.
+    async fn compare_with_cluster(&self) -> bool {
+        let directory = self.options.directory.clone();
+        let Ok(Ok(found)) = spawn_blocking(move || backups::list(&directory)).await else { return true };
+        if found.is_empty() {
+            return true;
+        }
+        if self.handle.request(Request::MemberList { linearizable: true }, None).await.is_err() {
+            return false;
+        }
+        let Some(view) = self.handle.request(Request::Snapshot, None).await.ok().and_then(|reply| reply.view)
+        else {
+            return false;
+        };
+        let protect = move || backups::protect_ahead_of(Position::of_view(&view)?, found);
+        match spawn_blocking(protect).await {
+            Ok(Ok(ahead)) => warn_of_loss(&ahead),
+            Ok(Err(error)) => tracing::warn!(%error, "cannot compare the backups with the cluster"),
+            Err(_) => {}
+        }
+        true
     }
 
     /// Returns whether none of the voters `before` stands in, and this member has applied all acknowledged writes.
@@ -223,18 +251,21 @@ fn newest_name(directory: &Path) -> Result<String, String> {
 
 /// Deletes the backups that the new backup `newest` replaces.
 fn rotate(options: &BackupOptions, newest: &str) -> Result<(), String> {
-    let ahead = backups::protect(&options.directory, newest)?;
+    warn_of_loss(&backups::protect(&options.directory, newest)?);
+    let deleted = backups::prune(&options.directory, newest, options.keep)?;
+    if !deleted.is_empty() {
+        tracing::info!(names = deleted.join(","), "deleted old backups");
+    }
+    Ok(())
+}
+
+fn warn_of_loss(ahead: &[String]) {
     if !ahead.is_empty() {
         tracing::warn!(
             names = ahead.join(","),
             "keeping older backups that have data which the cluster lacks"
         );
     }
-    let deleted = backups::prune(&options.directory, newest, options.keep)?;
-    if !deleted.is_empty() {
-        tracing::info!(names = deleted.join(","), "deleted old backups");
-    }
-    Ok(())
 }
 
 /// Returns the file name for a backup taken at `time`.

@@ -6,6 +6,8 @@ import { duration, plural, size } from "./dom.js";
 const CERTIFICATE_DAYS = 30;
 /** A backup that is overdue by more than this many seconds is reported. */
 const BACKUP_LATE = 900;
+/** The age in seconds below which a gap in the archive is reported. */
+const GAP_RECENT = 86400;
 /** The ages in seconds above which an unarchived write and the last verification are reported. */
 const ARCHIVE_LATE = 60;
 const VERIFICATION_LATE = 2 * 86400;
@@ -168,6 +170,13 @@ function archiveProblems(cluster, now) {
     title: `The archive is behind ${name(member)}`,
     text: `A write has waited for ${duration(member.report.archive.lag)}. See the logs of this member and of the leader for the reason.`,
   }));
+  for (const member of cluster.members) {
+    const { failure, gap } = member.report?.archive ?? {};
+    if (failure) found.push({ title: `Archiving fails on ${name(member)}`, text: failure });
+    if (gap && now - gap < GAP_RECENT) {
+      found.push({ title: "The archive has a gap", text: `Some writes cannot be restored. The log of ${name(member)} has their revisions.`, commands: ["cairnctl backup list URL"] });
+    }
+  }
   const verified = archive(cluster)?.verified;
   if (verified && now - verified > VERIFICATION_LATE) {
     found.push({ title: "The archive needs a verification", text: "No restore was tested in the last two days.", commands: ["cairnctl backup verify URL"] });

@@ -10,10 +10,11 @@ use cairn_core::mvcc::StoreView;
 use cairn_core::record::Anchor;
 use cairn_core::time::Time;
 
+use crate::claims::Claims;
 use crate::format::{self, Head, Manifest, Part, Segment, Timeline, micros};
 use crate::member::{TICK, Tail};
 use crate::retention::{self, Retention};
-use crate::{Bucket, Error, Event, Member, Result, Shared, listing};
+use crate::{Base, Bucket, Error, Event, Member, Result, Shared, idle, listing};
 
 /// A base is due when the log since the last one is this many times as large.
 const LOG_FACTOR: u64 = 4;
@@ -21,6 +22,8 @@ const LOG_FACTOR: u64 = 4;
 const BASE_OBJECTS_MIN: u64 = 4;
 /// A base is abandoned if one step fails for this long, because its view keeps the database from reusing blocks.
 const STALL_MAX: Duration = Duration::from_secs(30);
+/// A base is replaced after this many failures to read its manifest from a bucket that lists it.
+const READ_FAILURES_MAX: u32 = 3;
 /// The encoded size of a row, beside its key and value.
 const ROW_BYTES: usize = 11;
 
@@ -32,6 +35,11 @@ pub struct BaseWriter<'a, M, B> {
     shared: &'a Shared,
     review: Option<Review>,
     check_due: Time,
+    claims: Claims,
+    /// When this leader last chose the window of retention, and the result.
+    window: Option<(Time, Duration)>,
+    prune_due: Time,
+    read_failures: u32,
 }
 
 /// The result of the last look at a timeline.
@@ -41,7 +49,6 @@ struct Review {
     at: Time,
     /// The newest base, if the end of the timeline is restorable from it.
     base: Option<Manifest>,
-    is_pruned: bool,
     /// The segments before this one were found.
     checked: u64,
 }
@@ -49,7 +56,17 @@ struct Review {
 impl<'a, M: Member, B: Bucket> BaseWriter<'a, M, B> {
     /// Creates the task.
     pub fn new(member: &'a M, bucket: &'a B, shared: &'a Shared) -> Self {
-        Self { member, bucket, shared, review: None, check_due: Time(0) }
+        Self {
+            member,
+            bucket,
+            shared,
+            review: None,
+            check_due: Time(0),
+            claims: Claims::default(),
+            window: None,
+            prune_due: Time(0),
+            read_failures: 0,
+        }
     }
 
     /// Runs until the future is dropped.
@@ -84,11 +101,14 @@ impl<'a, M: Member, B: Bucket> BaseWriter<'a, M, B> {
             self.shared.lock().baseless_since = None;
             return Ok(());
         }
+        // Retention comes first, because a full bucket has no room for a base. Its failure must not prevent a base.
+        if let Err(error) = self.prune().await {
+            self.member.report(Event::Failed(error));
+        }
         let Some(tail @ Tail { timeline, head }) = self.shared.status().tail else { return Ok(()) };
         let review = review
             .filter(|review| review.timeline == timeline && now.since(review.at) < options.review_interval());
-        let mut review =
-            review.unwrap_or(Review { timeline, at: now, base: None, is_pruned: false, checked: 0 });
+        let mut review = review.unwrap_or(Review { timeline, at: now, base: None, checked: 0 });
         if is_check_due || review.base.is_none() {
             self.shared.lock().baseless_since.get_or_insert(now);
             review.base = self.usable_base(tail, review.checked).await?;
@@ -99,13 +119,8 @@ impl<'a, M: Member, B: Bucket> BaseWriter<'a, M, B> {
         if review.base.is_some() {
             self.shared.lock().baseless_since = None;
         }
-        // Retention comes first, because a full bucket has no room for a base.
-        if !std::mem::replace(&mut review.is_pruned, true) && review.base.is_some() {
-            let retention =
-                Retention { member: self.member, bucket: self.bucket, tail, window: options.retention };
-            if let Err(error) = retention.prune().await {
-                self.member.report(Event::Failed(error));
-            }
+        if is_check_due && let Err(error) = idle::record(self.member, self.bucket, options, tail).await {
+            self.member.report(Event::Failed(error));
         }
         if review.base.as_ref().is_none_or(|base| self.is_outdated(base, head)) {
             // The failure of this step, as without the permission to delete, must not prevent a base.
@@ -118,6 +133,32 @@ impl<'a, M: Member, B: Bucket> BaseWriter<'a, M, B> {
         Ok(())
     }
 
+    /// Renews the claim at every check, and deletes old objects at every review. While the bucket refuses new objects,
+    /// every check deletes, and this member need not have a timeline.
+    async fn prune(&mut self) -> Result<()> {
+        let options = &self.shared.options;
+        let now = self.member.now();
+        let status = self.shared.status();
+        let is_recent = self.window.is_some_and(|(at, _)| now.since(at) < options.check_interval());
+        if is_recent || status.tail.is_none() && !status.cannot_create {
+            return Ok(());
+        }
+        let previous = self.window.map_or(options.retention, |(_, window)| window);
+        self.window = Some((now, previous));
+        let window = self.claims.window(self.bucket, options).await?;
+        self.window = Some((now, window));
+        if window != previous && window > options.retention {
+            self.member.report(Event::LongerRetention(window));
+        }
+        if now < self.prune_due && window >= previous && !status.cannot_create {
+            return Ok(());
+        }
+        self.prune_due = now + options.review_interval();
+        Retention { member: self.member, bucket: self.bucket, options, tail: status.tail, window }
+            .prune()
+            .await
+    }
+
     fn is_outdated(&self, base: &Manifest, head: Head) -> bool {
         let options = &self.shared.options;
         let log_bytes_max = LOG_FACTOR * base.bytes.max(BASE_OBJECTS_MIN * options.object_bytes as u64);
@@ -128,15 +169,15 @@ impl<'a, M: Member, B: Bucket> BaseWriter<'a, M, B> {
                 || base.release != options.release)
     }
 
-    /// Returns the newest base, unless one of its parts or a later segment is missing. Skips the segments before
-    /// `checked`.
-    async fn usable_base(&self, Tail { timeline, head }: Tail, checked: u64) -> Result<Option<Manifest>> {
+    /// Returns the newest base, unless it is suspect, or one of its parts or a later segment is missing. Skips the
+    /// segments before `checked`.
+    async fn usable_base(&mut self, Tail { timeline, head }: Tail, checked: u64) -> Result<Option<Manifest>> {
         let newest = async {
-            for entry in listing::manifests(self.bucket, timeline).await?.iter().rev() {
-                let manifest =
-                    format::read::<Option<Manifest>>(self.bucket, &timeline.manifest(&entry.name)).await?;
-                let Some(manifest) = manifest else { continue };
-                listing::check_parts(self.bucket, timeline, &entry.name, &manifest).await?;
+            for base in Base::trusted(&listing::bases(self.bucket, timeline).await?).iter().rev() {
+                let manifest = base.manifest(self.bucket, timeline).await;
+                self.read_failures = if manifest.is_ok() { 0 } else { self.read_failures + 1 };
+                let Some(manifest) = manifest? else { continue };
+                listing::check_parts(self.bucket, timeline, &base.name, &manifest).await?;
                 listing::check_segments(
                     self.bucket,
                     timeline,
@@ -148,7 +189,8 @@ impl<'a, M: Member, B: Bucket> BaseWriter<'a, M, B> {
             Ok::<_, Error>(None)
         };
         match newest.await {
-            Err(error) if error.is_unreadable() => {
+            Err(error) if error.is_unreadable() || self.read_failures >= READ_FAILURES_MAX => {
+                self.read_failures = 0;
                 self.member.report(Event::Failed(error));
                 Ok(None)
             }
@@ -163,7 +205,12 @@ impl<'a, M: Member, B: Bucket> BaseWriter<'a, M, B> {
             return Ok(None);
         };
         let name = format::base_name(end.mark.index, self.member.random());
-        let Some((parts, bytes)) = self.write_parts(timeline, &name, view).await? else { return Ok(None) };
+        let written = self.write_parts(timeline, &name, view).await;
+        if matches!(written, Err(Error::Full(_))) {
+            // The segments need the room, and a full bucket would refuse the empty manifest of a later clean-up.
+            retention::delete_parts(self.bucket, timeline, &name).await?;
+        }
+        let Some((parts, bytes)) = written? else { return Ok(None) };
         let Some((end, segment)) = self.find_in_log(before, end).await? else { return Ok(None) };
         let manifest =
             Some(Manifest { end, segment, parts, bytes, release: self.shared.options.release.clone() });

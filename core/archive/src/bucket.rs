@@ -13,6 +13,9 @@ pub enum Error {
     /// A request has failed. It may still take effect, at any later time.
     #[error("{0}")]
     Unavailable(String),
+    /// The bucket has no room for a new object.
+    #[error("{0}")]
+    Full(String),
     /// The object does not exist.
     #[error("the object {0} is missing")]
     Missing(String),
@@ -25,6 +28,12 @@ pub enum Error {
     /// The object needs another key or a later release.
     #[error("the object {0} cannot be opened: {1}")]
     Locked(String, String),
+    /// The storage keeps the object, but offline.
+    #[error("the object {0} is in cold storage, and must be thawed before it can be read")]
+    Cold(String),
+    /// A replay needs an unreadable segment. The second field describes the last state before it.
+    #[error("{0}; the replay ends with {1}")]
+    Interrupted(Box<Error>, String),
     /// The archive does not allow the request.
     #[error("{0}")]
     Refused(String),
@@ -36,7 +45,15 @@ pub enum Error {
 impl Error {
     /// Returns whether the error concerns one object, and would recur.
     pub fn is_unreadable(&self) -> bool {
-        matches!(self, Self::Missing(_) | Self::Damaged(..) | Self::Locked(..))
+        matches!(self, Self::Missing(_) | Self::Damaged(..) | Self::Locked(..) | Self::Cold(_))
+    }
+
+    /// Returns whether an object is lost for every reader, so that later points need a new base.
+    pub fn needs_new_base(&self) -> bool {
+        match self {
+            Self::Interrupted(cause, _) => cause.needs_new_base(),
+            error => matches!(error, Self::Missing(_) | Self::Damaged(..) | Self::Cold(_)),
+        }
     }
 }
 

@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 use crate::{Bucket, Error, Result};
 
 const FORMAT: u8 = 1;
+/// Follows the name of a base in the name of a note about it.
+pub(crate) const SUSPECT: &str = ".suspect";
 
 /// A clock may go back this far, and a member may apply an entry this late, before a time becomes ambiguous.
 pub const TOLERANCE: UnixMicros = 3_000_000;
@@ -57,6 +59,11 @@ impl Timeline {
         self.path(&format!("bases/{base}"))
     }
 
+    /// Returns the name of the note that a verification has failed after this base was written.
+    pub fn suspicion(self, base: &str) -> String {
+        self.manifest(base) + SUSPECT
+    }
+
     /// Returns the directory of a base's parts.
     pub fn parts(self, base: &str) -> String {
         self.path(&format!("parts/{base}"))
@@ -73,11 +80,15 @@ pub(crate) fn base_name(index: Index, random: u64) -> String {
     format!("{:020}-{random:016x}", index.0)
 }
 
+/// Returns the index in the name of a base, or `None` for another name.
+pub(crate) fn base_index(name: &str) -> Option<Index> {
+    let (index, random) = name.split_once('-')?;
+    let index = Index(index.parse().ok()?);
+    (base_name(index, u64::from_str_radix(random, 16).ok()?) == name).then_some(index)
+}
+
 pub(crate) fn is_base_name(name: &str) -> bool {
-    let parse = |(index, random): (&str, &str)| {
-        Some(base_name(Index(index.parse().ok()?), u64::from_str_radix(random, 16).ok()?))
-    };
-    name.split_once('-').and_then(parse).is_some_and(|parsed| parsed == name)
+    base_index(name).is_some()
 }
 
 /// Returns the directory of a cluster's verification receipts.
@@ -141,7 +152,10 @@ pub fn encode(object: &impl Serialize, bytes: usize) -> Bytes {
 /// # Errors
 /// The bucket has failed, or the object is unreadable.
 pub async fn read<T: DeserializeOwned>(bucket: &impl Bucket, name: &str) -> Result<T> {
-    let data = bucket.get(name).await?;
+    decode(name, &bucket.get(name).await?)
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(name: &str, data: &[u8]) -> Result<T> {
     let Some(body) = data.strip_prefix(&[FORMAT]) else {
         return Err(Error::Locked(name.to_owned(), "its format needs a later release of Cairn".to_owned()));
     };

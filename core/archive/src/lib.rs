@@ -6,8 +6,10 @@
 //! - [`Bucket`] and [`Member`] are the only ways out of this crate. The server implements them with a network and
 //!   threads, and the simulator polls the same futures on its own clock.
 //! - [`format`] has the objects and their names, and `listing` finds them.
-//! - A member runs [`LogWriter`], [`BaseWriter`] and [`measure_lag`]. `retention` deletes old objects.
-//! - [`Catalog`] finds the restorable periods and chooses a point. [`Replay`] rebuilds its state, and [`verify`]
+//! - A member runs [`LogWriter`], [`BaseWriter`], [`measure_lag`] and [`spill_backlog`]. `retention` deletes the objects
+//!   before the window that `claims` chooses, and `idle` records that the cluster has had no writes.
+//! - [`Catalog`] finds the restorable periods and chooses a point; `clocks` judges its time.
+//!   [`Replay`] rebuilds its state, and [`verify`]
 //!   compares a replay with the next base.
 //!
 //! **Invariant:** a member extends a timeline only if it has applied that timeline's last command. No object is ever
@@ -15,10 +17,14 @@
 
 #![allow(async_fn_in_trait, reason = "no future of this crate moves between threads")]
 
+mod backlog;
 mod base_writer;
 mod bucket;
 mod catalog;
+mod claims;
+mod clocks;
 pub mod format;
+mod idle;
 mod listing;
 mod locate;
 mod log_writer;
@@ -27,11 +33,13 @@ mod replay;
 mod retention;
 mod verification;
 
+pub use backlog::spill_backlog;
 pub use base_writer::BaseWriter;
 pub use bucket::{Bucket, Entry, Error, Result};
-pub use catalog::{Base, Catalog, Period, TimelineInfo};
+pub use catalog::{Break, Catalog, Period, Scope, TimelineInfo};
+pub use listing::Base;
 pub use locate::{Point, Target};
 pub use log_writer::LogWriter;
-pub use member::{Event, Member, Options, Shared, Status, measure_lag};
+pub use member::{Event, Member, Options, Shared, Spilled, Status, measure_lag};
 pub use replay::{Replay, Workspace};
-pub use verification::{leave_receipt, verify};
+pub use verification::{leave_receipt, request_base, verify};

@@ -3,13 +3,49 @@
 use std::ops::RangeInclusive;
 
 use cairn_core::record::UnixMicros;
-use cairn_core::types::ClusterId;
+use cairn_core::types::{ClusterId, Index};
 
-use crate::format::{Manifest, Timeline, is_base_name};
+use crate::format::{self, Manifest, SUSPECT, Timeline, base_index};
 use crate::{Bucket, Entry, Error, Result};
 
 /// The number of segments in a directory directly below `log`.
 pub(crate) const GROUP_SEGMENTS: u64 = 10_000;
+
+/// A base that has a manifest. Only the manifest tells whether the base is complete or abandoned.
+#[derive(Clone, Debug)]
+pub struct Base {
+    /// The base's name in its timeline.
+    pub name: String,
+    /// The index of its last command.
+    pub index: Index,
+    /// When the manifest was created, on the bucket's clock.
+    pub created: UnixMicros,
+    /// Whether a verification has found an unreadable object while this was the newest base.
+    pub is_suspect: bool,
+}
+
+impl Base {
+    /// Reads the manifest. Returns `None` for an abandoned base.
+    ///
+    /// # Errors
+    /// The bucket has failed, or the manifest is unreadable.
+    pub async fn manifest(&self, bucket: &impl Bucket, timeline: Timeline) -> Result<Option<Manifest>> {
+        format::read(bucket, &timeline.manifest(&self.name)).await
+    }
+
+    /// Returns the bases that replace all suspect ones. An idle cluster replaces a base with one of the same index.
+    pub fn trusted(bases: &[Self]) -> Vec<Self> {
+        let first = bases.iter().rfind(|base| base.is_suspect).map_or(Index::ZERO, |base| base.index);
+        bases.iter().filter(|base| !base.is_suspect && base.index >= first).cloned().collect()
+    }
+}
+
+/// Returns the IDs of the directories that may have a cluster's timelines.
+pub(crate) async fn clusters(bucket: &impl Bucket) -> Result<Vec<ClusterId>> {
+    let parse =
+        |name: &String| ClusterId::from_str_radix(name, 16).ok().filter(|id| format!("{id:x}") == *name);
+    Ok(bucket.directories("").await?.iter().filter_map(parse).collect())
+}
 
 /// Returns a cluster's timelines, oldest first.
 pub(crate) async fn timelines(bucket: &impl Bucket, cluster: ClusterId) -> Result<Vec<Timeline>> {
@@ -49,6 +85,13 @@ pub(crate) async fn segments(bucket: &impl Bucket, timeline: Timeline, group: u6
         .collect())
 }
 
+/// Returns when a segment was created.
+pub(crate) async fn created(bucket: &impl Bucket, timeline: Timeline, number: u64) -> Result<UnixMicros> {
+    let below = format!("{:06}/{:02}", number / GROUP_SEGMENTS, number / 100 % 100);
+    let found = segments_in(bucket, timeline, &below).await?.into_iter().find(|(other, _)| *other == number);
+    found.map(|(_, created)| created).ok_or_else(|| Error::Missing(timeline.segment(number)))
+}
+
 async fn segments_in(
     bucket: &impl Bucket,
     timeline: Timeline,
@@ -62,12 +105,18 @@ async fn segments_in(
     Ok(bucket.objects(&directory).await?.into_iter().filter_map(parse).collect())
 }
 
-/// Returns the runs of consecutive segments.
-pub(crate) async fn runs(bucket: &impl Bucket, timeline: Timeline) -> Result<Vec<RangeInclusive<u64>>> {
+/// Returns the runs of consecutive segments up to `last`. A listing may miss a later segment that is created meanwhile and
+/// include the next one, which would look like a gap.
+pub(crate) async fn runs(
+    bucket: &impl Bucket,
+    timeline: Timeline,
+    last: u64,
+    progress: &impl Fn(u64, u64),
+) -> Result<Vec<RangeInclusive<u64>>> {
     let mut runs: Vec<RangeInclusive<u64>> = Vec::new();
-    // A listing may miss a segment that is created meanwhile and include the next one, which would look like a gap.
-    let Some((last, _)) = last_segment(bucket, timeline).await? else { return Ok(runs) };
-    for group in groups(bucket, timeline).await? {
+    let groups = groups(bucket, timeline).await?;
+    for (done, &group) in (0..).zip(&groups) {
+        progress(done * GROUP_SEGMENTS, groups.len() as u64 * GROUP_SEGMENTS);
         for number in segments(bucket, timeline, group).await? {
             match runs.last_mut() {
                 _ if number > last => {}
@@ -103,11 +152,15 @@ pub(crate) async fn check_segments(
     Ok(())
 }
 
-/// Returns the manifests of a timeline, oldest first.
-pub(crate) async fn manifests(bucket: &impl Bucket, timeline: Timeline) -> Result<Vec<Entry>> {
-    let mut found = bucket.objects(&timeline.path("bases")).await?;
-    found.retain(|entry| is_base_name(&entry.name));
-    Ok(found)
+/// Returns the bases of a timeline, oldest first.
+pub(crate) async fn bases(bucket: &impl Bucket, timeline: Timeline) -> Result<Vec<Base>> {
+    let found = bucket.objects(&timeline.path("bases")).await?;
+    let suspects: Vec<_> = found.iter().filter_map(|entry| entry.name.strip_suffix(SUSPECT)).collect();
+    let base = |Entry { name, created }: &Entry| {
+        let is_suspect = suspects.contains(&name.as_str());
+        Some(Base { name: name.clone(), index: base_index(name)?, created: *created, is_suspect })
+    };
+    Ok(found.iter().filter_map(base).collect())
 }
 
 /// Fails if a part of a base is missing.

@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::node::{Node, Progress, Role};
-use cairn_core::record::{Record, UnixMicros};
+use cairn_core::record::{Anchor, Mark, Record, UnixMicros};
 use cairn_core::time::Time;
 use cairn_core::types::Index;
 
+use crate::catalog::is_gap;
 use crate::format::{self, Head, Segment, TOLERANCE, Timeline};
 use crate::member::{TICK, Tail};
-use crate::{Bucket, Error, Event, Member, Result, Shared, listing};
+use crate::{Bucket, Error, Event, Member, Result, Shared, backlog, clocks, listing};
 
 /// A follower with unarchived entries reads the end of the timeline this often.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(10);
@@ -46,6 +47,8 @@ pub struct LogWriter<'a, M, B> {
     waited: Duration,
     /// How often this member has left the entries after this index to its peers.
     deferrals: Option<(Index, u32)>,
+    /// The state before the last gap that was reported.
+    gap_after: Option<Mark>,
 }
 
 impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
@@ -59,6 +62,7 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
             surveyed_at: None,
             waited: Duration::ZERO,
             deferrals: None,
+            gap_after: None,
         }
     }
 
@@ -89,7 +93,8 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
         }
     }
 
-    /// Uploads the last entries of a member that stops, whatever its role.
+    /// Uploads the last entries of a member that stops, whatever its role. A follower whose times disagree with the
+    /// timeline leaves the current leader's entries to its peers.
     ///
     /// # Errors
     /// The bucket has failed, or the entries would need a new timeline.
@@ -98,8 +103,14 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
         while anchor.is_some_and(|anchor| !self.shared.status().tail.is_some_and(|tail| tail.covers(&anchor)))
         {
             self.survey(false).await?;
-            if self.shared.status().tail.is_none() {
+            let Some(tail) = self.shared.status().tail else {
                 return Err(Error::Refused("this member cannot continue any timeline".to_owned()));
+            };
+            if !self.member.leads().await
+                && !self.has_inherited_entries().await
+                && clocks::disagrees(self.member, tail.head.end).await
+            {
+                return Ok(());
             }
             match self.upload(false).await {
                 Err(Error::Exists(_)) => {}
@@ -113,6 +124,7 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
         let before = self.shared.status();
         let interval = self.shared.options.check_interval().min(match before.lag {
             lag if leads || lag.is_zero() => Duration::MAX,
+            lag if lag < STALE_AGE && before.is_crowded => TICK,
             lag if lag < STALE_AGE => FOLLOW_INTERVAL,
             _ => STALE_INTERVAL,
         });
@@ -139,12 +151,12 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
     /// Returns whether the timeline is not known to have all commands of earlier leaders.
     async fn has_inherited_entries(&self) -> bool {
         let Some((_, end)) = self.shared.status().end() else { return false };
+        let spilled =
+            self.shared.chunks().iter().find(|chunk| chunk.last > end.index).map(|chunk| chunk.term);
         let check = move |node: &mut Node| {
             let term = node.progress().term;
-            node.feed()
-                .after(end.index)
-                .take_while(|record| record.mark.term < term)
-                .any(|record| record.anchor().is_some())
+            let mut earlier = node.feed().after(end.index).take_while(|record| record.mark.term < term);
+            spilled.is_some_and(|spilled| spilled < term) || earlier.any(|record| record.anchor().is_some())
         };
         self.member.with_node(check).await
     }
@@ -155,20 +167,34 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
         self.probe().await?;
         let started = self.member.now();
         let timelines = listing::timelines(self.bucket, self.shared.options.cluster).await?;
-        let (mut best, mut is_newest, mut may_be_filled) = (None::<Tail>, true, false);
+        let mut best = None::<Tail>;
+        let mut is_newest = true;
+        // Whether a later survey may find a timeline to continue.
+        let mut may_be_filled = false;
+        let mut previous = None;
+        let mut locked = None;
         for &timeline in timelines.iter().rev() {
-            let Some((number, _)) = listing::last_segment(self.bucket, timeline).await? else { continue };
+            let Some(found) = self.read_end(timeline).await.transpose() else { continue };
             let was_newest = std::mem::take(&mut is_newest);
-            let head = match format::read::<Segment>(self.bucket, &timeline.segment(number)).await {
-                Ok(segment) => segment.head,
-                Err(error) if error.is_unreadable() && !was_newest => continue,
-                Err(error @ Error::Damaged(..)) => {
+            let (head, created) = match found {
+                Ok(found) => found,
+                Err(error) if !was_newest => {
+                    may_be_filled |= !error.is_unreadable();
+                    continue;
+                }
+                Err(error @ (Error::Damaged(..) | Error::Cold(_))) => {
                     self.member.report(Event::Failed(error));
                     continue;
                 }
-                // A member with a wrong key must not start a timeline that the other members cannot read.
+                Err(error @ Error::Locked(..)) => {
+                    locked = Some(error);
+                    continue;
+                }
                 Err(error) => return Err(error),
             };
+            if was_newest {
+                previous = Some(head.end.mark);
+            }
             // The read round follows the read of the segment, or a deposed leader would take it for a foreign one.
             let (end, applied) = (head.end, self.member.with_node(|node| node.progress().applied).await);
             if leads && end.mark.index > applied && !self.member.read_round().await {
@@ -178,17 +204,23 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
             let age = self.member.with_node(move |node| {
                 node.feed().holds(&end).then(|| node.feed().age_after(end.mark.index))
             });
-            let Some(age) = age.await else {
+            let spilled = || backlog::records_after(self.member, self.shared, &end).map(|_| Duration::MAX);
+            let Some(age) = age.await.or_else(spilled) else {
                 may_be_filled |= was_newest
                     && self.member.with_node(move |node| followers_may_hold(node, end.mark.index)).await;
                 continue;
             };
             if best.is_none_or(|best| !best.covers(&end)) {
                 best = Some(Tail { timeline, head });
+                clocks::align(self.member, end, created).await;
             }
             if age <= LIVE_AGE_MAX {
                 break;
             }
+        }
+        // A member with a wrong key must not start a timeline that the other members cannot read.
+        if let Some(error) = locked.filter(|_| best.is_none()) {
+            return Err(error);
         }
         if best.is_none() && leads {
             self.shared.lock().tail = None;
@@ -197,8 +229,8 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
                 self.surveyed_at = None;
                 return Ok(());
             }
-            best =
-                self.start_timeline(timelines.last().map_or(1, |last| last.number.saturating_add(1))).await?;
+            let number = timelines.last().map_or(1, |last| last.number.saturating_add(1));
+            best = self.start_timeline(number, previous).await?;
         }
         if best.is_some() {
             self.waited = Duration::ZERO;
@@ -208,6 +240,15 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
         Ok(())
     }
 
+    /// Returns the head of a timeline's last segment, and when that segment was created.
+    async fn read_end(&self, timeline: Timeline) -> Result<Option<(Head, UnixMicros)>> {
+        let Some((number, created)) = listing::last_segment(self.bucket, timeline).await? else {
+            return Ok(None);
+        };
+        let segment: Segment = format::read(self.bucket, &timeline.segment(number)).await?;
+        Ok(Some((segment.head, created)))
+    }
+
     /// Checks that the bucket refuses to replace an object.
     async fn probe(&mut self) -> Result<()> {
         if self.has_probed {
@@ -215,7 +256,7 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
         }
         let name = format!("{:x}/probe", self.shared.options.cluster);
         for _ in 0..2 {
-            match self.bucket.create(&name, Bytes::new()).await {
+            match self.create(&name, Bytes::new()).await {
                 Err(Error::Exists(_)) => {
                     self.has_probed = true;
                     return Ok(());
@@ -230,7 +271,8 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
         ))
     }
 
-    async fn start_timeline(&self, number: u32) -> Result<Option<Tail>> {
+    /// Starts a timeline after one that ends with `previous`.
+    async fn start_timeline(&mut self, number: u32, previous: Option<Mark>) -> Result<Option<Tail>> {
         if !self.member.read_round().await || !self.member.leads().await {
             return Ok(None);
         }
@@ -241,38 +283,67 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
             Timeline { cluster: self.shared.options.cluster, number, random: self.member.random() as u32 };
         let head = Head { number: 0, end, epoch: 0, log_bytes: 0 };
         let first = Segment { head, start: end, records: Vec::new() };
-        self.bucket.create(&timeline.segment(0), format::encode(&first, 0)).await?;
+        // The gap is reported first, because a creation that seems to fail may succeed.
+        if let Some(previous) = previous.filter(|previous| is_gap(*previous, end.mark)) {
+            let now = self.member.with_node(|node| node.feed().time()).await;
+            self.shared.lock().gap = Some(now);
+            if self.gap_after.replace(previous) != Some(previous) {
+                self.member.report(Event::Gap(previous, end.mark));
+            }
+        }
+        self.create(&timeline.segment(0), format::encode(&first, 0)).await?;
         self.member.report(Event::TimelineStarted(timeline, end.mark));
         Ok(Some(Tail { timeline, head }))
     }
 
     /// Uploads the commands that are applied at this moment.
     async fn upload(&mut self, may_defer: bool) -> Result<Upload> {
-        let (goal, bytes_max) =
-            (self.member.with_node(|node| node.progress().applied).await, self.shared.options.object_bytes);
+        let goal = self.member.with_node(|node| node.progress().applied).await;
         while self.surveyed_at.is_some() {
             let tail = self.shared.status().tail;
             let Some(Tail { timeline, head }) = tail.filter(|tail| tail.head.end.mark.index < goal) else {
                 break;
             };
-            let Some((records, upload)) =
-                self.member.with_node(move |node| next_records(node, head, bytes_max, may_defer)).await
-            else {
+            let Some((records, upload)) = self.next_records(head.end, may_defer).await else {
                 self.surveyed_at = None;
                 break;
             };
             let Some(segment) = next_segment(head, records) else { return Ok(upload) };
             let data = format::encode(&segment, (segment.head.log_bytes - head.log_bytes) as usize);
-            self.bucket.create(&timeline.segment(segment.head.number), data).await?;
+            self.create(&timeline.segment(segment.head.number), data).await?;
             self.set_tail(Some(Tail { timeline, head: segment.head })).await;
         }
         Ok(Upload::Done)
     }
 
+    /// Returns the records for the segment after `end`, or `None` if the member has dropped some of them.
+    async fn next_records(&self, end: Anchor, may_defer: bool) -> Option<(Vec<Record>, Upload)> {
+        let bytes_max = self.shared.options.object_bytes;
+        let from_feed = move |node: &mut Node| {
+            let progress = node.progress();
+            let feed = node.feed();
+            feed.holds(&end)
+                .then(|| take_records(feed.after(end.mark.index), &progress, bytes_max, may_defer))
+        };
+        // Records reach the disk before they leave the feed, so the feed is asked first.
+        if let Some(found) = self.member.with_node(from_feed).await {
+            return Some(found);
+        }
+        let records = backlog::records_after(self.member, self.shared, &end)?;
+        let progress = self.member.with_node(|node| node.progress()).await;
+        Some(take_records(records.iter(), &progress, bytes_max, may_defer))
+    }
+
+    async fn create(&self, name: &str, data: Bytes) -> Result<()> {
+        let result = self.bucket.create(name, data).await;
+        self.shared.lock().cannot_create = !matches!(result, Ok(()) | Err(Error::Exists(_)));
+        result
+    }
+
     async fn set_tail(&self, tail: Option<Tail>) {
         self.shared.lock().tail = tail;
         if let Some(tail) = tail {
-            self.member.with_node(move |node| node.feed().release(&tail.head.end)).await;
+            backlog::release(self.member, self.shared, tail.head.end).await;
         }
     }
 }
@@ -298,30 +369,26 @@ fn followers_may_hold(node: &mut Node, index: Index) -> bool {
     !progress.alone && index < first
 }
 
-/// Returns the records for the segment after `head`, or `None` if the feed has dropped some of them.
-fn next_records(
-    node: &mut Node,
-    head: Head,
+/// Returns the first records, as many as belong into one segment.
+fn take_records<'a>(
+    available: impl Iterator<Item = &'a Record>,
+    progress: &Progress,
     bytes_max: usize,
     may_defer: bool,
-) -> Option<(Vec<Record>, Upload)> {
-    let (progress, feed) = (node.progress(), node.feed());
-    if !feed.holds(&head.end) {
-        return None;
-    }
+) -> (Vec<Record>, Upload) {
     let (mut records, mut bytes, mut time) = (Vec::<Record>::new(), 0, 0);
-    for record in feed.after(head.end.mark.index) {
+    for record in available {
         let is_complete = bytes >= bytes_max || record.mark.time < time - TOLERANCE;
         if is_complete && records.iter().rev().any(|record| record.anchor().is_some()) {
             break;
         }
-        if may_defer && is_late(record, &progress) {
-            return Some((records, Upload::Deferred));
+        if may_defer && is_late(record, progress) {
+            return (records, Upload::Deferred);
         }
         (bytes, time) = (bytes + record.size(), record.mark.time);
         records.push(record.clone());
     }
-    Some((records, Upload::Done))
+    (records, Upload::Done)
 }
 
 /// Returns the segment that ends with the last anchor among the records.

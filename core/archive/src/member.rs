@@ -1,15 +1,17 @@
 //! What the writers of an archive need from their member, and what they share.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use cairn_core::node::{Node, Role};
 use cairn_core::record::{Anchor, Mark, UnixMicros};
 use cairn_core::time::Time;
-use cairn_core::types::ClusterId;
+use cairn_core::types::{ClusterId, Index, Term};
 
-use crate::Error;
 use crate::format::{Head, Timeline};
+use crate::{Error, Result};
 
 /// The time between two segments.
 pub(crate) const TICK: Duration = Duration::from_secs(1);
@@ -34,10 +36,28 @@ pub trait Member {
     /// Tells the operator about an event.
     fn report(&self, event: Event);
 
+    /// Returns the free space of the member's disk, without what the database may need.
+    fn spare_bytes(&self) -> u64;
+
+    /// Writes data to a temporary file on that disk.
+    ///
+    /// # Errors
+    /// The disk has failed.
+    fn spill(&self, data: Bytes) -> Result<Arc<dyn Spilled>>;
+
     /// Returns whether the member believes that it leads.
     async fn leads(&self) -> bool {
         self.with_node(|node| node.progress().role == Role::Leader).await
     }
+}
+
+/// A temporary file, which is deleted when this value is dropped.
+pub trait Spilled: std::fmt::Debug + Send + Sync {
+    /// Returns exactly the data that was written.
+    ///
+    /// # Errors
+    /// The disk has failed.
+    fn read(&self) -> Result<Bytes>;
 }
 
 /// An event for the member's log.
@@ -45,6 +65,12 @@ pub trait Member {
 pub enum Event {
     /// The member could not continue any timeline, and has started this one.
     TimelineStarted(Timeline, Mark),
+    /// The changes between these two states cannot be restored.
+    Gap(Mark, Mark),
+    /// The member adds this correction to its clock, because the bucket and another member agree on another time.
+    ClockCorrected(UnixMicros),
+    /// Retention uses this window, because another leader has asked for it.
+    LongerRetention(Duration),
     /// A base of this size is complete.
     BaseWritten(Timeline, Mark, u64),
     /// This follower has uploaded entries that the leader had left.
@@ -102,11 +128,21 @@ pub struct Status {
     pub lag: Duration,
     /// The memory of the entries that wait for the archive.
     pub pending_bytes: usize,
+    /// The size of those that wait on the disk.
+    pub spilled_bytes: u64,
+    /// Whether a transition or a migration prevents archiving.
+    pub is_paused: bool,
+    /// When this member last started a timeline after a gap, on its own clock.
+    pub gap: Option<UnixMicros>,
     /// When the last verification ended, on the bucket's clock.
     pub verified: Option<UnixMicros>,
     pub(crate) tail: Option<Tail>,
     /// Since when this leader's timeline is not known to have a usable base.
     pub(crate) baseless_since: Option<Time>,
+    /// Whether the last attempt to extend the archive has failed, as it does in a full bucket.
+    pub(crate) cannot_create: bool,
+    /// Whether the unarchived entries will soon be written to the disk.
+    pub(crate) is_crowded: bool,
 }
 
 impl Status {
@@ -116,17 +152,31 @@ impl Status {
     }
 }
 
+/// Consecutive records in a temporary file. The last one is a command, and also the first record of the next chunk or of
+/// the feed.
+#[derive(Clone, Debug)]
+pub(crate) struct Chunk {
+    pub(crate) first: Index,
+    pub(crate) last: Index,
+    /// The term of the first command after `first`, and when the member applied that command.
+    pub(crate) term: Term,
+    pub(crate) since: Time,
+    pub(crate) bytes: u64,
+    pub(crate) file: Arc<dyn Spilled>,
+}
+
 /// The state that the tasks of one member share.
 #[derive(Debug)]
 pub struct Shared {
     pub(crate) options: Options,
     status: Mutex<Status>,
+    chunks: Mutex<VecDeque<Chunk>>,
 }
 
 impl Shared {
     /// Creates the state of a member that has just started.
     pub fn new(options: Options) -> Self {
-        Self { options, status: Mutex::default() }
+        Self { options, status: Mutex::default(), chunks: Mutex::default() }
     }
 
     /// Returns the current status.
@@ -137,21 +187,38 @@ impl Shared {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Status> {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    /// Returns the records that have left the feed for the disk, oldest first.
+    pub(crate) fn chunks(&self) -> MutexGuard<'_, VecDeque<Chunk>> {
+        self.chunks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// Measures forever how far the archive is behind the member, and the member behind its cluster. This task never waits
 /// for the bucket.
 pub async fn measure_lag(member: &impl Member, shared: &Shared) {
     loop {
-        let (started, lag, bytes) =
-            member.with_node(|node| (node.feed().now(), node.feed().lag(), node.feed().bytes())).await;
+        let measure = |node: &mut Node| {
+            let feed = node.feed();
+            (feed.now(), feed.lag(), feed.bytes(), feed.is_paused())
+        };
+        let (started, lag, bytes, is_paused) = member.with_node(measure).await;
         {
             let mut status = shared.lock();
             let baseless = status.baseless_since.map(|since| member.now().since(since));
-            (status.lag, status.pending_bytes) = (lag.max(baseless.unwrap_or_default()), bytes);
+            status.lag = lag.max(baseless.unwrap_or_default());
+            status.pending_bytes = bytes;
+            status.is_paused = is_paused;
         }
         if member.read_round().await {
-            member.with_node(move |node| node.feed().confirm(started)).await;
+            let confirm = move |node: &mut Node| {
+                node.feed().confirm(started);
+                // This proposes a command, which an idle cluster would not otherwise supply.
+                if node.feed().has_lost_anchor() {
+                    node.anchored_view();
+                }
+            };
+            member.with_node(confirm).await;
         }
         member.sleep(TICK).await;
     }

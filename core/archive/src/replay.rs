@@ -9,7 +9,7 @@ use cairn_core::error::Fatal;
 use cairn_core::record::{Anchor, Mark, Record};
 use cairn_core::state::Replayer;
 
-use crate::format::{self, Part, Segment, Timeline, show_mark};
+use crate::format::{self, Manifest, Part, Segment, Timeline, show_mark};
 use crate::{Base, Bucket, Error, Point, Result};
 
 /// The local resources of a replay.
@@ -54,11 +54,11 @@ impl<'a, B: Bucket, W: Workspace> Replay<'a, B, W> {
     /// An object that the point needs is unreadable, or the bucket or the database has failed.
     pub async fn to(bucket: &'a B, workspace: &'a W, point: &Point) -> Result<Self> {
         let mut failure = None;
-        for base in
-            point.period.bases.iter().rev().filter(|base| base.manifest.end.mark.index <= point.mark.index)
-        {
+        let timeline = point.period.timeline;
+        for base in point.period.bases.iter().rev().filter(|base| base.index <= point.mark.index) {
+            let Some(manifest) = base.manifest(bucket, timeline).await.transpose() else { continue };
             failure.iter().for_each(|error| workspace.skipped_base(error));
-            match Self::open(bucket, workspace, point.period.timeline, base).await {
+            match async { Self::open(bucket, workspace, timeline, base, &manifest?).await }.await {
                 Ok(mut replay) => return replay.advance(point.mark, point.segment).await.map(|()| replay),
                 Err(error @ Error::Database(_)) => return Err(error),
                 Err(error) => failure = Some(error),
@@ -72,8 +72,9 @@ impl<'a, B: Bucket, W: Workspace> Replay<'a, B, W> {
         workspace: &'a W,
         timeline: Timeline,
         base: &Base,
+        manifest: &Manifest,
     ) -> Result<Self> {
-        let (database, manifest) = (workspace.database()?, &base.manifest);
+        let database = workspace.database()?;
         let mut last = None;
         for number in 0..manifest.parts {
             workspace.progress("reading the base", number, manifest.parts);
@@ -124,10 +125,7 @@ impl<'a, B: Bucket, W: Workspace> Replay<'a, B, W> {
             }
             match self.read_segment(last_segment).await {
                 Err(error) if error.is_unreadable() => {
-                    return Err(Error::Refused(format!(
-                        "{error}; the replay ends with {}",
-                        show_mark(self.mark)
-                    )));
+                    return Err(Error::Interrupted(error.into(), show_mark(self.mark)));
                 }
                 result => result?,
             }

@@ -1,85 +1,226 @@
 //! Deletes the objects that no point inside the window needs.
 //!
-//! Ages are measured on the bucket's clock, back from the timeline's last segment. An archive that has stalled
-//! therefore never ages out, and neither does one whose member has a wrong clock.
+//! Ages are measured back from the newest segment, so an archive that has stalled never ages out. An object is old only
+//! if both the bucket's clock and the members' clocks say so. For a local directory these are one clock, so a long
+//! time without any base counts little: it may be a jump of that clock.
 //!
 //! **Invariant:** manifests are deleted before the objects that they need, so an interruption leaves no false promise.
 
 use std::time::Duration;
 
-use cairn_core::record::UnixMicros;
+use cairn_core::record::{Counters, Mark, UnixMicros};
 
 use crate::format::{self, Manifest, Part, Segment, Timeline, is_base_name, micros};
 use crate::listing::{self, GROUP_SEGMENTS};
 use crate::member::Tail;
-use crate::{Bucket, Error, Event, Member, Result};
+use crate::{Base, Bucket, Error, Event, Member, Options, Result, idle};
 
 /// The number of bases before the window that stay. The window needs one. Its predecessor serves a restore that began
 /// just before, and replaces the base if that is damaged.
 const OLD_BASES: usize = 2;
+/// A base that is due may take this long, or a quarter of its interval, without suggesting a jump of the clock.
+const BASE_DELAY_MAX: Duration = Duration::from_secs(5);
 
 /// One round of deletions by the leader.
 pub(crate) struct Retention<'a, M, B> {
     pub(crate) member: &'a M,
     pub(crate) bucket: &'a B,
-    pub(crate) tail: Tail,
+    pub(crate) options: &'a Options,
+    /// `None` if the bucket has no room for the start of this member's timeline.
+    pub(crate) tail: Option<Tail>,
     pub(crate) window: Duration,
 }
 
+/// The listing of a timeline.
+struct Stock {
+    timeline: Timeline,
+    bases: Vec<Base>,
+    /// The number of the last segment, and when it was created.
+    last: u64,
+    ended: UnixMicros,
+}
+
+/// The border between old and recent objects.
+struct Horizon {
+    /// The start and the end of the window on the bucket's clock.
+    start: UnixMicros,
+    end: UnixMicros,
+    /// The end of the window on the members' clocks, and its length.
+    time: UnixMicros,
+    window: UnixMicros,
+}
+
+/// A base before the window, and the end of its timeline. It makes the timelines before it unnecessary.
+struct Cover {
+    timeline: Timeline,
+    base: String,
+    parts: u64,
+    end: Counters,
+    is_read: bool,
+}
+
+impl Horizon {
+    /// Returns whether the members' clocks put a state outside the window. After a step back, old states are in the future.
+    fn excludes(&self, mark: Mark) -> bool {
+        self.time.saturating_sub(mark.time).saturating_abs() >= self.window
+    }
+}
+
 impl<M: Member, B: Bucket> Retention<'_, M, B> {
+    /// Prunes every timeline that it can, and returns the first failure.
     pub(crate) async fn prune(&self) -> Result<()> {
-        let (bucket, own) = (self.bucket, self.tail.timeline);
-        let Some((_, newest)) = listing::last_segment(bucket, own).await? else { return Ok(()) };
-        let horizon = newest.saturating_sub(micros(self.window));
-        let (manifests, mut kept) = (listing::manifests(bucket, own).await?, Vec::new());
-        let old = manifests.iter().take_while(|entry| entry.created < horizon).count();
-        for entry in manifests[..old].iter().rev() {
-            match format::read::<Option<Manifest>>(bucket, &own.manifest(&entry.name)).await {
-                Ok(manifest) => kept.extend(manifest.map(|manifest| (entry.name.as_str(), manifest))),
-                Err(error) if error.is_unreadable() => {}
-                Err(error) => return Err(error),
+        let Some(own) = self.member.with_node(|node| node.feed().anchor()).await else { return Ok(()) };
+        let mut result = Ok(());
+        let mut stocks = Vec::new();
+        for timeline in listing::timelines(self.bucket, self.options.cluster).await?.into_iter().rev() {
+            match self.list(timeline).await {
+                Ok(stock) => stocks.extend(stock),
+                Err(error) => result = result.and(Err(error)),
+            }
+        }
+        // A timeline is deleted only in favour of one that precedes it here, so this member's timeline stays.
+        stocks.sort_by_key(|stock| self.tail_of(stock).is_none());
+        let Some(newest) =
+            stocks.first().filter(|stock| self.tail.is_none() || self.tail_of(stock).is_some())
+        else {
+            return result;
+        };
+        let horizon = self.horizon(&stocks, newest).await?;
+        let mut cover = None;
+        for stock in &stocks {
+            let pruned = match self.end(stock).await {
+                // That timeline may have data which the cluster has lost.
+                Ok(end) if end.counters.is_ahead_of(own.mark.counters) => Ok(()),
+                Ok(end) => self.prune_timeline(stock, end, &horizon, &mut cover).await,
+                Err(error) if error.is_unreadable() => Ok(()),
+                Err(error) => Err(error),
+            };
+            result = result.and(pruned);
+        }
+        result
+    }
+
+    async fn list(&self, timeline: Timeline) -> Result<Option<Stock>> {
+        let Some((last, ended)) = listing::last_segment(self.bucket, timeline).await? else {
+            return Ok(None);
+        };
+        Ok(Some(Stock { timeline, bases: listing::bases(self.bucket, timeline).await?, last, ended }))
+    }
+
+    fn tail_of(&self, stock: &Stock) -> Option<Tail> {
+        self.tail.filter(|tail| tail.timeline == stock.timeline)
+    }
+
+    async fn end(&self, stock: &Stock) -> Result<Mark> {
+        if let Some(tail) = self.tail_of(stock) {
+            return Ok(tail.head.end.mark);
+        }
+        let segment: Segment = format::read(self.bucket, &stock.timeline.segment(stock.last)).await?;
+        Ok(segment.head.end.mark)
+    }
+
+    async fn horizon(&self, stocks: &[Stock], newest: &Stock) -> Result<Horizon> {
+        let times =
+            stocks.iter().flat_map(|stock| stock.bases.iter().map(|base| base.created).chain([stock.ended]));
+        let interval = self.options.base_interval;
+        let step_max = interval.saturating_add(BASE_DELAY_MAX.max(interval / 4)).max(self.window / 8);
+        let window = micros(self.window);
+        let start = window_start(times.collect(), newest.ended, window, micros(step_max));
+        Ok(Horizon { start, end: newest.ended, time: self.end(newest).await?.time, window })
+    }
+
+    async fn prune_timeline(
+        &self,
+        stock: &Stock,
+        end: Mark,
+        horizon: &Horizon,
+        cover: &mut Option<Cover>,
+    ) -> Result<()> {
+        let timeline = stock.timeline;
+        if let Some(cover) = cover
+            && stock.ended < horizon.start
+            && horizon.excludes(end)
+            && !end.counters.is_ahead_of(cover.end)
+        {
+            self.read_back(cover).await?;
+            delete_before(self.bucket, timeline, None, stock.last).await?;
+            idle::delete(self.bucket, timeline).await?;
+            // The last segment shows that the timeline may be deleted, so it stays until the end.
+            self.bucket.delete(&[timeline.segment(stock.last)]).await?;
+            self.member.report(Event::TimelineDeleted(timeline));
+            return Ok(());
+        }
+        let kept = self.old_bases(stock, horizon).await?;
+        let (Some((needed, manifest)), Some((oldest, first))) = (kept.first(), kept.last()) else {
+            return Ok(());
+        };
+        let base = (*needed).to_owned();
+        let mut own = Cover { timeline, base, parts: manifest.parts, end: end.counters, is_read: false };
+        if stock.bases[0].name != *oldest {
+            self.read_back(&mut own).await?;
+        }
+        cover.get_or_insert(own);
+        delete_before(self.bucket, timeline, Some(oldest), first.segment.number).await
+    }
+
+    /// Returns the bases before the window that stay, newest first.
+    async fn old_bases<'a>(&self, stock: &'a Stock, horizon: &Horizon) -> Result<Vec<(&'a str, Manifest)>> {
+        // A base that is dated in the future has an unknown age, but must not keep the later ones forever.
+        let is_outside = |base: &&Base| base.created < horizon.start || base.created > horizon.end;
+        let outside = stock.bases.iter().take_while(is_outside).count();
+        let mut kept = Vec::new();
+        for base in stock.bases[..outside].iter().rev().filter(|base| base.created < horizon.start) {
+            match base.manifest(self.bucket, stock.timeline).await {
+                Ok(Some(manifest)) if horizon.excludes(manifest.end.mark) => {
+                    kept.push((base.name.as_str(), manifest))
+                }
+                Err(error) if !error.is_unreadable() => return Err(error),
+                _ => {}
             }
             if kept.len() == OLD_BASES {
                 break;
             }
         }
-        let (Some((needed, manifest)), Some((oldest, first))) = (kept.first(), kept.last()) else {
-            return Ok(());
-        };
-        let expired = self.expired_timelines(horizon).await?;
-        if manifests[0].name != *oldest || !expired.is_empty() {
-            for number in 0..manifest.parts {
-                format::read::<Part>(bucket, &own.part(needed, number)).await?;
-            }
-        }
-        delete_before(bucket, own, Some(oldest), first.segment.number).await?;
-        for (timeline, last) in expired {
-            // The last segment shows that the timeline may be deleted, so it stays until the end.
-            delete_before(bucket, timeline, None, last).await?;
-            bucket.delete(&[timeline.segment(last)]).await?;
-            self.member.report(Event::TimelineDeleted(timeline));
-        }
-        Ok(())
+        Ok(kept)
     }
 
-    /// Returns the other timelines that end before the window and have no data that this cluster lacks, each with its
-    /// last segment.
-    async fn expired_timelines(&self, horizon: UnixMicros) -> Result<Vec<(Timeline, u64)>> {
-        let (Tail { timeline: own, head }, mut expired) = (self.tail, Vec::new());
-        for timeline in
-            listing::timelines(self.bucket, own.cluster).await?.into_iter().filter(|other| *other != own)
-        {
-            let last = listing::last_segment(self.bucket, timeline).await?;
-            let Some((last, _)) = last.filter(|(_, created)| *created < horizon) else { continue };
-            match format::read::<Segment>(self.bucket, &timeline.segment(last)).await {
-                Ok(other) if other.head.end.mark.counters.is_ahead_of(head.end.mark.counters) => {}
-                Ok(_) => expired.push((timeline, last)),
-                Err(error) if error.is_unreadable() => {}
+    async fn read_back(&self, cover: &mut Cover) -> Result<()> {
+        for number in (0..cover.parts).filter(|_| !cover.is_read) {
+            match format::read::<Part>(self.bucket, &cover.timeline.part(&cover.base, number)).await {
+                // A rule that moves old objects offline would otherwise stop retention for good.
+                Ok(_) | Err(Error::Cold(_)) => {}
                 Err(error) => return Err(error),
             }
         }
-        Ok(expired)
+        cover.is_read = true;
+        Ok(())
     }
+}
+
+/// Goes back from `end` along the creation times of objects, until their steps add up to the window. A step above
+/// `step_max` is an idle time or a jump of the clock. The first such step counts as nothing, and later ones as `step_max`.
+fn window_start(
+    mut times: Vec<UnixMicros>,
+    end: UnixMicros,
+    window: UnixMicros,
+    step_max: UnixMicros,
+) -> UnixMicros {
+    times.sort_unstable();
+    let mut at = end;
+    let mut left = window;
+    let mut long_step = 0;
+    for time in times.into_iter().rev().filter(|time| *time < end) {
+        let step = match at - time {
+            step if step <= step_max => step,
+            _ => std::mem::replace(&mut long_step, step_max),
+        };
+        if step > left {
+            return at - left;
+        }
+        left -= step;
+        at = time;
+    }
+    UnixMicros::MIN
 }
 
 /// Deletes the bases before `base`, or all bases, and then the segments before `segment`.
@@ -90,12 +231,14 @@ async fn delete_before(
     segment: u64,
 ) -> Result<()> {
     let is_old = |name: &String| is_base_name(name) && base.is_none_or(|base| name.as_str() < base);
-    for name in listing::manifests(bucket, timeline).await?.into_iter().map(|entry| entry.name).filter(is_old)
-    {
-        bucket.delete(&[timeline.manifest(&name)]).await?;
+    for base in listing::bases(bucket, timeline).await?.into_iter().filter(|base| is_old(&base.name)) {
+        if base.is_suspect {
+            bucket.delete(&[timeline.suspicion(&base.name)]).await?;
+        }
+        bucket.delete(&[timeline.manifest(&base.name)]).await?;
     }
     for name in bucket.directories(&timeline.path("parts")).await?.into_iter().filter(is_old) {
-        bucket.delete(&parts(bucket, timeline, &name).await?).await?;
+        delete_parts(bucket, timeline, &name).await?;
     }
     for group in
         listing::groups(bucket, timeline).await?.into_iter().filter(|group| group * GROUP_SEGMENTS < segment)
@@ -109,7 +252,7 @@ async fn delete_before(
 
 /// Deletes the parts of unfinished bases. Each first gets an empty manifest, so that a late writer cannot complete it.
 pub(crate) async fn delete_leftovers(bucket: &impl Bucket, timeline: Timeline) -> Result<()> {
-    let manifests = listing::manifests(bucket, timeline).await?;
+    let manifests = listing::bases(bucket, timeline).await?;
     for base in
         bucket.directories(&timeline.path("parts")).await?.iter().rev().filter(|name| is_base_name(name))
     {
@@ -131,6 +274,10 @@ pub(crate) async fn delete_leftovers(bucket: &impl Bucket, timeline: Timeline) -
         }
     }
     Ok(())
+}
+
+pub(crate) async fn delete_parts(bucket: &impl Bucket, timeline: Timeline, base: &str) -> Result<()> {
+    bucket.delete(&parts(bucket, timeline, base).await?).await
 }
 
 async fn parts(bucket: &impl Bucket, timeline: Timeline, base: &str) -> Result<Vec<String>> {

@@ -17,7 +17,7 @@ use super::{
 use crate::error::{Fatal, FatalKind};
 
 /// bbolt's limits on one row.
-const KEY_BYTES_MAX: usize = 32_768;
+pub(crate) const KEY_BYTES_MAX: usize = 32_768;
 const VALUE_BYTES_MAX: usize = (1 << 31) - 2;
 
 /// The empty freelist follows the two meta pages, and the data follows the freelist.

@@ -19,12 +19,18 @@ use crate::types::Index;
 use crate::v2::UnixNanos;
 use crate::wal::LogStart;
 
+/// A larger change of the wall clock against the monotonic clock is a step.
+const STEP_MIN: UnixMicros = 2_000_000;
+
 /// The applied entries that the archive may lack.
 #[derive(Debug)]
 pub struct Feed {
     /// Each record with the time at which it was applied.
     records: VecDeque<(Time, Record)>,
     bytes: usize,
+    bytes_max: usize,
+    /// Whether the state is one that cannot be archived.
+    is_paused: bool,
     /// The command that is being applied.
     applying: Bytes,
     lease_ttl_min: i64,
@@ -36,6 +42,8 @@ pub struct Feed {
     now: Time,
     /// A monotonic time and the corresponding wall-clock time.
     clock: (Time, UnixNanos),
+    /// What is added to a wall clock that is known to be wrong, until its next step.
+    correction: UnixMicros,
     /// This member has applied all entries that were committed before this time.
     confirmed: Option<Time>,
     /// This member has applied all entries that were in its log at this time.
@@ -51,12 +59,15 @@ impl Feed {
         let mut feed = Self {
             records: VecDeque::new(),
             bytes: 0,
+            bytes_max: replica.config.log_bytes_max,
+            is_paused: !replica.state.is_replayable(),
             applying: Bytes::new(),
             lease_ttl_min: replica.config.state_options().lease_ttl_min,
             archived: Index::ZERO,
             dropped_at: None,
             now,
             clock: (now, unix),
+            correction: 0,
             confirmed: None,
             drained: now,
             draining: (Index::ZERO, now),
@@ -74,6 +85,16 @@ impl Feed {
         self.now
     }
 
+    /// Returns that time on the clock of the records.
+    pub fn time(&self) -> UnixMicros {
+        self.unix(self.now)
+    }
+
+    /// Returns whether a transition or a migration keeps the feed empty.
+    pub fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
     /// Records that a linearizable read has completed, which began after `started`.
     pub fn confirm(&mut self, started: Time) {
         self.confirmed = self.confirmed.max(Some(started));
@@ -85,6 +106,21 @@ impl Feed {
             .next()
             .and_then(|(_, record)| record.anchor())
             .is_some_and(|own| own.matches(anchor))
+    }
+
+    /// Returns this member's own mark of a command that the feed has.
+    pub fn own_mark(&self, anchor: &Anchor) -> Option<Mark> {
+        self.starting_at(anchor.mark.index)
+            .next()
+            .map(|(_, record)| record.mark)
+            .filter(|_| self.holds(anchor))
+    }
+
+    /// Returns a time before which the cluster has committed no command after this one.
+    pub fn idle_until(&self, anchor: &Anchor) -> Option<UnixMicros> {
+        let is_last =
+            self.holds(anchor) && self.after(anchor.mark.index).all(|record| record.data.is_empty());
+        self.confirmed.filter(|_| is_last).map(|at| self.unix(at))
     }
 
     /// Returns the records after an index.
@@ -107,6 +143,44 @@ impl Feed {
         }
     }
 
+    /// Drops the records before an index, because the caller keeps them elsewhere. They still count for the lag.
+    pub fn hand_over(&mut self, index: Index) {
+        while self.records.front().is_some_and(|(_, record)| record.mark.index < index) {
+            self.pop();
+        }
+    }
+
+    /// Records that the archive has the handed-over entries that were applied before `at`.
+    pub fn release_before(&mut self, at: Time) {
+        self.dropped_at = self.dropped_at.map(|dropped_at| dropped_at.max(at));
+    }
+
+    /// Returns what is added to the wall clock.
+    pub fn correction(&self) -> UnixMicros {
+        self.correction
+    }
+
+    /// Adds `error` to all times between the wall clock's last step and its next one. Does nothing, and returns false, if
+    /// the entry that has shown the error precedes the last step.
+    pub fn correct_clock(&mut self, seen_at: Index, error: UnixMicros) -> bool {
+        let zero = self.unix(Time(0));
+        let is_current = |at: Time, record: &Record| {
+            (record.mark.time - zero - (at.0 / 1000).cast_signed()).abs() < STEP_MIN
+        };
+        if !self.starting_at(seen_at).next().is_some_and(|(at, record)| is_current(*at, record)) {
+            return false;
+        }
+        for (_, record) in self.records.iter_mut().filter(|(at, record)| is_current(*at, record)) {
+            record.mark.time += error;
+            // Zero stands for an unknown time.
+            if record.mark.earliest != 0 {
+                record.mark.earliest += error;
+            }
+        }
+        self.correction += error;
+        true
+    }
+
     /// Returns the age of the first command after an index, or zero if there is none.
     pub fn age_after(&self, index: Index) -> Duration {
         let first = self.starting_at(index.next()).find(|(_, record)| !record.data.is_empty());
@@ -118,13 +192,30 @@ impl Feed {
         self.dropped_at.map_or_else(|| self.age_after(self.archived), |at| self.now.since(at))
     }
 
+    /// Returns whether the feed has dropped its last command, as for a snapshot. The member then cannot tell whether the
+    /// archive is complete.
+    pub fn has_lost_anchor(&self) -> bool {
+        !self.is_paused
+            && self.dropped_at.is_some()
+            && self.records.iter().all(|(_, record)| record.data.is_empty())
+    }
+
     /// Returns the size of the records.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
+    /// Returns the size above which records are dropped.
+    pub fn bytes_max(&self) -> usize {
+        self.bytes_max
+    }
+
     pub(crate) fn set_clock(&mut self, now: Time, unix: UnixNanos) {
+        let expected = self.unix(now);
         self.clock = (now, unix);
+        if (self.unix(now) - expected).abs() >= STEP_MIN {
+            self.correction = 0;
+        }
     }
 
     /// Notes the command of the next entry.
@@ -142,6 +233,11 @@ impl Feed {
     pub(crate) fn observe(&mut self, replica: &Replica) {
         let last = replica.consensus.last();
         self.now = replica.now;
+        self.is_paused = !replica.state.is_replayable();
+        if self.is_paused {
+            // The lag starts with the end of the pause.
+            self.dropped_at = Some(self.now);
+        }
         if replica.applied() >= self.draining.0.min(last) {
             self.drained = std::mem::replace(&mut self.draining, (last, self.now)).1;
         }
@@ -185,6 +281,6 @@ impl Feed {
 
     fn unix(&self, at: Time) -> UnixMicros {
         let (then, unix) = self.clock;
-        unix.saturating_add(at.0.wrapping_sub(then.0).cast_signed()) / 1000
+        unix.saturating_add(at.0.wrapping_sub(then.0).cast_signed()) / 1000 + self.correction
     }
 }

@@ -13,7 +13,7 @@ use crate::backend::{Backend, Table};
 use crate::command::{Command, Op};
 use crate::error::Fatal;
 use crate::feature::Feature;
-use crate::lease::LessorOptions;
+use crate::lease::{Lease, LessorOptions};
 use crate::mvcc::{Readable, StoreView};
 use crate::record::{Counters, Mark, Record};
 use crate::time::Time;
@@ -24,6 +24,8 @@ use crate::wal::LogStart;
 const ROW_BYTES: usize = 200;
 /// The number of changes in one commit of a physical compaction.
 const COMPACTION_ROWS: usize = 16_384;
+/// A member raises a TTL to 1.5 of its own election timeouts, which are at most 50 s each.
+const LOCAL_TTL_MAX: i64 = 75;
 
 impl Replicated {
     pub(crate) fn counters(&self) -> Counters {
@@ -119,7 +121,8 @@ impl Replayer {
         Ok(self.state.pin())
     }
 
-    /// Returns a checksum for each part of the state. The checksums do not depend on flushes or physical compactions.
+    /// Returns a checksum for each part of the state. The checksums do not depend on flushes or physical compactions,
+    /// nor on the members' election timeouts.
     ///
     /// # Errors
     /// The backend has failed, or its rows contradict each other.
@@ -143,7 +146,9 @@ impl Replayer {
         }
         for row in view.rows(Some((Table::Leases, Bytes::new()))) {
             let (table, key, value) = row?;
-            if table != Table::Meta {
+            if table == Table::Leases && Lease::decode(&key, &value)?.ttl <= LOCAL_TTL_MAX {
+                add(&mut sums[table as usize], &key, &[], &[]);
+            } else if table != Table::Meta {
                 add(&mut sums[table as usize], &key, &value, &[]);
             }
         }

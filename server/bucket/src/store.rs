@@ -13,7 +13,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::task::JoinHandle;
 
 use crate::directory::Directory;
-use crate::s3::{Report, S3};
+use crate::s3::{COLD, Report, S3};
 use crate::seal::Keys;
 use crate::{CredentialSource, Location};
 
@@ -194,7 +194,12 @@ impl Backend {
             Self::Directory(files) => files.0.join(name).display().to_string(),
             Self::S3(s3) => format!("/{}", s3.path(name)),
         };
-        Error::Unavailable(format!("cannot {verb} {path}: {error}"))
+        let text = format!("cannot {verb} {path}: {error}");
+        match (self, error.kind()) {
+            (Self::S3(_), COLD) => Error::Cold(name.to_owned()),
+            (_, ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => Error::Full(text),
+            _ => Error::Unavailable(text),
+        }
     }
 }
 

@@ -72,7 +72,7 @@ fn path(words: &Words, command: &str) -> Outcome<PathBuf> {
 }
 
 fn list(client: &Client, words: &Words) -> Outcome {
-    let found = backups::list(&path(words, "list")?).map_err(failed)?;
+    let found = list_backups(&path(words, "list")?).map_err(failed)?;
     let row = |backup: &Backup| vec![backup.name.clone(), output::size(backup.bytes)];
     let rows: Vec<_> = found.iter().map(row).collect();
     match client.format {
@@ -91,13 +91,28 @@ fn list(client: &Client, words: &Words) -> Outcome {
     }
 }
 
+/// Lists the backups in a directory. Fails if it has a continuous archive instead.
+fn list_backups(directory: &Path) -> Result<Vec<Backup>, String> {
+    let found = backups::list(directory)?;
+    let mut entries = directory.read_dir().into_iter().flatten().flatten();
+    if found.is_empty() && entries.any(|entry| entry.path().join("probe").is_file()) {
+        let path = std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
+        return Err(format!(
+            "{} is a continuous archive; pass its URL, file://{}",
+            directory.display(),
+            path.display()
+        ));
+    }
+    Ok(found)
+}
+
 /// Returns the path itself if it is a file, and otherwise the backups in the directory.
 fn backups_at(path: &Path) -> Outcome<Vec<PathBuf>> {
     let metadata = path.metadata().map_err(|error| failed(format!("{}: {error}", path.display())))?;
     if !metadata.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
-    let found = backups::list(path).map_err(failed)?;
+    let found = list_backups(path).map_err(failed)?;
     match found.is_empty() {
         true => Err(failed(format!("{} has no backup", path.display()))),
         false => Ok(found.into_iter().map(|backup| backup.path).collect()),
@@ -141,7 +156,7 @@ fn restore(mut args: RestoreArgs) -> Outcome {
 /// Returns the newest intact backup in a directory. Empty backups and backups dated in the future are the
 /// last choice.
 fn choose(directory: &Path) -> Result<PathBuf, String> {
-    let all = backups::list(directory)?;
+    let all = list_backups(directory)?;
     if all.is_empty() {
         return Err(format!("{} has no backup", directory.display()));
     }

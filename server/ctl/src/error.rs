@@ -6,7 +6,7 @@
 use std::io::IsTerminal as _;
 
 use cairn_client::referral;
-use cairn_core::error::{Error, Fatal};
+use cairn_core::error::{Error, Fatal, FatalKind};
 use tonic::{Code, Status};
 
 use crate::compat::{Compat, Tool};
@@ -164,7 +164,15 @@ impl From<Status> for CtlError {
 
 impl From<cairn_archive::Error> for CtlError {
     fn from(error: cairn_archive::Error) -> Self {
-        Self::new(EXIT_ERROR, error.to_string())
+        // The engine's own advice concerns a member's data directory.
+        const NO_SPACE: &str = "no space is left for the temporary database; an export needs room for three times the \
+                                database beside its file, and the other commands need as much in TMPDIR";
+        match error {
+            cairn_archive::Error::Database(Fatal { kind: FatalKind::Full, .. }) => {
+                Self::new(EXIT_ERROR, NO_SPACE)
+            }
+            error => Self::new(EXIT_ERROR, error.to_string()),
+        }
     }
 }
 
@@ -216,6 +224,12 @@ mod tests {
         let error = CtlError::from(Status::resource_exhausted("etcdserver: mvcc: database space exceeded"));
         assert!(advice(&error.text).is_some_and(|advice| advice.contains("alarm disarm")), "{error}");
         assert_eq!(advice("exit status 3"), None);
+    }
+
+    #[test]
+    fn a_replay_without_space_does_not_advise_a_salvage() {
+        let full = Fatal::new(FatalKind::Full, "run cairnctl salvage");
+        assert!(CtlError::from(cairn_archive::Error::Database(full)).text.ends_with("in TMPDIR"));
     }
 
     #[test]

@@ -11,9 +11,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use cairn_core::auth::Auth;
+use cairn_core::backend::Table;
 use cairn_core::bolt::rows::parse_revision_key;
 use cairn_core::error::{Fatal, FatalKind};
 use cairn_core::export::v2;
+use cairn_core::mvcc::StoreView;
 
 use crate::data_dir::{private_file, sync_parent};
 use crate::import::Source;
@@ -68,6 +71,23 @@ impl Position {
             revision: last.max(source.compacted()?),
             auth_revision: source.auth()?.revision(),
             v2_index: v2.map_or(0, |header| header.index),
+        })
+    }
+
+    /// Returns the position that a backup of a view would have.
+    ///
+    /// # Errors
+    /// The view cannot be read.
+    pub fn of_view(view: &StoreView) -> Result<Self, Fatal> {
+        let mut auth = Vec::new();
+        for row in view.rows(Some((Table::Auth, Default::default()))) {
+            let (Table::Auth, key, value) = row? else { break };
+            auth.push((key, value));
+        }
+        Ok(Self {
+            revision: view.revision(),
+            auth_revision: Auth::load(auth).map_err(Fatal::corrupt)?.revision(),
+            v2_index: cairn_core::v2::index(view.tables())?,
         })
     }
 
@@ -136,9 +156,16 @@ pub fn verify(path: &Path) -> Result<SnapshotStatus, Fatal> {
 /// # Errors
 /// The new backup cannot be read, or a marker cannot be written.
 pub fn protect(directory: &Path, newest: &str) -> Result<Vec<String>, Fatal> {
-    let position = Position::of(&directory.join(newest))?;
+    protect_ahead_of(Position::of(&directory.join(newest))?, list(directory)?)
+}
+
+/// Like [`protect`], for the position of the running cluster. The backups must have been listed before it was read.
+///
+/// # Errors
+/// A marker cannot be written.
+pub fn protect_ahead_of(position: Position, backups: Vec<Backup>) -> Result<Vec<String>, Fatal> {
     let mut ahead = Vec::new();
-    for backup in list(directory)?.into_iter().filter(|backup| !backup.is_protected()) {
+    for backup in backups.into_iter().filter(|backup| !backup.is_protected()) {
         match Position::of(&backup.path) {
             Ok(old) if old.is_ahead_of(position) => ahead.push(backup.name.clone()),
             // The file may be intact and ahead, unless another member's rotation has just deleted it.

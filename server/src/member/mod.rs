@@ -102,7 +102,14 @@ impl Member {
             Tasks::spawn(&context, network, status, publisher.clone(), &client_services, exporter, watchdog)?;
         let archiver = config.archive.as_ref().map(|options| {
             let handle = client_services.handle.clone();
-            Archiver::start(options, ids.cluster_id, context.inbox.clone(), handle, context.metrics.clone())
+            Archiver::start(
+                options,
+                dir,
+                ids.cluster_id,
+                context.inbox.clone(),
+                handle,
+                context.metrics.clone(),
+            )
         });
         Ok(Self {
             member_id: ids.member_id,

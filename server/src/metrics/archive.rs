@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::text::{Counter, Kind, Page};
 
-/// Each kind of failure is logged at most this often.
+/// Each kind of failure is logged at most this often. The status page shows a failure for as long.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The state of the archive's writers, and their failures.
@@ -19,6 +19,7 @@ pub(crate) struct ArchiveMetrics {
     shared: OnceLock<Arc<Shared>>,
     failures: Counter,
     logged: Mutex<HashMap<Discriminant<Error>, Instant>>,
+    last_failure: Mutex<Option<(Instant, String)>>,
 }
 
 impl ArchiveMetrics {
@@ -31,6 +32,8 @@ impl ArchiveMetrics {
     /// Counts a failure, and returns whether to log it.
     pub(crate) fn count_failure(&self, error: &Error) -> bool {
         self.failures.inc();
+        *self.last_failure.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some((Instant::now(), error.to_string()));
         let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
         let is_due = logged.get(&discriminant(error)).is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
         if is_due {
@@ -42,7 +45,9 @@ impl ArchiveMetrics {
     /// Returns the summary for the status page, or null if the member does not archive.
     pub(crate) fn report(&self) -> Value {
         let Some(status) = self.shared.get().map(|shared| shared.status()) else { return Value::Null };
-        json!({ "lag": status.lag.as_secs(), "verified": verified(&status) })
+        let last = self.last_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let failure = last.filter(|(at, _)| at.elapsed() < LOG_INTERVAL).map(|(_, reason)| reason);
+        json!({ "lag": status.lag.as_secs(), "verified": verified(&status), "gap": gap(&status), "failure": failure })
     }
 
     pub(super) fn encode(&self, page: &mut Page) {
@@ -55,6 +60,12 @@ impl ArchiveMetrics {
         page.sample("cairn_archive_revision", Kind::Gauge, help, &[], revision);
         let help = "The memory of the log entries that wait for the archive.";
         page.sample("cairn_archive_pending_bytes", Kind::Gauge, help, &[], status.pending_bytes);
+        let help = "The size of the temporary files with further log entries that wait for the archive.";
+        page.sample("cairn_archive_spilled_bytes", Kind::Gauge, help, &[], status.spilled_bytes);
+        let help = "Whether a conversion or a live migration keeps this member from archiving.";
+        page.sample("cairn_archive_paused", Kind::Gauge, help, &[], u64::from(status.is_paused));
+        let help = "Unix time at which this member last found that writes cannot be archived any more; 0 if it has not.";
+        page.sample("cairn_archive_gap_timestamp_seconds", Kind::Gauge, help, &[], gap(&status));
         let help = "Unix time of the last successful verification of the archive; 0 if there is none.";
         page.sample(
             "cairn_archive_last_verification_timestamp_seconds",
@@ -66,6 +77,10 @@ impl ArchiveMetrics {
         let help = "The total number of failed attempts to use the archive.";
         page.counter("cairn_archive_failures_total", help, &[], &self.failures);
     }
+}
+
+fn gap(status: &Status) -> i64 {
+    status.gap.unwrap_or(0) / 1_000_000
 }
 
 fn verified(status: &Status) -> i64 {

@@ -1,20 +1,21 @@
 //! Restores points with the production readers, and compares them with the model.
 //!
 //! A restore never yields a wrong state. Unless an object was damaged, every listed point restores, and stays listed
-//! while it is inside the window.
+//! while it is inside the window. A restore also succeeds if all older objects and all other timelines are cold.
 
 use std::sync::Arc;
 
-use cairn_archive::format::{self, Part, TOLERANCE, Timeline};
-use cairn_archive::{Catalog, Error, Period, Point, Replay, Target, Workspace, verify};
+use cairn_archive::format::{self, Part, Segment, TOLERANCE, Timeline};
+use cairn_archive::{Base, Catalog, Error, Period, Point, Replay, Scope, Target, Workspace, verify};
 use cairn_core::backend::mem::MemBackend;
 use cairn_core::backend::{Backend, Table};
 use cairn_core::error::Fatal;
 use cairn_core::lease::Lease;
 use cairn_core::mvcc::StoreView;
 use cairn_core::record::{Mark, UnixMicros};
+use cairn_core::types::{ClusterId, Index};
 
-use super::bucket::{Client, at_once};
+use super::bucket::{Access, Client, at_once};
 use super::truth::{Commit, CommitId, Contents, Truth};
 
 pub(super) type Check<T = ()> = Result<T, String>;
@@ -27,6 +28,7 @@ pub(super) struct Auditor {
     pub(super) has_damage: bool,
     pub(super) has_clock_step: bool,
     bucket: Client,
+    cluster: ClusterId,
     window: UnixMicros,
     /// The points that earlier audits saw listed, each with the creation time of its segment.
     promises: Vec<(Point, UnixMicros)>,
@@ -34,7 +36,7 @@ pub(super) struct Auditor {
     slow_restore: Option<(Point, UnixMicros)>,
 }
 
-struct InMemory;
+pub(super) struct InMemory;
 
 impl Workspace for InMemory {
     const FLUSH_BYTES: usize = 4096;
@@ -48,17 +50,18 @@ impl Workspace for InMemory {
     }
 
     fn skipped_base(&self, error: &Error) {
-        assert!(error.is_unreadable());
+        assert!(error.is_unreadable() || error.to_string().ends_with("is denied"));
     }
 }
 
 impl Auditor {
-    pub(super) fn new(bucket: Client, window: UnixMicros) -> Self {
+    pub(super) fn new(bucket: Client, cluster: ClusterId, window: UnixMicros) -> Self {
         Self {
             truth: Truth::default(),
             has_damage: false,
             has_clock_step: false,
             bucket,
+            cluster,
             window,
             promises: Vec::new(),
             slow_restore: None,
@@ -66,7 +69,12 @@ impl Auditor {
     }
 
     pub(super) fn catalog(&self) -> Catalog {
-        at_once(Catalog::read(&self.bucket)).expect("a perfect client does not fail")
+        self.read_catalog(true)
+    }
+
+    pub(super) fn read_catalog(&self, is_thorough: bool) -> Catalog {
+        let scope = Scope { cluster: Some(self.cluster), timeline: None, is_thorough };
+        at_once(Catalog::read(&self.bucket, &scope, |_, _| {})).expect("a perfect client does not fail")
     }
 
     pub(super) fn audit(&mut self) -> Check {
@@ -83,7 +91,43 @@ impl Auditor {
             self.restore_any(period)?;
             self.check_time(&catalog, period)?;
         }
-        Ok(())
+        // The catalog of a restore knows less, but must not choose a wrong state either.
+        let quick = self.read_catalog(false);
+        let Some(period) = quick.periods().nth(self.between(0, 3) as usize) else { return Ok(()) };
+        if self.has_damage {
+            self.restore_any(period).map(drop)
+        } else {
+            self.restore_among_cold_objects(period)
+        }
+    }
+
+    /// Restores a random entry while only its base and the later objects of its timeline are readable.
+    fn restore_among_cold_objects(&self, period: &Period) -> Check {
+        let timeline = period.timeline;
+        let index = Index(self.between(period.first.index.0 as i64, period.last.index.0 as i64) as u64);
+        let mut bases = period.bases.iter().rev().filter(|base| base.index <= index);
+        let complete =
+            |base: &Base| Some((base.name.clone(), at_once(base.manifest(&self.bucket, timeline)).ok()??));
+        let (base, manifest) = bases.find_map(complete).ok_or("a period has no base")?;
+        let needed = [
+            timeline.manifest(&base)..timeline.path("bases0"),
+            timeline.parts(&base)..timeline.path("parts0"),
+            timeline.segment(manifest.segment.number)..timeline.path("log0"),
+        ];
+        let set_access = |others| {
+            for (name, object) in &mut self.bucket.server.borrow_mut().objects {
+                if !needed.iter().any(|names| names.contains(name)) && object.access != Access::Denied {
+                    object.access = others;
+                }
+            }
+        };
+        set_access(Access::Cold);
+        let restored = match at_once(self.read_catalog(false).locate(&self.bucket, Target::Index(index))) {
+            Ok(point) if point.mark.index == index => self.try_restore(&point).map(drop),
+            other => Err(format!("entry {index} is located as {:?}", other.map(|point| point.mark))),
+        };
+        set_access(Access::Open);
+        restored.map_err(|error| format!("a restore needs an object of another point: {error}"))
     }
 
     /// Restores a random revision of a period.
@@ -133,17 +177,26 @@ impl Auditor {
         let run = || at_once(verify(&self.bucket, &InMemory, period, &period.bases));
         run().map_err(|error| format!("the verification fails: {error}"))?;
         let [_, .., base] = period.bases.as_slice() else { return Ok(()) };
-        for name in (0..base.manifest.parts).map(|number| period.timeline.part(&base.name, number)) {
+        let manifest = at_once(base.manifest(&self.bucket, period.timeline)).ok().flatten();
+        let mut intact = None;
+        for name in (0..manifest.expect("the base was verified").parts)
+            .map(|number| period.timeline.part(&base.name, number))
+        {
             let mut part: Part = at_once(format::read(&self.bucket, &name)).expect("the base was verified");
             let Some(at) = part.iter().position(|(table, ..)| *table > Table::Leases as u8) else { continue };
             let (table, key, value) = Lease { id: i64::MAX, ttl: 5, remaining_ttl: 0 }.row();
             part.insert(at, (table as u8, key, value.unwrap_or_default()));
             let mut server = self.bucket.server.borrow_mut();
-            server.objects.get_mut(&name).expect("the part was read").data = Some(format::encode(&part, 0));
-            server.note("diverged base", name);
+            server.note("diverged base", &name);
+            let data = &mut server.objects.get_mut(&name).expect("the part was read").data;
+            intact = Some((name, data.replace(format::encode(&part, 0))));
             break;
         }
-        if run().is_ok() {
+        let result = run();
+        if let Some((name, data)) = intact {
+            self.bucket.server.borrow_mut().objects.get_mut(&name).expect("the part was read").data = data;
+        }
+        if result.is_ok() {
             Err("the verification accepts a base that differs from the replay".to_owned())
         } else {
             Ok(())
@@ -162,7 +215,14 @@ impl Auditor {
             Err(error) => return Err(format!("a listed time is refused: {error}")),
         };
         if (point.period.timeline, point.period.first) != (period.timeline, period.first) {
-            return Err("a time in two periods is not refused".to_owned());
+            // Only the bucket's clock may decide between two periods, and only within a timeline.
+            let other = at_once(period.locate(&self.bucket, Target::Time(time)))
+                .map_err(|error| error.to_string())?;
+            let is_proven = point.period.timeline == period.timeline
+                && self.clock_difference(&point) <= 2 * TOLERANCE
+                && self.clock_difference(&other) > 60_000_000;
+            self.bucket.server.borrow_mut().note("refuted time", time);
+            return if is_proven { Ok(()) } else { Err("a time in two periods is not refused".to_owned()) };
         }
         let restored = self.commit_at(period.timeline, point.mark);
         let mut later = self.history(period.timeline).take_while(|commit| commit.id != restored.id);
@@ -177,6 +237,13 @@ impl Auditor {
             ));
         }
         Ok(())
+    }
+
+    /// Returns how far the bucket's time for a point's segment is from the member's time.
+    fn clock_difference(&self, point: &Point) -> UnixMicros {
+        let name = point.period.timeline.segment(point.segment);
+        let segment: Segment = at_once(format::read(&self.bucket, &name)).expect("the segment was judged");
+        (self.bucket.server.borrow().objects[&name].stamp - segment.head.end.mark.time).abs()
     }
 
     fn check_retention(&mut self, catalog: &Catalog) -> Check {

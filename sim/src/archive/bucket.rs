@@ -1,6 +1,6 @@
-//! A bucket that is slow, goes down, loses replies and completes requests late.
+//! A bucket that is slow, throttles, goes down, fills up, loses replies, completes requests late, and has a wrong clock.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -19,7 +19,18 @@ const START: UnixMicros = 1_800_000_000_000_000;
 pub(super) struct Object {
     /// `None` if the object is damaged.
     pub(super) data: Option<Bytes>,
+    /// The true time of the creation, and the time on the server's clock.
     pub(super) created: UnixMicros,
+    pub(super) stamp: UnixMicros,
+    pub(super) access: Access,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    Open,
+    Cold,
+    /// Every read fails in the same way as during an outage.
+    Denied,
 }
 
 /// The storage server, which also has the run's clock and generator.
@@ -28,17 +39,28 @@ pub(super) struct Server {
     pub(super) rng: Rng,
     pub(super) objects: BTreeMap<String, Object>,
     pub(super) down_until: Time,
+    /// Until then, half of the requests are refused, and uploads are slow.
+    pub(super) throttled_until: Time,
+    /// The number of objects at which the bucket is full.
+    pub(super) capacity: usize,
+    /// How far the server's clock is ahead of the true time.
+    pub(super) clock_error: UnixMicros,
+    /// The objects that Cairn has not created.
+    pub(super) foreign: BTreeSet<String>,
+    pub(super) requests: Cell<u64>,
+    /// Whether a timeline has started beyond the revisions of all earlier ones.
+    pub(super) has_skipped_revisions: bool,
     pub(super) loss_percent: u64,
     pub(super) has_conditions: bool,
-    /// How far the members' clocks are ahead of the server's.
+    /// How far the members' clocks are ahead of the true time.
     pub(super) clock_offset: UnixMicros,
     /// The furthest command that each timeline has had, by the timeline's directory.
     pub(super) tips: BTreeMap<String, Anchor>,
     /// The creation times of the newest segment and of all manifests.
     pub(super) last_segment_at: UnixMicros,
     pub(super) manifests_at: Vec<UnixMicros>,
-    /// An object whose contents were replaced.
-    pub(super) overwritten: Option<String>,
+    /// A forbidden action of a writer.
+    pub(super) offence: Option<String>,
     pub(super) reached: BTreeSet<&'static str>,
     pub(super) verbose: bool,
     /// Creations and deletions whose client has given up, each with its time.
@@ -52,13 +74,19 @@ impl Server {
             rng,
             objects: BTreeMap::new(),
             down_until: Time(0),
+            throttled_until: Time(0),
+            capacity: usize::MAX,
+            clock_error: 0,
+            foreign: BTreeSet::new(),
+            requests: Cell::new(0),
+            has_skipped_revisions: false,
             loss_percent: 0,
             has_conditions: true,
             clock_offset: 0,
             tips: BTreeMap::new(),
             last_segment_at: 0,
             manifests_at: Vec::new(),
-            overwritten: None,
+            offence: None,
             reached: BTreeSet::new(),
             verbose,
             late: Vec::new(),
@@ -80,6 +108,13 @@ impl Server {
         START + micros(self.now.since(Time(0))) + self.clock_offset
     }
 
+    /// Stores another program's object.
+    pub(super) fn add_foreign(&mut self, name: String, access: Access) {
+        let object = Object { data: Some("foreign".into()), created: 0, stamp: 0, access };
+        self.objects.insert(name.clone(), object);
+        self.foreign.insert(name);
+    }
+
     /// Records that the run has reached a situation.
     pub(super) fn note(&mut self, what: &'static str, detail: impl std::fmt::Debug) {
         self.reached.insert(what);
@@ -91,12 +126,21 @@ impl Server {
     fn write(&mut self, name: &str, data: Option<Bytes>) -> Result<()> {
         let Some(data) = data else {
             self.note("deletion", name);
+            if self.foreign.contains(name) {
+                self.offence = Some(format!("a writer has deleted the foreign object {name}"));
+            }
             self.objects.remove(name);
             return Ok(());
         };
+        if self.objects.len() >= self.capacity {
+            self.note("full bucket", name);
+            return Err(Error::Full("no space".to_owned()));
+        }
         match self.objects.get(name) {
             Some(_) if self.has_conditions => return Err(Error::Exists(name.to_owned())),
-            Some(Object { data: Some(old), .. }) if *old != data => self.overwritten = Some(name.to_owned()),
+            Some(Object { data: Some(old), .. }) if *old != data => {
+                self.offence = Some(format!("a writer has replaced {name}"))
+            }
             _ => {}
         }
         self.note("creation", name);
@@ -104,13 +148,18 @@ impl Server {
         if let Some((timeline, _)) = name.split_once("log/") {
             let (Segment { head, .. }, _) =
                 cairn_core::decode::from_slice(&data[1..]).expect("a segment decodes");
+            let highest = self.tips.values().map(|tip| tip.mark.counters.revision).max();
+            self.has_skipped_revisions |=
+                head.number == 0 && highest.is_some_and(|highest| highest < head.end.mark.counters.revision);
             let tip = self.tips.entry(timeline.to_owned()).or_insert(head.end);
             *tip = std::cmp::max_by_key(*tip, head.end, |anchor| anchor.mark.index);
             self.last_segment_at = created;
         } else if name.contains("/bases/") {
             self.manifests_at.push(created);
         }
-        self.objects.insert(name.to_owned(), Object { data: Some(data), created });
+        let stamp = created + self.clock_error;
+        self.objects
+            .insert(name.to_owned(), Object { data: Some(data), created, stamp, access: Access::Open });
         Ok(())
     }
 }
@@ -147,13 +196,35 @@ impl Client {
         if is_lost { Err(Error::Unavailable("no response".to_owned())) } else { Ok(()) }
     }
 
+    /// Refuses or delays a request of this size while the server throttles.
+    async fn admit(&self, bytes: usize) -> Result<()> {
+        self.server.borrow().requests.update(|count| count + 1);
+        if self.is_perfect {
+            return Ok(());
+        }
+        {
+            let mut server = self.server.borrow_mut();
+            if server.now >= server.throttled_until {
+                return Ok(());
+            }
+            if server.rng.chance(1, 2) {
+                server.note("throttled request", ());
+                return Err(Error::Unavailable("slow down".to_owned()));
+            }
+        }
+        self.sleep(Duration::from_millis(bytes.min(3000) as u64)).await;
+        Ok(())
+    }
+
     async fn read<T>(&self, read: impl FnOnce(&Server) -> T) -> Result<T> {
+        self.admit(0).await?;
         self.travel().await?;
         let result = read(&self.server.borrow());
         self.travel().await.map(|()| result)
     }
 
     async fn write(&self, name: &str, data: Option<Bytes>) -> Result<()> {
+        self.admit(data.as_ref().map_or(0, Bytes::len)).await?;
         if let Err(error) = self.travel().await {
             let Server { rng, now, late, .. } = &mut *self.server.borrow_mut();
             if rng.chance(1, 2) {
@@ -172,15 +243,24 @@ impl Bucket for Client {
     }
 
     async fn get(&self, name: &str) -> Result<Bytes> {
-        let found = self.read(|server| server.objects.get(name).map(|object| object.data.clone())).await?;
-        let found = found.ok_or_else(|| Error::Missing(name.to_owned()))?;
-        found.ok_or_else(|| Error::Damaged(name.to_owned(), "wrong checksum".to_owned()))
+        let get = |server: &Server| match server.objects.get(name) {
+            None => Err(Error::Missing(name.to_owned())),
+            Some(Object { access: Access::Cold, .. }) => Err(Error::Cold(name.to_owned())),
+            Some(Object { access: Access::Denied, .. }) => {
+                Err(Error::Unavailable(format!("{name} is denied")))
+            }
+            Some(Object { data: None, .. }) => {
+                Err(Error::Damaged(name.to_owned(), "wrong checksum".to_owned()))
+            }
+            Some(Object { data: Some(data), .. }) => Ok(data.clone()),
+        };
+        self.read(get).await?
     }
 
     async fn objects(&self, directory: &str) -> Result<Vec<Entry>> {
         let prefix = if directory.is_empty() { String::new() } else { format!("{directory}/") };
         let entry = |(name, object): (&String, &Object)| {
-            Some(Entry { name: name.strip_prefix(&prefix)?.to_owned(), created: object.created })
+            Some(Entry { name: name.strip_prefix(&prefix)?.to_owned(), created: object.stamp })
         };
         self.read(|server| server.objects.range(prefix.clone()..).map_while(entry).collect()).await
     }

@@ -1,11 +1,13 @@
 //! Simulates the continuous archive. Clusters of production nodes run the production writers against one faulty
-//! bucket, while members crash, pause and are cut off, clocks step, and operators restore, wipe and clone clusters.
+//! bucket, while members crash, pause and are cut off, clocks step or disagree, and operators restore, wipe and clone
+//! clusters. `faults` has the list.
 //!
 //! `audit` checks the archive every few seconds. When the faults end, each cluster's writes must be restorable within
-//! two seconds again, and old bases must disappear.
+//! two seconds again, every gap must have been reported, and old bases must disappear, also from a full bucket.
 
 mod audit;
 mod bucket;
+mod faults;
 mod load;
 mod site;
 #[cfg(test)]
@@ -19,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_archive::format::micros;
-use cairn_archive::{Options, Target};
+use cairn_archive::{Base, Catalog, Options, Period, Target};
 use cairn_checkers::Violation;
 use cairn_core::backend::mem::MemBackend;
 use cairn_core::backend::{Backend, Batch, Table};
@@ -34,6 +36,7 @@ use cairn_core::wal::Metadata;
 
 use self::audit::{Auditor, Check};
 use self::bucket::{Client, Server, at_once};
+use self::faults::Fault;
 use self::site::{Settings, Site};
 use crate::planted::{self, Bug};
 use crate::random::{pick, sometimes};
@@ -44,6 +47,8 @@ const FAULT_SECONDS: u64 = 50;
 /// This covers an election, the wait of a leader for its followers' entries, and a base.
 const RECOVERY_SECONDS: u64 = 45;
 const HOUR: i64 = 3_600_000_000;
+/// This much memory or disk holds all entries of a run.
+const AMPLE_BYTES: u64 = 1 << 20;
 
 /// Runs one seed, and returns the notable situations that it reached.
 ///
@@ -53,7 +58,7 @@ pub fn run(seed: u64, bug: Option<Bug>, verbose: bool) -> Result<BTreeSet<&'stat
     planted::plant(bug);
     let mut rng = Rng::derive(seed, &[0x6172_6368]);
     let mut world = World::new(draw_settings(&mut rng), rng, verbose);
-    let result = world.run_faults().and_then(|()| world.recover());
+    let result = world.run_faults().and_then(|()| world.recover()).and_then(|()| world.shorten_retention());
     let server = world.server();
     match result {
         Ok(()) => Ok(server.reached.clone()),
@@ -75,26 +80,8 @@ fn draw_settings(rng: &mut Rng) -> Settings {
         size,
         log_bytes_max: pick(rng, &[12_000, 1 << 20]),
         flush_entries_max: pick(rng, &[4, 50, 1000]),
+        disk_bytes: pick(rng, &[0, 24_000, AMPLE_BYTES, AMPLE_BYTES]),
     }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fault {
-    Outage,
-    Isolation,
-    Pause,
-    ClockStep,
-    Idleness,
-    Restart,
-    Restore,
-    Clone,
-    Damage,
-}
-
-impl Fault {
-    /// The faults that never justify a new timeline, as long as the members' memory suffices.
-    const MILD: [Self; 5] = [Self::Outage, Self::Isolation, Self::Pause, Self::ClockStep, Self::Idleness];
-    const SEVERE: [Self; 4] = [Self::Restart, Self::Restore, Self::Clone, Self::Damage];
 }
 
 struct World {
@@ -105,6 +92,9 @@ struct World {
     sites: Vec<Site>,
     is_idle: bool,
     may_fork: bool,
+    /// The kinds of faults that this run may have, and those that it has had.
+    faults: Vec<Fault>,
+    injected: Vec<Fault>,
 }
 
 impl World {
@@ -113,9 +103,20 @@ impl World {
         server.clock_offset = pick(&mut rng, &[0, HOUR, -HOUR]);
         server.note("start", &settings);
         let bucket = Client { server: Rc::new(server.into()), is_perfect: true };
-        let auditor = Auditor::new(bucket.clone(), micros(settings.options.retention));
-        let may_fork = settings.log_bytes_max < 1 << 20;
-        let mut world = Self { rng, settings, bucket, auditor, sites: Vec::new(), is_idle: false, may_fork };
+        let auditor =
+            Auditor::new(bucket.clone(), settings.options.cluster, micros(settings.options.retention));
+        let may_fork = settings.disk_bytes.max(settings.log_bytes_max as u64) < AMPLE_BYTES;
+        let mut world = Self {
+            rng,
+            settings,
+            bucket,
+            auditor,
+            sites: Vec::new(),
+            is_idle: false,
+            may_fork,
+            faults: Vec::new(),
+            injected: Vec::new(),
+        };
         world.bootstrap(None);
         world
     }
@@ -131,11 +132,10 @@ impl World {
         }
         self.may_fork |= self.auditor.catalog().timelines.is_empty();
         self.server().loss_percent = sometimes(&mut self.rng, 8);
-        let faults: Vec<Fault> =
-            Fault::MILD.into_iter().chain(Fault::SEVERE).filter(|_| self.rng.chance(2, 5)).collect();
+        self.faults = Fault::draw(&mut self.rng);
         for second in 0..FAULT_SECONDS {
-            if !faults.is_empty() && self.rng.chance(1, 4) {
-                let fault = pick(&mut self.rng, &faults);
+            if !self.faults.is_empty() && self.rng.chance(1, 4) {
+                let fault = pick(&mut self.rng, &self.faults);
                 self.inject(fault)?;
             } else if self.rng.chance(1, 5) {
                 self.heal();
@@ -151,6 +151,7 @@ impl World {
     fn heal(&mut self) {
         self.server().note("healing", ());
         self.is_idle = false;
+        self.server().capacity = usize::MAX;
         self.sites.iter_mut().for_each(Site::heal);
     }
 
@@ -183,60 +184,7 @@ impl World {
                 }
             }
         }
-        self.server().overwritten.take().map_or(Ok(()), |name| Err(format!("a writer has replaced {name}")))
-    }
-
-    fn inject(&mut self, fault: Fault) -> Check {
-        let at = self.rng.below(self.sites.len() as u64) as usize;
-        let cluster = self.sites[at].cluster.clone();
-        let (ids, leader) = (cluster.borrow().ids(), cluster.borrow().leader());
-        if ids.is_empty() {
-            return Ok(());
-        }
-        let victim = leader.filter(|_| self.rng.chance(2, 3)).unwrap_or_else(|| pick(&mut self.rng, &ids));
-        self.server().note("fault", (fault, at, victim));
-        self.may_fork |= Fault::SEVERE.contains(&fault);
-        match fault {
-            Fault::Outage => {
-                let end = Duration::from_secs(pick(&mut self.rng, &[1, 4, 12, 30]));
-                let mut server = self.server();
-                server.down_until = server.now + end;
-            }
-            Fault::Isolation => cluster.borrow_mut().faults.isolated = [victim].into(),
-            Fault::Pause => self.sites[at].paused.extend(cluster.borrow_mut().members.remove_entry(&victim)),
-            Fault::ClockStep => {
-                self.auditor.has_clock_step = true;
-                self.server().clock_offset += pick(&mut self.rng, &[-1_000_000, -8_000_000, -HOUR, HOUR]);
-            }
-            Fault::Idleness => self.is_idle = true,
-            Fault::Restart => self.sites[at].restart(victim),
-            Fault::Restore => {
-                let catalog = self.auditor.catalog();
-                // The last choice is a cluster that starts empty, with its old flags.
-                let period =
-                    catalog.periods().nth(self.rng.below(catalog.periods().count() as u64 + 1) as usize);
-                self.bootstrap(period.map(|period| self.auditor.restore_any(period)).transpose()?.flatten());
-            }
-            Fault::Clone => self.clone_site(at),
-            Fault::Damage => {
-                self.auditor.has_damage = true;
-                let objects = &mut self.bucket.server.borrow_mut().objects;
-                let name = objects
-                    .keys()
-                    .nth(self.rng.below(objects.len() as u64) as usize)
-                    .cloned()
-                    .unwrap_or_default();
-                match objects.get_mut(&name) {
-                    Some(object) if self.rng.chance(1, 2) => object.data = None,
-                    _ => drop(objects.remove(&name)),
-                }
-            }
-        }
-        if self.sites.len() > 2 || self.sites.len() == 2 && self.rng.chance(1, 2) {
-            self.server().note("lost cluster", ());
-            self.sites.remove(0);
-        }
-        Ok(())
+        self.server().offence.take().map_or(Ok(()), Err)
     }
 
     /// Starts a cluster with the same ID and a new log.
@@ -273,7 +221,14 @@ impl World {
             disks.insert(id, (log.into(), backend));
         }
         let branch = self.auditor.truth.branch(site.branch.last);
-        self.sites.push(Site::new(&self.settings, &self.bucket, branch, site.committed, disks));
+        let mut settings = self.settings.clone();
+        // In a full bucket, the original cannot defend its retention.
+        let is_claimed = self.server().objects.keys().any(|name| name.contains("/retention/"));
+        if is_claimed && !self.faults.contains(&Fault::Full) {
+            settings.options.retention =
+                pick(&mut self.rng, &[settings.options.retention, Duration::from_secs(4)]);
+        }
+        self.sites.push(Site::new(&settings, &self.bucket, branch, site.committed, disks));
     }
 
     fn recover(&mut self) -> Check {
@@ -282,6 +237,7 @@ impl World {
         }
         self.heal();
         self.server().down_until = Time(0);
+        self.server().throttled_until = Time(0);
         self.server().loss_percent = 0;
         for _ in 0..5 {
             self.run(RECOVERY_SECONDS / 5)?;
@@ -317,6 +273,62 @@ impl World {
                 }
                 auditor.check_verification(period)?;
             }
+        }
+        self.check_gaps(&catalog)
+    }
+
+    /// Checks that the members and the catalog report the gaps of a cluster with a single history.
+    fn check_gaps(&self, catalog: &Catalog) -> Check {
+        let is_forked = self.injected.iter().any(|fault| matches!(fault, Fault::Restore | Fault::Clone));
+        if is_forked || self.auditor.has_damage {
+            return Ok(());
+        }
+        let server = self.server();
+        if server.has_skipped_revisions && !server.reached.contains("gap") {
+            return Err("no member has reported a gap".to_owned());
+        }
+        let breaks = catalog.breaks();
+        let mut reached = None;
+        for Period { first, last, timeline, .. } in catalog.periods() {
+            let is_first = catalog.periods().find(|period| period.timeline == *timeline).map(|it| it.first)
+                == Some(*first);
+            let is_reported = breaks.iter().any(|found| found.is_gap && found.after == *first);
+            if is_first && reached.is_some_and(|reached| reached < first.counters.revision) && !is_reported {
+                return Err(format!("the catalog omits the gap before timeline {timeline}"));
+            }
+            reached = reached.max(Some(last.counters.revision));
+        }
+        Ok(())
+    }
+
+    /// Fills the bucket, and restarts the only cluster with a shorter retention, which must delete old bases.
+    fn shorten_retention(&mut self) -> Check {
+        if self.sites.len() > 1 || self.auditor.has_damage || !self.server().has_conditions {
+            return Ok(());
+        }
+        let window = Duration::from_secs(2);
+        let site = &mut self.sites[0];
+        let ends = site.shared.values().filter_map(|shared| shared.status().end());
+        let (timeline, _) = ends.max_by_key(|(_, mark)| mark.index).ok_or("no member has a timeline")?;
+        self.bucket.server.borrow_mut().capacity = 0;
+        site.settings.options.retention = window;
+        let ids = site.cluster.borrow().ids();
+        ids.into_iter().for_each(|id| site.restart(id));
+        self.run(10)?;
+        let catalog = self.auditor.catalog();
+        let period =
+            catalog.periods().rfind(|period| period.timeline == timeline).ok_or("the timeline is gone")?;
+        self.auditor.try_restore(&period.end())?;
+        let server = self.server();
+        let is_old = |base: &&Base| {
+            server.objects[&timeline.manifest(&base.name)].created
+                < server.last_segment_at - 2 * micros(window)
+        };
+        // Without its own timeline, a member measures from the newest one, which may be a clone's.
+        if period.bases.iter().filter(is_old).count() > 2
+            && catalog.timelines.last().is_some_and(|it| it.timeline == timeline)
+        {
+            return Err("retention deletes nothing from a full bucket".to_owned());
         }
         Ok(())
     }

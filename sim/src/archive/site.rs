@@ -5,15 +5,20 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use cairn_archive::{BaseWriter, Event, LogWriter, Member, Options, Shared, measure_lag};
+use bytes::Bytes;
+use cairn_archive::{
+    BaseWriter, Event, LogWriter, Member, Options, Shared, Spilled, measure_lag, spill_backlog,
+};
 use cairn_core::api::Request;
 use cairn_core::backend::Backend;
 use cairn_core::caller::Caller;
 use cairn_core::feature::Feature;
 use cairn_core::node::{Config, Input, Node};
+use cairn_core::record::UnixMicros;
 use cairn_core::testing::{Driver, MemLog, TestCluster};
 use cairn_core::time::Time;
 use cairn_core::types::{Index, MemberId};
@@ -31,6 +36,8 @@ pub(super) struct Settings {
     pub(super) size: usize,
     pub(super) log_bytes_max: usize,
     pub(super) flush_entries_max: usize,
+    /// The free space of each member's disk.
+    pub(super) disk_bytes: u64,
 }
 
 pub(super) struct Site {
@@ -39,9 +46,13 @@ pub(super) struct Site {
     /// The last index in `branch`.
     pub(super) committed: Index,
     pub(super) paused: BTreeMap<MemberId, Driver<MemLog>>,
-    tasks: BTreeMap<MemberId, [Task; 3]>,
+    /// How far a member's clock is ahead of the other members' clocks.
+    pub(super) skews: BTreeMap<MemberId, UnixMicros>,
+    /// What each member knows about the archive.
+    pub(super) shared: BTreeMap<MemberId, Rc<Shared>>,
+    tasks: BTreeMap<MemberId, [Task; 4]>,
     bucket: Client,
-    settings: Settings,
+    pub(super) settings: Settings,
 }
 
 type Task = Pin<Box<dyn Future<Output = ()>>>;
@@ -61,6 +72,8 @@ impl Site {
             branch,
             committed,
             paused: BTreeMap::new(),
+            skews: BTreeMap::new(),
+            shared: BTreeMap::new(),
             tasks: BTreeMap::new(),
             bucket: Client { is_perfect: false, ..bucket.clone() },
             settings: settings.clone(),
@@ -85,7 +98,9 @@ impl Site {
         let wall_clock = self.bucket.server.borrow().wall_clock();
         let mut cluster = self.cluster.borrow_mut();
         let now = cluster.now + elapsed;
-        cluster.members.values_mut().for_each(|member| member.node.set_wall_clock(now, wall_clock * 1000));
+        for (id, member) in &mut cluster.members {
+            member.node.set_wall_clock(now, (wall_clock + self.skews.get(id).unwrap_or(&0)) * 1000);
+        }
         cluster.step(elapsed);
         let applied = |index: Index| {
             let mut members =
@@ -107,8 +122,9 @@ impl Site {
     }
 
     fn start(&mut self, id: MemberId, (log, backend): Disk) {
-        let host = Host { id, cluster: self.cluster.clone(), bucket: self.bucket.clone() };
-        let Settings { ref options, log_bytes_max, flush_entries_max, .. } = self.settings;
+        let Settings { ref options, log_bytes_max, flush_entries_max, disk_bytes, .. } = self.settings;
+        let cluster = self.cluster.clone();
+        let host = Host { id, cluster, bucket: self.bucket.clone(), disk_bytes, spilled: Arc::default() };
         let config = Config {
             client_urls: vec![format!("http://client-{id:x}")],
             log_bytes_max,
@@ -119,13 +135,16 @@ impl Site {
         };
         let mut member =
             Driver::start(config, log.recovered(), log, backend, host.now()).expect("the disk is intact");
-        member.node.start_feed(self.bucket.server.borrow().wall_clock() * 1000);
+        let clock = self.bucket.server.borrow().wall_clock() + self.skews.get(&id).unwrap_or(&0);
+        member.node.start_feed(clock * 1000);
         for peer in self.cluster.borrow().membership.members().map(|peer| peer.id).filter(|peer| *peer != id)
         {
             member.node.handle(host.now(), Input::PeerAnnounced { peer, features: Feature::ALL.into() });
         }
         self.cluster.borrow_mut().members.insert(id, member);
-        let parts = Rc::new((host, Shared::new(options.clone())));
+        let shared = Rc::new(Shared::new(options.clone()));
+        self.shared.insert(id, shared.clone());
+        let parts = Rc::new((host, shared));
         let task = |number| -> Task {
             let parts = parts.clone();
             Box::pin(async move {
@@ -133,7 +152,8 @@ impl Site {
                 match number {
                     0 => measure_lag(host, shared).await,
                     1 => LogWriter::new(host, &host.bucket, shared).run().await,
-                    _ => BaseWriter::new(host, &host.bucket, shared).run().await,
+                    2 => BaseWriter::new(host, &host.bucket, shared).run().await,
+                    _ => spill_backlog(host, shared).await,
                 }
             })
         };
@@ -145,6 +165,24 @@ struct Host {
     id: MemberId,
     cluster: Rc<RefCell<TestCluster>>,
     bucket: Client,
+    disk_bytes: u64,
+    /// The size of the temporary files.
+    spilled: Arc<AtomicU64>,
+}
+
+#[derive(Debug)]
+struct File(Bytes, Arc<AtomicU64>);
+
+impl Spilled for File {
+    fn read(&self) -> cairn_archive::Result<Bytes> {
+        Ok(self.0.clone())
+    }
+}
+
+impl Drop for File {
+    fn drop(&mut self) {
+        self.1.fetch_sub(self.0.len() as u64, Ordering::Relaxed);
+    }
 }
 
 impl Member for Host {
@@ -175,9 +213,27 @@ impl Member for Host {
         self.bucket.server.borrow_mut().rng.next_u64()
     }
 
+    fn spare_bytes(&self) -> u64 {
+        self.disk_bytes.saturating_sub(self.spilled.load(Ordering::Relaxed))
+    }
+
+    fn spill(&self, data: Bytes) -> cairn_archive::Result<Arc<dyn Spilled>> {
+        let bytes = data.len() as u64;
+        let mut server = self.bucket.server.borrow_mut();
+        server.note("spilled entries", self.id);
+        if self.spilled.fetch_add(bytes, Ordering::Relaxed) + bytes > self.disk_bytes / 4 {
+            server.offence =
+                Some("the unarchived entries take more than a quarter of the free space".to_owned());
+        }
+        Ok(Arc::new(File(data, self.spilled.clone())))
+    }
+
     fn report(&self, event: Event) {
         let what = match event {
             Event::TimelineStarted(..) => "new timeline",
+            Event::Gap(..) => "gap",
+            Event::ClockCorrected(_) => "corrected clock",
+            Event::LongerRetention(_) => "longer retention",
             Event::BaseWritten(..) => "base",
             Event::TimelineDeleted(_) => "deleted timeline",
             Event::FollowerUploaded => "upload by a follower",

@@ -1,11 +1,21 @@
 //! A sample of seeds, and scenarios whose exact outcome the random runs do not judge.
 
-use cairn_archive::format::{self, Segment};
+use cairn_archive::format::{self, Part, Segment};
+use cairn_archive::{Replay, request_base, verify};
+use cairn_core::api::{MigrationOp, MigrationRequest, Request};
+use cairn_core::testing::TestCluster;
 
+use super::audit::InMemory;
+use super::bucket::Access;
 use super::*;
 
 /// Returns three members that have archived for ten seconds.
 fn healthy() -> World {
+    healthy_with(|_| {})
+}
+
+/// Like `healthy`, with other settings.
+fn healthy_with(change: impl FnOnce(&mut Settings)) -> World {
     let (cluster, day) = (membership(3).id(), Duration::from_secs(86_400));
     let options = Options {
         cluster,
@@ -14,11 +24,11 @@ fn healthy() -> World {
         object_bytes: 1 << 20,
         release: String::new(),
     };
-    let mut world = World::new(
-        Settings { options, size: 3, log_bytes_max: 1 << 20, flush_entries_max: 4 },
-        Rng::new(1),
-        false,
-    );
+    let mut settings =
+        Settings { options, size: 3, log_bytes_max: 1 << 20, flush_entries_max: 4, disk_bytes: 0 };
+    change(&mut settings);
+    let mut world = World::new(settings, Rng::new(1), false);
+    world.server().clock_offset = 0;
     world.run(10).unwrap();
     world
 }
@@ -32,8 +42,19 @@ fn locate(world: &World, target: Target) -> Result<i64, String> {
 fn seeds_pass_and_reach_the_rare_situations() {
     let run = |seed| run(seed, None, false).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     let reached: BTreeSet<&str> = (1..=60).flat_map(run).collect();
-    for situation in ["ambiguous time", "deleted timeline", "diverged base", "late write", "refused restore"]
-    {
+    for situation in [
+        "ambiguous time",
+        "cold timeline",
+        "deleted timeline",
+        "diverged base",
+        "full bucket",
+        "gap",
+        "late write",
+        "longer retention",
+        "refused restore",
+        "spilled entries",
+        "throttled request",
+    ] {
         assert!(reached.contains(situation), "{situation}");
     }
 }
@@ -61,7 +82,7 @@ fn a_follower_uploads_the_entries_that_a_restarted_leader_lacks() {
     let (leader, target) = (cluster.borrow().leader().unwrap(), cluster.borrow().follower());
     world.sites[0].restart(target);
     world.run(3).unwrap();
-    cluster.borrow_mut().submit(leader, cairn_core::api::Request::MoveLeader { target });
+    cluster.borrow_mut().submit(leader, Request::MoveLeader { target });
     world.run(30).unwrap();
     assert_eq!(cluster.borrow().leader(), Some(target));
     world.recover().unwrap();
@@ -84,7 +105,7 @@ fn the_times_of_an_outage_come_from_a_member_that_was_present() {
         world.heal();
         world.run(1).unwrap();
         if leads {
-            cluster.borrow_mut().submit(leader, cairn_core::api::Request::MoveLeader { target });
+            cluster.borrow_mut().submit(leader, Request::MoveLeader { target });
         }
         world.run(seconds).unwrap();
         world.recover().unwrap();
@@ -127,4 +148,260 @@ fn an_emptied_bucket_gets_a_new_base_within_a_minute() {
     let goal = world.sites[0].branch.model.revision;
     world.run(60).unwrap();
     assert!(locate(&world, Target::Latest).unwrap() > goal);
+}
+
+fn revision(world: &World) -> i64 {
+    world.sites[0].branch.model.revision
+}
+
+#[test]
+fn a_backlog_above_the_memory_limit_leaves_a_gap_only_without_disk_space() {
+    for (disk_bytes, gaps) in [(1 << 20, 0), (0, 1)] {
+        let mut world = healthy_with(|settings| {
+            settings.log_bytes_max = 12_000;
+            settings.disk_bytes = disk_bytes;
+        });
+        world.server().down_until = Time(u64::MAX);
+        world.run(60).unwrap();
+        world.recover().unwrap();
+        assert_eq!(world.auditor.catalog().breaks().iter().filter(|found| found.is_gap).count(), gaps);
+        let statuses: Vec<_> = world.sites[0].shared.values().map(|shared| shared.status()).collect();
+        assert_eq!(statuses.iter().filter(|status| status.gap.is_some()).count(), gaps);
+        assert!(statuses.iter().all(|status| status.spilled_bytes == 0));
+    }
+}
+
+#[test]
+fn a_restore_is_a_break_but_no_gap() {
+    let mut world = healthy();
+    let period = world.auditor.catalog().timelines[0].periods[0].clone();
+    world.sites.clear();
+    world.bootstrap(world.auditor.try_restore(&period.end()).unwrap());
+    world.run(10).unwrap();
+    assert!(matches!(world.auditor.catalog().breaks()[..], [found] if !found.is_gap));
+}
+
+#[test]
+fn an_idle_member_knows_after_a_snapshot_that_the_archive_is_complete() {
+    let mut world = healthy_with(|settings| settings.log_bytes_max = 4000);
+    let cluster = world.sites[0].cluster.clone();
+    let follower = cluster.borrow().follower();
+    cluster.borrow_mut().faults.isolated.insert(follower);
+    world.run(30).unwrap();
+    // The leases and the v2 keys end meanwhile.
+    world.is_idle = true;
+    world.run(15).unwrap();
+    world.sites[0].heal();
+    world.run(20).unwrap();
+    assert_eq!(world.sites[0].shared[&follower].status().lag, Duration::ZERO);
+}
+
+#[test]
+fn the_times_of_an_idle_cluster_are_restorable_and_those_of_a_lost_one_are_not() {
+    let mut world = healthy();
+    world.is_idle = true;
+    world.run(60).unwrap();
+    let time = world.server().wall_clock();
+    world.run(65).unwrap();
+    assert_eq!(locate(&world, Target::Time(time)), Ok(revision(&world)));
+    world.sites.clear();
+    let later = world.server().wall_clock() + 1;
+    assert!(locate(&world, Target::Time(later)).unwrap_err().contains("the archive ends with"));
+}
+
+#[test]
+fn a_new_leader_with_a_wrong_clock_keeps_the_times_of_the_timeline() {
+    for skew in [-HOUR, HOUR] {
+        let mut world = healthy();
+        let cluster = world.sites[0].cluster.clone();
+        let leader = cluster.borrow().leader().unwrap();
+        let target = cluster.borrow().follower();
+        world.sites[0].skews.insert(target, skew);
+        world.run(5).unwrap();
+        cluster.borrow_mut().submit(leader, Request::MoveLeader { target });
+        world.run(5).unwrap();
+        let time = world.server().wall_clock();
+        let expected = revision(&world);
+        world.run(5).unwrap();
+        assert_eq!(cluster.borrow().leader(), Some(target));
+        assert_eq!(locate(&world, Target::Time(time)), Ok(expected));
+        assert!(
+            locate(&world, Target::Time(time - HOUR / 2)).unwrap_err().contains("the archive starts with")
+        );
+    }
+}
+
+#[test]
+fn the_bucket_dates_the_times_that_a_clock_has_jumped_over() {
+    let mut world = healthy();
+    world.server().clock_offset += HOUR;
+    world.run(3).unwrap();
+    let skipped = world.server().wall_clock() - HOUR / 2;
+    assert!(locate(&world, Target::Time(skipped)).unwrap_err().contains("--index"));
+    world.server().clock_offset -= HOUR;
+    world.run(5).unwrap();
+    let time = world.server().wall_clock();
+    let expected = revision(&world);
+    world.run(5).unwrap();
+    assert_eq!(locate(&world, Target::Time(time)), Ok(expected));
+}
+
+#[test]
+fn a_time_that_only_a_wrong_clock_has_shown_is_refused() {
+    let mut world = healthy();
+    world.server().clock_offset -= HOUR;
+    world.run(5).unwrap();
+    let time = world.server().wall_clock();
+    world.run(5).unwrap();
+    assert!(locate(&world, Target::Time(time)).unwrap_err().contains("had left the bucket's clock"));
+}
+
+#[test]
+fn a_restore_takes_few_requests_however_many_bases_precede_it() {
+    let mut world = healthy_with(|settings| {
+        settings.size = 1;
+        settings.options.base_interval = Duration::from_secs(1);
+    });
+    world.run(120).unwrap();
+    assert!(world.auditor.catalog().timelines[0].periods[0].bases.len() > 50);
+    let before = world.server().requests.get();
+    let target = Target::Revision(revision(&world) / 2);
+    let point = at_once(world.auditor.read_catalog(false).locate(&world.bucket, target)).unwrap();
+    world.auditor.try_restore(&point).unwrap();
+    let requests = world.server().requests.get() - before;
+    assert!(requests < 30, "{requests}");
+}
+
+#[test]
+fn an_unreadable_old_timeline_does_not_stop_the_archive() {
+    let mut world = healthy();
+    world.sites.clear();
+    world.server().objects.values_mut().for_each(|object| object.access = Access::Denied);
+    let old = world.auditor.catalog().timelines[0].timeline;
+    let last =
+        world.server().objects.keys().rfind(|name| name.starts_with(&old.path("log"))).cloned().unwrap();
+    world.server().objects.get_mut(&last).unwrap().access = Access::Cold;
+    world.bootstrap(None);
+    world.run(10).unwrap();
+    world.server().objects.get_mut(&last).unwrap().access = Access::Denied;
+    world.server().down_until = Time(u64::MAX);
+    world.run(5).unwrap();
+    world.auditor.has_damage = true;
+    world.may_fork = true;
+    world.recover().unwrap();
+    assert_eq!(world.auditor.catalog().timelines.len(), 2);
+}
+
+#[test]
+fn a_failed_verification_gets_a_new_base() {
+    let mut world = healthy();
+    let period = world.auditor.catalog().timelines[0].periods[0].clone();
+    world.server().objects.get_mut(&period.timeline.segment(3)).unwrap().data = None;
+    assert!(at_once(verify(&world.bucket, &InMemory, &period, &period.bases)).unwrap_err().needs_new_base());
+    at_once(request_base(&world.bucket, period.timeline, &period.bases[0])).unwrap();
+    world.run(62).unwrap();
+    let period = world.auditor.catalog().timelines[0].periods[0].clone();
+    at_once(verify(&world.bucket, &InMemory, &period, &Base::trusted(&period.bases))).unwrap();
+    at_once(Replay::to(&world.bucket, &InMemory, &period.end())).unwrap();
+}
+
+/// Returns one member that writes a base every two seconds, and keeps them for this long.
+fn with_retention(seconds: u64) -> World {
+    healthy_with(|settings| {
+        settings.size = 1;
+        settings.options.retention = Duration::from_secs(seconds);
+        settings.options.base_interval = Duration::from_secs(2);
+    })
+}
+
+#[test]
+fn timelines_expire_although_none_outlasts_the_window() {
+    let mut world = with_retention(10);
+    let id = world.sites[0].cluster.borrow().ids()[0];
+    for _ in 0..10 {
+        world.server().capacity = 0;
+        world.run(2).unwrap();
+        world.sites[0].restart(id);
+        world.heal();
+        world.run(5).unwrap();
+        world.auditor.audit().unwrap();
+    }
+    assert!(world.server().tips.len() > 8);
+    assert!(world.auditor.catalog().timelines.len() <= 4);
+}
+
+#[test]
+fn a_jump_of_the_only_clock_deletes_nothing() {
+    let mut world = with_retention(120);
+    let first = world.auditor.catalog().timelines[0].periods[0].first;
+    world.server().clock_offset += HOUR;
+    world.server().clock_error += HOUR;
+    world.run(70).unwrap();
+    assert_eq!(world.auditor.catalog().timelines[0].periods[0].first, first);
+}
+
+#[test]
+fn a_shorter_retention_applies_only_after_the_longer_one_has_gone() {
+    let mut world = with_retention(86_400);
+    world.is_idle = true;
+    world.settings.options.retention = Duration::from_secs(10);
+    world.clone_site(0);
+    world.run(5).unwrap();
+    world.is_idle = false;
+    let start = |world: &World| world.auditor.catalog().periods().next().unwrap().first;
+    let first = start(&world);
+    world.run(250).unwrap();
+    assert_eq!(start(&world), first);
+    world.sites.remove(0);
+    world.run(300).unwrap();
+    let catalog = world.auditor.catalog();
+    let (timeline, _) = world.sites[0].shared.values().find_map(|shared| shared.status().end()).unwrap();
+    assert!(catalog.periods().find(|period| period.timeline == timeline).unwrap().bases.len() < 10);
+}
+
+#[test]
+fn a_verification_ignores_the_minimum_ttl_of_each_member() {
+    let mut world = with_retention(86_400);
+    world.run(20).unwrap();
+    let period = world.auditor.catalog().timelines[0].periods[0].clone();
+    for name in period.segments.clone().map(|number| period.timeline.segment(number)) {
+        let mut segment: Segment = at_once(format::read(&world.bucket, &name)).unwrap();
+        segment.records.iter_mut().for_each(|record| record.lease_ttl_min = 75);
+        world.server().objects.get_mut(&name).unwrap().data = Some(format::encode(&segment, 0));
+    }
+    at_once(verify(&world.bucket, &InMemory, &period, &period.bases)).unwrap();
+}
+
+#[test]
+fn a_state_that_does_not_fit_into_a_snapshot_fails_its_verification() {
+    let mut world = with_retention(86_400);
+    world.run(20).unwrap();
+    let mut period = world.auditor.catalog().timelines[0].periods[0].clone();
+    let (base, name, mut part, user) = (period.bases.iter())
+        .find_map(|base| {
+            let name = period.timeline.part(&base.name, 0);
+            let part: Part = at_once(format::read(&world.bucket, &name)).unwrap();
+            let user =
+                part.iter().rposition(|(table, key, _)| *table == Table::Auth as u8 && key.len() > 1)?;
+            Some((base.clone(), name, part, user))
+        })
+        .unwrap();
+    part[user].1 = [&part[user].1[..], &[b'x'; 40_000]].concat().into();
+    world.server().objects.get_mut(&name).unwrap().data = Some(format::encode(&part, 0));
+    period.last = at_once(base.manifest(&world.bucket, period.timeline)).unwrap().unwrap().end.mark;
+    let error = at_once(verify(&world.bucket, &InMemory, &period, &[base])).unwrap_err();
+    assert!(error.to_string().contains("cannot be exported"), "{error}");
+}
+
+#[test]
+fn a_member_that_cannot_archive_by_design_has_no_lag() {
+    let mut cluster = TestCluster::new(1, |_| {});
+    cluster.run(Duration::from_secs(6));
+    let id = cluster.leader().unwrap();
+    cluster.member(id).node.start_feed(0);
+    cluster.call(id, Request::Migrate(MigrationRequest::Change(MigrationOp::Begin { source: 9 }))).unwrap();
+    cluster.run(Duration::from_secs(5));
+    let feed = cluster.member(id).node.feed();
+    assert!(feed.is_paused());
+    assert_eq!(feed.lag(), Duration::ZERO);
 }

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use crate::api::{AlarmKind, AuthRequest, DowngradeAction, MigrationRequest, Request, V2Request};
+use crate::api::{AlarmKind, AuthOp, AuthRequest, DowngradeAction, MigrationRequest, Request, V2Request};
+use crate::bolt;
 use crate::caller::Caller;
 use crate::command::{Command, Op};
 use crate::error::{Error, Fatal};
@@ -51,6 +52,12 @@ fn validate(replica: &Replica, request: &Request) -> Result<(), Error> {
         Request::DeleteRange(delete) => mvcc::check_delete_range(delete),
         Request::Txn(txn) => mvcc::check_txn(txn, ops_max),
         Request::LeaseGrant { ttl, .. } if *ttl > crate::lease::TTL_MAX => Err(Error::LeaseTtlTooLarge),
+        // The name is a key in a snapshot file, so a longer one would prevent every backup.
+        Request::Auth(AuthRequest::Change(AuthOp::UserAdd { name, .. } | AuthOp::RoleAdd { name }))
+            if bolt::text::bytes(name).len() > bolt::write::KEY_BYTES_MAX =>
+        {
+            Err(Error::RequestTooLarge)
+        }
         _ => Ok(()),
     }
 }

@@ -252,6 +252,36 @@ fn a_wrong_key_and_every_unreadable_object_are_named() {
 }
 
 #[test]
+fn a_gap_between_timelines_is_reported_everywhere() {
+    let (mut cluster, archive) = start(1, &[]);
+    let url = cluster.client_url(0);
+    let root = archive.path("archive");
+    assert!(try_ctl(&url, &format!("backup list {}", root.display())).unwrap_err().contains("file://"));
+    assert!(try_ctl(&url, &format!("role add {}", "r".repeat(40_000))).unwrap_err().contains("too large"));
+    // The member stops while a file stands in the place of its archive.
+    cluster.members[0].terminate().unwrap();
+    fs::rename(&root, archive.path("away")).unwrap();
+    fs::write(&root, "").unwrap();
+    cluster.start_all().unwrap();
+    (0..3).for_each(|_| drop(ctl(&url, "put a b")));
+    cluster.members[0].terminate().unwrap();
+    fs::remove_file(&root).unwrap();
+    fs::rename(archive.path("away"), &root).unwrap();
+    cluster.start_all().unwrap();
+    archive.wait_for(4).unwrap();
+
+    assert!(http::metric(&url, "cairn_archive_gap_timestamp_seconds").unwrap() > 0.0);
+    let daily = run(&mut archive.command("verify"));
+    assert!(daily.success() && daily.stderr.contains("has a gap between revision 1 "), "{}", daily.text());
+    let whole = run(archive.command("verify").arg("--all"));
+    assert!(!whole.success() && whole.stderr.contains("a gap precedes 1"), "{}", whole.text());
+    let export = |point: &[&str]| run(archive.command("export").arg(archive.path("snapshot.db")).args(point));
+    let refusal = export(&["--revision=2"]).stderr;
+    let index = refusal.split_once("--index ").unwrap().1.split(' ').next().unwrap();
+    assert!(export(&["--index", index]).text().contains("revision 1 "));
+}
+
+#[test]
 fn a_server_without_conditional_writes_gets_no_data() {
     let (listener, (sender, requests)) = (TcpListener::bind("127.0.0.1:0").unwrap(), mpsc::channel());
     let url = format!("--archive-url=s3://b?endpoint=http://{}", listener.local_addr().unwrap());

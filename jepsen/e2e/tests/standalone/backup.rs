@@ -61,3 +61,19 @@ fn one_member_at_a_time_writes_backups_that_can_be_restored() {
     member.start().unwrap();
     assert_eq!(ctl(&ports.client_url(), "get before"), "before\nvalue\n");
 }
+
+#[test]
+fn a_start_protects_the_backups_that_have_lost_data() {
+    let directory = tempfile::tempdir().unwrap();
+    let backup = directory.path().join("backup-20200101T000000Z.db");
+    let mut cluster = Side::Cairn.start(1, &[&format!("--backup-dir={}", directory.path().display())]);
+    let url = cluster.client_url(0);
+    // With this backup, no other one is due after the start.
+    cluster.members[0].process().wait_for_log("wrote and verified a backup").unwrap();
+    ctl(&url, "put lost value");
+    ctl(&url, &format!("snapshot save {}", backup.display()));
+    cluster.kill_all();
+    fs::remove_dir_all(&cluster.members[0].data_dir).unwrap();
+    cluster.start_all().unwrap();
+    eventually("the backup has a marker", || backup.with_added_extension("keep").exists().then_some(()));
+}

@@ -7,6 +7,10 @@ use http::StatusCode;
 use object_store::RetryError;
 use object_store::client::{HttpError, HttpErrorKind};
 
+/// The kind of the error for an object in cold storage.
+pub(crate) const COLD: ErrorKind = ErrorKind::ResourceBusy;
+/// The error codes of Ceph and MinIO for a bucket at its quota.
+const FULL_CODES: [&str; 2] = ["QuotaExceeded", "XMinioAdminBucketQuotaExceeded"];
 /// The length to which the body of an error response is cut.
 const MESSAGE_CHARS_MAX: usize = 400;
 
@@ -49,7 +53,12 @@ pub(super) fn status(error: &object_store::Error) -> Option<StatusCode> {
 /// Describes a failure by its root cause. The outer errors quote URLs, and the body of an S3 error quotes the request;
 /// both may contain a token.
 pub(super) fn describe(error: &object_store::Error) -> io::Error {
+    let cause = causes(error).last().unwrap_or(error).to_string();
+    let field = |name| Some(cause.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
     let kind = match error {
+        _ if field("Code") == Some("InvalidObjectState") => COLD,
+        _ if field("Code").is_some_and(|code| FULL_CODES.contains(&code)) => ErrorKind::StorageFull,
+        _ if status(error) == Some(StatusCode::INSUFFICIENT_STORAGE) => ErrorKind::StorageFull,
         object_store::Error::NotFound { .. } => ErrorKind::NotFound,
         // The library reports a conflict in the same way, but only a failed condition proves that the server tests it.
         object_store::Error::AlreadyExists { .. } if Failure::of(error) != Failure::Conflict => {
@@ -58,8 +67,6 @@ pub(super) fn describe(error: &object_store::Error) -> io::Error {
         object_store::Error::PermissionDenied { .. } => ErrorKind::PermissionDenied,
         _ => ErrorKind::Other,
     };
-    let cause = causes(error).last().unwrap_or(error).to_string();
-    let field = |name| Some(cause.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
     let text = field("Code")
         .map_or(cause.clone(), |code| format!("{code}: {}", field("Message").unwrap_or_default()));
     let text: String =

@@ -23,6 +23,7 @@ use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path;
 use object_store::{ListResult, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig};
 
+pub(crate) use self::failure::COLD;
 use self::proxy::Proxies;
 pub(crate) use self::retry::Report;
 use self::retry::Retries;

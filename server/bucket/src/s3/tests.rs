@@ -178,3 +178,15 @@ async fn a_wrong_address_names_its_setting() {
     assert!(s3.objects("").await.unwrap_err().to_string().contains("set region=far"));
     assert!(s3.objects("").await.unwrap_err().to_string().contains("the endpoint must not name it"));
 }
+
+#[tokio::test]
+async fn a_cold_object_and_a_full_bucket_have_their_own_kinds() {
+    let cold = b"<Error><Code>InvalidObjectState</Code></Error>";
+    let quota = b"<Error><Code>QuotaExceeded</Code></Error>";
+    let server = Server::start(&[(403, cold), (403, quota), (507, b"")]).await;
+    let s3 = server.open(None);
+    assert_eq!(s3.get("a").await.unwrap_err().kind(), COLD);
+    for _ in 0..2 {
+        assert_eq!(s3.create("a", Default::default()).await.unwrap_err().kind(), ErrorKind::StorageFull);
+    }
+}

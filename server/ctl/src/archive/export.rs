@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use cairn_archive::format::{show_mark, show_time};
-use cairn_archive::{Replay, Workspace as _};
+use cairn_archive::{Error, Replay, Workspace as _};
 use cairn_datadir::snapshot::SnapshotFile;
 use clap::Args;
 
@@ -45,12 +45,17 @@ pub(crate) async fn export(client: &Client, args: &ExportArgs) -> Outcome {
     let (store, catalog) = args.source.open(&args.words.text(0)).await?;
     let point = catalog.locate(&store, target).await?;
     let scratch = Scratch::new(std::path::absolute(file)?.parent().unwrap_or(file));
+    let skipped = |error| {
+        scratch.steps.bar.suspend(|| eprintln!("warning: {error}; the revision bump ignores that timeline"))
+    };
+    let bump = catalog.revision_bump(&store, point.mark, skipped).await;
     let replay = Replay::to(&store, &scratch, &point).await?;
     scratch.progress("writing the snapshot", 0, 1);
-    cairn_datadir::export::from_view(replay.state.finish()?, file)?;
+    cairn_datadir::export::from_view(replay.state.finish().map_err(Error::Database)?, file)?;
     drop(scratch);
 
-    let (mark, timeline, bump) = (point.mark, point.period.timeline, catalog.revision_bump(point.mark));
+    let mark = point.mark;
+    let timeline = point.period.timeline;
     output::print_line(&match client.format {
         Format::Json => Object::new()
             .text("timeline", &timeline.to_string())

@@ -9,7 +9,6 @@ use cairn_core::record::{Record, UnixMicros};
 use cairn_core::types::{EventKind, KeyRange, Revision};
 use clap::Args;
 
-use super::inspect::warn;
 use super::scratch::Scratch;
 use super::source::{self, Source};
 use crate::args::Words;
@@ -53,11 +52,18 @@ pub(crate) async fn history(client: &Client, args: &HistoryArgs) -> Outcome {
     if until < args.since {
         return Err(CtlError::args("--until must not be before --since, which is an hour ago by default"));
     }
-    let (store, catalog) = args.source.open(&args.words.text(0)).await?;
+    let overlaps = |period: &&Period| period.first.time <= until && args.since <= period.last.time;
+    let (mut store, mut catalog) = args.source.open(&args.words.text(0)).await?;
+    let mut is_whole = true;
+    for period in catalog.periods().filter(overlaps) {
+        is_whole &= period.is_whole(&store, Target::Time(args.since - 1), Target::Time(until)).await;
+    }
+    if !is_whole {
+        // Only a thorough catalog leads around missing segments.
+        (store, catalog) = args.source.open_thoroughly(&args.words.text(0)).await?;
+    }
     let newest = catalog.newest_period()?;
     let [start, end] = [catalog.periods().next().unwrap_or(newest).first, newest.last].map(show_mark);
-    warn(&catalog);
-    let overlaps = |period: &&Period| period.first.time <= until && args.since <= period.last.time;
     if !catalog.periods().any(|period| overlaps(&period)) {
         return Err(CtlError::new(
             EXIT_ERROR,
@@ -79,7 +85,7 @@ pub(crate) async fn history(client: &Client, args: &HistoryArgs) -> Outcome {
         let to = period.locate(&store, Target::Time(until)).await?;
         eprintln!("timeline {}, from {} to {}", period.timeline, show_mark(from.mark), show_mark(to.mark));
         // After a step of the clock, a period starts with a change instead of a base.
-        if from.mark.time >= args.since && period.bases[0].manifest.end.mark.index < from.mark.index {
+        if from.mark.time >= args.since && period.bases[0].index < from.mark.index {
             from.mark.index -= 1;
         }
         let scratch = Scratch::new(super::temporary::directory());
@@ -92,7 +98,7 @@ pub(crate) async fn history(client: &Client, args: &HistoryArgs) -> Outcome {
             changes.retain(|change| range.contains(&change.kv.key));
             if !changes.is_empty() {
                 has_changes = true;
-                scratch.bar.suspend(|| print(client.format, args.values, period, &record, &changes))?;
+                scratch.steps.bar.suspend(|| print(client.format, args.values, period, &record, &changes))?;
             }
         }
     }

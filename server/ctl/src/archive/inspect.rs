@@ -1,7 +1,8 @@
 //! `backup list` and `backup verify` for an archive.
 
-use cairn_archive::format::{show_mark, show_time};
-use cairn_archive::{Catalog, Period};
+use cairn_archive::format::{Timeline, show_mark, show_time};
+use cairn_archive::{Base, Break, Catalog, Error, Period};
+use cairn_bucket::Store;
 use clap::Args;
 
 use super::scratch::Scratch;
@@ -10,9 +11,6 @@ use crate::args::Words;
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::output::{self, Format, json::Object, table};
-
-/// The number of problems that are shown for one timeline.
-const PROBLEMS_MAX: usize = 5;
 
 /// The flags of `backup list`.
 #[derive(Debug, Args)]
@@ -38,8 +36,8 @@ pub(crate) struct VerifyArgs {
 /// Prints the restorable periods. Fails if there is none.
 pub(crate) async fn list(client: &Client, args: &ListArgs) -> Outcome {
     let (_, catalog) =
-        args.source.open(&args.words.only("backup list requires exactly one argument")?).await?;
-    warn(&catalog);
+        args.source.open_thoroughly(&args.words.only("backup list requires exactly one argument")?).await?;
+    warn_of_breaks(&catalog);
     let row = |Period { timeline, first, last, .. }: &Period| {
         let revisions = [first, last].map(|mark| mark.counters.revision.to_string());
         let times = [first, last].map(|mark| show_time(mark.time));
@@ -68,16 +66,18 @@ pub(crate) async fn list(client: &Client, args: &ListArgs) -> Outcome {
     }
 }
 
-/// Prints the known damage.
-pub(super) fn warn(catalog: &Catalog) {
-    for info in &catalog.timelines {
-        info.problems.iter().take(PROBLEMS_MAX).for_each(|problem| eprintln!("warning: {problem}"));
-        if info.problems.len() > PROBLEMS_MAX {
-            eprintln!("warning: timeline {} has further unreadable objects", info.timeline);
-        } else if info.periods.is_empty() && info.problems.is_empty() {
-            eprintln!("warning: timeline {} has no complete base", info.timeline);
+/// Prints the times between timelines, and returns the number of gaps among them.
+fn warn_of_breaks(catalog: &Catalog) -> usize {
+    let breaks = catalog.breaks();
+    for Break { before, after, is_gap } in &breaks {
+        let span = format!("between {} and {}", show_mark(*before), show_mark(*after));
+        if *is_gap {
+            eprintln!("warning: the archive has a gap {span}");
+        } else {
+            eprintln!("note: the archive has no point {span}; the cluster was idle, restored or cloned");
         }
     }
+    breaks.iter().filter(|found| found.is_gap).count()
 }
 
 /// Tests a restore, and leaves a receipt.
@@ -86,12 +86,12 @@ pub(crate) async fn verify(client: &Client, args: &VerifyArgs) -> Outcome {
         return Err(client.format.unsupported());
     }
     let (store, catalog) =
-        args.source.open(&args.words.only("backup verify requires exactly one argument")?).await?;
+        args.source.open_thoroughly(&args.words.only("backup verify requires exactly one argument")?).await?;
     let newest = catalog.newest_period()?;
     // After a clone has used the URL, the running cluster's timeline is not the newest, but the one that ends last.
     let last =
         catalog.timelines.iter().max_by_key(|info| info.end.map(|end| end.time)).map(|info| info.timeline);
-    warn(&catalog);
+    let gaps = warn_of_breaks(&catalog);
     for info in &catalog.timelines {
         let is_current = Some(info.timeline) == last
             || info.timeline == newest.timeline
@@ -112,15 +112,35 @@ pub(crate) async fn verify(client: &Client, args: &VerifyArgs) -> Outcome {
                 ));
             }
         };
-        let bases = &period.bases[if args.all { 0 } else { period.bases.len().saturating_sub(2) }..];
-        cairn_archive::verify(&store, &Scratch::new(super::temporary::directory()), period, bases).await?;
+        // Unless all bases are wanted, a replacement makes the damage before it irrelevant.
+        let mut bases = Base::trusted(&period.bases);
+        if args.all || bases.is_empty() {
+            bases.clone_from(&period.bases);
+        } else if let Some(suspect) = period.bases.iter().rfind(|base| base.is_suspect) {
+            eprintln!(
+                "warning: an earlier verification has failed; skipping the objects up to the base {}",
+                suspect.name
+            );
+        }
+        let bases = &bases[if args.all { 0 } else { bases.len().saturating_sub(2) }..];
+        let verified =
+            cairn_archive::verify(&store, &Scratch::new(super::temporary::directory()), period, bases).await;
+        if is_current && verified.as_ref().is_err_and(Error::needs_new_base) {
+            request_base(&store, period.timeline, bases).await;
+        }
         output::print_line(&format!(
             "timeline {}: whole from {} to {}; bases compared with the replay: {}",
             period.timeline,
-            show_mark(bases[0].manifest.end.mark),
+            show_mark(verified?),
             show_mark(period.last),
             bases.len() - 1
         ))?;
+    }
+    if args.all && gaps > 0 {
+        return Err(CtlError::new(
+            EXIT_ERROR,
+            format!("each timeline is whole, but a gap precedes {gaps} of them"),
+        ));
     }
     // A chosen timeline may be an old one, which says nothing about the running cluster's.
     if args.source.timeline.is_none()
@@ -130,4 +150,13 @@ pub(crate) async fn verify(client: &Client, args: &VerifyArgs) -> Outcome {
         eprintln!("warning: the members will not learn of this verification: {error}");
     }
     Ok(())
+}
+
+/// Asks the leader to replace the newest of the bases whose verification has failed, unless an earlier run has asked.
+async fn request_base(store: &Store, timeline: Timeline, bases: &[Base]) {
+    let Some(newest) = bases.last().filter(|_| bases.iter().all(|base| !base.is_suspect)) else { return };
+    match cairn_archive::request_base(store, timeline, newest).await {
+        Ok(()) => eprintln!("note: the leader will write a new base within a minute; then verify again"),
+        Err(error) => eprintln!("warning: cannot ask the leader for a new base: {error}"),
+    }
 }

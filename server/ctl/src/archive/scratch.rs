@@ -17,20 +17,35 @@ use crate::progress::Progress;
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
 const CACHE_BYTES: usize = 128 << 20;
 
-/// Creates databases without a name, so that no decrypted data outlives the process.
-pub(super) struct Scratch {
-    directory: PathBuf,
+/// Shows the progress of a command: as a bar on a terminal, and otherwise as occasional lines.
+pub(super) struct Steps {
     pub(super) bar: Progress,
     last_line: Cell<Instant>,
 }
 
+impl Steps {
+    pub(super) fn new() -> Self {
+        Self { bar: Progress::steps("objects"), last_line: Instant::now().into() }
+    }
+
+    pub(super) fn show(&self, step: &str, done: u64, total: u64) {
+        self.bar.set(done, Some(total));
+        if !self.bar.show(step) && self.last_line.get().elapsed() >= LINE_INTERVAL {
+            self.last_line.set(Instant::now());
+            eprintln!("{step}: {done} of {total}");
+        }
+    }
+}
+
+/// Creates databases without a name, so that no decrypted data outlives the process.
+pub(super) struct Scratch {
+    directory: PathBuf,
+    pub(super) steps: Steps,
+}
+
 impl Scratch {
     pub(super) fn new(directory: &Path) -> Self {
-        Self {
-            directory: directory.to_owned(),
-            bar: Progress::steps("objects"),
-            last_line: Instant::now().into(),
-        }
+        Self { directory: directory.to_owned(), steps: Steps::new() }
     }
 }
 
@@ -48,14 +63,10 @@ impl Workspace for Scratch {
     }
 
     fn progress(&self, step: &'static str, done: u64, total: u64) {
-        self.bar.set(done, Some(total));
-        if !self.bar.show(step) && self.last_line.get().elapsed() >= LINE_INTERVAL {
-            self.last_line.set(Instant::now());
-            eprintln!("{step}: {done} of {total}");
-        }
+        self.steps.show(step, done, total);
     }
 
     fn skipped_base(&self, error: &Error) {
-        self.bar.suspend(|| eprintln!("warning: {error}; trying an older base"));
+        self.steps.bar.suspend(|| eprintln!("warning: {error}; trying an older base"));
     }
 }

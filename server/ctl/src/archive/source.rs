@@ -5,14 +5,18 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use cairn_archive::format::micros;
-use cairn_archive::{Catalog, Target};
+use cairn_archive::{Catalog, Scope, Target};
 use cairn_bucket::{CredentialSource, Store, StoreOptions};
 use cairn_core::record::UnixMicros;
-use cairn_core::types::{ClusterId, prefix_end};
+use cairn_core::types::{ClusterId, Index, prefix_end};
 use clap::Args;
 
+use super::scratch::Steps;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::parse;
+
+/// The number of problems that are shown for one timeline.
+const PROBLEMS_MAX: usize = 5;
 
 /// The flags that open an archive.
 #[derive(Debug, Args)]
@@ -40,8 +44,17 @@ impl Source {
         self.archive_key_file.is_some() || self.archive_credentials.is_some()
     }
 
-    /// Opens the archive, and reads the catalog of the selected timelines.
+    /// Opens the archive, and reads as much of the selected timelines as a restore needs.
     pub(super) async fn open(&self, url: &str) -> Outcome<(Store, Catalog)> {
+        self.open_with(url, false).await
+    }
+
+    /// Like [`Self::open`], but lists every object of these timelines.
+    pub(super) async fn open_thoroughly(&self, url: &str) -> Outcome<(Store, Catalog)> {
+        self.open_with(url, true).await
+    }
+
+    async fn open_with(&self, url: &str, is_thorough: bool) -> Outcome<(Store, Catalog)> {
         let options = StoreOptions {
             location: url.parse().map_err(CtlError::args)?,
             key_file: self.archive_key_file.clone(),
@@ -50,24 +63,34 @@ impl Source {
         };
         let store =
             Store::open_patient(&options, |reason| eprintln!("warning: {reason}")).map_err(CtlError::args)?;
-        let mut catalog = Catalog::read(&store).await?;
+        let scope = Scope { cluster: self.cluster, timeline: self.timeline.clone(), is_thorough };
+        let display = Steps::new();
+        display.show("reading the catalog", 0, 0);
+        let progress = |done, total| display.show("listing the segments", done, total);
+        let catalog = Catalog::read(&store, &scope, progress).await?;
+        drop(display);
         if catalog.timelines.is_empty() {
-            return Err(CtlError::new(
-                EXIT_ERROR,
-                format!("{url} has no archive yet; a leader with this --archive-url starts one"),
-            ));
+            let text = if self.cluster.is_some() || self.timeline.is_some() {
+                "the archive has no such cluster or timeline; see backup list".to_owned()
+            } else {
+                format!("{url} has no archive yet; a leader with this --archive-url starts one")
+            };
+            return Err(CtlError::new(EXIT_ERROR, text));
         }
-        catalog.timelines.retain(|info| {
-            self.cluster.is_none_or(|cluster| cluster == info.timeline.cluster)
-                && self.timeline.as_ref().is_none_or(|name| *name == info.timeline.to_string())
-        });
-        if catalog.timelines.is_empty() {
-            return Err(CtlError::new(
-                EXIT_ERROR,
-                "the archive has no such cluster or timeline; see backup list",
-            ));
-        }
+        warn(&catalog);
         Ok((store, catalog))
+    }
+}
+
+/// Prints the known damage.
+fn warn(catalog: &Catalog) {
+    for info in &catalog.timelines {
+        info.problems.iter().take(PROBLEMS_MAX).for_each(|problem| eprintln!("warning: {problem}"));
+        if info.problems.len() > PROBLEMS_MAX {
+            eprintln!("warning: timeline {} has further unreadable objects", info.timeline);
+        } else if info.periods.is_empty() && info.problems.is_empty() {
+            eprintln!("warning: timeline {} has no complete base", info.timeline);
+        }
     }
 }
 
@@ -80,10 +103,18 @@ pub(super) struct At {
     /// Revision of the state
     #[arg(long, value_parser = parse::int64)]
     revision: Option<i64>,
+    /// Log index of the state, if a refusal has named one
+    #[arg(long)]
+    index: Option<u64>,
 }
 
 impl At {
     pub(super) fn target(&self) -> Outcome<Target> {
+        if let Some(index) = self.index {
+            let is_alone = self.time.is_none() && self.revision.is_none();
+            let conflict = || CtlError::args("--index cannot be set together with --time or --revision");
+            return is_alone.then_some(Target::Index(Index(index))).ok_or_else(conflict);
+        }
         match (self.time, self.revision) {
             (None, None) => Ok(Target::Latest),
             (Some(time), None) => Ok(Target::Time(time)),

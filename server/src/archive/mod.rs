@@ -1,20 +1,29 @@
 //! Runs the writers of the continuous archive beside the node: `--archive-url`.
 //!
-//! The log and the bases each have a thread, so that neither a slow database nor compression delays requests or
+//! The log, the bases and the backlog each have a thread, so that neither a slow disk nor compression delays requests or
 //! segments. The threads are never joined, because a hung mount must not keep the member from stopping.
+
+mod bucket;
+mod spill;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_archive::{BaseWriter, Event, LogWriter, Member, Options, Shared, measure_lag};
-use cairn_bucket::Store;
+use bytes::Bytes;
+use cairn_archive::format::show_mark;
+use cairn_archive::{
+    BaseWriter, Event, LogWriter, Member, Options, Shared, Spilled, measure_lag, spill_backlog,
+};
 use cairn_core::api::Request;
 use cairn_core::node::Node;
 use cairn_core::time::Time;
 use cairn_core::types::ClusterId;
+use cairn_datadir::data_dir::DataDir;
 use cairn_net::handle::Handle;
 use tokio::sync::{oneshot, watch};
 
+use self::bucket::MemberBucket;
+use self::spill::SpillDisk;
 use crate::config::ArchiveOptions;
 use crate::driver::{self, Inbox, NodeCall};
 use crate::metrics::Metrics;
@@ -34,6 +43,7 @@ pub(crate) struct Archiver {
 impl Archiver {
     pub(crate) fn start(
         options: &ArchiveOptions,
+        dir: &DataDir,
         cluster: ClusterId,
         inbox: Inbox,
         handle: Handle,
@@ -50,10 +60,15 @@ impl Archiver {
         }));
         metrics.archive().enable(shared.clone());
         let runtime = tokio::runtime::Handle::current();
-        let member = Host { inbox, handle, metrics, runtime, started: Instant::now(), shared };
+        let disk = SpillDisk::new(dir);
+        let member = Host { inbox, handle, metrics, runtime, started: Instant::now(), shared, disk };
+        let open = || {
+            let host = member.clone();
+            MemberBucket::open(&options.store, move |error| host.report(Event::Failed(error)))
+        };
         let (stop, (done, finished)) = (watch::Sender::new(()), oneshot::channel());
 
-        let (host, store, mut stopped) = (member.clone(), Store::open(&options.store)?, stop.subscribe());
+        let (host, store, mut stopped) = (member.clone(), open()?, stop.subscribe());
         spawn("archive-log", async move || {
             let mut writer = LogWriter::new(&host, &store, &host.shared);
             tokio::select! {
@@ -63,7 +78,15 @@ impl Archiver {
             }
             let _ = done.send(writer.finish().await);
         })?;
-        let (store, mut stopped) = (Store::open(&options.store)?, stop.subscribe());
+        let host = member.clone();
+        let mut stopped = stop.subscribe();
+        spawn("archive-spill", async move || {
+            tokio::select! {
+                () = spill_backlog(&host, &host.shared) => {}
+                _ = stopped.changed() => {}
+            }
+        })?;
+        let (store, mut stopped) = (open()?, stop.subscribe());
         spawn("archive-base", async move || {
             let mut writer = BaseWriter::new(&member, &store, &member.shared);
             tokio::select! {
@@ -101,6 +124,7 @@ struct Host {
     runtime: tokio::runtime::Handle,
     started: Instant,
     shared: Arc<Shared>,
+    disk: SpillDisk,
 }
 
 impl Member for Host {
@@ -133,6 +157,14 @@ impl Member for Host {
         cairn_bucket::random()
     }
 
+    fn spare_bytes(&self) -> u64 {
+        self.disk.spare_bytes()
+    }
+
+    fn spill(&self, data: Bytes) -> cairn_archive::Result<Arc<dyn Spilled>> {
+        Ok(Arc::new(self.disk.write(&data)?))
+    }
+
     fn report(&self, event: Event) {
         match event {
             Event::TimelineStarted(timeline, mark) if timeline.number > 1 => tracing::warn!(
@@ -143,6 +175,19 @@ impl Member for Host {
             Event::TimelineStarted(timeline, mark) => {
                 tracing::info!(%timeline, revision = mark.counters.revision, "started a new timeline in the archive");
             }
+            Event::Gap(before, after) => tracing::error!(
+                after = show_mark(before),
+                before = show_mark(after),
+                "the archive has a gap, because no member still has these changes"
+            ),
+            Event::ClockCorrected(micros) => tracing::warn!(
+                "correction-seconds" = micros / 1_000_000,
+                "this member's clock disagrees with another member and with the bucket; the archive uses their time"
+            ),
+            Event::LongerRetention(window) => tracing::warn!(
+                ?window,
+                "another member or cluster has used this archive with a longer retention, which applies until it has gone"
+            ),
             Event::BaseWritten(timeline, mark, bytes) => {
                 tracing::info!(%timeline, revision = mark.counters.revision, bytes, "wrote a base to the archive");
             }

@@ -1,6 +1,6 @@
 //! `defrag`, `move-leader` and `snapshot save`.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::Write as _;
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use cairn_client::error::is_refusal;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use cairn_core::go::format_duration;
-use cairn_datadir::data_dir::{new_private_file, sync_parent};
+use cairn_datadir::unfinished::Unfinished;
 use clap::{Args, Subcommand};
 use prost::Message as _;
 use tokio::time::{Instant, timeout_at};
@@ -154,15 +154,15 @@ async fn save_as(client: &Client, words: &Words) -> Outcome {
         let text = format!("snapshot must be requested to one selected node, not multiple [{endpoints}]");
         return Err(CtlError::new(EXIT_INTERRUPTED, text));
     };
-    let part = PathBuf::from(format!("{}.part", path.display()));
-    let file = new_private_file(&part).map_err(|error| {
+    let unfinished = Unfinished::create(&path).map_err(|error| {
         // Go's message has no error number.
         let text = error.to_string().to_lowercase();
         let text = text.split(" (os error").next().unwrap_or_default();
-        let part = part.display();
+        let part = format!("{}.part", path.display());
         CtlError::new(EXIT_INTERRUPTED, format!("could not open {part} (open {part}: {text})"))
     })?;
-    log::client("info", "created temporary db file", &[("path", &part.to_string_lossy())]);
+    let file = unfinished.file().try_clone()?;
+    log::client("info", "created temporary db file", &[("path", &unfinished.path().to_string_lossy())]);
     log::client("info", "fetching snapshot", &[("endpoint", endpoint)]);
     // The default timeout would be too short for a large database.
     let saved = if client.global.environment.has_command_timeout && Compat::V3_4.applies() {
@@ -172,9 +172,8 @@ async fn save_as(client: &Client, words: &Words) -> Outcome {
     } else {
         save(client, endpoint, file).await
     };
-    let saved = saved.and_then(|version| Ok(fs::rename(&part, &path).map(|()| version)?));
+    let saved = saved.and_then(|version| Ok(unfinished.finish().map(|()| version)?));
     let version = saved.map_err(|mut error| {
-        let _ = fs::remove_file(&part);
         if let Some(status) =
             error.status.as_ref().filter(|status| is_refusal(status) && Compat::V3_6.applies())
         {
@@ -182,7 +181,6 @@ async fn save_as(client: &Client, words: &Words) -> Outcome {
         }
         error.with_code(EXIT_INTERRUPTED)
     })?;
-    sync_parent(&path)?;
     log::client("info", "fetched snapshot", &[("endpoint", endpoint)]);
     log::client("info", "saved", &[("path", &path.to_string_lossy())]);
     output::print_line(&format!("Snapshot saved at {}", path.display()))?;

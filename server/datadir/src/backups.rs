@@ -21,6 +21,7 @@ use cairn_core::mvcc::StoreView;
 use crate::data_dir::{private_file, sync_parent};
 use crate::import::Source;
 use crate::snapshot::{SnapshotFile, SnapshotStatus};
+use crate::unfinished::is_temporary_name;
 
 /// An unfinished file of this age was left by a process that has exited.
 const UNFINISHED_AGE: Duration = Duration::from_secs(24 * 60 * 60);
@@ -200,9 +201,9 @@ pub fn prune(directory: &Path, newest: &str, keep: usize) -> Result<Vec<String>,
             .map_err(|error| Fatal::io(format!("cannot delete {}", backup.path.display()), &error))?;
     }
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        let name = entry.file_name().into_string().unwrap_or_default();
+        let is_unfinished = is_temporary_name(&entry.file_name(), |name| name.to_str().is_some_and(is_name));
         let age = entry.metadata().and_then(|data| data.modified()).ok().and_then(|time| time.elapsed().ok());
-        if name.strip_suffix(".part").is_some_and(is_name) && age > Some(UNFINISHED_AGE) {
+        if is_unfinished && age > Some(UNFINISHED_AGE) {
             let _ = fs::remove_file(entry.path());
         }
     }
@@ -231,6 +232,18 @@ mod tests {
 
         assert!(protect(directory.path(), &names[2]).unwrap().is_empty());
         assert_eq!(prune(directory.path(), &names[2], 1).unwrap(), names[1..2]);
+    }
+
+    #[test]
+    fn only_old_unfinished_backups_are_deleted() {
+        let directory = tempfile::tempdir().unwrap();
+        let name = name("1970-01-01T00:00:00Z");
+        let [old, running] =
+            ["0123abcd", "4567abcd"].map(|id| directory.path().join(format!("{name}.{id}.part")));
+        fs::File::create(&old).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+        fs::File::create(&running).unwrap();
+        prune(directory.path(), &name, 1).unwrap();
+        assert!(!old.exists() && running.exists());
     }
 
     #[test]

@@ -13,10 +13,11 @@ use cairn_core::error::Fatal;
 use cairn_core::export::Snapshot;
 use cairn_core::mvcc::StoreView;
 
-use crate::data_dir::{DataDir, new_private_file, sync_parent};
+use crate::data_dir::{DataDir, new_private_file};
 use crate::member_files::MemberFiles;
 use crate::position::{self, Position};
 use crate::snapshot::{SnapshotFile, SnapshotStatus, is_cairn_database};
+use crate::unfinished::Unfinished;
 
 /// The number of bytes between syncs. Frequent syncs keep a WAL on the same disk from stalling.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -48,18 +49,18 @@ fn write_snapshot(view: StoreView, path: &Path, position: &[u8]) -> Result<Snaps
         )));
     }
     let rows = Snapshot::new(view)?;
-    let unfinished = path.with_added_extension("part");
-    let failed = |error: std::io::Error| Fatal::io(format!("cannot write {}", unfinished.display()), &error);
-    let mut file = new_private_file(&unfinished).map_err(failed)?;
-    let written = write_pages(&file, &unfinished, (&rows.buckets(), &rows), position).and_then(|digest| {
-        // The file is durable and verified before the rename, which may replace an older snapshot.
-        file.write_all(&digest).and_then(|()| file.sync_all()).map_err(failed)?;
-        let status = crate::backups::verify(&unfinished)?;
-        // The name is durable before the caller deletes older backups.
-        fs::rename(&unfinished, path).and_then(|()| sync_parent(path)).map_err(failed)?;
-        Ok(status)
-    });
-    written.inspect_err(|_| drop(fs::remove_file(&unfinished)))
+    let failed = |error: std::io::Error| Fatal::io(format!("cannot write {}", path.display()), &error);
+    let unfinished = Unfinished::create(path).map_err(failed)?;
+    let mut file = unfinished.file();
+    let digest = write_pages(file, unfinished.path(), (&rows.buckets(), &rows), position)?;
+    file.write_all(&digest).and_then(|()| file.sync_all()).map_err(failed)?;
+    // The file is verified before the rename, which may replace an older snapshot.
+    let written = SnapshotFile::from_file(file.try_clone().map_err(failed)?, unfinished.path().to_owned())?;
+    written.verify()?;
+    let status = written.status()?;
+    // The name is durable before the caller deletes older backups.
+    unfinished.finish().map_err(failed)?;
+    Ok(status)
 }
 
 /// Writes a view to an unlinked temporary file in `directory`.

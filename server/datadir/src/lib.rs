@@ -7,7 +7,7 @@
 //! The other modules work on whole directories and snapshot files:
 //!
 //! - [`snapshot`] reads a snapshot file in etcd's format, [`export`] writes one, and [`backups`] manages a
-//!   directory of them.
+//!   directory of them. [`unfinished`] gives each writer a temporary name of its own.
 //! - [`restore`] creates a new member from a snapshot, using [`import`]. [`salvage`] creates one from a damaged
 //!   directory, and [`recover`] from the survivor of a cluster with the best [`position`].
 //! - [`takeover`] converts a directory that etcd wrote, and can undo that. [`etcd`] reads etcd's WAL and
@@ -48,5 +48,6 @@ pub mod schema;
 pub mod shadow;
 pub mod snapshot;
 pub mod takeover;
+pub mod unfinished;
 pub mod verify;
 pub mod wal_disk;

@@ -27,7 +27,7 @@ const HINTS_BYTES_MAX: usize = 30 << 10;
 pub struct Pem {
     /// The label and the contents of each block.
     pub blocks: Vec<(String, Vec<u8>)>,
-    /// Whether the file also has a damaged block, or a part that is not text.
+    /// Whether the file also has a damaged block, a PKCS #7 bundle, or a part that is not text.
     is_partial: bool,
 }
 
@@ -56,8 +56,34 @@ impl Pem {
         let blocks: Vec<_> = text.split("\n-----BEGIN ").skip(1).filter_map(decode).collect();
         let is_unmatched = |marker: &str| text.matches(marker).count() > blocks.len();
         let is_binary = bytes.iter().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace());
-        let is_partial = is_unmatched("\n-----BEGIN ") || is_unmatched("\n-----END ") || is_binary;
+        let has_bundle = blocks.iter().any(|(label, _)| label == "PKCS7");
+        let is_partial =
+            is_unmatched("\n-----BEGIN ") || is_unmatched("\n-----END ") || is_binary || has_bundle;
         Self { blocks, is_partial }
+    }
+
+    /// Describes a file that lacks the wanted block, for an error message.
+    fn describe(bytes: &[u8]) -> String {
+        let text = String::from_utf8_lossy(bytes);
+        let pem = Self::parse(bytes);
+        let labels: BTreeSet<_> = pem.blocks.iter().map(|(label, _)| label.as_str()).collect();
+        let form = match bytes {
+            _ if bytes.trim_ascii().is_empty() => "is empty",
+            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'-', 0, ..] | [0, b'-', ..] => {
+                "is in UTF-16; save it as UTF-8"
+            }
+            [0x30, 0x81..=0x84, ..] | [0x30, _, 0x02, ..] => {
+                "is binary, such as DER or PKCS #12; convert it to PEM"
+            }
+            _ if text.starts_with("LS0tLS1CRUdJ") => "is encoded in base64; decode it",
+            _ if text.contains("-----\\n") => "has the characters \\n in place of line ends",
+            _ if text.matches("-----BEGIN ").count() > pem.blocks.len() => {
+                "has a block that is cut off or damaged, or whose BEGIN and END are not on lines of their own"
+            }
+            _ if labels.is_empty() => "has no PEM block",
+            _ => return format!("the file has only {}", Vec::from_iter(labels).join(", ")),
+        };
+        format!("the file {form}")
     }
 
     /// Returns the contents of the blocks whose label is wanted.
@@ -106,13 +132,14 @@ fn warn_of_ignored_part(path: &Path) {
 
 /// Reads a certificate chain and its key, which may be in the same file.
 pub(super) fn identity(cert: &Path, key: &Path) -> Result<Identity, TlsError> {
-    let pem = Pem::parse(&read(cert)?);
+    let bytes = read(cert)?;
+    let pem = Pem::parse(&bytes);
     let chain = pem.select(|label| label == "CERTIFICATE");
     let chain: Vec<_> = chain.into_iter().map(CertificateDer::from).collect();
     let found = read(key)?;
     let Some(leaf) = chain.first() else {
         let text = "tls: failed to find any PEM data in certificate input";
-        return Err(TlsError(format!("{text} ({})", cert.display())));
+        return Err(TlsError(format!("{text} ({}): {}", cert.display(), Pem::describe(&bytes))));
     };
     let unreadable = || TlsError(format!("x509: malformed certificate ({})", cert.display()));
     let certificate = Certificate::parse(leaf).ok_or_else(unreadable)?;
@@ -121,13 +148,12 @@ pub(super) fn identity(cert: &Path, key: &Path) -> Result<Identity, TlsError> {
     let keys =
         Pem::parse(&found).select(|label| label.ends_with("PRIVATE KEY") && !label.starts_with("ENCRYPTED"));
     let key_der = keys.first().ok_or_else(|| {
-        let text = String::from_utf8_lossy(&found);
-        let why = if text.contains("ENCRYPTED") {
-            "tls: the private key is encrypted; decrypt it first, e.g. with `openssl pkey`"
+        let key = key.display();
+        TlsError(if String::from_utf8_lossy(&found).contains("ENCRYPTED") {
+            format!("tls: the private key is encrypted; decrypt it first, e.g. with `openssl pkey` ({key})")
         } else {
-            "tls: failed to find any PEM data in key input"
-        };
-        TlsError(format!("{why} ({})", key.display()))
+            format!("tls: failed to find any PEM data in key input ({key}): {}", Pem::describe(&found))
+        })
     })?;
     let failed = |why: &str| TlsError(format!("tls: {why} ({}, {})", cert.display(), key.display()));
     let signing_key = signing_key(key_der).ok_or_else(|| {
@@ -155,10 +181,11 @@ fn signing_key(der: &[u8]) -> Option<Arc<dyn SigningKey>> {
 
 /// Reads a CA bundle.
 pub(super) fn trust_store(path: &Path) -> Result<TrustStore, TlsError> {
-    let pem = Pem::parse(&read(path)?);
+    let bytes = read(path)?;
+    let pem = Pem::parse(&bytes);
     let listed = pem.select(|label| label.ends_with("CERTIFICATE"));
     if listed.is_empty() {
-        return Err(TlsError(format!("no CA certificate in {}", path.display())));
+        return Err(TlsError(format!("no CA certificate in {}: {}", path.display(), Pem::describe(&bytes))));
     }
     let count = listed.len();
     let trusted = parse_all(listed.into_iter().map(CertificateDer::from));
@@ -207,7 +234,10 @@ pub(super) fn revocations(path: &Path) -> Result<Revocations, TlsError> {
         parsed.push(CertificateRevocationList::from_der(der).map_err(|_| malformed())?.1);
     }
     if parsed.is_empty() {
-        return Err(malformed());
+        // A list may be in DER, so a binary file needs no conversion.
+        let form =
+            if bytes.starts_with(&[0x30]) { String::new() } else { format!(": {}", Pem::describe(&bytes)) };
+        return Err(TlsError(format!("{}{form}", malformed().0)));
     }
     if pem.is_partial {
         warn_of_ignored_part(path);

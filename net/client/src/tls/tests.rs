@@ -199,6 +199,29 @@ fn a_damaged_block_does_not_hide_the_rest_of_a_bundle() {
     assert_eq!(trusted.iter().map(|(_, ca)| &ca.common_name).collect::<Vec<_>>(), ["second"]);
 }
 
+#[test]
+fn the_error_for_an_unusable_file_names_its_form() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let pem = TestCa::new("ca").pem;
+    let wide = format!("\u{feff}{pem}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for (bytes, form) in [
+        (b"\n".to_vec(), "is empty"),
+        (wide, "is in UTF-16"),
+        (files::Pem::parse(pem.as_bytes()).blocks.remove(0).1, "such as DER"),
+        (b"LS0tLS1CRUdJTiBDRVJU".to_vec(), "encoded in base64"),
+        (pem.replace('\n', "\\n").into(), "in place of line ends"),
+        (pem.replace('\n', " ").into(), "lines of their own"),
+        (pem[..99].into(), "cut off"),
+        (pem.replace("CERTIFICATE", "PKCS7").into(), "has only PKCS7"),
+    ] {
+        std::fs::write(&file, bytes).unwrap();
+        let path = file.path();
+        for error in [files::trust_store(path).unwrap_err(), files::identity(path, path).unwrap_err()] {
+            assert!(error.0.contains(form), "{error}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn only_listed_names_are_allowed() {
     let directory = tempfile::tempdir().unwrap();

@@ -2,11 +2,16 @@
 //!
 //! That parser follows YAML 1.1: the last of duplicate keys wins, `<<` merges another mapping, documents
 //! after the first are ignored, and a byte order mark selects the encoding.
+//!
+//! The library yields either a scalar's value or its text, so the file is parsed twice. The first pass finds the
+//! structure and the values, and the second adds the texts.
 
 use std::fmt;
 use std::io;
 
-use serde::de::{Deserialize, Deserializer, EnumAccess, MapAccess, SeqAccess, VariantAccess, Visitor};
+use serde::de::{
+    Deserialize, DeserializeSeed, Deserializer, EnumAccess, MapAccess, SeqAccess, VariantAccess, Visitor,
+};
 use serde_yaml_ng::{Mapping, Value};
 
 /// Decodes a file in the encoding that its byte order mark names, or else as UTF-8.
@@ -30,92 +35,173 @@ pub fn decode(bytes: Vec<u8>) -> io::Result<String> {
     text.map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
 }
 
-/// Parses the first YAML document of a file.
-pub(super) fn first(text: &str) -> Result<Value, serde_yaml_ng::Error> {
-    let Some(document) = serde_yaml_ng::Deserializer::from_str(text).next() else { return Ok(Value::Null) };
-    Node::deserialize(document).map(|node| node.0)
+/// Two readings of a YAML document.
+pub(super) struct Document {
+    /// The document in which a number or a boolean is a string if its value would print differently, as `1.10` does.
+    pub(super) written: Value,
+    /// The document with the types of YAML.
+    pub(super) typed: Value,
 }
 
-struct Node(Value);
+/// Parses the first YAML document of a file.
+pub(super) fn first(text: &str) -> Result<Document, serde_yaml_ng::Error> {
+    let parser = || serde_yaml_ng::Deserializer::from_str(text).next();
+    let mut root = parser().map_or(Ok(Node::of(Value::Null)), Node::deserialize)?;
+    if let (Node::Mapping(_), Some(parser)) = (&root, parser()) {
+        Texts(&mut root).deserialize(parser)?;
+    }
+    let written = root.value(&|value, text| match value {
+        Value::Number(number) if number.to_string() != text => text.into(),
+        Value::Bool(on) if on.to_string() != text => text.into(),
+        _ => value.clone(),
+    });
+    Ok(Document { written, typed: root.value(&|value, _| value.clone()) })
+}
 
-impl<'de> Deserialize<'de> for Node {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(NodeVisitor).map(Self)
+/// A part of the document, with its entries in the file's order.
+enum Node {
+    Scalar { value: Value, text: String },
+    Sequence(Vec<Node>),
+    Mapping(Vec<(Node, Node)>),
+}
+
+impl Node {
+    fn of(value: impl Into<Value>) -> Self {
+        Self::Scalar { value: value.into(), text: String::new() }
+    }
+
+    /// Converts the node. `scalar` chooses between a scalar's value and its text.
+    fn value(&self, scalar: &dyn Fn(&Value, &str) -> Value) -> Value {
+        match self {
+            Self::Scalar { value, text } => scalar(value, text),
+            Self::Sequence(items) => items.iter().map(|item| item.value(scalar)).collect(),
+            Self::Mapping(entries) => {
+                merge(entries.iter().map(|(key, value)| (key.value(scalar), value.value(scalar))))
+            }
+        }
     }
 }
 
-struct NodeVisitor;
+/// Builds a mapping. A later key overrides an earlier one, including merged keys.
+fn merge(entries: impl Iterator<Item = (Value, Value)>) -> Value {
+    let mut mapping = Mapping::new();
+    for (key, value) in entries {
+        match value {
+            Value::Mapping(other) if key == "<<" => mapping.extend(other),
+            // Among several merged mappings, the first takes precedence.
+            Value::Sequence(others) if key == "<<" => {
+                let others = others.into_iter().rev().filter_map(|other| match other {
+                    Value::Mapping(other) => Some(other),
+                    _ => None,
+                });
+                mapping.extend(others.flatten());
+            }
+            value => drop(mapping.insert(key, value)),
+        }
+    }
+    Value::Mapping(mapping)
+}
 
-impl<'de> Visitor<'de> for NodeVisitor {
-    type Value = Value;
+impl<'de> Deserialize<'de> for Node {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(Structure)
+    }
+}
+
+/// The first pass.
+struct Structure;
+
+impl<'de> Visitor<'de> for Structure {
+    type Value = Node;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("any YAML value")
     }
 
-    fn visit_bool<E>(self, value: bool) -> Result<Value, E> {
-        Ok(value.into())
+    fn visit_bool<E>(self, value: bool) -> Result<Node, E> {
+        Ok(Node::of(value))
     }
 
-    fn visit_i64<E>(self, value: i64) -> Result<Value, E> {
-        Ok(value.into())
+    fn visit_i64<E>(self, value: i64) -> Result<Node, E> {
+        Ok(Node::of(value))
     }
 
-    fn visit_u64<E>(self, value: u64) -> Result<Value, E> {
-        Ok(value.into())
+    fn visit_u64<E>(self, value: u64) -> Result<Node, E> {
+        Ok(Node::of(value))
     }
 
-    fn visit_f64<E>(self, value: f64) -> Result<Value, E> {
-        Ok(value.into())
+    fn visit_i128<E>(self, value: i128) -> Result<Node, E> {
+        Ok(Node::of(value as f64))
     }
 
-    fn visit_str<E>(self, value: &str) -> Result<Value, E> {
-        Ok(value.into())
+    fn visit_u128<E>(self, value: u128) -> Result<Node, E> {
+        Ok(Node::of(value as f64))
     }
 
-    fn visit_unit<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
+    fn visit_f64<E>(self, value: f64) -> Result<Node, E> {
+        Ok(Node::of(value))
     }
 
-    fn visit_none<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
+    fn visit_str<E>(self, value: &str) -> Result<Node, E> {
+        Ok(Node::of(value))
     }
 
-    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        deserializer.deserialize_any(self)
+    fn visit_unit<E>(self) -> Result<Node, E> {
+        Ok(Node::of(Value::Null))
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
-        let mut sequence = Vec::new();
-        while let Some(Node(item)) = items.next_element()? {
-            sequence.push(item);
-        }
-        Ok(Value::Sequence(sequence))
+    fn visit_none<E>(self) -> Result<Node, E> {
+        Ok(Node::of(Value::Null))
     }
 
-    /// A later key overrides an earlier one, including merged keys.
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
-        let mut mapping = Mapping::new();
-        while let Some((Node(key), Node(value))) = entries.next_entry()? {
-            match value {
-                Value::Mapping(other) if key == "<<" => mapping.extend(other),
-                // Among several merged mappings, the first takes precedence.
-                Value::Sequence(others) if key == "<<" => {
-                    let others = others.into_iter().rev().filter_map(|other| match other {
-                        Value::Mapping(other) => Some(other),
-                        _ => None,
-                    });
-                    mapping.extend(others.flatten());
-                }
-                value => drop(mapping.insert(key, value)),
-            }
-        }
-        Ok(Value::Mapping(mapping))
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Node, A::Error> {
+        let items = std::iter::from_fn(|| items.next_element().transpose());
+        items.collect::<Result<_, _>>().map(Node::Sequence)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Node, A::Error> {
+        let entries = std::iter::from_fn(|| entries.next_entry().transpose());
+        entries.collect::<Result<_, _>>().map(Node::Mapping)
     }
 
     /// Visits a tagged value and ignores the tag.
-    fn visit_enum<A: EnumAccess<'de>>(self, tagged: A) -> Result<Value, A::Error> {
-        let (Node(_tag), value) = tagged.variant()?;
-        value.newtype_variant().map(|Node(value)| value)
+    fn visit_enum<A: EnumAccess<'de>>(self, tagged: A) -> Result<Node, A::Error> {
+        let (_tag, value) = tagged.variant::<Node>()?;
+        value.newtype_variant()
+    }
+}
+
+/// The second pass, which fills in the texts below a node.
+struct Texts<'a>(&'a mut Node);
+
+impl<'de> DeserializeSeed<'de> for Texts<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
+        match self.0 {
+            Node::Scalar { text, .. } => String::deserialize(deserializer).map(|written| *text = written),
+            Node::Sequence(_) => deserializer.deserialize_seq(self),
+            Node::Mapping(_) => deserializer.deserialize_map(self),
+        }
+    }
+}
+
+impl<'de> Visitor<'de> for Texts<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the structure that the first pass has found")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<(), A::Error> {
+        let Node::Sequence(items) = self.0 else { unreachable!("only a sequence is read as one") };
+        items.iter_mut().try_for_each(|item| access.next_element_seed(Texts(item)).map(drop))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<(), A::Error> {
+        let Node::Mapping(entries) = self.0 else { unreachable!("only a mapping is read as one") };
+        entries
+            .iter_mut()
+            .try_for_each(|(key, value)| access.next_entry_seed(Texts(key), Texts(value)).map(drop))
     }
 }

@@ -21,11 +21,11 @@ fn invalid(type_name: &str) -> Option<&'static str> {
     }
 }
 
-fn from_flags(line: &str) -> (Config, Vec<Notice>) {
+pub(super) fn from_flags(line: &str) -> (Config, Vec<Notice>) {
     config(run_env(&line.split(' ').collect::<Vec<_>>(), &[], &[]))
 }
 
-fn from_file(text: &str) -> (Config, Vec<Notice>) {
+pub(super) fn from_file(text: &str) -> (Config, Vec<Notice>) {
     config(run_env(&["--config-file=f"], &[], &[("f", text)]))
 }
 
@@ -51,7 +51,7 @@ fn every_key_of_etcd_is_known() {
             let value = if type_name == "string" { format!("'{value}'") } else { value.to_owned() };
             let text = key.rsplit('.').fold(value, |inner, name| format!("{{{name}: {inner}}}"));
             let mut notices = Vec::new();
-            yaml::parse("f", &text, &mut notices).map(|values| (values, notices))
+            yaml::File::parse("f", &text)?.values(&[], &mut notices).map(|values| (values, notices))
         };
         let (values, notices) = parse(sample).expect(key);
         if yaml_keys::IGNORED.contains(&key) {

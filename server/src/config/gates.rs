@@ -1,6 +1,6 @@
 //! Feature gates: their names, defaults and the `--feature-gates` grammar.
 //!
-//! Invariant: every gate of etcd 3.6 and 3.7 is accepted, so a configuration written for etcd starts. The
+//! Invariant: every gate of etcd 3.6 to 3.8 is accepted, so a configuration written for etcd starts. The
 //! code that a gate controls reads it from [`FeatureGates`].
 
 use cairn_core::go::quote;
@@ -17,7 +17,7 @@ pub enum Stage {
 }
 
 /// All gates with their stage.
-pub(super) const GATES: [(&str, Stage); 9] = [
+pub(super) const GATES: [(&str, Stage); 10] = [
     ("StopGRPCServiceOnDefrag", Stage::Alpha),
     ("TxnModeWriteWithSharedBuffer", Stage::Beta),
     ("InitialCorruptCheck", Stage::Alpha),
@@ -27,6 +27,7 @@ pub(super) const GATES: [(&str, Stage); 9] = [
     ("SetMemberLocalAddr", Stage::Alpha),
     ("FastLeaseKeepAlive", Stage::Beta),
     ("PriorityRequest", Stage::Alpha),
+    ("NonBlockingDefrag", Stage::Beta),
 ];
 
 /// The state of every gate.
@@ -74,7 +75,9 @@ impl FeatureGates {
 /// Returns why this setting of a gate has no effect, or `None` if Cairn behaves as the setting requests.
 pub(super) fn no_effect(gate: &str, on: bool) -> Option<&'static str> {
     match (gate, on) {
-        ("StopGRPCServiceOnDefrag", true) => Some("requests are always served during a defragmentation"),
+        ("StopGRPCServiceOnDefrag", true) | ("NonBlockingDefrag", false) => {
+            Some("requests are always served during a defragmentation")
+        }
         ("TxnModeWriteWithSharedBuffer", false) => Some("transactions do not use a shared read buffer"),
         ("LeaseCheckpoint" | "LeaseCheckpointPersist", false) => {
             Some("remaining TTLs are always checkpointed")

@@ -2,7 +2,7 @@
 //!
 //! [`load`] is the entry point. The environment and the file reader are passed in, and the default host is
 //! looked up only when a listener is on 0.0.0.0. `load` never prints or exits: it returns the output and the
-//! exit code.
+//! exit code. `retired` tolerates the leftovers of old templates, and `misread` the mistakes of earlier releases.
 //!
 //! To add a flag, add a row to [`table::FLAGS`] and a field to [`Config`], and fill the field in
 //! `validate::build`. A test then explains how to regenerate `docs/configuration.md`.
@@ -20,6 +20,8 @@ mod gates;
 mod help;
 mod initial_cluster;
 mod login;
+mod misread;
+mod retired;
 mod schedule;
 mod services;
 mod syntax;
@@ -36,6 +38,8 @@ mod etcd_tests;
 mod reference_tests;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod text_tests;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -61,7 +65,8 @@ pub(crate) use self::syntax::parse_go_integer;
 pub(crate) use self::urls::parse_map as parse_cluster;
 pub use self::urls::{Url, join as join_urls};
 
-use self::values::Values;
+use self::retired::Built;
+use self::values::{Source, Values};
 use crate::dns::DnsOptions;
 use crate::log::{LogConfig, LogLevel, Notice, open_error};
 use crate::version;
@@ -350,8 +355,17 @@ fn load_with(
         || env.get("ETCD_DRY_RUN").is_some_and(|value| syntax::parse_bool(value) == Some(true));
     let successor = Comparison::parse(values.str("dry-run-successor"))
         .or_else(|| Comparison::parse(env.get("ETCD_DRY_RUN_SUCCESSOR")?));
-    match resolve(values, env, read_file, default_host, &mut notices) {
-        Ok(mut config) => {
+    let path = match values.str("config-file") {
+        "" => env.get("ETCD_CONFIG_FILE").map_or("", String::as_str),
+        path => path,
+    };
+    let built = match path {
+        "" => from_flags_and_variables(&values, env, default_host),
+        path => from_file(path, read_file, default_host),
+    };
+    match built {
+        Ok((mut config, more)) => {
+            notices.extend(more);
             config.dry_run_successor = successor.or(config.dry_run_successor);
             config.dry_run |= dry_run || config.dry_run_successor.is_some();
             Loaded::Run { config: Box::new(config), notices }
@@ -360,31 +374,51 @@ fn load_with(
     }
 }
 
-fn resolve(
-    mut values: Values,
+fn from_flags_and_variables(
+    flags: &Values,
     env: &BTreeMap<String, String>,
+    default_host: &dyn Fn() -> io::Result<IpAddr>,
+) -> Result<Built, ConfigError> {
+    // A variable beside its own flag remains an error.
+    let source = |flag: &table::Flag| {
+        (env.contains_key(&flag.env()) && !flags.is_set(flag.name)).then(|| Source::Env(flag.env()))
+    };
+    retired::tolerate(source, |skipped| {
+        let mut env = env.clone();
+        for flag in skipped.iter().filter_map(|name| table::find(name)) {
+            env.remove(&flag.env());
+        }
+        let mut values = flags.clone();
+        let mut notices = Vec::new();
+        env::apply(&mut values, &env, &mut notices)?;
+        values.apply_statuses(&mut notices)?;
+        let config = validate::build(&values, default_host, &mut notices)?;
+        misread::check_variables(&values, &config, &mut notices)?;
+        Ok((config, notices))
+    })
+}
+
+fn from_file(
+    path: &str,
     read_file: &dyn Fn(&str) -> io::Result<String>,
     default_host: &dyn Fn() -> io::Result<IpAddr>,
-    notices: &mut Vec<Notice>,
-) -> Result<Config, ConfigError> {
-    let path = match values.str("config-file") {
-        "" => env.get("ETCD_CONFIG_FILE").map_or("", String::as_str),
-        path => path,
-    };
-    if path.is_empty() {
-        env::apply(&mut values, env, notices)?;
-    } else {
-        notices.push(Notice::new(
+) -> Result<Built, ConfigError> {
+    let text = read_file(path).map_err(|error| ConfigError::new(open_error(path, &error)))?;
+    let file = yaml::File::parse(path, &text)?;
+    let build = |skipped: &[&str]| {
+        let mut notices = vec![Notice::new(
             LogLevel::Info,
             "loaded server configuration, other configuration command line flags and environment variables \
              will be ignored if provided",
             &[("path", path)],
-        ));
-        let text = read_file(path).map_err(|error| ConfigError::new(open_error(path, &error)))?;
-        values = yaml::parse(path, &text, notices)?;
-    }
-    values.apply_statuses(notices)?;
-    validate::build(&values, default_host, notices)
+        )];
+        let mut values = file.values(skipped, &mut notices)?;
+        values.apply_statuses(&mut notices)?;
+        let mut config = validate::build(&values, default_host, &mut notices)?;
+        misread::keep_directories(&file, &mut config, &mut notices, &misread::has_files);
+        Ok((config, notices))
+    };
+    retired::tolerate(|flag| file.source(flag), build)
 }
 
 /// Returns the source address of the default route. Connecting a UDP socket sends nothing, but makes the

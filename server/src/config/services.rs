@@ -136,10 +136,12 @@ fn registry(values: &Values) -> Result<Option<RegistryOptions>, ConfigError> {
         }
     }
     let user = text("discovery-user");
+    let password = text("discovery-password");
     let login = match user.split_once(':') {
         _ if user.is_empty() => None,
-        Some((name, password)) => Some((name.to_owned(), password.to_owned())),
-        None => Some((user, text("discovery-password"))),
+        // Beside a separate password, a colon is a part of the name.
+        Some((name, rest)) if password.is_empty() => Some((name.to_owned(), rest.to_owned())),
+        _ => Some((user, password)),
     };
     let request_timeout = values.duration("discovery-request-timeout");
     let connection = FailFastOptions {

@@ -14,7 +14,7 @@ pub(super) fn run_env(args: &[&str], env: &[(&str, &str)], files: &[(&str, &str)
     load_with(args.iter().map(|a| (*a).to_owned()), &env, &read, &host)
 }
 
-fn exit(loaded: Loaded) -> (i32, String, String) {
+pub(super) fn exit(loaded: Loaded) -> (i32, String, String) {
     match loaded {
         Loaded::Exit { code, stdout, stderr } => (code, stdout, stderr),
         Loaded::Run { .. } => panic!("expected an exit"),
@@ -399,7 +399,6 @@ fn file_errors() {
             "listen-client-urls: foo",
             "unexpected error setting up listen-client-urls: URL scheme must be http, https, unix, or unixs: foo".into(),
         ),
-        ("proxy: foo", "unexpected error setting up proxyFlag: invalid value".to_owned()),
         (
             "peer-transport-security: {cert-file: /x}",
             "KeyFile and CertFile must both be present[key: , cert: /x]".to_owned(),

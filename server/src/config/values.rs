@@ -37,7 +37,7 @@ impl fmt::Display for Source {
 }
 
 /// All values that were set.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Values {
     set: BTreeMap<&'static str, (Source, String)>,
     /// The values of `Kind::Names` that were given as sequences.
@@ -244,6 +244,8 @@ pub(super) fn typo_hint(value: &str) -> Option<String> {
         Some("the value contains a comment; env files keep everything after '=': put comments on lines of their own".to_owned())
     } else if value.contains('"') || value.contains('\'') {
         Some("the value contains quotes; they are part of the value here: remove them".to_owned())
+    } else if value.ends_with('\r') {
+        Some("the value ends with a carriage return: save the env file with Unix line ends".to_owned())
     } else if value.trim() != value {
         Some("the value starts or ends with a space: remove it".to_owned())
     } else {

@@ -2,56 +2,80 @@
 //!
 //! Most keys are flag names, and a few are nested in sections (see `yaml_keys`). The command line and the
 //! environment are not merged in. An unknown key is ignored with a warning. A value of the wrong type is an
-//! error with etcd's message and the file's name.
+//! error with etcd's message and the file's name. A string keeps its text, even if it looks like a number.
 
 use cairn_core::go::{parse_duration, quote};
 use serde_yaml_ng::{Mapping, Value};
 
-use super::syntax::{parse_bool, parse_int};
+use super::syntax::{parse_bool, parse_int, parse_uint};
 use super::table::{FLAGS, Flag, Kind};
 use super::values::{Source, Values};
 use super::{ConfigError, Notice, document, yaml_keys};
 
-/// Parses a configuration file into flag values.
-pub(super) fn parse(path: &str, text: &str, notices: &mut Vec<Notice>) -> Result<Values, ConfigError> {
-    let document = document::first(text).map_err(|error| {
-        let line = error
-            .location()
-            .map_or(String::new(), |at| format!(" line {}, column {}", at.line(), at.column()));
-        ConfigError::new(format!("error converting YAML to JSON: yaml: {error}"))
-            .note(format!("in {path}{line}"))
-    })?;
-    let mut values = Values::default();
-    let top = match document {
-        Value::Null => return Ok(values),
-        Value::Mapping(top) => top,
-        other => {
-            let text = format!(
-                "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {} into Go value of type embed.configYAML",
-                type_name(&other)
-            );
-            return Err(ConfigError::new(text).note(format!("in {path}")));
-        }
-    };
-    let mut known = Vec::new();
-    for flag in FLAGS {
-        for key in yaml_keys::keys(flag) {
-            known.push(key);
-            // An empty value does not override another key of the same flag, nor the default of a list or a choice.
-            let keeps_default = matches!(flag.kind, Kind::Enum(_) | Kind::Enums(_) | Kind::StrList);
-            if let Some(value) = find(&top, key, path)?
-                && !(is_empty(value) && (keeps_default || values.source(flag.name).is_some()))
-            {
-                set(&mut values, flag, key.rsplit('.').next().unwrap_or(key), value, path)?;
+/// A parsed configuration file.
+pub(super) struct File<'a> {
+    path: &'a str,
+    top: Mapping,
+    typed: Value,
+}
+
+impl<'a> File<'a> {
+    pub(super) fn parse(path: &'a str, text: &str) -> Result<Self, ConfigError> {
+        let document = document::first(text).map_err(|error| {
+            let line = error
+                .location()
+                .map_or(String::new(), |at| format!(" line {}, column {}", at.line(), at.column()));
+            ConfigError::new(format!("error converting YAML to JSON: yaml: {error}"))
+                .note(format!("in {path}{line}"))
+        })?;
+        let top = match document.written {
+            Value::Null => Mapping::new(),
+            Value::Mapping(top) => top,
+            _ => {
+                let text = format!(
+                    "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {} into Go value of type embed.configYAML",
+                    type_name(&document.typed)
+                );
+                return Err(ConfigError::new(text).note(format!("in {path}")));
+            }
+        };
+        Ok(Self { path, top, typed: document.typed })
+    }
+
+    /// Returns the key at the top of the file that sets a flag.
+    pub(super) fn source(&self, flag: &'static Flag) -> Option<Source> {
+        let key = yaml_keys::keys(flag).find(|key| lookup(&self.top, key).is_some())?;
+        Some(Source::File(self.path.to_owned(), key))
+    }
+
+    /// Returns the text that a key at the top has after a conversion to its YAML type, such as `1.1` for `1.10`.
+    pub(super) fn converted(&self, key: &str) -> Option<String> {
+        scalar(lookup(self.typed.as_mapping()?, key)?)
+    }
+
+    /// Returns the values of all flags except those named in `skipped`.
+    pub(super) fn values(&self, skipped: &[&str], notices: &mut Vec<Notice>) -> Result<Values, ConfigError> {
+        let path = self.path;
+        let mut values = Values::default();
+        for flag in FLAGS.iter().filter(|flag| !skipped.contains(&flag.name)) {
+            for key in yaml_keys::keys(flag) {
+                // An empty value does not override another key of the same flag, nor the default of a list or a choice.
+                let keeps_default = matches!(flag.kind, Kind::Enum(_) | Kind::Enums(_) | Kind::StrList);
+                if let Some(value) = find(&self.top, key, path)?
+                    && !(is_empty(value) && (keeps_default || values.source(flag.name).is_some()))
+                {
+                    set(&mut values, flag, key.rsplit('.').next().unwrap_or(key), value, path)?;
+                }
             }
         }
+        let known: Vec<_> = FLAGS.iter().flat_map(yaml_keys::keys).collect();
+        for key in unknown_keys(&self.top, "", &known) {
+            let is_of_etcd = yaml_keys::IGNORED.iter().any(|ignored| ignored.eq_ignore_ascii_case(&key));
+            let verdict = if is_of_etcd { "has no effect" } else { "is unknown and has no effect" };
+            notices.push(Notice::warn(format!("key {key} in {path} {verdict}")));
+        }
+        Ok(values)
     }
-    for key in unknown_keys(&top, "", &known) {
-        let is_of_etcd = yaml_keys::IGNORED.iter().any(|ignored| ignored.eq_ignore_ascii_case(&key));
-        let verdict = if is_of_etcd { "has no effect" } else { "is unknown and has no effect" };
-        notices.push(Notice::warn(format!("key {key} in {path} {verdict}")));
-    }
-    Ok(values)
 }
 
 fn set(
@@ -63,7 +87,10 @@ fn set(
 ) -> Result<(), ConfigError> {
     let source = Source::File(path.to_owned(), key);
     if let (Kind::Names, Value::Sequence(items)) = (flag.kind, value) {
-        let names = items.iter().map(|item| convert(flag, key, item, path)).collect::<Result<_, _>>()?;
+        // As in etcd, a blank item is an empty name. Without it, the list could become empty and allow every name.
+        let name =
+            |item: &Value| if item.is_null() { Ok(String::new()) } else { convert(flag, key, item, path) };
+        let names = items.iter().map(name).collect::<Result<_, _>>()?;
         values.insert_names(flag, source, names);
         return Ok(());
     }
@@ -117,7 +144,9 @@ fn scalar(value: &Value) -> Option<String> {
 }
 
 fn is_empty(value: &Value) -> bool {
-    value.is_null() || value.as_str() == Some("") || value.as_sequence().is_some_and(Vec::is_empty)
+    value.is_null()
+        || value.as_str() == Some("")
+        || value.as_sequence().is_some_and(|items| items.iter().all(Value::is_null))
 }
 
 /// Looks up a key as Go's JSON decoder does: an exact match first, otherwise ignoring case.
@@ -157,7 +186,8 @@ fn convert(flag: &Flag, key: &str, value: &Value, path: &str) -> Result<String, 
         },
         Kind::StrList => match value {
             Value::Sequence(items) => {
-                let items: Option<Vec<String>> = items.iter().map(scalar).collect();
+                let items: Option<Vec<String>> =
+                    items.iter().filter(|item| !item.is_null()).map(scalar).collect();
                 items.map(|items| items.join(",")).ok_or_else(|| wrong("[]string"))
             }
             _ => Err(wrong("[]string")),
@@ -166,30 +196,23 @@ fn convert(flag: &Flag, key: &str, value: &Value, path: &str) -> Result<String, 
     }
 }
 
-/// Parses an integer in any form that YAML 1.1 and templates produce: `1_000`, `010`, `0b1`, `8.58e+09`,
+/// Parses an integer in any form that YAML 1.1 and templates produce: `1_000`, `010`, `08`, `0b1`, `8.58e+09`,
 /// `100.0`. Unlike in etcd, each form may be quoted.
 fn integer(value: &Value) -> Option<String> {
-    match value {
-        Value::Number(number) if !number.is_f64() => Some(number.to_string()),
-        Value::Number(number) => {
-            let number = number.as_f64().filter(|number| number.fract() == 0.0 && number.abs() < 1e21)?;
-            Some(format!("{number:.0}"))
-        }
-        Value::String(text) => match parse_int(text) {
-            Ok(number) => Some(number.to_string()),
-            Err(_) => integer(&Value::Number(text.parse().ok()?)),
-        },
-        _ => None,
+    let text = scalar(value)?.replace('_', "");
+    let exact = parse_int(&text)
+        .map(i128::from)
+        .or_else(|_| parse_uint(text.trim_start_matches('+'), 64).map(i128::from));
+    if let Ok(number) = exact {
+        return Some(number.to_string());
     }
+    let number = text.parse::<f64>().ok().filter(|number| number.fract() == 0.0 && number.abs() < 1e21)?;
+    Some(format!("{number:.0}"))
 }
 
 fn bad_value(flag: &Flag, text: &str, why: &str) -> ConfigError {
     match (flag.name, flag.kind) {
         ("initial-cluster-state", _) => ConfigError::new(format!("unexpected clusterState {}", quote(text))),
-        ("proxy", _) => ConfigError::bare(format!("unexpected error setting up proxyFlag: {why}")),
-        ("discovery-fallback", _) => {
-            ConfigError::bare(format!("unexpected error setting up discovery-fallback flag: {why}"))
-        }
         // etcd names the wrong flag here, but scripts may match the message.
         ("advertise-client-urls", _) => {
             ConfigError::bare(format!("unexpected error setting up advertise-peer-urls: {why}"))

@@ -22,7 +22,8 @@ pub(super) fn auto_compaction(
     }
     let text = values.str("auto-compaction-retention");
     let text = if text.is_empty() { "0" } else { text };
-    let number = parse_int(text).ok().filter(|number| *number >= 0);
+    // Unlike in an integer flag, a leading zero does not mean octal. Forms such as `1_000` are accepted beyond etcd's.
+    let number = text.parse().or_else(|_| parse_int(text)).ok().filter(|number| *number >= 0);
     let parse_failure = |why: String| {
         values.bare_error("auto-compaction-retention", format!("error parsing CompactionRetention: {why}"))
     };

@@ -63,7 +63,12 @@ fn rotation(
     }
     let json: serde_json::Value = serde_json::from_str(values.str(name))
         .map_err(|error| values.error(name, format!("improperly formatted log rotation config: {error}")))?;
-    let number = |key: &str| match json.get(key) {
+    // Go's decoder ignores the case of a name, and skips null.
+    let get = |key: &str| {
+        let found = json.as_object()?.iter().rfind(|(name, _)| name.eq_ignore_ascii_case(key));
+        found.map(|(_, value)| value).filter(|value| !value.is_null())
+    };
+    let number = |key: &str| match get(key) {
         None => Ok(0),
         Some(value) => value.as_u64().ok_or_else(|| {
             values
@@ -74,7 +79,7 @@ fn rotation(
     if !json.is_object() {
         return Err(values.error(name, "invalid log rotation config: not an object"));
     }
-    let is_on = |key: &str| json.get(key).and_then(serde_json::Value::as_bool) == Some(true);
+    let is_on = |key: &str| get(key).and_then(serde_json::Value::as_bool) == Some(true);
     if is_on("localtime") {
         notices.push(Notice::warn("log rotation option localtime has no effect in cairn"));
     }

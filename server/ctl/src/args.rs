@@ -221,8 +221,15 @@ impl Words {
         self.args.get(index).map(|word| word.to_string_lossy().into_owned()).unwrap_or_default()
     }
 
+    /// Returns an argument that must arrive unchanged, such as a user's name; empty if it is missing.
+    pub(crate) fn name(&self, index: usize) -> Outcome<String> {
+        // The message omits the argument, which may contain a password.
+        String::from_utf8(self.bytes(index))
+            .map_err(|_| CtlError::args(format!("argument {} must be valid UTF-8", index + 1)))
+    }
+
     /// Returns the only argument, or fails with `message`.
     pub(crate) fn only(&self, message: &str) -> Outcome<String> {
-        if self.args.len() == 1 { Ok(self.text(0)) } else { Err(CtlError::args(message)) }
+        if self.args.len() == 1 { self.name(0) } else { Err(CtlError::args(message)) }
     }
 }

@@ -6,6 +6,7 @@ mod queue;
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
+use std::process::Stdio;
 use std::time::Duration;
 
 use cairn_client::Pool;
@@ -21,14 +22,14 @@ use tonic::codegen::Bytes;
 
 use crate::args::Words;
 use crate::client::Client;
-use crate::compat::Compat;
+use crate::compat::{Compat, Tool};
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::lease::{RETRY_PAUSE, keep};
 use crate::parse::integer;
 use crate::{child, kv};
 
-/// The TTL of an election's lease in seconds, as in etcd's concurrency package.
-const ELECTION_TTL: i64 = 60;
+/// The TTL in seconds of an election, and of a lock without a positive `--ttl`, as in etcd's concurrency package.
+const DEFAULT_TTL: i64 = 60;
 
 /// The flags of `lock`.
 #[derive(Debug, Args)]
@@ -121,7 +122,8 @@ pub(crate) async fn lock(client: &Client, args: LockArgs) -> Outcome {
         let text = "lock takes a lock name argument and an optional command to execute";
         return Err(CtlError::args(text));
     };
-    let session = Session::open(client, args.ttl).await?;
+    let ttl = if args.ttl > 0 { args.ttl } else { DEFAULT_TTL };
+    let session = Session::open(client, ttl).await?;
     let name = Bytes::copy_from_slice(name.as_bytes());
     let held = hold(client, &session, name, command).await;
     let closed = session.close(client).await;
@@ -143,8 +145,11 @@ async fn hold(client: &Client, session: &Session, name: Bytes, command: &[OsStri
             () = signals.any() => Ok(()),
         };
     };
+    // Scripts for etcdctl rely on a command without input: in a `while read` loop, the command would consume the list.
+    let input = if Tool::current() == Tool::Etcdctl { Stdio::null() } else { Stdio::inherit() };
     let mut child = tokio::process::Command::new(program)
         .args(arguments)
+        .stdin(input)
         .env("ETCD_LOCK_KEY", OsStr::from_bytes(&held.key))
         .env("ETCD_LOCK_REV", held.revision.to_string())
         .spawn()
@@ -224,7 +229,7 @@ async fn observe(client: &Client, name: Bytes) -> Outcome {
 
 async fn campaign(client: &Client, name: Bytes, value: Bytes) -> Outcome {
     let mut signals = Signals::new()?;
-    let session = Session::open(client, ELECTION_TTL).await?;
+    let session = Session::open(client, DEFAULT_TTL).await?;
     let lead = async {
         let leader = tokio::select! {
             elected = queue::acquire(&session.pool, &name, session.lease, value) => elected?,

@@ -26,6 +26,8 @@ pub(crate) struct Notes {
     unknown: Vec<String>,
     warnings: Vec<String>,
     conflict: Option<String>,
+    /// A flag's variable that is not UTF-8.
+    not_text: Option<String>,
     /// A file flag that was given an empty value.
     empty: Option<&'static str>,
     /// Whether the flag or its variable sets `--command-timeout`.
@@ -44,8 +46,11 @@ impl Notes {
     /// Prints the warnings.
     ///
     /// # Errors
-    /// A flag and its variable are both set.
+    /// A flag and its variable are both set, or a variable is not UTF-8.
     pub(crate) fn report(&self) -> Outcome {
+        if let Some(variable) = &self.not_text {
+            return Err(CtlError::args(format!("{variable} must be valid UTF-8")));
+        }
         for assignment in &self.unknown {
             if Compat::V3_5.applies() {
                 log::client("warn", "unrecognized environment variable", &[(LOG_FIELD, assignment)]);
@@ -80,7 +85,7 @@ pub(crate) fn variable(flag: &str) -> String {
 pub(crate) fn flags(path: &[&Command], matches: &ArgMatches) -> (Vec<OsString>, Notes) {
     let is_watch = path[path.len() - 1].get_name() == "watch";
     let text = |word: OsString| word.to_string_lossy().into_owned();
-    let set = std::env::vars_os().map(|(name, value)| (text(name), text(value))).filter(|(name, _)| {
+    let set = std::env::vars_os().map(|(name, value)| (text(name), value)).filter(|(name, _)| {
         let is_used =
             (name == API && !Compat::V3_6.applies()) || (is_watch && WATCH.contains(&name.as_str()));
         name.starts_with(PREFIX) && !is_used
@@ -89,7 +94,7 @@ pub(crate) fn flags(path: &[&Command], matches: &ArgMatches) -> (Vec<OsString>, 
     read(path, matches, &set)
 }
 
-fn read(path: &[&Command], matches: &ArgMatches, set: &[(String, String)]) -> (Vec<OsString>, Notes) {
+fn read(path: &[&Command], matches: &ArgMatches, set: &[(String, OsString)]) -> (Vec<OsString>, Notes) {
     let (mut flags, mut notes) = (Vec::new(), Notes::default());
     let above = &path[..path.len() - 1];
     notes.empty = ["cert", "key", "cacert"].into_iter().find(|flag| {
@@ -104,7 +109,7 @@ fn read(path: &[&Command], matches: &ArgMatches, set: &[(String, String)]) -> (V
             .filter_map(|flag| Some((flag, flag.get_long()?)))
             .find(|(_, long)| variable(long) == *name);
         let Some((flag, long)) = flag else {
-            notes.unknown.push(format!("{name}={value}"));
+            notes.unknown.push(format!("{name}={}", value.display()));
             continue;
         };
         if source(matches, flag.get_id().as_str()) == Some(ValueSource::CommandLine) {
@@ -115,6 +120,10 @@ fn read(path: &[&Command], matches: &ArgMatches, set: &[(String, String)]) -> (V
             notes.unknown.push(format!("{name}="));
             continue;
         }
+        let Some(value) = value.to_str() else {
+            notes.not_text = Some(name.clone());
+            continue;
+        };
         let word = OsString::from(format!("--{long}={value}"));
         let trial = Command::new("flag").no_binary_name(true).arg(flag.clone());
         match trial.try_get_matches_from([&word]) {
@@ -153,7 +162,7 @@ mod tests {
         let command = crate::usage::command::<Cli>();
         let matches = command.clone().try_get_matches_from(line).unwrap();
         let get = command.find_subcommand("get").unwrap();
-        let set: Vec<_> = set.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+        let set: Vec<_> = set.iter().map(|(name, value)| (name.to_string(), value.into())).collect();
         read(&[&command, get], &matches, &set)
     }
 

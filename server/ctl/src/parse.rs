@@ -22,6 +22,10 @@ pub(crate) fn integer(input: &str) -> Result<i64, String> {
         [b'0', ..] if Compat::V3_4.applies() => (8, digits),
         _ => (10, digits),
     };
+    // A separator is legal after a prefix and between two digits.
+    let is_separated =
+        !(digits.ends_with('_') || digits.contains("__") || (radix == 10 && digits.starts_with('_')));
+    let digits = if is_separated { digits.replace('_', "") } else { digits.to_owned() };
     let number = format!("{sign}{digits}");
     parse_i64(&number, radix).map_err(|error| error.replace(&quote(&number), &quote(input)))
 }
@@ -69,6 +73,12 @@ fn number_error(function: &str, input: &str, overflow: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn integers_may_have_separators() {
+        assert_eq!(["1_000", "-0x_10"].map(integer), [Ok(1000), Ok(-16)]);
+        assert!(["_1", "1_", "1__0", "_"].into_iter().all(|text| integer(text).is_err()));
+    }
 
     #[test]
     fn durations_use_go_syntax() {

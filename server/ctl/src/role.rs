@@ -129,7 +129,7 @@ async fn grant(client: &Client, args: KeyArgs) -> Outcome {
         _ => return Err(CtlError::args(format!("invalid permission type: {}", args.words.text(1)))),
     };
     let (key, range_end) = args.range(2)?;
-    let name = args.words.text(0);
+    let name = args.words.name(0)?;
     let perm = Permission { perm_type: kind.into(), key: key.into(), range_end: range_end.into() };
     let mut auth = AuthClient::new(client.connect().await?).max_decoding_message_size(usize::MAX);
     let request = pb::AuthRoleGrantPermissionRequest { name: name.clone(), perm: Some(perm) };
@@ -149,7 +149,7 @@ async fn revoke(client: &Client, args: KeyArgs) -> Outcome {
         return Err(CtlError::args(text));
     }
     let (key, end) = args.range(1)?;
-    let role = args.words.text(0);
+    let role = args.words.name(0)?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let given = args.words.text(1);
     let line = match end.as_slice() {

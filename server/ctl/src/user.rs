@@ -243,14 +243,11 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Outcome {
 }
 
 fn pair(words: &Words, message: &str) -> Outcome<(String, String)> {
-    if words.args.len() == 2 { Ok((words.text(0), words.text(1))) } else { Err(CtlError::args(message)) }
+    if words.args.len() == 2 { Ok((words.name(0)?, words.name(1)?)) } else { Err(CtlError::args(message)) }
 }
 
 async fn add(client: &Client, args: AddArgs) -> Outcome {
     let given = args.words.only("user add command requires user name as its argument")?;
-    if given.as_bytes() != args.words.bytes(0) {
-        return Err(CtlError::args("the user name and the password must be valid UTF-8"));
-    }
     let mut options = UserAddOptions::default();
     let (name, password) = if args.no_password {
         options.no_password = true;

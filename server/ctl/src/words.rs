@@ -1,6 +1,6 @@
 //! Splits the input lines of `txn` and `watch -i` into words.
 //!
-//! Whitespace separates words. Single quotes preserve their contents, and double quotes also interpret Go's
+//! ASCII whitespace separates words, so a key may contain other spaces. Single quotes preserve their contents, and double quotes also interpret Go's
 //! escapes.
 
 use std::ffi::OsString;
@@ -23,7 +23,7 @@ pub(crate) fn has_unpaired_quote(line: &str) -> bool {
 
 fn scan(line: &str) -> Outcome<(Vec<OsString>, bool)> {
     let (mut words, mut is_unpaired) = (Vec::new(), false);
-    let mut rest = line.trim_start();
+    let mut rest = line.trim_ascii_start();
     while let Some(first) = rest.chars().next() {
         let single = || rest.strip_prefix('\'').and_then(|text| text.split_once('\''));
         let (word, after) = match first {
@@ -39,7 +39,7 @@ fn scan(line: &str) -> Outcome<(Vec<OsString>, bool)> {
                 None => (Vec::new(), &rest[1..]),
             },
             _ => {
-                let end = rest.find(char::is_whitespace).unwrap_or(rest.len());
+                let end = rest.find(|next: char| next.is_ascii_whitespace()).unwrap_or(rest.len());
                 (rest.as_bytes()[..end].to_vec(), &rest[end..])
             }
         };
@@ -49,7 +49,7 @@ fn scan(line: &str) -> Outcome<(Vec<OsString>, bool)> {
         } else {
             is_unpaired = true;
         }
-        rest = after.trim_start();
+        rest = after.trim_ascii_start();
     }
     Ok((words, is_unpaired))
 }
@@ -125,6 +125,7 @@ mod tests {
         assert_eq!(words(r#"put  a "x y" 'it is' "#), ["put", "a", "x y", "it is"]);
         assert_eq!(words(r#"get "" a"b"#), ["get", "", "a\"b"]);
         assert_eq!(words(r#"get "open"#), ["get", "open"]);
+        assert_eq!(words("del a\u{3000}b\t\u{a0}c"), ["del", "a\u{3000}b", "\u{a0}c"]);
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Runs the binary without a server. Its messages and exit codes match etcdctl's.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -134,4 +136,26 @@ fn completions_can_omit_the_descriptions() {
     let has_descriptions = |args: &[&str]| cairnctl(args).1.contains("gRPC endpoints");
     assert!(has_descriptions(&["completion", "zsh"]));
     assert!(!has_descriptions(&["completion", "zsh", "--no-descriptions"]));
+}
+
+#[test]
+fn a_name_or_password_that_is_not_utf_8_is_refused() {
+    let latin = OsStr::from_bytes(b"b\xfcro");
+    let refuses = |command: &mut Command| {
+        let output = command.output().unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains("UTF-8"), "{command:?}: {error}");
+    };
+    let cairnctl = |line: &str| {
+        let mut command = Command::new(PROGRAM);
+        command.env_clear().arg("--endpoints=unix:///nonexistent").args(line.split(' '));
+        command
+    };
+    for line in
+        ["user add", "user delete", "user grant-role a", "role add", "member add --peer-urls=http://a:1"]
+    {
+        refuses(cairnctl(line).arg(latin));
+    }
+    refuses(cairnctl("get a --user=a --password").arg(latin));
+    refuses(cairnctl("get a --user=a").env("ETCDCTL_PASSWORD", latin));
 }

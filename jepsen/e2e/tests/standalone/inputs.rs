@@ -1,13 +1,15 @@
-//! Passwords, transactions and TLS files from scripts: none is used only in part without a message.
+//! Passwords, transactions and TLS files from scripts: none is used only in part without a message. Jobs that scripts
+//! start share neither their input nor a temporary file by accident.
 
 use std::ffi::OsStr;
+use std::net::TcpListener;
 use std::os::unix::ffi::OsStrExt as _;
 
 use cairn_client::tls::Pem;
 use cairn_e2e::certificates::{Ca, Spec};
-use cairn_e2e::ctl::{Tool, ctl, enable_auth, run, run_with_input, try_ctl};
+use cairn_e2e::ctl::{Tool, cairnctl_as, ctl, enable_auth, run, run_with_input, try_ctl};
 use cairn_e2e::servers::{Side, await_ready, logged};
-use cairn_harness::Ports;
+use cairn_harness::{Ports, Process, programs};
 
 #[test]
 fn a_new_user_has_exactly_the_given_password() {
@@ -85,4 +87,46 @@ fn each_part_of_a_joined_file_applies_or_causes_a_warning() {
         let warnings = logged(&server, "ignoring an unreadable part of a TLS file");
         assert_eq!(warnings.iter().any(|line| line["file"] == "lists"), !applies, "{case}");
     }
+}
+
+#[test]
+fn a_lock_passes_its_input_on_unless_the_program_is_etcdctl() {
+    let cluster = Side::Cairn.start(1, &[]);
+    let url = cluster.client_url(0);
+    let list = cluster.directory().join("list");
+    std::fs::write(&list, "next host").unwrap();
+    for (program, passed) in [(Tool::Cairnctl.binary(), "next host"), (cairnctl_as("etcdctl"), "")] {
+        let mut lock = programs::command(program);
+        lock.args(["--endpoints", &url, "lock", "name", "cat"]).stdin(std::fs::File::open(&list).unwrap());
+        let output = lock.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(output.stdout, passed.as_bytes());
+    }
+
+    let mut lock = Tool::Cairnctl.command_at(&url, "lock --ttl=0 name -- sh -c");
+    lock.arg(r#""$0" --endpoints="$1" lease timetolive "${ETCD_LOCK_KEY##*/}""#);
+    let lease = run(lock.arg(Tool::Cairnctl.binary()).arg(&url)).into_result().unwrap();
+    assert!(lease.contains("TTL(60s)"), "{lease}");
+}
+
+#[test]
+fn overlapping_saves_have_their_own_files_and_a_later_save_deletes_them() {
+    let cluster = Side::Cairn.start(1, &[]);
+    let directory = tempfile::tempdir().unwrap();
+    let files = || std::fs::read_dir(directory.path()).unwrap().count();
+    let line = format!("--dial-timeout=1h snapshot save {}", directory.path().join("a.db").display());
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let stalled = ["first", "second"].map(|name| {
+        let mut save = Tool::Cairnctl.command_at(&silent.local_addr().unwrap().to_string(), &line);
+        // The default mode does not log the steps.
+        save.env("CAIRNCTL_COMPAT", "3.7");
+        let mut job = Process::spawn(&mut save, &cluster.directory().join(name)).unwrap();
+        job.wait_for_log("created temporary db file").unwrap();
+        job
+    });
+    ctl(&cluster.client_url(0), &line);
+    assert_eq!(files(), 3);
+    drop(stalled);
+    ctl(&cluster.client_url(0), &line);
+    assert_eq!(files(), 1);
 }

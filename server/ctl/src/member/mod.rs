@@ -139,6 +139,7 @@ async fn add(client: &Client, args: &AddArgs) -> Outcome {
         let hints: String = hints.map(|name| format!(", did you mean --peer-urls={name}")).collect();
         return Err(CtlError::args(format!("too many arguments{hints}")));
     }
+    let name = args.words.name(0)?;
     let peer_ur_ls = urls(&args.peer_urls)?;
     let mut cluster = ClusterClient::new(client.connect().await?);
     check(&peer_ur_ls)?;
@@ -150,7 +151,6 @@ async fn add(client: &Client, args: &AddArgs) -> Outcome {
     if client.format != Format::Simple {
         return Ok(());
     }
-    let name = args.words.text(0);
     let mut conf = Vec::new();
     for member in &response.members {
         let shown = if member.id == added.id { &name } else { &member.name };

@@ -48,7 +48,8 @@ pub(crate) async fn run(client: &Client, args: &ReplaceArgs) -> Outcome {
             "member replace requires the old member's ID or name, and the new one's name",
         ));
     }
-    let (old, name) = (args.words.text(0), args.words.text(1));
+    let old = args.words.name(0)?;
+    let name = args.words.name(1)?;
     let urls: Vec<String> =
         args.peer_urls.split(',').filter(|url| !url.is_empty()).map(str::to_owned).collect();
     if urls.is_empty() {

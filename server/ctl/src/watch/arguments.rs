@@ -17,8 +17,8 @@ const COUNT: &str = "bad number of arguments";
 /// The key and range end from the environment.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Environment {
-    pub(super) key: String,
-    pub(super) range_end: String,
+    pub(super) key: OsString,
+    pub(super) range_end: OsString,
 }
 
 impl Environment {
@@ -27,10 +27,10 @@ impl Environment {
     /// # Errors
     /// The range end is set without a key.
     pub(super) fn read() -> Outcome<Self> {
-        let read = |name| std::env::var(name).unwrap_or_default();
+        let read = |name| std::env::var_os(name).unwrap_or_default();
         let (key, range_end) = (read("ETCDCTL_WATCH_KEY"), read("ETCDCTL_WATCH_RANGE_END"));
         if key.is_empty() && !range_end.is_empty() {
-            let range_end = crate::output::quote(range_end.as_bytes());
+            let range_end = crate::output::quote(range_end.as_encoded_bytes());
             return Err(CtlError::args(format!(
                 "ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={range_end}"
             )));
@@ -45,7 +45,7 @@ impl Environment {
             (false, false) => Err(CtlError::args(format!("{COUNT} (found conflicting environment key)"))),
             (false, true) => {
                 let range = [&self.key, &self.range_end].into_iter().filter(|word| !word.is_empty());
-                Ok(range.map(OsString::from).collect())
+                Ok(range.cloned().collect())
             }
         }
     }

@@ -98,6 +98,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has recovered from damage to its database."
           description: "Check the member's disk. A restart of the member ends this alert (docs/damage.md)."
+      - alert: CairnOtherHistory
+        expr: cairn_network_foreign_peers > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has met {{ $value }} members with this cluster's ID and other data."
+          description: "One side was wiped, restored, forced or rolled back. Choose the side to keep (docs/refusals.md)."
       - alert: CairnPeerLinkDown
         expr: cairn_network_peer_relayed == 1
         for: 1m

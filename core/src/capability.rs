@@ -26,6 +26,8 @@ pub enum Capability {
     Progress,
     /// As a leader, the member disarms [`crate::api::AlarmMember::FULL_DISKS`]. This needs no message.
     Disarm,
+    /// Messages that carry their sender's [identity](crate::identity). They are also sent during a transition.
+    Identity,
 }
 
 impl Capability {
@@ -39,6 +41,7 @@ impl Capability {
         Self::Stop,
         Self::Progress,
         Self::Disarm,
+        Self::Identity,
     ];
 
     /// Returns [`Capability::ALL`] as a set.
@@ -57,6 +60,7 @@ impl Capability {
             Self::Stop => "stop",
             Self::Progress => "progress",
             Self::Disarm => "disarm",
+            Self::Identity => "identity",
         }
     }
 

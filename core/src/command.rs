@@ -133,8 +133,8 @@ pub enum Op {
         name: String,
         client_urls: Vec<String>,
     },
-    /// Sets the cluster version, which the first leader does once. Also carries downgrade commands; see
-    /// [`crate::state::downgrade_command`].
+    /// Sets the cluster version, which the first leader does once. Also carries [`crate::state::downgrade_command`]
+    /// and [`crate::identity::Change`].
     ClusterVersion(String),
     /// Enables a feature. The first command that belongs to a feature also enables it.
     EnableFeature(Feature),

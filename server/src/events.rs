@@ -120,7 +120,19 @@ pub(crate) fn log(event: &NodeEvent, member_id: MemberId, cluster_id: u64) {
             tracing::warn!("the data-dir used by this member must be removed.");
         }
         // The fatal error has the details.
-        NodeEvent::AlreadyBootstrapped => {}
+        NodeEvent::Refused(_) => {}
+        NodeEvent::Identified(identity) => tracing::info!(
+            "local-member-id" = local,
+            "directory-id" = identity.directory.map(|id| format!("{:016x}", id.0)),
+            "history-id" = identity.history.map(|id| format!("{:016x}", id.0)),
+            "recorded the member's identity"
+        ),
+        NodeEvent::OtherHistory { peer } => tracing::error!(
+            "local-member-id" = local,
+            "remote-peer-id" = hex(peer),
+            "ignoring a peer that belongs to another history of this cluster, because one side was wiped, restored, \
+             forced or rolled back; both sides keep their data. Choose the side to keep, and replace the other members"
+        ),
         NodeEvent::StrangerIgnored { peer } => tracing::warn!(
             "local-member-id" = local,
             "remote-peer-id" = hex(peer),

@@ -6,7 +6,10 @@ use std::time::Duration;
 
 use cairn_core::error::Fatal;
 use cairn_core::node::{Damage, NodeEvent};
+use cairn_core::start::{Refusal, Refused};
+use cairn_core::wal::Metadata;
 use cairn_datadir::data_dir::DataDir;
+use cairn_datadir::records;
 
 use crate::config::{ClusterState, Config};
 use crate::damage;
@@ -27,13 +30,15 @@ use crate::startup;
 
 /// How long a removed member keeps running, so that its peers learn the commit index from it.
 const REMOVED_LINGER: Duration = Duration::from_secs(1);
+/// How often a founder in Kubernetes looks for a refusal from `cairnctl pod sync`, which shares only its volume.
+const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reason for a shutdown.
 enum End {
     Signal(i32),
     Removed,
-    /// A peer has shown that this member lost an earlier data directory.
-    AlreadyBootstrapped(Fatal),
+    /// A witness has shown that this member lacks data that it once had.
+    Refused(Refused),
     Fatal(Fatal),
 }
 
@@ -92,6 +97,7 @@ async fn start(mut config: Config) -> Result<End, String> {
         "name" = config.name,
         "starting member"
     );
+    let ids = initial_state.metadata;
     let is_first_start = !initial_state.restarted;
     let lacks_state = matches!(initial_state.damage, Some(Damage::Lost { .. }));
     let watched = (initial_state.damage != Some(Damage::ReadOnly)).then(|| initial_state.backend.clone());
@@ -114,18 +120,10 @@ async fn start(mut config: Config) -> Result<End, String> {
             member.resign(Duration::from_millis(config.election_ms)).await;
         }
         End::Removed if has_stored_nothing && config.initial_cluster_state == ClusterState::New => {
-            startup::discard(&dir);
-            abort(&startup::removed_message(member.member_id));
+            refuse(&dir, ids, &Refusal::Removed.because(startup::removed_detail(ids.member_id)), true)
         }
         End::Removed => tokio::time::sleep(REMOVED_LINGER).await,
-        End::AlreadyBootstrapped(fatal) => {
-            if has_stored_nothing {
-                startup::discard(&dir);
-            } else {
-                startup::record_refusal(&dir);
-            }
-            abort(&fatal.message);
-        }
+        End::Refused(refused) => refuse(&dir, ids, refused, has_stored_nothing),
         End::Fatal(fatal) => abort(&restart_if_damaged(fatal.message.clone())),
     }
     // Peers are stopped after clients, because requests in flight need them to complete.
@@ -138,6 +136,16 @@ async fn start(mut config: Config) -> Result<End, String> {
     drop(locked);
     tracing::info!("closed etcd server");
     Ok(end)
+}
+
+/// Exits after a refusal, which the next start repeats if it is proven.
+fn refuse(dir: &DataDir, ids: Metadata, refused: &Refused, has_stored_nothing: bool) -> ! {
+    // The record comes first, or a crash could leave an empty directory that nothing refuses.
+    startup::store_refusal(dir, ids, refused);
+    if has_stored_nothing {
+        startup::discard(dir);
+    }
+    abort(&refused.to_string())
 }
 
 /// Exits without a graceful shutdown, so that open connections do not look healthy.
@@ -168,13 +176,14 @@ async fn wait(
 ) -> Result<End, String> {
     let mut signals = Signals::new()?;
     let (member_id, cluster_id) = (member.member_id, member.cluster_id);
-    let mut fatal_end: fn(Fatal) -> End = End::Fatal;
-    let mut has_grown = false;
+    let mut is_founder = records::is_founder(dir);
+    let is_in_pod = std::env::var_os("KUBERNETES_SERVICE_HOST").is_some();
+    let mut refusal_checks = tokio::time::interval(REFUSAL_INTERVAL);
     loop {
         let event = tokio::select! {
             notice = member.notices.recv() => match notice {
                 None => return Ok(End::Fatal(Fatal::other("the node's thread exited".to_owned()))),
-                Some(Notice::Fatal(fatal)) => return Ok(fatal_end(fatal)),
+                Some(Notice::Fatal(fatal)) => return Ok(End::Fatal(fatal)),
                 Some(Notice::Missed(events)) => {
                     tracing::warn!(events, "events were not logged because the queue was full");
                     continue;
@@ -186,12 +195,21 @@ async fn wait(
                 gate.handle(trigger, member, listeners)?;
                 continue;
             }
+            _ = refusal_checks.tick(), if is_founder && is_in_pod => match records::refusal(dir) {
+                Ok(Some((record, detail))) if record.refusal == Refusal::OtherCluster => {
+                    return Ok(End::Refused(record.refusal.because(detail)));
+                }
+                _ => continue,
+            },
         };
         member.client_services.metrics.event(&event);
         events::log(&event, member_id, cluster_id);
-        if !has_grown && (matches!(event, NodeEvent::MemberAdded { .. }) || member.has_had_peers()) {
-            has_grown = true;
-            startup::record_growth(dir);
+        // Once the cluster has had another member, that member's state may repair this one.
+        if is_founder && (matches!(event, NodeEvent::MemberAdded { .. }) || member.has_had_peers()) {
+            is_founder = false;
+            if let Err(error) = records::set_founder(dir, false) {
+                tracing::warn!(error = error.message, "cannot record that the cluster has grown");
+            }
         }
         match event {
             NodeEvent::DatabaseRepaired { .. } => {
@@ -200,7 +218,15 @@ async fn wait(
                 }
             }
             NodeEvent::Published { .. } => gate.handle(Trigger::Published, member, listeners)?,
-            NodeEvent::AlreadyBootstrapped => fatal_end = End::AlreadyBootstrapped,
+            NodeEvent::Identified(identity) => {
+                if let Err(error) = records::store_identity(dir, identity) {
+                    tracing::warn!(
+                        error = error.message,
+                        "cannot record the identity; the next start tries again"
+                    );
+                }
+            }
+            NodeEvent::Refused(refused) => return Ok(End::Refused(refused)),
             NodeEvent::RemovedSelf => return Ok(End::Removed),
             _ => {}
         }

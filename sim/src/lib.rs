@@ -19,9 +19,10 @@
 //!   [`model`].
 //!
 //! [`search`] chooses runs that reach rare states, and [`papers`] runs the published experiments.
-//! [`archive`], [`migration`] and [`ctrl`] are separate, smaller simulations. [`cli`] implements the subcommands of `cargo
+//! [`accidents`], [`archive`], [`migration`] and [`ctrl`] are separate, smaller simulations. [`cli`] implements the subcommands of `cargo
 //! sim`. `README.md` explains how to add a fault, a workload, a check and an injected bug.
 
+pub mod accidents;
 pub mod archive;
 pub mod checks;
 pub mod cli;

@@ -14,7 +14,7 @@ use cairn_sim::cli::swarm::{self, Swarm};
 use cairn_sim::cli::{arguments, report, speed, stability};
 use cairn_sim::options::{Route, Selection};
 use cairn_sim::planted::{self, Bug};
-use cairn_sim::{Options, archive, ctrl, migration, papers};
+use cairn_sim::{Options, accidents, archive, ctrl, migration, papers};
 
 const USAGE: &str = "usage:
   cargo sim SEED [--seconds S] [--quiet] [--report]
@@ -37,6 +37,8 @@ const USAGE: &str = "usage:
       Simulates only the switch of a live migration. swarm includes this.
   cargo sim archive [SEED] [--seeds N] [--start S]
       Simulates the continuous archive: its writers, a faulty bucket, restores and clones.
+  cargo sim accidents [SEED] [--seeds N] [--start S]
+      Wipes, rolls back, clones, restores and forces any number of members, under a supervisor.
   cargo sim ctrl
       Tests recovery from every combination of corruption in four entries on three members.
   cargo sim papers [--jobs J]
@@ -146,6 +148,7 @@ fn main() -> ExitCode {
                 (Some(bug), Some("swarm")) => (bug, Runs::Swarm),
                 (Some(bug), Some("migration")) => (bug, Runs::Migration),
                 (Some(bug), Some("archive")) => (bug, Runs::Archive),
+                (Some(bug), Some("accidents")) => (bug, Runs::Accidents),
                 (Some(bug), Some("explore")) => {
                     (bug, Runs::Explore(Budget::minutes(number("--minutes", 10))))
                 }
@@ -154,8 +157,12 @@ fn main() -> ExitCode {
             let Swarm { start, seeds, .. } = swarm(1000);
             Find { bug, runs, recorded: route(2), seeds: start..start + seeds, seconds }.run()
         }
-        (Some(name @ ("archive" | "migration")), _) => {
-            let run = if name == "archive" { archive::run } else { migration::run };
+        (Some(name @ ("accidents" | "archive" | "migration")), _) => {
+            let run = match name {
+                "accidents" => accidents::run,
+                "archive" => archive::run,
+                _ => migration::run,
+            };
             let Swarm { start, seeds, .. } = swarm(10_000);
             run_separate(run, seed(1).map_or(start..start + seeds, |seed| seed..seed + 1), bug)
         }

@@ -62,6 +62,8 @@ pub enum Rule {
     Migration,
     /// Every listed point of the archive restores, and archiving resumes.
     Archive,
+    /// No accident makes one history overwrite another, or refuses an intact member.
+    History,
 }
 
 impl Rule {
@@ -96,6 +98,7 @@ impl Rule {
             Self::Convergence => "convergence",
             Self::Migration => "migration",
             Self::Archive => "archive",
+            Self::History => "history",
         }
     }
 

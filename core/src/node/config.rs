@@ -7,6 +7,7 @@ use super::{EtcdEncoder, unsupported_in_transition};
 use crate::api::Member;
 use crate::capability::Capability;
 use crate::feature::Feature;
+use crate::identity::Identity;
 use crate::lease::LessorOptions;
 use crate::state::StateOptions;
 use crate::types::{ClusterId, MemberId};
@@ -157,6 +158,9 @@ pub struct Config {
     /// Set if this member founded its cluster alone, in an empty data directory, and has never had a peer.
     /// Its first election waits this long, so that the peers of a lost data directory can connect.
     pub founder_wait: Option<Duration>,
+    /// The last [`NodeEvent::Identified`](super::NodeEvent::Identified) of this directory. It is stored with the log, so it
+    /// outlives the database.
+    pub identity: Identity,
     /// Encodes the proposals of a transition.
     pub etcd_encoder: EtcdEncoder,
 }
@@ -210,6 +214,7 @@ impl Config {
             undone_at: 0,
             stop_reason: None,
             founder_wait: None,
+            identity: Identity::default(),
             etcd_encoder: |_, _, _| Err(unsupported_in_transition("a write")),
         }
     }
@@ -225,6 +230,7 @@ impl Config {
             lessor: self.lessor.clone(),
             apply_rows_max: self.apply_rows_max,
             leases_checked_max: self.inline_rows_max,
+            keeps_lineage: self.capabilities.contains(&Capability::Identity),
         }
     }
 

@@ -11,6 +11,7 @@ use crate::backend::Size;
 use crate::caller::Caller;
 use crate::capability::Capability;
 use crate::feature::Feature;
+use crate::identity::HistoryId;
 use crate::types::MemberId;
 
 /// An event for a node. A driver passes events in the order in which it observed them.
@@ -117,8 +118,17 @@ pub enum Input {
     StrangerRefused {
         /// The peer.
         peer: MemberId,
+        /// The peer's history, if it has announced one.
+        history: Option<HistoryId>,
         /// Whether the peer says that it has no leader, and that its cluster has voters besides these two members.
         is_stranded: bool,
+    },
+    /// A peer refused this member, because that peer is the only voter and does not know it.
+    RefusedAsStranger {
+        /// The peer.
+        peer: MemberId,
+        /// The peer's history.
+        history: HistoryId,
     },
     /// A peer rejected this member because it was removed. The removal is committed but may never reach this
     /// member's log, because the leader can apply it before replicating it here.

@@ -7,7 +7,8 @@
 //! `condition` says what a member may do in each state. `replica` has the facts that all components read, and
 //! `consensus` wraps the `raft` crate. Each other module is a component, which owns its state and returns decisions:
 //!
-//! - `peers`: what is known about each peer, and the path of each message.
+//! - `peers`: what is known about each peer, whose data it has, and the path of each message.
+//! - `older_peers`: how a wiped member is recognized without identities.
 //! - `leadership`: the members' health and progress, and early elections and handovers.
 //! - `requests`, `proposals`, `reads`, `leases`, `v2`: the requests of clients, from their arrival to their reply.
 //! - `appends`, `apply_queue`: entries on their way to the disk and to [`crate::state`].
@@ -39,6 +40,7 @@ mod job;
 mod leadership;
 mod leases;
 mod logins;
+mod older_peers;
 mod outbox;
 mod output;
 mod peer_message;

@@ -213,9 +213,16 @@ pub enum NodeEvent {
     },
     /// This member was removed and must stop permanently.
     RemovedSelf,
-    /// A peer has shown that this member lost an earlier data directory. [`Output::Fatal`] follows.
-    AlreadyBootstrapped,
+    /// A peer has proved that this member lacks data that it once had. [`Output::Fatal`] follows. The driver stores a
+    /// refusal that has a [name](crate::start::Refusal::stored_name).
+    Refused(crate::start::Refused),
+    /// The driver stores this identity with the log, for [`Config::identity`](super::Config::identity).
+    Identified(crate::identity::Identity),
     /// A peer has this cluster's ID, but belongs to another history.
+    OtherHistory {
+        peer: MemberId,
+    },
+    /// The only voter ignores a peer that has this cluster's ID, but is not a member.
     StrangerIgnored {
         peer: MemberId,
     },

@@ -1,4 +1,5 @@
-//! The messages between members, encoded as a version byte followed by bincode.
+//! The messages between members, encoded as a version byte followed by bincode. In format 2, the sender's [`Stamp`] precedes
+//! the message.
 //!
 //! Cairn routes reads and proposals with its own messages. The `raft` crate's forwarding duplicates
 //! proposals, and its read index can return stale data when a request is duplicated (etcd #20418). Here the
@@ -17,10 +18,22 @@ use crate::caller::Caller;
 use crate::capability::Capability;
 use crate::command::CommandId;
 use crate::error::Error;
+use crate::identity::{DirectoryId, Identity, Tip};
 use crate::types::{Index, MemberId, Term};
 use crate::wal::{EntryId, LogEntry};
 
 const FORMAT: u8 = 1;
+/// The format with a stamp, for peers with [`Capability::Identity`].
+const FORMAT_STAMPED: u8 = 2;
+
+/// Whose data the sender of a message has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Stamp {
+    pub(crate) identity: Identity,
+    pub(crate) tip: Tip,
+    /// Raft's current term.
+    pub(crate) term: Term,
+}
 
 /// Identifies one read index attempt. It is never reused (etcd #20418).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -111,6 +124,13 @@ pub(crate) enum PeerMessage {
     Stopped,
     /// A voter reports its progress to every member.
     Vitals(Vitals),
+    /// The sender takes the receiver for a member of another history, and repeats this message at each tick. Without a proof
+    /// of its own, the sender has only the receiver's word.
+    OtherHistory { is_proven: bool },
+    /// The receiver has first run with another directory than this one.
+    WrongDirectory { directory: DirectoryId },
+    /// The sender has applied an entry of this term, and its history has no name.
+    Unnamed { term: Term },
 }
 
 /// What a voter can do for the clients of other members.
@@ -161,6 +181,9 @@ pub fn required_capability(message: &[u8]) -> Option<Capability> {
         PeerMessage::Graces { .. } => Some(Capability::Grace),
         PeerMessage::Stopped => Some(Capability::Stop),
         PeerMessage::Vitals(_) => Some(Capability::Progress),
+        PeerMessage::OtherHistory { .. }
+        | PeerMessage::WrongDirectory { .. }
+        | PeerMessage::Unnamed { .. } => Some(Capability::Identity),
         _ => None,
     }
 }
@@ -196,25 +219,49 @@ pub(crate) enum ProposalKind {
 
 impl PeerMessage {
     pub(crate) fn encode(&self) -> Bytes {
-        // Measuring the message costs less than growing its buffer several times.
-        let (config, mut size) = (bincode::config::standard(), SizeWriter::default());
-        bincode::serde::encode_into_writer(self, &mut size, config).expect("a message always has a size");
-        let mut out = Vec::with_capacity(1 + size.bytes_written);
-        out.push(FORMAT);
-        bincode::serde::encode_into_std_write(self, &mut out, config)
-            .expect("a message always encodes into memory");
-        out.into()
+        encode(FORMAT, self)
     }
 
-    /// Decodes a message. Returns `None` unless the bytes are exactly one message of this format.
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (&format, body) = bytes.split_first()?;
-        if format != FORMAT {
-            return None;
-        }
-        let (message, used) = crate::decode::from_slice(body).ok()?;
-        (used == body.len()).then_some(message)
+    pub(crate) fn encode_stamped(&self, stamp: &Stamp) -> Bytes {
+        encode(FORMAT_STAMPED, &(stamp, self))
     }
+
+    /// Decodes a message. Returns `None` unless the bytes are exactly one message of a known format.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        Self::decode_stamped(bytes).map(|(_, message)| message)
+    }
+
+    /// Like [`PeerMessage::decode`], and also returns the stamp if the message has one.
+    pub(crate) fn decode_stamped(bytes: &[u8]) -> Option<(Option<Stamp>, Self)> {
+        let (stamp, body) = match bytes.split_first()? {
+            (&FORMAT, body) => (None, body),
+            (&FORMAT_STAMPED, rest) => {
+                let (stamp, used) = crate::decode::from_slice(rest).ok()?;
+                (Some(stamp), &rest[used..])
+            }
+            _ => return None,
+        };
+        let (message, used) = crate::decode::from_slice(body).ok()?;
+        (used == body.len()).then_some((stamp, message))
+    }
+
+    /// Returns whether this is a relayed probe whose sender lacks a capability.
+    pub(crate) fn introduces_release_without(&self, capability: Capability) -> bool {
+        let Self::Probe(Probe { introduction: Some(sender), .. }) = self else { return false };
+        !Capability::announced(&sender.capabilities).contains(&capability)
+    }
+}
+
+fn encode(format: u8, body: &impl Serialize) -> Bytes {
+    // Measuring the message costs less than growing its buffer several times.
+    let config = bincode::config::standard();
+    let mut size = SizeWriter::default();
+    bincode::serde::encode_into_writer(body, &mut size, config).expect("a message always has a size");
+    let mut out = Vec::with_capacity(1 + size.bytes_written);
+    out.push(format);
+    bincode::serde::encode_into_std_write(body, &mut out, config)
+        .expect("a message always encodes into memory");
+    out.into()
 }
 
 /// Identifies a report. Numbers increase within a boot, but boots have no order.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::condition::{Condition, Limit, Referral};
 use crate::api::{AlarmMember, Member};
 use crate::feature::Feature;
+use crate::identity::Identity;
 use crate::lease::LeaseCounts;
 use crate::mvcc::StoreCounts;
 use crate::time::Time;
@@ -103,6 +104,9 @@ pub struct Status {
     pub knows_all_members: bool,
     /// Whether a peer is known to run etcd or a release before 0.4.0.
     pub has_older_peers: bool,
+    pub identity: Identity,
+    /// The peers that have this cluster's ID, but belong to another history.
+    pub foreign_peers: Vec<MemberId>,
     pub removed_members: Vec<MemberId>,
     /// Each peer that this member reaches only through another member, with that member.
     pub relays: BTreeMap<MemberId, MemberId>,

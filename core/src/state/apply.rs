@@ -11,6 +11,7 @@ use crate::command::{Command, CommandId, MemberChange, Op};
 use crate::error::{Error, Fatal};
 use crate::etcd_release::EtcdRelease;
 use crate::feature::Feature;
+use crate::identity::{self, HistoryId};
 use crate::lease::Lease;
 use crate::mvcc::{Change, Outcome};
 use crate::time::Time;
@@ -130,6 +131,7 @@ impl Replicated {
             self.use_feature(feature, &mut effects)?;
         }
         let Command { id, caller, mut op } = command;
+        self.sample_command(at, id);
         let origin = id.etcd_origin();
         let permitted = match origin {
             Some(origin) => self.permits_as_etcd(origin, &caller, &mut op),
@@ -140,14 +142,14 @@ impl Replicated {
         if let Some(refusal) = refusal
             && !(id == CommandId::ETCD && self.etcd_accepts(&op)?)
         {
-            self.applied = at;
+            self.advance(at);
             let (changes, events) = Default::default();
             return Ok(Step::Done(Applied { result: Err(refusal), changes, events, effects }));
         }
         if self.is_large(&op)? {
             return Ok(Step::Large(Box::new(self.branch(at, op, effects))));
         }
-        self.applied = at;
+        self.advance(at);
         let mut events = Vec::new();
         let outcome = if id == CommandId::ETCD {
             self.apply_translated(op, now, &mut events, &mut effects)
@@ -157,6 +159,10 @@ impl Replicated {
             self.apply_op(op, now, &mut events, &mut effects)
         };
         let Outcome { result, changes } = outcome?;
+        // No client's write precedes the first cluster version, so no write belongs to a history without a name.
+        if matches!(effects.last(), Some(Effect::ClusterVersionSet { .. })) {
+            self.change_lineage(identity::Change::Name(HistoryId::draw(id.origin, id.boot)));
+        }
         Ok(Step::Done(Applied { result, changes: Changes::Listed(changes), events, effects }))
     }
 
@@ -175,7 +181,7 @@ impl Replicated {
     /// The entry does not follow the last applied entry.
     pub fn apply_empty(&mut self, at: LogStart) {
         assert_eq!(at.index, self.applied.index + 1, "entries are applied in order");
-        self.applied = at;
+        self.advance(at);
     }
 
     pub(super) fn apply_op(

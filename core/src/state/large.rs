@@ -92,7 +92,7 @@ impl Replicated {
         let LargeCommandDone { at, store, revoked, result, changed, mut effects } = done;
         assert_eq!(at.index, self.applied.index + 1, "nothing else is applied meanwhile");
         self.store.adopt(store);
-        self.applied = at;
+        self.advance(at);
         if let Some(id) = revoked {
             self.lessor.revoke(id).expect("the lease existed when the command started");
             self.write([Lease::row_deletion(id)]);

@@ -10,6 +10,7 @@
 //! - `access`, `credentials`: authorization, and the callers that stay valid in a transition.
 //! - `migration`, `switch`: the target's side of a live migration.
 //! - `alarms`, `version`: alarms, features, the cluster version and downgrades.
+//! - `lineage`: the identities of the history and of the members' directories.
 //! - `position`: the applied position and Raft's configuration.
 //! - `v2_table`: the v2 store's access to its table.
 //! - `translated`, `transition`: commands from etcd's log, after a takeover and beside running members of etcd.
@@ -32,6 +33,7 @@ mod apply;
 mod credentials;
 mod etcd_rules;
 mod large;
+mod lineage;
 mod maintenance;
 mod migration;
 mod position;
@@ -55,6 +57,7 @@ use crate::backend::{Backend, RowChange, Table};
 use crate::cluster::Cluster;
 use crate::error::Fatal;
 use crate::feature::Feature;
+use crate::identity::Lineage;
 use crate::lease::{Lessor, LessorOptions};
 use crate::mvcc::Store;
 use crate::types::{ClusterId, Index};
@@ -66,6 +69,7 @@ pub use alarms::{alarm_key, decode_alarms};
 pub use apply::{Applied, Changes, Effect, Step};
 pub(crate) use etcd_rules::is_historic_read;
 pub use large::{LargeCommand, LargeCommandDone};
+pub use lineage::lineage_of;
 pub use position::{
     Voters, applied_position, bootstrap_batch, cluster_batch, stored_cluster, stored_position,
 };
@@ -97,6 +101,8 @@ pub struct StateOptions {
     pub apply_rows_max: usize,
     /// The maximum number of leases whose keys are checked to authorize a lease listing.
     pub leases_checked_max: usize,
+    /// Whether the [`Lineage`] is kept. Tests turn that off to imitate an older release.
+    pub keeps_lineage: bool,
 }
 
 /// One member's copy of the replicated state.
@@ -121,6 +127,7 @@ pub struct Replicated {
     v2: V2Store,
     migration: Option<Migration>,
     switch: SwitchState,
+    lineage: Lineage,
     applied: LogStart,
     voters: Voters,
 }
@@ -148,6 +155,7 @@ impl Replicated {
             v2: V2Store::load(&store)?,
             migration: Migration::load(&store)?,
             switch: SwitchState::load(&store)?,
+            lineage: lineage::load(&store)?,
             renewable: Renewable::default(),
             options,
             backend,

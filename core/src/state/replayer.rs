@@ -70,6 +70,7 @@ impl Replayer {
             lessor: LessorOptions::default(),
             apply_rows_max: 1000,
             leases_checked_max: 0,
+            keeps_lineage: false,
         };
         let compact_at_bytes = 2 * backend.size().in_use;
         let mut state = Replicated::open(backend, options)?;

@@ -35,6 +35,7 @@ fn options() -> StateOptions {
         lessor: LessorOptions::default(),
         apply_rows_max: 100,
         leases_checked_max: 100,
+        keeps_lineage: true,
     }
 }
 

@@ -16,6 +16,7 @@ use crate::api::{DowngradeAction, ResponseBody};
 use crate::backend::Table;
 use crate::error::{Error, Fatal};
 use crate::feature::Feature;
+use crate::identity;
 use crate::mvcc::Store;
 use crate::types::Index;
 
@@ -125,12 +126,16 @@ impl Replicated {
         Ok(())
     }
 
-    /// Applies a cluster version or a downgrade command.
+    /// Applies a cluster version, a downgrade command or a change of the lineage.
     pub(super) fn apply_cluster_version(
         &mut self,
         version: String,
         effects: &mut Vec<Effect>,
     ) -> Result<ResponseBody, Error> {
+        if let Some(change) = identity::Change::decode(&version) {
+            self.change_lineage(change);
+            return Ok(ResponseBody::Done);
+        }
         if let Some(target) = version.strip_prefix(CHANGE) {
             return self.apply_downgrade(target, effects);
         }

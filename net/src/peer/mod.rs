@@ -29,6 +29,7 @@ use cairn_client::dial::Dialer;
 use cairn_client::proto::peerpb as proto;
 use cairn_core::capability::Capability;
 use cairn_core::feature::Feature;
+use cairn_core::identity::HistoryId;
 use cairn_core::types::{ClusterId, MemberId};
 use futures::future::BoxFuture;
 
@@ -72,10 +73,18 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// Returns whether `id` was removed from the cluster, in which case its messages are rejected.
     fn is_removed(&self, id: MemberId) -> bool;
     /// Returns whether `id` belongs to another history of this cluster, in which case it is rejected. The call also
-    /// tells the member that this peer has connected, and whether it [is stranded](PeerEvents::is_stranded).
-    fn refuses_stranger(&self, id: MemberId, is_stranded: bool) -> bool {
-        let _ = (id, is_stranded);
+    /// tells the member that this peer has connected, its history, and whether it [is stranded](PeerEvents::is_stranded).
+    fn refuses_stranger(&self, id: MemberId, history: Option<HistoryId>, is_stranded: bool) -> bool {
+        let _ = (id, history, is_stranded);
         false
+    }
+    /// A peer with this history has refused this member as a stranger.
+    fn refused_as_stranger(&self, peer: MemberId, history: HistoryId) {
+        let _ = (peer, history);
+    }
+    /// Returns this member's history, once it has a name.
+    fn history(&self) -> Option<HistoryId> {
+        None
     }
     /// Returns whether this member may be left over from an abandoned cluster: it has no leader, and the cluster has
     /// voters besides this member and `to`.

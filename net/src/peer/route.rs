@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use cairn_core::capability::Capability;
 use cairn_core::feature::Feature;
+use cairn_core::identity::HistoryId;
 use cairn_core::types::MemberId;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Status};
@@ -32,6 +33,8 @@ const CREATED_AT: &str = "x-cairn-created-at";
 const UNDONE_AT: &str = "x-cairn-undone-at";
 /// Present if the sender [is stranded](PeerEvents::is_stranded). Releases before 0.4.0 do not send this field.
 const STRANDED: &str = "x-cairn-stranded";
+/// The history of a message stream's sender, or of a member that refuses a stranger. Releases before 0.4.0 do not send it.
+const HISTORY: &str = "x-cairn-history";
 /// The start of the error for a sender from another cluster.
 const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
 
@@ -87,6 +90,21 @@ pub(super) fn add_urls<T>(request: &mut Request<T>, urls: &[String]) {
 /// Marks the sender as stranded.
 pub(super) fn add_stranded(metadata: &mut MetadataMap) {
     metadata.insert(STRANDED, MetadataValue::from_static("true"));
+}
+
+/// Adds this member's history, if it has a name.
+pub(super) fn add_history(metadata: &mut MetadataMap, history: Option<HistoryId>) {
+    if let Some(HistoryId(id)) = history {
+        metadata.insert(
+            HISTORY,
+            MetadataValue::try_from(format!("{id:x}")).expect("digits are valid in metadata"),
+        );
+    }
+}
+
+/// Returns the history of the member that wrote the metadata.
+pub(super) fn history(metadata: &MetadataMap) -> Option<HistoryId> {
+    number(metadata, HISTORY, 16).ok().map(HistoryId)
 }
 
 /// Returns the sender's peer URLs, omitting any without a scheme and a host.
@@ -158,7 +176,7 @@ fn check_hop(
     let (from, to) = (MemberId(field(FROM, 16)?), MemberId(field(receiver, 16)?));
     // The recipient does not matter: the peers may have replaced this member since it lost its data.
     let is_stranger = ![MemberId::NONE, config.member_id].contains(&from)
-        && events.refuses_stranger(from, metadata.contains_key(STRANDED));
+        && events.refuses_stranger(from, history(metadata), metadata.contains_key(STRANDED));
     // Nor does it matter for a removed sender, which must learn of its removal even if all its peers were replaced.
     let is_removed = events.is_removed(from);
     if to != config.member_id && !is_removed {
@@ -192,10 +210,12 @@ fn check_hop(
         return Err(removed());
     }
     if is_stranger {
-        return Err(Status::failed_precondition(format!(
+        let mut refusal = Status::failed_precondition(format!(
             "member {to:x} is the only voter of its cluster and does not know member {from:x}: it may have been wiped \
              or restored"
-        )));
+        ));
+        add_history(refusal.metadata_mut(), events.history());
+        return Err(refusal);
     }
     Ok(from)
 }

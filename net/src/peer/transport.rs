@@ -397,6 +397,9 @@ impl Link {
             if gone {
                 return;
             }
+            if let Some(history) = route::history(status.metadata()) {
+                self.events.refused_as_stranger(self.id, history);
+            }
             if route::is_removed_error(&status) {
                 self.events.removed();
                 delay = self.config.backoff_max;
@@ -436,6 +439,7 @@ impl Link {
         let mut request = route::routed(&self.config, self.id, ());
         route::add_urls(&mut request, &self.own_urls.read().unwrap_or_else(PoisonError::into_inner));
         route::add_capabilities(request.metadata_mut());
+        route::add_history(request.metadata_mut(), self.events.history());
         if self.events.is_stranded(self.id) {
             route::add_stranded(request.metadata_mut());
         }

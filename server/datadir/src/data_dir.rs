@@ -11,11 +11,9 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use cairn_core::error::Fatal;
+use cairn_core::start::{Refusal, Refused};
 
 use crate::lock::{self, Access};
-
-/// The suffix of the file which records that a peer has shown that the cluster existed before this directory.
-pub const REFUSED: &str = "refused";
 
 /// A member's directories.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,30 +146,15 @@ impl DataDir {
     /// # Errors
     /// A restore was interrupted.
     pub fn check_complete(&self) -> Result<(), Fatal> {
-        if self.unfinished_backend().exists() && !self.backend().exists() {
-            return Err(Fatal::other(format!(
-                "a restore into {} has not finished; run the restore again",
-                self.root.display()
-            )));
-        }
-        Ok(())
+        if self.is_unfinished() { Err(self.unfinished().into()) } else { Ok(()) }
     }
 
-    /// Refuses the directory of a wiped member that has founded a second cluster with the ID of its old one.
-    ///
-    /// # Errors
-    /// A member of the old cluster has connected to this member.
-    pub fn check_not_refused(&self) -> Result<(), Fatal> {
-        if !self.backend_with_suffix(REFUSED).exists() {
-            return Ok(());
-        }
-        Err(Fatal::other(format!(
-            "this member has already been bootstrapped: {} began as a new cluster, but members of an earlier cluster \
-             with the same ID have connected. Mount the earlier data directory, or remove this member from that cluster \
-             and add it again with an empty data directory. To keep this data as a cluster of its own, start once with \
-             --force-new-cluster",
-            self.root.display()
-        )))
+    pub(crate) fn is_unfinished(&self) -> bool {
+        self.unfinished_backend().exists() && !self.backend().exists()
+    }
+
+    pub(crate) fn unfinished(&self) -> Refused {
+        Refusal::UnfinishedRestore.because(format!("a restore into {} has not finished", self.root.display()))
     }
 
     /// Refuses a directory that both a member and a proxy have used.

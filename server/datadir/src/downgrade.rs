@@ -5,18 +5,17 @@
 //!
 //! Invariant: nothing is changed unless the log and the database are intact. This release can still start afterwards.
 
-use std::fs;
-use std::io::ErrorKind;
-
 use cairn_core::backend::Backend as _;
 use cairn_core::error::Fatal;
 use cairn_core::node::{Recovered, check_continuity, unapplied_log};
 use cairn_core::types::Index;
 use cairn_core::wal::{END_FILE, TailReport, Wal};
 
-use crate::data_dir::{DataDir, sync_parent};
+use crate::data_dir::DataDir;
 use crate::read_only::{check_owner, open_read_only, read_log, refuse_etcd};
+use crate::records;
 use crate::reserve::Reserve;
+use crate::start::Findings;
 use crate::wal_disk::FsDisk;
 
 /// Prepares the directory.
@@ -26,6 +25,8 @@ use crate::wal_disk::FsDisk;
 pub fn prepare(dir: &DataDir) -> Result<(), Fatal> {
     refuse_etcd(dir)?;
     let _locked = dir.open_existing()?;
+    // Those releases would ignore a stored refusal.
+    Findings::collect(dir, false)?.decide()?;
     check_intact(dir)?;
 
     // The opening erases a torn write, and the release deletes the damaged files of a rebuilt log.
@@ -35,15 +36,9 @@ pub fn prepare(dir: &DataDir) -> Result<(), Fatal> {
     drop(wal);
 
     Reserve::new(dir).release();
-    for path in [dir.wal().join(END_FILE), dir.backend_with_suffix("founded")] {
-        match fs::remove_file(&path).and_then(|()| sync_parent(&path)) {
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                return Err(Fatal::io(path.display(), &error));
-            }
-            _ => {}
-        }
-    }
-    Ok(())
+    records::set_founder(dir, false)?;
+    records::clear_identity(dir)?;
+    records::remove(&dir.wal().join(END_FILE))
 }
 
 fn check_intact(dir: &DataDir) -> Result<(), Fatal> {

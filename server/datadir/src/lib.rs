@@ -12,7 +12,8 @@
 //!   directory, and [`recover`] from the survivor of a cluster with the best [`position`].
 //! - [`takeover`] converts a directory that etcd wrote, and can undo that. [`etcd`] reads etcd's WAL and
 //!   snapshot files.
-//! - [`restart`] decides how a member starts on its files.
+//! - [`start`] collects the evidence that decides how a member starts, and [`restart`] opens the files of a member that
+//!   has a log. [`records`] has the files in which a member leaves such evidence.
 //! - [`verify`] checks a directory without changing it, and [`copy`] defragments or copies one.
 //! - [`shadow`] imports and compares the snapshots of an etcd cluster that the member follows.
 //! - [`schema`] prepares etcd's directory for another etcd release, and [`downgrade`] Cairn's for an old Cairn release.
@@ -38,6 +39,7 @@ pub mod open_reads;
 pub mod peer_urls;
 pub mod position;
 mod read_only;
+pub mod records;
 pub mod recover;
 pub mod reserve;
 pub mod restart;
@@ -47,6 +49,7 @@ pub mod salvage;
 pub mod schema;
 pub mod shadow;
 pub mod snapshot;
+pub mod start;
 pub mod takeover;
 pub mod unfinished;
 pub mod verify;

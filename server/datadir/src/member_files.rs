@@ -13,7 +13,7 @@ use cairn_core::command::{Command, Op};
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::{Store, StoreView};
 use cairn_core::node::{Recovered, applied_position, apply_offline, unapplied_log};
-use cairn_core::state::stored_cluster;
+use cairn_core::state::{lineage_of, stored_cluster};
 use cairn_core::types::Index;
 use cairn_core::wal::{EntryKind, LogStart, Metadata, TailReport};
 
@@ -112,7 +112,11 @@ impl MemberFiles {
             }
             cluster.voters().map(|member| member.id).collect()
         });
+        // A state that cannot be computed is the concern of the caller that needs it.
+        let state = apply_offline(self.ids, self.backend.clone(), parts.0).ok();
+        let history = state.and_then(|state| Some((lineage_of(&state).ok()?.history()?, state.revision())));
         Ok(Position {
+            history,
             ids: self.ids,
             committed,
             promised: self.log.promised,

@@ -17,6 +17,7 @@ use cairn_core::wal::{Append, END_FILE, Metadata, Wal};
 use crate::backend_file::BackendFile;
 use crate::data_dir::{DataDir, DirLock, private_file, sync_dir};
 use crate::read_only::read_log;
+use crate::records;
 use crate::wal_disk::FsDisk;
 
 /// A locked directory that is being filled. Dropping it before [`NewMember::finish`] removes what was created.
@@ -89,12 +90,12 @@ impl Drop for NewMember {
     }
 }
 
-/// Returns the files that an interrupted attempt has left beside its database. The error is a directory with
+/// Returns the files that a refused start or an interrupted attempt has left. The error is a directory with
 /// other contents.
 fn leftovers(dir: &DataDir) -> Result<Vec<PathBuf>, PathBuf> {
-    let mut leftovers = Vec::new();
+    let mut leftovers = records::of_refused_start(dir);
     if dir.unfinished_backend().exists() {
-        leftovers = files(&dir.snap(), "tmp");
+        leftovers.extend(files(&dir.snap(), "tmp"));
         // A log with entries belongs to a member that has run.
         if files(dir.wal(), "wal").is_empty()
             || read_log(dir).is_ok_and(|log| log.entries.is_empty() && log.promised.is_none())

@@ -7,6 +7,7 @@ use std::fmt;
 
 use bytes::{Buf as _, BufMut as _};
 use cairn_core::bolt::read::ReadAt as _;
+use cairn_core::identity::HistoryId;
 use cairn_core::types::{Index, MemberId, Term};
 use cairn_core::wal::{LogEntry, LogStart, Metadata};
 
@@ -32,6 +33,8 @@ pub struct Position {
     pub(crate) terms: Vec<LogStart>,
     /// The voters at `committed`, and at the end of the log.
     pub(crate) voters: [Vec<MemberId>; 2],
+    /// The history and the revision at `committed`, if the history has a name.
+    pub(crate) history: Option<(HistoryId, i64)>,
 }
 
 impl Position {
@@ -72,8 +75,9 @@ impl Position {
             |positions: &[LogStart]| positions.iter().flat_map(|at| [at.index.0, at.term.0]).collect();
         let head = vec![self.ids.cluster_id, self.ids.member_id.0, self.committed.0];
         let [old, new] = self.voters.each_ref().map(|ids| ids.iter().map(|id| id.0).collect());
+        let history = self.history.map_or(Vec::new(), |(id, revision)| vec![id.0, revision.cast_unsigned()]);
         let mut out = MAGIC.to_le_bytes().to_vec();
-        for list in [head, pairs(self.promised.as_slice()), pairs(&self.terms), old, new] {
+        for list in [head, pairs(self.promised.as_slice()), pairs(&self.terms), old, new, history] {
             out.put_u64_le(list.len() as u64);
             list.into_iter().for_each(|number| out.put_u64_le(number));
         }
@@ -101,7 +105,19 @@ impl Position {
         let (promised, terms) = (pairs(list()?).pop(), pairs(list()?));
         let ids = Metadata { cluster_id, member_id: MemberId(member_id) };
         let voters = [list()?, list()?].map(|ids| ids.into_iter().map(MemberId).collect());
-        (!terms.is_empty()).then_some(Self { ids, committed: Index(committed), promised, terms, voters })
+        // The record of an earlier release is followed by zeros, which read as an empty list.
+        let history = match list().unwrap_or_default()[..] {
+            [id, revision] => Some((HistoryId(id), revision.cast_signed())),
+            _ => None,
+        };
+        (!terms.is_empty()).then_some(Self {
+            ids,
+            committed: Index(committed),
+            promised,
+            terms,
+            voters,
+            history,
+        })
     }
 }
 

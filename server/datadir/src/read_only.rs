@@ -10,7 +10,7 @@ use cairn_core::command::{Command, MemberChange, Op};
 use cairn_core::error::{Fatal, FatalKind};
 use cairn_core::node::open_log;
 use cairn_core::types::MemberId;
-use cairn_core::wal::{LogEntry, Recovered, WalOptions};
+use cairn_core::wal::{LogEntry, Metadata, Recovered, Remains, WalOptions};
 
 use crate::backend_file::{self, BackendFile};
 use crate::copy_on_write::{CowDisk, CowFile};
@@ -27,15 +27,30 @@ pub fn read_log(dir: &DataDir) -> Result<Recovered, Fatal> {
     Ok(open_log(log_copy(dir)?, options, || readable_database(dir), true)?.1)
 }
 
+/// Returns the IDs in a member's log, also if a start would refuse that log.
+///
+/// # Errors
+/// No header of the log is readable.
+pub fn read_owner(dir: &DataDir) -> Result<Metadata, Fatal> {
+    read_log(dir)
+        .map(|log| log.metadata)
+        .or_else(|error| Remains::read(&log_copy(dir)?)?.metadata.ok_or(error))
+}
+
 /// Returns the WAL directory with all changes kept in memory.
 pub(crate) fn log_copy(dir: &DataDir) -> Result<CowDisk<FsDisk>, Fatal> {
-    if !dir.wal().exists() {
-        return Err(Fatal::corrupt(format!(
-            "{} does not exist; pass --wal-dir if the member has one",
-            dir.wal().display()
-        )));
-    }
+    require_log_directory(dir)?;
     FsDisk::read_only(dir.wal()).map(CowDisk::over).map_err(|error| Fatal::io(dir.wal().display(), &error))
+}
+
+pub(crate) fn require_log_directory(dir: &DataDir) -> Result<(), Fatal> {
+    if dir.wal().exists() {
+        return Ok(());
+    }
+    Err(Fatal::corrupt(format!(
+        "{} does not exist; pass --wal-dir if the member has one",
+        dir.wal().display()
+    )))
 }
 
 /// Opens a member's database without changing it. Any repairs stay in memory.

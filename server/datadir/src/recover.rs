@@ -10,17 +10,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use cairn_core::error::Fatal;
+use cairn_core::identity::HistoryId;
+use cairn_core::start::{Refusal, Refused};
 use cairn_core::types::{Index, MemberId, Term};
-use cairn_core::wal::{LogStart, Wal};
+use cairn_core::wal::LogStart;
 
 use crate::data_dir::DataDir;
 use crate::export;
 use crate::import::Progress;
 use crate::member_files::MemberFiles;
 use crate::position::Position;
+use crate::records::has_log;
 use crate::restore::{RestoreOptions, RestoreSummary, new_cluster, restore_from};
 use crate::snapshot::SnapshotFile;
-use crate::wal_disk::FsDisk;
+use crate::start::Findings;
 
 /// The result of a recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,11 +48,12 @@ pub fn recover(
 ) -> Result<RecoverSummary, String> {
     let (mut survivors, mut locks) = (Vec::new(), Vec::new());
     let dirs = data_dirs(sources, wal_dirs)?;
+    let mut rollbacks = Vec::new();
     for path in sources {
         let position = match dirs.get(path.as_path()) {
             Some(dir) => {
                 locks.push(dir.lock_stopped()?);
-                dir.check_not_refused()?;
+                rollbacks.extend(check_refusal(dir)?);
                 MemberFiles::read(dir, |files| files.position()).map_err(|error| {
                     format!("{error}. If the member is damaged, leave it out, or run cairnctl salvage on it")
                 })?
@@ -63,7 +68,9 @@ pub fn recover(
         };
         survivors.push((path.as_path(), position));
     }
-    let (chosen, findings) = choose(&survivors)?;
+    check_histories(&survivors)?;
+    let (chosen, mut findings) = choose(&survivors)?;
+    findings.extend(rollbacks);
     let (old, new) = (&survivors[0].1, new_cluster(options)?.0);
     if new.id() == old.ids.cluster_id && survivors.iter().any(|(_, position)| position.voters[1].len() > 1) {
         return Err(format!(
@@ -81,14 +88,12 @@ pub fn recover(
 
 /// Returns the data directories among `sources`, each with its log.
 fn data_dirs<'a>(sources: &'a [PathBuf], wal_dirs: &[String]) -> Result<BTreeMap<&'a Path, DataDir>, String> {
-    let has_log =
-        |dir: &DataDir| FsDisk::read_only(dir.wal()).and_then(|disk| Wal::exists(&disk)).unwrap_or(false);
     let mut wal_dirs = wal_dirs.iter();
     let mut dirs = BTreeMap::new();
     for path in sources.iter().filter(|path| path.is_dir()) {
         let root = path.to_string_lossy();
         let mut dir = DataDir::new(&root, None);
-        if dir.has_member() && !has_log(&dir) {
+        if dir.has_member() && !has_log(&dir).unwrap_or(false) {
             match wal_dirs.next() {
                 Some(wal) => dir = DataDir::new(&root, Some(wal)),
                 None if dir.wal().exists() => {}
@@ -111,6 +116,40 @@ fn data_dirs<'a>(sources: &'a [PathBuf], wal_dirs: &[String]) -> Result<BTreeMap
         )),
         None => Ok(dirs),
     }
+}
+
+/// Returns the finding for a member that was rolled back. Its entries are real, but it is no witness of what is missing.
+///
+/// # Errors
+/// A peer has shown that the member has none of the cluster's data.
+fn check_refusal(dir: &DataDir) -> Result<Option<String>, Fatal> {
+    let name = dir.root().display();
+    match Findings::collect(dir, false)?.decide() {
+        Err(Refused { refusal: Refusal::RolledBack, .. }) => {
+            Ok(Some(format!("may be lost: entries that {name} had acknowledged before it was rolled back")))
+        }
+        Err(Refused { refusal, detail }) if refusal.stored_name().is_some() => {
+            Err(Fatal::other(format!("{name}: {detail}. Leave this directory out")))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Refuses the members of several histories. Their positions cannot be compared, and only the operator knows which data is
+/// wanted.
+fn check_histories(survivors: &[(&Path, Position)]) -> Result<(), String> {
+    let named = || survivors.iter().filter_map(|(path, position)| Some((path, position.history?)));
+    if named().map(|(_, (history, _))| history).collect::<BTreeSet<_>>().len() <= 1 {
+        return Ok(());
+    }
+    let describe = |(path, (history, revision)): (&&Path, (HistoryId, i64))| {
+        format!("\n  {}: history {:016x}, revision {revision}", path.display(), history.0)
+    };
+    Err(format!(
+        "the members have different histories, because some were wiped, restored or forced. Give only the members of the \
+         history that you want to keep; \"cairnctl snapshot export\" saves the data of another one:{}",
+        named().map(describe).collect::<String>()
+    ))
 }
 
 /// Orders log positions as an election does.
@@ -140,6 +179,12 @@ fn choose<'a>(survivors: &[(&'a Path, Position)]) -> Result<(&'a Path, Vec<Strin
         }
         if path != chosen {
             findings.push(format!("not chosen: {name} ({other})"));
+        }
+        if other.history.is_some() != best.history.is_some() && other.last().term > Term(1) {
+            findings.push(format!(
+                "may be lost: the writes of {name}, if it belongs to another history than the chosen member; only one of \
+                 the two knows the name of its history"
+            ));
         }
         if let Some(first) = conflict {
             let verdict = if first <= committed { "never committed" } else { "left out" };
@@ -205,6 +250,7 @@ mod tests {
             ids: Metadata { cluster_id: 9, member_id: MemberId(id) },
             committed: Index(committed),
             promised: None,
+            history: None,
             terms: terms.collect(),
             voters: [(1..=voters).map(MemberId).collect(), (1..=voters).map(MemberId).collect()],
         };
@@ -249,6 +295,18 @@ mod tests {
         assert_eq!(kinds(&[damaged.clone(), member(2, 3)]), "b: not chosen");
         damaged.1.promised = Some(LogStart { index: Index(31), term: Term(2) });
         assert_eq!(kinds(&[damaged, member(2, 3)]), "b: not chosen, may be lost, may be lost");
+    }
+
+    #[test]
+    fn a_position_is_no_proof_of_a_shared_history() {
+        let named = |id, history: Option<u64>| {
+            let (path, position) = survivor(id, 3, 30, &[(30, 2)]);
+            (path, Position { history: history.map(|history| (HistoryId(history), 20)), ..position })
+        };
+        assert_eq!(check_histories(&[named(1, Some(7)), named(2, Some(7)), named(3, None)]), Ok(()));
+        let error = check_histories(&[named(1, Some(7)), named(2, Some(8))]).unwrap_err();
+        assert!(error.contains("b: history 0000000000000008, revision 20"), "{error}");
+        assert_eq!(kinds(&[named(1, Some(7)), named(2, None)]), "b: not chosen, may be lost");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Opens the files of a member that has a log, and decides how it starts if they are damaged.
+//! Opens the files of a member that has a log, and finds out whether they are damaged.
 //!
 //! The server runs [`open_files`] on the real files. [`rehearse`] runs it on copies in memory, for `--dry-run`,
 //! `cairnctl verify` and before a new cluster is forced.
@@ -19,6 +19,7 @@ use cairn_core::error::{Fatal, FatalKind};
 use cairn_core::node::{
     self, Damage, Node, Recovered, check_continuity, diagnose, force_new_cluster, open_log, unapplied_log,
 };
+use cairn_core::start::{Health, Plan};
 use cairn_core::time::Time;
 use cairn_core::types::{Index, MemberId};
 use cairn_core::wal::{LogEntry, Metadata, TailReport, Wal, WalOptions};
@@ -27,6 +28,7 @@ use crate::backend_file::{self, BackendFile, FileState};
 use crate::data_dir::DataDir;
 use crate::read_only::{self, log_copy, open_read_only, readable_database};
 use crate::shadow::Marker;
+use crate::start::Findings;
 
 /// An open database with its file's status.
 pub type Database = (Arc<TreeBackend>, FileState);
@@ -36,14 +38,14 @@ pub type Database = (Arc<TreeBackend>, FileState);
 pub struct Options {
     /// The settings of the log.
     pub wal: WalOptions,
-    /// `--force-new-cluster`, which leaves no member to fetch data from.
-    pub force_new_cluster: bool,
     /// Whether every block of the database is verified, even if no damage is suspected. Only for copies in memory.
     pub verify_all: bool,
 }
 
 /// The files that a node starts from.
 pub struct Files<D: Disk> {
+    /// What the start does with the files.
+    pub plan: Plan,
     /// The member and its cluster.
     pub ids: Metadata,
     /// The log, ready for appends.
@@ -61,19 +63,24 @@ pub struct Files<D: Disk> {
     pub error: Option<Fatal>,
 }
 
-/// Opens the log on `disk` and the database. `open` opens the database for writing.
+/// Carries out [`Plan::Examine`]: opens the log on `disk` and the database, and decides again. `open` opens the database for writing.
 ///
 /// # Errors
 /// The start is refused. The message has the reason and the remedy.
+///
+/// # Panics
+/// The findings allow no examination.
 pub fn open_files<D: Disk>(
-    dir: &DataDir,
+    findings: &Findings,
     disk: D,
     options: Options,
     open: &dyn Fn() -> Result<Database, Fatal>,
 ) -> Result<Files<D>, Fatal> {
-    // etcd cannot send the repairs that Cairn's members send each other, and its leader must not be disturbed.
-    let in_transition = Marker::read(dir)?.is_in_transition();
-    let may_fetch = !in_transition && !options.force_new_cluster;
+    assert_eq!(findings.decide(), Ok(Plan::Examine), "no refused log is opened");
+    let dir = findings.dir();
+    let is_forced = findings.evidence().is_forced;
+    // A forced start leaves no member to fetch data from, and a leader of etcd must not be disturbed.
+    let may_fetch = !findings.evidence().is_in_transition && !is_forced;
     let (wal, found) = open_log(disk, options.wal, || readable_database(dir), may_fetch)?;
     match &found.tail {
         TailReport::Clean => {}
@@ -85,23 +92,27 @@ pub fn open_files<D: Disk>(
         ),
     }
     let (ids, tail, log) = (found.metadata, found.tail.clone(), Recovered::from(found));
-    let has_damaged_log = wal.superseded().is_some() || !log.damaged.is_empty();
-    let (database, damage, error) = open_database(dir, ids, (&log, has_damaged_log), options, open)?;
-    if in_transition && (error.is_some() || !log.damaged.is_empty()) {
-        return Err(Fatal::corrupt(
-            "the files are damaged, and cannot be repaired before \"cairnctl convert finish\": remove this member, and \
-             add it again with an empty data directory",
-        ));
-    }
-    Ok(Files { ids, wal, log, tail, database, damage, error })
+    // A forced start and a damaged log leave no way back, so the whole database is verified first.
+    let is_last_copy = is_forced || wal.superseded().is_some() || !log.damaged.is_empty();
+    let opened = open_database(dir, ids, &log, options.verify_all, is_last_copy, open);
+    let (health, error) = match &opened {
+        Err(error) if error.kind == FatalKind::Unsupported => (Health::Newer, Some(error)),
+        Err(error) if error.kind == FatalKind::Foreign => (Health::Mismatched, Some(error)),
+        Err(error) => return Err(error.clone()),
+        Ok((_, damage, error)) => (log.health(damage.as_ref()), error.as_ref()),
+    };
+    let plan = findings.with_health(health, error.map(Fatal::to_string).unwrap_or_default()).decide()?;
+    let (database, damage, error) = opened?;
+    Ok(Files { plan, ids, wal, log, tail, database, damage, error })
 }
 
 /// Returns the last three fields of [`Files`].
 fn open_database(
     dir: &DataDir,
     ids: Metadata,
-    (log, has_damaged_log): (&Recovered, bool),
-    options: Options,
+    log: &Recovered,
+    verify_all: bool,
+    is_last_copy: bool,
     open: &dyn Fn() -> Result<Database, Fatal>,
 ) -> Result<(Database, Option<Damage>, Option<Fatal>), Fatal> {
     let path = dir.backend();
@@ -116,11 +127,10 @@ fn open_database(
         check_continuity(backend.clone(), log).map_err(described)?;
         Ok((backend, file))
     };
-    let may_write =
-        || crate::salvage::may_open_for_writing(dir, options.force_new_cluster || has_damaged_log);
-    if exists && !dir.is_suspect() && (options.verify_all || may_write()) {
+    if exists && !dir.is_suspect() && (verify_all || crate::salvage::may_open_for_writing(dir, is_last_copy))
+    {
         match attempt() {
-            Ok(database) if !options.verify_all => return Ok((database, None, None)),
+            Ok(database) if !verify_all => return Ok((database, None, None)),
             Ok(_) => {}
             // The file belongs to another member, and must not be replaced.
             Err(error) if error.kind == FatalKind::Foreign => return Err(error),
@@ -135,33 +145,10 @@ fn open_database(
         return Ok((attempt()?, Some(damage), None));
     };
     let backend = match damage {
-        Damage::Lost { .. } if options.force_new_cluster => return Err(cannot_force(dir, &error)),
         Damage::Lost { .. } => TreeBackend::in_memory(backend_file::options(false)).map(Arc::new),
         Damage::ReadOnly | Damage::Gone => opened,
     };
     Ok(((backend.map_err(described)?, FileState::default()), Some(damage), Some(error)))
-}
-
-/// Checks that `--force-new-cluster` can continue from the database alone. The file is not changed.
-///
-/// # Errors
-/// A block is damaged. That includes a head, because no log can repeat its commit.
-pub fn verify_without_log(dir: &DataDir) -> Result<(), Fatal> {
-    let verified = open_read_only(dir).and_then(|backend| match backend.damaged_head() {
-        Some(damage) => Err(Fatal::corrupt(format!("a head is lost: {damage}"))),
-        None => backend.verify(),
-    });
-    verified.map_err(|damage| cannot_force(dir, &damage))
-}
-
-/// Returns the error that refuses `--force-new-cluster` because of `damage` in the database.
-fn cannot_force(dir: &DataDir, damage: &Fatal) -> Fatal {
-    let message = format!(
-        "cannot open backend {}: {damage}; --force-new-cluster needs an intact database: use another member, or run \
-         cairnctl salvage",
-        dir.backend().display()
-    );
-    Fatal::new(damage.kind, message)
 }
 
 /// Checks that the WAL and the database belong to the same member. A wrong mount can pair those of two members.
@@ -239,17 +226,18 @@ pub struct Rehearsal {
 ///
 /// # Errors
 /// The start is refused.
-pub fn rehearse(dir: &DataDir, force: bool, has_peers: bool) -> Result<Rehearsal, Fatal> {
+pub fn rehearse(findings: &Findings, has_peers: bool) -> Result<Rehearsal, Fatal> {
+    let dir = findings.dir();
     // The log lines of a start would claim repairs that do not happen.
     let _quiet = tracing::subscriber::set_default(tracing::subscriber::NoSubscriber::new());
     let wal = WalOptions { fsync: false, ..crate::miniature::wal_options() };
-    let options = Options { wal, force_new_cluster: force, verify_all: true };
+    let options = Options { wal, verify_all: true };
     let open = || Ok((open_read_only(dir)?, FileState::default()));
-    let Files { ids, log, tail, database: (backend, _), damage, error, .. } =
-        open_files(dir, log_copy(dir)?, options, &open)?;
+    let Files { plan, ids, log, tail, database: (backend, _), damage, error, .. } =
+        open_files(findings, log_copy(dir)?, options, &open)?;
     let mut started = log.clone();
-    if force && damage != Some(Damage::ReadOnly) {
-        force_new_cluster(ids, &mut started, backend.clone())?;
+    if plan == Plan::Force {
+        force_new_cluster(ids, 0, &mut started, backend.clone())?;
     }
     let config =
         node::Config { damage: damage.clone(), ..node::Config::new(ids.member_id, ids.cluster_id, 0, 0) };

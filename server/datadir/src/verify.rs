@@ -8,13 +8,15 @@ use cairn_core::backend::{Backend as _, Table, View};
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::{HashKv, Store};
 use cairn_core::node::applied_position;
+use cairn_core::start::Plan;
 use cairn_core::types::Index;
 use cairn_core::wal::{LogStart, Metadata};
 
 use crate::data_dir::DataDir;
-use crate::read_only::refuse_etcd;
-pub use crate::read_only::{open_read_only, read_log};
+pub use crate::read_only::{open_read_only, read_log, read_owner};
+use crate::read_only::{refuse_etcd, require_log_directory};
 use crate::restart::{Outcome, Rehearsal, rehearse};
+use crate::start::Findings;
 
 /// A summary of a valid data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,9 +52,12 @@ pub fn verify(dir: &DataDir) -> Result<VerifySummary, Fatal> {
         return Err(Fatal::other(format!("{} is not a member's data directory", dir.root().display())));
     }
     let _locked = dir.lock_stopped()?;
-    dir.check_complete()?;
-    dir.check_not_refused()?;
-    let Rehearsal { ids, log, backend, outcome, harmless } = rehearse(dir, false, false)?;
+    require_log_directory(dir)?;
+    let findings = Findings::collect(dir, false)?;
+    if findings.decide()? != Plan::Examine {
+        return Err(Fatal::other(format!("no member has run in {}", dir.root().display())));
+    }
+    let Rehearsal { ids, log, backend, outcome, harmless } = rehearse(&findings, false)?;
     if let Outcome::Repairs(damage) | Outcome::ServesReads(damage) | Outcome::ServesNothing(damage) = outcome
     {
         return Err(Fatal::corrupt(damage));

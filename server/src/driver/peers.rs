@@ -12,6 +12,7 @@ use cairn_core::backend::{Backend, Batch, Table};
 use cairn_core::capability::Capability;
 use cairn_core::error::{Fatal, FatalKind};
 use cairn_core::feature::Feature;
+use cairn_core::identity::HistoryId;
 use cairn_core::mvcc::StoreView;
 use cairn_core::node::{Input, Status, may_overtake, stored_cluster};
 use cairn_core::types::MemberId;
@@ -200,6 +201,7 @@ pub(crate) struct Roster {
     /// All members, if this member is the only voter. Any other peer then belongs to another history.
     complete: Option<BTreeSet<MemberId>>,
     has_leader: bool,
+    history: Option<HistoryId>,
     /// The voters besides this member, once it has applied all entries that it knows to be committed.
     other_voters: Option<Vec<MemberId>>,
 }
@@ -214,6 +216,7 @@ impl From<&Status> for Roster {
         Self {
             removed,
             complete: status.knows_all_members.then(members),
+            history: status.identity.history,
             has_leader: !status.leader.is_none(),
             other_voters: is_current.then(|| other_voters.collect()),
         }
@@ -363,14 +366,22 @@ impl PeerEvents for Receiver {
         self.roster.read().unwrap_or_else(PoisonError::into_inner).removed.contains(&id)
     }
 
-    fn refuses_stranger(&self, id: MemberId, is_stranded: bool) -> bool {
+    fn refuses_stranger(&self, id: MemberId, history: Option<HistoryId>, is_stranded: bool) -> bool {
         let roster = self.roster.read().unwrap_or_else(PoisonError::into_inner);
         let is_stranger = roster.complete.as_ref().is_some_and(|members| !members.contains(&id));
         drop(roster);
         if is_stranger {
-            self.input(Input::StrangerRefused { peer: id, is_stranded });
+            self.input(Input::StrangerRefused { peer: id, history, is_stranded });
         }
         is_stranger
+    }
+
+    fn refused_as_stranger(&self, peer: MemberId, history: HistoryId) {
+        self.input(Input::RefusedAsStranger { peer, history });
+    }
+
+    fn history(&self) -> Option<HistoryId> {
+        self.roster.read().unwrap_or_else(PoisonError::into_inner).history
     }
 
     fn is_stranded(&self, to: MemberId) -> bool {

@@ -81,6 +81,8 @@ fn encode_labelled(page: &mut Page, status: &Status) {
             1,
         );
     }
+    let help = "The peers that have this cluster's ID, but belong to another history.";
+    page.sample("cairn_network_foreign_peers", Kind::Gauge, help, &[], status.foreign_peers.len());
     for peer in status.members.iter().filter(|member| member.id != status.member_id) {
         let help = "Whether messages to the peer go through another member, because the direct link is down.";
         let (to, relayed) = (format!("{:x}", peer.id), u64::from(status.relays.contains_key(&peer.id)));

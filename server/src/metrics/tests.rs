@@ -65,6 +65,8 @@ fn status() -> Status {
         published: true,
         knows_all_members: false,
         has_older_peers: false,
+        identity: Default::default(),
+        foreign_peers: vec![MemberId(0xcd)],
         held_leases: 0,
         cluster_version: Some("3.7.0".to_owned()),
         etcd_version: None,
@@ -284,6 +286,7 @@ fn the_node_status_is_exported() {
         "etcd_debugging_store_writes_total{action=\"set\"} 4",
         "etcd_debugging_server_alarms{server_id=\"cd\",alarm_type=\"NOSPACE\"} 1",
         "etcd_network_known_peers{Local=\"ab\",Remote=\"cd\"} 1",
+        "cairn_network_foreign_peers 1",
         "cairn_network_peer_relayed{To=\"cd\"} 1",
     ] {
         assert!(page.lines().any(|found| found == line), "{line} is not in\n{page}");

@@ -9,6 +9,7 @@ use cairn_core::wal::WalOptions;
 use cairn_datadir::backend_file::{self, BackendFile};
 use cairn_datadir::data_dir::{self, DataDir};
 use cairn_datadir::restart::{Database, Files, Options, open_files};
+use cairn_datadir::start::Findings;
 use cairn_datadir::wal_disk::FsDisk;
 
 use crate::config::Config;
@@ -19,18 +20,19 @@ use crate::config::Config;
 /// The files are unusable, and no peer can repair them.
 pub(super) fn open_existing(
     config: &Config,
-    dir: &DataDir,
+    findings: &Findings,
     disk: FsDisk,
     wal: WalOptions,
 ) -> Result<Files<FsDisk>, Fatal> {
+    let dir = findings.dir();
     let path = dir.backend();
     let described = |error: Fatal| error.context(format!("cannot open backend {}", path.display()));
     // A file that this user cannot write is not damaged.
     if path.exists() {
         BackendFile::open(&path).map_err(|error| described(error.into()))?;
     }
-    let options = Options { wal, force_new_cluster: config.force_new_cluster, verify_all: false };
-    let files = open_files(dir, disk, options, &|| open(config, dir))?;
+    let options = Options { wal, verify_all: false };
+    let files = open_files(findings, disk, options, &|| open(config, dir))?;
     let Some(Fatal { message: error, .. }) = &files.error else { return Ok(files) };
     if files.damage == Some(Damage::ReadOnly) {
         tracing::error!(

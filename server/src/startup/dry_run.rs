@@ -6,14 +6,16 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use cairn_client::dial::Dialer;
+use cairn_core::error::Fatal;
+use cairn_core::start::Plan;
 use cairn_datadir::data_dir::DataDir;
-use cairn_datadir::etcd;
-use cairn_datadir::restart::{Outcome, Rehearsal, rehearse, verify_without_log};
+use cairn_datadir::restart::{Outcome, Rehearsal, rehearse};
+use cairn_datadir::start::Findings;
 use cairn_datadir::takeover::{self as files, TakeoverState};
 
-use super::first_start::{self, Plan};
+use super::peers::{self, Answer};
 use super::preflight::{Report, Verdict};
-use super::{missing_wal, takeover};
+use super::{RISK_WITHOUT_WAL, takeover};
 use crate::config::Config;
 
 /// How many times the files of a running etcd are read before the check gives up.
@@ -69,7 +71,6 @@ async fn check_data(
     dir.check_single_role()?;
     dir.check_complete()?;
     let Some(found) = inspect(report, config, dir)? else { return Ok(()) };
-    let has_log = etcd::has_log(dir).map_err(|error| format!("{}: {error}", dir.wal().display()))?;
     match found {
         TakeoverState::Etcd(found) => {
             let (version, revision, space) = (found.version(), found.revision, found.bytes.div_ceil(1 << 20));
@@ -92,21 +93,34 @@ async fn check_data(
         TakeoverState::Nothing if report.running => {
             report.add(Verdict::Unchecked, "the files of the running Cairn")
         }
-        TakeoverState::Nothing if has_log => {
-            check_member(report, config, dir)?;
+        TakeoverState::Nothing => {
+            check_start(report, config, &Findings::collect(dir, config.force_new_cluster)?, dialer).await?
         }
-        TakeoverState::Nothing => match missing_wal::find(dir, config.force_new_cluster)? {
-            Some(_) if config.force_new_cluster => {
-                verify_without_log(dir)?;
-                report.add(Verdict::Warning, missing_wal::RISK);
-                report.add(Verdict::Unchecked, "whether a new cluster can be created from the database alone")
-            }
-            Some(found) => return Err(missing_wal::error_message(dir, &found)),
-            None => check_new_member(report, config, dialer).await?,
-        },
-        TakeoverState::Unused => check_new_member(report, config, dialer).await?,
+        TakeoverState::Unused => {
+            let findings = Findings::collect(dir, config.force_new_cluster)?.without_files();
+            check_start(report, config, &findings, dialer).await?
+        }
     }
     Ok(())
+}
+
+/// Takes the decision of a start.
+async fn check_start(
+    report: &mut Report,
+    config: &Config,
+    findings: &Findings,
+    dialer: &Dialer,
+) -> Result<(), Fatal> {
+    match findings.decide()? {
+        Plan::AskPeers => check_new_member(report, config, findings, dialer).await,
+        Plan::Examine => check_member(report, config, findings),
+        Plan::ForceFromDatabase => {
+            report.add(Verdict::Warning, RISK_WITHOUT_WAL);
+            report.add(Verdict::Unchecked, "whether a new cluster can be created from the database alone");
+            Ok(())
+        }
+        plan => unreachable!("{plan:?} needs evidence that is not collected yet"),
+    }
 }
 
 /// Inspects etcd's files. A running etcd reuses pages while they are read, so an error counts only if it
@@ -127,13 +141,9 @@ fn inspect(report: &mut Report, config: &Config, dir: &DataDir) -> Result<Option
 }
 
 /// Rehearses the start on Cairn's files.
-fn check_member(report: &mut Report, config: &Config, dir: &DataDir) -> Result<(), String> {
-    super::check_transition(config, dir)?;
-    if !config.force_new_cluster {
-        super::founder::check(config, dir)?;
-    }
+fn check_member(report: &mut Report, config: &Config, findings: &Findings) -> Result<(), Fatal> {
     let has_peers = super::configured_cluster(config).is_ok_and(|(cluster, _)| cluster.members().len() > 1);
-    let Rehearsal { outcome, harmless, .. } = rehearse(dir, config.force_new_cluster, has_peers)?;
+    let Rehearsal { outcome, harmless, .. } = rehearse(findings, has_peers)?;
     harmless.into_iter().for_each(|damage| report.add(Verdict::Warning, damage));
     match outcome {
         Outcome::Serves => report.add(Verdict::Passed, "the log is consistent with the database"),
@@ -147,16 +157,24 @@ fn check_member(report: &mut Report, config: &Config, dir: &DataDir) -> Result<(
     Ok(())
 }
 
-async fn check_new_member(report: &mut Report, config: &Config, dialer: &Dialer) -> Result<(), String> {
+async fn check_new_member(
+    report: &mut Report,
+    config: &Config,
+    findings: &Findings,
+    dialer: &Dialer,
+) -> Result<(), Fatal> {
     report.add(Verdict::Warning, "the data directory has no data, so the start creates a new member");
     let discovery = &config.discovery;
     if !discovery.url.is_empty() || discovery.registry.is_some() || !discovery.srv.is_empty() {
         report.add(Verdict::Unchecked, "the discovery of the other members");
         return Ok(());
     }
-    match first_start::plan(config, dialer).await? {
-        Plan::Create(cluster, _) => {
-            if cluster.members().len() == 1 {
+    let Answer { peers, detail, described } = peers::ask(config, dialer).await?;
+    let plan = findings.with_peers(peers, detail).decide()?;
+    let described = described.expect("the peers describe the cluster unless they object");
+    match plan {
+        Plan::Create => {
+            if described.cluster.members().len() == 1 {
                 report.add(
                     Verdict::Unchecked,
                     "whether this is the wiped first member of a cluster that has grown",
@@ -164,7 +182,7 @@ async fn check_new_member(report: &mut Report, config: &Config, dialer: &Dialer)
             }
             Ok(())
         }
-        Plan::Join(described) => {
+        Plan::Join => {
             if described.runs_etcd {
                 report
                     .add(Verdict::Passed, "the cluster runs etcd, and this member can follow it as a shadow");
@@ -181,5 +199,6 @@ async fn check_new_member(report: &mut Report, config: &Config, dialer: &Dialer)
             }
             Ok(())
         }
+        _ => unreachable!("a member without files creates or joins a cluster"),
     }
 }

@@ -214,7 +214,8 @@ impl World {
             let (mut log, backend) = (member.log.recovered(), copy(Some(&view), &[]));
             if is_forced && member.node.progress().applied == site.committed {
                 let ids = Metadata { member_id: id, cluster_id: self.settings.options.cluster };
-                force_new_cluster(ids, &mut log, backend.clone()).expect("the disk is intact");
+                force_new_cluster(ids, self.rng.next_u64(), &mut log, backend.clone())
+                    .expect("the disk is intact");
                 disks = [(id, (log.into(), backend))].into();
                 break;
             }

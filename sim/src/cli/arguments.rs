@@ -3,7 +3,8 @@
 use crate::options::Route;
 use crate::planted;
 
-const COMMANDS: [&str; 14] = [
+const COMMANDS: [&str; 15] = [
+    "accidents",
     "archive",
     "batch",
     "check",
@@ -32,7 +33,7 @@ const NUMBER_MAX: u64 = 1 << 40;
 pub fn check(args: &[String]) -> Result<(), String> {
     let mut seeds_left = match args.first().map(String::as_str) {
         Some("check") if !args.iter().any(|arg| arg == "--hashes") => usize::MAX,
-        Some("archive" | "explain" | "find" | "migration" | "shrink") => 1,
+        Some("accidents" | "archive" | "explain" | "find" | "migration" | "shrink") => 1,
         first => usize::from(first.is_some_and(|arg| !COMMANDS.contains(&arg))),
     };
     let mut args = args.iter().map(String::as_str);

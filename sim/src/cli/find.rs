@@ -11,7 +11,7 @@ use super::run_catching_panics;
 use crate::options::{Options, Route};
 use crate::planted::Bug;
 use crate::search::Explorer;
-use crate::{archive, migration};
+use crate::{accidents, archive, migration};
 
 /// The runs that a search tries.
 #[derive(Clone, Copy, Debug)]
@@ -22,6 +22,8 @@ pub enum Runs {
     Migration,
     /// Consecutive seeds of the simulation of the archive.
     Archive,
+    /// Consecutive seeds of the simulation of accidents.
+    Accidents,
     /// The routes of the guided search, for a limited time.
     Explore(Budget),
 }
@@ -58,6 +60,7 @@ impl Find {
         let run = match self.runs {
             Runs::Migration => "migration",
             Runs::Archive => "archive",
+            Runs::Accidents => "accidents",
             _ if route.detours.is_empty() => "seed",
             _ => "route",
         };
@@ -89,6 +92,7 @@ impl Find {
     fn violation(&self, route: &Route, bug: Option<Bug>) -> Option<Violation> {
         let options = match self.runs {
             Runs::Archive => return archive::run(route.seed, bug, false).err(),
+            Runs::Accidents => return accidents::run(route.seed, bug, false).err(),
             Runs::Migration => return migration::run(route.seed, bug, false).err(),
             _ if route.detours.is_empty() => Options::draw(route.seed, self.seconds),
             _ => Options::of_route(route),

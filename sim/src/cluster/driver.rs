@@ -225,6 +225,16 @@ impl Cluster {
         world.log(|| format!("{id:16x} {event:?}"));
         world.trace.record(|recorded| recorded.mark_event(world.now, id.0, event));
         match event {
+            NodeEvent::Identified(identity) => {
+                if let Some(member) = self.members.get_mut(&id) {
+                    member.identity = *identity;
+                }
+            }
+            NodeEvent::OtherHistory { peer } => {
+                world.fail(
+                    Rule::History.violated(format!("{id:x} takes {peer:x} for a member of another history")),
+                );
+            }
             NodeEvent::RemovedSelf => {
                 let delay = world.rng.below(2 * SECOND);
                 world.schedule(delay, Event::Stop { member: id, boot });

@@ -10,8 +10,10 @@ use cairn_core::backend::Batch;
 use cairn_core::backend::mem::MemBackend;
 use cairn_core::error::{Fatal, FatalKind};
 use cairn_core::feature::Feature;
+use cairn_core::identity::Identity;
 use cairn_core::mvcc;
 use cairn_core::node::{Damage, Node, Recovered, check_continuity, open_log, transition_rows};
+use cairn_core::start::{Evidence, Files, Plan, decide};
 use cairn_core::types::{Index, MemberId};
 use cairn_core::wal::{Append, HardState, LogStart, Metadata, TailReport, Wal};
 
@@ -88,6 +90,7 @@ impl Cluster {
             damage: None,
             broken: false,
             is_suspect: false,
+            identity: Identity::default(),
             applied_max: Index::ZERO,
             power_losses_at_start: 0,
             old_image: None,
@@ -153,7 +156,10 @@ impl Cluster {
         let is_torn = matches!(found.tail, TailReport::Torn { .. });
         let recovered = Recovered::from(found);
         let (store, damage) = open_store(member, options.engine, generation, metadata, &recovered)?;
-        let is_lost = matches!(damage, Some(Damage::Lost { .. }));
+        let files =
+            Files::Log { directory: member.identity.directory, health: recovered.health(damage.as_ref()) };
+        let plan = decide(&Evidence::of(files)).map_err(|refusal| refusal.because("the log is refused"))?;
+        let is_lost = plan == Plan::Repair && matches!(damage, Some(Damage::Lost { .. }));
         let before_repair = is_lost.then(|| BeforeRepair::new(&recovered, member.applied_max));
         let mut config = options.config(id, self.founders.id(), boot, &member.name);
         config.seed = world.seed;
@@ -164,6 +170,7 @@ impl Cluster {
         }
         let capabilities = config.capabilities.clone();
         config.damage = damage;
+        config.identity = member.identity;
         config.stop_reason = member.has_stopped.then(|| STOP_REASON.to_owned());
         let mut log = LogMirror::new(recovered.log_start.index, recovered.entries.clone());
         world.coverage.add(Point::TornTailCut, u64::from(is_torn));

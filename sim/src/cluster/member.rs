@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 
 use cairn_core::backend::mem::MemBackend;
+use cairn_core::identity::Identity;
 use cairn_core::node::{Role, Status};
 use cairn_core::rng::Rng;
 use cairn_core::types::{Index, MemberId};
@@ -45,6 +46,8 @@ pub(crate) struct Member {
     pub(crate) broken: bool,
     /// The durable record that the next start must verify the whole database.
     pub(crate) is_suspect: bool,
+    /// The identity that is stored with the log.
+    pub(crate) identity: Identity,
     /// The highest index that any process of the member has applied.
     pub(crate) applied_max: Index,
     /// The number of power losses before the log was last opened.

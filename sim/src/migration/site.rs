@@ -162,6 +162,7 @@ fn open(backend: &Arc<MemBackend>) -> Replicated {
         lessor: LessorOptions::default(),
         apply_rows_max: 100,
         leases_checked_max: 100,
+        keeps_lineage: true,
     };
     Replicated::open(backend.clone(), options).expect(IN_MEMORY)
 }

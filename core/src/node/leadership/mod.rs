@@ -10,7 +10,7 @@ mod survey;
 pub(crate) use survey::{Fitness, Survey};
 
 use super::peers::Silence;
-use super::peers::amnesia::Strangers;
+use super::peers::strangers::Strangers;
 use super::replica::Replica;
 
 /// The observations behind these decisions. Each part runs on its own.

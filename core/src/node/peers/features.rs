@@ -21,6 +21,7 @@ impl Peers {
     }
 
     pub(crate) fn record_capabilities(&mut self, peer: MemberId, capabilities: BTreeSet<Capability>) {
+        self.identities.record_capabilities(peer, &capabilities);
         self.capabilities.insert(peer, capabilities);
     }
 

@@ -1,12 +1,15 @@
 //! What this member knows about its peers: their URLs, their connections and what they have announced. `relay` chooses
-//! the path of each message, and `features` decides which features the members can use together.
+//! the path of each message, and `features` decides which features the members can use together. `identities` and
+//! `strangers` recognize the peers of another history.
 
-pub(crate) mod amnesia;
 mod features;
+mod identities;
 mod link;
 mod relay;
 mod silence;
+pub(crate) mod strangers;
 
+pub(crate) use identities::{Identities, Sender};
 pub(crate) use silence::Silence;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,8 +26,9 @@ use crate::types::MemberId;
 const STOP_NOTICE_TIMEOUTS: usize = 3;
 
 /// The other members, and members that connect before this member has received the membership.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Peers {
+    pub(crate) identities: Identities,
     /// The peer URLs that the driver was last given.
     urls: BTreeMap<MemberId, Vec<String>>,
     /// The time since which each peer has been connected.
@@ -44,6 +48,21 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
+    pub(crate) fn new(identities: Identities) -> Self {
+        Self {
+            identities,
+            urls: BTreeMap::new(),
+            connected: BTreeMap::new(),
+            features: BTreeMap::new(),
+            capabilities: BTreeMap::new(),
+            links: BTreeMap::new(),
+            stopped: BTreeMap::new(),
+            probes_sent: 0,
+            appends_sent: 0,
+            appends_received: 0,
+        }
+    }
+
     /// Returns the IDs of the other members.
     pub(crate) fn ids(&self) -> impl ExactSizeIterator<Item = MemberId> {
         self.urls.keys().copied()
@@ -67,6 +86,7 @@ impl Peers {
             self.features.remove(&id);
             self.capabilities.remove(&id);
             self.stopped.remove(&id);
+            self.identities.forget(id);
             outbox.emit(Output::RemovePeer { id });
         }
         for member in replica.state.members().into_iter().filter(|member| member.id != replica.id()) {

@@ -65,23 +65,38 @@ impl Peers {
     ) {
         match self.relay_to(to) {
             None => self.send_directly(replica, outbox, to, message),
-            Some(via) => self.send_directly(
-                replica,
-                outbox,
-                via,
-                &PeerMessage::Relay { to, message: message.encode() },
-            ),
+            Some(via) => self.send_through(replica, outbox, via, to, message),
         }
     }
 
+    fn send_through(
+        &mut self,
+        replica: &Replica,
+        outbox: &mut Outbox,
+        via: MemberId,
+        to: MemberId,
+        message: &PeerMessage,
+    ) {
+        if self.may_send(replica, to, message) {
+            let message = self.identities.encode(replica, to, message);
+            self.send_directly(replica, outbox, via, &PeerMessage::Relay { to, message });
+        }
+    }
+
+    /// A member of another history gets only the notice of that.
+    fn may_send(&self, replica: &Replica, to: MemberId, message: &PeerMessage) -> bool {
+        let is_notice = matches!(message, PeerMessage::OtherHistory { .. });
+        to != replica.id() && !to.is_none() && (is_notice || !self.identities.is_foreign(to))
+    }
+
     fn send_directly(&mut self, replica: &Replica, outbox: &mut Outbox, to: MemberId, message: &PeerMessage) {
-        if to == replica.id() || to.is_none() {
+        if !self.may_send(replica, to, message) {
             return;
         }
         if let Some(link) = self.links.get_mut(&to) {
             link.record_direct_send();
         }
-        outbox.emit(Output::Send { to, message: message.encode() });
+        outbox.emit(Output::Send { to, message: self.identities.encode(replica, to, message) });
     }
 
     /// Records the path of a received message, and returns whether the message may be handled.
@@ -202,9 +217,9 @@ impl Peers {
             created_at: replica.config.created_at,
             undone_at: replica.config.undone_at,
         });
-        let envelope = PeerMessage::Relay { to, message: PeerMessage::Probe(probe).encode() };
+        let probe = PeerMessage::Probe(probe);
         for via in self.possible_relays(replica, to) {
-            self.send_directly(replica, outbox, via, &envelope);
+            self.send_through(replica, outbox, via, to, &probe);
         }
     }
 

@@ -1,8 +1,8 @@
 //! `--force-new-cluster`: turns a member of a permanently lost cluster into a single-member cluster.
 //!
 //! This runs before the node starts, on the recovered log and the backend. It returns the entries to append
-//! and make durable, and the membership changes when those entries are applied. It removes no applied data
-//! and is idempotent.
+//! and make durable, and the membership changes when those entries are applied. It removes no applied data,
+//! and may be repeated. Each run begins another history, even for a member that is already alone.
 //!
 //! Unlike etcd, it keeps entries that are not known to be committed. Cairn persists the commit index only
 //! with the next append, so the last entries before a crash may have been acknowledged. A leader elected with
@@ -19,18 +19,20 @@ use crate::caller::Caller;
 use crate::cluster::Cluster;
 use crate::command::{Command, CommandId, MemberChange, Op};
 use crate::error::Fatal;
+use crate::identity::{Change, HistoryId};
 use crate::node::Config;
 use crate::state::Replicated;
 use crate::types::{Index, MemberId, Term};
 use crate::wal::{Append, EntryKind, HardState, LogEntry, Metadata};
 
 /// Rewrites `recovered` so that the member starts as the only member. Returns the append that must be durable
-/// before the start.
+/// before the start. `boot` is the number of that start.
 ///
 /// # Errors
 /// The backend cannot be read or does not match the log, or this member is not part of the stored cluster.
 pub fn force_new_cluster(
     ids: Metadata,
+    boot: u64,
     recovered: &mut Recovered,
     backend: Arc<dyn Backend>,
 ) -> Result<Append, Fatal> {
@@ -51,11 +53,16 @@ pub fn force_new_cluster(
     })?;
 
     let mut changes = Vec::new();
+    // Without a cluster version, the history has no name yet, and gets one with that version.
+    if cluster.version().is_some() {
+        changes.push(Op::ClusterVersion(Change::Fork(HistoryId::draw(own.id, boot)).encode()));
+    }
     if own.is_learner {
         // Promote before removing the voters, because a cluster without a voter cannot commit.
-        changes.push(MemberChange::Promote(own.id));
+        changes.push(Op::Member(MemberChange::Promote(own.id)));
     }
-    changes.extend(cluster.members().filter(|m| m.id != own.id).map(|m| MemberChange::Remove(m.id)));
+    let others = cluster.members().filter(|member| member.id != own.id);
+    changes.extend(others.map(|member| Op::Member(MemberChange::Remove(member.id))));
     let term = log.hard_state.term.max(log.promised.map_or(Term::ZERO, |promised| promised.term)).next();
     let first_index = log.log_start.index + 1 + kept as u64;
     let entries: Vec<LogEntry> = first_index
@@ -90,7 +97,14 @@ fn entries_to_keep(log: &Recovered, applied: Index, cluster: &mut Cluster, own: 
         if entry.index <= applied {
             continue;
         }
-        let Ok(Command { op: Op::Member(change), .. }) = Command::decode(&entry.data) else { continue };
+        let change = match Command::decode(&entry.data).map(|command| command.op) {
+            Ok(Op::Member(change)) => change,
+            Ok(Op::ClusterVersion(version)) if cluster.version().is_none() => {
+                cluster.set_version(&version);
+                continue;
+            }
+            _ => continue,
+        };
         if entry.index > commit && change == MemberChange::Remove(own) {
             return position;
         }
@@ -100,8 +114,9 @@ fn entries_to_keep(log: &Recovered, applied: Index, cluster: &mut Cluster, own: 
     log.entries.len()
 }
 
-fn entry(term: Term, index: Index, change: MemberChange) -> LogEntry {
+fn entry(term: Term, index: Index, op: Op) -> LogEntry {
+    let kind = if matches!(op, Op::Member(_)) { EntryKind::ConfChange } else { EntryKind::Normal };
     // No client waits for this command, so it has the zero ID.
-    let command = Command { id: CommandId::default(), caller: Caller::Internal, op: Op::Member(change) };
-    LogEntry { term, index, kind: EntryKind::ConfChange, data: command.encode().into() }
+    let command = Command { id: CommandId::default(), caller: Caller::Internal, op };
+    LogEntry { term, index, kind, data: command.encode().into() }
 }

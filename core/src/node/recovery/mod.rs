@@ -12,6 +12,8 @@ pub use lost_entries::open_log;
 pub use offline::{OfflineState, apply_offline, unapplied_log};
 pub(crate) use reconcile::{applied_from_etcd, recover_log};
 
+use crate::node::Damage;
+use crate::start::Health;
 use crate::wal::{self, Damaged, HardState, LogEntry, LogStart};
 
 /// The contents of the write-ahead log at startup.
@@ -35,6 +37,16 @@ impl Recovered {
     /// Returns the position of the last entry.
     pub fn last(&self) -> LogStart {
         self.entries.last().map_or(self.log_start, LogEntry::position)
+    }
+
+    /// Returns the health of this log beside a database that could be opened.
+    pub fn health(&self, damage: Option<&Damage>) -> Health {
+        match damage {
+            Some(Damage::Lost { .. }) => Health::LostDatabase,
+            Some(Damage::ReadOnly) => Health::ReadableDatabase,
+            Some(Damage::Gone) | None if self.damaged.is_empty() => Health::Intact,
+            Some(Damage::Gone) | None => Health::DamagedEntries,
+        }
     }
 }
 

@@ -2,8 +2,9 @@
 
 use super::{REPLY_BYTES_MAX, REQUEST_ENTRIES_MAX, Repair};
 use crate::node::condition::Source;
+use crate::node::older_peers;
 use crate::node::peer_message::{PeerMessage, RepairResponse};
-use crate::node::replica::{BOOTSTRAP_TERM, Replica};
+use crate::node::replica::Replica;
 use crate::wal::{EntryId, LogStart};
 
 /// A member as the source of another member's repair.
@@ -23,8 +24,9 @@ impl Donor<'_> {
     pub(crate) fn replies(&self, entries: Vec<EntryId>) -> Vec<PeerMessage> {
         let (mut bytes, mut responses, mut offers) = (0, Vec::new(), false);
         let LogStart { index: applied, term: applied_term } = self.replica.state.applied();
-        let has_history =
-            self.repair.map_or(self.replica.consensus.last_term() > BOOTSTRAP_TERM, Repair::has_history);
+        let last_term =
+            self.repair.map_or(self.replica.consensus.last_term(), |repair| repair.recovered.last().term);
+        let has_history = older_peers::has_history(last_term);
         for id in entries.into_iter().take(REQUEST_ENTRIES_MAX) {
             let response = self.repair.map_or_else(|| self.response(id), |repair| repair.response(id));
             if let Some(RepairResponse::Have(entry)) = &response {
@@ -36,7 +38,7 @@ impl Donor<'_> {
                 break;
             }
         }
-        let offers = offers && applied_term > BOOTSTRAP_TERM && self.source <= Source::State;
+        let offers = offers && older_peers::has_history(applied_term) && self.source <= Source::State;
         let reply = PeerMessage::RepairReply { term: self.replica.consensus.term(), responses };
         offers.then_some(PeerMessage::RepairOffer { applied }).into_iter().chain([reply]).collect()
     }

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{BLANK_MARK, REQUEST_ENTRIES_MAX, Repair};
+use super::{REQUEST_ENTRIES_MAX, Repair};
 use crate::node::NodeEvent;
+use crate::node::older_peers::{self, BLANK_MARK};
 use crate::node::peer_message::{PeerMessage, RepairResponse};
 use crate::node::peers::Peers;
 use crate::node::replica::Replica;
@@ -106,7 +107,8 @@ impl Repair {
     ) -> Vec<Action> {
         assert!(self.lost_since.is_none(), "the voters are unknown without a state");
         let (now, voters, mut actions) = (replica.now, replica.voters(), Vec::new());
-        let is_credible = voters.contains(&from) && !self.lacks_witness(&responses);
+        let lacks_witness = self.witness().is_some_and(|witness| older_peers::lacks(witness, &responses));
+        let is_credible = voters.contains(&from) && !lacks_witness;
         let (mut repaired, mut discarded) = (Vec::new(), Vec::new());
         for response in responses {
             match response {

@@ -22,10 +22,8 @@
 //! unable to commit that far without it. After a while it therefore accepts any state that its log continues,
 //! and applies the rest from the log.
 //!
-//! An index and a term identify an entry or a state only within one history, and a peer that lost its data directory
-//! has begun another. Such a peer neither offers a state nor reports an absence. Older releases do both, so this member
-//! checks too: it refuses an initial state, and counts no absence from a peer that lacks a committed command. The
-//! driver refuses a state whose membership lacks this member.
+//! An index and a term identify an entry or a state only within one history. Identities keep the peers of other histories
+//! away, and `older_peers` does so for older releases. The driver also refuses a state whose membership lacks this member.
 //!
 //! Invariant: Raft starts with every entry that this member acknowledged, except entries known to be
 //! uncommitted. When in doubt, the member waits and logs what it is waiting for.
@@ -43,17 +41,14 @@ use std::time::Duration;
 use super::peer_message::RepairResponse;
 use super::raft_log::RaftLog;
 use super::recovery::{applied_from_etcd, recover_log};
-use super::replica::BOOTSTRAP_TERM;
-use super::{Config, Damage, NodeEvent, Recovered};
+use super::{Config, Damage, NodeEvent, Recovered, older_peers};
 use crate::error::Fatal;
 use crate::state::Voters;
 use crate::time::Time;
 use crate::types::{Index, MemberId, Term};
-use crate::wal::{Append, Damaged, EntryId, EntryKind, LogEntry, LogStart};
+use crate::wal::{Append, Damaged, EntryId, LogEntry, LogStart};
 use sources::Sources;
 
-/// The term in a blank member's request for a state (see `amnesia`). Older releases treat it like any term without an entry.
-pub(crate) const BLANK_MARK: Term = Term(u64::MAX - 1);
 /// The maximum number of entries per request.
 const REQUEST_ENTRIES_MAX: usize = 256;
 /// The approximate maximum size of the entries in one reply.
@@ -137,9 +132,8 @@ impl Repair {
             Some(_) => index >= self.state_index_min(),
             None => self.covered(index).is_some(),
         };
-        // A restored member and a wiped member start at the same position, with different data.
         helps
-            && term > BOOTSTRAP_TERM
+            && older_peers::has_history(term)
             && (index > hard_state.commit || index <= log_start.index || self.term(index) == Some(term))
     }
 
@@ -194,39 +188,16 @@ impl Repair {
         self.missing.keys().next().copied().filter(|first| *first <= applied)
     }
 
-    /// Returns whether the log has an entry of an elected leader, or starts after such an entry.
-    fn has_history(&self) -> bool {
-        self.recovered.last().term > BOOTSTRAP_TERM
-    }
-
     /// Returns whether the log has never had an entry that a peer has seen.
     pub(crate) fn is_blank(&self, config: &Config) -> bool {
-        let Recovered { entries, promised, .. } = &self.recovered;
-        // The driver may have stopped before it recorded the first addition of a member.
-        let was_alone =
-            config.founder_wait.is_some() && entries.iter().all(|entry| entry.kind == EntryKind::Normal);
-        was_alone || !self.has_history() && promised.is_none_or(|promised| promised.term <= BOOTSTRAP_TERM)
+        older_peers::is_blank_log(&self.recovered, config)
     }
 
-    /// Returns an intact, committed command if an entry may be discarded. A peer that lacks this command may have
-    /// lost its log, so that the absence of a later entry proves nothing.
+    /// Returns an intact, committed command if an entry may be discarded.
     fn witness(&self) -> Option<&LogEntry> {
-        let commit = self.recovered.hard_state.commit;
-        self.missing.last_key_value().filter(|(index, _)| **index > commit)?;
-        self.recovered.entries.iter().rfind(|entry| {
-            entry.index <= commit
-                && (1..REPLY_BYTES_MAX / 2).contains(&entry.data.len())
-                && !self.missing.contains_key(&entry.index)
-        })
-    }
-
-    /// Returns whether a reply shows that its sender lacks the witness. A sender that has compacted it says nothing.
-    fn lacks_witness(&self, responses: &[RepairResponse]) -> bool {
-        self.witness().is_some_and(|witness| {
-            responses.iter().any(|response| match response {
-                RepairResponse::Have(entry) => entry.index == witness.index && entry != witness,
-                RepairResponse::Absent(index) => *index == witness.index,
-            })
+        self.missing.last_key_value().filter(|(index, _)| **index > self.recovered.hard_state.commit)?;
+        older_peers::witness(&self.recovered, |entry| {
+            entry.data.len() < REPLY_BYTES_MAX / 2 && !self.missing.contains_key(&entry.index)
         })
     }
 

@@ -13,6 +13,10 @@ fn start_empty(cluster: &mut TestCluster, id: MemberId, as_founder: bool) {
     cluster.faults.allow_fatal_errors = true;
 }
 
+fn is_refused(cluster: &TestCluster, id: MemberId) -> bool {
+    cluster.events.iter().any(|(member, event)| *member == id && matches!(event, NodeEvent::Refused(_)))
+}
+
 #[test]
 fn a_wiped_member_does_not_elect_a_lagging_member() {
     for (as_founder, loses_database) in [(true, false), (false, false), (true, true), (false, true)] {
@@ -100,7 +104,7 @@ fn a_wiped_founder_stops_before_it_elects_itself() {
     assert_ne!(cluster.members[&founder].node.status().role, Role::Leader);
     cluster.run(FOUNDER_WAIT);
     assert!(!cluster.members.contains_key(&founder));
-    assert!(cluster.events.contains(&(founder, NodeEvent::AlreadyBootstrapped)));
+    assert!(is_refused(&cluster, founder));
 }
 
 #[test]
@@ -124,8 +128,8 @@ fn a_founder_with_data_ignores_a_stranger_while_that_is_stranded() {
         cluster.run(2 * FOUNDER_WAIT);
         let founder = cluster.ids()[0];
         let stops = |cluster: &mut TestCluster, is_stranded| {
-            cluster.input(founder, Input::StrangerRefused { peer: MemberId(7), is_stranded });
-            cluster.events.contains(&(founder, NodeEvent::AlreadyBootstrapped))
+            cluster.input(founder, Input::StrangerRefused { peer: MemberId(7), history: None, is_stranded });
+            is_refused(cluster, founder)
         };
         if has_data {
             cluster.put(founder, "a", "new").unwrap();
@@ -145,7 +149,7 @@ fn a_wiped_founder_that_has_led_fetches_no_state() {
     damage::lose_database(&mut cluster, founder);
     cluster.faults.isolated.clear();
     cluster.run(Duration::from_secs(2));
-    assert!(cluster.events.contains(&(founder, NodeEvent::AlreadyBootstrapped)));
+    assert!(is_refused(&cluster, founder));
 }
 
 #[test]
@@ -158,7 +162,7 @@ fn a_wiped_member_stays_blank_when_its_empty_log_is_rebuilt() {
     cluster.start(wiped, Recovered { promised, ..bootstrap(&cluster.membership, &*backend) }.into(), backend);
     cluster.announce_capabilities();
     cluster.run(Duration::from_secs(10));
-    assert!(cluster.events.contains(&(wiped, NodeEvent::AlreadyBootstrapped)));
+    assert!(is_refused(&cluster, wiped));
 }
 
 #[test]
@@ -185,6 +189,6 @@ fn a_founder_does_not_stop_for_a_member_that_its_log_adds() {
     let mut node = Node::start(config, log.recovered(), cluster.initial_backend(), cluster.now).unwrap();
     let status = node.status();
     assert!(status.knows_all_members && status.members.len() == 1, "the addition is not applied yet");
-    node.handle(cluster.now, Input::StrangerRefused { peer: learner, is_stranded: false });
+    node.handle(cluster.now, Input::StrangerRefused { peer: learner, history: None, is_stranded: false });
     assert!(!node.outbox.has_failed());
 }

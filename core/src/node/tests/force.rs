@@ -12,7 +12,7 @@ impl TestCluster {
         let Driver { mut log, backend, .. } = self.members.remove(&id).unwrap();
         let ids = Metadata { cluster_id: self.membership.id(), member_id: id };
         let mut recovered = log.recovered();
-        let append = force_new_cluster(ids, &mut recovered, backend.clone())?;
+        let append = force_new_cluster(ids, self.now.0, &mut recovered, backend.clone())?;
         log.append(&append)?;
         assert_eq!(log.recovered(), recovered, "the node starts from the same state as the log");
         self.start(id, log, backend);
@@ -49,7 +49,7 @@ fn the_last_member_continues_with_all_data() {
         let lost: Vec<MemberId> = ids(&cluster, survivor).into_iter().filter(|id| *id != survivor).collect();
         lose_all_but(&mut cluster, survivor);
 
-        assert_eq!(cluster.force(survivor).unwrap(), 2);
+        assert_eq!(cluster.force(survivor).unwrap(), 3);
         cluster.run(Duration::from_secs(3));
         assert_eq!(cluster.leader(), Some(survivor));
         assert_eq!(ids(&cluster, survivor), [survivor]);
@@ -57,9 +57,11 @@ fn the_last_member_continues_with_all_data() {
         assert_eq!(cluster.value(survivor, "k19").as_deref(), Some("v"));
         cluster.put(survivor, "after", "v").unwrap();
 
-        // The flag may stay in a systemd unit file: a second forced start changes nothing.
-        assert_eq!(cluster.force(survivor).unwrap(), 0);
+        // The flag may stay in a systemd unit file: a second forced start only renames the history.
+        let history = cluster.members[&survivor].node.status().identity.history;
+        assert_eq!(cluster.force(survivor).unwrap(), 1);
         cluster.run(Duration::from_secs(3));
+        assert_ne!(cluster.members[&survivor].node.status().identity.history, history);
         assert_eq!(cluster.value(survivor, "after").as_deref(), Some("v"));
         cluster.restart(survivor);
         cluster.run(Duration::from_secs(3));
@@ -91,7 +93,7 @@ fn a_learner_becomes_a_voter() {
     let learner = cluster.add_learner(first);
     cluster.run(Duration::from_secs(3));
     lose_all_but(&mut cluster, learner);
-    assert_eq!(cluster.force(learner).unwrap(), 2);
+    assert_eq!(cluster.force(learner).unwrap(), 3);
     cluster.run(Duration::from_secs(3));
     assert_eq!(cluster.value(learner, "a").as_deref(), Some("1"));
     let members = cluster.members[&learner].node.status().members;
@@ -127,7 +129,7 @@ fn an_uncommitted_removal_of_the_survivor_is_dropped() {
         let data = Command { id: CommandId::default(), caller: Caller::Internal, op }.encode().into();
         log.entries.push(LogEntry { index, term: last.term, kind: EntryKind::ConfChange, data });
     }
-    assert_eq!(cluster.force(survivor).unwrap(), 2);
+    assert_eq!(cluster.force(survivor).unwrap(), 3);
     cluster.run(Duration::from_secs(3));
     assert_eq!(ids(&cluster, survivor), [survivor]);
     assert_eq!(cluster.value(survivor, "k19").as_deref(), Some("v"));

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::capability::Capability;
+use crate::node::peer_message::PeerMessage;
 use crate::node::required_capability;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -160,7 +161,11 @@ fn an_idle_cluster_probes_only_between_followers() {
         }
     }
     assert_eq!(probes.len(), 10, "five in each direction");
-    assert!(probes.iter().all(|(from, to, probe)| *from != leader && *to != leader && probe.len() < 32));
+    assert!(probes.iter().all(|(from, to, probe)| *from != leader && *to != leader && probe.len() < 64));
+    assert!(
+        probes.iter().all(|(.., probe)| PeerMessage::decode(probe).unwrap().encode().len() < 32),
+        "without the stamp"
+    );
 }
 
 #[test]

@@ -2,15 +2,12 @@
 
 use crate::caller::Caller;
 use crate::capability::Capability;
-use crate::error::Fatal;
-use crate::node::condition::{Campaign, Health, Log, Source, Vote};
+use crate::node::condition::{Campaign, Health, Source, Vote};
 use crate::node::leadership::failover;
+use crate::node::older_peers::BLANK_MARK;
 use crate::node::peer_message::{PeerMessage, Probe};
-use crate::node::peers::amnesia::{self, Verdict};
 use crate::node::proposals::Proposal;
-use crate::node::repair::BLANK_MARK;
-use crate::node::replica::BOOTSTRAP_TERM;
-use crate::node::{Node, NodeEvent, RaftMessage};
+use crate::node::{Node, RaftMessage};
 use crate::types::MemberId;
 
 impl Node {
@@ -19,10 +16,10 @@ impl Node {
         if self.is_removed_peer(from) {
             return;
         }
-        if self.is_stranger(from) {
-            return self.handle_stranger(from, false);
+        let Some((stamp, message)) = PeerMessage::decode_stamped(bytes) else { return };
+        if !self.accepts_sender(from, stamp, &message) {
+            return;
         }
-        let Some(message) = PeerMessage::decode(bytes) else { return };
         if !self.peers.admit(&self.replica, from, via, &message) {
             return;
         }
@@ -43,13 +40,12 @@ impl Node {
             PeerMessage::ReadIndexReply { context, index } => self.confirm_round(context, index),
             PeerMessage::Forward { id, request } => self.handle_forward(from, id, Caller::Anonymous, request),
             PeerMessage::ForwardReply { id, result } => self.handle_forward_reply(id, result),
-            PeerMessage::RepairRequest { entries }
-                if entries.iter().any(|id| id.term == BLANK_MARK)
-                    && amnesia::has_published(&self.replica, from) =>
-            {
-                self.send(from, &PeerMessage::AlreadyBootstrapped);
+            PeerMessage::RepairRequest { entries } => {
+                let is_blank = entries.iter().any(|id| id.term == BLANK_MARK);
+                if !(is_blank && self.exposes_blank(from)) {
+                    self.handle_repair_request(from, entries);
+                }
             }
-            PeerMessage::RepairRequest { entries } => self.handle_repair_request(from, entries),
             PeerMessage::RepairReply { term, responses } => self.handle_repair_reply(from, term, responses),
             PeerMessage::RepairOffer { applied } => self.handle_repair_offer(from, applied),
             PeerMessage::RepairState { index } => self.handle_repair_state(from, index),
@@ -59,7 +55,11 @@ impl Node {
             PeerMessage::Condition(report) => self.handle_report(from, report),
             PeerMessage::DefragTurn(report) => self.handle_defrag_turn(report),
             PeerMessage::Shortage(shortage) => self.handle_shortage(from, shortage),
-            PeerMessage::RaftFromBlank(message) => self.step_from_blank(from, message),
+            PeerMessage::RaftFromBlank(message) => {
+                if !self.exposes_blank(from) {
+                    self.step(from, message);
+                }
+            }
             PeerMessage::AlreadyBootstrapped => self.handle_already_bootstrapped(from),
             PeerMessage::Probe(probe) => self.handle_probe(from, via, &probe),
             PeerMessage::Relay { to, message } => {
@@ -70,6 +70,10 @@ impl Node {
             PeerMessage::Graces { term, left } => self.leases.graces.record(&self.replica, term, left),
             PeerMessage::Stopped => self.peers.record_stop(from),
             PeerMessage::Vitals(vitals) => self.leadership.comparison.record_report(from, vitals),
+            // The stamp has had its effect.
+            PeerMessage::OtherHistory { .. } => {}
+            PeerMessage::WrongDirectory { directory } => self.handle_wrong_directory(from, directory),
+            PeerMessage::Unnamed { term } => self.peers.identities.record_unnamed(&self.replica, from, term),
         }
     }
 
@@ -80,21 +84,10 @@ impl Node {
             return;
         }
         let duties = self.duties();
-        if duties.vote == Vote::Silent {
+        if duties.vote == Vote::Silent || self.check_heartbeat(from, &message) {
             return;
         }
-        let (term, last) = (self.replica.consensus.term(), self.replica.consensus.last());
-        if message.heartbeat_commit().is_some_and(|commit| commit > last) {
-            // A heartbeat commits only entries that this member has acknowledged.
-            self.handle_already_bootstrapped(from);
-            if message.term >= term {
-                return self.fail(Fatal::corrupt(format!(
-                    "the log ends at entry {last}, but member {from:x} knows that this member has acknowledged later \
-                     entries. Was the data directory rolled back to an older copy? Remove this member and add it \
-                     again with an empty data directory"
-                )));
-            }
-        }
+        let term = self.replica.consensus.term();
         // A message that is dropped below still shows that its sender is alive.
         if from == self.replica.leader {
             self.leases.record_leader_contact(self.replica.now);
@@ -156,60 +149,8 @@ impl Node {
         }
     }
 
-    fn is_blank(&self) -> bool {
-        match &self.repair {
-            Some(repair) => repair.is_blank(&self.replica.config),
-            None => {
-                self.replica.consensus.last_term() <= BOOTSTRAP_TERM
-                    && self
-                        .modes
-                        .promised(&self.replica)
-                        .is_none_or(|promised| promised.term <= BOOTSTRAP_TERM)
-            }
-        }
-    }
-
-    fn step_from_blank(&mut self, from: MemberId, message: RaftMessage) {
-        if amnesia::has_published(&self.replica, from) {
-            self.send(from, &PeerMessage::AlreadyBootstrapped);
-        } else {
-            self.step(from, message);
-        }
-    }
-
-    /// Handles a peer's evidence that this member has run before. If this member is no longer blank, the peer has only
-    /// seen a delayed message.
-    fn handle_already_bootstrapped(&mut self, from: MemberId) {
-        if self.is_blank() {
-            let evidence = "knows that it has run before, but the log is empty";
-            let fatal = amnesia::already_bootstrapped(&self.replica, from, evidence);
-            self.outbox.fail(Some(NodeEvent::AlreadyBootstrapped), fatal);
-        }
-    }
-
-    /// Returns whether this member is the only voter, and its log has lost no change of the membership.
-    pub(super) fn knows_all_members(&self) -> bool {
-        self.replica.consensus.is_only_voter() && self.log_mode() == Log::Intact
-    }
-
-    pub(super) fn is_stranger(&self, peer: MemberId) -> bool {
-        self.knows_all_members() && self.replica.state.cluster().member(peer).is_none()
-    }
-
-    /// Handles a refused connection or message of a peer that seemed to be a stranger.
-    pub(super) fn handle_stranger(&mut self, peer: MemberId, is_stranded: bool) {
-        if !self.is_stranger(peer) || self.is_removed_peer(peer) {
-            return;
-        }
-        match self.leadership.strangers.judge(&self.replica, peer, is_stranded) {
-            Some(Verdict::Stop(fatal)) => self.outbox.fail(Some(NodeEvent::AlreadyBootstrapped), fatal),
-            Some(Verdict::Report) => self.event(NodeEvent::StrangerIgnored { peer }),
-            None => {}
-        }
-    }
-
     /// Returns whether a peer was removed, also while this member has no state.
-    fn is_removed_peer(&self, peer: MemberId) -> bool {
+    pub(super) fn is_removed_peer(&self, peer: MemberId) -> bool {
         self.replica.state.cluster().is_removed(peer)
             || self.repair.as_ref().is_some_and(|repair| repair.knows_removal_of(peer))
     }

@@ -4,6 +4,7 @@
 //! about a mode belongs to the table of duties.
 //!
 //! - `messages`: peers' messages and connections.
+//! - `identity`: the checks of each sender, and the refusal of this member.
 //! - `requests`, `proposals`, `reads`: the paths of requests.
 //! - `ready`, `apply`: Raft's work, and the local consequences of applied entries.
 //! - `membership`: changes of the members and of the leader.
@@ -13,6 +14,7 @@
 //! - `status`: the member's condition, its status and its invariants.
 
 mod apply;
+mod identity;
 mod membership;
 mod messages;
 mod proposals;
@@ -36,7 +38,7 @@ use super::leases::Leases;
 use super::logins::Logins;
 use super::outbox::Outbox;
 use super::peer_message::PeerMessage;
-use super::peers::Peers;
+use super::peers::{Identities, Peers};
 use super::proposals::Proposals;
 use super::publish::Publish;
 use super::raft_log::RaftLog;
@@ -48,7 +50,7 @@ use super::requests::Requests;
 use super::snapshots::Snapshots;
 use super::upkeep::Upkeep;
 use super::v2::V2;
-use super::{Config, Damage, Input, Job, JobDone, Node, NodeEvent, Output, ReadTask, Recovered};
+use super::{Config, Damage, Input, Job, JobDone, Node, NodeEvent, Output, ReadTask, Recovered, older_peers};
 use crate::auth::Auth;
 use crate::backend::Backend;
 use crate::error::Fatal;
@@ -89,6 +91,8 @@ impl Node {
         let (recovered, first_append) =
             if lacks_state { (recovered, None) } else { recover_log(recovered, applied)? };
         let logins = Logins::new(&recovered.entries);
+        let identities =
+            Identities::new(&config, older_peers::is_blank(recovered.last().term, recovered.promised));
         let modes = Modes::at_start(&config, recovered.promised);
         let (log, repair) = if lacks_state || !recovered.damaged.is_empty() {
             let repair = Repair::new(recovered, config.damage.as_ref(), now);
@@ -109,7 +113,7 @@ impl Node {
             outbox: Outbox::default(),
             drain: Drain { is_due: true, has_leftover: false },
             next_tick: now + replica.config.heartbeat,
-            peers: Peers::default(),
+            peers: Peers::new(identities),
             leadership: Leadership::new(&replica),
             publish: Publish::default(),
             requests: Requests::default(),
@@ -179,7 +183,10 @@ impl Node {
             }
             Input::PeerUnreachable { peer } => self.handle_link_failed(peer),
             Input::PeerLost { peer } => self.handle_link_lost(peer),
-            Input::StrangerRefused { peer, is_stranded } => self.handle_stranger(peer, is_stranded),
+            Input::StrangerRefused { peer, history, is_stranded } => {
+                self.handle_stranger(peer, history, is_stranded)
+            }
+            Input::RefusedAsStranger { peer, history } => self.handle_refusal_as_stranger(peer, history),
             Input::Removed => self.handle_removed(),
             Input::Appended { seq } => self.handle_appended(seq),
             Input::Flushed { size } => self.handle_flushed(size),

@@ -18,7 +18,8 @@ impl Node {
     pub(super) fn send_state(&mut self, to: MemberId, header: &PeerMessage) {
         let view = self.outbox.pin(self.replica.state.pin());
         self.event(NodeEvent::SnapshotSending { to, index: self.replica.applied() });
-        self.emit(Output::SendSnapshot { to, view, header: header.encode() });
+        let header = self.peers.identities.encode(&self.replica, to, header);
+        self.emit(Output::SendSnapshot { to, view, header });
     }
 
     pub(super) fn handle_snapshot_sent(&mut self, to: MemberId, ok: bool) {
@@ -28,11 +29,12 @@ impl Node {
     }
 
     pub(super) fn handle_snapshot_received(&mut self, from: MemberId, header: &[u8]) {
-        if self.is_stranger(from) {
-            return self.emit(Output::DiscardSnapshot);
-        }
         self.handle_transfer_ended(from);
-        let is_accepted = match PeerMessage::decode(header) {
+        // The transfer may have begun before the sender learned what its notices say.
+        let is_foreign = self.peers.identities.is_foreign(from);
+        let header = PeerMessage::decode_stamped(header)
+            .filter(|(stamp, header)| !is_foreign && self.accepts_sender(from, *stamp, header));
+        let is_accepted = match header.map(|(_, header)| header) {
             _ if self.snapshots.is_installing() || self.replica.consensus.has_snapshot() => false,
             Some(PeerMessage::Raft(message)) if self.duties().vote != Vote::Silent => {
                 self.step_snapshot(from, message)

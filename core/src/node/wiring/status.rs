@@ -172,6 +172,8 @@ impl Node {
             members: self.replica.state.members(),
             knows_all_members: self.knows_all_members(),
             has_older_peers: self.peers.has_older(&self.replica),
+            identity: self.peers.identities.own(&self.replica),
+            foreign_peers: self.peers.identities.foreign().collect(),
             removed_members: self.replica.state.cluster().removed().collect(),
             relays: self.peers.relays(),
             appends_sent: self.peers.appends_sent,
@@ -196,6 +198,10 @@ impl Node {
                 .state
                 .alarms()
                 .map(|alarm| format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm.name())),
+        );
+        let foreign = self.peers.identities.foreign();
+        errors.extend(
+            foreign.map(|peer| format!("member {peer:x} belongs to another history of this cluster")),
         );
         let referral = self.referral().filter(|referral| referral.is_own_fault());
         errors.extend(referral.map(|referral| referral.error().to_string()));

@@ -69,6 +69,8 @@ impl Node {
         // A renewal that times out extends its lease, so requests expire before leases do.
         self.expire_requests();
         self.retry_reads();
+        // The binding precedes the attributes, so that a member that serves clients has one.
+        self.drive_identity();
         self.publish_attributes();
         self.drive_leases();
         self.expire_v2();
@@ -119,6 +121,7 @@ impl Node {
         self.compare_with_voters();
         self.peers.age_stops(&self.replica);
         self.announce_stop();
+        self.send_identity_notices();
         let has_stopped = self.duties().serve.has(Limit::Stopped);
         // The handover asks who has responded in the last tick, before the silence grows by this tick.
         if let Some(target) =

@@ -28,6 +28,7 @@ mod process;
 mod proxy;
 mod referrals;
 mod released;
+mod remedies;
 mod replace;
 mod response_budget;
 mod roles;

@@ -458,7 +458,7 @@ fn a_directory_is_prepared_for_a_downgrade_only_while_it_is_intact_and_unused() 
     let member = &mut cluster.members[0];
     member.terminate().unwrap();
     lose_log_block(member, "in-the-gap");
-    assert!(prepare().stderr.contains("let it finish the repair") && names("wal").len() == 2);
+    assert!(prepare().stderr.contains("let it finish the repair") && names("wal").len() == 3);
 
     member.start().unwrap();
     member.kill();

@@ -77,7 +77,7 @@ fn a_recreated_cluster_serves_until_the_old_members_have_a_leader() {
 }
 
 #[test]
-fn an_initial_member_stores_nothing_until_it_is_replaced_and_then_joins() {
+fn an_initial_member_stores_no_data_until_it_is_replaced_and_then_joins() {
     let mut cluster = Side::Cairn.start(3, FLAGS);
     let url = cluster.client_url(0);
     ctl(&url, "put key value");
@@ -89,7 +89,9 @@ fn an_initial_member_stores_nothing_until_it_is_replaced_and_then_joins() {
         member.existing = existing;
         member.spawn().unwrap();
         expect_refusal(member, "has already been bootstrapped");
-        assert!(!member.data_dir.join("member").exists());
+        assert!(
+            !member.data_dir.join("member/wal").exists() && !member.data_dir.join("member/snap/db").exists()
+        );
     }
 
     wait_until("the member is removed", || {
@@ -98,7 +100,7 @@ fn an_initial_member_stores_nothing_until_it_is_replaced_and_then_joins() {
     });
     member.spawn().unwrap();
     expect_refusal(member, "was removed");
-    assert!(!member.data_dir.join("member").exists());
+    assert!(!member.data_dir.join("member/wal").exists() && !member.data_dir.join("member/snap/db").exists());
 
     ctl(&url, &format!("member add m2 --peer-urls={}", member.peer_url()));
     member.start().unwrap();

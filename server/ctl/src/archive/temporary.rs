@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 /// A container with a read-only root still has its shared memory. The working directory is no fallback, because a replay
-/// could fill a member's volume there.
+/// could fill a member's volume without the operator's consent.
 const FALLBACKS: [&str; 2] = ["/var/tmp", "/dev/shm"];
 
 /// Returns `TMPDIR`, or else the first fallback in which a file can be created.

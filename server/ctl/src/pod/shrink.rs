@@ -113,6 +113,9 @@ pub(super) async fn sync(context: &mut Context) -> Outcome {
             sleep(RETRY_PAUSE).await;
             continue;
         }
+        if let Err(error) = super::start::refuse_second_cluster(context).await {
+            eprintln!("waiting: {error}");
+        }
         if let Err(error) = shrink(context, std::iter::once(context.pod.ordinal)).await {
             eprintln!("waiting: {error}");
         }

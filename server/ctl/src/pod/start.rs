@@ -9,8 +9,12 @@ use std::time::Duration;
 
 use cairn_client::dial::Dialer;
 use cairn_core::api::Member;
+use cairn_core::error::Fatal;
+use cairn_core::start::{Files, Peers, Plan, Refusal, Registry};
+use cairn_core::types::ClusterId;
 use cairn_core::url::Url;
-use cairn_core::wal::Metadata;
+use cairn_datadir::records;
+use cairn_datadir::start::Findings;
 
 use super::context::{Context, RETRY_PAUSE};
 use super::plan::{Record, Spec, Step, next_step};
@@ -64,33 +68,69 @@ pub(super) async fn run(context: &mut Context) -> Outcome {
 
 /// Takes one step. Returns `None` if another step follows, and an error if the pod must wait.
 async fn prepare(context: &mut Context) -> Outcome<Option<Start>> {
-    context.dir.check_complete()?;
-    if volume::has_log(&context.dir)? { with_data(context).await } else { without_data(context).await }
+    let mut findings = Findings::collect(&context.dir, false)?;
+    if matches!(findings.evidence().files, Files::Log { .. }) {
+        findings = add_membership(context, findings).await;
+    }
+    match findings.decide() {
+        Ok(Plan::Examine) => {
+            // The server does not know the ConfigMap, which may have ended a refusal.
+            records::clear_refusal(&context.dir)?;
+            Ok(Some(Start::Restart))
+        }
+        Ok(Plan::SetAside) => volume::set_aside(&context.dir).map(|()| None),
+        Ok(Plan::AskPeers) => without_data(context).await,
+        Ok(plan) => unreachable!("{plan:?} needs evidence that only the server collects"),
+        // Without its log, the member is replaced like one that has lost its whole volume.
+        Err(refused) if matches!(refused.refusal, Refusal::MissingLog | Refusal::MissingFiles) => {
+            without_data(context).await
+        }
+        Err(refused) => Err(Fatal::from(refused).into()),
+    }
 }
 
-/// A member with data starts unless there is proof against it, so that a restart needs neither Kubernetes nor a quorum.
-/// If the member was removed after all, the server exits, and the container's next start asks again.
-async fn with_data(context: &mut Context) -> Outcome<Option<Start>> {
+/// Adds what Kubernetes and a quorum know about a member with a log. That member starts unless there is proof against it, so
+/// that a restart needs neither of them. If the member was removed after all, the server exits, and the container's next
+/// start asks again.
+async fn add_membership(context: &mut Context, findings: Findings) -> Findings {
     let known = async {
         Outcome::Ok((volume::owner(&context.dir)?, context.api.record().await?, context.api.spec().await?))
     };
     let known =
         known.await.inspect_err(|error| eprintln!("starting without a check of the membership: {error}"));
-    let Ok((Metadata { cluster_id, member_id }, record @ Record::Cluster(id), spec)) = known else {
-        return Ok(Some(Start::Restart));
-    };
-    if cluster_id != id {
-        let name = &context.api.record_name;
-        let text =
-            format!("the volume belongs to cluster {cluster_id:x}, but the ConfigMap {name} has {id:x}");
-        return Err(CtlError::new(EXIT_ERROR, text));
+    let Ok((ids, record @ Record::Cluster(id), spec)) = known else { return findings };
+    if ids.cluster_id != id {
+        return findings.with_registry(Registry::Contradicts, contradiction(context, ids.cluster_id, id));
     }
+    let findings = findings.with_registry(Registry::Agrees, String::new());
     match context.ask(record, others(context.pod.ordinal, spec)).await {
-        Some(running) if running.members.iter().all(|member| member.id != member_id) => {
-            volume::set_aside(&context.dir).map(|()| None)
+        Some(running) if running.members.iter().all(|member| member.id != ids.member_id) => {
+            findings.with_peers(Peers::Removed(ids), String::new())
         }
-        _ => Ok(Some(Start::Restart)),
+        _ => findings,
     }
+}
+
+/// Stops a server that has founded a cluster while the other pods were recording an earlier one. The server watches for the
+/// stored refusal. A cluster that has grown was recorded once, so an edit of the ConfigMap does not stop it.
+pub(super) async fn refuse_second_cluster(context: &Context) -> Outcome {
+    if records::is_founder(&context.dir)
+        && let Record::Cluster(recorded) = context.api.record().await?
+    {
+        let ids = volume::owner(&context.dir)?;
+        if ids.cluster_id != recorded {
+            let refused = Refusal::OtherCluster.because(contradiction(context, ids.cluster_id, recorded));
+            records::store_refusal(&context.dir, ids, &refused)?;
+        }
+    }
+    Ok(())
+}
+
+fn contradiction(context: &Context, own: ClusterId, recorded: ClusterId) -> String {
+    format!(
+        "the volume belongs to cluster {own:x}, but the ConfigMap {} has {recorded:x}",
+        context.api.record_name
+    )
 }
 
 async fn without_data(context: &mut Context) -> Outcome<Option<Start>> {

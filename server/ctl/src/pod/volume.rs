@@ -2,20 +2,19 @@
 
 use std::fs;
 
-use cairn_core::wal::{END_FILE, Metadata, Wal};
+use cairn_core::wal::{END_FILE, Metadata};
 use cairn_datadir::data_dir::{DataDir, sync_dir};
-use cairn_datadir::wal_disk::FsDisk;
 
 use crate::error::Outcome;
 
 /// Returns whether the server would restart from a log instead of starting as a new member.
 pub(super) fn has_log(dir: &DataDir) -> Outcome<bool> {
-    Ok(dir.wal().try_exists()? && Wal::exists(&FsDisk::read_only(dir.wal())?)?)
+    Ok(cairn_datadir::records::has_log(dir)?)
 }
 
 /// Returns the IDs in the log.
 pub(super) fn owner(dir: &DataDir) -> Outcome<Metadata> {
-    Ok(cairn_datadir::verify::read_log(dir)?.metadata)
+    Ok(cairn_datadir::verify::read_owner(dir)?)
 }
 
 /// Moves a removed member's files, if there are any, to `removed/member`. They replace those of an earlier member.

@@ -41,9 +41,7 @@ spec:
   podManagementPolicy: Parallel    # no member is ready without a quorum
   selector: {matchLabels: {app: cairn}}
   template:
-    metadata:
-      labels: {app: cairn}
-      annotations: {cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp}
+    metadata: {labels: {app: cairn}}
     spec:
       serviceAccountName: cairn
       enableServiceLinks: false    # a service's variables could be mistaken for settings
@@ -72,6 +70,8 @@ spec:
         - {name: ETCD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         - {name: ETCD_LISTEN_CLIENT_URLS, value: "$(SCHEME)://0.0.0.0:2379"}
         - {name: ETCD_LISTEN_PEER_URLS, value: "$(SCHEME)://0.0.0.0:2380"}
+        # `cairnctl backup` replays an archive here. An emptyDir would make `kubectl drain` fail.
+        - {name: TMPDIR, value: /data}
         - {name: ETCD_ADVERTISE_CLIENT_URLS, value: "$(SCHEME)://$(ETCD_NAME).cairn:2379"}
         - {name: ETCD_INITIAL_ADVERTISE_PEER_URLS, value: "$(SCHEME)://$(ETCD_NAME).cairn:2380"}
         securityContext: &restricted
@@ -82,16 +82,15 @@ spec:
         startupProbe: {httpGet: {path: /livez, port: 2381}, periodSeconds: 2, failureThreshold: 15768000}
         livenessProbe: {httpGet: {path: /livez, port: 2381}, timeoutSeconds: 15, failureThreshold: 8}
         readinessProbe: {httpGet: {path: /readyz, port: 2381}, timeoutSeconds: 15}
-        volumeMounts: [{name: data, mountPath: /data}, {name: tmp, mountPath: /tmp}]
+        volumeMounts: [{name: data, mountPath: /data}]
       - name: sync
         image: cairn
         command: [cairnctl, pod, sync]
         envFrom: *settings
         env: *identity
         securityContext: *restricted
-        volumeMounts: [{name: data, mountPath: /data, readOnly: true}]
-      # `cairnctl backup` replays an archive here. A pod's shared memory is too small, and /data must not fill up.
-      volumes: [{name: tmp, emptyDir: {}}]
+        # This container stores the refusal of a second cluster.
+        volumeMounts: [{name: data, mountPath: /data}]
   volumeClaimTemplates:
   - metadata: {name: data}
     spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 8Gi}}}

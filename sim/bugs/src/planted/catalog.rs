@@ -40,9 +40,10 @@ impl Finder {
     fn parse(text: &str) -> Option<Self> {
         let words: Vec<String> = text.split_whitespace().map(str::to_owned).collect();
         match (words.first()?.as_str(), &words[1..]) {
-            (method @ ("swarm" | "migration" | "archive" | "explore"), recorded @ ([] | [_])) => {
-                Some(Self::Simulator { method: method.to_owned(), recorded: recorded.first().cloned() })
-            }
+            (
+                method @ ("swarm" | "migration" | "archive" | "accidents" | "explore"),
+                recorded @ ([] | [_]),
+            ) => Some(Self::Simulator { method: method.to_owned(), recorded: recorded.first().cloned() }),
             ("servers", []) => Some(Self::Servers),
             ("test", [package, target @ .., name]) => {
                 Some(Self::Test { package: package.clone(), target: target.to_vec(), name: name.clone() })

@@ -1,10 +1,9 @@
-//! Handles a database that has no WAL. There are two causes:
+//! Inspects a directory that has no WAL. A database there has one of two causes:
 //!
 //! - A first start died before it created the WAL, which is created last. No write in the database was ever
-//!   acknowledged, so the database is removed. A start with `--force-new-cluster` is refused instead.
+//!   acknowledged.
 //! - The member has run before and its WAL is elsewhere: the volume is not mounted, or `--wal-dir` has
-//!   changed. The start is refused and nothing is changed. Only the operator can know that the WAL is lost,
-//!   and confirms that with `--force-new-cluster`.
+//!   changed. Only the operator can know that the WAL is lost, and confirms that with `--force-new-cluster`.
 //!
 //! The database's contents distinguish the cases. A member first publishes its attributes to the cluster.
 //! That entry is flushed within a second, and raises the applied index above its initial value. Until then, the
@@ -18,75 +17,55 @@ use cairn_core::backend::{Backend, Table};
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::Store;
 use cairn_core::node::applied_position;
+use cairn_core::start::Files;
 use cairn_core::types::Index;
 use cairn_core::wal::END_FILE;
-use cairn_datadir::data_dir::DataDir;
-use cairn_datadir::salvage::has_traces_of_writes;
+
+use crate::data_dir::DataDir;
+use crate::read_only::open_read_only;
+use crate::salvage::has_traces_of_writes;
 
 /// The size of a database without any commit.
 const HEADS_BYTES: u64 = 8 << 10;
 
-/// The warning for a forced start without a WAL.
-pub(super) const RISK: &str =
-    "without the log, the last few seconds of writes may be lost and their revisions reused";
-
-/// Removes the database if it was never used. Otherwise returns the evidence of its use.
-///
-/// # Errors
-/// The file cannot be inspected or removed, or it lacks the data that a forced start or the WAL's end record implies.
-pub(super) fn clear(dir: &DataDir, is_forced: bool) -> Result<Option<String>, String> {
-    let (path, found) = (dir.backend(), find(dir, is_forced)?);
-    if found.is_none() && path.exists() {
-        fs::remove_file(&path).map_err(|error| format!("cannot remove {}: {error}", path.display()))?;
-    }
-    Ok(found)
-}
-
-/// Returns the evidence that the database was used, if any, without removing the file.
-pub(super) fn find(dir: &DataDir, is_forced: bool) -> Result<Option<String>, String> {
+/// Returns what the directory holds, and describes it.
+pub(super) fn inspect(dir: &DataDir, is_forced: bool) -> Result<(Files, String), Fatal> {
     let path = dir.backend();
     let len = match fs::metadata(&path) {
-        Ok(file) => file.len(),
-        Err(error) if error.kind() == ErrorKind::NotFound => 0,
-        Err(error) => return Err(format!("{}: {error}", path.display())),
+        Ok(file) => Some(file.len()),
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        Err(error) => return Err(Fatal::io(path.display(), &error)),
     };
-    let used =
-        if len <= HEADS_BYTES { None } else { describe_use(dir).unwrap_or_else(|error| Some(error.message)) };
+    let has_commit = len.is_some_and(|len| len > HEADS_BYTES);
+    let used = if has_commit { describe_use(dir).unwrap_or_else(|error| Some(error.message)) } else { None };
     let has_record = dir.wal().join(END_FILE).metadata().is_ok_and(|file| file.len() > 0);
-    if used.is_none() && (has_record || is_forced && path.exists()) {
-        let cause = if has_record {
-            format!("{END_FILE} shows that a log has existed")
-        } else {
-            "--force-new-cluster needs an intact database".to_owned()
-        };
-        return Err(format!(
-            "there is no log in {}, and no readable data in {}, but {cause}. Nothing was changed. Are the \
-             volumes mounted? If the data is lost, remove this member and add it again with empty directories. \
-             Without a quorum, recover from another member or restore a snapshot. To start a new cluster without \
-             data, empty the directories",
-            dir.wal().display(),
-            path.display()
-        ));
-    }
-    Ok(used)
+    Ok(match used {
+        Some(_) if is_forced => match verify(dir) {
+            Ok(()) => (Files::Database { is_intact: true }, String::new()),
+            Err(damage) => (Files::Database { is_intact: false }, damage.message),
+        },
+        Some(used) => (Files::Database { is_intact: false }, used),
+        None if has_record => (Files::EndRecord, String::new()),
+        None if len.is_some() => (
+            Files::UnusedDatabase,
+            format!("it has no readable data, and there is no log in {}", dir.wal().display()),
+        ),
+        None => (Files::Empty, String::new()),
+    })
 }
 
-/// Returns the error message for a used database without a WAL.
-pub(super) fn error_message(dir: &DataDir, found: &str) -> String {
-    format!(
-        "there is no log in {}, but {} holds a member's data ({found}). Nothing was changed. Is the log's volume \
-         mounted, and is --wal-dir the same as at the last start? If the log is lost, remove this member and add \
-         it again with empty directories. A cluster of one member can continue from the database alone with \
-         --force-new-cluster or \"cairnctl salvage\". Both may lose the last few seconds of writes, but a salvage \
-         does not reuse their revisions",
-        dir.wal().display(),
-        dir.backend().display()
-    )
+/// Verifies every block. That includes both heads, because no log can repeat a commit.
+fn verify(dir: &DataDir) -> Result<(), Fatal> {
+    let backend = open_read_only(dir)?;
+    match backend.damaged_head() {
+        Some(damage) => Err(Fatal::corrupt(format!("a head is lost: {damage}"))),
+        None => backend.verify(),
+    }
 }
 
 /// Describes the evidence that a member has run on the database.
 fn describe_use(dir: &DataDir) -> Result<Option<String>, Fatal> {
-    let backend = cairn_datadir::verify::open_read_only(dir)?;
+    let backend = open_read_only(dir)?;
     let rows = backend.view()?;
     let mut members = 0;
     for row in rows.range(Table::Members, Bound::Unbounded, Bound::Unbounded)? {
@@ -115,9 +94,9 @@ mod tests {
     use cairn_core::testing::membership;
     use cairn_core::types::Term;
     use cairn_core::wal::{EntryKind, LogEntry, Metadata};
-    use cairn_datadir::backend_file::{self, BackendFile};
 
     use super::*;
+    use crate::backend_file::{self, BackendFile};
 
     #[test]
     fn a_lost_head_hides_no_write_and_does_not_block_a_first_start() {
@@ -145,8 +124,7 @@ mod tests {
             let is_kept = |mut bytes: Vec<u8>| {
                 bytes[head.clone()].fill(0);
                 fs::write(dir.backend(), bytes).unwrap();
-                clear(&dir, false).unwrap();
-                dir.backend().exists()
+                inspect(&dir, false).unwrap().0 != Files::UnusedDatabase
             };
             let files = [unused.clone(), used.clone(), without_position.clone()];
             assert_eq!(files.map(is_kept), [false, true, true], "{head:?}");
@@ -154,20 +132,17 @@ mod tests {
     }
 
     #[test]
-    fn a_forced_start_keeps_an_empty_database_and_an_end_record_alone_is_evidence() {
+    fn an_end_record_alone_is_evidence() {
         let root = tempfile::tempdir().unwrap();
         let dir = DataDir::new(root.path().to_str().unwrap(), None);
         let _lock = dir.open().unwrap();
-        assert_eq!(clear(&dir, true), Ok(None));
-
+        let files = || [false, true].map(|is_forced| inspect(&dir, is_forced).unwrap().0);
+        assert_eq!(files(), [Files::Empty; 2]);
         fs::write(dir.backend(), "").unwrap();
-        assert!(clear(&dir, true).is_err() && dir.backend().exists());
-        assert!(clear(&dir, false) == Ok(None) && !dir.backend().exists());
-
-        fs::create_dir_all(dir.wal()).and_then(|()| fs::write(dir.wal().join(END_FILE), "record")).unwrap();
-        let is_refused = |is_forced| clear(&dir, is_forced).is_err_and(|error| error.contains(END_FILE));
-        assert!(is_refused(false) && is_refused(true));
-        fs::write(dir.backend(), "").unwrap();
-        assert!(is_refused(false) && is_refused(true) && dir.backend().exists());
+        assert_eq!(files(), [Files::UnusedDatabase; 2]);
+        fs::write(dir.wal().join(END_FILE), "record").unwrap();
+        assert_eq!(files(), [Files::EndRecord; 2]);
+        fs::remove_file(dir.backend()).unwrap();
+        assert_eq!(files(), [Files::EndRecord; 2]);
     }
 }

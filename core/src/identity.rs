@@ -1,0 +1,296 @@
+//! Random identities of histories and of data directories, and the replicated record of them.
+//!
+//! etcd's cluster and member IDs follow from the flags, so a wiped, restored or forced member can have the IDs of a cluster
+//! whose data it lacks. A *history* begins with the first leader after a bootstrap or a restore, and at each forced start.
+//! A *directory* begins with an empty log.
+//!
+//! The commands are encoded as cluster versions, because releases before 0.4.0 apply only the first cluster version and
+//! ignore the rest. They also keep the row without reading it.
+//!
+//! Invariant: a [`Lineage`] may lack what an older release has applied, but all that it has is true. No command's result
+//! depends on it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::command::CommandId;
+use crate::rng::Rng;
+use crate::types::{Index, MemberId, Term};
+use crate::wal::LogStart;
+
+const FORMAT: u8 = 1;
+/// The prefix that distinguishes a [`Change`] from a cluster version.
+const PREFIX: &str = "identity ";
+/// The number of recent terms that are recorded.
+const TERMS_MAX: usize = 32;
+
+/// Identifies a history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct HistoryId(pub u64);
+
+/// Identifies a data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct DirectoryId(pub u64);
+
+impl HistoryId {
+    /// Returns the ID of a history that begins in a member's process. The boot number is random.
+    pub fn draw(member: MemberId, boot: u64) -> Self {
+        Self(Rng::derive(boot, &[member.0, 1]).next_u64())
+    }
+}
+
+impl DirectoryId {
+    /// Returns the ID of a directory that a member's process has created.
+    pub fn draw(member: MemberId, boot: u64) -> Self {
+        Self(Rng::derive(boot, &[member.0, 2]).next_u64())
+    }
+}
+
+/// Whose data a member has, as far as it knows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs)]
+pub struct Identity {
+    pub directory: Option<DirectoryId>,
+    pub history: Option<HistoryId>,
+}
+
+/// A command that changes the [`Lineage`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// Names the history, unless it has a name.
+    Name(HistoryId),
+    /// Begins another history, at a forced start.
+    Fork(HistoryId),
+    /// Records a member's directory, unless the member has one.
+    Bind(MemberId, DirectoryId),
+}
+
+impl Change {
+    /// Returns the payload of [`crate::command::Op::ClusterVersion`].
+    pub fn encode(self) -> String {
+        match self {
+            Self::Name(history) => format!("{PREFIX}name {:x}", history.0),
+            Self::Fork(history) => format!("{PREFIX}fork {:x}", history.0),
+            Self::Bind(member, directory) => format!("{PREFIX}bind {member:x} {:x}", directory.0),
+        }
+    }
+
+    /// Returns the change that a payload describes, if any.
+    pub fn decode(text: &str) -> Option<Self> {
+        let number = |word| u64::from_str_radix(word, 16).ok();
+        let words: Vec<&str> = text.strip_prefix(PREFIX)?.split(' ').collect();
+        match words[..] {
+            ["name", history] => Some(Self::Name(HistoryId(number(history)?))),
+            ["fork", history] => Some(Self::Fork(HistoryId(number(history)?))),
+            ["bind", member, directory] => {
+                Some(Self::Bind(MemberId(number(member)?), DirectoryId(number(directory)?)))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// What a state knows about its history.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lineage {
+    history: Option<HistoryId>,
+    directories: BTreeMap<MemberId, DirectoryId>,
+    /// The last entry of each recent term, in ascending order. A rollback forks a history without renaming it, but the
+    /// two branches then end a term at different entries.
+    term_ends: Vec<(Index, Term)>,
+    /// A command of each recent term, normally the first. It tells two branches apart that began a term at the same entry.
+    samples: Vec<Sample>,
+}
+
+/// The latest facts of a [`Lineage`], which a peer compares with its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tip {
+    applied: (Index, Term),
+    term_end: Option<(Index, Term)>,
+    sample: Option<Sample>,
+}
+
+impl Tip {
+    /// Returns the last applied entry.
+    pub fn applied(&self) -> LogStart {
+        LogStart { index: self.applied.0, term: self.applied.1 }
+    }
+}
+
+/// A committed command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Sample {
+    term: Term,
+    index: Index,
+    /// A hash of the command's ID.
+    hash: u32,
+}
+
+impl Lineage {
+    /// Returns the history's ID, once it has one.
+    pub fn history(&self) -> Option<HistoryId> {
+        self.history
+    }
+
+    /// Returns the directory with which a member has first run.
+    pub fn directory(&self, member: MemberId) -> Option<DirectoryId> {
+        self.directories.get(&member).copied()
+    }
+
+    /// Returns the latest facts of a history that has reached `applied`.
+    pub fn tip(&self, applied: LogStart) -> Tip {
+        Tip {
+            applied: (applied.index, applied.term),
+            term_end: self.term_ends.last().copied(),
+            sample: self.samples.last().copied(),
+        }
+    }
+
+    /// Returns whether another member's facts cannot belong to this history, which has reached `applied`.
+    pub fn contradicts(&self, applied: LogStart, other: &Tip) -> bool {
+        let ends_elsewhere = other.term_end.is_some_and(|(index, term)| {
+            let own = self.term_ends.iter().rfind(|(_, own)| *own <= term);
+            own.is_some_and(|own| own.1 == term && own.0 != index)
+                || self.lacks(applied, LogStart { index, term })
+        });
+        let has_other_command = other.sample.is_some_and(|other| {
+            let own = self.samples.iter().rfind(|own| own.index <= other.index);
+            own.is_some_and(|own| own.index == other.index && *own != other)
+        });
+        self.lacks(applied, other.applied()) || ends_elsewhere || has_other_command
+    }
+
+    /// Returns whether this history cannot have an entry at `position`.
+    fn lacks(&self, applied: LogStart, position: LogStart) -> bool {
+        let before_index = self.term_ends.partition_point(|(index, _)| *index < position.index);
+        let before_term = self.term_ends.partition_point(|(_, term)| *term < position.term);
+        let is_too_late = position.index <= applied.index && position.term > applied.term;
+        let is_too_early = position.index >= applied.index && position.term < applied.term;
+        before_index != before_term || is_too_late || is_too_early
+    }
+
+    /// Applies a change. Members for which `is_member` is false lose their record.
+    pub(crate) fn apply(&mut self, change: Change, is_member: impl Fn(MemberId) -> bool) {
+        match change {
+            Change::Name(history) => self.history = self.history.or(Some(history)),
+            Change::Fork(history) => {
+                self.history = Some(history);
+                self.directories.clear();
+            }
+            Change::Bind(member, directory) => {
+                self.directories.entry(member).or_insert(directory);
+            }
+        }
+        self.directories.retain(|member, _| is_member(*member));
+    }
+
+    /// Records the last entry of a term.
+    pub(crate) fn end_term(&mut self, last: LogStart) {
+        push_bounded(&mut self.term_ends, (last.index, last.term));
+    }
+
+    /// Takes a command as the sample of its term, unless the term has one. Returns whether it did.
+    pub(crate) fn take_sample(&mut self, at: LogStart, id: CommandId) -> bool {
+        // Members may translate an entry of etcd in different ways.
+        let is_due = !id.origin.is_none() && self.samples.last().is_none_or(|last| last.term < at.term);
+        if is_due {
+            let hash = Rng::derive(id.boot, &[id.origin.0, id.seq]).next_u64() as u32;
+            push_bounded(&mut self.samples, Sample { term: at.term, index: at.index, hash });
+        }
+        is_due
+    }
+
+    /// Encodes the row: a format byte followed by bincode.
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = vec![FORMAT];
+        bincode::serde::encode_into_std_write(self, &mut out, bincode::config::standard())
+            .expect("a lineage always encodes into memory");
+        out.into()
+    }
+
+    /// Decodes a row, unless a later release has written it.
+    pub(crate) fn decode(row: &[u8]) -> Option<Self> {
+        let (lineage, _) = crate::decode::from_slice(row.strip_prefix(&[FORMAT])?).ok()?;
+        Some(lineage)
+    }
+}
+
+fn push_bounded<T>(recent: &mut Vec<T>, item: T) {
+    recent.push(item);
+    if recent.len() > TERMS_MAX {
+        recent.remove(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(index: u64, term: u64) -> LogStart {
+        LogStart { index: Index(index), term: Term(term) }
+    }
+
+    #[test]
+    fn only_a_fork_replaces_a_recorded_identity() {
+        let member = MemberId(7);
+        let mut lineage = Lineage::default();
+        let mut apply = |change: Change| {
+            lineage.apply(Change::decode(&change.encode()).unwrap(), |id| id == member);
+            (lineage.history().map(|id| id.0), lineage.directory(member).map(|id| id.0))
+        };
+        assert_eq!(apply(Change::Name(HistoryId(1))), (Some(1), None));
+        assert_eq!(apply(Change::Name(HistoryId(2))), (Some(1), None));
+        assert_eq!(apply(Change::Bind(member, DirectoryId(3))), (Some(1), Some(3)));
+        assert_eq!(apply(Change::Bind(member, DirectoryId(4))), (Some(1), Some(3)));
+        assert_eq!(apply(Change::Fork(HistoryId(5))), (Some(5), None));
+        assert_eq!(Change::decode("3.7.0"), None);
+    }
+
+    #[test]
+    fn the_row_keeps_its_bytes() {
+        let mut lineage = Lineage::default();
+        lineage.apply(Change::Name(HistoryId(5)), |_| true);
+        lineage.apply(Change::Bind(MemberId(6), DirectoryId(7)), |_| true);
+        lineage.end_term(at(8, 9));
+        lineage.samples.push(Sample { term: Term(10), index: Index(11), hash: 12 });
+        assert_eq!(lineage.encode()[..], [1, 1, 5, 1, 6, 7, 1, 8, 9, 1, 10, 11, 12]);
+        assert_eq!(Lineage::decode(&lineage.encode()), Some(lineage));
+        assert_eq!(Change::Bind(MemberId(10), DirectoryId(11)).encode(), "identity bind a b");
+    }
+
+    /// An older release may have applied any of the changes of term, and left no record of it.
+    #[test]
+    fn no_entry_of_a_history_contradicts_it_and_all_others_do_without_gaps() {
+        let terms = [0, 1, 1, 1, 2, 2, 4, 5, 5];
+        let applied = at(8, 5);
+        let ends = [at(0, 0), at(3, 1), at(5, 2), at(6, 4)];
+        for gaps in 0..16 {
+            let mut lineage = Lineage::default();
+            for (_, end) in ends.iter().enumerate().filter(|(bit, _)| gaps >> bit & 1 == 0) {
+                lineage.end_term(*end);
+            }
+            for (index, own_term) in (0..).zip(terms) {
+                assert!(!lineage.lacks(applied, at(index, own_term)), "{gaps} {index}");
+                for term in terms.into_iter().filter(|term| gaps == 0 && *term != own_term) {
+                    assert!(lineage.lacks(applied, at(index, term)), "{index} {term}");
+                }
+            }
+            assert!(!lineage.lacks(applied, at(9, 5)) && !lineage.lacks(applied, at(9, 6)));
+            assert!(lineage.lacks(applied, at(9, 4)));
+        }
+    }
+
+    #[test]
+    fn two_branches_in_the_same_term_contradict_each_other_however_long_they_grow() {
+        let branch = |end, boot| {
+            let mut lineage = Lineage::default();
+            lineage.end_term(at(end, 2));
+            lineage.take_sample(at(end + 2, 3), CommandId { origin: MemberId(1), boot, seq: 1 });
+            lineage
+        };
+        let contradicts = |other: Lineage| branch(10, 7).contradicts(at(90, 3), &other.tip(at(80, 3)));
+        assert_eq!([branch(10, 7), branch(20, 7), branch(10, 8)].map(contradicts), [false, true, true]);
+    }
+}

@@ -1,0 +1,278 @@
+//! Keeps members of different histories apart, and gives this member's directory and history their identities.
+//!
+//! Each message carries the sender's [`Stamp`], also through a relay and in a snapshot's header. A member exchanges nothing
+//! but notices with a peer whose stamp belongs to another history. Both members keep their data and report the meeting,
+//! because only the operator knows which history is wanted.
+//!
+//! The first cluster version names a new history. An older cluster gets its name from a leader to which every member has
+//! reported that it has none. A member that has missed the name as an older release gets it through another entry.
+//!
+//! Invariant: all members of a history that know its name know the same one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use crate::capability::Capability;
+use crate::identity::{Change, DirectoryId, HistoryId, Identity};
+use crate::node::peer_message::{PeerMessage, Stamp};
+use crate::node::replica::Replica;
+use crate::node::{Config, Damage};
+use crate::time::Time;
+use crate::types::{Index, MemberId, Term};
+use crate::wal::LogStart;
+
+/// A peer counts as foreign for this many election timeouts after the last evidence.
+const FOREIGN_TIMEOUTS: usize = 3;
+/// The maximum number of foreign peers that are remembered.
+const FOREIGN_MAX: usize = 64;
+
+/// This member's identity, and what it knows about those of its peers.
+#[derive(Debug)]
+pub(crate) struct Identities {
+    directory: Option<DirectoryId>,
+    /// The identity that the driver has stored or was last given.
+    stored: Identity,
+    /// Whether each peer stamps its messages, according to its last announcement.
+    stamping: BTreeMap<MemberId, bool>,
+    /// The peers whose last message had a stamp in spite of their announcement. They would drop a message without one.
+    unannounced: BTreeSet<MemberId>,
+    foreign: BTreeMap<MemberId, Foreign>,
+    /// The stamp of the latest message from a leader.
+    leader: Option<(MemberId, Stamp)>,
+    /// The last term in which each member has reported a history without a name.
+    unnamed: BTreeMap<MemberId, Term>,
+    next_proposal: Time,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Foreign {
+    /// This member has the proof itself, instead of the peer's word.
+    is_proven: bool,
+    /// The ticks since the last evidence.
+    age: usize,
+}
+
+/// What a stamp says about its sender.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sender {
+    /// Nothing speaks against the sender.
+    Trusted,
+    /// The message lacks a stamp, because it was sent before its sender knew this member's release.
+    Unproven,
+    /// The sender belongs to another history.
+    Foreign,
+    /// The sender has first run with another directory than this one.
+    Wiped(DirectoryId),
+}
+
+impl Identities {
+    /// A blank log has no binding yet, so its directory can take a new identity at once.
+    pub(crate) fn new(config: &Config, is_blank: bool) -> Self {
+        Self {
+            directory: config.identity.directory.or(is_blank.then(|| drawn(config))),
+            stored: config.identity,
+            stamping: BTreeMap::new(),
+            unannounced: BTreeSet::new(),
+            foreign: BTreeMap::new(),
+            leader: None,
+            unnamed: BTreeMap::new(),
+            next_proposal: Time(0),
+        }
+    }
+
+    pub(crate) fn own(&self, replica: &Replica) -> Identity {
+        let lacks_state =
+            matches!(replica.config.damage, Some(Damage::Lost { .. })) && replica.applied() == Index::ZERO;
+        let history = if lacks_state { self.stored.history } else { replica.state.lineage().history() };
+        Identity { directory: self.directory, history }
+    }
+
+    /// Returns the identity if the driver must store it.
+    pub(crate) fn take_change(&mut self, replica: &Replica) -> Option<Identity> {
+        // A directory without an identity may have lost only its file, so its first binding decides, whichever process
+        // has proposed that. A member that is alone has applied all of its bindings once it leads.
+        if self.directory.is_none() {
+            let is_alone =
+                replica.is_leader() && is_current(replica) && replica.state.cluster().members().len() == 1;
+            self.directory =
+                replica.state.lineage().directory(replica.id()).or(is_alone.then(|| drawn(&replica.config)));
+        }
+        let own = self.own(replica);
+        if own == self.stored || !is_enabled(replica) {
+            return None;
+        }
+        self.stored = own;
+        Some(own)
+    }
+
+    pub(crate) fn record_capabilities(&mut self, peer: MemberId, capabilities: &BTreeSet<Capability>) {
+        self.unannounced.remove(&peer);
+        self.stamping.insert(peer, capabilities.contains(&Capability::Identity));
+    }
+
+    pub(crate) fn forget(&mut self, peer: MemberId) {
+        self.stamping.remove(&peer);
+        self.unannounced.remove(&peer);
+        self.foreign.remove(&peer);
+        self.unnamed.remove(&peer);
+    }
+
+    /// Encodes a message, with a stamp unless its recipient is known to run an older release.
+    pub(crate) fn encode(&self, replica: &Replica, to: MemberId, message: &PeerMessage) -> Bytes {
+        if !is_enabled(replica) || (self.is_older(to) && !self.unannounced.contains(&to)) {
+            return message.encode();
+        }
+        let tip = replica.state.lineage().tip(replica.state.applied());
+        let stamp = Stamp { identity: self.own(replica), tip, term: replica.consensus.term() };
+        message.encode_stamped(&stamp)
+    }
+
+    /// Judges the sender of a message.
+    pub(crate) fn judge(&mut self, replica: &Replica, from: MemberId, stamp: Option<Stamp>) -> Sender {
+        if !is_enabled(replica) {
+            return Sender::Trusted;
+        }
+        if stamp.is_some() && self.is_older(from) {
+            self.unannounced.insert(from);
+        }
+        let Some(stamp) = stamp else {
+            self.unannounced.remove(&from);
+            // In a transition, etcd may have taken the place of a peer without an announcement.
+            let is_expected = self.stamping.get(&from) == Some(&true) && !replica.state.is_in_transition();
+            return if is_expected { Sender::Unproven } else { Sender::Trusted };
+        };
+        if self.differs(replica, stamp.identity.history) {
+            return Sender::Foreign;
+        }
+        // A wiped member is told so before it can begin a history. Afterwards, it may have the only copy of some writes.
+        if let Some((bound, found)) = replica.state.lineage().directory(from).zip(stamp.identity.directory)
+            && bound != found
+        {
+            return Sender::Wiped(found);
+        }
+        if has_forked(replica, &stamp) {
+            return Sender::Foreign;
+        }
+        if from == replica.leader {
+            self.leader = Some((from, stamp));
+        }
+        Sender::Trusted
+    }
+
+    /// Returns whether this member's history and another one both have names, and different ones.
+    pub(crate) fn differs(&self, replica: &Replica, other: Option<HistoryId>) -> bool {
+        self.own(replica).history.zip(other).is_some_and(|(own, other)| own != other)
+    }
+
+    /// Records evidence that a peer belongs to another history. Returns whether that is news.
+    pub(crate) fn record_foreign(&mut self, peer: MemberId, is_proven: bool) -> bool {
+        let has_room = self.foreign.len() < FOREIGN_MAX || self.foreign.contains_key(&peer);
+        has_room && self.foreign.insert(peer, Foreign { is_proven, age: 0 }).is_none()
+    }
+
+    /// Records a message that shows no other history, as after the operator has mounted the right volume.
+    pub(crate) fn record_agreement(&mut self, peer: MemberId) {
+        self.foreign.remove(&peer);
+    }
+
+    pub(crate) fn is_foreign(&self, peer: MemberId) -> bool {
+        self.foreign.contains_key(&peer)
+    }
+
+    pub(crate) fn foreign(&self) -> impl Iterator<Item = MemberId> {
+        self.foreign.keys().copied()
+    }
+
+    pub(crate) fn record_unnamed(&mut self, replica: &Replica, peer: MemberId, term: Term) {
+        if replica.state.cluster().member(peer).is_some() {
+            self.unnamed.insert(peer, term);
+        }
+    }
+
+    /// Runs once per tick, and returns the messages to send. The notices keep the evidence fresh at both members.
+    pub(crate) fn tick(&mut self, replica: &Replica) -> Vec<(MemberId, PeerMessage)> {
+        self.foreign.retain(|_, foreign| {
+            foreign.age += 1;
+            foreign.age <= FOREIGN_TIMEOUTS * replica.config.election_ticks
+        });
+        let notice = |foreign: &Foreign| PeerMessage::OtherHistory { is_proven: foreign.is_proven };
+        let mut messages: Vec<_> =
+            self.foreign.iter().map(|(peer, foreign)| (*peer, notice(foreign))).collect();
+        if self.history_of_leader(replica) == Some(None) && replica.state.lineage().history().is_none() {
+            messages.push((replica.leader, PeerMessage::Unnamed { term: replica.term }));
+        }
+        messages
+    }
+
+    /// Returns the command that the lineage lacks, if any. The command may be lost, so it is repeated.
+    pub(crate) fn take_proposal(&mut self, replica: &Replica, is_published: bool) -> Option<Change> {
+        // An older release would take the command for the first cluster version.
+        let has_version = replica.state.cluster().version().is_some();
+        if !is_enabled(replica) || !has_version || replica.now < self.next_proposal || !is_current(replica) {
+            return None;
+        }
+        let change = self.missing_name(replica, is_published).or_else(|| self.missing_binding(replica))?;
+        self.next_proposal = replica.now + replica.config.election_timeout();
+        Some(change)
+    }
+
+    fn missing_name(&self, replica: &Replica, is_published: bool) -> Option<Change> {
+        let own = replica.state.lineage().history();
+        if replica.is_leader() {
+            // A member that has applied an entry of this term has applied any earlier name.
+            let is_unnamed = |id| id == replica.id() || self.unnamed.get(&id) == Some(&replica.term);
+            let is_due =
+                own.is_none() && replica.state.cluster().members().all(|member| is_unnamed(member.id));
+            return is_due.then(|| Change::Name(HistoryId::draw(replica.id(), replica.config.boot)));
+        }
+        own.xor(self.history_of_leader(replica)?).filter(|_| is_published).map(Change::Name)
+    }
+
+    fn is_older(&self, peer: MemberId) -> bool {
+        self.stamping.get(&peer) == Some(&false)
+    }
+
+    /// Only a peer can use the binding. An older release would miss it, and nothing repeats it.
+    fn missing_binding(&self, replica: &Replica) -> Option<Change> {
+        let cluster = replica.state.cluster();
+        let is_due = replica.state.lineage().directory(replica.id()).is_none()
+            && cluster.member(replica.id()).is_some()
+            && cluster.members().any(|member| self.stamping.contains_key(&member.id))
+            && !cluster.members().any(|member| self.is_older(member.id));
+        is_due.then(|| Change::Bind(replica.id(), self.directory.unwrap_or(drawn(&replica.config))))
+    }
+
+    /// Returns the history in the leader's stamp, if both members have applied an entry of its term.
+    fn history_of_leader(&self, replica: &Replica) -> Option<Option<HistoryId>> {
+        let (leader, stamp) = self.leader.filter(|_| is_current(replica))?;
+        (leader == replica.leader && stamp.tip.applied().term == replica.term)
+            .then_some(stamp.identity.history)
+    }
+}
+
+fn drawn(config: &Config) -> DirectoryId {
+    DirectoryId::draw(config.member_id, config.boot)
+}
+
+fn is_enabled(replica: &Replica) -> bool {
+    replica.config.capabilities.contains(&Capability::Identity)
+}
+
+/// Returns whether this member has applied an entry of its leader, and no member of etcd can remain.
+fn is_current(replica: &Replica) -> bool {
+    !replica.leader.is_none()
+        && replica.state.applied().term == replica.term
+        && !replica.state.is_in_transition()
+}
+
+/// Returns whether the sender has applied an entry that this member's history cannot have.
+fn has_forked(replica: &Replica, stamp: &Stamp) -> bool {
+    let LogStart { index, term } = stamp.tip.applied();
+    let consensus = &replica.consensus;
+    // A leader has every entry that was committed up to its term (Raft, section 5.4).
+    let must_have =
+        replica.is_leader() && consensus.leader() == replica.id() && stamp.term <= consensus.term();
+    let lacks = || index > replica.applied() && !consensus.has_entry(index, term);
+    replica.state.lineage().contradicts(replica.state.applied(), &stamp.tip) || (must_have && lacks())
+}

@@ -1,0 +1,171 @@
+//! Whose data a member has: the checks of each sender, the refusal of this member, and the commands that record identities.
+
+use crate::capability::Capability;
+use crate::command::Op;
+use crate::identity::{DirectoryId, HistoryId};
+use crate::node::condition::{Limit, Log};
+use crate::node::peer_message::{PeerMessage, Stamp};
+use crate::node::peers::Sender;
+use crate::node::peers::strangers::{self, Verdict};
+use crate::node::{Node, NodeEvent, RaftMessage, older_peers};
+use crate::start::{Refusal, Refused};
+use crate::types::MemberId;
+
+impl Node {
+    /// Returns whether a message or a snapshot may be handled. Otherwise its sender is told why.
+    pub(super) fn accepts_sender(
+        &mut self,
+        from: MemberId,
+        stamp: Option<Stamp>,
+        message: &PeerMessage,
+    ) -> bool {
+        if self.is_stranger(from) {
+            self.handle_stranger(from, stamp.and_then(|stamp| stamp.identity.history), false);
+            return false;
+        }
+        match self.peers.identities.judge(&self.replica, from, stamp) {
+            Sender::Trusted => {}
+            // Only a relayed probe shows that the peer behind a broken link runs an older release again.
+            Sender::Unproven => return message.introduces_release_without(Capability::Identity),
+            Sender::Foreign => {
+                self.record_foreign(from, true);
+                return false;
+            }
+            Sender::Wiped(directory) => {
+                // Two members may refuse each other, and must not answer each other's refusals.
+                if !matches!(message, PeerMessage::WrongDirectory { .. }) {
+                    self.send(from, &PeerMessage::WrongDirectory { directory });
+                }
+                return false;
+            }
+        }
+        if *message == (PeerMessage::OtherHistory { is_proven: true }) {
+            self.record_foreign(from, false);
+            return false;
+        }
+        self.peers.identities.record_agreement(from);
+        true
+    }
+
+    fn record_foreign(&mut self, peer: MemberId, is_proven: bool) {
+        if self.peers.identities.record_foreign(peer, is_proven) {
+            self.event(NodeEvent::OtherHistory { peer });
+        }
+    }
+
+    /// Handles the transport's report that the only voter of a history has refused this member.
+    pub(super) fn handle_refusal_as_stranger(&mut self, peer: MemberId, history: HistoryId) {
+        if self.peers.identities.differs(&self.replica, Some(history)) {
+            self.record_foreign(peer, true);
+        }
+    }
+
+    pub(super) fn handle_wrong_directory(&mut self, from: MemberId, directory: DirectoryId) {
+        if self.peers.identities.own(&self.replica).directory == Some(directory) {
+            self.refuse_as_new(from, "knows that it has run before, but the log is a new one");
+        }
+    }
+
+    pub(super) fn is_blank(&self) -> bool {
+        match &self.repair {
+            Some(repair) => repair.is_blank(&self.replica.config),
+            None => {
+                older_peers::is_blank(self.replica.consensus.last_term(), self.modes.promised(&self.replica))
+            }
+        }
+    }
+
+    /// Returns whether a blank member has run before, and tells it so.
+    pub(super) fn exposes_blank(&mut self, from: MemberId) -> bool {
+        let has_run = older_peers::has_published(&self.replica, from);
+        if has_run {
+            self.send(from, &PeerMessage::AlreadyBootstrapped);
+        }
+        has_run
+    }
+
+    /// Handles a peer's evidence that this member has run before. If this member is no longer blank, the peer has only
+    /// seen a delayed message.
+    pub(super) fn handle_already_bootstrapped(&mut self, from: MemberId) {
+        if self.is_blank() {
+            self.refuse_as_new(from, "knows that it has run before, but the log is empty");
+        }
+    }
+
+    /// Stops this member if a heartbeat proves that it has forgotten entries, and returns whether it does. A heartbeat
+    /// commits only entries that this member has acknowledged.
+    pub(super) fn check_heartbeat(&mut self, from: MemberId, message: &RaftMessage) -> bool {
+        let last = self.replica.consensus.last();
+        if message.heartbeat_commit().is_none_or(|commit| commit <= last) {
+            return false;
+        }
+        self.handle_already_bootstrapped(from);
+        let is_current = message.term >= self.replica.consensus.term();
+        if is_current {
+            self.refuse(Refusal::RolledBack.because(format!(
+                "the log ends at entry {last}, but member {from:x} knows that this member has acknowledged later entries: \
+                 the data directory was rolled back to an older copy"
+            )));
+        }
+        is_current
+    }
+
+    /// Returns whether this member is the only voter, and its log has lost no change of the membership.
+    pub(super) fn knows_all_members(&self) -> bool {
+        self.replica.consensus.is_only_voter() && self.log_mode() == Log::Intact
+    }
+
+    fn is_stranger(&self, peer: MemberId) -> bool {
+        self.knows_all_members() && self.replica.state.cluster().member(peer).is_none()
+    }
+
+    /// Handles a refused connection or message of a peer that seemed to be a stranger.
+    pub(super) fn handle_stranger(&mut self, peer: MemberId, history: Option<HistoryId>, is_stranded: bool) {
+        if !self.is_stranger(peer) || self.is_removed_peer(peer) {
+            return;
+        }
+        match self.leadership.strangers.judge(&self.replica, peer, history, is_stranded) {
+            Verdict::Wait => return,
+            Verdict::Stop(refused) => return self.refuse(refused),
+            Verdict::Report => self.event(NodeEvent::StrangerIgnored { peer }),
+            Verdict::Ignore => {}
+        }
+        self.peers.identities.record_foreign(peer, true);
+    }
+
+    /// Stops a member whose directory is younger than its ID.
+    fn refuse_as_new(&mut self, witness: MemberId, evidence: &str) {
+        let detail = strangers::already_bootstrapped(&self.replica, witness, evidence);
+        let state = &self.replica.state;
+        let has_data = state.store().revision() > 1 || state.features().next().is_some();
+        let is_restored = has_data && state.cluster().version().is_none() && !state.is_in_transition();
+        self.refuse(match is_restored {
+            true => Refusal::RestoredAlone.because(format!("{detail}; this directory was restored")),
+            false => Refusal::Wiped.because(detail),
+        });
+    }
+
+    fn refuse(&mut self, refused: Refused) {
+        self.outbox.fail(Some(NodeEvent::Refused(refused.clone())), refused.into());
+    }
+
+    /// Reports a new identity to the driver, and proposes what the lineage lacks.
+    pub(super) fn drive_identity(&mut self) {
+        let is_published = self.publish.is_done();
+        if let Some(identity) = self.peers.identities.take_change(&self.replica) {
+            self.event(NodeEvent::Identified(identity));
+        }
+        let Some(change) = self.peers.identities.take_proposal(&self.replica, is_published) else { return };
+        let duties = self.duties();
+        if duties.propose && !duties.serve.has(Limit::NoWrites) {
+            self.propose_internal(Op::ClusterVersion(change.encode()));
+        }
+    }
+
+    /// Runs once per tick.
+    pub(super) fn send_identity_notices(&mut self) {
+        for (peer, message) in self.peers.identities.tick(&self.replica) {
+            self.send(peer, &message);
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! The reasons for which a member must not run, each with its remedy, and the stored form of a proven refusal.
+
+use std::fmt;
+
+use crate::error::{Fatal, FatalKind};
+use crate::identity::DirectoryId;
+use crate::types::MemberId;
+use crate::wal::Metadata;
+
+/// The service stops first, or it would start the emptied directory with the old flags.
+macro_rules! replace {
+    () => {
+        "stop its service, remove this member and add it again with an empty data directory and the flags that \
+         \"cairnctl member add\" prints"
+    };
+}
+
+/// Why a member must not run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[allow(missing_docs)]
+pub enum Refusal {
+    Wiped,
+    Removed,
+    SecondCluster,
+    RolledBack,
+    OtherCluster,
+    RestoredAlone,
+    UnfinishedRestore,
+    MissingLog,
+    MissingFiles,
+    MismatchedFiles,
+    NewerFormat,
+    ForcedWithoutDatabase,
+    ForcedInTransition,
+    DamagedInTransition,
+    NoPeer,
+    NoCluster,
+    OtherUrls,
+}
+
+impl Refusal {
+    /// All refusals.
+    pub const ALL: [Self; 17] = [
+        Self::Wiped,
+        Self::Removed,
+        Self::SecondCluster,
+        Self::RolledBack,
+        Self::OtherCluster,
+        Self::RestoredAlone,
+        Self::UnfinishedRestore,
+        Self::MissingLog,
+        Self::MissingFiles,
+        Self::MismatchedFiles,
+        Self::NewerFormat,
+        Self::ForcedWithoutDatabase,
+        Self::ForcedInTransition,
+        Self::DamagedInTransition,
+        Self::NoPeer,
+        Self::NoCluster,
+        Self::OtherUrls,
+    ];
+
+    /// Returns the name in a [`Record`], if the refusal is stored. That is so if its proof comes from a witness, which may
+    /// be silent at the next start.
+    pub fn stored_name(self) -> Option<&'static str> {
+        match self {
+            Self::Wiped => Some("wiped"),
+            Self::Removed => Some("removed"),
+            Self::SecondCluster => Some("second-cluster"),
+            Self::RolledBack => Some("rolled-back"),
+            Self::OtherCluster => Some("other-cluster"),
+            // A restore is deliberate, and the operator may still be working through the other members.
+            Self::RestoredAlone
+            | Self::UnfinishedRestore
+            | Self::MissingLog
+            | Self::MissingFiles
+            | Self::MismatchedFiles
+            | Self::NewerFormat
+            | Self::ForcedWithoutDatabase
+            | Self::ForcedInTransition
+            | Self::DamagedInTransition
+            | Self::NoPeer
+            | Self::NoCluster
+            | Self::OtherUrls => None,
+        }
+    }
+
+    /// Returns the words by which an operator recognizes the message.
+    pub fn symptom(self) -> &'static str {
+        match self {
+            Self::Wiped => "has already been bootstrapped",
+            Self::Removed => "and was removed from the cluster",
+            Self::SecondCluster => "began as a new cluster",
+            Self::RolledBack => "rolled back to an older copy",
+            Self::OtherCluster => "the volume belongs to cluster",
+            Self::RestoredAlone => "this directory was restored",
+            Self::UnfinishedRestore => "has not finished",
+            Self::MissingLog => "holds a member's data",
+            Self::MissingFiles => "shows that a log has existed",
+            Self::MismatchedFiles => "they do not belong together",
+            Self::NewerFormat => "a later release has written it",
+            Self::ForcedWithoutDatabase => "--force-new-cluster needs an intact database",
+            Self::ForcedInTransition => "--force-new-cluster does not work before",
+            Self::DamagedInTransition => "cannot be repaired before",
+            Self::NoPeer => "cannot fetch cluster info from peer urls",
+            Self::NoCluster => "incompatible with current running cluster",
+            Self::OtherUrls => "error validating peerURLs",
+        }
+    }
+
+    /// Returns what the operator must do.
+    pub fn remedy(self) -> &'static str {
+        match self {
+            Self::Wiped => concat!(
+                "Is the data directory mounted? If the data is lost, ",
+                replace!(),
+                ". Without a quorum, stop all members and run \"cairnctl recover\" on the directories that have data. To \
+                 give that cluster up and create a new one, stop all members and empty all data directories"
+            ),
+            Self::Removed => {
+                "Add its peer URLs with \"cairnctl member add\", and start it again with the flags that this command prints"
+            }
+            Self::SecondCluster => concat!(
+                "Mount the earlier data directory, or ",
+                replace!(),
+                ". If that cluster is abandoned, keep this data directory and start once with --force-new-cluster"
+            ),
+            Self::RolledBack => concat!(
+                "Mount the current data directory, or ",
+                replace!(),
+                ". If the other members are lost, start once with --force-new-cluster"
+            ),
+            Self::OtherCluster => {
+                "If the ConfigMap is right, delete this pod and its volume. If the volume is right, put its cluster's ID \
+                 into the ConfigMap"
+            }
+            Self::RestoredAlone => concat!(
+                "To return the whole cluster to the snapshot, stop the other members and restore them too. To repair only \
+                 this member, ",
+                replace!()
+            ),
+            Self::UnfinishedRestore => "Run the restore again",
+            Self::MissingLog => concat!(
+                "Nothing was changed. Is the log's volume mounted, and is --wal-dir the same as at the last start? If the \
+                 log is lost, ",
+                replace!(),
+                ". A cluster of one member can continue from the database alone with --force-new-cluster or \"cairnctl \
+                 salvage\". Both may lose the last few seconds of writes, but a salvage does not reuse their revisions"
+            ),
+            Self::MissingFiles => concat!(
+                "Nothing was changed. Are the volumes mounted? If the data is lost, ",
+                replace!(),
+                ". Without a quorum, recover from another member or restore a snapshot. To start a new cluster without \
+                 data, empty the data directory and the WAL directory"
+            ),
+            Self::MismatchedFiles => "Mount this member's own volumes, and check --data-dir and --wal-dir",
+            Self::NewerFormat => "Start that release, or a later one",
+            Self::ForcedWithoutDatabase => {
+                "Use another member, or run \"cairnctl salvage\". To start a new cluster without data, empty the data \
+                 directory"
+            }
+            Self::ForcedInTransition => "Use a member of etcd, or restore a snapshot",
+            Self::DamagedInTransition => concat!("To replace the member, ", replace!()),
+            Self::NoPeer => {
+                "Is the data directory mounted? If this member is new, start the other members, and give it the flags \
+                 that \"cairnctl member add\" prints"
+            }
+            Self::NoCluster => {
+                "If the cluster exists, start a member that has its data. After a restore, restore every member. To create \
+                 an empty cluster, give all members --initial-cluster-state=new"
+            }
+            Self::OtherUrls => {
+                "Add this member with \"cairnctl member add\", and use the flags that it prints"
+            }
+        }
+    }
+
+    /// Adds the evidence in words, which include the [symptom](Refusal::symptom).
+    pub fn because(self, detail: impl Into<String>) -> Refused {
+        Refused { refusal: self, detail: detail.into() }
+    }
+}
+
+/// A refusal with its evidence in words.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub struct Refused {
+    pub refusal: Refusal,
+    pub detail: String,
+}
+
+impl fmt::Display for Refused {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}. {}", self.detail, self.refusal.remedy())
+    }
+}
+
+impl From<Refused> for Fatal {
+    fn from(refused: Refused) -> Self {
+        let kind = match refused.refusal {
+            Refusal::MismatchedFiles => FatalKind::Foreign,
+            Refusal::NewerFormat => FatalKind::Unsupported,
+            Refusal::Wiped
+            | Refusal::SecondCluster
+            | Refusal::RolledBack
+            | Refusal::RestoredAlone
+            | Refusal::ForcedWithoutDatabase
+            | Refusal::DamagedInTransition => FatalKind::Corrupt,
+            _ => FatalKind::Other,
+        };
+        Self::new(kind, refused.to_string())
+    }
+}
+
+/// A stored refusal, and whom it concerns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Record {
+    /// Why the member was refused.
+    pub refusal: Refusal,
+    /// The refused member. `None` stands for any member.
+    pub ids: Option<Metadata>,
+    /// The identity of the refused log, if the member had a log.
+    pub log: Option<Option<DirectoryId>>,
+}
+
+impl Record {
+    /// The meaning of an empty file, which release 0.3.0 or a full disk leaves.
+    pub const UNREADABLE: Self = Self { refusal: Refusal::SecondCluster, ids: None, log: None };
+
+    /// Returns whether this log was refused. The operator may have put the right files in its place.
+    pub fn concerns_log(self, directory: Option<DirectoryId>) -> bool {
+        self.ids.is_none() || self.log == Some(directory)
+    }
+
+    /// Encodes the record as one line.
+    ///
+    /// # Panics
+    /// The refusal is not one that is stored, or the record names no member.
+    pub fn encode(self) -> String {
+        let name = self.refusal.stored_name().expect("only a proven refusal is stored");
+        let ids = self.ids.expect("a new record names its member");
+        let log = match self.log {
+            None => "absent".to_owned(),
+            Some(None) => "unnamed".to_owned(),
+            Some(Some(directory)) => format!("{:x}", directory.0),
+        };
+        format!("{name} {:x} {:x} {log}", ids.cluster_id, ids.member_id)
+    }
+
+    /// Decodes the result of [`Record::encode`].
+    pub fn decode(line: &str) -> Option<Self> {
+        let number = |word| u64::from_str_radix(word, 16).ok();
+        let words: Vec<&str> = line.split(' ').collect();
+        let [name, cluster, member, log] = words[..] else { return None };
+        let refusal = Refusal::ALL.into_iter().find(|refusal| refusal.stored_name() == Some(name))?;
+        let ids = Metadata { cluster_id: number(cluster)?, member_id: MemberId(number(member)?) };
+        let log = match log {
+            "absent" => None,
+            "unnamed" => Some(None),
+            id => Some(Some(DirectoryId(number(id)?))),
+        };
+        Some(Self { refusal, ids: Some(ids), log })
+    }
+}

@@ -1,0 +1,143 @@
+//! Checks [`decide`] on every combination of evidence. Each plan has its own exact condition, which is stated here
+//! independently of the order of the function's rules.
+
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::types::MemberId;
+
+const OWN: Metadata = Metadata { cluster_id: 1, member_id: MemberId(2) };
+const SUCCESSOR: Metadata = Metadata { cluster_id: 1, member_id: MemberId(3) };
+const DIRECTORIES: [Option<DirectoryId>; 3] = [None, Some(DirectoryId(4)), Some(DirectoryId(5))];
+
+fn all_files() -> Vec<Files> {
+    use Health::{DamagedEntries, Intact, LostDatabase, Mismatched, Newer, ReadableDatabase, Unexamined};
+    let mut files = vec![Files::Empty, Files::Unfinished, Files::UnusedDatabase, Files::EndRecord];
+    files.extend([false, true].map(|is_intact| Files::Database { is_intact }));
+    for health in [Unexamined, Intact, DamagedEntries, LostDatabase, ReadableDatabase, Newer, Mismatched] {
+        files.extend(DIRECTORIES.map(|directory| Files::Log { directory, health }));
+    }
+    files
+}
+
+fn all_records() -> Vec<Record> {
+    let stored = Refusal::ALL.into_iter().filter(|refusal| refusal.stored_name().is_some());
+    let logs = [None, Some(DIRECTORIES[0]), Some(DIRECTORIES[1])];
+    stored.flat_map(|refusal| logs.map(|log| Record { refusal, ids: Some(OWN), log })).collect()
+}
+
+fn all_evidence() -> Vec<Evidence> {
+    let records = all_records().into_iter().chain([Record::UNREADABLE]).map(Some).chain([None]);
+    let records: Vec<_> = records.collect();
+    let mut answers = vec![Peers::NotAsked, Peers::Silent, Peers::NeverRan, Peers::OtherUrls];
+    for ids in [OWN, SUCCESSOR] {
+        answers.extend([
+            Peers::NoObjection(ids),
+            Peers::Await(ids),
+            Peers::KnowRun(ids),
+            Peers::Removed(ids),
+        ]);
+    }
+    let mut all = Vec::new();
+    for files in all_files() {
+        for &record in &records {
+            for &peers in &answers {
+                for registry in [Registry::Unknown, Registry::Agrees, Registry::Contradicts] {
+                    for (is_forced, is_in_transition) in
+                        [(false, false), (false, true), (true, false), (true, true)]
+                    {
+                        all.push(Evidence { files, record, peers, registry, is_forced, is_in_transition });
+                    }
+                }
+            }
+        }
+    }
+    all
+}
+
+/// Returns the plans whose conditions hold.
+fn justified_plans(evidence: &Evidence) -> Vec<Plan> {
+    let Evidence { files, record, peers, registry, is_forced, is_in_transition } = *evidence;
+    if is_forced && is_in_transition {
+        return Vec::new();
+    }
+    let is_new = files == Files::Empty || (files == Files::UnusedDatabase && !is_forced);
+    let names = |ids| record.is_some_and(|record| record.ids == Some(ids));
+    let is_unreadable = record == Some(Record::UNREADABLE);
+    let (directory, health) = match files {
+        Files::Log { directory, health } if registry != Registry::Contradicts => (directory, Some(health)),
+        _ => (None, None),
+    };
+    let is_removed = matches!(peers, Peers::Removed(_));
+    let is_refused = record.is_some_and(|record| {
+        let has_ended = is_forced || (record.refusal, registry) == (Refusal::OtherCluster, Registry::Agrees);
+        (is_unreadable || record.log == Some(directory)) && !has_ended
+    });
+    let has = |wanted: Health| health == Some(wanted) && !is_removed && !is_refused;
+    let is_repairable = has(Health::DamagedEntries) || has(Health::LostDatabase);
+    let conditions = [
+        (Plan::AskPeers, is_new && peers == Peers::NotAsked),
+        (Plan::Create, is_new && !is_unreadable && matches!(peers, Peers::NoObjection(ids) if !names(ids))),
+        (Plan::Join, is_new && matches!(peers, Peers::Await(ids) if !names(ids))),
+        (Plan::Examine, has(Health::Unexamined)),
+        (Plan::Restart, has(Health::Intact) && !is_forced),
+        (Plan::Repair, is_repairable && !is_forced && !is_in_transition),
+        (Plan::ReadOnly, has(Health::ReadableDatabase) && !is_in_transition),
+        (Plan::Force, is_forced && (has(Health::Intact) || has(Health::DamagedEntries))),
+        (Plan::ForceFromDatabase, is_forced && files == Files::Database { is_intact: true }),
+        (Plan::SetAside, health.is_some() && is_removed),
+    ];
+    conditions.into_iter().filter(|(_, holds)| *holds).map(|(plan, _)| plan).collect()
+}
+
+/// Returns whether the evidence shows what a refusal claims.
+fn is_true(refusal: Refusal, evidence: &Evidence) -> bool {
+    let Evidence { files, record, peers, registry, is_forced, is_in_transition } = *evidence;
+    let has = |wanted| matches!(files, Files::Log { health, .. } if health == wanted);
+    let is_stored = record.is_some_and(|record| record.refusal == refusal);
+    match refusal {
+        Refusal::Wiped => is_stored || matches!(peers, Peers::KnowRun(_)),
+        Refusal::Removed => is_stored || matches!(peers, Peers::Removed(_)),
+        Refusal::SecondCluster | Refusal::RolledBack => is_stored,
+        Refusal::OtherCluster => is_stored || registry == Registry::Contradicts,
+        // Only a running node learns this.
+        Refusal::RestoredAlone => false,
+        Refusal::UnfinishedRestore => files == Files::Unfinished,
+        Refusal::MissingLog => matches!(files, Files::Database { .. }),
+        Refusal::MissingFiles => files == Files::EndRecord,
+        Refusal::MismatchedFiles => has(Health::Mismatched),
+        Refusal::NewerFormat => has(Health::Newer),
+        Refusal::ForcedWithoutDatabase => {
+            let lacks_data = matches!(files, Files::UnusedDatabase | Files::Database { is_intact: false });
+            is_forced && (lacks_data || has(Health::LostDatabase))
+        }
+        Refusal::ForcedInTransition => is_forced && is_in_transition,
+        Refusal::DamagedInTransition => is_in_transition && !has(Health::Intact) && !has(Health::Unexamined),
+        Refusal::NoPeer => peers == Peers::Silent,
+        Refusal::NoCluster => peers == Peers::NeverRan,
+        Refusal::OtherUrls => peers == Peers::OtherUrls,
+    }
+}
+
+#[test]
+fn each_combination_of_evidence_has_its_only_justified_plan_or_a_true_refusal() {
+    let mut refusals = BTreeSet::from([Refusal::RestoredAlone]);
+    for evidence in all_evidence() {
+        let decision = decide(&evidence);
+        assert_eq!(Vec::from_iter(decision), justified_plans(&evidence), "{evidence:?}");
+        if let Err(refusal) = decision {
+            assert!(is_true(refusal, &evidence), "{refusal:?} for {evidence:?}");
+            refusals.insert(refusal);
+        }
+    }
+    assert_eq!(refusals, Refusal::ALL.into());
+}
+
+#[test]
+fn a_record_survives_its_encoding() {
+    for record in all_records() {
+        assert_eq!(Record::decode(&record.encode()), Some(record));
+    }
+    assert_eq!(all_records()[2].encode(), "wiped 1 2 4");
+    assert_eq!(["", "wiped 1 2", "later 1 2 4"].map(Record::decode), [None; 3]);
+}

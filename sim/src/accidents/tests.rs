@@ -1,0 +1,21 @@
+use super::*;
+
+#[test]
+fn seeds_pass_and_reach_every_situation() {
+    let run = |seed| run(seed, None, false).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
+    let reached: BTreeSet<&str> = (0..300).flat_map(run).collect();
+    let all = [
+        "forced start",
+        "refusal that is not stored",
+        "refusal without a witness",
+        "repair",
+        "rolled-back",
+        "second-cluster",
+        "snapshot",
+        "two branches of one history",
+        "two histories",
+        "upgrade",
+        "wiped",
+    ];
+    assert_eq!(reached, all.into());
+}

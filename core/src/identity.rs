@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::Cluster;
 use crate::command::CommandId;
 use crate::rng::Rng;
 use crate::types::{Index, MemberId, Term};
@@ -97,6 +98,8 @@ impl Change {
 pub struct Lineage {
     history: Option<HistoryId>,
     directories: BTreeMap<MemberId, DirectoryId>,
+    /// The number of removed members, without those that an older release has removed since the history got its name.
+    removals: usize,
     /// The last entry of each recent term, in ascending order. A rollback forks a history without renaming it, but the
     /// two branches then end a term at different entries.
     term_ends: Vec<(Index, Term)>,
@@ -171,19 +174,30 @@ impl Lineage {
         before_index != before_term || is_too_late || is_too_early
     }
 
-    /// Applies a change. Members for which `is_member` is false lose their record.
-    pub(crate) fn apply(&mut self, change: Change, is_member: impl Fn(MemberId) -> bool) {
+    /// Returns whether an older release has removed members under this history's name. It may have done so in a forced start,
+    /// which begins another history without renaming it.
+    pub fn may_hide_fork(&self, cluster: &Cluster) -> bool {
+        self.removals != cluster.removed().count()
+    }
+
+    pub(crate) fn record_removal(&mut self) {
+        self.removals += 1;
+    }
+
+    /// Applies a change, and forgets the directories of former members.
+    pub(crate) fn apply(&mut self, change: Change, cluster: &Cluster) {
         match change {
-            Change::Name(history) => self.history = self.history.or(Some(history)),
-            Change::Fork(history) => {
+            Change::Name(_) if self.history.is_some() => {}
+            Change::Name(history) | Change::Fork(history) => {
                 self.history = Some(history);
-                self.directories.clear();
+                self.removals = cluster.removed().count();
             }
             Change::Bind(member, directory) => {
                 self.directories.entry(member).or_insert(directory);
             }
         }
-        self.directories.retain(|member, _| is_member(*member));
+        let is_fork = matches!(change, Change::Fork(_));
+        self.directories.retain(|member, _| !is_fork && cluster.member(*member).is_some());
     }
 
     /// Records the last entry of a term.
@@ -227,6 +241,16 @@ fn push_bounded<T>(recent: &mut Vec<T>, item: T) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::MemberChange;
+    use crate::types::Member;
+
+    /// Returns a cluster whose only member has this ID.
+    fn cluster_of(id: MemberId) -> Cluster {
+        let mut cluster = Cluster::default();
+        let member = Member { id, peer_urls: vec!["http://a:1".to_owned()], ..Member::default() };
+        cluster.apply(&MemberChange::Add(member)).unwrap();
+        cluster
+    }
 
     fn at(index: u64, term: u64) -> LogStart {
         LogStart { index: Index(index), term: Term(term) }
@@ -237,7 +261,7 @@ mod tests {
         let member = MemberId(7);
         let mut lineage = Lineage::default();
         let mut apply = |change: Change| {
-            lineage.apply(Change::decode(&change.encode()).unwrap(), |id| id == member);
+            lineage.apply(Change::decode(&change.encode()).unwrap(), &cluster_of(member));
             (lineage.history().map(|id| id.0), lineage.directory(member).map(|id| id.0))
         };
         assert_eq!(apply(Change::Name(HistoryId(1))), (Some(1), None));
@@ -251,11 +275,11 @@ mod tests {
     #[test]
     fn the_row_keeps_its_bytes() {
         let mut lineage = Lineage::default();
-        lineage.apply(Change::Name(HistoryId(5)), |_| true);
-        lineage.apply(Change::Bind(MemberId(6), DirectoryId(7)), |_| true);
+        lineage.apply(Change::Name(HistoryId(5)), &cluster_of(MemberId(6)));
+        lineage.apply(Change::Bind(MemberId(6), DirectoryId(7)), &cluster_of(MemberId(6)));
         lineage.end_term(at(8, 9));
         lineage.samples.push(Sample { term: Term(10), index: Index(11), hash: 12 });
-        assert_eq!(lineage.encode()[..], [1, 1, 5, 1, 6, 7, 1, 8, 9, 1, 10, 11, 12]);
+        assert_eq!(lineage.encode()[..], [1, 1, 5, 1, 6, 7, 0, 1, 8, 9, 1, 10, 11, 12]);
         assert_eq!(Lineage::decode(&lineage.encode()), Some(lineage));
         assert_eq!(Change::Bind(MemberId(10), DirectoryId(11)).encode(), "identity bind a b");
     }

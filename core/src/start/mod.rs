@@ -4,8 +4,8 @@
 //! carries the plan out. Two kinds of evidence are costly, so a caller collects them when a plan asks for them, and decides
 //! again: the peers' member lists, and the [`Health`] of a member's files.
 //!
-//! Invariant: no plan creates a member while any file shows that a member has run here, or while a stored refusal names
-//! that member.
+//! Invariant: no plan creates a member while any file shows that a member has run here. Beside a stored refusal, the only
+//! new member is one that a running cluster has added under another ID.
 
 mod refusal;
 #[cfg(test)]
@@ -23,6 +23,8 @@ pub struct Evidence {
     pub files: Files,
     /// The refusal that an earlier start has stored.
     pub record: Option<Record>,
+    /// The log reaches [`Record::lacked`], so the operator has put the right files in its place.
+    pub has_regained: bool,
     /// What the peers know about this member.
     pub peers: Peers,
     /// What a record outside the members, such as a ConfigMap, says about the log's cluster.
@@ -82,8 +84,8 @@ pub enum Health {
 pub enum Peers {
     /// No peer has been asked yet.
     NotAsked,
-    /// The flags describe a new cluster with these IDs, and no peer knows that this member has run.
-    NoObjection(Metadata),
+    /// The flags describe a new cluster, and no peer knows that this member has run.
+    NoObjection,
     /// A running cluster waits for the first start of the member with these IDs.
     Await(Metadata),
     /// A peer knows that the member with these IDs has run.
@@ -140,6 +142,7 @@ impl Evidence {
         Self {
             files,
             record: None,
+            has_regained: false,
             peers: Peers::NotAsked,
             registry: Registry::Unknown,
             is_forced: false,
@@ -181,10 +184,8 @@ fn decide_first_start(evidence: &Evidence) -> Result<Plan, Refusal> {
     let record = evidence.record;
     match evidence.peers {
         Peers::NotAsked => Ok(Plan::AskPeers),
-        Peers::NoObjection(ids) => match record.filter(|record| record.ids.is_none_or(|own| own == ids)) {
-            Some(record) => Err(record.refusal),
-            None => Ok(Plan::Create),
-        },
+        // Other IDs prove nothing: a start script may omit the --initial-* flags once the directory has any file.
+        Peers::NoObjection => record.map_or(Ok(Plan::Create), |record| Err(record.refusal)),
         // A peer that has not applied the member's first start yet may still wait for it.
         Peers::Await(ids) => match record.filter(|record| record.ids == Some(ids)) {
             Some(record) => Err(record.refusal),
@@ -211,7 +212,7 @@ fn decide_restart(
     }
     if let Some(record) = evidence.record.filter(|record| record.concerns_log(directory)) {
         let is_withdrawn = record.refusal == Refusal::OtherCluster && evidence.registry == Registry::Agrees;
-        if !evidence.is_forced && !is_withdrawn {
+        if !evidence.is_forced && !is_withdrawn && !evidence.has_regained {
             return Err(record.refusal);
         }
     }

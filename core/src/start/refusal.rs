@@ -4,14 +4,14 @@ use std::fmt;
 
 use crate::error::{Fatal, FatalKind};
 use crate::identity::DirectoryId;
-use crate::types::MemberId;
+use crate::types::{Index, MemberId};
 use crate::wal::Metadata;
 
 /// The service stops first, or it would start the emptied directory with the old flags.
 macro_rules! replace {
     () => {
-        "stop its service, remove this member and add it again with an empty data directory and the flags that \
-         \"cairnctl member add\" prints"
+        "stop its service, remove this member and add it again with an empty data directory, an empty --wal-dir if it \
+         has one, and the flags that \"cairnctl member add\" prints"
     };
 }
 
@@ -177,7 +177,7 @@ impl Refusal {
 
     /// Adds the evidence in words, which include the [symptom](Refusal::symptom).
     pub fn because(self, detail: impl Into<String>) -> Refused {
-        Refused { refusal: self, detail: detail.into() }
+        Refused { refusal: self, detail: detail.into(), lacked: None }
     }
 }
 
@@ -187,6 +187,8 @@ impl Refusal {
 pub struct Refused {
     pub refusal: Refusal,
     pub detail: String,
+    /// See [`Record::lacked`].
+    pub lacked: Option<Index>,
 }
 
 impl fmt::Display for Refused {
@@ -221,11 +223,13 @@ pub struct Record {
     pub ids: Option<Metadata>,
     /// The identity of the refused log, if the member had a log.
     pub log: Option<Option<DirectoryId>>,
+    /// An entry that the member had acknowledged, and that the refused log lacked.
+    pub lacked: Option<Index>,
 }
 
 impl Record {
     /// The meaning of an empty file, which release 0.3.0 or a full disk leaves.
-    pub const UNREADABLE: Self = Self { refusal: Refusal::SecondCluster, ids: None, log: None };
+    pub const UNREADABLE: Self = Self { refusal: Refusal::SecondCluster, ids: None, log: None, lacked: None };
 
     /// Returns whether this log was refused. The operator may have put the right files in its place.
     pub fn concerns_log(self, directory: Option<DirectoryId>) -> bool {
@@ -244,14 +248,19 @@ impl Record {
             Some(None) => "unnamed".to_owned(),
             Some(Some(directory)) => format!("{:x}", directory.0),
         };
-        format!("{name} {:x} {:x} {log}", ids.cluster_id, ids.member_id)
+        format!(
+            "{name} {:x} {:x} {log} {:x}",
+            ids.cluster_id,
+            ids.member_id,
+            self.lacked.unwrap_or(Index::ZERO).0
+        )
     }
 
     /// Decodes the result of [`Record::encode`].
     pub fn decode(line: &str) -> Option<Self> {
         let number = |word| u64::from_str_radix(word, 16).ok();
         let words: Vec<&str> = line.split(' ').collect();
-        let [name, cluster, member, log] = words[..] else { return None };
+        let [name, cluster, member, log, lacked] = words[..] else { return None };
         let refusal = Refusal::ALL.into_iter().find(|refusal| refusal.stored_name() == Some(name))?;
         let ids = Metadata { cluster_id: number(cluster)?, member_id: MemberId(number(member)?) };
         let log = match log {
@@ -259,6 +268,7 @@ impl Record {
             "unnamed" => Some(None),
             id => Some(Some(DirectoryId(number(id)?))),
         };
-        Some(Self { refusal, ids: Some(ids), log })
+        let lacked = Some(Index(number(lacked)?)).filter(|index| *index > Index::ZERO);
+        Some(Self { refusal, ids: Some(ids), log, lacked })
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::types::MemberId;
+use crate::types::{Index, MemberId};
 
 const OWN: Metadata = Metadata { cluster_id: 1, member_id: MemberId(2) };
 const SUCCESSOR: Metadata = Metadata { cluster_id: 1, member_id: MemberId(3) };
@@ -23,30 +23,36 @@ fn all_files() -> Vec<Files> {
 fn all_records() -> Vec<Record> {
     let stored = Refusal::ALL.into_iter().filter(|refusal| refusal.stored_name().is_some());
     let logs = [None, Some(DIRECTORIES[0]), Some(DIRECTORIES[1])];
-    stored.flat_map(|refusal| logs.map(|log| Record { refusal, ids: Some(OWN), log })).collect()
+    stored
+        .flat_map(|refusal| logs.map(|log| Record { refusal, ids: Some(OWN), log, lacked: Some(Index(10)) }))
+        .collect()
 }
 
 fn all_evidence() -> Vec<Evidence> {
     let records = all_records().into_iter().chain([Record::UNREADABLE]).map(Some).chain([None]);
     let records: Vec<_> = records.collect();
-    let mut answers = vec![Peers::NotAsked, Peers::Silent, Peers::NeverRan, Peers::OtherUrls];
+    let mut answers =
+        vec![Peers::NotAsked, Peers::NoObjection, Peers::Silent, Peers::NeverRan, Peers::OtherUrls];
     for ids in [OWN, SUCCESSOR] {
-        answers.extend([
-            Peers::NoObjection(ids),
-            Peers::Await(ids),
-            Peers::KnowRun(ids),
-            Peers::Removed(ids),
-        ]);
+        answers.extend([Peers::Await(ids), Peers::KnowRun(ids), Peers::Removed(ids)]);
     }
     let mut all = Vec::new();
     for files in all_files() {
         for &record in &records {
             for &peers in &answers {
                 for registry in [Registry::Unknown, Registry::Agrees, Registry::Contradicts] {
-                    for (is_forced, is_in_transition) in
-                        [(false, false), (false, true), (true, false), (true, true)]
-                    {
-                        all.push(Evidence { files, record, peers, registry, is_forced, is_in_transition });
+                    for bits in 0..8 {
+                        let [has_regained, is_forced, is_in_transition] =
+                            [1, 2, 4].map(|bit| bits & bit != 0);
+                        all.push(Evidence {
+                            files,
+                            record,
+                            has_regained,
+                            peers,
+                            registry,
+                            is_forced,
+                            is_in_transition,
+                        });
                     }
                 }
             }
@@ -57,7 +63,7 @@ fn all_evidence() -> Vec<Evidence> {
 
 /// Returns the plans whose conditions hold.
 fn justified_plans(evidence: &Evidence) -> Vec<Plan> {
-    let Evidence { files, record, peers, registry, is_forced, is_in_transition } = *evidence;
+    let Evidence { files, record, has_regained, peers, registry, is_forced, is_in_transition } = *evidence;
     if is_forced && is_in_transition {
         return Vec::new();
     }
@@ -70,14 +76,16 @@ fn justified_plans(evidence: &Evidence) -> Vec<Plan> {
     };
     let is_removed = matches!(peers, Peers::Removed(_));
     let is_refused = record.is_some_and(|record| {
-        let has_ended = is_forced || (record.refusal, registry) == (Refusal::OtherCluster, Registry::Agrees);
+        let has_ended = is_forced
+            || has_regained
+            || (record.refusal, registry) == (Refusal::OtherCluster, Registry::Agrees);
         (is_unreadable || record.log == Some(directory)) && !has_ended
     });
     let has = |wanted: Health| health == Some(wanted) && !is_removed && !is_refused;
     let is_repairable = has(Health::DamagedEntries) || has(Health::LostDatabase);
     let conditions = [
         (Plan::AskPeers, is_new && peers == Peers::NotAsked),
-        (Plan::Create, is_new && !is_unreadable && matches!(peers, Peers::NoObjection(ids) if !names(ids))),
+        (Plan::Create, is_new && record.is_none() && peers == Peers::NoObjection),
         (Plan::Join, is_new && matches!(peers, Peers::Await(ids) if !names(ids))),
         (Plan::Examine, has(Health::Unexamined)),
         (Plan::Restart, has(Health::Intact) && !is_forced),
@@ -92,7 +100,7 @@ fn justified_plans(evidence: &Evidence) -> Vec<Plan> {
 
 /// Returns whether the evidence shows what a refusal claims.
 fn is_true(refusal: Refusal, evidence: &Evidence) -> bool {
-    let Evidence { files, record, peers, registry, is_forced, is_in_transition } = *evidence;
+    let Evidence { files, record, peers, registry, is_forced, is_in_transition, .. } = *evidence;
     let has = |wanted| matches!(files, Files::Log { health, .. } if health == wanted);
     let is_stored = record.is_some_and(|record| record.refusal == refusal);
     match refusal {
@@ -138,6 +146,6 @@ fn a_record_survives_its_encoding() {
     for record in all_records() {
         assert_eq!(Record::decode(&record.encode()), Some(record));
     }
-    assert_eq!(all_records()[2].encode(), "wiped 1 2 4");
-    assert_eq!(["", "wiped 1 2", "later 1 2 4"].map(Record::decode), [None; 3]);
+    assert_eq!(all_records()[2].encode(), "wiped 1 2 4 a");
+    assert_eq!(["", "wiped 1 2", "later 1 2 4 a"].map(Record::decode), [None; 3]);
 }

@@ -269,6 +269,9 @@ impl Replicated {
                 ResponseBody::Members { members }
             }
         };
+        if matches!(change, MemberChange::Remove(_)) {
+            self.count_removal();
+        }
         effects.push(Effect::Membership(change));
         Ok(body)
     }

@@ -47,9 +47,16 @@ impl Replicated {
         }
     }
 
+    pub(super) fn count_removal(&mut self) {
+        if self.options.keeps_lineage {
+            self.lineage.record_removal();
+            self.write_lineage();
+        }
+    }
+
     pub(super) fn change_lineage(&mut self, change: Change) {
         if self.options.keeps_lineage {
-            self.lineage.apply(change, |id| self.cluster.member(id).is_some());
+            self.lineage.apply(change, &self.cluster);
             self.write_lineage();
         }
     }

@@ -64,7 +64,7 @@ pub fn store_refusal(dir: &DataDir, ids: Metadata, refused: &Refused) -> Result<
         return Ok(());
     }
     let log = if has_log(dir)? { Some(identity(dir)?.directory) } else { None };
-    let record = Record { refusal: refused.refusal, ids: Some(ids), log };
+    let record = Record { refusal: refused.refusal, ids: Some(ids), log, lacked: refused.lacked };
     if refusal(dir)?.is_some_and(|(stored, _)| stored == record) {
         return Ok(());
     }

@@ -128,7 +128,7 @@ fn check_refusal(dir: &DataDir) -> Result<Option<String>, Fatal> {
         Err(Refused { refusal: Refusal::RolledBack, .. }) => {
             Ok(Some(format!("may be lost: entries that {name} had acknowledged before it was rolled back")))
         }
-        Err(Refused { refusal, detail }) if refusal.stored_name().is_some() => {
+        Err(Refused { refusal, detail, .. }) if refusal.stored_name().is_some() => {
             Err(Fatal::other(format!("{name}: {detail}. Leave this directory out")))
         }
         _ => Ok(None),

@@ -175,7 +175,7 @@ async fn ask_founders(cluster: &Cluster, local: &Member, dialer: &Dialer) -> Opt
     if members().any(|member| member.id == local.id && has_run(member)) {
         return Some(Answer::has_run(ids));
     }
-    Some(Answer::consent(Peers::NoObjection, cluster.clone(), local.id, false))
+    Some(Answer::consent(|_| Peers::NoObjection, cluster.clone(), local.id, false))
 }
 
 /// Returns whether a member has published its attributes, which it does only with a durable log.

@@ -278,7 +278,7 @@ impl Site {
             true if has_run && self.cluster.membership.members().len() > 1 && self.rng.chance(1, 2) => {
                 Peers::KnowRun(ids)
             }
-            true => Peers::NoObjection(ids),
+            true => Peers::NoObjection,
             false if has_run => Peers::KnowRun(ids),
             false if own.is_empty() => Peers::Silent,
             false => Peers::Await(ids),
@@ -372,7 +372,7 @@ impl Site {
     fn refuse(&mut self, host: usize, refusal: Refusal) {
         if refusal.stored_name().is_some() && self.hosts[host].record.is_none() {
             let log = self.hosts[host].volume.as_ref().map(|volume| volume.identity.directory);
-            self.hosts[host].record = Some(Record { refusal, ids: Some(self.ids(host)), log });
+            self.hosts[host].record = Some(Record { refusal, ids: Some(self.ids(host)), log, lacked: None });
         }
         self.crash(host);
     }

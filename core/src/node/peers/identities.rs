@@ -222,8 +222,10 @@ impl Identities {
         if replica.is_leader() {
             // A member that has applied an entry of this term has applied any earlier name.
             let is_unnamed = |id| id == replica.id() || self.unnamed.get(&id) == Some(&replica.term);
-            let is_due =
-                own.is_none() && replica.state.cluster().members().all(|member| is_unnamed(member.id));
+            // A member that was added and has never served may never start.
+            let mut started =
+                replica.state.cluster().members().filter(|member| !member.client_urls.is_empty());
+            let is_due = own.is_none() && started.all(|member| is_unnamed(member.id));
             return is_due.then(|| Change::Name(HistoryId::draw(replica.id(), replica.config.boot)));
         }
         own.xor(self.history_of_leader(replica)?).filter(|_| is_published).map(Change::Name)

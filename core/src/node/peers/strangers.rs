@@ -98,7 +98,8 @@ fn refusal(
     history: Option<HistoryId>,
     is_stranded: bool,
 ) -> Option<Refused> {
-    if history.is_some() && history == replica.state.lineage().history() {
+    let lineage = replica.state.lineage();
+    if history.is_some() && history == lineage.history() && !lineage.may_hide_fork(replica.state.cluster()) {
         return Some(Refusal::RolledBack.because(format!(
             "member {peer:x} has joined this cluster, but the log has no record of that: the data directory was rolled \
              back to an older copy"

@@ -192,3 +192,32 @@ fn a_founder_does_not_stop_for_a_member_that_its_log_adds() {
     node.handle(cluster.now, Input::StrangerRefused { peer: learner, history: None, is_stranded: false });
     assert!(!node.outbox.has_failed());
 }
+
+#[test]
+fn the_only_voter_stops_for_a_stranger_of_its_history_unless_an_older_release_may_have_forced_it() {
+    for runs_older_release in [false, true] {
+        let (mut cluster, leader) = TestCluster::single(|_| {});
+        cluster.faults.allow_fatal_errors = true;
+        let learner = cluster.add_learner(leader);
+        cluster.members.remove(&learner);
+        cluster.run(Duration::from_secs(3));
+        if runs_older_release {
+            let Driver { log, backend, .. } = cluster.members.remove(&leader).unwrap();
+            let config = Config {
+                capabilities: BTreeSet::new(),
+                ..Config::new(leader, cluster.membership.id(), 99, 1)
+            };
+            cluster
+                .members
+                .insert(leader, Driver::start(config, log.recovered(), log, backend, cluster.now).unwrap());
+        }
+        cluster.run(Duration::from_secs(3));
+        cluster.call(leader, Request::MemberRemove { id: learner }).unwrap();
+        cluster.run(Duration::from_secs(3));
+        cluster.restart(leader);
+        cluster.run(Duration::from_secs(3));
+        let history = cluster.members[&leader].node.status().identity.history;
+        cluster.input(leader, Input::StrangerRefused { peer: MemberId(7), history, is_stranded: true });
+        assert_eq!(is_refused(&cluster, leader), !runs_older_release);
+    }
+}

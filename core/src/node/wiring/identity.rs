@@ -96,16 +96,15 @@ impl Node {
     /// commits only entries that this member has acknowledged.
     pub(super) fn check_heartbeat(&mut self, from: MemberId, message: &RaftMessage) -> bool {
         let last = self.replica.consensus.last();
-        if message.heartbeat_commit().is_none_or(|commit| commit <= last) {
-            return false;
-        }
+        let Some(commit) = message.heartbeat_commit().filter(|commit| *commit > last) else { return false };
         self.handle_already_bootstrapped(from);
         let is_current = message.term >= self.replica.consensus.term();
         if is_current {
-            self.refuse(Refusal::RolledBack.because(format!(
+            let refused = Refusal::RolledBack.because(format!(
                 "the log ends at entry {last}, but member {from:x} knows that this member has acknowledged later entries: \
                  the data directory was rolled back to an older copy"
-            )));
+            ));
+            self.refuse(Refused { lacked: Some(commit), ..refused });
         }
         is_current
     }

@@ -51,6 +51,7 @@ fn two_wiped_members_stay_refused_while_the_survivor_is_recovered() {
     for wiped in [&mut *first, &mut *second] {
         expect_refusal(wiped, &[], Refusal::Wiped);
         expect_refusal(wiped, FORCE, Refusal::Wiped);
+        expect_refusal(wiped, &["--initial-cluster-token=other"], Refusal::Wiped);
     }
 
     let old = move_aside(&survivor.data_dir);
@@ -143,8 +144,8 @@ fn a_rolled_back_member_stays_refused_until_its_volume_is_back() {
     cluster.kill_all();
     let member = &mut cluster.members[victim];
     expect_refusal(member, &[], Refusal::RolledBack);
-    wipe(member);
-    fs::rename(current, &member.data_dir).unwrap();
+    // This copy leaves the record in place.
+    output(programs::command("cp").arg("-a").arg(current.join(".")).arg(&member.data_dir));
     cluster.start_all().unwrap();
     expect_health(&mut cluster);
 }

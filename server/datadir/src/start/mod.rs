@@ -12,6 +12,7 @@ use cairn_core::start::{Evidence, Files, Health, Peers, Plan, Refusal, Refused, 
 use cairn_core::wal::END_FILE;
 
 use crate::data_dir::DataDir;
+use crate::read_only::read_log;
 use crate::records::{self, has_log};
 use crate::shadow::Marker;
 
@@ -27,7 +28,8 @@ pub struct Findings {
 }
 
 impl Findings {
-    /// Looks at the files. Only a forced start without a log reads the whole database.
+    /// Looks at the files. Only a forced start without a log reads the whole database, and only a stored refusal
+    /// has the log read.
     ///
     /// # Errors
     /// A file cannot be inspected.
@@ -42,7 +44,9 @@ impl Findings {
         };
         let (record, stored_detail) = records::refusal(dir)?.unzip();
         let is_in_transition = Marker::read(dir)?.is_in_transition();
-        let evidence = Evidence { record, is_forced, is_in_transition, ..Evidence::of(files) };
+        let reaches = |index| read_log(dir).is_ok_and(|log| log.last().index >= index);
+        let has_regained = record.and_then(|record| record.lacked).is_some_and(reaches);
+        let evidence = Evidence { record, has_regained, is_forced, is_in_transition, ..Evidence::of(files) };
         Ok(Self { dir: dir.clone(), evidence, detail, stored_detail: stored_detail.unwrap_or_default() })
     }
 

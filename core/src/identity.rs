@@ -16,10 +16,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
-use crate::command::CommandId;
+use crate::command::{Command, CommandId};
 use crate::rng::Rng;
 use crate::types::{Index, MemberId, Term};
-use crate::wal::LogStart;
+use crate::wal::{EntryKind, LogEntry, LogStart};
 
 const FORMAT: u8 = 1;
 /// The prefix that distinguishes a [`Change`] from a cluster version.
@@ -120,6 +120,15 @@ impl Tip {
     pub fn applied(&self) -> LogStart {
         LogStart { index: self.applied.0, term: self.applied.1 }
     }
+
+    /// Returns whether a log has committed another command in the place of the sample. `committed` looks an entry up.
+    pub(crate) fn contradicts_log<'a>(&self, committed: impl Fn(Index) -> Option<&'a LogEntry>) -> bool {
+        let Some(sample) = self.sample else { return false };
+        let Some(entry) = committed(sample.index) else { return false };
+        let command = Command::decode(&entry.data).ok().filter(|_| entry.kind == EntryKind::Normal);
+        let own = command.and_then(|command| Sample::of(entry.position(), command.id));
+        entry.term != sample.term || own.is_some_and(|own| own != sample)
+    }
 }
 
 /// A committed command.
@@ -129,6 +138,17 @@ struct Sample {
     index: Index,
     /// A hash of the command's ID.
     hash: u32,
+}
+
+impl Sample {
+    fn of(at: LogStart, id: CommandId) -> Option<Self> {
+        // Members may translate an entry of etcd in different ways.
+        if id.origin.is_none() {
+            return None;
+        }
+        let hash = Rng::derive(id.boot, &[id.origin.0, id.seq]).next_u64() as u32;
+        Some(Self { term: at.term, index: at.index, hash })
+    }
 }
 
 impl Lineage {
@@ -207,13 +227,12 @@ impl Lineage {
 
     /// Takes a command as the sample of its term, unless the term has one. Returns whether it did.
     pub(crate) fn take_sample(&mut self, at: LogStart, id: CommandId) -> bool {
-        // Members may translate an entry of etcd in different ways.
-        let is_due = !id.origin.is_none() && self.samples.last().is_none_or(|last| last.term < at.term);
-        if is_due {
-            let hash = Rng::derive(id.boot, &[id.origin.0, id.seq]).next_u64() as u32;
-            push_bounded(&mut self.samples, Sample { term: at.term, index: at.index, hash });
+        if self.samples.last().is_some_and(|last| last.term >= at.term) {
+            return false;
         }
-        is_due
+        let Some(sample) = Sample::of(at, id) else { return false };
+        push_bounded(&mut self.samples, sample);
+        true
     }
 
     /// Encodes the row: a format byte followed by bincode.
@@ -229,6 +248,11 @@ impl Lineage {
         let (lineage, _) = crate::decode::from_slice(row.strip_prefix(&[FORMAT])?).ok()?;
         Some(lineage)
     }
+}
+
+/// Returns the error with which a member's status names a peer of another history.
+pub fn describe_foreign(peer: MemberId) -> String {
+    format!("member {peer:x} belongs to another history of this cluster")
 }
 
 fn push_bounded<T>(recent: &mut Vec<T>, item: T) {

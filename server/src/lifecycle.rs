@@ -218,6 +218,7 @@ async fn wait(
                 }
             }
             NodeEvent::Published { .. } => gate.handle(Trigger::Published, member, listeners)?,
+            NodeEvent::OtherHistory { .. } => gate.handle(Trigger::OtherHistory, member, listeners)?,
             NodeEvent::Identified(identity) => {
                 if let Err(error) = records::store_identity(dir, identity) {
                     tracing::warn!(

@@ -43,6 +43,8 @@ pub(crate) enum Trigger {
     },
     /// The member started without a state [`REPAIR_QUIET_TIME`] ago.
     QuietTimeEnded,
+    /// A peer belongs to another history, so this member may never find a leader.
+    OtherHistory,
     /// Another [`NOT_READY_INTERVAL`] has passed.
     Reminder,
     /// The member has published its attributes through Raft, or relies on those of an earlier run.
@@ -76,14 +78,18 @@ impl Readiness {
                 (true, true) => (StatusOnly, &[ServeClients, LogShadow, NotifyServiceManager]),
             },
             // A service manager would otherwise kill a long repair, which would then start over.
-            (Closed, Trigger::QuietTimeEnded) => (StatusOnly, &[ServeClients, NotifyServiceManager]),
+            // A silent member of another history would pass for dead, although it may have the only good copy.
+            (Closed, Trigger::QuietTimeEnded | Trigger::OtherHistory) => {
+                (StatusOnly, &[ServeClients, NotifyServiceManager])
+            }
             (Closed, Trigger::Reminder) => (Closed, &[LogNotReady]),
             (Closed | StatusOnly | Serving, Trigger::Published) => {
                 (Serving, &[ServeClients, ServeDns, LogReady, NotifyServiceManager])
             }
-            (StatusOnly | Serving, Trigger::Started { .. } | Trigger::QuietTimeEnded | Trigger::Reminder) => {
-                (self, &[])
-            }
+            (
+                StatusOnly | Serving,
+                Trigger::Started { .. } | Trigger::QuietTimeEnded | Trigger::OtherHistory | Trigger::Reminder,
+            ) => (self, &[]),
         }
     }
 }
@@ -194,7 +200,7 @@ mod tests {
         const READY: &[Step] = &[ServeClients, ServeDns, LogReady, NotifyServiceManager];
         let started = |is_shadow, in_transition| Trigger::Started { is_shadow, in_transition };
         // The trigger, its result in `Closed`, and whether it has that result in the other states too. If not, it does nothing there.
-        let table: [(Trigger, Readiness, &[Step], bool); 7] = [
+        let table: [(Trigger, Readiness, &[Step], bool); 8] = [
             (started(false, false), Closed, &[ServeDns], false),
             (started(false, true), Closed, &[], false),
             (
@@ -205,6 +211,7 @@ mod tests {
             ),
             (started(true, true), StatusOnly, &[ServeClients, LogShadow, NotifyServiceManager], false),
             (Trigger::QuietTimeEnded, StatusOnly, &[ServeClients, NotifyServiceManager], false),
+            (Trigger::OtherHistory, StatusOnly, &[ServeClients, NotifyServiceManager], false),
             (Trigger::Reminder, Closed, &[LogNotReady], false),
             (Trigger::Published, Serving, READY, true),
         ];

@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
-use cairn_core::api::{AuthOp, AuthRequest, Request};
+use cairn_core::api::{AuthOp, AuthRequest, AuthResponse, Request, ResponseBody};
 use cairn_core::auth::ROOT;
 use cairn_core::error::Error;
 use cairn_datadir::data_dir::DataDir;
-use cairn_datadir::root_password;
+use cairn_datadir::root_password::{self, Reset};
 use cairn_net::handle::Handle;
 
 /// The delay between attempts.
@@ -16,17 +16,16 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Changes the password if the directory has a new one. Tries again until the cluster has a quorum.
 pub(crate) async fn reset(dir: DataDir, handle: Handle) {
-    let password = match root_password::pending(&dir) {
-        Ok(Some(password)) => password,
+    let reset = match root_password::pending(&dir) {
+        Ok(Some(reset)) => reset,
         Ok(None) => return,
         Err(error) => return tracing::error!(error = error.message, "cannot reset the password of root"),
     };
-    let change = AuthOp::UserChangePassword { name: ROOT.to_owned(), password };
     let mut last_error = None;
     let is_reset = loop {
-        match handle.request(Request::Auth(AuthRequest::Change(change.clone())), None).await {
-            Ok(_) => break true,
-            Err(Error::UserNotFound) => break false,
+        match try_reset(&handle, &reset).await {
+            Ok(is_reset) => break is_reset,
+            Err(Error::UserNotFound | Error::AuthFailed | Error::AuthNotEnabled) => break false,
             Err(error) if last_error.as_ref() != Some(&error) => {
                 tracing::info!(%error, "cannot reset the password of root yet; trying again");
                 last_error = Some(error);
@@ -43,6 +42,24 @@ pub(crate) async fn reset(dir: DataDir, handle: Handle) {
     if is_reset {
         tracing::warn!("reset the password of root");
     } else {
-        tracing::error!("cannot reset the password of root, because the user has been deleted");
+        tracing::error!(
+            "discarded the new password of root, because the password has changed since the command, or authentication is off"
+        );
     }
+}
+
+/// Changes the password unless it is a later one than the reset has seen. Returns whether root has the new password.
+async fn try_reset(handle: &Handle, reset: &Reset) -> Result<bool, Error> {
+    let request = AuthRequest::Credentials { user: ROOT.to_owned() };
+    let reply = handle.request(Request::Auth(request), None).await?;
+    let ResponseBody::Auth(AuthResponse::Credentials { hash: Some(hash), .. }) = reply.response.body else {
+        return Ok(false);
+    };
+    if hash != reset.old {
+        // An attempt that timed out may have succeeded.
+        return Ok(hash == reset.new);
+    }
+    let change = AuthOp::UserChangePassword { name: ROOT.to_owned(), password: reset.new.clone() };
+    handle.request(Request::Auth(AuthRequest::Change(change)), None).await?;
+    Ok(true)
 }

@@ -10,7 +10,7 @@ use cairn_core::mvcc::StoreView;
 use cairn_core::record::Anchor;
 use cairn_core::time::Time;
 
-use crate::claims::Claims;
+use crate::claims::{self, Claims};
 use crate::format::{self, Head, Manifest, Part, Segment, Timeline, micros};
 use crate::member::{TICK, Tail};
 use crate::retention::{self, Retention};
@@ -74,7 +74,8 @@ impl<'a, M: Member, B: Bucket> BaseWriter<'a, M, B> {
         let mut pause = TICK / 4;
         loop {
             self.member.sleep(pause).await;
-            pause = match self.step().await {
+            let (member, bucket, shared) = (self.member, self.bucket, self.shared);
+            pause = match claims::renew_during(member, bucket, &shared.options, self.step()).await {
                 Ok(()) => TICK / 4,
                 Err(error) => {
                     self.member.report(Event::Failed(error));

@@ -8,11 +8,11 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use cairn_core::record::Mark;
+use cairn_core::record::{Mark, UnixMicros};
 use cairn_core::types::ClusterId;
 
 use crate::format::{self, Manifest, Segment, Timeline};
-use crate::{Base, Bucket, Error, Result, listing};
+use crate::{Base, Bucket, Error, Result, idle, listing};
 
 /// The margin of a revision bump, for writes that were acknowledged but not archived.
 const BUMP_MARGIN: i64 = 1_000_000_000;
@@ -46,6 +46,8 @@ pub struct TimelineInfo {
     pub periods: Vec<Period>,
     /// The end of the last segment, if that is readable. A gap or the lack of a base may make it unrestorable.
     pub end: Option<Mark>,
+    /// When its cluster last noted that it was idle. Only read if the cluster has several timelines.
+    pub idle_until: Option<UnixMicros>,
     /// The objects that are known to be missing or unreadable.
     pub problems: Vec<Error>,
     /// The segments that are not worth another request.
@@ -97,10 +99,14 @@ impl Catalog {
                     _ => Error::Refused(format!("{error}; to read only one cluster, pass --cluster")),
                 })?;
             found.retain(|timeline| scope.timeline.as_ref().is_none_or(|name| *name == timeline.to_string()));
+            let has_several = found.len() > 1;
             for timeline in found {
                 let mut info = TimelineInfo::new(timeline);
                 if let Err(error) = info.read(bucket, scope.is_thorough, &progress).await {
                     info.problems.push(error);
+                }
+                if let Some(end) = info.end.filter(|_| has_several) {
+                    info.idle_until = idle::until(bucket, timeline, end.index).await;
                 }
                 if info.end.is_some() || !info.problems.is_empty() {
                     timelines.push(info);
@@ -172,7 +178,19 @@ async fn last_revision(bucket: &impl Bucket, timeline: Timeline) -> Result<i64> 
 
 impl TimelineInfo {
     fn new(timeline: Timeline) -> Self {
-        Self { timeline, periods: Vec::new(), end: None, problems: Vec::new(), unreadable: BTreeSet::new() }
+        Self {
+            timeline,
+            periods: Vec::new(),
+            end: None,
+            idle_until: None,
+            problems: Vec::new(),
+            unreadable: BTreeSet::new(),
+        }
+    }
+
+    /// Returns the last time at which a cluster is known to have run on this timeline.
+    pub fn last_seen(&self) -> Option<UnixMicros> {
+        self.end.map(|end| end.time).max(self.idle_until)
     }
 
     async fn read(

@@ -5,11 +5,13 @@
 //! therefore takes effect a few minutes after the last leader with the longer one has gone. No two clocks are compared.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::{Bucket, Error, Options, Result};
+use crate::{Bucket, Error, Member, Options, Result};
 
 /// How long a claim may stay without a renewal. This covers two checks of its leader, and an election.
 const PATIENCE: Duration = Duration::from_secs(180);
@@ -62,6 +64,33 @@ impl Claims {
         }
         Ok(window)
     }
+}
+
+/// Runs `work`, and keeps renewing the leader's claim meanwhile. A base or a deletion can take longer than [`PATIENCE`].
+pub(crate) async fn renew_during<T>(
+    member: &impl Member,
+    bucket: &impl Bucket,
+    options: &Options,
+    work: impl Future<Output = T>,
+) -> T {
+    let mut work = pin!(work);
+    let mut renewals = pin!(async {
+        loop {
+            member.sleep(options.check_interval()).await;
+            if member.leads().await {
+                // A first look deletes no claim of another leader. The next check reports a failure.
+                let _ = Claims::default().window(bucket, options).await;
+            }
+        }
+    });
+    poll_fn(|cx| {
+        let result = work.as_mut().poll(cx);
+        if result.is_pending() {
+            let _: std::task::Poll<()> = renewals.as_mut().poll(cx);
+        }
+        result
+    })
+    .await
 }
 
 /// Returns a claim's window in seconds, and the number that makes its name new.

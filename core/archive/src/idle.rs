@@ -48,12 +48,20 @@ pub(crate) async fn lasts_until(
     index: Index,
     time: UnixMicros,
 ) -> bool {
-    let notes = list(bucket, timeline).await.unwrap_or_default();
-    match notes.iter().rfind(|note| note.index == index && note.until >= time) {
+    until(bucket, timeline, index).await.is_some_and(|until| until >= time)
+}
+
+/// Returns the time until which the state after `index` is known to have lasted.
+pub(crate) async fn until(bucket: &impl Bucket, timeline: Timeline, index: Index) -> Option<UnixMicros> {
+    let mut notes = list(bucket, timeline).await.unwrap_or_default();
+    notes.sort_by_key(|note| note.until);
+    for note in notes.iter().rev().filter(|note| note.index == index) {
         // Only the contents prove that a member has chosen the name.
-        Some(note) => bucket.get(&note.name).await.is_ok(),
-        None => false,
+        if bucket.get(&note.name).await.is_ok() {
+            return Some(note.until);
+        }
     }
+    None
 }
 
 pub(crate) async fn delete(bucket: &impl Bucket, timeline: Timeline) -> Result<()> {

@@ -189,8 +189,10 @@ impl Catalog {
                     "{problem}; {ends}, so pass --revision {revision} to accept the loss"
                 )));
             }
-            let rivals =
-                |end: &Mark| end.counters.is_ahead_of(last.counters) || end.time > start.time + TOLERANCE;
+            let rivals = |end: &Mark| {
+                end.counters.is_ahead_of(last.counters)
+                    || info.last_seen().unwrap_or(end.time) > start.time + TOLERANCE
+            };
             if info.timeline != timeline
                 && let Some(end) = info.end.or(info.periods.last().map(|period| period.last)).filter(rivals)
             {

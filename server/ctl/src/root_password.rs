@@ -4,7 +4,7 @@ use bcrypt::Version;
 use cairn_core::api::Secret;
 use cairn_core::auth::ROOT;
 use cairn_datadir::data_dir::DataDir;
-use cairn_datadir::root_password;
+use cairn_datadir::root_password::{self, Reset};
 use clap::Args;
 
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
@@ -32,7 +32,7 @@ pub(crate) struct ResetArgs {
 /// Runs `reset-root-password`.
 pub(crate) fn reset(args: &ResetArgs) -> Outcome {
     let dir = DataDir::new(&args.data_dir, args.wal_dir.as_deref());
-    root_password::check(&dir)?;
+    let old = root_password::check(&dir)?;
     let password = new_password(ROOT, &args.interactive)?;
     if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
         return Err(CtlError::args(format!("the password must have 1 to {PASSWORD_BYTES_MAX} bytes")));
@@ -40,7 +40,8 @@ pub(crate) fn reset(args: &ResetArgs) -> Outcome {
     let hash = bcrypt::hash_with_result(&password, BCRYPT_COST)
         .map_err(|error| CtlError::new(EXIT_ERROR, error.to_string()))?;
     // etcd can read a hash with Go's version tag.
-    root_password::store(&dir, &Secret(hash.format_for_version(Version::TwoA)))?;
+    let new = Secret(hash.format_for_version(Version::TwoA));
+    root_password::store(&dir, &Reset { new, old })?;
     output::print_line(
         "Restart this member. The password is valid on all members once it logs \"reset the password of root\".",
     )

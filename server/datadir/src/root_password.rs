@@ -1,4 +1,4 @@
-//! The file `member/snap/db.password`, which holds the bcrypt hash of a new password for `root`.
+//! The file `member/snap/db.password`, which has two lines: the bcrypt hashes of a new password for `root`, and of the old one.
 //!
 //! A change to the database or the log would make one member differ from its peers. The member therefore proposes the
 //! password at its next start, and deletes the file afterwards.
@@ -20,11 +20,20 @@ use crate::shadow::Marker;
 /// The length of a bcrypt hash.
 const HASH_LEN: usize = 60;
 
-/// Checks that the member's next start can reset the password. The member may be running.
+/// A change of the password that waits for the member's next start.
+#[derive(Debug)]
+pub struct Reset {
+    /// The hash of the new password.
+    pub new: Secret,
+    /// The hash to replace. A forgotten file must not undo a later change of the password.
+    pub old: Secret,
+}
+
+/// Checks that the member's next start can reset the password, and returns its current hash. The member may be running.
 ///
 /// # Errors
 /// The member's files are unusable, a conversion is unfinished, or `root` cannot have a password.
-pub fn check(dir: &DataDir) -> Result<(), Fatal> {
+pub fn check(dir: &DataDir) -> Result<Secret, Fatal> {
     let root = MemberFiles::read(dir, |files| {
         let mut offline = OfflineState::open(files.ids, files.backend)?;
         offline.apply_entries(&files.log.entries)?;
@@ -33,9 +42,9 @@ pub fn check(dir: &DataDir) -> Result<(), Fatal> {
     if Marker::read(dir)?.is_in_transition() {
         return Err(Fatal::other("the password cannot be reset before \"cairnctl convert finish\""));
     }
-    match root {
-        Some(root) if root.password.is_some() => Ok(()),
-        Some(_) => Err(Fatal::other(
+    match root.map(|root| root.password) {
+        Some(Some(hash)) => Ok(hash),
+        Some(None) => Err(Fatal::other(
             "the user root was created without a password; log in with a client certificate whose common name is root",
         )),
         None => Err(Fatal::other(format!(
@@ -45,11 +54,11 @@ pub fn check(dir: &DataDir) -> Result<(), Fatal> {
     }
 }
 
-/// Stores the hash of the new password for the member's next start.
+/// Stores a reset for the member's next start.
 ///
 /// # Errors
 /// The directory cannot be written.
-pub fn store(dir: &DataDir, hash: &Secret) -> Result<(), Fatal> {
+pub fn store(dir: &DataDir, reset: &Reset) -> Result<(), Fatal> {
     let path = path(dir);
     let unfinished = path.with_added_extension("tmp");
     let write = || -> io::Result<()> {
@@ -59,8 +68,8 @@ pub fn store(dir: &DataDir, hash: &Secret) -> Result<(), Fatal> {
         if file.metadata()?.uid() != owner.uid() {
             fchown(&file, Some(owner.uid()), Some(owner.gid()))?;
         }
-        file.write_all(hash.0.as_bytes())?;
-        // The hash is durable before the rename, so that a start never finds a part of it.
+        write!(file, "{}\n{}", reset.new.0, reset.old.0)?;
+        // The file is durable before the rename, so that a start never finds a part of it.
         file.sync_all()?;
         fs::rename(&unfinished, &path)?;
         sync_parent(&path)
@@ -71,24 +80,29 @@ pub fn store(dir: &DataDir, hash: &Secret) -> Result<(), Fatal> {
     })
 }
 
-/// Returns the stored hash, if there is one.
+/// Returns the stored reset, if there is one.
 ///
 /// # Errors
 /// The file is unreadable or damaged.
-pub fn pending(dir: &DataDir) -> Result<Option<Secret>, Fatal> {
+pub fn pending(dir: &DataDir) -> Result<Option<Reset>, Fatal> {
     let path = path(dir);
-    match fs::read_to_string(&path) {
-        Ok(hash) if hash.len() == HASH_LEN && hash.starts_with("$2a$") => Ok(Some(Secret(hash))),
-        Ok(_) => Err(Fatal::corrupt(format!(
+    let text = match fs::read_to_string(&path) {
+        Ok(text) => text,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(Fatal::io(path.display(), &error)),
+    };
+    match text.split_once('\n') {
+        Some((new, old)) if new.len() == HASH_LEN && new.starts_with("$2a$") => {
+            Ok(Some(Reset { new: Secret(new.to_owned()), old: Secret(old.to_owned()) }))
+        }
+        _ => Err(Fatal::corrupt(format!(
             "{} is damaged; run cairnctl reset-root-password again",
             path.display()
         ))),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(Fatal::io(path.display(), &error)),
     }
 }
 
-/// Deletes the stored hash durably, if there is one.
+/// Deletes the stored reset durably, if there is one.
 ///
 /// # Errors
 /// The directory cannot be written.

@@ -123,7 +123,11 @@ impl Notice {
         match self {
             Self::Node(event) => matches!(
                 event,
-                NodeEvent::Published { .. } | NodeEvent::RemovedSelf | NodeEvent::DatabaseRepaired { .. }
+                NodeEvent::Published { .. }
+                    | NodeEvent::RemovedSelf
+                    | NodeEvent::DatabaseRepaired { .. }
+                    | NodeEvent::Identified(_)
+                    | NodeEvent::Refused(_)
             ),
             Self::Missed(_) => false,
             Self::Fatal(_) => true,

@@ -19,3 +19,9 @@ fn seeds_pass_and_reach_every_situation() {
     ];
     assert_eq!(reached, all.into());
 }
+
+/// A rolled-back quorum repeats a term, and the only member of the first branch has lost its database.
+#[test]
+fn a_repair_takes_no_state_from_another_branch() {
+    run(336, None, false).unwrap();
+}

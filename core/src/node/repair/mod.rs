@@ -215,8 +215,18 @@ impl Repair {
     }
 
     fn term(&self, index: Index) -> Option<Term> {
+        self.entry(index).map(|entry| entry.term)
+    }
+
+    /// Returns an entry if it is intact and known to be committed.
+    pub(crate) fn committed(&self, index: Index) -> Option<&LogEntry> {
+        let is_usable = index <= self.recovered.hard_state.commit && !self.missing.contains_key(&index);
+        self.entry(index).filter(|_| is_usable)
+    }
+
+    fn entry(&self, index: Index) -> Option<&LogEntry> {
         let position = index.checked_since(self.recovered.log_start.index + 1)?;
-        self.recovered.entries.get(usize::try_from(position).ok()?).map(|entry| entry.term)
+        self.recovered.entries.get(usize::try_from(position).ok()?)
     }
 
     fn entry_mut(&mut self, index: Index) -> Option<&mut LogEntry> {

@@ -269,6 +269,8 @@ fn refused_from(command: &Command) -> Option<Shortage> {
     Some(match &command.op {
         op if op.stores_data() => Shortage::Reserve,
         Op::Publish { .. } => return None,
+        // An identity can wait, and its repetitions would fill the log.
+        Op::ClusterVersion(text) if crate::identity::Change::decode(text).is_some() => Shortage::Database,
         Op::ClusterVersion(_) | Op::Alarm { action: AlarmAction::Activate, .. } if is_internal => {
             return None;
         }

@@ -39,6 +39,13 @@ impl Node {
                 return false;
             }
         }
+        // A member without a database has no lineage, so only its log can expose the other branch of a rollback.
+        if let Some((repair, stamp)) = self.repair.as_ref().zip(stamp)
+            && stamp.tip.contradicts_log(|index| repair.committed(index))
+        {
+            self.record_foreign(from, true);
+            return false;
+        }
         if *message == (PeerMessage::OtherHistory { is_proven: true }) {
             self.record_foreign(from, false);
             return false;

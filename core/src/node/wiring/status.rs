@@ -200,9 +200,7 @@ impl Node {
                 .map(|alarm| format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm.name())),
         );
         let foreign = self.peers.identities.foreign();
-        errors.extend(
-            foreign.map(|peer| format!("member {peer:x} belongs to another history of this cluster")),
-        );
+        errors.extend(foreign.map(crate::identity::describe_foreign));
         let referral = self.referral().filter(|referral| referral.is_own_fault());
         errors.extend(referral.map(|referral| referral.error().to_string()));
         let size = self.upkeep.space.reported_size(&self.replica);

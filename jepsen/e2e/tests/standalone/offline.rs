@@ -439,6 +439,15 @@ fn a_lost_root_password_is_reset_on_all_members() {
             assert!(try_ctl(url, "--user=root:r get key").is_err() && try_ctl(url, "get key").is_err());
         }
         assert!(!data.join("member/snap/db.password").exists(), "a later start would repeat the reset");
+
+        reset("forgotten\n").into_result().unwrap();
+        let mut passwd =
+            Tool::Cairnctl.command("--user=root:new user passwd root --interactive=false --endpoints");
+        run_with_input(passwd.arg(&urls[0]), "later\n").into_result().unwrap();
+        member.terminate().unwrap();
+        member.start().unwrap();
+        wait_until("the reset is discarded", || member.log().contains("discarded the new password of root"));
+        wait_until("the later password works", || try_ctl(&urls[0], "--user=root:later get key").is_ok());
     }
 }
 

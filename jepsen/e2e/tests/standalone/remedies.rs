@@ -91,7 +91,11 @@ fn a_wiped_quorum_and_the_survivor_keep_their_data_and_report_each_other() {
     for member in &mut cluster.members {
         member.process().wait_for_log("belongs to another history").unwrap();
     }
-    assert!(ctl(&cluster.client_url(0), "endpoint status --write-out=json").contains("another history"));
+    for url in cluster.client_urls() {
+        assert!(ctl(&url, "endpoint status --write-out=json").contains("another history"));
+    }
+    let replace = format!("member replace {} new --peer-urls=http://127.0.0.1:1", cluster.members[2].name);
+    assert!(try_ctl(&cluster.client_url(0), &replace).unwrap_err().contains("the only good copy"));
 
     cluster.kill_all();
     let mut recover = Tool::Cairnctl.command("recover --initial-cluster-token=recovered --data-dir");

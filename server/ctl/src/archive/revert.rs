@@ -37,6 +37,8 @@ use crate::parse;
 const PAGE_KEYS: i64 = 100;
 /// The size limit of a transaction with several keys.
 const TXN_BYTES_MAX: usize = 512 << 10;
+/// The revision of a key that is absent, but may have been deleted after the command's start.
+const UNKNOWN: i64 = -1;
 
 /// The flags of `backup revert`.
 #[derive(Debug, Args)]
@@ -64,7 +66,7 @@ pub(crate) struct RevertArgs {
     max_txn_ops: u32,
 }
 
-/// The keys that differ, each with the `mod_revision` that it must still have, or 0 if the key must still be absent.
+/// The keys that differ, each with the `mod_revision` that it must still have, 0 if the key must still be absent, or [`UNKNOWN`].
 type Differences = BTreeMap<Bytes, i64>;
 
 /// Runs `backup revert`.
@@ -173,9 +175,10 @@ impl Revert<'_> {
         page.revision = start;
         loop {
             let response = match self.client.call(kv.range(page.clone())).await {
-                // The current keys also show whether they have changed since the start.
+                // The current keys also show whether they have changed since the start, but a deletion leaves no trace.
                 Err(error) if page.revision != 0 && error.cause() == Some(Error::Compacted) => {
                     page.revision = 0;
+                    differences.range_mut(page.key.clone()..).for_each(|(_, revision)| *revision = UNKNOWN);
                     continue;
                 }
                 response => response?,
@@ -222,7 +225,7 @@ impl Revert<'_> {
                     output::print_line(&format!("skip {}: its lease {id:016x} has ended", quote(&key)))?;
                     continue;
                 }
-                Some(_) if revision == 0 => "create",
+                Some(_) if matches!(revision, 0 | UNKNOWN) => "create",
                 Some(_) => "update",
                 None if self.args.keep_new => continue,
                 None => "delete",
@@ -237,6 +240,11 @@ impl Revert<'_> {
         let mut txn = pb::TxnRequest::default();
         let mut bytes = 0;
         for (key, revision) in changes {
+            if revision == UNKNOWN {
+                output::print_line(&format!("skip {}: a compaction hides when it was deleted", quote(&key)))?;
+                tally.remedies.insert("repeat the command");
+                continue;
+            }
             let request = match self.archived(&key)? {
                 Some(KeyValue { key, value, lease, .. }) => {
                     Request::RequestPut(pb::PutRequest { key, value, lease, ..Default::default() })

@@ -12,6 +12,7 @@ use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::Member;
 use cairn_core::cluster::replace::{Step, next_step, only_shrinks};
 use cairn_core::error::Error;
+use cairn_core::identity::describe_foreign;
 use cairn_core::types::MemberId;
 use cairn_core::url::has_url;
 use clap::Args;
@@ -59,6 +60,7 @@ pub(crate) async fn run(client: &Client, args: &ReplaceArgs) -> Outcome {
     let old = find(&members, &old)?;
     check_urls(&members, old, &name, &urls)?;
     check_not_shrinking(&members, old, &urls)?;
+    check_same_history(client, &members, old).await?;
     let (mut refused, mut explained) = (false, false);
     let mut failing_since = None;
     loop {
@@ -224,14 +226,33 @@ fn check_not_shrinking(members: &[Member], old: MemberId, urls: &[String]) -> Ou
 
 /// Returns whether none of a member's client URLs responds.
 async fn is_down(client: &Client, member: &Member) -> bool {
+    status(client, member).await.is_none()
+}
+
+async fn status(client: &Client, member: &Member) -> Option<pb::StatusResponse> {
     if member.client_urls.is_empty() {
-        return true;
+        return None;
     }
     client.look_up(&member.client_urls).await;
     let deadline = Instant::now() + client.global.dial_timeout;
     let urls = advertised::keep_tls(&member.client_urls, client.global.is_secure());
-    let Ok(connection) = client.connect_to(&urls, Some(deadline)).await else { return true };
-    client.call(MaintenanceClient::new(connection).status(pb::StatusRequest {})).await.is_err()
+    let connection = client.connect_to(&urls, Some(deadline)).await.ok()?;
+    client.call(MaintenanceClient::new(connection).status(pb::StatusRequest {})).await.ok()
+}
+
+/// Rejects a member that runs with another history, because it may have the only good copy.
+async fn check_same_history(client: &Client, members: &[Member], old: MemberId) -> Outcome {
+    let report = describe_foreign(old);
+    for peer in members.iter().filter(|member| member.id != old) {
+        let Some(status) = status(client, peer).await else { continue };
+        if status.errors.contains(&report) {
+            let advice = "it may have the only good copy: compare the data of both sides, stop the side that you give up, \
+                          and keep its directories until the replacement has ended";
+            return Err(CtlError::new(EXIT_ERROR, format!("{report}; {advice}")));
+        }
+        break;
+    }
+    Ok(())
 }
 
 /// Prints how to start the new member.

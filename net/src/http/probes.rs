@@ -139,7 +139,9 @@ impl Probes {
             // Liveness probes use the serializable check.
             return if serializable { Ok(()) } else { Err(error.to_string()) };
         }
-        let mut alarms = status.alarms.iter().map(|alarm| alarm.alarm.name());
+        // A member that starts on a damaged database opens its ports before it has applied its alarm.
+        let imminent = status.is_limited(Limit::ReadOnly).then(|| "CORRUPT".to_owned());
+        let mut alarms = status.alarms.iter().map(|alarm| alarm.alarm.name()).chain(imminent);
         if let Some(name) = alarms.find(|name| !excluded.contains(&name.as_str())) {
             tracing::warn!(alarm = name, "serving /health false due to an alarm");
             return Err(format!("ALARM {name}"));

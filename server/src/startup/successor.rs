@@ -13,15 +13,17 @@ use cairn_client::peers::fetch_members;
 use cairn_client::tls::{Connector, TlsOptions};
 use cairn_core::api::Member;
 use cairn_core::types::ClusterId;
+use cairn_core::url::has_url;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::peer_urls::same_urls;
 use cairn_datadir::takeover::check_shadow_space;
+use cairn_net::listener::{Listener, SocketOptions};
 use cairn_rafthttp::peer;
 use futures::future::join_all;
 use serde_json::Value;
 
 use super::preflight::{Report, Verdict};
-use crate::config::{Comparison, Config, Tls, Url};
+use crate::config::{Comparison, Config, Tls, Url, join_urls};
 use crate::shadow::{database_bytes, try_urls};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,6 +38,10 @@ pub(super) async fn check(report: &mut Report, config: &Config, comparison: Comp
     let Some(dialer) = report.check_host(config, &dir) else { return };
     check_certificate(report, "peer", &config.peer_tls, &config.initial_advertise_peer_urls);
     check_certificate(report, "client", &config.client_tls, &config.advertise_client_urls);
+    check_listeners(report, "client", &config.listen_client_urls, &config.advertise_client_urls);
+    if config.force_new_cluster {
+        report.add(Verdict::Failed, "--force-new-cluster would take effect at the member's next restart");
+    }
     check_http_ports(report, config).await;
     if let Err(error) = check_cluster(report, config, &dir, &dialer, comparison).await {
         report.add(Verdict::Failed, error);
@@ -57,6 +63,11 @@ async fn check_cluster(
     let predecessor =
         predecessor.ok_or_else(|| format!("no member has the peer URLs {}", local.peer_urls.join(",")))?;
     report.add(Verdict::Passed, format!("this member would succeed member {:x}", predecessor.id));
+    let own_urls: Vec<Url> = local.peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
+    check_listeners(report, "peer", &config.listen_peer_urls, &own_urls);
+    for other in members.iter().filter(|member| member.id != predecessor.id) {
+        check_distinct(report, config, predecessor, other);
+    }
     if config.client_tls.options.demands_certificate() && serves_anybody(cluster, predecessor).await {
         report.add(
             Verdict::Failed,
@@ -92,6 +103,45 @@ async fn check_cluster(
     let peer_urls: Vec<_> = members.iter().map(|member| member.peer_urls.clone()).collect();
     report.check_paths(dialer, &peer_urls).await;
     Ok(())
+}
+
+/// Checks that connections to the `advertised` URLs would reach this member.
+fn check_listeners(report: &mut Report, side: &str, listeners: &[Url], advertised: &[Url]) {
+    let serves = |listener: &Url, url: &Url| {
+        if listener.is_unix() || url.is_unix() {
+            true
+        } else if listener.port_number() == url.port_number() {
+            listener.is_tls() == url.is_tls()
+        } else {
+            // Behind a port mapping, the predecessor occupies the right port.
+            Listener::bind(&listener.to_string(), &SocketOptions::default()).is_err()
+        }
+    };
+    if !advertised.iter().any(|url| listeners.iter().any(|listener| serves(listener, url))) {
+        let advertised = join_urls(advertised);
+        report.add(
+            Verdict::Failed,
+            format!("--listen-{side}-urls lacks the scheme and the port of {advertised}"),
+        );
+    }
+}
+
+/// Checks that this member has no address of `other`, unless the predecessor has it too.
+fn check_distinct(report: &mut Report, config: &Config, predecessor: &Member, other: &Member) {
+    // The name selects the predecessor in the initial cluster, so a wrong name shows in the advertised URLs.
+    if config.initial_advertise_peer_urls.iter().any(|url| has_url(&other.peer_urls, &url.to_string())) {
+        let text = format!(
+            "--name selects member {:x}, but the peer URLs are those of {:x}",
+            predecessor.id, other.id
+        );
+        report.add(Verdict::Failed, text);
+    }
+    for url in config.listen_peer_urls.iter().chain(&config.listen_client_urls).map(Url::to_string) {
+        let has = |member: &Member| has_url(&member.peer_urls, &url) || has_url(&member.client_urls, &url);
+        if has(other) && !has(predecessor) {
+            report.add(Verdict::Failed, format!("member {:x} listens at {url}", other.id));
+        }
+    }
 }
 
 /// Checks what others will demand of the certificate that this member serves at the `advertised` URLs.

@@ -187,10 +187,11 @@ fn a_founder_fetches_a_state_unless_it_was_wiped() {
                 server = founder.serve(FLAGS);
                 founder.put().await;
                 outgrow_first_segment().await;
-                // This batch fills its block. Without padding and an end record, the log looks like that of 0.2.0.
+                // This batch fills its block. Without padding, an end record and an identity, the log looks like that of 0.2.0.
                 sleep(2 * SECOND).await;
                 founder.control(&format!("put filler {}", "x".repeat(3650))).await.unwrap();
                 remove("/data/member/wal/log.end");
+                files().iter().filter(|path| path.contains(".identity")).for_each(|path| remove(path));
             }
             server.kill();
             remove("/data/member/snap/db");

@@ -118,6 +118,24 @@ fn a_successor_needs_a_certificate_for_clients() {
 }
 
 #[test]
+fn a_successor_needs_its_own_name_and_addresses() {
+    let cluster = start_with_tls(|_| vec!["--auto-tls".into()]);
+    let [own, other] = [&cluster.members[0], &cluster.members[1]];
+    for (flag, reason) in [
+        ("--force-new-cluster".to_owned(), "next restart"),
+        (format!("--name={}", other.name), "--name selects member"),
+        (format!("--listen-peer-urls={}", other.peer_url()), "listens at"),
+        (
+            format!("--listen-peer-urls={}", own.peer_url().replace("http:", "https:")),
+            "lacks the scheme and the port",
+        ),
+        ("--listen-client-urls=https://127.0.0.1:0".to_owned(), "lacks the scheme and the port"),
+    ] {
+        assert_fails(&dry_run(&cluster, &[flag, "--peer-auto-tls".into()], None), reason);
+    }
+}
+
+#[test]
 fn a_successor_accepts_generated_certificates() {
     assert_passes(&dry_run(&start_with_tls(|_| vec!["--auto-tls".into()]), &[], None));
 }

@@ -192,6 +192,9 @@ impl World {
         let (members, (last, view)) = (membership(self.settings.size), restored.unzip());
         let disk = || {
             let backend = copy(view.as_ref(), &[Table::Members, Table::Removed]);
+            // A restore begins another history, as in the real tools.
+            let changes = vec![(Table::Meta, "lineage".into(), None)];
+            backend.commit(&Batch { changes }).expect("memory does not fail");
             (bootstrap(&members, &*backend).into(), backend)
         };
         let disks = members.members().map(|member| (member.id, disk())).collect();

@@ -131,7 +131,8 @@ fn a_successor_needs_its_own_name_and_addresses() {
         ),
         ("--listen-client-urls=https://127.0.0.1:0".to_owned(), "lacks the scheme and the port"),
     ] {
-        assert_fails(&dry_run(&cluster, &[flag, "--peer-auto-tls".into()], None), reason);
+        let flags = [flag, "--peer-auto-tls".into(), "--initial-cluster-state=existing".into()];
+        assert_fails(&dry_run(&cluster, &flags, None), reason);
     }
 }
 

@@ -166,6 +166,8 @@ fn the_end_of_the_log_is_kept_for_restarts() {
 #[test]
 fn writes_are_refused_even_if_the_alarm_cannot_be_committed() {
     let (mut cluster, leader, _) = cluster(|_| {});
+    // The members first record their identities.
+    cluster.run(Duration::from_secs(5));
     let before = last(&cluster, leader);
     for id in cluster.others(leader) {
         cluster.stall(id, Task::Append);

@@ -163,7 +163,8 @@ fn a_revert_names_the_keys_that_it_cannot_write_and_reverts_the_others() {
     let revision = revision.lines().find_map(|line| line.strip_prefix("\"Revision\" : ")).unwrap();
     let second = revert_during(&format!("put k3 newer;compaction {}", revision.parse::<i64>().unwrap() + 1));
     assert!(second.text().contains(&changed("k3")), "{}", second.text());
-    assert_eq!(keys(), "k1 old k2 old k3 newer k4 old k5 old k6 old ");
+    assert!(second.text().contains("a compaction hides when it was deleted"), "{}", second.text());
+    assert_eq!(keys(), "k1 old k2 old k3 newer k5 old k6 old ");
 }
 
 #[test]

@@ -1,4 +1,5 @@
-# Alert rules for Prometheus. Names are those of etcd's own rules, so that silences and routes keep working.
+# Alert rules for Prometheus. Rules that etcd has too keep etcd's names, so that silences and routes keep working.
+# doctor.md lists the finding of `cairnctl doctor` for each alert, and tests/alerts.yaml fires each alert.
 groups:
   - name: cairn
     rules:
@@ -82,6 +83,203 @@ groups:
         annotations:
           summary: "{{ $value }}% of the requests {{ $labels.grpc_method }} fail on {{ $labels.instance }}."
           description: "The log of the member and the audit log name the reasons."
+      # This histogram needs --metrics=extensive. The excluded methods are slow by design.
+      - alert: etcdGRPCRequestsSlow
+        expr: histogram_quantile(0.99, sum(rate(grpc_server_handling_seconds_bucket{job=~".*(etcd|cairn).*",grpc_method!~"Defragment|Compact|Hash|HashKV|Lock|Campaign",grpc_type="unary"}[5m])) without (grpc_type)) > 0.15
+        for: 10m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The slowest 1% of the requests {{ $labels.grpc_method }} on {{ $labels.instance }} take {{ $value }} s."
+          description: "Run cairnctl doctor, then cairnctl top clients (docs/doctor.md)."
+      - alert: etcdExcessiveDatabaseGrowth
+        expr: predict_linear(etcd_mvcc_db_total_size_in_bytes{job=~".*(etcd|cairn).*"}[4h], 4 * 3600) > (etcd_server_quota_backend_bytes{job=~".*(etcd|cairn).*"} > 0)
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The database of {{ $labels.instance }} reaches its quota within four hours."
+          description: "cairnctl top space names the prefix that grows (docs/top.md)."
+      - alert: etcdDatabaseHighFragmentationRatio
+        expr: (last_over_time(etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*(etcd|cairn).*"}[5m]) / last_over_time(etcd_mvcc_db_total_size_in_bytes{job=~".*(etcd|cairn).*"}[5m])) < 0.5 and etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*(etcd|cairn).*"} > 104857600
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Only {{ $value | humanizePercentage }} of the database file of {{ $labels.instance }} is in use."
+          description: "Run cairnctl defrag --cluster, or set --auto-defrag (docs/alarms.md)."
+      - alert: CairnNoSpace
+        expr: max without (instance, server_id) (etcd_debugging_server_alarms{alarm_type="NOSPACE"}) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job }} has the alarm NOSPACE, and rejects writes."
+          description: "cairnctl doctor says whether the quota or the disks are full (docs/alarms.md)."
+      - alert: CairnCorrupt
+        expr: max without (instance, server_id) (etcd_debugging_server_alarms{alarm_type="CORRUPT"}) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job }} has the alarm CORRUPT, and rejects writes."
+          description: "Run cairnctl endpoint hashkv --cluster, and replace the member that differs (docs/alarms.md)."
+      - alert: CairnUnknownAlarm
+        expr: max without (instance, server_id) (etcd_debugging_server_alarms{alarm_type!~"NOSPACE|CORRUPT"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A client has raised the alarm {{ $labels.alarm_type }} in {{ $labels.job }}."
+          description: "Run cairnctl alarm disarm (docs/alarms.md)."
+      - alert: CairnDiskFull
+        expr: max without (mode) (cairn_server_mode{mode=~"disk_full|disk_exhausted"}) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full."
+          description: "Enlarge the volume, or remove other files from it (docs/alarms.md)."
+      - alert: CairnDiskOnReserve
+        expr: cairn_server_mode{mode="disk_on_reserve"} == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has only its reserve left."
+          description: "Enlarge the volume, or remove other files from it (docs/alarms.md)."
+      - alert: CairnDiskLow
+        expr: cairn_disk_free_bytes < cairn_disk_size_bytes / 10 and cairn_disk_free_bytes < clamp_min(etcd_mvcc_db_total_size_in_bytes, 1073741824)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B left."
+          description: "Enlarge the volume, or remove other files from it (docs/alarms.md)."
+      - alert: CairnDiskFilling
+        expr: predict_linear(cairn_disk_free_bytes[30m], 4 * 3600) < 0 and cairn_disk_free_bytes < cairn_disk_size_bytes / 5
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full within four hours."
+          description: "cairnctl doctor shows whether the database or another file grows (docs/doctor.md)."
+      - alert: CairnDiskHangs
+        expr: max without (mode) (cairn_server_mode{mode=~"log_hangs|apply_hangs|read_hangs|loop_blocked"}) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The disk of {{ $labels.instance }} hangs."
+          description: "Run cairnctl doctor, then check the disk and the kernel's log (docs/doctor.md)."
+      - alert: CairnSlowDisk
+        expr: rate(etcd_disk_wal_fsync_duration_seconds_sum{job=~".*(etcd|cairn).*"}[2m]) / rate(etcd_disk_wal_fsync_duration_seconds_count{job=~".*(etcd|cairn).*"}[2m]) > 0.1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The mean sync of the log on {{ $labels.instance }} takes {{ $value | humanizeDuration }}."
+          description: "Stop other users of the disk, or give --wal-dir a disk of its own (docs/tuning.md)."
+      - alert: CairnLogDamaged
+        expr: max without (mode) (cairn_server_mode{mode=~"log_under_repair|log_incomplete"}) == 1 unless cairn_backend_damaged == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The log of {{ $labels.instance }} is damaged and has not been repaired."
+          description: "Start all other members, so that the repair can finish (docs/damage.md)."
+      - alert: CairnMemberCutOff
+        expr: max without (mode) (cairn_server_mode{mode=~"cut_off|no_quorum"}) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} reaches no quorum."
+          description: "Run cairnctl doctor with all endpoints (docs/doctor.md)."
+      - alert: CairnMemberBehind
+        expr: max without (mode) (cairn_server_mode{mode=~"behind|far_behind"}) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is behind the other members."
+          description: "cairnctl doctor shows whether its disk or its network is slow (docs/doctor.md)."
+      - alert: CairnMemberRemoved
+        expr: max without (mode) (cairn_server_mode{mode=~"leaving|removed|removed_learner"}) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has been removed and still runs."
+          description: "Disable its service, and take it out of the clients' endpoints (docs/members.md)."
+      - alert: CairnQuotaLow
+        expr: etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*(etcd|cairn).*"} / etcd_server_quota_backend_bytes{job=~".*(etcd|cairn).*"} > 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The data of {{ $labels.instance }} takes {{ $value | humanizePercentage }} of its quota."
+          description: "cairnctl top space shows whether keys or their history take the space (docs/alarms.md)."
+      - alert: CairnNoCompaction
+        expr: etcd_debugging_mvcc_compact_revision == etcd_debugging_mvcc_compact_revision offset 1h and delta(etcd_debugging_mvcc_current_revision[1h]) > 2 * abs(delta(etcd_debugging_mvcc_keys_total[1h])) and delta(etcd_mvcc_db_total_size_in_use_in_bytes[1h]) > 0 and (etcd_mvcc_db_total_size_in_use_in_bytes / etcd_server_quota_backend_bytes > 0.25 or etcd_debugging_mvcc_compact_revision == etcd_debugging_mvcc_compact_revision offset 25h and etcd_mvcc_db_total_size_in_use_in_bytes > 67108864)
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The history of {{ $labels.instance }} grows, and no compaction removes it."
+          description: "cairnctl doctor prints the commands. Set --auto-compaction-retention (docs/alarms.md)."
+      - alert: CairnLeaseLeak
+        expr: delta(cairn_leases[1h]) - clamp_min(delta(etcd_debugging_mvcc_keys_total[1h]), 0) > 1000 and delta(cairn_leases[5m]) > 0 or cairn_leases - etcd_debugging_mvcc_keys_total > 1000 and etcd_debugging_lease_ttl_total_sum / etcd_debugging_lease_ttl_total_count >= 300
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Leases without keys accumulate on {{ $labels.instance }}."
+          description: "cairnctl top clients names the client that grants them (docs/top.md)."
+      - alert: CairnStuckWatcher
+        expr: etcd_debugging_mvcc_slow_watcher_total{job=~".*(etcd|cairn).*"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} watchers on {{ $labels.instance }} do not keep up."
+          description: "cairnctl top watchers names their clients (docs/top.md)."
+      - alert: CairnSlowRequests
+        expr: rate(cairn_request_stage_seconds_sum{stage=~"queue|read"}[2m]) / rate(cairn_request_stage_seconds_count[2m]) > 0.15
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The mean request on {{ $labels.instance }} spends {{ $value | humanizeDuration }} in the stage {{ $labels.stage }}."
+          description: "cairnctl top clients names the busiest client (docs/top.md)."
+      - alert: CairnRequestsRefused
+        expr: sum without (reason) (rate(cairn_client_requests_rejected_total[2m])) + rate(cairn_responses_refused_total[2m]) > 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} refuses {{ $value | humanize }} requests a second."
+          description: "A client exceeds a rate limit or the memory for responses. Run cairnctl top clients (docs/top.md)."
+      - alert: CairnDiverged
+        expr: cairn_server_mode{mode="diverged"} == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has stopped serving beside etcd."
+          description: "A restart does not help. cairnctl convert status shows the reason (docs/shadow.md)."
+      - alert: CairnMigrationUnfinished
+        expr: cairn_server_mode{mode="migration_target"} == 1
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is the target of a migration, and serves no clients."
+          description: "Continue with cairnctl migrate (docs/migration.md)."
+      - alert: CairnLeasesHeld
+        expr: cairn_leases_held > 0 unless ignoring (mode) cairn_server_mode{mode="migration_target"}
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} leases that a migration has copied to {{ $labels.instance }} do not expire."
+          description: "Stop the old cluster, then run cairnctl migrate --to URL --source-stopped (docs/migration.md)."
       - alert: CairnDatabaseDamaged
         expr: cairn_backend_damaged == 1
         for: 5m
@@ -160,3 +358,32 @@ groups:
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires in {{ $value }} days."
           description: "Replace the file; the server reloads it automatically (docs/tls.md)."
+      - alert: CairnCertificateExpired
+        expr: cairn_tls_certificate_expiry_days < 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} has expired."
+          description: "Replace the file; the server reloads it automatically (docs/tls.md)."
+      - alert: CairnBackupFailed
+        expr: increase(cairn_backup_failures_total[5m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "A scheduled backup has failed on {{ $labels.instance }}."
+          description: "The member's log has the reason (docs/backup.md)."
+      - alert: CairnBackupMissing
+        expr: min by (job) (cairn_backup_overdue) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A scheduled backup of {{ $labels.job }} is missing."
+          description: "The leader's log has the reason (docs/backup.md)."
+      - alert: CairnBackupCommandFailed
+        expr: increase(cairn_backup_command_failures_total[1h]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "The backup command has failed on {{ $labels.instance }}."
+          description: "The backup itself is intact. The member's log has the command's output (docs/backup.md)."

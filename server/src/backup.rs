@@ -190,11 +190,12 @@ impl Backups {
             took = ?started.elapsed(),
             "wrote and verified a backup"
         );
-        if !self.options.command.is_empty()
-            && let Err(error) = self.run_command(&path).await
-        {
-            self.metrics.backups().command_failed();
-            tracing::error!(command = self.options.command, error, "backup command failed");
+        if !self.options.command.is_empty() {
+            let result = self.run_command(&path).await;
+            self.metrics.backups().command_finished(result.is_err());
+            if let Err(error) = result {
+                tracing::error!(command = self.options.command, error, "backup command failed");
+            }
         }
         Ok(name)
     }

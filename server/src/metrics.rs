@@ -30,6 +30,7 @@ mod storage;
 mod tests;
 mod text;
 mod throttling;
+mod trend;
 mod v2_keys;
 mod watch;
 
@@ -68,6 +69,7 @@ use shadow::ShadowMetrics;
 use stages::StageMetrics;
 use storage::StorageMetrics;
 use text::{Counter, Gauge, Kind, Page};
+use trend::TrendMetrics;
 use v2_keys::KeysMetrics;
 use watch::WatchMetrics;
 
@@ -106,6 +108,7 @@ pub(crate) struct Metrics {
     backups: BackupMetrics,
     damage: DamageMetrics,
     shadow: ShadowMetrics,
+    trend: TrendMetrics,
     tracer: OnceLock<Tracer>,
 }
 
@@ -144,6 +147,7 @@ impl Metrics {
             backups: BackupMetrics::default(),
             damage: DamageMetrics::default(),
             shadow: ShadowMetrics::default(),
+            trend: TrendMetrics::default(),
             tracer: OnceLock::new(),
         }
     }
@@ -373,6 +377,7 @@ impl Metrics {
         self.backups.encode(&mut page);
         self.damage.encode(&mut page);
         self.shadow.encode(&mut page);
+        self.trend.encode(&mut page);
         let status = self.status();
         let v2_changes = status.as_ref().map(|status| status.v2_changes).unwrap_or_default();
         self.keys.encode(&mut page, &v2_changes);

@@ -38,7 +38,7 @@ use crate::log;
 use crate::metrics::Metrics;
 use crate::profile;
 use crate::security::Security;
-use crate::ui::Ui;
+use crate::ui::{ClusterView, Ui};
 
 /// How long requests in flight may take to complete at shutdown.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
@@ -157,6 +157,7 @@ pub(crate) struct ClientServices {
     pub(crate) http: ClientHttp,
     /// The status page, if it is enabled.
     pub(crate) ui: Option<Ui>,
+    pub(crate) cluster: Arc<ClusterView>,
     pub(crate) started_in_transition: bool,
     pub(crate) metrics: Arc<Metrics>,
 }
@@ -306,6 +307,7 @@ impl Listeners {
         if let Some((ui, gateway)) = ui {
             ui.register(&mut table, gateway);
         }
+        client_services.cluster.clone().register(&mut table);
         table.grpc(services::METHODS.iter().copied(), Kind::GRPC, Grpc { routes, direct });
         if self.profiles {
             profile::register(&mut table, Policy::Anybody);

@@ -1,8 +1,8 @@
 // The cluster status page. It is rendered from each response and patched into the DOM, which preserves the focus, the
 // selection and a screen reader's position.
 
-import { archive, backups, certificates, committed, name, own, problems, quorum, writtenAt } from "./advice.js";
 import { get } from "./api.js";
+import { archive, backups, certificates, committed, name, own, writtenAt } from "./cluster.js";
 import { count, duration, el, patch, plural, rate, size, svg, table } from "./dom.js";
 import { Rates } from "./rates.js";
 import { renderShadow } from "./shadow.js";
@@ -83,11 +83,10 @@ function renderError(error, cluster) {
 }
 
 function render(cluster, rates) {
-  const found = problems(cluster, Date.now() / 1000);
   return [
     el("h1", {}, "Status"),
-    verdict(cluster, found),
-    advice(found),
+    verdict(cluster.diagnosis),
+    findings(cluster.diagnosis),
     figures(cluster, rates),
     el("section", { class: "wide" }, members(cluster, rates)),
     el("div", { class: "columns" },
@@ -96,27 +95,25 @@ function render(cluster, rates) {
   ];
 }
 
-function verdict(cluster, found) {
-  const alarm = found.some((problem) => problem.alarm);
-  const up = cluster.members.filter((member) => member.up).length;
-  const all = plural(cluster.members.length, "member");
-  const reachable = `${up} of ${all} reachable.`;
-  const [kind, word] = alarm
-    ? ["alarm", quorum(cluster).lost ? "Quorum lost" : "Alarm"]
-    : found.length
-      ? ["warning", up < cluster.members.length ? "Degraded" : "Attention"]
-      : ["good", "Healthy"];
-  const leader = cluster.members.find((member) => member.id === cluster.leader);
-  return el("div", { class: `verdict ${kind}`, role: "status" },
-    el("strong", {}, `${word}:`), ` ${reachable}`, leader && cluster.members.length > 1 && ` The leader is ${name(leader)}.`);
+/** The style of each severity that needs attention. */
+const STYLES = { critical: "alarm", warning: "warning" };
+
+function verdict({ severity, verdict, summary }) {
+  return el("div", { class: `verdict ${STYLES[severity] ?? "good"}`, role: "status" }, el("strong", {}, `${verdict}:`), ` ${summary}`);
 }
 
-function advice(found) {
-  return el("div", { "aria-live": "polite", "aria-label": "Problems", role: "group", hidden: !found.length },
-    found.map((problem) => el("details", { class: problem.alarm ? "problem alarm" : "problem warning", open: true },
-      el("summary", {}, problem.title),
-      el("p", {}, problem.text),
-      problem.commands?.length > 0 && el("pre", { tabindex: 0, "aria-label": "Commands" }, problem.commands.join("\n")))));
+function findings({ findings, unchecked }) {
+  const entry = ({ kind, severity, title, evidence, advice, commands, manual }, at) =>
+    // With another ID, a finding does not inherit the closed state of the one that had its place.
+    el("details", { id: `${severity}-${kind}-${at}`, class: STYLES[severity] ? `problem ${STYLES[severity]}` : "notice", "data-kind": kind, open: severity in STYLES },
+      el("summary", {}, title),
+      // The figures change with each poll, and a screen reader must not repeat them.
+      el("p", { "aria-live": "off" }, evidence),
+      el("p", {}, `${advice} See ${manual}.`),
+      el("pre", { tabindex: 0, "aria-label": "Commands" }, commands.join("\n")));
+  return el("div", { "aria-live": "polite", "aria-label": "Findings", role: "group", hidden: !findings.length && !unchecked.length },
+    findings.map(entry),
+    unchecked.length > 0 && el("details", { class: "notice" }, el("summary", {}, "Not checked"), unchecked.map((text) => el("p", {}, text))));
 }
 
 function figures(cluster, rates) {
@@ -131,7 +128,7 @@ function figures(cluster, rates) {
     figure("Database", size(report.dbSize),
       limit && el("meter", { min: 0, max: limit, high: 0.8 * limit, optimum: 0, value: report.dbSize, "aria-label": "Share of the quota" }),
       el("span", { class: "note" }, limit ? `of ${size(limit)}` : "no quota", reusable > 0.1 * report.dbSize && `, ${size(reusable)} reusable`)),
-    figure("Keys", count(report.keys), el("span", { class: "note" }, `revision ${count(report.revision)}`)),
+    figure("Keys", count(report.keys), el("span", { class: "note" }, `revision ${count(report.revision)}, `, report.compacted > 0 ? `compacted at ${count(report.compacted)}` : "never compacted")),
     figure("Leases", count(report.leases), el("span", { class: "note" }, plural(report.watchers, "watcher"))));
 }
 
@@ -149,6 +146,12 @@ const ROLES = { leader: "Leader", follower: "Follower", learner: "Learner", cand
 /** The release and the commit of a member. Releases before 0.2.0 report no commit. */
 const version = (report) => [report.version, report.commit && [" ", el("span", { class: "note" }, `(${report.commit})`)]];
 
+/** A member needs a few writes within the last minute to measure its syncs. */
+function syncTime(recent) {
+  if (!recent) return "–";
+  return recent.sync === null ? "idle" : duration(recent.sync);
+}
+
 function members(cluster, rates) {
   const last = committed(cluster);
   // Members are polled concurrently, but their counters are up to 100 ms old, so a small lag is only noise.
@@ -159,22 +162,27 @@ function members(cluster, rates) {
     const here = member.id === cluster.member;
     const link = page(member);
     const label = here || !link ? name(member) : el("a", { href: link }, name(member));
+    const finding = cluster.diagnosis.findings.find(({ members, severity }) => severity !== "notice" && members.includes(name(member)));
     const state = !member.up
       ? el("span", { class: "state down" }, "Unreachable")
-      : el("span", { class: "state up" }, ROLES[report?.role] ?? "Reachable");
-    const modes = (report?.modes ?? []).filter((mode) => mode !== "learner").join(", ").replaceAll("_", " ");
+      : el("span", { class: `state ${finding ? `sick-${finding.severity}` : "up"}`, title: finding?.title }, ROLES[report?.role] ?? "Reachable");
+    // The other modes of a member without a database only follow from that loss.
+    const all = report?.modes?.includes("database_lost") ? ["database_lost"] : report?.modes ?? [];
+    const modes = all.filter((mode) => mode !== "learner").join(", ").replaceAll("_", " ");
     const behind = report ? Math.max(0, last - report.applied) : null;
     const reads = rates.of(member.id, "reads");
     return [
       [label, here && el("span", { class: "note" }, " (this member)")],
       [state, modes && el("span", { class: "note" }, ` (${modes})`)],
       behind === null ? "–" : behind <= noise ? "none" : plural(behind, "entry", "entries"),
+      syncTime(report?.recent),
       report ? rate(reads) : "–",
       report ? size(report.dbSize) : "–",
+      report?.volume ? size(report.volume.free) : "–",
       report ? version(report) : member.up ? "older release" : "–",
     ];
   });
-  return table("Members", ["Member", "State", "Replication lag", "Reads per second", "Database", "Version"], rows);
+  return table("Members", ["Member", "State", "Replication lag", "Sync time", "Reads per second", "Database", "Free disk", "Version"], rows);
 }
 
 function latencies(rates) {

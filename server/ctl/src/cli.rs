@@ -107,6 +107,9 @@ pub(crate) enum Command {
     /// Downgrade related commands
     #[command(subcommand, override_usage = "<subcommand>", display_order = SINCE_3_6)]
     Downgrade(downgrade::DowngradeCommand),
+    /// Finds the problems of a cluster, and names their causes and remedies
+    #[command(long_about = crate::doctor::ABOUT, display_order = BEYOND_ETCDCTL)]
+    Doctor(Words),
     /// Works on data directories and snapshot files, without a server
     #[command(override_usage = "<subcommand>", display_order = BEYOND_ETCDCTL)]
     Utl(utl::UtlArgs),

@@ -23,6 +23,7 @@ mod compat;
 mod completion;
 mod concurrency;
 mod convert;
+mod doctor;
 mod downgrade;
 mod endpoint;
 mod environment;
@@ -161,6 +162,7 @@ async fn dispatch(mut cli: Cli, line: &[OsString]) -> Outcome {
         Command::User(command) => user::run(&client, command).await,
         Command::Role(command) => role::run(&client, command).await,
         Command::Downgrade(command) => downgrade::run(&client, command).await,
+        Command::Doctor(words) => doctor::run(&client, &words).await,
         Command::Defrag(args) => maintenance::defrag(&client, args).await,
         Command::MoveLeader(words) => maintenance::move_leader(&client, words).await,
         Command::Backup(command) => {

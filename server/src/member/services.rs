@@ -23,7 +23,7 @@ use crate::config::Config;
 use crate::driver::{Event, Inbox, Stopped};
 use crate::metrics::Metrics;
 use crate::ports::{self, ClientServices};
-use crate::ui::Ui;
+use crate::ui::{ClusterView, Ui};
 use crate::version::{API_VERSION, CLUSTER_VERSION};
 use crate::views::StoreViews;
 
@@ -62,6 +62,7 @@ impl Services {
             auth,
             reports,
         };
+        let cluster = Arc::new(ClusterView::new(network.peers.clone(), status.clone(), metrics.clone()));
         let client_services = ClientServices {
             http: ports::pages(
                 config,
@@ -70,7 +71,8 @@ impl Services {
                 metrics.clone(),
                 status.clone(),
             ),
-            ui: Ui::new(config, &network.peers, status, metrics, views),
+            ui: Ui::new(config, cluster.clone(), status, metrics, views),
+            cluster,
             started_in_transition: network.transition.is_some(),
             info,
             handle,

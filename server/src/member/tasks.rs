@@ -51,6 +51,7 @@ impl Tasks {
             tokio::spawn(peer_calls::probe(peers.clone(), status.clone(), metrics.clone())),
             tokio::spawn(publisher.follow(status, metrics.clone())),
             tokio::spawn(watchdog),
+            tokio::spawn(metrics.clone().sampler(config, [context.dir.snap(), context.dir.wal().to_owned()])),
             tokio::spawn(root_password::reset(context.dir.clone(), handle.clone())),
         ];
         if config.jwt.is_some() {

@@ -18,6 +18,10 @@ impl DamageMetrics {
         self.repairs.inc();
     }
 
+    pub(crate) fn repairs(&self) -> u64 {
+        self.repairs.value()
+    }
+
     pub(crate) fn scrubbed(&self, bytes: u64) {
         self.bytes.add(bytes);
     }

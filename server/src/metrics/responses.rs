@@ -16,6 +16,10 @@ impl ResponseBudget {
         let _ = self.0.set(budget);
     }
 
+    pub(super) fn refused(&self) -> u64 {
+        self.0.get().map_or(0, |budget| budget.usage().refused)
+    }
+
     pub(super) fn encode(&self, page: &mut Page) {
         let Some(Usage { claimed, waiting, refused, closed }) = self.0.get().map(Budget::usage) else {
             return;

@@ -205,11 +205,15 @@ impl ShadowMetrics {
         report
     }
 
+    /// Returns whether the member is in a conversion and lacks a recent, complete comparison.
+    pub(crate) fn is_unverified(&self) -> bool {
+        self.status().as_ref().is_some_and(|status| status.failure(Instant::now()).is_some())
+    }
+
     pub(super) fn encode(&self, page: &mut Page) {
         let status = self.status().clone();
-        let is_failing = status.as_ref().is_some_and(|status| status.failure(Instant::now()).is_some());
         let help = "Whether the member is in a conversion and lacks a recent, complete comparison with etcd.";
-        page.sample("cairn_shadow_unverified", Kind::Gauge, help, &[], u8::from(is_failing));
+        page.sample("cairn_shadow_unverified", Kind::Gauge, help, &[], u8::from(self.is_unverified()));
         let Some(status) = status else { return };
         let help = "Whether the shadow has stopped after a difference or an unsupported entry.";
         page.sample("cairn_shadow_stopped", Kind::Gauge, help, &[], u8::from(status.stopped.is_some()));

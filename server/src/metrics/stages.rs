@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use cairn_diagnosis::Timing;
+
 use super::text::{Histogram, Page};
 
 /// Upper bounds, in microseconds.
@@ -81,6 +83,10 @@ impl StageMetrics {
         for (seconds, counts) in self.0.iter().zip(&counts.0) {
             seconds.add(&counts.buckets, counts.micros as f64 / 1e6);
         }
+    }
+
+    pub(super) fn timing(&self, stage: Stage) -> Timing {
+        self.0[stage as usize].timing()
     }
 
     pub(super) fn encode(&self, page: &mut Page) {

@@ -35,6 +35,8 @@ pub(super) fn encode(page: &mut Page, status: &Status) {
     let help = "Whether the database is damaged and not repaired yet.";
     gauge("cairn_backend_damaged", help, one(status.condition.database != Database::Intact));
     gauge("cairn_leases", "The number of leases.", count(status.leases));
+    let help = "The leases that a migration has copied and that do not expire yet.";
+    gauge("cairn_leases_held", help, count(status.held_leases));
     gauge("cairn_raft_term", "The current Raft term.", status.term.0);
     let help = "The last log index that is flushed to the database file.";
     gauge("cairn_backend_flushed_index", help, status.flushed.0);

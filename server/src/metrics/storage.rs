@@ -19,10 +19,10 @@ pub(crate) struct LogTimes {
 
 #[derive(Debug)]
 pub(super) struct StorageMetrics {
-    wal_sync: Histogram,
+    pub(super) wal_sync: Histogram,
     wal_write: Histogram,
     wal_bytes: Gauge,
-    commit: Histogram,
+    pub(super) commit: Histogram,
     rebalance: Histogram,
     spill: Histogram,
     write: Histogram,

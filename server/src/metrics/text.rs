@@ -11,6 +11,8 @@ use std::fmt::{self, Write as _};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use cairn_diagnosis::Timing;
+
 /// A monotonic counter.
 #[derive(Debug, Default)]
 pub(crate) struct Counter(AtomicU64);
@@ -111,6 +113,11 @@ impl Histogram {
     /// Returns the number of observations.
     pub(super) fn count(&self) -> u64 {
         self.counts.iter().map(|count| count.load(Relaxed)).sum()
+    }
+
+    /// Returns the number and the sum of the observations.
+    pub(super) fn timing(&self) -> Timing {
+        Timing { count: self.count(), seconds: f64::from_bits(self.sum.load(Relaxed)) }
     }
 
     /// Counts one duration in seconds.

@@ -1,14 +1,22 @@
-//! Describes the cluster for the status page: each member's report, the alarms, and this member's latencies.
+//! Describes the cluster for the status page and `cairnctl doctor`: each member's report, the alarms, their diagnosis,
+//! and this member's latencies.
 //!
 //! Reports are fetched over the peer connections, so only members of the cluster are ever contacted. They are
 //! fetched on demand, and one result serves all pages for about a second.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use axum::routing::get;
 use cairn_core::node::Status;
 use cairn_core::node::condition::Limit;
+use cairn_diagnosis::{Cluster, diagnose};
+use cairn_net::admission::Policy;
+use cairn_net::http_response::{JSON, respond};
+use cairn_net::routes::{Port, RouteTable};
 use futures::future::join_all;
+use http::StatusCode;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, watch};
 
@@ -20,11 +28,11 @@ use crate::metrics::Metrics;
 
 /// How long a description is cached.
 const CACHE_TTL: Duration = Duration::from_millis(900);
-/// The timeout for fetching a peer's report.
-const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for fetching a peer's report. A peer behind a slow link must not pass for dead.
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Collects and caches the description of the cluster.
-pub(super) struct ClusterView {
+pub(crate) struct ClusterView {
     peers: Arc<Peers>,
     status: watch::Receiver<Status>,
     metrics: Arc<Metrics>,
@@ -32,8 +40,17 @@ pub(super) struct ClusterView {
 }
 
 impl ClusterView {
-    pub(super) fn new(peers: Arc<Peers>, status: watch::Receiver<Status>, metrics: Arc<Metrics>) -> Self {
+    pub(crate) fn new(peers: Arc<Peers>, status: watch::Receiver<Status>, metrics: Arc<Metrics>) -> Self {
         Self { peers, status, metrics, last: Mutex::default() }
+    }
+
+    /// Registers the route of `cairnctl doctor`, which works without the page. A port for gRPC has it too, because
+    /// members advertise that port.
+    pub(crate) fn register(self: Arc<Self>, table: &mut RouteTable) {
+        let describe = move || async move {
+            respond(StatusCode::OK, JSON, format!("{{\"cluster\":{}}}", self.describe().await))
+        };
+        table.http(cairn_diagnosis::PATH, Policy::User, Port::CLIENT, get(describe));
     }
 
     /// Returns the description as JSON.
@@ -71,15 +88,27 @@ impl ClusterView {
                 "up": up, "why": why, "report": report,
             })
         });
-        let members = join_all(members).await;
-        let alarms = status.alarms.iter().map(|alarm| {
-            json!({ "member": hex(alarm.member_id), "alarm": format!("{:?}", alarm.alarm).to_uppercase() })
-        });
-        json!({
+        let mut members = join_all(members).await;
+        // A member without a state is in no membership, and has no vote.
+        if status.members.iter().all(|member| member.id != own) {
+            members.push(json!({
+                "id": hex(own), "name": "", "learner": true, "clientURLs": [], "peerURLs": [],
+                "up": true, "why": "", "report": report(&self.metrics),
+            }));
+        }
+        let alarms = status
+            .alarms
+            .iter()
+            .map(|alarm| json!({ "member": hex(alarm.member_id), "alarm": alarm.alarm.name() }));
+        let mut description = json!({
+            "now": SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
             "id": hex(status.cluster_id), "member": hex(status.member_id), "leader": hex(status.leader),
             "heldLeases": status.held_leases,
             "migrating": status.is_limited(Limit::Migration), "alarms": alarms.collect::<Vec<_>>(), "members": members,
             "stages": latency::stages(&self.metrics.encode()),
-        })
+        });
+        let cluster = Cluster::deserialize(&description).expect("a peer's unreadable report is skipped");
+        description["diagnosis"] = json!(diagnose(&cluster));
+        description
     }
 }

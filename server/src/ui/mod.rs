@@ -35,10 +35,9 @@ use http::{HeaderValue, Request, StatusCode, header};
 use tokio::sync::{Semaphore, watch};
 use tower::ServiceExt as _;
 
-use self::cluster::ClusterView;
+pub(crate) use self::cluster::ClusterView;
 pub(crate) use self::report::report;
 use crate::config::Config;
-use crate::driver::Peers;
 use crate::metrics::Metrics;
 use crate::views::StoreViews;
 
@@ -62,12 +61,11 @@ impl Ui {
     /// Creates the status page; `None` if it is disabled.
     pub(crate) fn new(
         config: &Config,
-        peers: &Arc<Peers>,
+        cluster: Arc<ClusterView>,
         status: &watch::Receiver<Status>,
         metrics: &Arc<Metrics>,
         views: StoreViews,
     ) -> Option<Self> {
-        let cluster = Arc::new(ClusterView::new(peers.clone(), status.clone(), metrics.clone()));
         let hosts = config.advertise_client_urls.iter().map(|url| url.host.clone()).collect();
         config.enable_ui.then(|| Self {
             page: WebPage { path: PATH, writable: config.ui_writable, hosts },

@@ -1,7 +1,7 @@
-//! The JSON report in which a member describes itself to the status page.
+//! The JSON report in which a member describes itself to the status page and to the diagnosis.
 //!
-//! The page may be older or newer than the reporting member, so it must tolerate missing fields. All values
-//! come from counters that the member keeps anyway.
+//! A reader may be older or newer than the reporting member, so it must tolerate missing fields.
+//! `cairn_diagnosis::Report` describes the fields that the diagnosis reads. A report never waits for the node or a disk.
 
 use std::sync::LazyLock;
 use std::time::Instant;
@@ -27,6 +27,7 @@ pub(crate) fn report(metrics: &Metrics) -> Value {
             json!({ "usage": expiring.usage, "subject": expiring.certificate.subject, "days": expiring.days })
         })
         .collect();
+    let (recent, surroundings) = metrics.recent();
     json!({
         "at": at,
         "version": version::CAIRN_VERSION,
@@ -53,5 +54,15 @@ pub(crate) fn report(metrics: &Metrics) -> Value {
         "archive": metrics.archive().report(),
         "backup": metrics.backups().report(),
         "certificates": certificates,
+        "leaseTtl": status.lease_counts.ttl_seconds.checked_div(status.lease_counts.granted).unwrap_or(0),
+        "slowWatchers": status.slow_watchers,
+        "foreignPeers": status.foreign_peers.len(),
+        "repairs": metrics.damage().repairs(),
+        "unverified": metrics.shadow().is_unverified(),
+        "autoCompaction": surroundings.auto_compaction,
+        "heartbeatMs": surroundings.heartbeat_ms,
+        "uptime": surroundings.uptime.as_secs(),
+        "volume": surroundings.volume,
+        "recent": recent,
     })
 }

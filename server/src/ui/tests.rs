@@ -92,9 +92,9 @@ async fn the_page_is_complete_and_loads_no_foreign_resources() {
     }
     files.sort();
     let expected = [
-        "advice.js",
         "api.js",
         "app.js",
+        "cluster.js",
         "dom.js",
         "icon.svg",
         "key.js",

@@ -83,7 +83,7 @@ fn expected(path: &str, v2: bool) -> Vec<(&'static str, Caller)> {
         "/members" | "/cairn/messages" | "/proxy/health" | "/proxy/metrics" | "/v2/config/local/proxy" => {
             vec![("GET", Anonymous)]
         }
-        "/ui/api/status" => vec![("GET", Limited)],
+        "/ui/api/status" | "/diagnosis" => vec![("GET", Limited)],
         "/ui/api/groups" | "/ui/api/changes" => vec![("POST", Root)],
         "/shadow" => vec![("GET", Anonymous)],
         "/shadow/compare" => vec![("POST", Root)],

@@ -1,0 +1,133 @@
+//! Collects the reports of all members, starting from the operator's endpoints.
+//!
+//! The survey has three rounds, each of which asks its members concurrently. A healthy cluster of this release needs
+//! only the first.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use cairn_client::advertised;
+use cairn_core::error::Error;
+use cairn_core::url::has_url;
+use cairn_diagnosis::{Cluster, Endpoint, Member, Report, Source};
+use futures::future::join_all;
+
+use super::visit::{Access, Failure, Visit};
+use crate::client::{Client, urls};
+use crate::error::{CtlError, EXIT_BAD_CONNECTION, Outcome};
+
+pub(super) async fn run(client: &Client) -> Outcome<Cluster> {
+    let given = urls(client.endpoints().await?, client.global.is_secure());
+    if given.is_empty() {
+        return Err(CtlError::new(EXIT_BAD_CONNECTION, "etcdclient: no available endpoints"));
+    }
+    let dialer = client.global.tls.dialer()?;
+    let anonymous = Access { dialer: &dialer, credentials: None, timeout: client.global.command_timeout };
+    let access = Access { credentials: client.credentials().await?, ..anonymous };
+
+    let visits = join_all(given.iter().map(|url| Visit::new(access, url))).await;
+    let is_denied = |visit: &Visit| matches!(visit.failure, Some(Failure::Refused(Error::AuthFailed)));
+    if visits.iter().any(is_denied) && visits.iter().all(|visit| visit.failure.is_some()) {
+        return Err(CtlError::new(EXIT_BAD_CONNECTION, Error::AuthFailed.to_string()));
+    }
+    let (mut visits, silent): (Vec<_>, Vec<_>) = visits.into_iter().partition(|it| it.member_id().is_some());
+    let foreign_endpoints = take_foreign(&mut visits);
+
+    let cluster = merge(&visits);
+    let is_visited =
+        |member: &Member| visits.iter().any(|visit| visit.member_id().as_ref() == Some(&member.id));
+    let others = cluster.members.iter().filter(|member| !is_described(member) && !is_visited(member));
+    let found = join_all(others.map(|member| visit_advertised(anonymous, &cluster, member, &given))).await;
+    visits.extend(found.into_iter().flatten());
+
+    let cluster = merge(&visits);
+    let needs_metrics =
+        |visit: &Visit| !visit.member_id().and_then(|id| cluster.find(&id)).is_some_and(is_described);
+    join_all(visits.iter_mut().filter(|visit| needs_metrics(visit)).map(|visit| visit.observe(anonymous)))
+        .await;
+
+    let silent_endpoints =
+        silent.iter().map(|it| Endpoint { url: it.url.clone(), why: reason(it) }).collect();
+    Ok(Cluster { silent_endpoints, foreign_endpoints, ..merge(&visits) })
+}
+
+/// Returns whether the member itself has reported all that the diagnosis uses.
+fn is_described(member: &Member) -> bool {
+    member.report.as_ref().is_some_and(is_complete)
+}
+
+fn is_complete(report: &Report) -> bool {
+    report.source == Source::Member && report.recent.is_some()
+}
+
+fn reason(visit: &Visit) -> String {
+    match &visit.failure {
+        Some(Failure::Refused(Error::UserEmpty)) => "the cluster requires a login, so add --user".to_owned(),
+        Some(failure) => failure.to_string(),
+        None => "the endpoint is a proxy".to_owned(),
+    }
+}
+
+/// Removes the visits that do not belong to the cluster of most endpoints, or else of the first one.
+fn take_foreign(visits: &mut Vec<Visit>) -> Vec<Endpoint> {
+    let ids: Vec<String> = visits.iter().filter_map(Visit::cluster_id).collect();
+    let commonest = ids.iter().rev().max_by_key(|id| ids.iter().filter(|other| other == id).count());
+    let Some(expected) = commonest else { return Vec::new() };
+    let foreign = visits.extract_if(.., |visit| visit.cluster_id().is_some_and(|id| id != *expected));
+    let describe = |visit: Visit| {
+        let why =
+            format!("Its cluster ID is {} instead of {expected}.", visit.cluster_id().unwrap_or_default());
+        Endpoint { url: visit.url, why }
+    };
+    foreign.map(describe).collect()
+}
+
+/// Visits a member at its advertised URLs, which may lead elsewhere from this host.
+async fn visit_advertised(
+    access: Access<'_>,
+    cluster: &Cluster,
+    member: &Member,
+    given: &[String],
+) -> Option<Visit> {
+    let usable =
+        member.client_urls.iter().filter(|url| !has_url(given, url) && advertised::is_usable(url, given));
+    join_all(usable.map(|url| Visit::new(access, url))).await.into_iter().find(|visit| {
+        let is_foreign = visit.cluster_id().is_some_and(|id| !cluster.id.is_empty() && id != cluster.id);
+        visit.member_id().as_ref() == Some(&member.id) && !is_foreign
+    })
+}
+
+/// Takes the membership and the alarms from the most current view, and each member's fullest report from any view.
+fn merge(visits: &[Visit]) -> Cluster {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let views: Vec<(&Visit, Cluster)> =
+        visits.iter().filter_map(|visit| Some((visit, visit.view(now)?))).collect();
+    let applied = |view: &Cluster| Some(view.find(&view.member)?.report.as_ref()?.applied);
+    let best = views.iter().max_by_key(|(visit, view)| (visit.has_membership(), applied(view)));
+    let Some((source, mut cluster)) = best.cloned() else { return Cluster::default() };
+    // The members' timestamps are best compared with a member's clock.
+    if cluster.now == 0 {
+        cluster.now = now;
+    }
+    for member in &mut cluster.members {
+        let copies: Vec<&Member> = views.iter().filter_map(|(_, view)| view.find(&member.id)).collect();
+        let reports = copies.iter().filter_map(|copy| copy.report.as_ref());
+        member.report = reports.max_by_key(|it| (is_complete(it), it.recent.is_some(), it.applied)).cloned();
+        if let Some(reached) = copies.iter().find(|copy| copy.up) {
+            member.up = true;
+            member.why.clone_from(&reached.why);
+        }
+        if !source.has_membership() {
+            member.learner = copies.iter().any(|copy| copy.learner);
+            if let Some((visit, _)) = views.iter().find(|(_, view)| view.member == member.id) {
+                member.name.clone_from(&visit.url);
+            }
+        }
+    }
+    if !source.has_membership() {
+        cluster.unchecked.push(format!(
+            "The members' names and roles, which no endpoint has listed ({}).",
+            reason(source)
+        ));
+    }
+    cluster
+}

@@ -1,0 +1,240 @@
+//! The findings about the membership, the quorum, the leader and broken links.
+
+use std::collections::BTreeMap;
+
+use cairn_core::node::condition::{Condition, Contact, Database, Disk, Log, Pace, Standing};
+use cairn_core::url::has_url;
+
+use super::modes::{self, condition};
+use crate::finding::Severity::{Critical, Notice, Warning};
+use crate::finding::{Finding, Kind};
+use crate::report::{Cluster, Member};
+use crate::text::{list, plural};
+
+const MEMBER_LIST: &str = "cairnctl member list -w table";
+/// A member may lack this many entries, and those of `REPORT_SKEW`.
+const LAG_ENTRIES_MAX: f64 = 5000.0;
+/// The reports of one diagnosis can be this many seconds apart.
+const REPORT_SKEW: f64 = 15.0;
+const ELECTIONS_MIN: u64 = 4;
+
+pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
+    let mut found = endpoints(cluster);
+    // A member without a state knows nothing about the others.
+    if cluster.voters().next().is_none() {
+        return found;
+    }
+    found.extend(availability(cluster));
+    found.extend(stragglers(cluster));
+    found.extend(links(cluster));
+    found.extend(other_history(cluster));
+    found.extend(elections(cluster));
+    found.extend(membership(cluster));
+    found
+}
+
+/// Returns the number of working voters beyond a quorum, or `None` if they are no quorum.
+pub(crate) fn spare_voters(cluster: &Cluster) -> Option<usize> {
+    cluster.voters().filter(|member| works(member)).count().checked_sub(cluster.quorum())
+}
+
+/// Returns whether a member can help to commit a write.
+pub(super) fn works(member: &Member) -> bool {
+    let Some(report) = &member.report else { return member.up };
+    let Condition { database, log, disk, pace, contact, .. } = condition(report);
+    report.has_leader()
+        && matches!(database, Database::Intact | Database::CatchingUp)
+        && log == Log::Intact
+        && disk == Disk::Free
+        && matches!(pace, Pace::Steady | Pace::Lagging)
+        && !matches!(contact, Contact::NoQuorum | Contact::CutOff)
+}
+
+fn endpoints(cluster: &Cluster) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for endpoint in &cluster.foreign_endpoints {
+        let title = format!("{} belongs to another cluster", endpoint.url);
+        let finding = Finding::new(Kind::OtherCluster, Critical, title).evidence(&endpoint.why).advice(
+            "Clients with these endpoints see two sets of data. Correct the endpoints, or stop the member if it \
+             has started without its data.",
+        );
+        found.push(finding.command("cairnctl endpoint status -w json"));
+    }
+    for endpoint in &cluster.silent_endpoints {
+        let owner = cluster.members.iter().find(|member| has_url(&member.client_urls, &endpoint.url));
+        if owner.is_some_and(|member| !member.up) {
+            continue;
+        }
+        let severity = if cluster.members.is_empty() { Critical } else { Warning };
+        let finding = Finding::new(Kind::EndpointDown, severity, format!("{} does not respond", endpoint.url))
+            .on(owner)
+            .evidence(format!("The request failed: {}.", endpoint.why))
+            .advice(
+                "Check that the member runs, and check --endpoints, --cacert, --cert and --key. A member that has \
+                 found no quorum since its start answers only at its --listen-metrics-urls.",
+            );
+        found.push(finding.command("cairnctl doctor --endpoints OTHER_URL"));
+    }
+    found
+}
+
+fn availability(cluster: &Cluster) -> Vec<Finding> {
+    let voters = cluster.voters().count();
+    let missing: Vec<&Member> = cluster.voters().filter(|member| !member.up).collect();
+    let up = voters - missing.len();
+    let has_quorum = up >= cluster.quorum();
+    let counts = format!(
+        "The quorum is {} of {}, with {up} reachable.",
+        cluster.quorum(),
+        plural(voters as u64, "voter")
+    );
+    if !has_quorum && !missing.is_empty() && !cluster.has_leader() {
+        let names = list(missing.iter().map(|member| member.label()));
+        let title = format!("There is no quorum without {names}, and writes fail");
+        let finding = Finding::new(Kind::NoQuorum, Critical, title).on(missing).evidence(counts).advice(format!(
+            "Start {names}, and check the network: members that run may have a quorum of their own. Only if a \
+             majority is permanently lost, stop the survivors and run cairnctl recover on their data."
+        ));
+        return vec![finding.command("systemctl status cairn")];
+    }
+    let down = cluster.members.iter().filter(|member| !member.up);
+    let mut found: Vec<Finding> =
+        down.map(|member| member_down(member, has_quorum).evidence(&counts)).collect();
+    if !cluster.has_leader() && cluster.reports().next().is_some() {
+        let finding = Finding::new(Kind::NoLeader, Critical, "There is no leader, and writes fail")
+            .evidence(counts)
+            .advice(
+                "An election takes a few seconds. If this one lasts, check the routes, firewalls and peer \
+             certificates between the members, and their disks.",
+            );
+        found.push(finding.command("cairnctl doctor"));
+    }
+    found
+}
+
+fn member_down(member: &Member, has_quorum: bool) -> Finding {
+    let name = member.label();
+    if member.name.is_empty() {
+        return Finding::new(Kind::MemberDown, Warning, format!("Member {name} has never started"))
+            .on([member])
+            .advice("Start the member, or remove it if it was added by mistake.")
+            .command(MEMBER_LIST);
+    }
+    let finding = Finding::new(Kind::MemberDown, Warning, format!("{name} is unreachable"))
+        .on([member])
+        .evidence(format!("The member does not respond: {}.", member.why))
+        .command("systemctl status cairn");
+    let advice = format!("On the host of {name}, start the member, or check its log and its network.");
+    if has_quorum {
+        finding
+            .advice(format!("{advice} Replace the member only if its data is lost."))
+            .command(format!("cairnctl member replace {} NEW_NAME --peer-urls=URL", member.argument()))
+    } else {
+        finding.advice(format!("{advice} The membership cannot change without a quorum."))
+    }
+}
+
+/// Finds the members that do not keep up although no mode says so, as with etcd.
+fn stragglers(cluster: &Cluster) -> Vec<Finding> {
+    let committed = cluster.reports().map(|(_, report)| report.committed).max().unwrap_or(0);
+    let rate = cluster.recent().map(|(_, _, recent)| recent.entry_rate).fold(0.0, f64::max);
+    let mut found = Vec::new();
+    for (member, report) in cluster.reports() {
+        if report.modes.iter().any(|mode| Some(mode.as_str()) != Standing::Learner.name()) {
+            continue;
+        }
+        let lag = committed.saturating_sub(report.applied);
+        if cluster.has_leader() && !report.has_leader() {
+            found.push(modes::cut_off(member.label()).on([member]));
+        } else if report.applied > 0 && lag as f64 > LAG_ENTRIES_MAX + REPORT_SKEW * rate {
+            let evidence = format!("The member has not applied {lag} committed entries.");
+            found.push(modes::behind(member.label()).on([member]).evidence(evidence));
+        }
+    }
+    found
+}
+
+/// Returns one finding for each pair of running members whose link is down in either direction.
+fn links(cluster: &Cluster) -> Vec<Finding> {
+    let mut found = BTreeMap::new();
+    for (member, report) in cluster.reports() {
+        let relayed = report.relays.iter().map(|(peer, via)| {
+            let via = cluster.find(via).map_or("Another member", Member::label);
+            (peer, format!("{via} relays their messages."))
+        });
+        let broken =
+            report.disconnected.iter().map(|peer| (peer, "Both run without a connection.".to_owned()));
+        for (peer, evidence) in relayed.chain(broken) {
+            let Some(peer) = cluster.find(peer).filter(|peer| peer.up) else { continue };
+            let title = format!("The link between {} is down", list([member.label(), peer.label()]));
+            let finding = Finding::new(Kind::LinkDown, Warning, &title)
+                .on([member, peer])
+                .evidence(evidence)
+                .advice("Check the routes, firewalls and peer certificates between the two peer URLs.");
+            found.insert(title, finding.command(MEMBER_LIST));
+        }
+    }
+    found.into_values().collect()
+}
+
+fn other_history(cluster: &Cluster) -> Option<Finding> {
+    let witnesses = cluster.reports().filter(|(_, report)| report.foreign_peers > 0);
+    let names = list(witnesses.map(|(member, _)| member.label()));
+    (!names.is_empty()).then(|| {
+        Finding::new(Kind::OtherHistory, Critical, "Members with this cluster's ID have different data")
+            .evidence(format!("Peers of another history have contacted {names}."))
+            .advice(
+                "One side was wiped, restored, forced or rolled back. Replace no member before you have compared \
+                 the data of both sides.",
+            )
+    })
+}
+
+fn elections(cluster: &Cluster) -> Option<Finding> {
+    let (member, _, recent) = cluster.recent().max_by_key(|(_, _, recent)| recent.elections)?;
+    let severity = if recent.latest_elections > 0 { Warning } else { Notice };
+    (recent.elections >= ELECTIONS_MIN).then(|| {
+        Finding::new(Kind::FrequentElections, severity, "The leader changes often")
+            .evidence(format!("{} has seen {} changes within 15 minutes.", member.label(), recent.elections))
+            .advice(
+                "Unless members were restarted, heartbeats are late. Check the CPUs, the disks and the network, or \
+                 raise --election-timeout.",
+            )
+    })
+}
+
+fn membership(cluster: &Cluster) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for member in cluster.members.iter().filter(|member| member.learner && member.up) {
+        // A conversion promotes its own learners, and a member outside the membership cannot be promoted.
+        let modes = member.report.as_ref().map(condition).unwrap_or_default();
+        if modes.changeover.name().is_some() || !matches!(modes.standing, Standing::Voter | Standing::Learner)
+        {
+            continue;
+        }
+        let finding = Finding::new(Kind::Learner, Notice, format!("{} is a learner", member.label()))
+            .on([member])
+            .evidence("A learner does not vote.")
+            .advice("Promote the member once it has caught up.");
+        found.push(finding.command(format!("cairnctl member promote {}", member.argument())));
+    }
+    let voters = cluster.voters().count();
+    if voters.is_multiple_of(2) {
+        let finding = Finding::new(Kind::EvenVoters, Notice, "The number of voters is even")
+            .evidence(format!("{voters} voters survive no more failures than {}.", voters - 1))
+            .advice("Add or remove a member.");
+        found.push(finding.command(MEMBER_LIST));
+    }
+    let mut versions = BTreeMap::<&str, Vec<&str>>::new();
+    for (member, report) in cluster.reports().filter(|(_, report)| !report.version.is_empty()) {
+        versions.entry(&report.version).or_default().push(member.label());
+    }
+    if versions.len() > 1 {
+        let finding = Finding::new(Kind::MixedVersions, Notice, "The members run different releases")
+            .advice("Finish the upgrade. New features wait for the last member.");
+        let sentences =
+            versions.into_iter().map(|(version, names)| format!("{version} runs on {}.", list(names)));
+        found.push(sentences.fold(finding, Finding::evidence));
+    }
+    found
+}

@@ -1,0 +1,27 @@
+//! The rules of the diagnosis, by topic. `docs/doctor.md` lists their thresholds, and `docs/alerts.yaml` has their alerts.
+
+mod alarms;
+mod clients;
+mod members;
+mod modes;
+mod space;
+mod speed;
+mod upkeep;
+
+pub(crate) use self::members::spare_voters;
+use crate::finding::Finding;
+use crate::report::Cluster;
+
+/// Returns all findings, in no particular order.
+pub(crate) fn run(cluster: &Cluster) -> Vec<Finding> {
+    let checks = [
+        alarms::check,
+        clients::check,
+        members::check,
+        modes::check,
+        space::check,
+        speed::check,
+        upkeep::check,
+    ];
+    checks.iter().flat_map(|check| check(cluster)).collect()
+}

@@ -1,0 +1,202 @@
+//! The findings about space: the quota, the volumes, the history and free blocks.
+
+use cairn_core::api::AlarmKind;
+use cairn_core::node::condition::Disk;
+
+use super::modes::condition;
+use crate::finding::Severity::{Critical, Notice, Warning};
+use crate::finding::{Finding, Kind, Severity};
+use crate::report::{Cluster, Member, Report};
+use crate::text::{duration, list, size};
+
+const HOUR: f64 = 3600.0;
+/// Less history is not worth a finding, unless the quota is small.
+const HISTORY_BYTES_MIN: u64 = 32 << 20;
+/// With this many uncompacted revisions, their ratio to the keys estimates the history from before the member's start.
+const REVISIONS_MIN: i64 = 100_000;
+/// A compaction within this time shows that some program compacts. Kubernetes does so every five minutes.
+const COMPACTION_AGE_MIN: f64 = 900.0;
+const FRAGMENTED_BYTES_MIN: u64 = 100 << 20;
+
+pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
+    let quota = quota(cluster);
+    let is_short = quota.as_ref().is_some_and(|finding| finding.severity > Notice);
+    let mut found = Vec::from_iter(history(cluster, is_short));
+    found.extend(quota.filter(|_| !has_alarm(cluster)));
+    found.extend(cluster.reports().filter_map(|(member, report)| volume(member, report)));
+    found.extend(fragmentation(cluster));
+    found
+}
+
+/// A member's use of its quota.
+pub(super) struct Usage<'a> {
+    member: &'a Member,
+    report: &'a Report,
+}
+
+impl Usage<'_> {
+    pub(super) fn share(&self) -> f64 {
+        self.report.charged_bytes() as f64 / self.report.quota as f64
+    }
+
+    pub(super) fn describe(&self) -> String {
+        let used = size(self.report.charged_bytes());
+        let quota = size(self.report.quota.unsigned_abs());
+        format!("The database of {} uses {used} of its quota of {quota}.", self.member.label())
+    }
+}
+
+/// Returns the member that is nearest to its quota. That member stops the writes of all.
+pub(super) fn fullest(cluster: &Cluster) -> Option<Usage<'_>> {
+    let limited = cluster.reports().filter(|(_, report)| report.quota > 0);
+    limited.map(|(member, report)| Usage { member, report }).max_by(|a, b| a.share().total_cmp(&b.share()))
+}
+
+/// Appends the commands that show the use of the space, and free the history.
+pub(super) fn with_compaction(finding: Finding, cluster: &Cluster) -> Finding {
+    let revision = cluster.reports().map(|(_, report)| report.revision).max().unwrap_or(0);
+    let mut finding = finding.command("cairnctl top space --once");
+    // A second compaction at the same revision would fail.
+    if cluster.reports().all(|(_, report)| report.compacted < revision) {
+        finding = finding.command(format!("cairnctl compact --physical --command-timeout 10m {revision}"));
+    }
+    finding = finding.command("cairnctl defrag --cluster --command-timeout 10m");
+    if has_alarm(cluster) { finding.command("cairnctl alarm disarm") } else { finding }
+}
+
+fn has_alarm(cluster: &Cluster) -> bool {
+    cluster.alarms.iter().any(|alarm| alarm.alarm == AlarmKind::NoSpace.name())
+}
+
+/// Returns the severity and the seconds until `free` bytes are used up, if that takes less than a day. Growth far
+/// from the limit is usually an import or the time before the first compaction.
+fn forecast(free: u64, growth: f64, is_near: bool) -> Option<(Severity, f64)> {
+    let seconds = free as f64 / growth;
+    let urgent = if is_near { 4.0 * HOUR } else { HOUR / 4.0 };
+    (growth > 0.0 && seconds < 24.0 * HOUR)
+        .then_some((if seconds < urgent { Warning } else { Notice }, seconds))
+}
+
+fn describe_growth(growth: f64) -> String {
+    if growth > 0.0 {
+        format!("The use grows by {} a minute.", size((growth * 60.0) as u64))
+    } else {
+        String::new()
+    }
+}
+
+fn quota(cluster: &Cluster) -> Option<Finding> {
+    let usage = fullest(cluster)?;
+    let report = usage.report;
+    // A member that catches up grows faster than the cluster's data.
+    let leader = cluster.leader().and_then(|leader| leader.report.as_ref()?.recent.as_ref());
+    let growth = leader.or(report.recent.as_ref()).map_or(0.0, |recent| recent.db_growth);
+    let free = report.quota.unsigned_abs().saturating_sub(report.charged_bytes());
+    let forecast = forecast(free, growth, usage.share() >= 0.5);
+    let by_level = match usage.share() {
+        0.95.. => Some(Critical),
+        0.8.. => Some(Warning),
+        _ => None,
+    };
+    let severity = by_level.max(forecast.map(|(severity, _)| severity))?;
+    let title = match forecast {
+        Some((_, seconds)) => format!("The database reaches its quota in about {}", duration(seconds)),
+        None => "The database has nearly reached its quota".to_owned(),
+    };
+    let finding = Finding::new(Kind::QuotaLow, severity, title)
+        .evidence(usage.describe())
+        .evidence(describe_growth(growth))
+        .advice(
+            "Writes stop at the quota. Find the prefix that takes the space. Compact if that space is history; \
+             otherwise delete keys, or raise --quota-backend-bytes.",
+        );
+    Some(with_compaction(finding, cluster))
+}
+
+fn history(cluster: &Cluster, is_short: bool) -> Option<Finding> {
+    let age = cluster.recent().filter_map(|(_, _, recent)| recent.compaction_age).reduce(f64::min);
+    // Only the leader compacts automatically.
+    let is_automatic = match cluster.leader().and_then(|leader| leader.report.as_ref()) {
+        Some(leader) => leader.auto_compaction,
+        None => cluster.reports().any(|(_, report)| report.auto_compaction),
+    };
+    if is_automatic || age.is_some_and(|age| age < COMPACTION_AGE_MIN) {
+        return None;
+    }
+    let (_, report, _) = cluster.recent().max_by_key(|(_, report, _)| history_bytes(report))?;
+    let bytes = history_bytes(report);
+    let is_large = report.quota > 0 && bytes >= report.quota.unsigned_abs() / 4;
+    if bytes < report.db_size_in_use / 2 || (bytes < HISTORY_BYTES_MIN && !is_large) {
+        return None;
+    }
+    let unchanged_for = age.unwrap_or(report.uptime as f64);
+    let last = match report.compacted {
+        ..=0 => "The cluster has never been compacted.".to_owned(),
+        revision => format!(
+            "The last compaction, at revision {revision}, is at least {} old.",
+            duration(unchanged_for)
+        ),
+    };
+    // A member that has just started has had no chance to see a compaction.
+    if report.compacted > 0 && unchanged_for < COMPACTION_AGE_MIN {
+        return None;
+    }
+    let severity = if is_short || is_large || unchanged_for > 25.0 * HOUR { Warning } else { Notice };
+    let finding = Finding::new(
+        Kind::NoCompaction,
+        severity,
+        "Old revisions fill the database, and no compaction removes them",
+    )
+    .evidence(format!(
+        "About {} of the {} in use are history. {last}",
+        size(bytes),
+        size(report.db_size_in_use)
+    ))
+    .advice(
+        "Compact the history, unless clients need the old revisions. Then start the members with \
+             --auto-compaction-retention=1h.",
+    );
+    Some(with_compaction(finding, cluster))
+}
+
+fn history_bytes(report: &Report) -> u64 {
+    let observed = report.recent.as_ref().map_or(0, |recent| recent.history_bytes);
+    let revisions = report.revision.saturating_sub(report.compacted.max(0));
+    let share = if revisions >= REVISIONS_MIN { 1.0 - report.keys as f64 / revisions as f64 } else { 0.0 };
+    observed.max((share * report.db_size_in_use as f64) as u64).min(report.db_size_in_use)
+}
+
+fn volume(member: &Member, report: &Report) -> Option<Finding> {
+    let volume = report.volume.filter(|_| condition(report).disk == Disk::Free)?;
+    let growth = report.recent.as_ref().map_or(0.0, |recent| recent.disk_growth);
+    let forecast = forecast(volume.free, growth, volume.free < volume.size / 5);
+    // A defragmentation and a snapshot from the leader need room for a second database.
+    let is_low = volume.free < volume.size / 10 && volume.free < report.db_size.max(1 << 30);
+    let severity = is_low.then_some(Warning).max(forecast.map(|(severity, _)| severity))?;
+    let name = member.label();
+    let title = match forecast {
+        Some((_, seconds)) => format!("The disk of {name} is full in about {}", duration(seconds)),
+        None => format!("The disk of {name} is nearly full"),
+    };
+    let finding = Finding::new(Kind::DiskLow, severity, title)
+        .on([member])
+        .evidence(format!("{} of {} are free.", size(volume.free), size(volume.size)))
+        .evidence(describe_growth(growth))
+        .evidence(format!("The database takes {}.", size(report.db_size)))
+        .advice(format!("On the host of {name}, enlarge the volume or remove other files from it."));
+    Some(finding.command("df -h DATA_DIR"))
+}
+
+fn fragmentation(cluster: &Cluster) -> Option<Finding> {
+    let free = |report: &Report| report.db_size.saturating_sub(report.db_size_in_use);
+    let is_sparse =
+        |it: &Report| it.db_size_in_use > 0 && free(it) > it.db_size_in_use.max(FRAGMENTED_BYTES_MIN);
+    let (members, reports): (Vec<_>, Vec<_>) = cluster.reports().filter(|(_, it)| is_sparse(it)).unzip();
+    let worst = reports.into_iter().max_by_key(|report| free(report))?;
+    let title = format!("Most of the database file is free on {}", list(members.iter().map(|it| it.label())));
+    let finding = Finding::new(Kind::Fragmented, Notice, title)
+        .on(members)
+        .evidence(format!("{} of {} are free.", size(free(worst)), size(worst.db_size)))
+        .advice("New data reuses that space. Defragment to return it to the file system.");
+    Some(finding.command("cairnctl defrag --cluster --command-timeout 10m"))
+}

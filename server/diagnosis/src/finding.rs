@@ -1,0 +1,196 @@
+//! Findings, their kinds, and their order.
+
+use std::cmp::Reverse;
+
+use serde::Serialize;
+
+use crate::report::Member;
+use crate::text::printable;
+
+/// The command of a finding that has no better one.
+const OVERVIEW: &str = "cairnctl endpoint status --cluster -w table";
+
+/// How urgent a finding is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// The cluster is healthy, and the fact is worth knowing.
+    Notice,
+    /// The cluster serves its clients, but it is slow, has lost redundancy, or will fail without a repair.
+    Warning,
+    /// Requests fail, a running member cannot work, or data is at risk.
+    Critical,
+}
+
+macro_rules! kinds {
+    ($($kind:ident $page:literal,)*) => {
+        /// What a finding is about. Causes precede their consequences. The serialized names are API.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+        #[serde(rename_all = "snake_case")]
+        #[allow(missing_docs)]
+        pub enum Kind {
+            $($kind,)*
+        }
+
+        impl Kind {
+            /// All kinds.
+            pub const ALL: &[Self] = &[$(Self::$kind,)*];
+
+            pub(crate) fn manual(self) -> &'static str {
+                match self {
+                    $(Self::$kind => concat!("docs/", $page, ".md"),)*
+                }
+            }
+        }
+    };
+}
+
+kinds! {
+    OtherCluster "members",
+    OtherHistory "refusals",
+    CertificateExpired "tls",
+    DiskFull "alarms",
+    DatabaseDamaged "damage",
+    LogDamaged "damage",
+    Diverged "shadow",
+    Corrupt "alarms",
+    DiskHangs "guarantees",
+    NoQuorum "members",
+    MemberDown "members",
+    MemberCutOff "guarantees",
+    LinkDown "guarantees",
+    SlowDisk "tuning",
+    SlowLink "tuning",
+    NoLeader "tuning",
+    EndpointDown "doctor",
+    LeaseLeak "leases",
+    NoCompaction "alarms",
+    NoSpace "alarms",
+    QuotaLow "alarms",
+    DiskLow "alarms",
+    SlowReads "top",
+    Overloaded "top",
+    StuckWatcher "top",
+    RequestsRefused "tuning",
+    MemberBehind "guarantees",
+    FrequentElections "tuning",
+    ArchiveFailing "backup",
+    ArchiveBehind "backup",
+    ArchiveGap "backup",
+    BackupFailed "backup",
+    BackupMissing "backup",
+    BackupCommandFailed "backup",
+    ArchiveUnverified "backup",
+    CertificateExpires "tls",
+    ConversionUnverified "shadow",
+    Migration "migration",
+    HeldLeases "migration",
+    MemberRemoved "members",
+    UnknownAlarm "alarms",
+    UnknownMode "monitoring",
+    DatabaseRepaired "damage",
+    Fragmented "alarms",
+    Conversion "conversion",
+    MemberStarting "monitoring",
+    Learner "members",
+    EvenVoters "members",
+    MixedVersions "upgrading",
+}
+
+impl Kind {
+    /// Returns the critical findings that a warning of this kind can cause.
+    fn consequences(self) -> &'static [Self] {
+        match self {
+            Self::DiskFull => &[Self::NoSpace, Self::NoLeader],
+            Self::LogDamaged | Self::LinkDown | Self::SlowDisk | Self::SlowLink | Self::MemberDown => {
+                &[Self::NoLeader]
+            }
+            Self::NoCompaction => &[Self::NoSpace, Self::QuotaLow],
+            Self::ArchiveFailing => &[Self::ArchiveBehind],
+            _ => &[],
+        }
+    }
+}
+
+/// One problem, or one fact that is worth knowing.
+#[derive(Clone, Debug, Serialize)]
+pub struct Finding {
+    /// What the finding is about.
+    pub kind: Kind,
+    /// How urgent the finding is.
+    pub severity: Severity,
+    /// The names of the members at fault; empty if the finding concerns the whole cluster.
+    pub members: Vec<String>,
+    /// The finding in one line.
+    pub title: String,
+    /// The figures or the states behind the finding.
+    pub evidence: String,
+    /// What the operator should do.
+    pub advice: String,
+    /// The next commands, in their order. Words in capitals are placeholders.
+    pub commands: Vec<String>,
+    /// The page of the manual with the details.
+    pub manual: &'static str,
+}
+
+impl Finding {
+    pub(crate) fn new(kind: Kind, severity: Severity, title: impl Into<String>) -> Self {
+        Self {
+            kind,
+            severity,
+            members: Vec::new(),
+            title: title.into(),
+            evidence: String::new(),
+            advice: String::new(),
+            commands: Vec::new(),
+            manual: kind.manual(),
+        }
+    }
+
+    pub(crate) fn on<'a>(mut self, members: impl IntoIterator<Item = &'a Member>) -> Self {
+        self.members.extend(members.into_iter().map(|member| member.label().to_owned()));
+        self.members.sort();
+        self
+    }
+
+    /// Appends sentences to the evidence.
+    pub(crate) fn evidence(mut self, sentences: impl AsRef<str>) -> Self {
+        self.evidence = format!("{} {}", self.evidence, sentences.as_ref()).trim().to_owned();
+        self
+    }
+
+    pub(crate) fn advice(self, advice: impl Into<String>) -> Self {
+        Self { advice: advice.into(), ..self }
+    }
+
+    /// Appends a command. It must not contain a name or other text from a member.
+    pub(crate) fn command(mut self, command: impl Into<String>) -> Self {
+        self.commands.push(command.into());
+        self
+    }
+
+    /// Leaves only commands that work on the cluster, and makes the texts safe to print.
+    pub(crate) fn finish(&mut self, has_top: bool) {
+        self.commands.retain(|command| has_top || !command.starts_with("cairnctl top"));
+        if self.commands.is_empty() {
+            self.commands.push(OVERVIEW.to_owned());
+        }
+        for text in
+            [&mut self.title, &mut self.evidence, &mut self.advice].into_iter().chain(&mut self.members)
+        {
+            *text = printable(text);
+        }
+    }
+}
+
+/// Sorts the findings. A warning that explains a critical finding becomes critical, so that it stays ahead.
+pub(crate) fn rank(findings: &mut [Finding]) {
+    let critical: Vec<Kind> =
+        findings.iter().filter(|it| it.severity == Severity::Critical).map(|it| it.kind).collect();
+    for finding in findings.iter_mut().filter(|it| it.severity == Severity::Warning) {
+        if finding.kind.consequences().iter().any(|kind| critical.contains(kind)) {
+            finding.severity = Severity::Critical;
+        }
+    }
+    findings.sort_by_cached_key(|it| (Reverse(it.severity), it.kind, it.members.clone()));
+}

@@ -1,0 +1,122 @@
+//! The diagnosis of a cluster, which `cairnctl doctor` and the status page share.
+//!
+//! - `report` has the input: the members, and what each says about itself.
+//! - `trend` turns samples of a member's counters into the recent figures of its report.
+//! - `checks` has the rules, and `finding` their results and their order.
+//!
+//! Invariant: [`diagnose`] depends only on its argument. This crate has no clock and no IO.
+
+mod checks;
+mod finding;
+mod report;
+#[cfg(test)]
+mod tests;
+mod text;
+mod trend;
+
+use serde::Serialize;
+
+pub use crate::finding::{Finding, Kind, Severity};
+pub use crate::report::{
+    Alarm, Archive, BACKUP_GRACE, Backup, Certificate, Cluster, Endpoint, Member, Report, Source, Volume,
+    backup_time,
+};
+use crate::text::{list, plural, printable};
+pub use crate::trend::{Recent, Sample, Timing, Trend};
+
+/// The HTTP path at which a member describes its cluster.
+pub const PATH: &str = "/diagnosis";
+
+/// The result of [`diagnose`]. Its texts have no control characters.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Diagnosis {
+    /// The severity of the first finding.
+    pub severity: Option<Severity>,
+    /// The cluster's state in one or two words.
+    pub verdict: &'static str,
+    /// The reachable members, the leader and the tolerated failures, as sentences.
+    pub summary: String,
+    /// How many more voters may fail before writes stop.
+    pub failures_tolerated: usize,
+    /// The findings, gravest first. A cause precedes its consequences.
+    pub findings: Vec<Finding>,
+    /// What the reports do not allow to check.
+    pub unchecked: Vec<String>,
+}
+
+/// Turns the members' reports into ranked findings.
+pub fn diagnose(cluster: &Cluster) -> Diagnosis {
+    let mut findings = checks::run(cluster);
+    finding::rank(&mut findings);
+    let has_top = cluster.reports().any(|(_, report)| report.has_top());
+    for finding in &mut findings {
+        finding.finish(has_top);
+    }
+    let severity = findings.first().map(|finding| finding.severity);
+    let has = |kind| findings.iter().any(|finding| finding.kind == kind);
+    let unchecked = unchecked(cluster);
+    let verdict = match severity {
+        _ if cluster.members.is_empty() => "Unreachable",
+        Some(Severity::Critical) if has(Kind::NoQuorum) => "Quorum lost",
+        Some(Severity::Critical) => "Alarm",
+        Some(Severity::Warning) if has(Kind::MemberDown) => "Degraded",
+        Some(Severity::Warning) => "Attention",
+        Some(Severity::Notice) | None if unchecked.is_empty() => "Healthy",
+        Some(Severity::Notice) | None => "Healthy as far as checked",
+    };
+    let failures_tolerated = checks::spare_voters(cluster).unwrap_or(0);
+    Diagnosis { severity, verdict, summary: summary(cluster), failures_tolerated, findings, unchecked }
+}
+
+fn summary(cluster: &Cluster) -> String {
+    if cluster.members.is_empty() {
+        return "No endpoint has described a member.".to_owned();
+    }
+    let up = cluster.members.iter().filter(|member| member.up).count();
+    let mut text = format!("{up} of {} reachable.", plural(cluster.members.len() as u64, "member"));
+    if let Some(leader) = cluster.leader().filter(|_| cluster.members.len() > 1) {
+        text += &format!(" The leader is {}.", leader.label());
+    }
+    match checks::spare_voters(cluster) {
+        None => {}
+        Some(0) => text += " The cluster stops if one more voter fails.",
+        Some(spare) => text += &format!(" The cluster survives {}.", plural(spare as u64, "more failure")),
+    }
+    printable(&text)
+}
+
+fn unchecked(cluster: &Cluster) -> Vec<String> {
+    let mut gaps: Vec<(String, Vec<&str>)> = Vec::new();
+    for member in cluster.members.iter().filter(|member| member.up) {
+        let gap = match member.report.as_ref().map(|report| (report.source, report.recent.is_some())) {
+            Some((Source::Member, true)) => continue,
+            Some((Source::Member, false)) => {
+                "sync times, links, free disk space, growth, leases and watchers, which that release does not report"
+            }
+            Some((Source::Metrics, _)) => {
+                "growth, failed backups, recent elections and round trips, which a few seconds of metrics do not show"
+            }
+            Some((Source::OlderMetrics, _)) => {
+                "free disk space, growth, recent elections and round trips, which that release does not report"
+            }
+            Some((Source::EtcdMetrics, _)) => {
+                "hung disks, free disk space, growth, recent elections and round trips, certificates and backups, \
+                 which etcd does not report"
+            }
+            Some((Source::Status, _)) => {
+                "everything except the leader, the alarms and the database's size, because /metrics is not available"
+            }
+            None => &format!("everything except the connection to its peers ({})", member.why),
+        };
+        match gaps.iter_mut().find(|(known, _)| known == gap) {
+            Some((_, members)) => members.push(member.label()),
+            None => gaps.push((gap.to_owned(), vec![member.label()])),
+        }
+    }
+    let is_alone = !cluster.members.is_empty() && cluster.voters().next().is_none();
+    let voters =
+        is_alone.then(|| "The voters, which this member does not know. Ask another member.".to_owned());
+    let gaps = gaps.into_iter().map(|(gap, members)| format!("On {}: {gap}.", list(members)));
+    cluster.unchecked.iter().cloned().chain(voters).chain(gaps).map(|text| printable(&text)).collect()
+}

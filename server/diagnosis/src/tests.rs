@@ -1,0 +1,240 @@
+//! Tests of the rules on made-up reports. The acceptance scenario `incidents` checks them on real clusters.
+
+use std::collections::BTreeSet;
+
+use cairn_core::node::condition::Condition;
+use serde_json::{Value, json};
+
+use super::Severity::{Critical, Notice, Warning};
+use super::*;
+
+const MIB: u64 = 1 << 20;
+/// 2027-01-01T12:00:00Z.
+const NOW: u64 = 1_798_804_800;
+const MANUAL: &str = include_str!("../../../docs/doctor.md");
+const ALERTS: &str = include_str!("../../../docs/alerts.yaml");
+
+/// Returns the healthy members `a`, `b` and `c`, of which `a` leads, after `changes`. A member's ID or `all` changes
+/// reports, null stops a member, and `cluster` changes the rest.
+fn cluster(changes: &Value) -> Cluster {
+    let apply = |target: &mut Value, name: &str| {
+        for (field, value) in changes[name].as_object().into_iter().flatten() {
+            target[field] = value.clone();
+        }
+    };
+    let members = ["a", "b", "c"].map(|id| {
+        let mut report = json!({
+            "version": "0.4.0", "leader": "a", "committed": 90_000, "applied": 90_000, "revision": 5000, "keys": 2000,
+            "dbSize": 100 * MIB, "dbSizeInUse": 90 * MIB, "quota": 2048 * MIB, "uptime": 3600, "heartbeatMs": 100,
+            "volume": { "free": 50_000 * MIB, "size": 100_000 * MIB }, "recent": { "sync": 0.002 },
+        });
+        apply(&mut report, "all");
+        apply(&mut report, id);
+        let up = changes.get(id) != Some(&Value::Null);
+        let learner = report["modes"] == json!(["learner"]);
+        json!({ "id": id, "name": id, "up": up, "learner": learner, "report": up.then_some(report) })
+    });
+    let mut cluster = json!({ "now": NOW, "members": members });
+    apply(&mut cluster, "cluster");
+    serde_json::from_value(cluster).unwrap()
+}
+
+fn name(kind: Kind) -> String {
+    json!(kind).as_str().unwrap().to_owned()
+}
+
+/// Lists the findings, each with `!` for a warning or `!!` for a critical finding, and with its members.
+fn outline(cluster: &Cluster) -> String {
+    let entry = |it: &Finding| {
+        format!("{}{}{}", name(it.kind), [":", "!", "!!"][it.severity as usize], it.members.concat())
+    };
+    diagnose(cluster).findings.iter().map(entry).collect::<Vec<_>>().join(" ")
+}
+
+#[rustfmt::skip]
+fn incidents() -> Vec<(&'static str, Value)> {
+    let modes = |names: &str| json!({ "modes": names.split(' ').collect::<Vec<_>>() });
+    let alarm = |name, member| json!({ "alarms": [{ "alarm": name, "member": member }] });
+    let certificate = |days: i64| json!({ "certificates": [{ "usage": "peer", "subject": "CN=x", "days": days }] });
+    let leaderless = json!({ "leader": "0" });
+    let slow = json!({ "recent": { "sync": 0.4 } });
+    let full = json!({ "dbSizeInUse": 2048 * MIB, "recent": { "historyBytes": 2000 * MIB } });
+    vec![
+        ("member_down!c", json!({ "c": null, "a": { "relays": [["c", "b"]] } })),
+        ("no_quorum!!bc", json!({ "all": leaderless, "a": modes("no_quorum"), "b": null, "c": null })),
+        ("certificate_expired!!a no_quorum!!bc", json!({ "all": leaderless, "a": certificate(-1), "b": null, "c": null })),
+        ("slow_disk!!b no_leader!!", json!({ "all": leaderless, "b": slow })),
+        ("member_cut_off!c", json!({ "c": leaderless })),
+        ("member_cut_off!c", json!({ "c": { "leader": "0", "modes": ["cut_off"] } })),
+        ("link_down!ab", json!({ "a": { "relays": [["b", "c"]] }, "b": { "relays": [["a", "c"]] } })),
+        ("other_history!! member_down!c", json!({ "a": { "foreignPeers": 1 }, "c": null })),
+        ("disk_full!!b", json!({ "b": modes("disk_exhausted log_hangs far_behind") })),
+        ("disk_full!!b no_space!! member_down!c", json!({ "b": modes("disk_on_reserve"), "c": null, "cluster": alarm("NOSPACE", "d15c") })),
+        ("disk_hangs!!b", json!({ "b": modes("log_hangs far_behind") })),
+        ("database_damaged!!b", json!({ "b": modes("database_lost log_under_repair unlisted") })),
+        ("database_damaged!!a corrupt!!a", json!({ "a": modes("database_read_only"), "cluster": alarm("CORRUPT", "a") })),
+        ("log_damaged!b", json!({ "b": modes("log_incomplete behind") })),
+        ("diverged!!b", json!({ "b": { "modes": ["diverged"], "unverified": true } })),
+        ("slow_disk!b member_behind!b", json!({ "b": { "modes": ["behind"], "recent": { "sync": 0.4 } } })),
+        ("slow_disk!b slow_disk!c", json!({ "b": slow, "c": { "recent": { "commit": 8 } } })),
+        ("slow_link!ab", json!({ "a": { "recent": { "roundTrips": { "b": 0.3, "c": 0.001 } } } })),
+        ("slow_link!c", json!({ "c": { "recent": { "roundTrips": { "a": 0.3, "b": 0.3 } } } })),
+        ("member_behind!c", json!({ "c": { "applied": 10 } })),
+        ("frequent_elections!", json!({ "b": { "recent": { "elections": 4, "latestElections": 1 } } })),
+        ("no_compaction!! no_space!!", json!({ "all": full, "cluster": alarm("NOSPACE", "a") })),
+        ("no_compaction!! quota_low!!", json!({ "all": full })),
+        ("no_compaction:", json!({ "all": { "recent": { "historyBytes": 60 * MIB } } })),
+        ("no_compaction!", json!({ "all": { "revision": 500_000, "uptime": 100_000 } })),
+        ("quota_low!", json!({ "b": { "quota": 110 * MIB } })),
+        ("quota_low!", json!({ "all": { "recent": { "dbGrowth": 5 * MIB } } })),
+        ("disk_low!b", json!({ "b": { "volume": { "free": 500 * MIB, "size": 10_000 * MIB } } })),
+        ("disk_low!b", json!({ "b": { "recent": { "diskGrowth": 100 * MIB } } })),
+        ("fragmented:b", json!({ "b": { "dbSize": 2040 * MIB } })),
+        ("lease_leak!", json!({ "all": { "leases": 5000, "leaseTtl": 3600 } })),
+        ("lease_leak!", json!({ "all": { "leases": 1500, "recent": { "surplusLeases": 1200, "leasesKeepRising": true } } })),
+        ("stuck_watcher!b", json!({ "b": { "slowWatchers": 1, "recent": { "watchersSlowFor": 20 } } })),
+        ("slow_reads!b overloaded!b requests_refused!b", json!({ "b": { "recent": { "read": 1, "queue": 1, "refusalRate": 9 } } })),
+        ("archive_failing!!a archive_behind!!", json!({ "a": { "archive": { "lag": 61, "verified": NOW, "failure": "denied" } } })),
+        ("archive_gap! archive_unverified!", json!({ "a": { "archive": { "gap": NOW, "verified": NOW - 200_000 } } })),
+        ("backup_failed!a backup_missing!", json!({ "a": { "backup": { "failing": true, "overdue": true } } })),
+        ("backup_missing!", json!({ "a": { "backup": { "newest": "backup-20270101T105959Z.db", "due": NOW - 3600 } } })),
+        ("backup_command_failed!a", json!({ "a": { "backup": { "commandFailing": true } } })),
+        ("certificate_expires!ab certificate_expires:c", json!({ "all": certificate(13), "c": certificate(29) })),
+        ("conversion_unverified!c conversion:c", json!({ "c": { "modes": ["shadow"], "unverified": true } })),
+        ("migration!", json!({ "all": modes("migration_target"), "cluster": { "heldLeases": 2 } })),
+        ("held_leases!", json!({ "cluster": { "heldLeases": 2 } })),
+        ("member_removed!b member_starting:c", json!({ "b": modes("leaving"), "c": modes("installing_snapshot") })),
+        ("unknown_alarm! unknown_mode!b", json!({ "b": modes("later"), "cluster": alarm("7", "0") })),
+        ("database_repaired:b mixed_versions:", json!({ "b": { "repairs": 1, "version": "0.5.0" } })),
+        ("learner:c even_voters:", json!({ "c": modes("learner") })),
+    ]
+}
+
+#[test]
+fn each_incident_has_its_cause_first_and_every_kind_occurs() {
+    let mut cases: Vec<_> =
+        incidents().iter().map(|(expected, changes)| (*expected, cluster(changes))).collect();
+    let endpoints = || vec![Endpoint { url: "http://d:1".into(), why: "a reason".into() }];
+    let strays =
+        Cluster { silent_endpoints: endpoints(), foreign_endpoints: endpoints(), ..cluster(&json!({})) };
+    cases.push(("other_cluster!! endpoint_down!", strays));
+    let mut unseen = BTreeSet::from_iter(Kind::ALL);
+    for (expected, cluster) in cases {
+        assert_eq!(outline(&cluster), expected);
+        for finding in diagnose(&cluster).findings {
+            assert!(finding.evidence.ends_with('.') && finding.advice.ends_with('.'), "{finding:?}");
+            unseen.remove(&finding.kind);
+        }
+    }
+    assert_eq!(unseen, BTreeSet::new());
+}
+
+#[test]
+fn healthy_clusters_have_no_warning() {
+    let backup = |time: &str| format!("backup-20270101T{time}Z.db");
+    for (what, changes) in [
+        (
+            "young",
+            json!({ "all": { "uptime": 0, "recent": {}, "archive": {}, "backup": { "due": 1, "overdue": false } } }),
+        ),
+        (
+            "busy",
+            json!({ "all": { "recent": { "entryRate": 50_000, "sync": 0.03 } }, "b": { "applied": 10 } }),
+        ),
+        ("importing", json!({ "all": { "modes": ["apply_lags"], "recent": { "dbGrowth": MIB } } })),
+        ("catching up", json!({ "b": { "recent": { "dbGrowth": 50 * MIB } } })),
+        (
+            "compacting",
+            json!({ "all": { "revision": 900_000, "uptime": 900_000, "recent": { "compactionAge": 290 } } }),
+        ),
+        (
+            "long retention",
+            json!({ "all": { "revision": 900_000, "uptime": 900_000, "autoCompaction": true } }),
+        ),
+        (
+            "restarted",
+            json!({ "all": { "revision": 900_000, "compacted": 7, "uptime": 9, "dbSizeInUse": 900 * MIB } }),
+        ),
+        (
+            "sessions",
+            json!({ "all": { "leases": 200_000, "leaseTtl": 30, "recent": { "surplusLeases": 200_000 } } }),
+        ),
+        ("leased keys", json!({ "all": { "leases": 2000, "leaseTtl": 3600 } })),
+        ("distant", json!({ "a": { "heartbeatMs": 300, "recent": { "roundTrips": { "b": 0.3 } } } })),
+        (
+            "large disk",
+            json!({ "all": { "quota": -1, "volume": { "free": 50_000 * MIB, "size": 900_000 * MIB } } }),
+        ),
+        ("older backups", json!({ "a": { "backup": { "newest": backup("110000"), "due": NOW - 3600 } } })),
+        (
+            "former leader",
+            json!({
+                "a": { "backup": { "newest": backup("110000"), "overdue": false } },
+                "b": { "backup": { "newest": backup("050000"), "overdue": true, "commandFailing": true } },
+            }),
+        ),
+    ] {
+        let diagnosis = diagnose(&cluster(&changes));
+        assert_eq!(
+            (diagnosis.verdict, diagnosis.failures_tolerated),
+            ("Healthy", 1),
+            "{what}: {diagnosis:#?}"
+        );
+    }
+}
+
+#[test]
+fn every_mode_has_a_finding_and_every_harmful_mode_has_an_alert() {
+    let matchers = ALERTS.split("cairn_server_mode{mode=").skip(1).filter_map(|rest| rest.split('"').nth(1));
+    let alerted: BTreeSet<&str> = matchers.flat_map(|names| names.split('|')).collect();
+    for mode in Condition::all_names() {
+        let first = diagnose(&cluster(&json!({ "b": { "modes": [mode] } }))).findings.remove(0);
+        // A metric of its own covers the damaged database.
+        let has_alert = alerted.contains(mode) || first.kind == Kind::DatabaseDamaged;
+        assert_eq!(first.severity > Notice, has_alert, "{mode}");
+    }
+    assert!(alerted.is_subset(&Condition::all_names().collect()));
+}
+
+#[test]
+fn the_manual_lists_every_kind_in_order_with_its_page_and_its_alerts() {
+    let rows = MANUAL.split("## Findings").nth(1).unwrap().lines().filter(|line| line.starts_with("| [`"));
+    assert_eq!(rows.clone().count(), Kind::ALL.len());
+    for (row, kind) in rows.zip(Kind::ALL) {
+        let page = kind.manual().trim_start_matches("docs/");
+        assert!(row.starts_with(&format!("| [`{}`]({page}", name(*kind))), "{row}");
+        let cells: Vec<&str> = row.split('|').map(str::trim).collect();
+        let alerts: Vec<&str> = cells[4].split('`').skip(1).step_by(2).collect();
+        assert!(alerts.iter().all(|alert| ALERTS.contains(&format!("alert: {alert}\n"))), "{row}");
+        // These two concern the caller's endpoints and the caller's release.
+        let needs_none = cells[2] == "notice" || matches!(kind, Kind::OtherCluster | Kind::UnknownMode);
+        assert!(needs_none || !alerts.is_empty(), "{row}");
+    }
+}
+
+#[test]
+fn a_sick_voter_is_no_spare() {
+    for (mode, severity) in [("disk_on_reserve", Warning), ("log_hangs", Critical), ("cut_off", Warning)] {
+        let diagnosis = diagnose(&cluster(&json!({ "b": { "modes": [mode] } })));
+        assert_eq!((diagnosis.severity, diagnosis.failures_tolerated), (Some(severity), 0));
+    }
+}
+
+#[test]
+fn an_unreadable_report_is_named_as_unchecked() {
+    let diagnosis = diagnose(&cluster(&json!({ "b": { "modes": 5 } })));
+    assert_eq!(diagnosis.verdict, "Healthy as far as checked");
+    assert!(diagnosis.unchecked[0].starts_with("On b: everything"));
+}
+
+#[test]
+fn a_members_text_reaches_neither_the_terminal_nor_a_command() {
+    let mut cluster = cluster(&json!({ "c": null }));
+    cluster.members[2].id = "$(id)".into();
+    for member in &mut cluster.members {
+        member.name = "\x1b[2J$(id)".into();
+    }
+    let diagnosis = diagnose(&cluster);
+    assert!(!json!(diagnosis).to_string().contains("\\u001b"));
+    assert!(!diagnosis.findings[0].commands.concat().contains('$'));
+}

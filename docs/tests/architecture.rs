@@ -23,11 +23,12 @@ const LINES_MAX: usize = 1000;
 const USES: &[(&str, &[&str])] = &[
     ("core", &[]),
     ("core/archive", &["core"]),
-    ("net", &["background", "client", "core", "platform"]),
+    ("net", &["background", "client", "core", "platform", "usage"]),
     ("net/background", &["platform"]),
     ("net/client", &["core", "x509"]),
     ("net/platform", &[]),
     ("net/rafthttp", &["background", "client", "core", "net"]),
+    ("net/usage", &[]),
     ("net/x509", &[]),
     (
         "server",
@@ -45,6 +46,7 @@ const USES: &[(&str, &[&str])] = &[
             "platform",
             "proxy",
             "rafthttp",
+            "usage",
         ],
     ),
     ("server/allocator", &[]),
@@ -482,7 +484,7 @@ fn replicated_state_has_one_owner() {
 /// Only a `Handle` can act as the member, so code that serves clients must not use that type.
 #[test]
 fn clients_reach_the_member_through_admission_only() {
-    for folder in ["net/src/http", "net/src/routes", "net/src/services", "server/src/ui"] {
+    for folder in ["net/src/http", "net/src/routes", "net/src/services", "server/src/top", "server/src/ui"] {
         let mut sources = sources(folder);
         sources.retain(|file, _| !file.contains("/tests"));
         assert!(!sources.is_empty(), "{folder}");

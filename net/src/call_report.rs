@@ -14,6 +14,10 @@ pub struct Report {
     pub path: String,
     /// The client's address.
     pub address: Option<SocketAddr>,
+    /// The authenticated user.
+    pub user: Option<String>,
+    /// The common name of the client's certificate.
+    pub certificate: Option<String>,
     /// When the call arrived.
     pub started: SystemTime,
     /// How long the call took.
@@ -22,7 +26,7 @@ pub struct Report {
     pub code: Code,
     /// The breakdown of `took`; `None` if the call did not reach the member or got no reply.
     pub breakdown: Option<Breakdown>,
-    /// A summary of the request and the response, for direct calls.
+    /// A summary of the request and the response, for calls that name keys, a lease or a revision.
     pub contents: Option<Contents>,
 }
 
@@ -37,7 +41,7 @@ pub struct Breakdown {
     pub sent: Duration,
 }
 
-/// The summary of a KV call that etcd logs.
+/// The summary of a call that etcd logs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Contents {
     /// The request's keys and options, without values.

@@ -15,7 +15,8 @@ use cairn_core::types::{MemberId, Term};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::audit::Entry;
-use crate::fair::InFlight;
+use crate::fair::{InFlight, Source};
+use crate::meter::{Attribution, Meter};
 use crate::reply::{LargeReply, Reply};
 use crate::stages::{self, Stages};
 
@@ -43,15 +44,21 @@ impl From<Result<Reply, Error>> for Outcome {
 pub struct Responder {
     sender: oneshot::Sender<Outcome>,
     audit: Option<Box<Entry>>,
+    attribution: Option<Attribution>,
 }
 
 impl From<oneshot::Sender<Outcome>> for Responder {
     fn from(sender: oneshot::Sender<Outcome>) -> Self {
-        Self { sender, audit: None }
+        Self { sender, audit: None, attribution: None }
     }
 }
 
 impl Responder {
+    /// Returns how to count the request, or `None` if the driver must not count it.
+    pub fn attribution(&self) -> Option<&Attribution> {
+        self.attribution.as_ref()
+    }
+
     /// Sends the outcome. Returns false if the caller is no longer waiting.
     pub fn send(self, outcome: Outcome) -> bool {
         if let Some(entry) = self.audit {
@@ -71,6 +78,8 @@ pub(crate) struct Submission {
     /// Whether a large range may be returned as [`LargeReply::Frames`].
     pub(crate) in_frames: bool,
     pub(crate) audit: Option<Box<Entry>>,
+    /// Present if the request counts for its client.
+    pub(crate) attribution: Option<Attribution>,
 }
 
 /// A message from a service to the member's driver.
@@ -99,6 +108,8 @@ pub enum Call {
         stream: StreamId,
         /// Receives the stream's responses, in order.
         out: mpsc::UnboundedSender<WatchBatch>,
+        /// The client's connection; `None` for the member's own stream.
+        source: Option<Source>,
     },
     /// Adds a watcher.
     WatchCreate {
@@ -218,6 +229,7 @@ pub struct Handle {
     batch: Option<Arc<BatchFn>>,
     status: watch::Receiver<MemberStatus>,
     next_stream: Arc<AtomicU64>,
+    meter: Arc<Meter>,
 }
 
 impl std::fmt::Debug for Handle {
@@ -234,7 +246,17 @@ impl Handle {
         status: watch::Receiver<MemberStatus>,
     ) -> Self {
         let next_stream = Arc::new(AtomicU64::new(1));
-        Self { submit, batch: None, status, next_stream }
+        Self { submit, batch: None, status, next_stream, meter: Arc::new(Meter::new(Duration::MAX)) }
+    }
+
+    /// Shares the driver's meter, for the requests that the driver cannot count.
+    #[must_use]
+    pub fn with_meter(self, meter: Arc<Meter>) -> Self {
+        Self { meter, ..self }
+    }
+
+    pub(crate) fn meter(&self) -> &Arc<Meter> {
+        &self.meter
     }
 
     /// Enables batching of calls.
@@ -269,11 +291,12 @@ impl Handle {
         &self,
         caller: Caller,
         request: Request,
-        Submission { timeout, client_timeout, in_frames, audit }: Submission,
+        Submission { timeout, client_timeout, in_frames, audit, attribution }: Submission,
     ) -> impl Future<Output = Result<Reply, Error>> + Send + use<> {
         let (sender, outcome) = oneshot::channel();
-        let (submitted_at, in_flight, reply) =
-            (Instant::now(), InFlight::start(), Responder { sender, audit });
+        let submitted_at = Instant::now();
+        let in_flight = InFlight::start();
+        let reply = Responder { sender, audit, attribution };
         let submitted = (self.submit)(Call::Request {
             caller,
             request,

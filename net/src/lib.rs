@@ -16,7 +16,8 @@
 //!    submits it. [`services::Direct`] is the fast path for put, range, txn and delete.
 //! 5. The driver receives a [`handle::Call`] and returns a [`reply::Reply`]. A large response claims its memory
 //!    from the [`budget::Budget`], and a large range is streamed as [`row_frames::RowFrames`].
-//! 6. A slow or sampled call produces a [`call_report::Report`] for the log and the [`trace::Tracer`].
+//! 6. A slow or sampled call produces a [`call_report::Report`] for the log and the [`trace::Tracer`]. The
+//!    [`meter::Meter`] counts every request by its keys and its client.
 //!
 //! [`peer::Transport`] and [`peer::PeerService`] carry Raft messages and snapshots between members. [`panics`]
 //! confines a panic in a connection's task to that connection.
@@ -38,6 +39,7 @@ pub mod http;
 pub mod http2;
 pub mod http_response;
 pub mod listener;
+pub mod meter;
 pub mod panics;
 pub mod peer;
 pub mod reply;

@@ -384,6 +384,7 @@ impl Serve {
         let is_http2 = stream.is_http2();
         let Client { info, slot, is_encrypted } = client;
         let source = slot.source().clone();
+        source.describe(info.remote_addr.map_or(0, |address| address.port()), certificate.clone());
         // `FuturesUnordered` polls the future only when it was woken, rather than on every read.
         let mut draining: FuturesUnordered<_> =
             std::iter::once(wait_for_phase(&mut phases, Phase::Draining)).collect();

@@ -54,12 +54,14 @@ pub enum LargeReply {
 pub type ReplySender = oneshot::Sender<Result<Reply, Error>>;
 
 type Start = Box<dyn FnOnce(Claim, ReplySender) + Send>;
+type Inspect = Box<dyn FnOnce(&Result<Reply, Error>) + Send>;
 
 /// A reply that is built only after its memory has been claimed.
 pub struct DeferredReply {
     budget: Budget,
     bytes: usize,
     start: Start,
+    inspect: Option<Inspect>,
 }
 
 impl fmt::Debug for DeferredReply {
@@ -76,7 +78,12 @@ impl DeferredReply {
         bytes: usize,
         start: impl FnOnce(Claim, ReplySender) + Send + 'static,
     ) -> Self {
-        Self { budget, bytes, start: Box::new(start) }
+        Self { budget, bytes, start: Box::new(start), inspect: None }
+    }
+
+    /// Passes the built reply to `inspect`, which is dropped instead if the wait ends earlier.
+    pub(crate) fn inspect(&mut self, inspect: impl FnOnce(&Result<Reply, Error>) + Send + 'static) {
+        self.inspect = Some(Box::new(inspect));
     }
 
     /// Waits for the memory, within the client's timeout, and then for the reply.
@@ -84,6 +91,10 @@ impl DeferredReply {
         let claim = self.budget.claim(self.bytes, client_timeout).await?;
         let (sender, reply) = oneshot::channel();
         (self.start)(claim, sender);
-        reply.await.unwrap_or(Err(Error::Stopped))
+        let result = reply.await.unwrap_or(Err(Error::Stopped));
+        if let Some(inspect) = self.inspect {
+            inspect(&result);
+        }
+        result
     }
 }

@@ -52,6 +52,7 @@ const LEASE: u8 = 6 << 3;
 #[derive(Debug)]
 pub struct RowFrames {
     message_len: usize,
+    rows: usize,
     /// The number of bytes not yet received from the writer.
     missing: usize,
     frames: mpsc::UnboundedReceiver<Part>,
@@ -77,9 +78,9 @@ impl fmt::Debug for Part {
 
 impl RowFrames {
     /// Creates a message of `message_len` bytes, excluding its prefix.
-    fn new(message_len: usize, frames: mpsc::UnboundedReceiver<Part>) -> Self {
+    fn new(message_len: usize, rows: usize, frames: mpsc::UnboundedReceiver<Part>) -> Self {
         let missing = message_len + PREFIX_BYTES;
-        Self { message_len, missing, frames, claim: None, pacer: None, waiting: None }
+        Self { message_len, rows, missing, frames, claim: None, pacer: None, waiting: None }
     }
 
     /// Keeps a claim until the whole response has been consumed.
@@ -90,6 +91,11 @@ impl RowFrames {
     /// Returns the length of the message, excluding its prefix.
     pub fn message_len(&self) -> usize {
         self.message_len
+    }
+
+    /// Returns the number of keys in the message.
+    pub(crate) fn rows(&self) -> usize {
+        self.rows
     }
 
     /// Polls for the next frame. Yields `None` at the end, or an error if the writer stopped early.
@@ -174,7 +180,7 @@ pub fn lay_out<'a>(header: Header, selected: &'a Selected<'a>) -> (RowFrames, Ro
     head.encode(first).expect("encoding into a Vec cannot fail");
     let (ready, received) = mpsc::unbounded_channel();
     let writer = RowWriter { selected, positions, frames, sent: 0, tail, ready, claim: None };
-    (RowFrames::new(message_len, received), writer)
+    (RowFrames::new(message_len, selected.len(), received), writer)
 }
 
 impl RowWriter<'_> {

@@ -47,8 +47,9 @@ impl CallLog for SlowCalls {
             ($level:ident) => {{
                 let contents = report.contents.as_ref();
                 // Like etcd, log -1 for methods whose counts and sizes are not recorded.
-                let number = |number: Option<i64>| number.unwrap_or(-1);
-                let bytes = |bytes: Option<usize>| bytes.map_or(-1, |bytes| bytes as i64);
+                let is_kv = report.path.starts_with("/etcdserverpb.KV/") && !report.path.ends_with("/Compact");
+                let number = |number: Option<i64>| number.filter(|_| is_kv).unwrap_or(-1);
+                let bytes = |bytes: Option<usize>| number(bytes.map(|bytes| bytes as i64));
                 let breakdown = report.breakdown.as_ref();
                 let time = |time: Option<Duration>| time.map(|time| format!("{time:?}"));
                 let micros = |micros: u32| Duration::from_micros(micros.into());
@@ -64,6 +65,8 @@ impl CallLog for SlowCalls {
                         "response count" = number(contents.map(|contents| contents.response_count)),
                         "response size" = bytes(contents.map(|contents| contents.response_bytes)),
                         "request content" = contents.map_or("", |contents| contents.request.as_str()),
+                        "user" = report.user.as_deref(),
+                        "certificate" = report.certificate.as_deref(),
                         "status" = format!("{:?}", report.code),
                         "receive" = time(breakdown.map(|breakdown| breakdown.received)),
                         "queue" = time(breakdown.map(|breakdown| micros(breakdown.stages.queue))),

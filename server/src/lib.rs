@@ -52,6 +52,7 @@ mod settings_log;
 mod shadow;
 mod signals;
 mod startup;
+mod top;
 mod ui;
 pub mod version;
 mod views;

@@ -38,6 +38,7 @@ use crate::log;
 use crate::metrics::Metrics;
 use crate::profile;
 use crate::security::Security;
+use crate::top::Top;
 use crate::ui::{ClusterView, Ui};
 
 /// How long requests in flight may take to complete at shutdown.
@@ -154,6 +155,7 @@ pub(crate) struct ClientServices {
     /// For the member's own tasks. Routes do not get it, because it bypasses admission.
     pub(crate) handle: Handle,
     pub(crate) info: ServerInfo,
+    pub(crate) top: Arc<Top>,
     pub(crate) http: ClientHttp,
     /// The status page, if it is enabled.
     pub(crate) ui: Option<Ui>,
@@ -309,6 +311,7 @@ impl Listeners {
         }
         client_services.cluster.clone().register(&mut table);
         table.grpc(services::METHODS.iter().copied(), Kind::GRPC, Grpc { routes, direct });
+        client_services.top.clone().register(&mut table);
         if self.profiles {
             profile::register(&mut table, Policy::Anybody);
         }

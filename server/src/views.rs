@@ -53,10 +53,15 @@ impl StoreViews {
         Self { on_fatal, metrics }
     }
 
+    /// Runs a read of a view, and stops the member if the view cannot be read.
+    pub(crate) fn read<T>(&self, read: impl FnOnce() -> Result<T, Fatal>) -> Result<T, Error> {
+        let _open = self.metrics.view_opened();
+        read().map_err(|fatal| self.stopping(fatal))
+    }
+
     /// Lists the keys below a prefix in groups, for the status page.
     pub(crate) fn groups(&self, view: &StoreView, request: &GroupsRequest) -> Result<Groups, Error> {
-        let _open = self.metrics.view_opened();
-        view.groups(request).map_err(|fatal| self.stopping(fatal))
+        self.read(|| view.groups(request))
     }
 
     /// Returns a key's changes, newest first, and the revision at which older changes continue.
@@ -67,8 +72,7 @@ impl StoreViews {
         from: Option<Revision>,
         changes_max: usize,
     ) -> Result<(Vec<KeyChange>, Option<Revision>), Error> {
-        let _open = self.metrics.view_opened();
-        view.key_changes(key, from, changes_max).map_err(|fatal| self.stopping(fatal))
+        self.read(|| view.key_changes(key, from, changes_max))
     }
 
     fn fatal(&self, fatal: Fatal) -> io::Error {

@@ -51,8 +51,9 @@ async function send(path, body, signal) {
   throw new RequestError(response.status, message || `The member responded with status ${response.status}.`);
 }
 
-async function json(path, body, seconds) {
-  const signal = AbortSignal.timeout(seconds * 1000);
+async function json(path, body, seconds, cancel) {
+  const timeout = AbortSignal.timeout(seconds * 1000);
+  const signal = cancel && AbortSignal.any ? AbortSignal.any([timeout, cancel]) : timeout;
   const response = await send(path, body, signal);
   try {
     return await response.json();
@@ -61,7 +62,7 @@ async function json(path, body, seconds) {
   }
 }
 
-export const get = (path) => json(path, undefined, 5);
+export const get = (path, seconds = 5, cancel) => json(path, undefined, seconds, cancel);
 export const post = (path, body) => json(path, body, 30);
 
 /** Yields the JSON documents of a stream, one per line, until `signal` aborts it. */

@@ -5,16 +5,18 @@ import { get, login, logout, user } from "./api.js";
 import { el } from "./dom.js";
 import { KeysPage } from "./keys.js";
 import { StatusPage } from "./status.js";
+import { TopPage } from "./top.js";
 
 const main = document.getElementById("main");
 const session = document.getElementById("session");
 const RETRY = 3000;
+const TITLES = { status: "Status", top: "Top", keys: "Keys" };
 
 /** The pages by name; null until the member has accepted our credentials. */
 let pages = null;
 
 function current() {
-  return location.hash === "#keys" ? "keys" : "status";
+  return Object.keys(TITLES).find((name) => location.hash === `#${name}`) ?? "status";
 }
 
 function show() {
@@ -23,7 +25,7 @@ function show() {
     if (link.hash === `#${name}`) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
   }
-  document.title = `${name === "keys" ? "Keys" : "Status"} – Cairn`;
+  document.title = `${TITLES[name]} – Cairn`;
   if (!pages) return;
   for (const [known, { root, page }] of Object.entries(pages)) {
     const seen = known === name;
@@ -53,9 +55,10 @@ async function start() {
   if (shadow) location.hash = "#status";
   pages = {
     status: part((root) => new StatusPage(root, restart)),
+    top: part((root) => new TopPage(root, restart)),
     keys: part((root) => new KeysPage(root, writable, restart)),
   };
-  main.replaceChildren(pages.status.root, pages.keys.root);
+  main.replaceChildren(...Object.values(pages).map(({ root }) => root));
   const leave = () => {
     logout();
     restart();

@@ -33,7 +33,8 @@ export class KeysPage {
         el("label", { for: "delimiter" }, "Delimiter"), this.#delimiter,
         el("button", { type: "submit", class: "primary" }, "Open"),
         writable && el("button", { type: "button", on: { click: create } }, "New key"),
-        el("p", { id: "prefix-help", class: "note" }, "Write other bytes as \\x00, and a backslash as \\\\.")),
+        el("p", { id: "prefix-help", class: "note" }, "Write other bytes as \\x00, and a backslash as \\\\."),
+        el("p", { class: "note" }, "These sizes leave out old revisions. ", el("a", { href: "#top" }, "Top"), " shows the space with the history.")),
       el("div", { class: "browser" },
         el("section", { "aria-label": "Keys by prefix" }, this.#tree),
         el("div", {}, this.#key.element, this.#live.element)));

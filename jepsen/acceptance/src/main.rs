@@ -51,6 +51,12 @@ const SCENARIOS: &[Scenario] = &[
         short: false,
         run: ui::users,
     },
+    Scenario {
+        name: "ui-top",
+        about: "the load and the space on the status page",
+        short: false,
+        run: ui::top,
+    },
     Scenario { name: "ui-cost", about: "the CPU time of an open status page", short: false, run: ui::cost },
     Scenario {
         name: "python-etcd",

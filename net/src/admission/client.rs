@@ -4,21 +4,25 @@
 //! etcd, each message of a stream is authenticated again.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_core::api::{AlarmAction, AlarmRequest, Request, Secret};
-use cairn_core::caller::Caller;
+use cairn_core::caller::{Caller, User};
 use cairn_core::error::Error;
 use cairn_core::node::condition::{Limit, Need, Referral, Standing};
 use cairn_core::types::MemberId;
+use cairn_usage::{Returned, Ticket};
 use futures::FutureExt;
 use futures::future::Either;
 use tokio::sync::watch;
 
-use super::{Admission, Policy, Reaction};
+use super::{Admission, CallNote, NotedResponse, Policy, Reaction};
 use crate::audit::{Entry, Record, is_auth_error};
 use crate::auth::Credentials;
+use crate::fair::Source;
 use crate::handle::{MemberStatus, Submission};
+use crate::meter::{self, Attribution, Metered};
 use crate::reply::Reply;
 
 /// A client's access to the member. Only [`Admission`] can create this handle.
@@ -30,9 +34,12 @@ pub struct ClientHandle {
     pub(super) credentials: Credentials,
     /// The caller at the time of admission.
     pub(super) caller: Caller,
-    /// For the audit log only: the node does not know v2 users.
+    /// For the logs and the counts only: the node does not know v2 users.
     pub(super) v2_user: Option<Caller>,
+    /// Whether the request is one of the v2 API, and that API has authentication enabled.
+    pub(super) has_v2_auth: bool,
     pub(super) reaction: Reaction,
+    pub(super) note: Option<CallNote>,
 }
 
 impl ClientHandle {
@@ -45,7 +52,18 @@ impl ClientHandle {
         request: Request,
         timeout: Option<Duration>,
     ) -> impl Future<Output = Result<Reply, Error>> + Send + use<> {
-        self.submit(request, Submission { timeout, ..Submission::default() })
+        self.submit(request, Submission { timeout, ..self.counted() })
+    }
+
+    /// Submits a request that only prepares the client's call, and therefore is not counted.
+    ///
+    /// # Errors
+    /// As [`Self::request`].
+    pub(crate) fn request_uncounted(
+        &self,
+        request: Request,
+    ) -> impl Future<Output = Result<Reply, Error>> + Send + use<> {
+        self.submit(request, Submission::default())
     }
 
     /// Submits a request whose response may be large. The response may wait for memory up to the client's
@@ -59,7 +77,7 @@ impl ClientHandle {
         client_timeout: Option<Duration>,
         in_frames: bool,
     ) -> impl Future<Output = Result<Reply, Error>> + Send + use<> {
-        self.submit(request, Submission { client_timeout, in_frames, ..Submission::default() })
+        self.submit(request, Submission { client_timeout, in_frames, ..self.counted() })
     }
 
     fn submit(
@@ -67,6 +85,9 @@ impl ClientHandle {
         request: Request,
         submission: Submission,
     ) -> impl Future<Output = Result<Reply, Error>> + Send + use<> {
+        if let Some(note) = &self.note {
+            note.add(&request);
+        }
         let caller = self.current_caller();
         let audit = self.audit(caller.as_ref().ok(), || Record::of_request(&request));
         let need = Need::of(&request);
@@ -87,7 +108,62 @@ impl ClientHandle {
         if let Some(entry) = audit {
             entry.end(Some(&error));
         }
+        if submission.attribution.is_some() {
+            drop(self.meter(&request));
+        }
         Either::Right(failure.map(Err))
+    }
+
+    fn counted(&self) -> Submission {
+        let v2_user = self.v2_user.as_ref().and_then(meter::user).cloned();
+        let attribution = Some(Attribution { v2_user, is_private: self.is_private() });
+        Submission { attribution, ..Submission::default() }
+    }
+
+    fn is_private(&self) -> bool {
+        self.has_v2_auth && !self.admission.0.auth.is_enabled()
+    }
+
+    /// Begins to count a request that the driver does not count.
+    pub(crate) fn meter(&self, request: &Request) -> Metered {
+        self.meter_with(|ticket| meter::add_operations(ticket, request))
+    }
+
+    /// Counts a request that was refused before its keys were read.
+    pub(crate) fn count_refusal(&self) {
+        drop(self.meter_with(|ticket| ticket.push(meter::label("refused"))));
+    }
+
+    fn meter_with(&self, add_operations: impl FnOnce(&mut Ticket)) -> Metered {
+        let mut ticket = Ticket::new(meter::client(self.user(), Source::current().as_ref()));
+        add_operations(&mut ticket);
+        if self.is_private() {
+            ticket.make_private();
+        }
+        Metered::new(self.admission.0.handle.meter().clone(), ticket)
+    }
+
+    /// Returns the user at the time of admission.
+    pub(crate) fn user(&self) -> Option<&Arc<User>> {
+        meter::user(self.v2_user.as_ref().unwrap_or(&self.caller))
+    }
+
+    /// Leaves the user and the call's request in `note`.
+    pub(crate) fn set_note(&mut self, note: CallNote) {
+        note.lock().user = self.user().cloned();
+        self.note = Some(note);
+    }
+
+    /// Adds the response to the call's note.
+    pub(crate) fn note_response(&self, response: NotedResponse) {
+        if let Some(note) = &self.note {
+            note.lock().response = response;
+        }
+    }
+
+    /// Records whether the v2 API has authentication enabled.
+    pub(crate) fn set_v2_auth(&mut self, is_enabled: bool) {
+        self.has_v2_auth = is_enabled;
     }
 
     /// Identifies the caller by the credentials.
@@ -175,7 +251,11 @@ impl ClientHandle {
         let need = if shared.auth.replicates_tokens() { Need::Write } else { Need::Read };
         // A repeated login only issues another token.
         let login = shared.auth.login(&shared.handle, user, password);
-        self.unless_referred(need, login).await.inspect_err(|error| {
+        let mut metered = self.meter_with(|ticket| ticket.push(meter::label("logins")));
+        metered.start_clock();
+        let result = self.unless_referred(need, login).await;
+        metered.add(Returned { has_failed: result.is_err(), ..Returned::default() });
+        result.inspect_err(|error| {
             self.record("etcdserverpb.Auth/Authenticate", Some(format!("user {user}")), Some(error));
         })
     }

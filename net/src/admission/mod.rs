@@ -10,6 +10,7 @@
 
 mod cleanup;
 mod client;
+mod note;
 mod own_reads;
 mod policy;
 mod promotion;
@@ -25,6 +26,7 @@ use cairn_core::error::Error;
 use tokio::sync::watch;
 
 pub use self::client::ClientHandle;
+pub(crate) use self::note::{CallNote, NotedResponse};
 pub use self::policy::Policy;
 pub(crate) use self::referral::Reaction;
 pub(crate) use self::watch_stream::{WatchControl, WatchStream};
@@ -91,7 +93,10 @@ impl Admission {
             }
         }
         .await;
-        admitted.inspect_err(|error| client.record(method, None, Some(error)))?;
+        admitted.inspect_err(|error| {
+            client.record(method, None, Some(error));
+            client.count_refusal();
+        })?;
         Ok(client)
     }
 
@@ -113,6 +118,8 @@ impl Admission {
             credentials: Credentials::default(),
             caller: Caller::Anonymous,
             v2_user: None,
+            has_v2_auth: false,
+            note: None,
             reaction: Reaction::Unknown,
         }
     }

@@ -43,7 +43,7 @@ impl ClientHandle {
         // Permissions are checked before the revision, so this request reads nothing.
         let check =
             RangeRequest { key, range_end, revision: i64::MAX, serializable: true, ..Default::default() };
-        match self.request(Request::Range(check), None).await {
+        match self.request_uncounted(Request::Range(check)).await {
             Ok(_) | Err(Error::FutureRevision) => {}
             Err(error) => return Err(error),
         }

@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 
 use super::ClientHandle;
 use crate::audit::Record;
+use crate::fair::Source;
 use crate::handle::{Call, Handle, StreamId};
 
 /// A watch stream on this member. Dropping it closes the stream.
@@ -24,16 +25,20 @@ pub(crate) struct WatchStream {
 impl WatchStream {
     /// Opens a client's stream.
     pub(crate) fn open(client: &ClientHandle) -> Result<Self, Error> {
-        let mut stream = Self::open_own(&client.admission.0.handle)?;
+        let mut stream = Self::open_for(&client.admission.0.handle, Source::current())?;
         stream.control.client = Some(client.clone());
         Ok(stream)
     }
 
     /// Opens a stream for the member itself.
     pub(crate) fn open_own(handle: &Handle) -> Result<Self, Error> {
+        Self::open_for(handle, None)
+    }
+
+    fn open_for(handle: &Handle, source: Option<Source>) -> Result<Self, Error> {
         let (out, responses) = mpsc::unbounded_channel();
         let stream = handle.next_stream();
-        handle.submit(Call::WatchOpen { stream, out })?;
+        handle.submit(Call::WatchOpen { stream, out, source })?;
         Ok(Self { control: WatchControl { handle: handle.clone(), client: None, stream }, responses })
     }
 

@@ -12,10 +12,11 @@ use std::future::poll_fn;
 use std::net::IpAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use cairn_client::tls::PeerCertificate;
 use futures::task::AtomicWaker;
 
 use super::retries::Retries;
@@ -38,6 +39,8 @@ pub struct Source(Arc<Connection>);
 struct Connection {
     number: u64,
     address: Option<IpAddr>,
+    /// The client's port and certificate, once the handshake is complete.
+    client: OnceLock<(u16, Option<PeerCertificate>)>,
     /// The number of calls in flight.
     in_flight: AtomicUsize,
     /// The number of calls in flight that the reader is waiting for; `usize::MAX` if it is not waiting.
@@ -60,6 +63,7 @@ impl Source {
         Self(Arc::new(Connection {
             number: NEXT.fetch_add(1, Ordering::Relaxed),
             address,
+            client: OnceLock::new(),
             in_flight: AtomicUsize::new(0),
             awaited: AtomicUsize::new(usize::MAX),
             waiting: AtomicWaker::new(),
@@ -95,6 +99,22 @@ impl Source {
     /// Returns the client's address.
     pub fn address(&self) -> Option<IpAddr> {
         self.0.address
+    }
+
+    /// Records the client's port and certificate. They only describe the client, and grant nothing.
+    pub(crate) fn describe(&self, port: u16, certificate: Option<PeerCertificate>) {
+        self.0.client.get_or_init(|| (port, certificate));
+    }
+
+    /// Returns the client's port, or zero.
+    pub(crate) fn port(&self) -> u16 {
+        self.0.client.get().map_or(0, |(port, _)| *port)
+    }
+
+    /// Returns the common name of the client's certificate.
+    pub(crate) fn certificate_name(&self) -> Option<&str> {
+        let (_, certificate) = self.0.client.get()?;
+        certificate.as_ref().map(PeerCertificate::common_name)
     }
 
     /// Runs `work` with this connection as the current connection.

@@ -52,7 +52,7 @@ pub fn start_sliced(header: Header, shared: Arc<SharedRows>) -> (RowFrames, RowS
     let pacer = Pacer::new(shared.permits.clone());
     let (start, in_progress) = (shared.request.key.clone(), shared.in_progress.clone());
     let slices = RowSlices { shared, number: 0, start, rows_left: rows, ready, in_progress };
-    (RowFrames { pacer: Some(pacer), ..RowFrames::new(message_len, frames) }, slices)
+    (RowFrames { pacer: Some(pacer), ..RowFrames::new(message_len, rows, frames) }, slices)
 }
 
 impl RowSlices {

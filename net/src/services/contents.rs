@@ -8,9 +8,11 @@ use cairn_client::proto::etcdserverpb::{
     Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, RangeResponse, RequestOp,
     TxnRequest, TxnResponse,
 };
+use cairn_core::api;
 use cairn_core::command::Op;
 use prost::Message;
 
+use crate::admission::NotedResponse;
 use crate::call_report::Contents;
 use crate::excerpt;
 
@@ -66,32 +68,71 @@ pub(super) enum Exchange<'a> {
 impl Exchange<'_> {
     /// Summarizes the call. `request` is an encoded message that has been decoded successfully before.
     pub(super) fn contents(&self, request: &[u8], response_bytes: usize) -> Contents {
-        let mut text = String::new();
-        let (mut request_count, mut response_count) = (0, 0);
-        match self {
-            Self::Put => {
-                put(&mut text, &PutRequest::decode(request).unwrap_or_default());
-                request_count = 1;
-            }
+        let mut noted = NotedResponse { bytes: response_bytes, ..NotedResponse::default() };
+        let decoded = match self {
+            Self::Put => Request::RequestPut(PutRequest::decode(request).unwrap_or_default()),
             Self::Range(response) => {
-                range(&mut text, &RangeRequest::decode(request).unwrap_or_default());
-                response_count = read::<RangeResponse>(response).count;
+                noted.count = read::<RangeResponse>(response).count;
+                Request::RequestRange(RangeRequest::decode(request).unwrap_or_default())
             }
             Self::Txn(response) => {
-                let request = TxnRequest::decode(request).unwrap_or_default();
-                txn(&mut text, &request);
-                let succeeded = read::<TxnResponse>(response).succeeded;
-                let ops = if succeeded { &request.success } else { &request.failure };
-                request_count = ops.len() as i64;
+                noted.succeeded = read::<TxnResponse>(response).succeeded;
+                Request::RequestTxn(TxnRequest::decode(request).unwrap_or_default())
             }
             Self::DeleteRange(response) => {
-                delete_range(&mut text, &DeleteRangeRequest::decode(request).unwrap_or_default());
-                response_count = read::<DeleteRangeResponse>(response).deleted;
+                noted.count = read::<DeleteRangeResponse>(response).deleted;
+                Request::RequestDeleteRange(DeleteRangeRequest::decode(request).unwrap_or_default())
             }
+        };
+        Contents { request_bytes: request.len(), ..of_keys(&decoded, noted) }
+    }
+}
+
+/// Summarizes a call of the general path by the request that it has submitted.
+pub(super) fn of_noted(request: api::Request, response: NotedResponse) -> Option<Contents> {
+    let without_keys = |request| Contents { request, ..Contents::default() };
+    Some(match request {
+        api::Request::Put(request) => of_keys(&Request::RequestPut(request.into()), response),
+        api::Request::Range(request) => of_keys(&Request::RequestRange(request.into()), response),
+        api::Request::Txn(request) => of_keys(&Request::RequestTxn(request.into()), response),
+        api::Request::DeleteRange(request) => of_keys(&Request::RequestDeleteRange(request.into()), response),
+        api::Request::Compact { revision, .. } => without_keys(format!("revision:{revision}")),
+        api::Request::LeaseGrant { id, ttl } => without_keys(format!("ttl:{ttl} id:{id:016x}")),
+        api::Request::LeaseRevoke { id } | api::Request::LeaseTimeToLive { id, .. } => {
+            without_keys(format!("id:{id:016x}"))
         }
-        let request_bytes = request.len();
-        let request = excerpt::text(&text, SUMMARY_BYTES_MAX).into_owned();
-        Contents { request, request_count, request_bytes, response_count, response_bytes }
+        _ => return None,
+    })
+}
+
+fn of_keys(request: &Request, response: NotedResponse) -> Contents {
+    let mut text = String::new();
+    let (request_count, request_bytes) = match request {
+        Request::RequestPut(request) => {
+            put(&mut text, request);
+            (1, request.encoded_len())
+        }
+        Request::RequestRange(request) => {
+            range(&mut text, request);
+            (0, request.encoded_len())
+        }
+        Request::RequestTxn(request) => {
+            txn(&mut text, request);
+            let ops = if response.succeeded { &request.success } else { &request.failure };
+            (ops.len() as i64, request.encoded_len())
+        }
+        Request::RequestDeleteRange(request) => {
+            delete_range(&mut text, request);
+            (0, request.encoded_len())
+        }
+    };
+    let request = excerpt::text(&text, SUMMARY_BYTES_MAX).into_owned();
+    Contents {
+        request,
+        request_count,
+        request_bytes,
+        response_count: response.count,
+        response_bytes: response.bytes,
     }
 }
 

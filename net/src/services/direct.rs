@@ -8,13 +8,15 @@
 //! Invariant: a request that is handed back is intact, and has not been counted.
 
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_client::nesting;
 use cairn_client::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
+use cairn_client::tls::PeerCertificate;
+use cairn_core::caller::User;
 use futures::future::{Either, FutureExt};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
@@ -26,7 +28,7 @@ use tonic::{Code, Status};
 
 use super::contents::Exchange;
 use super::kv::{self, RangeReply};
-use super::report::ActiveCall;
+use super::report::{ActiveCall, Description};
 use super::{GRPC_OVERHEAD_BYTES, Member, ServerInfo, guard};
 use crate::admission::{Admission, Reaction};
 use crate::budget::{Claim, UNCLAIMED_BYTES_MAX};
@@ -152,7 +154,8 @@ impl Direct {
                     let member = &self.0.member;
                     if !member.handle.admission().is_open() {
                         // Boxed, to keep the future small when admission has nothing to do.
-                        return Box::pin(perform_for(member, client, &parts, decoded, left)).await;
+                        return Box::pin(perform_for(member, client, &parts, &counted.user, decoded, left))
+                            .await;
                     }
                     if matches!(decoded, Call::Range(_)) {
                         // A read may be referred while it waits, which depends on its client.
@@ -179,15 +182,19 @@ impl Direct {
     }
 }
 
-/// Admits the call, and performs it as the admitted client.
+/// Admits the call, and performs it as the admitted client, whom it leaves in `user`.
 async fn perform_for(
     member: &Member,
     client: &TcpConnectInfo,
     parts: &Parts,
+    user: &OnceLock<Arc<User>>,
     call: Call,
     client_timeout: Option<Duration>,
 ) -> Result<Reply, Status> {
     let handle = guard::admit(member, parts, client.remote_addr()).await?;
+    if let Some(admitted) = handle.user() {
+        user.get_or_init(|| admitted.clone());
+    }
     perform(&member.with_handle(handle), call, client_timeout).await
 }
 
@@ -325,6 +332,8 @@ struct CallRecorder<'a> {
     shared: &'a Shared,
     method: Method,
     client: &'a TcpConnectInfo,
+    parts: &'a Parts,
+    user: OnceLock<Arc<User>>,
     /// The request with its prefix.
     message: &'a Bytes,
     /// `None` once the call has ended.
@@ -336,14 +345,14 @@ impl<'a> CallRecorder<'a> {
         shared: &'a Shared,
         method: Method,
         client: &'a TcpConnectInfo,
-        parts: &Parts,
+        parts: &'a Parts,
         message: &'a Bytes,
         started: Instant,
     ) -> Self {
         let received = message.len() - PREFIX_BYTES;
         shared.calls.started(shared.numbers[method.0], &parts.headers, received);
         let call = Some(shared.member.info.reports.start(started, &parts.headers));
-        Self { shared, method, client, message, call }
+        Self { shared, method, client, parts, user: OnceLock::new(), message, call }
     }
 
     fn end(&mut self, code: Code, reply: Option<&Reply>, timing: Option<Timing>) {
@@ -352,9 +361,12 @@ impl<'a> CallRecorder<'a> {
         if let Some(reply) = reply {
             self.shared.calls.sent(number, reply.len());
         }
-        let took = self.shared.member.info.reports.end(call, code, timing, || {
-            let path = PATHS[self.method.0].to_owned();
-            (path, self.client.remote_addr(), Some(self.contents(reply)))
+        let took = self.shared.member.info.reports.end(call, code, timing, || Description {
+            path: PATHS[self.method.0],
+            address: self.client.remote_addr(),
+            user: self.user.get().cloned(),
+            certificate: self.parts.extensions.get().map(PeerCertificate::common_name),
+            contents: Some(self.contents(reply)),
         });
         self.shared.calls.handled(number, code, took);
     }
@@ -371,7 +383,11 @@ impl<'a> CallRecorder<'a> {
             2 => Exchange::Txn(response),
             _ => Exchange::DeleteRange(response),
         };
-        exchange.contents(&self.message[PREFIX_BYTES..], reply.map_or(0, Reply::len))
+        let mut contents = exchange.contents(&self.message[PREFIX_BYTES..], reply.map_or(0, Reply::len));
+        if let Some(Reply::Rows(frames)) = reply {
+            contents.response_count = frames.rows() as i64;
+        }
+        contents
     }
 }
 

@@ -19,9 +19,9 @@ use tonic::transport::server::TcpConnectInfo;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
-use super::report::ActiveCall;
-use super::{LEADERLESS_TIMEOUTS, METHODS, Member, auth, methods};
-use crate::admission::{ClientHandle, Reaction};
+use super::report::{ActiveCall, Description};
+use super::{LEADERLESS_TIMEOUTS, METHODS, Member, auth, contents, methods};
+use crate::admission::{CallNote, ClientHandle, Reaction};
 use crate::auth::Credentials;
 use crate::convert;
 use crate::fair::Source;
@@ -131,9 +131,13 @@ where
         let (member, mut inner) = (self.member.clone(), self.inner.clone());
         std::mem::swap(&mut inner, &mut self.inner);
         let (mut parts, body) = request.into_parts();
+        let note = reporter.call.is_some().then(|| reporter.note.clone());
         let call = async move {
             match admit(&member, &parts, address(&parts.extensions)).await {
-                Ok(client) => {
+                Ok(mut client) => {
+                    if let Some(note) = note {
+                        client.set_note(note);
+                    }
                     parts.extensions.insert(client);
                     inner.call(Request::from_parts(parts, body)).await
                 }
@@ -173,6 +177,9 @@ struct CallReporter {
     member: Member,
     path: String,
     address: Option<SocketAddr>,
+    /// Has the certificate, which a call of the JSON gateway does not carry.
+    source: Option<Source>,
+    note: CallNote,
     /// `None` once the call has ended, and for streams.
     call: Option<ActiveCall>,
 }
@@ -182,12 +189,28 @@ impl CallReporter {
         let path = request.uri().path().to_owned();
         let start = || member.info.reports.start(Instant::now(), request.headers());
         let call = (!STREAMS.contains(&&*path)).then(start);
-        Self { member: member.clone(), path, address: address(request.extensions()), call }
+        Self {
+            member: member.clone(),
+            path,
+            address: address(request.extensions()),
+            source: Source::current(),
+            note: CallNote::default(),
+            call,
+        }
     }
 
     fn end(&mut self, code: Code, timing: Option<Timing>) {
         if let Some(call) = self.call.take() {
-            let describe = || (std::mem::take(&mut self.path), self.address, None);
+            let describe = || {
+                let noted = std::mem::take(&mut *self.note.lock());
+                Description {
+                    path: &self.path,
+                    address: self.address,
+                    user: noted.user,
+                    certificate: self.source.as_ref().and_then(Source::certificate_name),
+                    contents: noted.request.and_then(|request| contents::of_noted(request, noted.response)),
+                }
+            };
             self.member.info.reports.end(call, code, timing, describe);
         }
     }
@@ -230,10 +253,10 @@ pub(super) fn address(extensions: &Extensions) -> Option<SocketAddr> {
     extensions.get::<TcpConnectInfo>()?.remote_addr()
 }
 
-/// Returns the error for a request that must be rejected before it reaches a service. etcd's client gives up
+/// Counts a request that must be rejected before it reaches a service, and returns its error. etcd's client gives up
 /// after some of these errors, so a call that may find another member is referred instead. `body` is empty unless it has been read.
 pub(super) fn refusal(member: &Member, path: &str, headers: &HeaderMap, body: &[u8]) -> Option<Error> {
-    member.handle.with_status(|status| {
+    let refusal = member.handle.with_status(|status| {
         let error = check_member_state(status, path, headers)?;
         let referred = match (&error, status.referral) {
             (Error::NoLeader, Some(referral)) => referral.error(),
@@ -258,7 +281,8 @@ pub(super) fn refusal(member: &Member, path: &str, headers: &HeaderMap, body: &[
             Source::drain_current();
         }
         Some(error)
-    })
+    });
+    refusal.inspect(|_| member.handle.count_refusal())
 }
 
 /// Returns etcd's error for a request that the member's state rules out.

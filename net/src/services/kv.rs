@@ -11,9 +11,11 @@ use cairn_core::api::{Request, ResponseBody, SortTarget};
 use cairn_core::error::Error;
 use cairn_core::node::condition::Limit;
 use futures::TryFutureExt;
+use prost::Message;
 use tonic::{Response, Status};
 
 use super::{Member, Outgoing, expect_body, range_stream, response_with_claim};
+use crate::admission::NotedResponse;
 use crate::budget::Claim;
 use crate::convert;
 use crate::reply::{LargeReply, Reply};
@@ -97,6 +99,10 @@ pub(super) async fn txn(
     Ok((convert::txn_response(header, body), claim))
 }
 
+fn sized(response: &impl Message) -> NotedResponse {
+    NotedResponse { bytes: response.encoded_len(), ..NotedResponse::default() }
+}
+
 #[tonic::async_trait]
 impl Kv for KvService {
     async fn range(&self, request: tonic::Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
@@ -106,7 +112,9 @@ impl Kv for KvService {
         let mut reply = submit(&member, Request::Range(range), client_timeout, false).await?;
         let claim = reply.take_claim();
         let (header, rows) = expect_body!(reply, ResponseBody::Range(body) => body);
-        Ok(response_with_claim(convert::range_response(header, rows), claim))
+        let response = convert::range_response(header, rows);
+        member.handle.note_response(NotedResponse { count: response.count, ..sized(&response) });
+        Ok(response_with_claim(response, claim))
     }
 
     type RangeStreamStream = Outgoing<RangeStreamResponse>;
@@ -133,7 +141,9 @@ impl Kv for KvService {
 
     async fn put(&self, request: tonic::Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
         let member = self.0.for_request(&request);
-        put(&member, request.into_inner()).await.map(Response::new)
+        let response = put(&member, request.into_inner()).await?;
+        member.handle.note_response(sized(&response));
+        Ok(Response::new(response))
     }
 
     async fn delete_range(
@@ -141,13 +151,16 @@ impl Kv for KvService {
         request: tonic::Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
         let member = self.0.for_request(&request);
-        delete_range(&member, request.into_inner()).await.map(Response::new)
+        let response = delete_range(&member, request.into_inner()).await?;
+        member.handle.note_response(NotedResponse { count: response.deleted, ..sized(&response) });
+        Ok(Response::new(response))
     }
 
     async fn txn(&self, request: tonic::Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         let member = self.0.for_request(&request);
         let client_timeout = timeout::of(request.metadata().as_ref());
         let (response, claim) = txn(&member, request.into_inner(), client_timeout).await?;
+        member.handle.note_response(NotedResponse { succeeded: response.succeeded, ..sized(&response) });
         Ok(response_with_claim(response, claim))
     }
 

@@ -12,6 +12,7 @@ use cairn_client::proto::etcdserverpb::{
 };
 use cairn_core::api::{DowngradeAction, Request, ResponseBody};
 use cairn_core::types::MemberId;
+use cairn_usage::Returned;
 use futures::StreamExt;
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
@@ -98,16 +99,20 @@ impl Maintenance for MaintenanceService {
         request: tonic::Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let member = self.0.for_request(&request);
-        let mut reply = member.request(Request::Snapshot).await?;
+        let mut metered = member.handle.meter(&Request::Snapshot);
+        let mut reply = member.handle.request_uncounted(Request::Snapshot).await.map_err(convert::status)?;
         let Some(view) = reply.view.take() else { return Err(mismatch(&reply)) };
         let claim = member.info.budget.claim(SNAPSHOT_BYTES, None).await.map_err(convert::status)?;
         let (messages, out) = mpsc::channel(BATCHES_QUEUED);
         let info = member.info.clone();
         let send = move || {
-            let sent = match info.views.export(view) {
-                Ok(export) => send_snapshot(export, &info.storage_version, &messages),
-                Err(error) => Err(error),
-            };
+            let export = info.views.export(view);
+            if let Ok((bytes, _)) = export {
+                metered.add(Returned { bytes, ..Returned::default() });
+            }
+            // The snapshot is counted at its start, so that it shows during the transfer.
+            drop(metered);
+            let sent = export.and_then(|export| send_snapshot(export, &info.storage_version, &messages));
             if let Err(error) = sent {
                 // Sending fails only if the client has disconnected.
                 let _ = messages.blocking_send(vec![Err(Status::unknown(format!("snapshot: {error}")))]);

@@ -19,6 +19,7 @@ use cairn_core::api::{Header, RangeRequest, RangeResponse, Request, ResponseBody
 use cairn_core::error::Error;
 use cairn_core::mvcc::StoreView;
 use cairn_core::types::KeyValue;
+use cairn_usage::Returned;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -27,6 +28,7 @@ use super::{Member, Views, expect_body};
 use crate::budget::Claim;
 use crate::convert;
 use crate::fair::Source;
+use crate::meter::{self, Metered};
 
 /// The number of rows in the first chunk.
 const FIRST_ROWS: usize = 10;
@@ -86,9 +88,11 @@ pub(super) async fn open(
     client_timeout: Option<Duration>,
 ) -> Result<(ReceiverStream<Chunk>, Claim), Status> {
     range.sort_order = SortOrder::None;
+    let mut metered = member.handle.meter(&Request::Range(range.clone()));
+    metered.start_clock();
     // One row is enough to confirm the read and to learn the revision.
     let probe = RangeRequest { limit: 1, keys_only: true, ..range.clone() };
-    let reply = member.handle.request(Request::Range(probe), None).await.map_err(convert::read_status)?;
+    let reply = member.handle.request_uncounted(Request::Range(probe)).await.map_err(convert::read_status)?;
     let (header, _) = expect_body!(reply, ResponseBody::Range(rows) => rows);
     let view =
         member.handle.view_for(range.key.clone(), range.range_end.clone()).await.map_err(convert::status)?;
@@ -99,7 +103,7 @@ pub(super) async fn open(
     let (chunks, out) = mpsc::channel(CHUNKS_QUEUED);
     let member = member.clone();
     tokio::spawn(Source::inherited(async move {
-        if let Err(status) = read(&member, view, range, header, &chunks).await {
+        if let Err(status) = read(&member, view, range, header, &chunks, metered).await {
             // Sending fails only if the client has disconnected.
             let _ = chunks.send(Err(status)).await;
         }
@@ -125,9 +129,11 @@ async fn read(
     range: RangeRequest,
     header: Header,
     chunks: &mpsc::Sender<Chunk>,
+    mut metered: Metered,
 ) -> Result<(), Status> {
     let all = RangeRequest { count_only: true, ..range.clone() };
     let count = blocking(member, &view, move |views, view| views.range(view, &all)).await?.count;
+    metered.add(Returned { visited: count.unsigned_abs(), ..Returned::default() });
     let wanted = match range.limit {
         _ if range.count_only => 0,
         limit if limit > 0 => limit.min(count),
@@ -146,6 +152,7 @@ async fn read(
             })
             .await?
         };
+        metered.add(meter::rows(&kvs));
         let next = kvs.last().map(|row| after(&row.key));
         sent += i64::try_from(kvs.len()).unwrap_or(i64::MAX);
         let last = sent >= wanted || kvs.is_empty();
@@ -155,7 +162,9 @@ async fn read(
         } else {
             partial_chunk(kvs)
         };
+        metered.stop_clock();
         let gone = chunks.send(Ok(response)).await.is_err();
+        metered.start_clock();
         match next {
             Some(next) if !last && !gone => start = next,
             _ => return Ok(()),

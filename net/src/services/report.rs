@@ -7,10 +7,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use cairn_core::caller::User;
 use http::HeaderMap;
 use tonic::Code;
 
 use crate::call_report::{Breakdown, Contents, Report};
+use crate::excerpt;
 use crate::stages::Timing;
 use crate::trace::{TraceContext, Tracer};
 
@@ -56,19 +58,27 @@ pub(super) struct ActiveCall {
     sampled: Option<TraceContext>,
 }
 
+/// What a log line or a trace says about a call besides its times.
+pub(super) struct Description<'a> {
+    pub(super) path: &'a str,
+    pub(super) address: Option<SocketAddr>,
+    pub(super) user: Option<Arc<User>>,
+    pub(super) certificate: Option<&'a str>,
+    pub(super) contents: Option<Contents>,
+}
+
 impl Reports {
     pub(super) fn start(&self, started: Instant, headers: &HeaderMap) -> ActiveCall {
         ActiveCall { started, sampled: self.tracer.as_ref().and_then(|tracer| tracer.sample(headers)) }
     }
 
-    /// Reports a finished call, and returns its duration. `describe` returns the method, the client's address
-    /// and the summary; it is called only if the call is logged or traced.
-    pub(super) fn end(
+    /// Reports a finished call, and returns its duration. `describe` is called only if the call is logged or traced.
+    pub(super) fn end<'a>(
         &self,
         call: ActiveCall,
         code: Code,
         timing: Option<Timing>,
-        describe: impl FnOnce() -> (String, Option<SocketAddr>, Option<Contents>),
+        describe: impl FnOnce() -> Description<'a>,
     ) -> Duration {
         let now = Instant::now();
         let took = now - call.started;
@@ -80,15 +90,18 @@ impl Reports {
         let slow = took > self.slow_after;
         let logged = (slow || tracing::enabled!(tracing::Level::DEBUG)) && self.log.wants(slow);
         if logged || call.sampled.is_some() {
-            let (path, address, contents) = describe();
-            let path = crate::excerpt::name(&path);
+            let Description { path, address, user, certificate, contents } = describe();
+            let path = excerpt::name(path);
+            let user = user.map(|user| excerpt::name(&user.name));
+            let certificate = certificate.map(excerpt::name);
             let breakdown = timing.map(|timing| Breakdown {
                 received: timing.at.saturating_duration_since(call.started),
                 stages: timing.stages,
                 sent: sent.unwrap_or_default(),
             });
             let started = SystemTime::now() - took;
-            let report = Report { path, address, started, took, code, breakdown, contents };
+            let report =
+                Report { path, address, user, certificate, started, took, code, breakdown, contents };
             if logged {
                 self.log.ended(&report, slow);
             }

@@ -58,7 +58,7 @@ impl EventLoop {
                 self.replies.insert(self.next_id, reply);
                 Input::Request { id: self.next_id, caller, request, timeout }
             }
-            Call::WatchOpen { stream, out } => {
+            Call::WatchOpen { stream, out, .. } => {
                 self.streams.insert(stream, out);
                 Input::WatchOpen { stream }
             }

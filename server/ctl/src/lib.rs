@@ -11,6 +11,7 @@
 //! - `CtlError` carries the message and the exit code, and `output` has the output formats.
 //! - `v2` is the separate command line of `ETCDCTL_API=2`.
 
+mod access;
 mod alarm;
 mod archive;
 mod args;
@@ -46,6 +47,7 @@ mod salvage;
 mod schema;
 mod snapshot;
 mod takeover;
+mod top;
 mod txn;
 mod usage;
 mod user;
@@ -175,6 +177,7 @@ async fn dispatch(mut cli: Cli, line: &[OsString]) -> Outcome {
         Command::Convert(command) => convert::run(&client, command).await,
         Command::Pod(command) => pod::run(&client, command).await,
         Command::Takeover(command) => takeover::run(&client, command).await,
+        Command::Top(args) => top::run(&client, args).await,
         Command::Check(command) => check::run(&client, command).await,
         Command::Lock(args) => concurrency::lock(&client, args).await,
         Command::Elect(args) => concurrency::elect(&client, args).await,

@@ -52,13 +52,12 @@ impl Driver {
                 }
             }
             Output::Watch { stream, batch } => {
-                if let Some(out) = self.streams.get(&stream) {
-                    // If the stream has closed, its `WatchClose` call is on the way.
-                    let _ = out.send(batch);
-                }
+                let now = self.batch().finished_at;
+                self.streams.send(stream, batch, now);
             }
             Output::CloseWatch { stream } => {
-                self.streams.remove(&stream);
+                let now = self.batch().finished_at;
+                self.streams.close(stream, now);
             }
             Output::Flush { flush } => self.to_storage(StorageJob::Flush { flush }),
             Output::Compact { from, to } => self.to_storage(StorageJob::Compact { from, to }),

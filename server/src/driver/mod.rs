@@ -23,6 +23,7 @@ mod reads;
 mod round_robin;
 mod slowness;
 mod storage_thread;
+mod streams;
 mod sync;
 mod timeline;
 mod wal_queue;
@@ -32,7 +33,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use cairn_core::api::{Request, WatchBatch};
+use cairn_core::api::Request;
+use cairn_core::caller::Caller;
 use cairn_core::error::{Error, Fatal};
 use cairn_core::node::condition::Pace;
 use cairn_core::node::{Input, Node, NodeEvent, Status, WakeupReason};
@@ -43,7 +45,9 @@ use cairn_net::auth::Authenticator;
 
 use cairn_net::fair::{Counts, InFlight, Source};
 use cairn_net::handle::{Call, Outcome, Responder};
-use cairn_net::reply::Reply;
+use cairn_net::meter::{self, Attribution, Meter};
+use cairn_net::reply::{LargeReply, Reply};
+use cairn_usage::{Ticket, Tickets};
 use crossbeam_channel::Sender;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -55,6 +59,8 @@ pub(crate) use peers::{Peers, Receiver, Roster};
 pub(crate) use reads::ReadPool;
 pub(crate) use slowness::SlownessMonitor;
 pub(crate) use storage_thread::{ReceivedSnapshot, Storage, StorageJob, Transfers, spawn as spawn_storage};
+use streams::Streams;
+pub(crate) use streams::WatcherRow;
 use timeline::{BatchTimes, RequestTimes, Timeline};
 pub(crate) use wal_queue::{WalSender, spawn as spawn_wal};
 use wal_writer::WalJob;
@@ -95,6 +101,12 @@ pub(crate) enum Event {
     PublishStatus,
     /// A writer of the archive uses the feed.
     Archive(NodeCall),
+    /// List the watch streams that lag most, or have lagged within `window`.
+    ListWatchers {
+        window: Duration,
+        rows_max: usize,
+        reply: oneshot::Sender<Vec<WatcherRow>>,
+    },
     /// End the loop.
     Stop,
 }
@@ -145,6 +157,7 @@ pub(crate) struct Workers {
     pub(crate) notices: mpsc::Sender<Notice>,
     pub(crate) status: watch::Sender<Status>,
     pub(crate) auth: Arc<Authenticator>,
+    pub(crate) meter: Arc<Meter>,
 }
 
 /// A request that is waiting for its response.
@@ -154,6 +167,8 @@ struct Waiter {
     /// The connection that a large response is charged to.
     source: Option<Source>,
     times: RequestTimes,
+    /// The client and the keys; `None` if the request is not counted.
+    ticket: Option<Ticket>,
     /// The request's slot in its connection's limit, held for writes only. A read may be waiting for its
     /// client to consume earlier responses, so it must not stop the connection from being read.
     _in_flight: Option<InFlight>,
@@ -166,7 +181,8 @@ pub(crate) struct Driver {
     workers: Workers,
     next_id: u64,
     waiters: HashMap<u64, Waiter>,
-    streams: HashMap<u64, mpsc::UnboundedSender<WatchBatch>>,
+    streams: Streams,
+    tickets: Tickets,
     resigning: Option<oneshot::Sender<()>>,
     final_flush: Option<oneshot::Sender<()>>,
     /// The number of notices that were dropped because the queue was full.
@@ -187,10 +203,11 @@ impl Driver {
         Self {
             node,
             started,
+            streams: Streams::new(workers.meter.clone()),
             workers,
             next_id: 0,
             waiters: HashMap::new(),
-            streams: HashMap::new(),
+            tickets: Tickets::default(),
             resigning: None,
             final_flush: None,
             missed: 0,
@@ -235,40 +252,81 @@ impl Driver {
                 let writes = matches!(request, Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_));
                 let source =
                     in_flight.source().filter(|_| in_frames || matches!(request, Request::V2(_))).cloned();
-                let waiter =
-                    Waiter { reply, source, in_frames, times, _in_flight: writes.then_some(in_flight) };
+                let ticket = reply
+                    .attribution()
+                    .map(|attribution| self.ticket(attribution, &caller, in_flight.source(), &request));
+                let waiter = Waiter {
+                    reply,
+                    source,
+                    in_frames,
+                    times,
+                    ticket,
+                    _in_flight: writes.then_some(in_flight),
+                };
                 self.waiters.insert(self.next_id, waiter);
                 Input::Request { id: self.next_id, caller, request, timeout }
             }
-            Call::WatchOpen { stream, out } => {
-                self.streams.insert(stream, out);
+            Call::WatchOpen { stream, out, source } => {
+                self.streams.open(stream, out, source);
                 Input::WatchOpen { stream }
             }
             Call::WatchCreate { stream, caller, request, audit } => {
                 if let Some(entry) = audit {
                     entry.end(self.node.permits_watcher(&caller, &request).err().as_ref());
                 }
+                self.streams.create(stream, &caller, &request);
                 Input::WatchCreate { stream, caller, request }
             }
-            Call::WatchRefuse { stream, error } => Input::WatchRefuse { stream, error },
+            Call::WatchRefuse { stream, error } => {
+                self.streams.refuse(stream);
+                Input::WatchRefuse { stream, error }
+            }
             Call::WatchCancel { stream, watch_id } => Input::WatchCancel { stream, watch_id },
             Call::WatchProgress { stream } => Input::WatchProgress { stream },
-            Call::WatchCredit { stream, responses } => Input::WatchCredit { stream, responses },
+            Call::WatchCredit { stream, responses } => {
+                self.streams.credit(stream, responses, batch.started_at);
+                Input::WatchCredit { stream, responses }
+            }
             Call::WatchClose { stream } => {
-                self.streams.remove(&stream);
+                self.streams.close(stream, batch.started_at);
                 Input::WatchClose { stream }
             }
         };
         self.node.handle(batch.started_at, input);
     }
 
-    fn respond(&mut self, id: u64, result: Result<Reply, Error>) {
-        if let Some(waiter) = self.waiters.remove(&id) {
-            let batch = self.batch();
-            let stages = self.timeline.complete(waiter.times, batch);
-            if !waiter.reply.send(Outcome { result, stages }) {
-                self.workers.slowness.outlived(&stages);
-            }
+    fn ticket(
+        &mut self,
+        attribution: &Attribution,
+        caller: &Caller,
+        source: Option<&Source>,
+        request: &Request,
+    ) -> Ticket {
+        let user = attribution.v2_user.as_ref().or(meter::user(caller));
+        let mut ticket = self.tickets.take(meter::client(user, source));
+        meter::add_operations(&mut ticket, request);
+        if attribution.is_private {
+            ticket.make_private();
+        }
+        ticket
+    }
+
+    fn respond(&mut self, id: u64, mut result: Result<Reply, Error>) {
+        let Some(Waiter { reply, times, ticket, _in_flight, .. }) = self.waiters.remove(&id) else { return };
+        let batch = self.batch();
+        let stages = self.timeline.complete(times, batch);
+        let took = stages.total();
+        if let Ok(Reply { large: Some(LargeReply::Deferred(deferred)), .. }) = &mut result
+            && let Some(ticket) = &ticket
+        {
+            self.workers.meter.count_later(ticket.clone(), deferred, took);
+        } else if let Some(ticket) = &ticket {
+            self.workers.meter.count(ticket, &result, took);
+        }
+        let is_awaited = reply.send(Outcome { result, stages });
+        self.workers.slowness.request(ticket.as_ref(), &stages, is_awaited);
+        if let Some(ticket) = ticket {
+            self.tickets.give_back(ticket);
         }
     }
 
@@ -290,6 +348,7 @@ impl Driver {
         }
         self.node.set_read_generation(OPEN_READS.advance());
         let status = self.node.status();
+        self.streams.observe(status.revision);
         // Complete a resignation only when there is a new leader, so that clients find one when they fail
         // over.
         let replaced = ![MemberId::NONE, status.member_id].contains(&status.leader);
@@ -382,6 +441,9 @@ impl Machine for Driver {
             }
             Event::PublishStatus => self.status_due = true,
             Event::Archive(NodeCall(call)) => call(&mut self.node),
+            Event::ListWatchers { window, rows_max, reply } => {
+                let _ = reply.send(self.streams.rows(now, window, rows_max));
+            }
             Event::Stop => self.stopped = true,
         }
     }

@@ -1,5 +1,5 @@
-//! Requests between members outside Raft: a round-trip probe, the hash of the keys at a revision, and a
-//! member's status report.
+//! Requests between members outside Raft: a round-trip probe, the hash of the keys at a revision, a
+//! member's status report, and the counts of `cairnctl top`.
 //!
 //! A request consists of a format byte, a kind byte and the arguments. An unknown or failed request gets an
 //! error, so a failure cannot be mistaken for a result.
@@ -33,8 +33,16 @@ const FORMAT: u8 = 1;
 const PROBE: u8 = 1;
 const HASH: u8 = 2;
 const REPORT: u8 = 3;
+const TOP: u8 = 4;
 /// The hash method of release 0.1.0, which is implied when a request names none.
 const FIRST_METHOD: u8 = 1;
+
+/// The error for a kind of request that a member does not know. Releases have no other sign for that case.
+pub(crate) const UNKNOWN_REQUEST: &str = "unknown request; this member may run an older version";
+
+/// Handles the argument of a peer's [`top_request`].
+pub(crate) type TopHandler =
+    Box<dyn Fn(MemberId, Bytes) -> BoxFuture<'static, Result<Bytes, String>> + Send + Sync>;
 
 /// A member's hash of its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,9 +126,19 @@ pub(crate) fn handle_request(
                 let reply = response.await.map_err(|_| stopped)?.result.map_err(|error| error.to_string())?;
                 Hash::of(&reply).map(Hash::encode).ok_or_else(|| "no hash was computed".to_owned())
             }
-            _ => Err("unknown request; this member may run an older version".to_owned()),
+            _ => Err(UNKNOWN_REQUEST.to_owned()),
         }
     })
+}
+
+/// Builds a request for the peer's [`TopHandler`].
+pub(crate) fn top_request(argument: &[u8]) -> Bytes {
+    [&[FORMAT, TOP], argument].concat().into()
+}
+
+/// Returns the argument of a [`top_request`], or `None` for any other request.
+pub(super) fn top_argument(body: &Bytes) -> Option<Bytes> {
+    body.strip_prefix(&[FORMAT, TOP]).map(|argument| body.slice_ref(argument))
 }
 
 /// Returns this member's hash up to `revision`, where 0 means the latest revision.

@@ -235,6 +235,8 @@ pub(crate) struct Receiver {
     pub(crate) report: fn(&Metrics) -> serde_json::Value,
     /// The transport of a transition, which examines the entries that Cairn's members send.
     pub(crate) etcd: OnceLock<cairn_rafthttp::Transport>,
+    /// Set before the peer port is served.
+    pub(crate) top: Arc<OnceLock<peer_calls::TopHandler>>,
 }
 
 impl Receiver {
@@ -320,7 +322,10 @@ impl PeerEvents for Receiver {
         self.metrics.peer(from).received_failures.inc();
     }
 
-    fn call(&self, _: MemberId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
+    fn call(&self, from: MemberId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
+        if let Some((handler, argument)) = self.top.get().zip(peer_calls::top_argument(&body)) {
+            return handler(from, argument);
+        }
         let (inbox, metrics, report) = (self.events.clone(), self.metrics.clone(), self.report);
         peer_calls::handle_request(
             move |call| inbox.send(Event::Call(call)).is_ok(),
@@ -561,6 +566,7 @@ mod tests {
             roster: Arc::default(),
             report: |_| serde_json::Value::Null,
             etcd: OnceLock::new(),
+            top: Arc::default(),
             metrics: Arc::new(Metrics::for_tests()),
         };
         (receiver, (lock, root))

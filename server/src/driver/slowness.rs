@@ -2,16 +2,18 @@
 //! only counts and logs.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use cairn_core::command::Command;
 use cairn_core::node::{AppliedOps, Node, Role, Status};
 use cairn_core::time::Time;
+use cairn_net::meter;
 use cairn_net::services::summarize_command;
 use cairn_net::stages::Stages;
+use cairn_usage::{Action, Kind, Ticket};
 
 use crate::config::Config;
-use crate::log::timestamp;
+use crate::log::{SAMPLED, Sampler, timestamp};
 use crate::metrics::Metrics;
 
 /// Compares the event loop's timings with the configured thresholds.
@@ -21,6 +23,8 @@ pub(crate) struct SlownessMonitor {
     slow_apply: Duration,
     slow_request: Duration,
     applied: AppliedOps,
+    started: Instant,
+    requests: Sampler,
 }
 
 impl SlownessMonitor {
@@ -31,6 +35,8 @@ impl SlownessMonitor {
             slow_apply: config.warning_apply_duration,
             slow_request: config.warning_request_duration,
             applied: AppliedOps::default(),
+            started: Instant::now(),
+            requests: Sampler::default(),
         }
     }
 
@@ -47,22 +53,43 @@ impl SlownessMonitor {
         }
     }
 
-    /// Records a request that completed after its client had gone away.
-    pub(super) fn outlived(&self, stages: &Stages) {
+    /// Logs a slow request that the gRPC services cannot report: one whose client has gone away, or one of the v2 API.
+    pub(super) fn request(&self, ticket: Option<&Ticket>, stages: &Stages, is_awaited: bool) {
         let took = stages.total();
-        if took > self.slow_request {
-            let time = |micros: u32| format!("{:?}", Duration::from_micros(micros.into()));
-            tracing::warn!(
+        if took <= self.slow_request {
+            return;
+        }
+        let first = ticket.and_then(|ticket| ticket.operations().next()).unwrap_or_default();
+        let is_v2 = matches!(first.kind, Kind::V2Key | Kind::V2Prefix);
+        // A long poll is meant to wait.
+        if first.action == Action::Notify || is_awaited && !is_v2 {
+            return;
+        }
+        if !self.requests.admits(self.started) {
+            return;
+        }
+        let client = ticket.map(Ticket::client);
+        let time = |micros: u32| format!("{:?}", Duration::from_micros(micros.into()));
+        tracing::warn!(
+            target: SAMPLED,
+            {
                 "start time" = timestamp(SystemTime::now() - took),
                 "time spent" = format!("{took:?}"),
+                "remote" = client.map(|client| client.remote()),
+                "response type" = is_v2.then_some("/v2/keys"),
+                "request size" = is_v2.then_some(first.bytes),
+                "request content" = ticket.map(meter::summarize),
+                "user" = client.and_then(|client| meter::name_field(client.user)),
+                "certificate" = client.and_then(|client| meter::name_field(client.certificate)),
                 "queue" = time(stages.queue),
                 "raft" = format!("{:?}", stages.raft()),
                 "fsync" = time(stages.fsync),
                 "apply" = time(stages.apply),
                 "read" = time(stages.read),
-                "request outlived its client"
-            );
-        }
+            },
+            "{}",
+            if is_awaited { "request stats" } else { "request outlived its client" }
+        );
     }
 
     /// Records a batch's duration. A batch that completes a command from another thread includes the time there.

@@ -20,6 +20,7 @@ use cairn_core::types::MemberId;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::reserve::Reserve;
 use cairn_net::budget::Budget;
+use cairn_net::meter::Meter;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::node::LoadedNode;
@@ -67,6 +68,7 @@ struct Context<'a> {
     inbox: Inbox,
     /// The memory for large responses.
     budget: Budget,
+    meter: Arc<Meter>,
 }
 
 impl Member {
@@ -180,6 +182,7 @@ impl<'a> Context<'a> {
             metrics,
             inbox: Inbox::new(),
             budget: Budget::new(config.response_bytes_max),
+            meter: Arc::new(Meter::new(config.warning_apply_duration)),
         }
     }
 }

@@ -101,6 +101,7 @@ impl LoadedNode {
         let (notice_sender, notices) = mpsc::channel(driver::NOTICES_MAX);
         let workers = Workers {
             auth,
+            meter: context.meter.clone(),
             log,
             storage,
             reads: ReadPool::start_threads(2, budget.clone(), inbox, metrics)?,

@@ -7,6 +7,7 @@ use cairn_datadir::takeover::undo;
 use cairn_net::peer::{PeerConfig, Transport};
 
 use super::Context;
+use crate::driver::peer_calls::TopHandler;
 use crate::driver::{Peers, Receiver, Roster, Transfers};
 use crate::shadow::Shadow;
 use crate::startup::InitialState;
@@ -21,6 +22,8 @@ pub(super) struct Network {
     pub(super) incoming: Arc<Mutex<Transfers>>,
     /// etcd's transport and the receiver of its messages, if the member starts in a transition.
     pub(super) transition: Option<(Arc<Shadow>, cairn_rafthttp::Transport)>,
+    /// Receives the calls of peers for `cairnctl top`.
+    pub(super) top: Arc<OnceLock<TopHandler>>,
     /// See [`PeerConfig::created_at`].
     pub(super) created_at: u64,
     /// See [`PeerConfig::undone_at`].
@@ -43,6 +46,7 @@ impl Network {
             metrics: metrics.clone(),
             report: ui::report,
             etcd: OnceLock::new(),
+            top: Arc::default(),
         });
         let runtime = tokio::runtime::Handle::current();
         let (created_at, undone_at) = (undo::created_at(dir)?, undo::undone_at(dir, ids.cluster_id));
@@ -80,6 +84,6 @@ impl Network {
         for member in &initial_state.peers {
             peers.set_peer(member.id, member.peer_urls.clone());
         }
-        Ok(Self { peers, roster, incoming, transition, created_at, undone_at })
+        Ok(Self { peers, roster, incoming, transition, top: receiver.top.clone(), created_at, undone_at })
     }
 }

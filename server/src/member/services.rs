@@ -23,6 +23,7 @@ use crate::config::Config;
 use crate::driver::{Event, Inbox, Stopped};
 use crate::metrics::Metrics;
 use crate::ports::{self, ClientServices};
+use crate::top::{Gatherer, Top};
 use crate::ui::{ClusterView, Ui};
 use crate::version::{API_VERSION, CLUSTER_VERSION};
 use crate::views::StoreViews;
@@ -44,13 +45,22 @@ impl Services {
         publisher: &Publisher,
         auth: Arc<Authenticator>,
     ) -> Result<Self, String> {
-        let Context { config, metrics, inbox, budget, .. } = context;
-        let handle = handle(inbox, publisher.subscribe());
+        let Context { config, metrics, inbox, budget, meter, .. } = context;
+        let handle = handle(inbox, publisher.subscribe()).with_meter(meter.clone());
         let limits = RateLimits::new(config.client_rates, metrics.held_back().clone());
         let admission = Admission::new(handle.clone(), auth.clone(), limits, audit_log(config, metrics)?);
         let (reports, exporter) = reports(config, metrics)?;
         let (serving, serving_status) = watch::channel(true);
         let views = store_views(inbox, metrics);
+        let gatherer = Arc::new(Gatherer::new(
+            meter.clone(),
+            inbox.clone(),
+            network.peers.clone(),
+            status.clone(),
+            auth.clone(),
+        ));
+        network.top.get_or_init(|| gatherer.peer_handler());
+        let top = Arc::new(Top::new(gatherer, views.clone()));
         let info = ServerInfo {
             api_version: API_VERSION.to_owned(),
             storage_version: CLUSTER_VERSION.to_owned(),
@@ -75,6 +85,7 @@ impl Services {
             cluster,
             started_in_transition: network.transition.is_some(),
             info,
+            top,
             handle,
             metrics: metrics.clone(),
         };

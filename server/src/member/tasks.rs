@@ -52,6 +52,7 @@ impl Tasks {
             tokio::spawn(publisher.follow(status, metrics.clone())),
             tokio::spawn(watchdog),
             tokio::spawn(metrics.clone().sampler(config, [context.dir.snap(), context.dir.wal().to_owned()])),
+            tokio::spawn(services.top.gatherer.clone().end_periods()),
             tokio::spawn(root_password::reset(context.dir.clone(), handle.clone())),
         ];
         if config.jwt.is_some() {

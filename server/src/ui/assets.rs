@@ -40,9 +40,11 @@ const FILES: &[File] = files![
     "key.js" SCRIPT,
     "keys.js" SCRIPT,
     "live.js" SCRIPT,
+    "plot.js" SCRIPT,
     "rates.js" SCRIPT,
     "shadow.js" SCRIPT,
     "status.js" SCRIPT,
+    "top.js" SCRIPT,
     "value.js" SCRIPT,
 ];
 

@@ -6,6 +6,7 @@ mod browser;
 mod cluster;
 mod cost;
 mod keys;
+mod top;
 mod users;
 
 use serde_json::json;
@@ -15,6 +16,7 @@ use self::browser::Browser;
 pub(crate) use self::cluster::run as cluster;
 pub(crate) use self::cost::run as cost;
 pub(crate) use self::keys::run as keys;
+pub(crate) use self::top::run as top;
 pub(crate) use self::users::run as users;
 
 /// The ARIA roles that need an accessible name.

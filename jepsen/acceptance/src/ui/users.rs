@@ -46,6 +46,9 @@ pub(crate) fn run() {
     browser.until_text(".tree", "The roles of bob grant no read access.");
     browser.until_text(".live", "permission denied");
     assert!(!browser.text("body").contains("/app"));
+    browser.click("nav a", "Top");
+    browser.until_text(".top", "Only users with the role root");
+    browser.click("nav a", "Keys");
     browser.click("button", "Log out");
     browser.until_text("main", "Log in");
 
@@ -79,5 +82,7 @@ pub(crate) fn run() {
     browser.click(".controls button", "Delete");
     browser.click(".controls button", "Delete it");
     browser.until_text(".key", "There is no such key.");
+    browser.click("nav a", "Top");
+    browser.until_text(".top", "user=root");
     browser.close();
 }

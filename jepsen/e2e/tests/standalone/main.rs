@@ -39,6 +39,7 @@ mod threads;
 mod tls_handshakes;
 mod tls_migration;
 mod tokens;
+mod top;
 mod unattended;
 mod v2;
 mod websocket;

@@ -41,8 +41,10 @@ impl FromRequestParts<Arc<V2Http>> for V2Call {
         let method = admit::audited_method(head);
         let sender = api.sender(&head.headers, client.certificate_name()).await;
         let sender = sender.map_err(|error| keys::internal_error_reply(&error))?;
+        client.set_v2_auth(sender.is_checked());
         if let Some(Err(refusal)) = sender.user().map(|name| client.admit_v2_user(name)) {
             client.record(&method, None, Some(&refusal));
+            client.count_refusal();
             return Err(admit::rejection_response(refusal));
         }
         Ok(Self { api: api.clone(), client, sender, method })
@@ -63,8 +65,9 @@ impl V2Call {
         self.client.request(Request::V2(request), None).await.map(StoreReply::from)
     }
 
-    /// Writes an audit record for a request that the v2 permissions deny.
+    /// Audits and counts a request that the v2 permissions deny.
     pub(super) fn record_refusal(&self) {
         self.client.record(&self.method, None, Some(&Error::PermissionDenied));
+        self.client.count_refusal();
     }
 }

@@ -106,9 +106,9 @@ async fn every_call_is_reported_once_on_either_path() {
     let grant = "/etcdserverpb.Lease/LeaseGrant".to_owned();
     let expected = [
         (put.clone(), Code::Ok, Some("key:\"k\" value_size:3".to_owned())),
-        (put, Code::Ok, None),
+        (put, Code::Ok, Some("key:\"k\" value_size:200000".to_owned())),
         (range, Code::Ok, Some("key:\"a\" range_end:\"z\"".to_owned())),
-        (grant, Code::ResourceExhausted, None),
+        (grant, Code::ResourceExhausted, Some("ttl:60 id:0000000000000007".to_owned())),
     ];
     assert_eq!(reports.iter().map(summary).collect::<Vec<_>>(), expected);
     assert!(

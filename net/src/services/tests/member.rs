@@ -146,7 +146,7 @@ impl State {
                     self.delete(&KeyRange::Single(key.into()));
                 }
             }
-            Call::WatchOpen { stream, out } => {
+            Call::WatchOpen { stream, out, .. } => {
                 self.streams.insert(stream, out);
             }
             Call::WatchCreate { stream, request, .. } => self.watch(stream, request),

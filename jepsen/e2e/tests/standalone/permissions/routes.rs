@@ -87,6 +87,7 @@ fn expected(path: &str, v2: bool) -> Vec<(&'static str, Caller)> {
         "/ui/api/groups" | "/ui/api/changes" => vec![("POST", Root)],
         "/shadow" => vec![("GET", Anonymous)],
         "/shadow/compare" => vec![("POST", Root)],
+        "/cairn/top" => vec![("GET", Root)],
         "/config/local/log" => vec![("PUT", Root)],
         "/v2/machines" | "/v2/stats/self" | "/v2/stats/leader" | "/v2/stats/store" => vec![("GET", reader)],
         "/v2/members" if path.ends_with('}') => {

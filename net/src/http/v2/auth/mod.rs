@@ -105,6 +105,11 @@ impl Sender {
         if let Identity::Known(name) = &self.name { Some(name) } else { None }
     }
 
+    /// Returns whether the v2 API has authentication enabled.
+    pub(super) fn is_checked(&self) -> bool {
+        self.security.enabled
+    }
+
     fn is_root(&self) -> bool {
         !self.security.enabled || self.security.is_root(self.user())
     }

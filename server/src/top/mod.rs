@@ -1,0 +1,158 @@
+//! `/cairn/top`, which tells `cairnctl top` and the status page who loads and who fills the cluster.
+//!
+//! Each member counts its own clients (`cairn_usage`). The member that gets the request collects the counts of all members
+//! (`gather`), and merges them (`report`). It measures the space in its own store (`space`).
+//!
+//! Invariant: with authentication, only root gets keys and clients, on the client ports and through the peer port.
+
+mod gather;
+mod report;
+mod space;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Extension, Query, State};
+use axum::response::Response;
+use axum::routing::get;
+use bytes::Bytes;
+use cairn_core::error::Error;
+use cairn_net::admission::{ClientHandle, Policy};
+use cairn_net::http_response::{JSON, json_error, respond};
+use cairn_net::routes::{Port, RouteTable};
+use cairn_usage::{Dimension, Order};
+use http::{HeaderValue, StatusCode, header};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::sync::{Semaphore, oneshot};
+
+pub(crate) use self::gather::Gatherer;
+use self::gather::{Question, ROWS_MAX};
+use crate::views::StoreViews;
+
+const PATH: &str = "/cairn/top";
+const WINDOW_MAX: Duration = Duration::from_secs(3600);
+
+/// The state of the route.
+pub(crate) struct Top {
+    pub(crate) gatherer: Arc<Gatherer>,
+    views: StoreViews,
+    /// Has one permit, so that only one request scans the store at a time.
+    scan: Arc<Semaphore>,
+}
+
+#[derive(Clone, Copy, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum View {
+    Prefixes,
+    Clients,
+    Keys,
+    Watchers,
+    Space,
+}
+
+#[derive(Deserialize)]
+#[serde(default)]
+struct Options {
+    view: View,
+    sort: Order,
+    seconds: u64,
+    limit: usize,
+    /// The prefix that the view of the space splits.
+    prefix: String,
+    /// Whether to add the rates of the last hour.
+    rates: bool,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            view: View::Prefixes,
+            sort: Order::Load,
+            seconds: 300,
+            limit: 20,
+            prefix: String::new(),
+            rates: false,
+        }
+    }
+}
+
+impl Top {
+    pub(crate) fn new(gatherer: Arc<Gatherer>, views: StoreViews) -> Self {
+        Self { gatherer, views, scan: Arc::new(Semaphore::new(1)) }
+    }
+
+    /// Registers the route. A port for gRPC has it too, because `cairnctl` knows only that port.
+    pub(crate) fn register(self: Arc<Self>, table: &mut RouteTable) {
+        table.http(PATH, Policy::Root, Port::CLIENT, get(serve).with_state(self));
+    }
+
+    async fn report(&self, client: &ClientHandle, options: Options) -> Result<Value, Error> {
+        let Options { view, sort, seconds, limit, prefix, rates } = options;
+        let (dimension, seconds) = match view {
+            View::Prefixes => (Some(Dimension::Prefixes), seconds),
+            View::Clients => (Some(Dimension::Clients), seconds),
+            View::Keys => (Some(Dimension::Keys), seconds),
+            View::Watchers => (None, seconds),
+            View::Space => (Some(Dimension::Prefixes), WINDOW_MAX.as_secs()),
+        };
+        let gathered = self.gatherer.gather(Question { dimension, sort, seconds, rates }).await;
+        let mut report = match (view, dimension) {
+            (View::Space, _) => {
+                report::space(self.measure(client, prefix).await?, &gathered.counts.summary, limit)
+            }
+            (_, Some(dimension)) => report::requests(dimension, &gathered.counts.summary, limit),
+            (_, None) => json!({ "rows": gathered.counts.watchers.iter().take(limit).collect::<Vec<_>>() }),
+        };
+        report["view"] = json!(view);
+        report["members"] = json!(gathered.members);
+        if rates {
+            report["rates"] = json!(gathered.counts.rates);
+            report["periodSeconds"] = json!(cairn_usage::PERIOD.as_secs());
+        }
+        Ok(report)
+    }
+
+    /// Scans the store on a background thread, which stops if the client leaves.
+    async fn measure(&self, client: &ClientHandle, prefix: String) -> Result<space::Space, Error> {
+        let permit = self.scan.clone().acquire_owned().await.map_err(|_| Error::Stopped)?;
+        let all = Bytes::from_static(&[0]);
+        let view = client.view_for(all.clone(), all).await?;
+        let views = self.views.clone();
+        let (done, measured) = oneshot::channel();
+        let scan = move || {
+            let _permit = permit;
+            let space = views.read(|| space::measure(&view, prefix.as_bytes(), &|| done.is_closed()));
+            // Sending fails only if the client has disconnected.
+            let _ = done.send(space);
+        };
+        cairn_background::spawn("space", scan).map_err(|_| Error::TooManyRequests)?;
+        measured.await.unwrap_or(Err(Error::Stopped))
+    }
+}
+
+async fn serve(
+    State(top): State<Arc<Top>>,
+    Extension(client): Extension<ClientHandle>,
+    options: Result<Query<Options>, QueryRejection>,
+) -> Response {
+    let invalid =
+        |text: String| respond(StatusCode::BAD_REQUEST, JSON, json!({ "message": text }).to_string());
+    let options = match options {
+        Ok(Query(options)) => options,
+        Err(rejection) => return invalid(rejection.body_text()),
+    };
+    if !(1..=ROWS_MAX).contains(&options.limit) {
+        return invalid(format!("limit must be between 1 and {ROWS_MAX}"));
+    }
+    if !(1..=WINDOW_MAX.as_secs()).contains(&options.seconds) {
+        return invalid(format!("seconds must be between 1 and {}", WINDOW_MAX.as_secs()));
+    }
+    let mut response = match top.report(&client, options).await {
+        Ok(report) => respond(StatusCode::OK, JSON, report.to_string()),
+        Err(error) => json_error(error),
+    };
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}

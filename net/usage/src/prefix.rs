@@ -10,10 +10,10 @@ const PREFIX_BYTES_MAX: usize = 96;
 pub fn of(key: &[u8]) -> &[u8] {
     let key = &key[..key.len().min(PREFIX_BYTES_MAX)];
     let Some(first) = segment_end(key, 0) else { return first_word(key) };
-    let Some(second) = name_end(key, first) else { return &key[..first] };
-    let is_group = key[first..second].contains(&b'.') || &key[..second] == b"/registry/services/";
+    let Some((second, has_dot)) = name_end(key, first) else { return &key[..first] };
+    let is_group = has_dot || &key[..second] == b"/registry/services/";
     let third = if is_group { name_end(key, second) } else { None };
-    &key[..third.unwrap_or(second)]
+    &key[..third.map_or(second, |(end, _)| end)]
 }
 
 /// Returns a shorter prefix that collects many light prefixes: the first segment, or else the first word.
@@ -43,11 +43,21 @@ pub fn segment_end(key: &[u8], start: usize) -> Option<usize> {
     Some(start + length + 2)
 }
 
-/// Like [`segment_end`], but `None` for an ID, which begins with a digit or has at least three.
-fn name_end(key: &[u8], start: usize) -> Option<usize> {
-    let end = segment_end(key, start)?;
-    let digits = key[start..end].iter().filter(|byte| byte.is_ascii_digit()).count();
-    (digits < 3 && !key[start].is_ascii_digit()).then_some(end)
+/// Like [`segment_end`], but `None` for an ID, which begins with a digit or has at least three. Also returns whether the
+/// segment has a dot.
+fn name_end(key: &[u8], start: usize) -> Option<(usize, bool)> {
+    let mut digits = 0;
+    let mut has_dot = false;
+    for (at, byte) in key[start..].iter().enumerate() {
+        match byte {
+            b';'.. => {}
+            b'/' | b':' if at > 0 => return Some((start + at + 1, has_dot)),
+            b'0'..=b'9' if at == 0 || digits == 2 => return None,
+            b'0'..=b'9' => digits += 1,
+            _ => has_dot |= *byte == b'.',
+        }
+    }
+    None
 }
 
 fn first_word(key: &[u8]) -> &[u8] {

@@ -14,7 +14,7 @@ use crate::summary::{Row, Vote, outvotes};
 const SETS: usize = 128;
 const WAYS: usize = 4;
 /// A request with at least one part in this many of a place's weight always takes the place.
-const CERTAIN_SHARE: u64 = 4;
+const CERTAIN_SHARE: u64 = 8;
 /// An odd number with well-mixed bits: 2^64 divided by the golden ratio.
 const MIXER: u64 = 0x9e37_79b9_7f4a_7c15;
 
@@ -29,20 +29,32 @@ pub(crate) struct Hashed<'a> {
 impl<'a> Hashed<'a> {
     #[inline]
     pub(crate) fn new(seed: u64, tag: u8, bytes: &'a [u8]) -> Self {
-        let start = mix(seed, (bytes.len() as u64) << 8 | u64::from(tag));
-        let (words, rest) = bytes.as_chunks::<8>();
-        let hash = words.iter().fold(start, |hash, word| mix(hash, u64::from_le_bytes(*word)));
-        let last = match bytes.last_chunk() {
-            Some(word) => u64::from_le_bytes(*word),
-            None => rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)),
-        };
-        Self { hash: mix(hash, last) | 1, tag, bytes }
+        let start = fold(seed ^ ((bytes.len() as u64) << 8 | u64::from(tag)), MIXER);
+        let absorb = |hash: u64, block: u128| fold(hash ^ block as u64, start ^ MIXER ^ (block >> 64) as u64);
+        let (blocks, _) = bytes.as_chunks::<16>();
+        let hash = blocks.iter().fold(start, |hash, block| absorb(hash, u128::from_le_bytes(*block)));
+        Self { hash: fold(absorb(hash, last_block(bytes)), MIXER) | 1, tag, bytes }
     }
 }
 
+/// Returns a number that contains the last 16 bytes, or all bytes of a shorter name.
 #[inline]
-fn mix(state: u64, word: u64) -> u64 {
-    let product = u128::from(state ^ word) * u128::from(MIXER);
+fn last_block(bytes: &[u8]) -> u128 {
+    if let Some(block) = bytes.last_chunk() {
+        return u128::from_le_bytes(*block);
+    }
+    match bytes.first_chunk().zip(bytes.last_chunk()) {
+        Some((first, last)) => {
+            u128::from(u64::from_le_bytes(*first)) << 64 | u128::from(u64::from_le_bytes(*last))
+        }
+        None => bytes.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)).into(),
+    }
+}
+
+/// Mixes two numbers by folding the halves of their product.
+#[inline]
+fn fold(left: u64, right: u64) -> u64 {
+    let product = u128::from(left) * u128::from(right);
     (product >> 64) as u64 ^ product as u64
 }
 
@@ -52,6 +64,8 @@ pub(crate) struct Table {
     /// The index in `entries` of each used place. Entries are dense, so a quiet member touches little memory.
     indexes: Vec<[u16; WAYS]>,
     entries: Vec<Entry>,
+    /// Advances with each random draw, so that the attempts of a name are independent.
+    draws: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -88,6 +102,7 @@ impl Default for Table {
             sets: vec![Set::default(); SETS],
             indexes: vec![[0; WAYS]; SETS],
             entries: Vec::with_capacity(SETS * WAYS),
+            draws: 0,
         }
     }
 }
@@ -95,6 +110,7 @@ impl Default for Table {
 impl Table {
     /// Adds counts to a name, and returns whether the name has a place. The partner of a key is its client, and that of a
     /// client is its prefix.
+    #[inline]
     pub(crate) fn add(&mut self, name: Hashed<'_>, partner: Hashed<'_>, port: u16, counts: &Counts) -> bool {
         let Some(entry) = self.place(name, counts.load.max(1)) else { return false };
         entry.counts.add(counts);
@@ -116,6 +132,7 @@ impl Table {
         self.entries.iter().map(row).collect()
     }
 
+    #[inline]
     fn place(&mut self, name: Hashed<'_>, load: u64) -> Option<&mut Entry> {
         let at = (name.hash >> 32) as usize % SETS;
         let set = &mut self.sets[at];
@@ -123,11 +140,17 @@ impl Table {
             set.weights[way] += load;
             return Some(&mut self.entries[usize::from(self.indexes[at][way])]);
         }
+        self.contend(at, name, load)
+    }
+
+    /// Gives the load of a name without a place to the lightest place of its set, and returns the entry if the name wins it.
+    fn contend(&mut self, at: usize, name: Hashed<'_>, load: u64) -> Option<&mut Entry> {
+        let set = &mut self.sets[at];
         let way = (0..WAYS).min_by_key(|way| set.weights[*way])?;
         set.weights[way] += load;
         let weight = set.weights[way];
-        // The weight differs at each attempt, so the draws of a name are independent.
-        let random = mix(mix(name.hash, weight), 0);
+        self.draws = self.draws.wrapping_add(MIXER);
+        let random = fold(self.draws, self.draws ^ name.hash);
         let draw = ((u128::from(random) * u128::from(weight)) >> 64) as u64;
         if draw / CERTAIN_SHARE >= load {
             return None;

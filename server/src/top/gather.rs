@@ -75,9 +75,9 @@ enum Message {
 /// Why a member's counts are missing.
 #[derive(Debug, thiserror::Error)]
 enum Missing {
-    #[error("it runs etcd, which does not count requests")]
+    #[error("it runs etcd")]
     Etcd,
-    #[error("it runs an older release, which does not count requests")]
+    #[error("it runs an older release")]
     Older,
     #[error("it does not respond")]
     Silent,

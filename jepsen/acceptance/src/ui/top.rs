@@ -69,7 +69,7 @@ pub(crate) fn run() {
 
     browser.click(".views button", "Prefixes");
     browser.until_text(FIRST_ROW, "/jobs/*");
-    browser.screenshot("ui-top", true);
+    browser.screenshot("ui-top.png", true);
     cluster.members[2].kill();
     browser.until_text(".top", &format!("The clients of {} are missing", cluster.members[2].name));
     browser.close();

@@ -11,7 +11,8 @@ use cairn_core::url::has_url;
 use cairn_diagnosis::{Cluster, Endpoint, Member, Report, Source};
 use futures::future::join_all;
 
-use super::visit::{Access, Failure, Visit};
+use super::visit::Visit;
+use crate::access::{Access, Failure};
 use crate::client::{Client, urls};
 use crate::error::{CtlError, EXIT_BAD_CONNECTION, Outcome};
 

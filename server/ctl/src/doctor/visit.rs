@@ -2,49 +2,25 @@
 
 use std::time::Duration;
 
-use cairn_client::dial::Dialer;
-use cairn_client::http1::{self, Request};
 use cairn_client::pool::FailFastOptions;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::cluster_client::ClusterClient;
 use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use cairn_client::{Pool, error};
-use cairn_core::error::Error;
 use cairn_diagnosis::{Alarm, Cluster, Member, Report, Source};
 use futures::future::join;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use super::metrics::{self, Scrape};
+use crate::access::{Access, Failure};
 use crate::login::Credentials;
 
 /// Where releases before 0.4.0 describe their cluster.
 const PAGE_PATH: &str = "/ui/api/status";
-const RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// The number of scrapes after the first one, and the pause before each.
 const FURTHER_SCRAPES: usize = 3;
 const SCRAPE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Why a request has no result.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
-    #[error("{0}")]
-    Transport(String),
-    #[error("no response within --command-timeout")]
-    Timeout,
-    #[error("the response is not that of a member")]
-    Unsupported,
-    #[error("{0}")]
-    Refused(Error),
-}
-
-/// The means to reach a URL.
-#[derive(Clone, Copy)]
-pub(super) struct Access<'a> {
-    pub(super) dialer: &'a Dialer,
-    pub(super) credentials: Option<&'a Credentials>,
-    pub(super) timeout: Duration,
-}
 
 impl Access<'_> {
     async fn scrape(self, url: &str) -> Result<Scrape, Failure> {
@@ -58,26 +34,6 @@ impl Access<'_> {
     async fn description(self, url: &str, path: &str) -> Result<Cluster, Failure> {
         let body: Value = serde_json::from_slice(&self.get(url, path).await?).unwrap_or_default();
         serde_json::from_value(body["cluster"].clone()).map_err(|_| Failure::Unsupported)
-    }
-
-    async fn get(self, url: &str, path: &str) -> Result<Vec<u8>, Failure> {
-        let request = Request::new("GET", &format!("{}{path}", url.trim_end_matches('/')));
-        let request = match self.credentials {
-            Some(Credentials::Password(name, password)) => request.basic_auth(&format!("{name}:{password}")),
-            Some(Credentials::Token(token)) => request.authorization(token.to_str().unwrap_or_default()),
-            None => request,
-        };
-        // A redirect would take the credentials to another host.
-        let sent = http1::send_once(self.dialer, &request).await;
-        let mut reply = sent.map_err(|error| Failure::Transport(error.into()))?;
-        let body = reply.read(RESPONSE_BYTES_MAX).await.map_err(Failure::Transport)?;
-        if reply.status() == 200 {
-            return Ok(body);
-        }
-        let body: Value = serde_json::from_slice(&body).unwrap_or_default();
-        Err(body["message"]
-            .as_str()
-            .map_or(Failure::Unsupported, |text| Failure::Refused(error::parse(text))))
     }
 }
 

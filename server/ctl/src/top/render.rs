@@ -13,6 +13,8 @@ use crate::output::size;
 const GAP: &str = "  ";
 /// The width below which a narrow terminal loses columns instead of more of each name.
 const NAME_WIDTH_MIN: usize = 24;
+/// The numbers that even a narrow terminal shows.
+const ESSENTIAL: [&str; 6] = ["LOAD", "REQUESTS", "SENT", "LAG", "LIVE", "HISTORY"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Unit {
@@ -126,24 +128,21 @@ pub(super) fn notes(report: &Value) -> Vec<String> {
     notes
 }
 
-/// Narrows a table: first by columns of zeros, then by long names, and then by the last numbers.
+/// Narrows a table: first by columns of zeros, then by long names, then by the last numbers, and then by all names.
 fn fit(columns: &mut Vec<Column>, order: &str, width_max: usize) {
     let is_optional = |column: &Column| {
-        !matches!(column.unit, Unit::Text | Unit::Share) && !column.cells[0].eq_ignore_ascii_case(order)
+        let title = column.cells[0].as_str();
+        column.unit != Unit::Text && !ESSENTIAL.contains(&title) && !title.eq_ignore_ascii_case(order)
     };
     while columns.iter().map(|column| column.width + GAP.len()).sum::<usize>() - GAP.len() > width_max {
-        if let Some(at) = columns.iter().rposition(|column| is_optional(column) && column.is_zero) {
-            columns.remove(at);
-        } else if let Some(widest) = columns
-            .iter_mut()
-            .filter(|column| column.width > NAME_WIDTH_MIN)
-            .max_by_key(|column| column.width)
-        {
-            widest.width -= 1;
-        } else if let Some(at) = columns.iter().rposition(is_optional) {
+        let zeros = columns.iter().rposition(|column| is_optional(column) && column.is_zero);
+        let last = columns.iter().rposition(is_optional);
+        let names = columns.iter_mut().filter(|column| column.unit == Unit::Text && column.width > 1);
+        let Some(widest) = names.max_by_key(|column| column.width) else { return };
+        if let Some(at) = zeros.or(last.filter(|_| widest.width <= NAME_WIDTH_MIN)) {
             columns.remove(at);
         } else {
-            return;
+            widest.width -= 1;
         }
     }
 }

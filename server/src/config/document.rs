@@ -9,10 +9,17 @@
 use std::fmt;
 use std::io;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde::de::{
-    Deserialize, DeserializeSeed, Deserializer, EnumAccess, MapAccess, SeqAccess, VariantAccess, Visitor,
+    Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error as _, MapAccess, SeqAccess, VariantAccess,
+    Visitor,
 };
 use serde_yaml_ng::{Mapping, Value};
+
+/// Turns a standard tag, such as `!!int`, into the local tag `!standard-int`. The library would hide a standard tag, and
+/// refuse the values of YAML 1.1, as in `!!bool yes`.
+const LOCAL_TAGS: &str = "%TAG !! !standard-\n";
 
 /// Decodes a file in the encoding that its byte order mark names, or else as UTF-8.
 ///
@@ -45,6 +52,13 @@ pub(super) struct Document {
 
 /// Parses the first YAML document of a file.
 pub(super) fn first(text: &str) -> Result<Document, serde_yaml_ng::Error> {
+    // A directive needs the marker of a document's start, which the file may have already.
+    let local = ["", "---\n"].iter().filter_map(|marker| parse(&format!("{LOCAL_TAGS}{marker}{text}")).ok());
+    // An error comes from the unchanged text, so that its line is right.
+    local.take(1).find(|document| document.typed.is_mapping()).map_or_else(|| parse(text), Ok)
+}
+
+fn parse(text: &str) -> Result<Document, serde_yaml_ng::Error> {
     let parser = || serde_yaml_ng::Deserializer::from_str(text).next();
     let mut root = parser().map_or(Ok(Node::of(Value::Null)), Node::deserialize)?;
     if let (Node::Mapping(_), Some(parser)) = (&root, parser()) {
@@ -164,10 +178,19 @@ impl<'de> Visitor<'de> for Structure {
         entries.collect::<Result<_, _>>().map(Node::Mapping)
     }
 
-    /// Visits a tagged value and ignores the tag.
+    /// Visits a tagged value. The setting's type decides how a number or a boolean is read.
     fn visit_enum<A: EnumAccess<'de>>(self, tagged: A) -> Result<Node, A::Error> {
-        let (_tag, value) = tagged.variant::<Node>()?;
-        value.newtype_variant()
+        let (tag, value) = tagged.variant::<String>()?;
+        match tag.as_str() {
+            "standard-str" => value.newtype_variant::<String>().map(Node::of),
+            "standard-null" => value.newtype_variant::<Node>().map(|_| Node::of(Value::Null)),
+            "standard-binary" => {
+                let encoded = value.newtype_variant::<String>()?.replace(char::is_whitespace, "");
+                let bytes = STANDARD.decode(encoded).map_err(A::Error::custom)?;
+                String::from_utf8(bytes).map(Node::of).map_err(A::Error::custom)
+            }
+            _ => value.newtype_variant(),
+        }
     }
 }
 

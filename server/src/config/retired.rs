@@ -4,7 +4,7 @@
 //! for years, so a configuration that is valid without these settings starts. Flags are not tolerated in this way,
 //! because etcd refuses the flags that it has removed.
 
-use super::table::{FLAGS, Flag, Status};
+use super::table::{self, FLAGS, Flag, Status};
 use super::values::Source;
 use super::{Config, ConfigError, Notice};
 
@@ -33,11 +33,14 @@ pub(super) fn tolerate(
         true => error,
         false => error.note(format!("with the settings of older etcd releases: {first}")),
     })?;
+    let has_v2_on_v3 = || table::find(table::V2_ON_V3).and_then(&source).is_some();
     let mut warnings = Vec::new();
     for (name, source) in given {
         skipped.retain(|other| *other != name);
         match build(&skipped) {
             Ok(more) => built = more,
+            // A start without the v2 API would hide the keys that its clients have in the v3 store.
+            Err(error) if name == "enable-v2" && has_v2_on_v3() => return Err(error),
             Err(error) => {
                 skipped.push(name);
                 warnings.push(Notice::warn(format!(

@@ -11,6 +11,9 @@ use cairn_core::go::{parse_duration, quote};
 use super::syntax::{NumberError, parse_bool, parse_int, parse_uint};
 use super::{gates, urls};
 
+/// As in etcd, this flag matters only beside `--enable-v2`.
+pub(super) const V2_ON_V3: &str = "experimental-enable-v2v3";
+
 /// The grammar of a flag's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
@@ -325,7 +328,7 @@ pub static FLAGS: &[Flag] = &[
     flag("Deprecated", "proxy-dial-timeout", "1000", Uint, "3.4", Works, "Dial timeout of the v2 proxy, in milliseconds."),
     flag("Deprecated", "proxy-write-timeout", "5000", Uint, "3.4", NoOp("the proxy has no write timeout"), ""),
     flag("Deprecated", "proxy-read-timeout", "0", Uint, "3.4", Works, "Response timeout of the v2 proxy, in milliseconds; 0 disables it."),
-    flag("Deprecated", "experimental-enable-v2v3", "", Str, "3.4", Refused("the v2 API has its own store, see --enable-v2"), "Serve the v2 API from the v3 store."),
+    flag("Deprecated", "experimental-enable-v2v3", "", Str, "3.4", Refused("the v2 API has its own store, see --enable-v2"), "Serve the v2 API from the v3 store. Ignored without --enable-v2."),
     flag("Deprecated", "experimental-backend-bbolt-freelist-type", "array", Str, "3.4", Alias("backend-bbolt-freelist-type"), ""),
     flag("Deprecated", "experimental-peer-skip-client-san-verification", "false", Bool, "3.4", Alias("peer-skip-client-san-verification"), ""),
     flag("Deprecated", "experimental-corrupt-check-time", "0s", Duration, "3.4", Alias("corrupt-check-time"), ""),

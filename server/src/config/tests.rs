@@ -148,7 +148,7 @@ fn unwrapped_errors_match_etcd() {
             "cannot listen on TLS for 127.0.0.1:1: KeyFile and CertFile are not presented",
         ),
         (
-            &["--experimental-enable-v2v3=/v2"],
+            &["--experimental-enable-v2v3=/v2", "--enable-v2"],
             "cairn does not support --experimental-enable-v2v3 yet: the v2 API has its own store, see \
              --enable-v2; remove the flag",
         ),
@@ -214,7 +214,7 @@ fn every_refused_flag_refuses_and_accepts_its_default() {
             table::Kind::Duration => "77s",
             _ => "something",
         };
-        let (code, text) = error(&[&format!("--{}={other}", flag.name)]);
+        let (code, text) = error(&[&format!("--{}={other}", flag.name), "--enable-v2"]);
         assert_eq!(code, 1);
         assert!(text.starts_with(&format!("cairn does not support --{} yet: ", flag.name)), "{text}");
         config(run_env(&[&format!("--{}={}", flag.name, flag.default)], &[], &[]));

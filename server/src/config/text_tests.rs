@@ -44,6 +44,34 @@ fn a_retention_is_decimal() {
 }
 
 #[test]
+fn a_harmless_setting_of_etcd_starts_with_a_warning() {
+    for (text, warning) in [
+        ("auto-compaction-retention: -1h", "automatic compaction is off"),
+        ("experimental-enable-v2v3: /a", "the v2 API is off"),
+    ] {
+        let (config, notices) = from_file(text);
+        assert!(config.auto_compaction.is_none() && !config.enable_v2);
+        assert_eq!(warnings(&notices, warning).len(), 1, "{text}");
+    }
+}
+
+#[test]
+fn standard_tags_have_their_meaning_in_yaml_1_1() {
+    for start in ["", "# comment\n---\n", "%YAML 1.1\n--- !!map\n"] {
+        let (config, _) = from_file(&format!(
+            "{start}name: !!str null\nenable-v2: !!bool yes\nsnapshot-count: !!int 010\nwal-dir: !!null ''\n\
+             initial-cluster-token: !!binary YWJj\nlog-outputs: !!seq [stderr]"
+        ));
+        assert_eq!(config.name, "null");
+        assert_eq!(config.initial_cluster_token, "abc");
+        assert_eq!(config.snapshot_count, 8);
+        assert!(config.enable_v2 && config.wal_dir.is_none());
+    }
+    let error = document::first("---\nname: a\n- b").err().unwrap();
+    assert_eq!(error.location().unwrap().line(), 3);
+}
+
+#[test]
 fn a_blank_item_does_not_stop_the_start_or_allow_every_name() {
     let (config, _) = from_file("log-outputs:\n- \npeer-transport-security:\n  allowed-cn:\n  - \n");
     assert_eq!(config.log.outputs, from_file("").0.log.outputs);
@@ -100,7 +128,7 @@ fn only_the_unusable_settings_of_older_releases_are_ignored() {
 
     for (file, reason) in [
         ("{log-output: default, log-level: loud}", "unrecognized level"),
-        ("experimental-enable-v2v3: /a", "v2v3"),
+        ("{experimental-enable-v2v3: /a, enable-v2: true}", "v2v3"),
     ] {
         let (_, _, stderr) = exit(run_env(&["--config-file=f"], &[], &[("f", file)]));
         assert!(stderr.lines().next().unwrap().contains(reason), "{stderr}");

@@ -90,6 +90,9 @@ impl Values {
                 Status::NoOp(_) if is_same_value(flag, &value, flag.default) => {}
                 Status::NoOp(why) => notices.push(no_effect(&source, why)),
                 Status::Refused(_) if is_same_value(flag, &value, flag.default) => {}
+                Status::Refused(_) if name == table::V2_ON_V3 && !self.bool("enable-v2") => {
+                    notices.push(no_effect(&source, "the v2 API is off"));
+                }
                 Status::Refused(why) => return Err(unsupported_flag_error(name, why, &source)),
                 Status::Alias(target) => {
                     notices.push(Notice::warn(format!("{source} is deprecated, use --{target}")));

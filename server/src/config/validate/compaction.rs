@@ -32,7 +32,11 @@ pub(super) fn auto_compaction(
         None => parse_duration(text).map_err(|why| parse_failure(format!("time: {why}")))?,
     };
     if nanos < 0 {
-        return Err(parse_failure(format!("negative duration {}", quote(text))));
+        notices.push(Notice::warn(format!(
+            "auto-compaction-retention {} is negative, so automatic compaction is off",
+            quote(text)
+        )));
+        return Ok(None);
     }
     Ok(Some(match (mode, number) {
         ("revision", None) if nanos != 0 => {

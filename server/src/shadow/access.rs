@@ -1,6 +1,7 @@
 //! A shadow's access to the client ports of etcd's members.
 //!
-//! Invariant: the password goes only to a URL that has reported the IDs of the cluster and of the member.
+//! Invariant: the password goes only to a URL that has reported the IDs of the cluster and of the member, and never
+//! over TLS without a verified certificate.
 
 use std::time::Duration;
 
@@ -73,12 +74,15 @@ pub(super) async fn connect(config: &Config, cluster: ClusterId, member: &Member
         key_file,
         client_cert_file,
         client_key_file,
-        // Nobody can verify the certificates that members with this flag generate.
-        skip_verification: config.client_tls.auto && trusted_ca_file.is_none(),
+        // No CA has signed the certificates that members with this flag generate. The IDs are public, so they cannot
+        // replace a certificate for a login.
+        skip_verification: config.client_tls.auto
+            && trusted_ca_file.is_none()
+            && config.shadow_login_file.is_none(),
         trusted_ca_file,
         ..Default::default()
     };
-    let uses_tls = tls != TlsOptions::default();
+    let uses_tls = config.client_tls.auto || tls != TlsOptions::default();
     let dialer: Dialer = if uses_tls {
         Connector::open(&tls).map_err(|error| error.to_string())?.into()
     } else {
@@ -90,8 +94,9 @@ pub(super) async fn connect(config: &Config, cluster: ClusterId, member: &Member
         let checked = advertised::check_member_at(&dialer, url, cluster, member.id);
         async move { checked.await.map(|()| url.to_owned()) }
     });
-    let url =
-        checked.await.map_err(|why| format!("its client URL is not usable: {why}{}", advice(&tls, &urls)))?;
+    let url = checked
+        .await
+        .map_err(|why| format!("its client URL is not usable: {why}{}", advice(config, &tls, &urls)))?;
     let pool = Pool::advertised(dialer, cluster, url);
     Ok(match login {
         Some((name, password)) => pool.logged_in(name, password),
@@ -100,12 +105,14 @@ pub(super) async fn connect(config: &Config, cluster: ClusterId, member: &Member
 }
 
 /// Returns the usual remedy for a failed handshake. The status is public, so the text names no file.
-fn advice(tls: &TlsOptions, urls: &[String]) -> &'static str {
+fn advice(config: &Config, tls: &TlsOptions, urls: &[String]) -> &'static str {
     if tls.skip_verification || !urls.iter().any(|url| Target::parse(url).is_ok_and(|target| target.is_tls()))
     {
         ""
     } else if tls.trusted_ca_file.is_some() {
         "; if that member runs, check that --client-cert-file, or else --cert-file, has a certificate with the usage clientAuth"
+    } else if config.client_tls.auto {
+        "; a login needs a verified certificate, so join the members' generated certificates in one file, and name it in the variable SSL_CERT_FILE"
     } else {
         "; if that member has a certificate of a private CA, name the CA's file in the variable SSL_CERT_FILE"
     }

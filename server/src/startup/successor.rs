@@ -4,15 +4,14 @@
 //! the successor is verified. Whatever would prevent the start or the verification must therefore fail here. The data
 //! directory's contents do not matter, because the conversion moves them away.
 
+use std::io::ErrorKind;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use cairn_client::advertised::check_member_at;
 use cairn_client::dial::Dialer;
 use cairn_client::http1::{Request, SendError, send_once};
 use cairn_client::peers::fetch_members;
 use cairn_client::tls::{Connector, TlsOptions};
 use cairn_core::api::Member;
-use cairn_core::types::ClusterId;
 use cairn_core::url::has_url;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::peer_urls::same_urls;
@@ -21,6 +20,7 @@ use cairn_net::listener::{Listener, SocketOptions};
 use cairn_rafthttp::peer;
 use futures::future::join_all;
 use serde_json::Value;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::preflight::{Report, Verdict};
 use crate::config::{Comparison, Config, Tls, Url, join_urls};
@@ -28,6 +28,18 @@ use crate::shadow::{database_bytes, try_urls};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const PAGE_BYTES_MAX: usize = 1 << 20;
+/// The preface of an HTTP/2 client, with empty settings.
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+
+/// How a TLS port treats a client without a certificate. Among several ports, the last variant decides.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Anonymous {
+    /// Nothing listens, so no client can lose its access.
+    Down,
+    Unknown,
+    Rejected,
+    Served,
+}
 
 pub(super) async fn check(report: &mut Report, config: &Config, comparison: Comparison) {
     let dir = config.dir();
@@ -68,12 +80,8 @@ async fn check_cluster(
     for other in members.iter().filter(|member| member.id != predecessor.id) {
         check_distinct(report, config, predecessor, other);
     }
-    if config.client_tls.options.demands_certificate() && serves_anybody(cluster, predecessor).await {
-        report.add(
-            Verdict::Failed,
-            "--trusted-ca-file or --client-cert-auth would lock out the clients without a certificate, which the \
-             running member serves",
-        );
+    if config.client_tls.options.demands_certificate() {
+        check_anonymous_clients(report, config, predecessor).await;
     }
 
     // The order of the replacements is open, so any other voter may be the only one left to compare with.
@@ -199,13 +207,63 @@ async fn fetch_json(url: &Url, path: &str) -> Result<Value, SendError> {
     tokio::time::timeout(TIMEOUT, fetch).await.unwrap_or_else(|_| Err(SendError::timed_out()))
 }
 
-/// Returns whether a member accepts TLS connections without a certificate. The request carries no secret.
-async fn serves_anybody(cluster: ClusterId, member: &Member) -> bool {
-    let anonymous = TlsOptions { skip_verification: true, ..TlsOptions::default() };
-    let Ok(dialer) = Connector::open(&anonymous).map(Dialer::from) else { return false };
-    let urls = member.client_urls.iter().filter(|url| url.starts_with("https:"));
-    join_all(urls.map(|url| check_member_at(&dialer, url, cluster, member.id)))
-        .await
-        .iter()
-        .any(Result::is_ok)
+/// Checks that the predecessor demands certificates too. The lack of a response proves nothing.
+async fn check_anonymous_clients(report: &mut Report, config: &Config, predecessor: &Member) {
+    // A host cannot always reach its own advertised address.
+    let listeners = config.listen_client_urls.iter().map(Url::to_string);
+    let urls: Vec<_> = predecessor.client_urls.iter().cloned().chain(listeners).collect();
+    let attempts = urls.iter().filter(|url| url.starts_with("https:")).map(|url| try_anonymous(url, TIMEOUT));
+    match join_all(attempts).await.into_iter().max() {
+        Some(Anonymous::Served) => report.add(
+            Verdict::Failed,
+            "--trusted-ca-file or --client-cert-auth would lock out the clients without a certificate, which the \
+             running member serves",
+        ),
+        Some(Anonymous::Unknown) => report.add(
+            Verdict::Failed,
+            "cannot tell whether the running member serves clients without a certificate, because its client port does \
+             not respond; repeat the check",
+        ),
+        Some(Anonymous::Down | Anonymous::Rejected) | None => {}
+    }
+}
+
+/// Connects without a certificate, and sends no secret.
+async fn try_anonymous(url: &str, limit: Duration) -> Anonymous {
+    let options = TlsOptions { skip_verification: true, ..TlsOptions::default() };
+    let Ok(dialer) = Connector::open(&options).map(Dialer::from) else { return Anonymous::Unknown };
+    let Ok(uri) = url.parse() else { return Anonymous::Unknown };
+    if !dialer.look_up(url).await {
+        return Anonymous::Unknown;
+    }
+    // In TLS 1.3, the rejection follows the client's part of the handshake.
+    let exchange = async {
+        let mut stream = dialer.http2(&uri).await?;
+        stream.write_all(HTTP2_PREFACE).await?;
+        stream.flush().await?;
+        stream.read_u8().await
+    };
+    let Ok(result) = tokio::time::timeout(limit, exchange).await else { return Anonymous::Unknown };
+    match result.map_err(|error| error.kind()) {
+        Ok(_) => Anonymous::Served,
+        Err(ErrorKind::ConnectionRefused) => Anonymous::Down,
+        // A failed handshake or an alert, or the end of the connection that may overtake the alert.
+        Err(ErrorKind::Other | ErrorKind::InvalidData) => Anonymous::Rejected,
+        Err(ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe) => {
+            Anonymous::Rejected
+        }
+        Err(_) => Anonymous::Unknown,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_silent_port_does_not_count_as_one_that_demands_certificates() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("https://{}", silent.local_addr().unwrap());
+        assert_eq!(try_anonymous(&url, Duration::from_millis(50)).await, Anonymous::Unknown);
+    }
 }

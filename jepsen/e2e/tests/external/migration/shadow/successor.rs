@@ -137,8 +137,21 @@ fn a_successor_needs_its_own_name_and_addresses() {
 }
 
 #[test]
-fn a_successor_accepts_generated_certificates() {
-    assert_passes(&dry_run(&start_with_tls(|_| vec!["--auto-tls".into()]), &[], None));
+fn a_successor_accepts_unknown_generated_certificates_only_without_a_login() {
+    let cluster = start_with_tls(|_| vec!["--auto-tls".into()]);
+    assert_passes(&dry_run(&cluster, &[], None));
+
+    for line in [&format!("user add {ROOT}"), "user grant-role root root", "auth enable"] {
+        ctl(&cluster.client_url(0), &format!("--insecure-skip-tls-verify {line}"));
+    }
+    let login = cluster.directory().join("login");
+    fs::write(&login, ROOT).unwrap();
+    let flags = [format!("--shadow-login-file={}", login.display())];
+    assert_fails(&dry_run(&cluster, &flags, None), "a login needs a verified certificate");
+    let generated = cluster.members.iter().map(|member| member.data_dir.join("fixtures/client/cert.pem"));
+    let joined = cluster.directory().join("generated.pem");
+    fs::write(&joined, generated.map(|path| fs::read_to_string(path).unwrap()).collect::<String>()).unwrap();
+    assert_passes(&dry_run(&cluster, &flags, Some(&joined)));
 }
 
 /// The host of a cluster's first member, on which both units run as `nobody`.

@@ -15,7 +15,6 @@ use cairn_client::date::{self, Precision};
 use cairn_core::api::Request;
 use cairn_core::node::condition::{Changeover, Limit};
 use cairn_core::types::MemberId;
-use cairn_datadir::backups::Position;
 use cairn_datadir::snapshot::SnapshotStatus;
 use cairn_datadir::{backups, data_dir, export};
 use cairn_net::handle::{Handle, MemberStatus};
@@ -126,7 +125,7 @@ impl Backups {
                     if newest >= due {
                         continue;
                     }
-                    self.write().await
+                    self.write(has_compared).await
                 }
                 Err(error) => Err(error),
             };
@@ -160,7 +159,7 @@ impl Backups {
         else {
             return false;
         };
-        let protect = move || backups::protect_ahead_of(Position::of_view(&view)?, found);
+        let protect = move || backups::protect_ahead_of(&view, found);
         match spawn_blocking(protect).await {
             Ok(Ok(ahead)) => warn_of_loss(&ahead),
             Ok(Err(error)) => tracing::warn!(%error, "cannot compare the backups with the cluster"),
@@ -176,11 +175,12 @@ impl Backups {
             && self.handle.request(Request::MemberList { linearizable: true }, None).await.is_ok()
     }
 
-    /// Writes one backup and returns its name.
-    async fn write(&self) -> Result<String, String> {
+    /// Writes one backup and returns its name. Only the comparison after the start shows a loss behind a bumped revision, so
+    /// no rotation may precede it.
+    async fn write(&self, may_rotate: bool) -> Result<String, String> {
         let started = Instant::now();
         let name = name_at(SystemTime::now());
-        let status = self.export(name.clone()).await?;
+        let status = self.export(name.clone(), may_rotate).await?;
         self.metrics.backups().succeeded(SystemTime::now(), started.elapsed());
         let path = self.options.directory.join(&name);
         tracing::info!(
@@ -200,7 +200,7 @@ impl Backups {
         Ok(name)
     }
 
-    async fn export(&self, name: String) -> Result<SnapshotStatus, String> {
+    async fn export(&self, name: String, may_rotate: bool) -> Result<SnapshotStatus, String> {
         let reply = self.handle.request(Request::Snapshot, None).await.map_err(|error| error.to_string())?;
         let view = reply.view.ok_or("the node returned no snapshot view")?;
         let (metrics, options) = (self.metrics.clone(), self.options.clone());
@@ -210,7 +210,7 @@ impl Backups {
             let result = export::from_view(view, &options.directory.join(&name));
             if result.is_ok() {
                 metrics.snapshot_streamed(started.elapsed());
-                if let Err(error) = rotate(&options, &name) {
+                if may_rotate && let Err(error) = rotate(&options, &name) {
                     tracing::warn!(error, "cannot delete old backups");
                 }
             }

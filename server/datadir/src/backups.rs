@@ -17,6 +17,8 @@ use cairn_core::bolt::rows::parse_revision_key;
 use cairn_core::error::{Fatal, FatalKind};
 use cairn_core::export::v2;
 use cairn_core::mvcc::StoreView;
+use cairn_core::node::applied_position;
+use cairn_core::types::Revision;
 
 use crate::data_dir::{private_file, sync_parent};
 use crate::import::Source;
@@ -76,10 +78,7 @@ impl Position {
     }
 
     /// Returns the position that a backup of a view would have.
-    ///
-    /// # Errors
-    /// The view cannot be read.
-    pub fn of_view(view: &StoreView) -> Result<Self, Fatal> {
+    fn of_view(view: &StoreView) -> Result<Self, Fatal> {
         let mut auth = Vec::new();
         for row in view.rows(Some((Table::Auth, Default::default()))) {
             let (Table::Auth, key, value) = row? else { break };
@@ -157,18 +156,41 @@ pub fn verify(path: &Path) -> Result<SnapshotStatus, Fatal> {
 /// # Errors
 /// The new backup cannot be read, or a marker cannot be written.
 pub fn protect(directory: &Path, newest: &str) -> Result<Vec<String>, Fatal> {
-    protect_ahead_of(Position::of(&directory.join(newest))?, list(directory)?)
+    let position = Position::of(&directory.join(newest))?;
+    protect_lost(list(directory)?, |old| Ok(old.is_ahead_of(position)))
 }
 
-/// Like [`protect`], for the position of the running cluster. The backups must have been listed before it was read.
+/// Like [`protect`], for the state of the running cluster, which also shows a loss behind a bumped revision. The backups
+/// must have been listed before the view was taken.
 ///
 /// # Errors
-/// A marker cannot be written.
-pub fn protect_ahead_of(position: Position, backups: Vec<Backup>) -> Result<Vec<String>, Fatal> {
+/// The view cannot be read, or a marker cannot be written.
+pub fn protect_ahead_of(view: &StoreView, backups: Vec<Backup>) -> Result<Vec<String>, Fatal> {
+    let position = Position::of_view(view)?;
+    protect_lost(backups, |old| Ok(old.is_ahead_of(position) || may_have_skipped(view, old.revision)?))
+}
+
+/// Returns whether a restore has taken the cluster past a revision, and no restored change shows that it had reached it.
+fn may_have_skipped(view: &StoreView, revision: i64) -> Result<bool, Fatal> {
+    // A restore starts the log again, and each entry adds at most one revision.
+    let restored = view.revision().saturating_sub_unsigned(applied_position(view)?.index.0);
+    if revision <= 1 || revision >= restored {
+        return Ok(false);
+    }
+    let before = Revision::new(revision - 1, i64::MAX).to_bytes().to_vec();
+    let next = view.rows(Some((Table::History, before.into()))).next().transpose()?;
+    let Some((Table::History, key, _)) = next else { return Ok(true) };
+    Ok(Revision::from_bytes(&key).is_none_or(|next| next.main > restored))
+}
+
+fn protect_lost(
+    backups: Vec<Backup>,
+    is_lost: impl Fn(Position) -> Result<bool, Fatal>,
+) -> Result<Vec<String>, Fatal> {
     let mut ahead = Vec::new();
     for backup in backups.into_iter().filter(|backup| !backup.is_protected()) {
         match Position::of(&backup.path) {
-            Ok(old) if old.is_ahead_of(position) => ahead.push(backup.name.clone()),
+            Ok(old) if is_lost(old)? => ahead.push(backup.name.clone()),
             // The file may be intact and ahead, unless another member's rotation has just deleted it.
             Err(error) if error.kind != FatalKind::Corrupt && backup.path.symlink_metadata().is_ok() => {
                 tracing::warn!(

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use cairn_e2e::ctl::{Tool, ctl, output};
+use cairn_e2e::ctl::{Tool, ctl, output, restore_command};
 use cairn_e2e::servers::Side;
 use cairn_e2e::wait::eventually;
 use cairn_harness::{Member, Ports};
@@ -76,4 +76,27 @@ fn a_start_protects_the_backups_that_have_lost_data() {
     fs::remove_dir_all(&cluster.members[0].data_dir).unwrap();
     cluster.start_all().unwrap();
     eventually("the backup has a marker", || backup.with_added_extension("keep").exists().then_some(()));
+}
+
+#[test]
+fn a_bumped_revision_hides_no_loss() {
+    let directory = tempfile::tempdir().unwrap();
+    let backups = [1, 2, 3].map(|day| directory.path().join(format!("backup-2020010{day}T000000Z.db")));
+    let mut cluster = Side::Cairn.start(1, &[]);
+    for backup in &backups {
+        ctl(&cluster.client_url(0), "put key value");
+        ctl(&cluster.client_url(0), &format!("snapshot save {}", backup.display()));
+    }
+    cluster.kill_all();
+    let member = &mut cluster.members[0];
+    fs::remove_dir_all(&member.data_dir).unwrap();
+    let bump = ["--bump-revision=1000000", "--mark-compacted"];
+    output(restore_command(Tool::Cairnctl.binary(), &backups[1], member).args(bump));
+    member.start().unwrap();
+    ctl(&member.client_url(), "put later value");
+    member.flags.push(format!("--backup-dir={}", directory.path().display()));
+    member.flags.extend(["--backup-keep=1", "--backup-schedule=1s"].map(str::to_owned));
+    member.restart().unwrap();
+    member.process().wait_for_log("deleted old backups").unwrap();
+    assert_eq!(backups.map(|backup| backup.exists()), [false, false, true]);
 }

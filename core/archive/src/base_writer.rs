@@ -3,6 +3,8 @@
 //! **Invariant:** a manifest is written only after all its parts, and after the timeline's log has its last command.
 //! The base of a clone therefore never enters the timeline of another history.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,10 +12,10 @@ use cairn_core::mvcc::StoreView;
 use cairn_core::record::Anchor;
 use cairn_core::time::Time;
 
-use crate::claims::{self, Claims};
+use crate::claims::Claims;
 use crate::format::{self, Head, Manifest, Part, Segment, Timeline, micros};
 use crate::member::{TICK, Tail};
-use crate::retention::{self, Retention};
+use crate::retention::{self, Activity, Retention};
 use crate::{Base, Bucket, Error, Event, Member, Result, Shared, idle, listing};
 
 /// A base is due when the log since the last one is this many times as large.
@@ -35,10 +37,9 @@ pub struct BaseWriter<'a, M, B> {
     shared: &'a Shared,
     review: Option<Review>,
     check_due: Time,
-    claims: Claims,
-    /// When this leader last chose the window of retention, and the result.
-    window: Option<(Time, Duration)>,
-    prune_due: Time,
+    /// When retention last ran, and its window.
+    pruned: Option<(Time, Duration)>,
+    activity: Activity,
     read_failures: u32,
 }
 
@@ -62,20 +63,29 @@ impl<'a, M: Member, B: Bucket> BaseWriter<'a, M, B> {
             shared,
             review: None,
             check_due: Time(0),
-            claims: Claims::default(),
-            window: None,
-            prune_due: Time(0),
+            pruned: None,
+            activity: Activity::default(),
             read_failures: 0,
         }
     }
 
     /// Runs until the future is dropped.
     pub async fn run(&mut self) {
+        let mut claims = Claims::new(self.member, self.bucket, self.shared);
+        let mut claims = pin!(claims.run());
+        let mut steps = pin!(self.repeat_steps());
+        poll_fn(|cx| {
+            let _ = claims.as_mut().poll(cx);
+            steps.as_mut().poll(cx)
+        })
+        .await;
+    }
+
+    async fn repeat_steps(&mut self) {
         let mut pause = TICK / 4;
         loop {
             self.member.sleep(pause).await;
-            let (member, bucket, shared) = (self.member, self.bucket, self.shared);
-            pause = match claims::renew_during(member, bucket, &shared.options, self.step()).await {
+            pause = match self.step().await {
                 Ok(()) => TICK / 4,
                 Err(error) => {
                     self.member.report(Event::Failed(error));
@@ -100,6 +110,7 @@ impl<'a, M: Member, B: Bucket> BaseWriter<'a, M, B> {
         let review = self.review.take();
         if !self.member.leads().await {
             self.shared.lock().baseless_since = None;
+            self.activity = Activity::default();
             return Ok(());
         }
         // Retention comes first, because a full bucket has no room for a base. Its failure must not prevent a base.
@@ -134,29 +145,24 @@ impl<'a, M: Member, B: Bucket> BaseWriter<'a, M, B> {
         Ok(())
     }
 
-    /// Renews the claim at every check, and deletes old objects at every review. While the bucket refuses new objects,
-    /// every check deletes, and this member need not have a timeline.
+    /// Deletes old objects at every review, and when the window shrinks. While the bucket refuses new objects, every check
+    /// deletes, and this member need not have a timeline.
     async fn prune(&mut self) -> Result<()> {
         let options = &self.shared.options;
         let now = self.member.now();
         let status = self.shared.status();
-        let is_recent = self.window.is_some_and(|(at, _)| now.since(at) < options.check_interval());
-        if is_recent || status.tail.is_none() && !status.cannot_create {
+        // An older choice, as before a pause, may have missed a longer claim.
+        let chosen = status.window.filter(|(at, _)| now.since(*at) <= 2 * options.check_interval() + TICK);
+        let Some((_, window)) = chosen else { return Ok(()) };
+        let interval =
+            if status.cannot_create { options.check_interval() } else { options.review_interval() };
+        let is_recent = self.pruned.is_some_and(|(at, used)| now.since(at) < interval && used <= window);
+        if is_recent || !status.may_prune() {
             return Ok(());
         }
-        let previous = self.window.map_or(options.retention, |(_, window)| window);
-        self.window = Some((now, previous));
-        let window = self.claims.window(self.bucket, options).await?;
-        self.window = Some((now, window));
-        if window != previous && window > options.retention {
-            self.member.report(Event::LongerRetention(window));
-        }
-        if now < self.prune_due && window >= previous && !status.cannot_create {
-            return Ok(());
-        }
-        self.prune_due = now + options.review_interval();
+        self.pruned = Some((now, window));
         Retention { member: self.member, bucket: self.bucket, options, tail: status.tail, window }
-            .prune()
+            .prune(&mut self.activity)
             .await
     }
 

@@ -50,6 +50,8 @@ pub struct TimelineInfo {
     pub idle_until: Option<UnixMicros>,
     /// The objects that are known to be missing or unreadable.
     pub problems: Vec<Error>,
+    /// Whether the timeline is known to continue no earlier one.
+    is_fork: bool,
     /// The segments that are not worth another request.
     unreadable: BTreeSet<u64>,
 }
@@ -107,6 +109,7 @@ impl Catalog {
                 }
                 if let Some(end) = info.end.filter(|_| has_several) {
                     info.idle_until = idle::until(bucket, timeline, end.index).await;
+                    info.is_fork = bucket.get(&timeline.fork_note()).await.is_ok();
                 }
                 if info.end.is_some() || !info.problems.is_empty() {
                     timelines.push(info);
@@ -132,7 +135,7 @@ impl Catalog {
             let ends =
                 self.timelines.iter().filter(is_earlier).filter_map(|other| Some(other.periods.last()?.last));
             let before = ends.max_by_key(|end| end.time)?;
-            let is_gap = is_gap(before, after);
+            let is_gap = is_gap(before, after) && !info.is_fork;
             (is_gap || before.time < after.time).then_some(Break { before, after, is_gap })
         };
         self.timelines.iter().filter_map(before).collect()
@@ -160,7 +163,7 @@ impl Catalog {
     }
 }
 
-/// Returns whether one cluster has gone from one state to another by changes of clients. A restore starts the indexes
+/// Returns whether one cluster may have gone from one state to another by changes of clients. A restore starts the indexes
 /// again, and its bump raises the revision by more than one for each entry.
 pub(crate) fn is_gap(before: Mark, after: Mark) -> bool {
     let entries = after.index.saturating_since(before.index);
@@ -184,6 +187,7 @@ impl TimelineInfo {
             end: None,
             idle_until: None,
             problems: Vec::new(),
+            is_fork: false,
             unreadable: BTreeSet::new(),
         }
     }

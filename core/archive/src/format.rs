@@ -64,6 +64,11 @@ impl Timeline {
         self.manifest(base) + SUSPECT
     }
 
+    /// Returns the name of the note that this timeline's history continues no earlier timeline, as after a restore.
+    pub fn fork_note(self) -> String {
+        self.path("fork")
+    }
+
     /// Returns the directory of a base's parts.
     pub fn parts(self, base: &str) -> String {
         self.path(&format!("parts/{base}"))

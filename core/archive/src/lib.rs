@@ -7,7 +7,7 @@
 //!   threads, and the simulator polls the same futures on its own clock.
 //! - [`format`] has the objects and their names, and `listing` finds them.
 //! - A member runs [`LogWriter`], [`BaseWriter`], [`measure_lag`] and [`spill_backlog`]. `retention` deletes the objects
-//!   before the window that `claims` chooses, and `idle` records that the cluster has had no writes.
+//!   before the window, which `claims` chooses and `ages` measures. `idle` records that the cluster has had no writes.
 //! - [`Catalog`] finds the restorable periods and chooses a point; `clocks` judges its time.
 //!   [`Replay`] rebuilds its state, and [`verify`]
 //!   compares a replay with the next base.
@@ -17,6 +17,7 @@
 
 #![allow(async_fn_in_trait, reason = "no future of this crate moves between threads")]
 
+mod ages;
 mod backlog;
 mod base_writer;
 mod bucket;

@@ -49,6 +49,10 @@ pub struct LogWriter<'a, M, B> {
     deferrals: Option<(Index, u32)>,
     /// The state before the last gap that was reported.
     gap_after: Option<Mark>,
+    /// The start of a timeline whose creation has failed, and may still succeed.
+    attempt: Option<Tail>,
+    /// The timeline whose note of a fork is still to be written.
+    unnoted_fork: Option<Timeline>,
 }
 
 impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
@@ -63,6 +67,8 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
             waited: Duration::ZERO,
             deferrals: None,
             gap_after: None,
+            attempt: None,
+            unnoted_fork: None,
         }
     }
 
@@ -145,6 +151,17 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
         if !leads && stands_still && self.shared.status().end() != before.end() {
             self.member.report(Event::FollowerUploaded);
         }
+        self.note_fork().await
+    }
+
+    /// The note follows the first segment, because retention finds only timelines with a segment.
+    async fn note_fork(&mut self) -> Result<()> {
+        let own = self.shared.status().tail.map(|tail| tail.timeline);
+        let Some(timeline) = own.filter(|_| own == self.unnoted_fork) else { return Ok(()) };
+        match self.create(&timeline.fork_note(), Bytes::new()).await {
+            Ok(()) | Err(Error::Exists(_)) => self.unnoted_fork = None,
+            Err(error) => return Err(error),
+        }
         Ok(())
     }
 
@@ -173,8 +190,11 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
         let mut may_be_filled = false;
         let mut previous = None;
         let mut locked = None;
+        // The number of timelines that may end with a command of this member's history.
+        let mut related = 0;
         for &timeline in timelines.iter().rev() {
             let Some(found) = self.read_end(timeline).await.transpose() else { continue };
+            related += 1;
             let was_newest = std::mem::take(&mut is_newest);
             let (head, created) = match found {
                 Ok(found) => found,
@@ -206,6 +226,7 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
             });
             let spilled = || backlog::records_after(self.member, self.shared, &end).map(|_| Duration::MAX);
             let Some(age) = age.await.or_else(spilled) else {
+                related -= usize::from(self.member.with_node(move |node| is_foreign(node, &end)).await);
                 may_be_filled |= was_newest
                     && self.member.with_node(move |node| followers_may_hold(node, end.mark.index)).await;
                 continue;
@@ -230,10 +251,11 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
                 return Ok(());
             }
             let number = timelines.last().map_or(1, |last| last.number.saturating_add(1));
-            best = self.start_timeline(number, previous).await?;
+            best = self.start_timeline(number, previous, previous.is_some() && related == 0).await?;
         }
         if best.is_some() {
             self.waited = Duration::ZERO;
+            self.attempt = None;
         }
         self.surveyed_at = (best.is_some() || !leads).then_some(started);
         self.set_tail(best).await;
@@ -271,29 +293,45 @@ impl<'a, M: Member, B: Bucket> LogWriter<'a, M, B> {
         ))
     }
 
-    /// Starts a timeline after one that ends with `previous`.
-    async fn start_timeline(&mut self, number: u32, previous: Option<Mark>) -> Result<Option<Tail>> {
+    /// Starts a timeline after one that ends with `previous`. A fork continues the history of no earlier timeline.
+    async fn start_timeline(
+        &mut self,
+        number: u32,
+        previous: Option<Mark>,
+        is_fork: bool,
+    ) -> Result<Option<Tail>> {
         if !self.member.read_round().await || !self.member.leads().await {
             return Ok(None);
         }
-        let Some((end, _)) = self.member.with_node(|node| node.anchored_view()).await else {
-            return Ok(None);
-        };
-        let timeline =
-            Timeline { cluster: self.shared.options.cluster, number, random: self.member.random() as u32 };
-        let head = Head { number: 0, end, epoch: 0, log_bytes: 0 };
+        self.attempt = self.choose_start(number).await;
+        let Some(Tail { timeline, head }) = self.attempt else { return Ok(None) };
+        let end = head.end;
         let first = Segment { head, start: end, records: Vec::new() };
         // The gap is reported first, because a creation that seems to fail may succeed.
-        if let Some(previous) = previous.filter(|previous| is_gap(*previous, end.mark)) {
+        if let Some(previous) = previous.filter(|previous| !is_fork && is_gap(*previous, end.mark)) {
             let now = self.member.with_node(|node| node.feed().time()).await;
             self.shared.lock().gap = Some(now);
             if self.gap_after.replace(previous) != Some(previous) {
                 self.member.report(Event::Gap(previous, end.mark));
             }
         }
+        self.unnoted_fork = is_fork.then_some(timeline);
         self.create(&timeline.segment(0), format::encode(&first, 0)).await?;
         self.member.report(Event::TimelineStarted(timeline, end.mark));
         Ok(Some(Tail { timeline, head }))
+    }
+
+    /// Repeats a failed start if possible. Under a new name, its late completion would leave two timelines with a gap.
+    async fn choose_start(&self, number: u32) -> Option<Tail> {
+        if let Some(attempt) = self.attempt.filter(|attempt| attempt.timeline.number == number)
+            && self.member.with_node(move |node| node.feed().holds(&attempt.head.end)).await
+        {
+            return Some(attempt);
+        }
+        let (end, _) = self.member.with_node(|node| node.anchored_view()).await?;
+        let timeline =
+            Timeline { cluster: self.shared.options.cluster, number, random: self.member.random() as u32 };
+        Some(Tail { timeline, head: Head { number: 0, end, epoch: 0, log_bytes: 0 } })
     }
 
     /// Uploads the commands that are applied at this moment.
@@ -360,6 +398,13 @@ enum Upload {
 fn is_late(Record { mark, data, .. }: &Record, progress: &Progress) -> bool {
     let is_own = progress.alone || progress.role == Role::Leader && mark.term == progress.term;
     !is_own && !data.is_empty() && mark.earliest < mark.time - LATENESS_MAX
+}
+
+/// Returns whether the history of an up-to-date member lacks a command: the feed reaches back to its index without it.
+fn is_foreign(node: &mut Node, end: &Anchor) -> bool {
+    let feed = node.feed();
+    let first = feed.after(Index::ZERO).next();
+    first.is_some_and(|first| first.mark.index <= end.mark.index) && !feed.holds(end)
 }
 
 /// Returns whether this member has applied an entry and dropped it, and has peers.

@@ -102,6 +102,11 @@ impl Options {
         self.review_interval().min(Duration::from_secs(60))
     }
 
+    /// Returns how often the leader looks for a challenge of its retention.
+    pub(crate) fn claim_interval(&self) -> Duration {
+        self.review_interval().min(Duration::from_secs(10))
+    }
+
     /// Returns how often the leader checks all segments since the last base, and deletes old objects.
     pub(crate) fn review_interval(&self) -> Duration {
         (self.retention / 4).min(Duration::from_secs(3600))
@@ -143,12 +148,19 @@ pub struct Status {
     pub(crate) cannot_create: bool,
     /// Whether the unarchived entries will soon be written to the disk.
     pub(crate) is_crowded: bool,
+    /// When this member last chose the window of retention, and the result.
+    pub(crate) window: Option<(Time, Duration)>,
 }
 
 impl Status {
     /// Returns the member's timeline, and the last state that is known to be in its log.
     pub fn end(&self) -> Option<(Timeline, Mark)> {
         self.tail.map(|tail| (tail.timeline, tail.head.end.mark))
+    }
+
+    /// Returns whether the member has a timeline, or may lack only the room for one.
+    pub(crate) fn may_prune(&self) -> bool {
+        self.tail.is_some() || self.cannot_create
     }
 }
 

@@ -1,15 +1,18 @@
 //! Deletes the objects that no point inside the window needs.
 //!
 //! Ages are measured back from the newest segment, so an archive that has stalled never ages out. An object is old only
-//! if both the bucket's clock and the members' clocks say so. For a local directory these are one clock, so a long
-//! time without any base counts little: it may be a jump of that clock.
+//! if both the bucket's clock and the members' clocks say so. For a local directory these are one clock, so `ages`
+//! allows for its jumps.
 //!
 //! **Invariant:** manifests are deleted before the objects that they need, so an interruption leaves no false promise.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_core::record::{Counters, Mark, UnixMicros};
+use cairn_core::time::Time;
 
+use crate::ages::Ages;
 use crate::format::{self, Manifest, Part, Segment, Timeline, is_base_name, micros};
 use crate::listing::{self, GROUP_SEGMENTS};
 use crate::member::Tail;
@@ -31,6 +34,15 @@ pub(crate) struct Retention<'a, M, B> {
     pub(crate) window: Duration,
 }
 
+/// When this leader has seen other clusters extend their timelines. No wall clock can make such a timeline old.
+#[derive(Debug, Default)]
+pub(crate) struct Activity {
+    /// The timeline that had the end of the window in the previous round.
+    own: Option<Timeline>,
+    last_segments: BTreeMap<Timeline, u64>,
+    extended: BTreeMap<Timeline, Time>,
+}
+
 /// The listing of a timeline.
 struct Stock {
     timeline: Timeline,
@@ -40,11 +52,10 @@ struct Stock {
     ended: UnixMicros,
 }
 
-/// The border between old and recent objects.
+/// The border between the old and the recent objects of a timeline.
 struct Horizon {
-    /// The start and the end of the window on the bucket's clock.
-    start: UnixMicros,
-    end: UnixMicros,
+    /// The number of old objects on the bucket's clock, among the bases and then the last segment.
+    old: usize,
     /// The end of the window on the members' clocks, and its length.
     time: UnixMicros,
     window: UnixMicros,
@@ -59,6 +70,20 @@ struct Cover {
     is_read: bool,
 }
 
+impl Activity {
+    /// Takes the timelines of a round, starting with the one that has the end of the window.
+    fn observe(&mut self, stocks: &[Stock], now: Time, window: Duration) {
+        for Stock { timeline, last, .. } in stocks {
+            let is_extended = self.last_segments.insert(*timeline, *last) != Some(*last);
+            if is_extended && self.own.is_some_and(|own| own != *timeline) {
+                self.extended.insert(*timeline, now);
+            }
+        }
+        self.own = stocks.first().map(|stock| stock.timeline);
+        self.extended.retain(|timeline, at| Some(*timeline) != self.own && now.since(*at) < window);
+    }
+}
+
 impl Horizon {
     /// Returns whether the members' clocks put a state outside the window. After a step back, old states are in the future.
     fn excludes(&self, mark: Mark) -> bool {
@@ -68,7 +93,7 @@ impl Horizon {
 
 impl<M: Member, B: Bucket> Retention<'_, M, B> {
     /// Prunes every timeline that it can, and returns the first failure.
-    pub(crate) async fn prune(&self) -> Result<()> {
+    pub(crate) async fn prune(&self, activity: &mut Activity) -> Result<()> {
         let Some(own) = self.member.with_node(|node| node.feed().anchor()).await else { return Ok(()) };
         let mut result = Ok(());
         let mut stocks = Vec::new();
@@ -85,9 +110,14 @@ impl<M: Member, B: Bucket> Retention<'_, M, B> {
         else {
             return result;
         };
-        let horizon = self.horizon(&stocks, newest).await?;
+        let time = self.end(newest).await?.time;
+        let window = micros(self.window);
+        let mut ages = Ages::new(window, micros(self.step_max()));
         let mut cover = None;
-        for stock in &stocks {
+        activity.observe(&stocks, self.member.now(), self.window);
+        for stock in stocks.iter().filter(|stock| !activity.extended.contains_key(&stock.timeline)) {
+            let times: Vec<_> = stock.bases.iter().map(|base| base.created).chain([stock.ended]).collect();
+            let horizon = Horizon { old: ages.count_old(&times), time, window };
             let pruned = match self.end(stock).await {
                 // That timeline may have data which the cluster has lost.
                 Ok(end) if end.counters.is_ahead_of(own.mark.counters) => Ok(()),
@@ -119,14 +149,10 @@ impl<M: Member, B: Bucket> Retention<'_, M, B> {
         Ok(segment.head.end.mark)
     }
 
-    async fn horizon(&self, stocks: &[Stock], newest: &Stock) -> Result<Horizon> {
-        let times =
-            stocks.iter().flat_map(|stock| stock.bases.iter().map(|base| base.created).chain([stock.ended]));
+    /// Returns the longest time between two bases that does not suggest a jump of the clock.
+    fn step_max(&self) -> Duration {
         let interval = self.options.base_interval;
-        let step_max = interval.saturating_add(BASE_DELAY_MAX.max(interval / 4)).max(self.window / 8);
-        let window = micros(self.window);
-        let start = window_start(times.collect(), newest.ended, window, micros(step_max));
-        Ok(Horizon { start, end: newest.ended, time: self.end(newest).await?.time, window })
+        interval.saturating_add(BASE_DELAY_MAX.max(interval / 4)).max(self.window / 8)
     }
 
     async fn prune_timeline(
@@ -138,13 +164,14 @@ impl<M: Member, B: Bucket> Retention<'_, M, B> {
     ) -> Result<()> {
         let timeline = stock.timeline;
         if let Some(cover) = cover
-            && stock.ended < horizon.start
+            && horizon.old > stock.bases.len()
             && horizon.excludes(end)
             && !end.counters.is_ahead_of(cover.end)
         {
             self.read_back(cover).await?;
             delete_before(self.bucket, timeline, None, stock.last).await?;
             idle::delete(self.bucket, timeline).await?;
+            self.bucket.delete(&[timeline.fork_note()]).await?;
             // The last segment shows that the timeline may be deleted, so it stays until the end.
             self.bucket.delete(&[timeline.segment(stock.last)]).await?;
             self.member.report(Event::TimelineDeleted(timeline));
@@ -165,13 +192,11 @@ impl<M: Member, B: Bucket> Retention<'_, M, B> {
 
     /// Returns the bases before the window that stay, newest first.
     async fn old_bases<'a>(&self, stock: &'a Stock, horizon: &Horizon) -> Result<Vec<(&'a str, Manifest)>> {
-        // A base that is dated in the future has an unknown age, but must not keep the later ones forever.
-        let is_outside = |base: &&Base| base.created < horizon.start || base.created > horizon.end;
-        let outside = stock.bases.iter().take_while(is_outside).count();
         let mut kept = Vec::new();
-        for base in stock.bases[..outside].iter().rev().filter(|base| base.created < horizon.start) {
+        for base in stock.bases.iter().take(horizon.old).rev() {
             match base.manifest(self.bucket, stock.timeline).await {
-                Ok(Some(manifest)) if horizon.excludes(manifest.end.mark) => {
+                // A base before an old one is old, whatever its time.
+                Ok(Some(manifest)) if !kept.is_empty() || horizon.excludes(manifest.end.mark) => {
                     kept.push((base.name.as_str(), manifest))
                 }
                 Err(error) if !error.is_unreadable() => return Err(error),
@@ -195,32 +220,6 @@ impl<M: Member, B: Bucket> Retention<'_, M, B> {
         cover.is_read = true;
         Ok(())
     }
-}
-
-/// Goes back from `end` along the creation times of objects, until their steps add up to the window. A step above
-/// `step_max` is an idle time or a jump of the clock. The first such step counts as nothing, and later ones as `step_max`.
-fn window_start(
-    mut times: Vec<UnixMicros>,
-    end: UnixMicros,
-    window: UnixMicros,
-    step_max: UnixMicros,
-) -> UnixMicros {
-    times.sort_unstable();
-    let mut at = end;
-    let mut left = window;
-    let mut long_step = 0;
-    for time in times.into_iter().rev().filter(|time| *time < end) {
-        let step = match at - time {
-            step if step <= step_max => step,
-            _ => std::mem::replace(&mut long_step, step_max),
-        };
-        if step > left {
-            return at - left;
-        }
-        left -= step;
-        at = time;
-    }
-    UnixMicros::MIN
 }
 
 /// Deletes the bases before `base`, or all bases, and then the segments before `segment`.

@@ -51,6 +51,8 @@ pub(super) struct Server {
     /// Whether a timeline has started beyond the revisions of all earlier ones.
     pub(super) has_skipped_revisions: bool,
     pub(super) loss_percent: u64,
+    /// The additional time for the upload of each part of a base.
+    pub(super) part_delay: Duration,
     pub(super) has_conditions: bool,
     /// How far the members' clocks are ahead of the true time.
     pub(super) clock_offset: UnixMicros,
@@ -81,6 +83,7 @@ impl Server {
             requests: Cell::new(0),
             has_skipped_revisions: false,
             loss_percent: 0,
+            part_delay: Duration::ZERO,
             has_conditions: true,
             clock_offset: 0,
             tips: BTreeMap::new(),
@@ -239,6 +242,10 @@ impl Client {
 
 impl Bucket for Client {
     async fn create(&self, name: &str, data: Bytes) -> Result<()> {
+        if name.contains("/parts/") {
+            let delay = self.server.borrow().part_delay;
+            self.sleep(delay).await;
+        }
         self.write(name, Some(data)).await
     }
 
@@ -266,10 +273,16 @@ impl Bucket for Client {
     }
 
     async fn directories(&self, directory: &str) -> Result<Vec<String>> {
-        let entries = self.objects(directory).await?;
-        let names: BTreeSet<_> =
-            entries.iter().filter_map(|entry| Some(entry.name.split_once('/')?.0)).collect();
-        Ok(names.into_iter().map(str::to_owned).collect())
+        let prefix = if directory.is_empty() { String::new() } else { format!("{directory}/") };
+        let list = |server: &Server| {
+            let below =
+                server.objects.range(prefix.clone()..).map_while(|(name, _)| name.strip_prefix(&prefix));
+            let mut names: Vec<_> = below.filter_map(|name| Some(name.split_once('/')?.0)).collect();
+            names.dedup();
+            names.sort_unstable();
+            names.into_iter().map(str::to_owned).collect()
+        };
+        self.read(list).await
     }
 
     async fn delete(&self, names: &[String]) -> Result<()> {

@@ -25,7 +25,7 @@ pub(super) enum Fault {
     /// The clock of one member is wrong.
     MemberClock,
     /// The bucket's clock jumps, alone or, as for a local directory, with the members' clocks. The next such fault sets it
-    /// right for good.
+    /// right, and the one after that repeats the jump.
     StorageClock,
     Idleness,
     Restart,
@@ -52,14 +52,9 @@ impl Fault {
     ];
     const SEVERE: [Self; 5] = [Self::Restart, Self::Restore, Self::Clone, Self::Damage, Self::Cold];
 
-    /// Chooses the kinds of faults for a run. Retention withstands one wrong clock, not two.
+    /// Chooses the kinds of faults for a run.
     pub(super) fn draw(rng: &mut Rng) -> Vec<Self> {
-        let mut faults: Vec<_> =
-            Self::MILD.into_iter().chain(Self::SEVERE).filter(|_| rng.chance(1, 3)).collect();
-        if faults.contains(&Self::StorageClock) {
-            faults.retain(|fault| !matches!(fault, Self::ClockStep | Self::MemberClock));
-        }
-        faults
+        Self::MILD.into_iter().chain(Self::SEVERE).filter(|_| rng.chance(2, 5)).collect()
     }
 }
 
@@ -139,10 +134,10 @@ impl World {
     }
 
     fn move_storage_clock(&mut self) {
-        let earlier = self.injected.iter().filter(|fault| **fault == Fault::StorageClock).count();
+        let draw = || (pick(&mut self.rng, &[MONTH, -MONTH]), self.rng.chance(1, 2));
+        let (jump, is_shared) = *self.storage_jump.get_or_insert_with(draw);
         let mut server = self.bucket.server.borrow_mut();
-        let step = if earlier == 0 { pick(&mut self.rng, &[MONTH, -MONTH]) } else { -server.clock_error };
-        let is_shared = if earlier == 0 { self.rng.chance(1, 2) } else { self.auditor.has_clock_step };
+        let step = if server.clock_error == 0 { jump } else { -jump };
         server.clock_error += step;
         if is_shared {
             server.clock_offset += step;

@@ -46,6 +46,8 @@ const STEPS_PER_SECOND: u32 = 10;
 const FAULT_SECONDS: u64 = 50;
 /// This covers an election, the wait of a leader for its followers' entries, and a base.
 const RECOVERY_SECONDS: u64 = 45;
+/// The documented time for which a shorter retention waits in a full bucket.
+const DEFENCE_SECONDS: u64 = 30;
 const HOUR: i64 = 3_600_000_000;
 /// This much memory or disk holds all entries of a run.
 const AMPLE_BYTES: u64 = 1 << 20;
@@ -80,7 +82,7 @@ fn draw_settings(rng: &mut Rng) -> Settings {
         size,
         log_bytes_max: pick(rng, &[12_000, 1 << 20]),
         flush_entries_max: pick(rng, &[4, 50, 1000]),
-        disk_bytes: pick(rng, &[0, 24_000, AMPLE_BYTES, AMPLE_BYTES]),
+        disk_bytes: pick(rng, &[0, 8000, 24_000, AMPLE_BYTES, AMPLE_BYTES]),
     }
 }
 
@@ -95,6 +97,8 @@ struct World {
     /// The kinds of faults that this run may have, and those that it has had.
     faults: Vec<Fault>,
     injected: Vec<Fault>,
+    /// How far the bucket's clock jumps, and whether the members' clocks jump with it.
+    storage_jump: Option<(i64, bool)>,
 }
 
 impl World {
@@ -116,6 +120,7 @@ impl World {
             may_fork,
             faults: Vec::new(),
             injected: Vec::new(),
+            storage_jump: None,
         };
         world.bootstrap(None);
         world
@@ -226,9 +231,9 @@ impl World {
         }
         let branch = self.auditor.truth.branch(site.branch.last);
         let mut settings = self.settings.clone();
-        // In a full bucket, the original cannot defend its retention.
+        // Before the first claim, nothing tells a clone of the original's retention.
         let is_claimed = self.server().objects.keys().any(|name| name.contains("/retention/"));
-        if is_claimed && !self.faults.contains(&Fault::Full) {
+        if is_claimed {
             settings.options.retention =
                 pick(&mut self.rng, &[settings.options.retention, Duration::from_secs(4)]);
         }
@@ -318,6 +323,10 @@ impl World {
         site.settings.options.retention = window;
         let ids = site.cluster.borrow().ids();
         ids.into_iter().for_each(|id| site.restart(id));
+        // These members could as well be clones, so they must give the original time to defend its retention.
+        self.is_idle = true;
+        self.run(DEFENCE_SECONDS)?;
+        self.is_idle = false;
         self.run(10)?;
         let catalog = self.auditor.catalog();
         let period =

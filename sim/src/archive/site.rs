@@ -26,6 +26,9 @@ use cairn_core::types::{Index, MemberId};
 use super::bucket::Client;
 use super::truth::{Branch, Truth};
 
+/// A node that is always due must not stop the clock.
+const WAKEUPS_MAX: usize = 10_000;
+
 /// A member's log and database.
 pub(super) type Disk = (MemLog, Arc<dyn Backend>);
 
@@ -101,7 +104,9 @@ impl Site {
         for (id, member) in &mut cluster.members {
             member.node.set_wall_clock(now, (wall_clock + self.skews.get(id).unwrap_or(&0)) * 1000);
         }
-        cluster.step(elapsed);
+        cluster.now = now;
+        cluster.ids().into_iter().for_each(|id| wake(&mut cluster, id));
+        cluster.deliver();
         let applied = |index: Index| {
             let mut members =
                 cluster.members.values().filter(|member| member.node.progress().applied >= index);
@@ -131,6 +136,9 @@ impl Site {
             log_shared_bytes_max: log_bytes_max / 4,
             flush_entries_max,
             apply_rows_max: 3,
+            // The election timeout is the default one. Heartbeats would otherwise take most of a run's time.
+            heartbeat: Duration::from_millis(250),
+            election_ticks: 4,
             ..Config::new(id, options.cluster, host.random(), host.random())
         };
         let mut member =
@@ -159,6 +167,17 @@ impl Site {
         };
         self.tasks.insert(id, std::array::from_fn(task));
     }
+}
+
+/// Lets a member finish the work that is due. As in the server, a member without such work gets no wakeup.
+fn wake(cluster: &mut TestCluster, id: MemberId) {
+    for _ in 0..WAKEUPS_MAX {
+        if cluster.member(id).node.next_wakeup().is_none_or(|wakeup| wakeup.at > cluster.now) {
+            break;
+        }
+        cluster.input(id, Input::Wakeup);
+    }
+    cluster.drain(id);
 }
 
 struct Host {

@@ -1,4 +1,4 @@
-//! The continuous archive on a real S3 server, and in a directory of another user.
+//! The continuous archive on a real S3 server, in a directory of another user, and across an upgrade.
 
 use std::fs;
 use std::process::Command;
@@ -6,7 +6,7 @@ use std::process::Command;
 use cairn_e2e::ctl::{Tool, ctl, output, restore_command, run};
 use cairn_e2e::servers::Side;
 use cairn_e2e::wait::wait_until;
-use cairn_harness::{Archive, Member, Ports, S3Server};
+use cairn_harness::{Archive, Cluster, Member, Ports, S3Server};
 
 #[test]
 fn etcd_restores_a_point_from_s3_after_new_credentials_and_retention() {
@@ -55,5 +55,34 @@ fn the_receipt_of_root_belongs_to_the_owner_of_the_archive() {
         assert_eq!(find("! -uid 4321 -o ! -gid 4321"), "");
         // Release 0.3.0 left this directory to root.
         find("-name verified -exec chown 0:0 {} +");
+    }
+}
+
+#[test]
+fn an_upgraded_cluster_continues_the_archive_of_an_earlier_release() {
+    let paths =
+        std::env::var_os("CAIRN_RELEASED_BINS").expect("CAIRN_RELEASED_BINS must list released servers");
+    let mut releases: Vec<_> = std::env::split_paths(&paths).collect();
+    releases.retain(|server| run(Command::new(server).arg("--help")).text().contains("--archive-url"));
+    assert!(!releases.is_empty(), "no listed release has the archive");
+    for old in releases {
+        let archive = Archive::new(None).unwrap();
+        let flags = archive.server_flags();
+        let mut cluster =
+            Cluster::start(&old, 3, &flags.iter().map(String::as_str).collect::<Vec<_>>()).unwrap();
+        archive.wait_for(1).unwrap();
+        for at in 0..3 {
+            ctl(&cluster.client_url(at), "put a before");
+            cluster.members[at].terminate().unwrap();
+            cluster.members[at].binary = Side::Cairn.binary();
+            cluster.members[at].start().unwrap();
+            ctl(&cluster.client_url(at), "put a after");
+        }
+        archive.wait_for(7).unwrap();
+        wait_until("the replay is compared with a base of this release", || {
+            !output(archive.command("verify").arg("--all")).contains("with the replay: 0")
+        });
+        assert_eq!(output(&mut archive.command("list")).lines().count(), 1);
+        assert_eq!(output(archive.command("history").arg("a")).lines().count(), 6);
     }
 }

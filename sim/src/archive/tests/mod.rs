@@ -1,5 +1,7 @@
 //! A sample of seeds, and scenarios whose exact outcome the random runs do not judge.
 
+mod retention;
+
 use cairn_archive::format::{self, Part, Segment};
 use cairn_archive::{Replay, request_base, verify};
 use cairn_core::api::{MigrationOp, MigrationRequest, Request};
@@ -156,7 +158,7 @@ fn revision(world: &World) -> i64 {
 
 #[test]
 fn a_backlog_above_the_memory_limit_leaves_a_gap_only_without_disk_space() {
-    for (disk_bytes, gaps) in [(1 << 20, 0), (0, 1)] {
+    for (disk_bytes, gaps) in [(1 << 20, 0), (8000, 1), (0, 1)] {
         let mut world = healthy_with(|settings| {
             settings.log_bytes_max = 12_000;
             settings.disk_bytes = disk_bytes;
@@ -179,6 +181,48 @@ fn a_restore_is_a_break_but_no_gap() {
     world.bootstrap(world.auditor.try_restore(&period.end()).unwrap());
     world.run(10).unwrap();
     assert!(matches!(world.auditor.catalog().breaks()[..], [found] if !found.is_gap));
+}
+
+/// The restored cluster passes the archived index and revision before it starts its timeline.
+#[test]
+fn the_restore_of_a_young_cluster_is_no_gap() {
+    let mut world = with_retention(86_400);
+    let period = world.auditor.catalog().timelines[0].periods[0].clone();
+    world.sites.clear();
+    world.server().down_until = Time(u64::MAX);
+    world.bootstrap(world.auditor.try_restore(&period.end()).unwrap());
+    world.run(40).unwrap();
+    world.server().down_until = Time(0);
+    world.run(10).unwrap();
+    let [found] = world.auditor.catalog().breaks()[..] else { panic!("there are two timelines") };
+    assert!(
+        found.after.index > found.before.index && !found.before.counters.is_ahead_of(found.after.counters)
+    );
+    assert!(!found.is_gap && !world.server().reached.contains("gap"));
+}
+
+#[test]
+fn a_first_segment_that_arrives_late_leaves_no_second_timeline() {
+    let settings = with_retention(86_400).settings;
+    for seed in 0..150 {
+        let mut world = World::new(settings.clone(), Rng::new(seed), false);
+        world.is_idle = true;
+        world.server().loss_percent = 20;
+        world.run(20).unwrap();
+        assert!(world.server().tips.len() <= 1, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_clone_does_not_pass_for_the_successor_of_an_idle_original() {
+    let mut world = healthy();
+    world.is_idle = true;
+    world.run(15).unwrap();
+    let period = world.auditor.catalog().timelines[0].periods[0].clone();
+    world.bootstrap(world.auditor.try_restore(&period.end()).unwrap());
+    world.run(65).unwrap();
+    assert_eq!(world.auditor.catalog().timelines[0].end, Some(period.last));
+    assert!(locate(&world, Target::Latest).unwrap_err().contains("choose one with --timeline"));
 }
 
 #[test]
@@ -312,51 +356,6 @@ fn with_retention(seconds: u64) -> World {
         settings.options.retention = Duration::from_secs(seconds);
         settings.options.base_interval = Duration::from_secs(2);
     })
-}
-
-#[test]
-fn timelines_expire_although_none_outlasts_the_window() {
-    let mut world = with_retention(10);
-    let id = world.sites[0].cluster.borrow().ids()[0];
-    for _ in 0..10 {
-        world.server().capacity = 0;
-        world.run(2).unwrap();
-        world.sites[0].restart(id);
-        world.heal();
-        world.run(5).unwrap();
-        world.auditor.audit().unwrap();
-    }
-    assert!(world.server().tips.len() > 8);
-    assert!(world.auditor.catalog().timelines.len() <= 4);
-}
-
-#[test]
-fn a_jump_of_the_only_clock_deletes_nothing() {
-    let mut world = with_retention(120);
-    let first = world.auditor.catalog().timelines[0].periods[0].first;
-    world.server().clock_offset += HOUR;
-    world.server().clock_error += HOUR;
-    world.run(70).unwrap();
-    assert_eq!(world.auditor.catalog().timelines[0].periods[0].first, first);
-}
-
-#[test]
-fn a_shorter_retention_applies_only_after_the_longer_one_has_gone() {
-    let mut world = with_retention(86_400);
-    world.is_idle = true;
-    world.settings.options.retention = Duration::from_secs(10);
-    world.clone_site(0);
-    world.run(5).unwrap();
-    world.is_idle = false;
-    let start = |world: &World| world.auditor.catalog().periods().next().unwrap().first;
-    let first = start(&world);
-    world.run(250).unwrap();
-    assert_eq!(start(&world), first);
-    world.sites.remove(0);
-    world.run(300).unwrap();
-    let catalog = world.auditor.catalog();
-    let (timeline, _) = world.sites[0].shared.values().find_map(|shared| shared.status().end()).unwrap();
-    assert!(catalog.periods().find(|period| period.timeline == timeline).unwrap().bases.len() < 10);
 }
 
 #[test]

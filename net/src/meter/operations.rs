@@ -169,7 +169,7 @@ fn v2(request: &V2Request) -> Operation<'_> {
         V2Request::Wait(watch) => (Action::Notify, &watch.path, watch.recursive, 0),
         V2Request::Stats => return label("status"),
     };
-    let key = if path.is_root() { b"/" } else { &path.as_bytes()[..] };
+    let key = if path.is_root() { b"/" } else { path.as_bytes() };
     let kind = if is_recursive { Kind::V2Prefix } else { Kind::V2Key };
     Operation { action, kind, key, bytes: bytes.max(key.len()) as u64, ..Operation::default() }
 }

@@ -6,6 +6,8 @@
 //!
 //! Invariant: the restart is indistinguishable from a crash, except that it needs no supervisor.
 
+use std::fs::File;
+use std::num::NonZeroU64;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::Command;
@@ -30,6 +32,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const FIRST_PASS_DELAY: Duration = Duration::from_secs(60);
 /// The size of one step of a pass.
 const STEP_BYTES: u64 = 128 << 10;
+/// The size of one step of a reload. Linux drops only whole groups of pages, which have up to this size.
+const RELOAD_BYTES: NonZeroU64 = NonZeroU64::new(2 << 20).expect("the size is not zero");
 /// The bounds of a pass's speed, in bytes per second.
 const RATE_MIN: f64 = (1 << 20) as f64;
 const RATE_MAX: f64 = (64 << 20) as f64;
@@ -60,6 +64,8 @@ pub(crate) fn restart(dir: &DataDir, damage: &Fatal) -> String {
 /// The scrub thread's inputs.
 pub(crate) struct Scrubber {
     pub(crate) backend: Arc<TreeBackend>,
+    /// The backend's file.
+    pub(crate) path: PathBuf,
     /// The time between the starts of two passes; zero for no passes.
     pub(crate) interval: Duration,
     pub(crate) metrics: Arc<Metrics>,
@@ -87,6 +93,7 @@ impl Scrubber {
     fn run(&self, stop: &Receiver<()>) -> Result<(), End> {
         let first = if self.interval.is_zero() { Duration::MAX } else { self.interval.min(FIRST_PASS_DELAY) };
         self.wait(stop, first)?;
+        let mut reloaded = 0;
         loop {
             let (started, mut pass) = (Instant::now(), Scrub::default());
             while !pass.is_done() {
@@ -97,7 +104,35 @@ impl Scrubber {
                 self.wait(stop, pause(bytes, self.backend.size().in_use, self.interval))?;
             }
             self.metrics.damage().scrub_finished(SystemTime::now());
+            reloaded = self.reload(stop, reloaded, started)?;
             self.wait(stop, self.interval.saturating_sub(started.elapsed()))?;
+        }
+    }
+
+    /// Replaces the cached pages of the file from `offset` on, because an intact page hides damage on the disk from the next
+    /// pass. Stops when that pass is due, and returns the offset to continue at.
+    ///
+    /// Direct reads would cost one disk operation for each node, and the start after a finding would still verify the cache.
+    fn reload(&self, stop: &Receiver<()>, mut offset: u64, pass_started: Instant) -> Result<u64, End> {
+        loop {
+            // A defragmentation or a snapshot may have replaced the file since the last step.
+            match File::open(&self.path) {
+                Ok(file) => cairn_platform::reload_pages(&file, offset, RELOAD_BYTES),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot open the database; the next scrub may read cached blocks");
+                    return Ok(offset);
+                }
+            }
+            offset += RELOAD_BYTES.get();
+            let file_bytes = self.backend.size().total;
+            if offset >= file_bytes {
+                return Ok(0);
+            }
+            let delay = pause(RELOAD_BYTES.get(), file_bytes, self.interval / 2);
+            if pass_started.elapsed() + delay > self.interval {
+                return Ok(offset);
+            }
+            self.wait(stop, delay)?;
         }
     }
 

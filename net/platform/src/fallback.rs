@@ -5,6 +5,7 @@
 
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind};
+use std::num::NonZeroU64;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::net::SocketAddr;
 use std::path::PathBuf;
@@ -35,6 +36,9 @@ pub fn punch_hole(_file: &File, _offset: u64, _len: u64) -> io::Result<()> {
 
 /// Leaves the pages to the next sync.
 pub fn start_writing(_file: &File, _offset: u64) {}
+
+/// Leaves the cached pages as they are.
+pub fn reload_pages(_file: &File, _offset: u64, _len: NonZeroU64) {}
 
 /// Leaves the timers as they are.
 ///

@@ -36,6 +36,17 @@ pub fn start_writing(file: &File, offset: u64) {
     let _ = fadvise(file, offset, None, Advice::DontNeed);
 }
 
+/// Drops the clean cached pages of a range, and starts to read them from the disk again.
+pub fn reload_pages(file: &File, offset: u64, len: NonZeroU64) {
+    /// One call reads no more than the device's read-ahead, and this is the default.
+    const READ_BYTES: u64 = 128 << 10;
+    // After a failure, the pages stay cached, or their next reader loads them.
+    let _ = fadvise(file, offset, Some(len), Advice::DontNeed);
+    for start in (offset..offset + len.get()).step_by(READ_BYTES as usize) {
+        let _ = fadvise(file, start, NonZeroU64::new(READ_BYTES), Advice::WillNeed);
+    }
+}
+
 /// Makes this thread's timers punctual. By default, Linux lets a timer fire up to 50 us late to save wake-ups.
 ///
 /// # Errors

@@ -32,8 +32,13 @@ impl StorageThreads {
         let InitialState { wal, backend, backend_file, damage, .. } = initial_state;
         let (log, wal_thread) = driver::spawn_wal(wal, inbox.clone(), metrics.clone())?;
         let scrubber = (damage != Some(Damage::ReadOnly)).then(|| {
-            Scrubber { backend: backend.clone(), interval: config.scrub_interval, metrics: metrics.clone() }
-                .spawn(inbox.clone())
+            Scrubber {
+                backend: backend.clone(),
+                path: dir.backend(),
+                interval: config.scrub_interval,
+                metrics: metrics.clone(),
+            }
+            .spawn(inbox.clone())
         });
         let (scrubbing, scrub_thread) = scrubber.transpose()?.unzip();
         let storage = Storage {

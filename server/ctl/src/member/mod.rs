@@ -3,19 +3,27 @@
 pub(crate) mod replace;
 
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::cluster_client::ClusterClient;
+use cairn_core::error::Error;
 use clap::{Args, Subcommand};
 use prost::Message as _;
+use tokio::time::{Instant, sleep};
 
 use self::replace::ReplaceArgs;
 use crate::args::Words;
 use crate::client::Client;
-use crate::compat::{BEYOND_ETCDCTL, Compat, SINCE_3_6};
+use crate::compat::{BEYOND_ETCDCTL, Compat, SINCE_3_6, Tool};
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::output::{self, Format, json, json::Object, table};
 use crate::parse::member_id;
+
+/// The longest time for which a refused change is repeated. A voter counts as healthy after five seconds of connection.
+const REPEAT_TIME_MAX: Duration = Duration::from_secs(10);
+/// The pause before a refused change is repeated.
+const REPEAT_PAUSE: Duration = Duration::from_millis(250);
 
 /// The subcommands of `member`.
 #[derive(Debug, Subcommand)]
@@ -144,7 +152,10 @@ async fn add(client: &Client, args: &AddArgs) -> Outcome {
     let mut cluster = ClusterClient::new(client.connect().await?);
     check(&peer_ur_ls)?;
     let request = pb::MemberAddRequest { peer_ur_ls, is_learner: args.learner };
-    let response = client.call(cluster.member_add(request)).await?;
+    // A member's ID depends on the second of its addition, so it can equal that of a member that was just removed.
+    let refusals = [Error::Unhealthy, Error::MemberNotFound];
+    let change = async || client.call(cluster.member_add(request.clone())).await;
+    let response = repeat_refused(client, &refusals, change).await?;
     let added = response.member.clone().unwrap_or_default();
     let done = if added.is_learner && Compat::V3_6.applies() { "added as learner to" } else { "added to" };
     changed(client, &response, &response.header, &response.members, Some(&added), (added.id, done))?;
@@ -169,7 +180,8 @@ async fn add(client: &Client, args: &AddArgs) -> Outcome {
 async fn remove(client: &Client, words: &Words) -> Outcome {
     let id = id(words)?;
     let mut cluster = ClusterClient::new(client.connect().await?);
-    let response = client.call(cluster.member_remove(pb::MemberRemoveRequest { id })).await?;
+    let change = async || client.call(cluster.member_remove(pb::MemberRemoveRequest { id })).await;
+    let response = repeat_refused(client, &[Error::Unhealthy], change).await?;
     changed(client, &response, &response.header, &response.members, None, (id, "removed from"))
 }
 
@@ -187,6 +199,28 @@ async fn promote(client: &Client, words: &Words) -> Outcome {
     let mut cluster = ClusterClient::new(client.connect().await?);
     let response = client.call(cluster.member_promote(pb::MemberPromoteRequest { id })).await?;
     changed(client, &response, &response.header, &response.members, None, (id, "promoted in"))
+}
+
+/// Repeats a change for a few seconds while it fails with one of `refusals`, which prove that it had no effect. Like etcd's
+/// tool, `etcdctl` and the compatibility modes try once.
+async fn repeat_refused<T>(
+    client: &Client,
+    refusals: &[Error],
+    mut change: impl AsyncFnMut() -> Outcome<T>,
+) -> Outcome<T> {
+    if Tool::current() != Tool::Cairnctl || Compat::V3_4.applies() {
+        return change().await;
+    }
+    let end = Instant::now() + client.global.command_timeout.min(REPEAT_TIME_MAX);
+    loop {
+        let outcome = change().await;
+        let cause = outcome.as_ref().err().and_then(CtlError::cause);
+        let is_refused = cause.is_some_and(|cause| refusals.contains(&cause));
+        if !is_refused || Instant::now() >= end {
+            return outcome;
+        }
+        sleep(REPEAT_PAUSE).await;
+    }
 }
 
 /// Prints the result of a membership change.

@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::os::unix::fs::symlink;
+use std::path::Path;
 
 use cairn_e2e::ctl::{Tool, output};
 use cairn_e2e::servers::Side;
@@ -10,7 +11,11 @@ use cairn_harness::programs;
 
 /// Runs a script after `common.sh`. In the script, `etcd` is Cairn.
 fn run_script(script: &str) {
-    let directory = tempfile::tempdir().unwrap();
+    run_script_in(&std::env::temp_dir(), script);
+}
+
+fn run_script_in(parent: &Path, script: &str) {
+    let directory = tempfile::tempdir_in(parent).unwrap();
     let bin = directory.path().join("bin");
     fs::create_dir(&bin).unwrap();
     symlink(Side::Cairn.binary(), bin.join("etcd")).unwrap();
@@ -41,6 +46,17 @@ fn discovery_and_proxies() {
 #[test]
 fn srv_records() {
     run_script(include_str!("srv.sh"));
+}
+
+#[test]
+fn the_scrub_reads_the_disk() {
+    // The temporary directory may be in memory.
+    run_script_in(Path::new(env!("CARGO_TARGET_TMPDIR")), include_str!("scrub.sh"));
+}
+
+#[test]
+fn cairnctl_repeats_a_refused_membership_change() {
+    run_script(include_str!("changes.sh"));
 }
 
 /// Defines one test for each named function of `recovery.sh`.

@@ -1,7 +1,7 @@
 //! Classifies the errors that a cluster returns.
 //!
-//! etcd identifies its errors by their message, because many of them share a gRPC code. [`parse`] is the only function
-//! that interprets such a message; callers match on the resulting [`Error`] or on the code.
+//! etcd identifies its errors by their message, because many of them share a gRPC code. Only this module
+//! interprets such a message; callers match on the resulting [`Error`] or on the code.
 
 use cairn_core::error::{Code as EtcdCode, Error};
 use tonic::{Code, Status};
@@ -24,6 +24,16 @@ pub fn of(status: &Status) -> Error {
 /// Returns whether the error means that the auth token is missing, expired or outdated.
 pub fn needs_login(error: &Error) -> bool {
     matches!(error, Error::InvalidAuthToken | Error::AuthOldRevision | Error::UserEmpty)
+}
+
+/// Returns whether etcd 3.4 has sent an error of its auth store untranslated, which it does with the code `Unknown`.
+pub fn is_untranslated_auth(error: &Error) -> bool {
+    matches!(error, Error::Other(message) if message.starts_with("auth:"))
+}
+
+/// Returns whether a request that etcd forwarded to its leader has timed out, which etcd reports with the code `Unknown`.
+pub fn is_forwarding_timeout(error: &Error) -> bool {
+    matches!(error, Error::Other(message) if message.contains("deadline exceeded"))
 }
 
 /// Returns whether the caller or the request caused the error, so that every member would return it.

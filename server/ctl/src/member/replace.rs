@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use cairn_client::advertised;
-use cairn_client::error::is_transport_failure;
+use cairn_client::error::{is_forwarding_timeout, is_transport_failure};
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::Member;
 use cairn_core::cluster::replace::{Step, next_step, only_shrinks};
@@ -123,7 +123,7 @@ fn is_transient(error: &CtlError) -> bool {
     // etcd sends some errors of a forwarded promotion with the code Unknown, so check the error's own code too.
     let is_transient = match cairn_client::error::of(status) {
         Error::MemberNotFound | Error::MemberNotLearner => true,
-        Error::Other(message) => message.contains("deadline exceeded"),
+        cause @ Error::Other(_) => is_forwarding_timeout(&cause),
         cause => cause.code() == cairn_core::error::Code::Unavailable,
     };
     is_transient

@@ -87,7 +87,7 @@ pub(super) fn failure(pool: &Pool, status: &Status) -> Failure {
         Error::TooManyRequests | Error::FutureRevision => true,
         // etcd 3.4 sends some authentication errors with the code Unknown.
         Error::UserEmpty => false,
-        Error::Other(message) if message.starts_with("auth:") => false,
+        cause if error::is_untranslated_auth(&cause) => false,
         _ => is_endpoint_failure(status) || status.code() == Code::DeadlineExceeded,
     };
     if !is_transient {

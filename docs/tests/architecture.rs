@@ -15,6 +15,7 @@ use self::pages::root;
 mod cycles;
 mod examples;
 mod pages;
+mod references;
 
 /// The maximum length of a source file.
 const LINES_MAX: usize = 1000;

@@ -1,4 +1,4 @@
-//! The `etcdctl` of the release archive.
+//! The `etcdctl` of the release tarball.
 
 fn main() {
     cairn_ctl::etcdctl();

@@ -1,4 +1,4 @@
-//! The `etcdutl` of the release archive.
+//! The `etcdutl` of the release tarball.
 
 fn main() {
     cairn_ctl::etcdutl();

@@ -9,6 +9,8 @@ mod cobra;
 mod columns;
 mod errors;
 mod help;
+#[cfg(test)]
+mod reference_tests;
 
 use std::ffi::OsString;
 

@@ -234,13 +234,13 @@ groups:
           summary: "Leases without keys accumulate on {{ $labels.instance }}."
           description: "cairnctl top clients names the client that grants them (docs/top.md)."
       - alert: CairnStuckWatcher
-        expr: etcd_debugging_mvcc_slow_watcher_total{job=~".*(etcd|cairn).*"} > 0
-        for: 5m
+        expr: cairn_watch_lag_seconds >= 15
+        for: 2m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} watchers on {{ $labels.instance }} do not keep up."
-          description: "cairnctl top watchers names their clients (docs/top.md)."
+          summary: "A watch event on {{ $labels.instance }} has waited {{ $value | humanizeDuration }} for its client."
+          description: "cairnctl top watchers names the client (docs/top.md)."
       - alert: CairnSlowRequests
         expr: rate(cairn_request_stage_seconds_sum{stage=~"queue|read"}[2m]) / rate(cairn_request_stage_seconds_count[2m]) > 0.15
         for: 5m

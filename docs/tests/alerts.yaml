@@ -1,6 +1,6 @@
 # Run with `promtool test rules`. Each case lists all alerts that fire after 90 minutes of its series.
 rule_files: [../alerts.yaml]
-evaluation_interval: 5m
+evaluation_interval: 15m
 tests:
   - name: a healthy, busy cluster
     interval: 1m
@@ -19,7 +19,7 @@ tests:
       - { series: 'etcd_debugging_mvcc_current_revision{job="cairn"}', values: 5000+1000x90 }
       - { series: 'etcd_debugging_mvcc_keys_total{job="cairn"}', values: 5000+100x90 }
       - { series: 'cairn_leases{job="cairn"}', values: 0+100x90 }
-      - { series: 'etcd_debugging_mvcc_slow_watcher_total{job="cairn"}', values: 0x87 1 1 1 }
+      - { series: 'cairn_watch_lag_seconds{job="cairn"}', values: 1+0x90 }
       - { series: 'etcd_disk_wal_fsync_duration_seconds_sum{job="cairn"}', values: 0+20x90 }
       - { series: 'etcd_disk_wal_fsync_duration_seconds_count{job="cairn"}', values: 0+10000x90 }
       - { series: 'cairn_disk_free_bytes{job="cairn"}', values: 50000000000+0x90 }
@@ -237,7 +237,7 @@ tests:
   - name: CairnStuckWatcher
     interval: 1m
     input_series:
-      - { series: 'etcd_debugging_mvcc_slow_watcher_total{job="cairn"}', values: 1+0x90 }
+      - { series: 'cairn_watch_lag_seconds{job="cairn"}', values: 0+60x90 }
     promql_expr_test:
       - { expr: *firing, eval_time: 90m, exp_samples: [{ labels: '{alertname="CairnStuckWatcher"}', value: 1 }] }
   - name: CairnSlowRequests

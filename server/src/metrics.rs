@@ -347,6 +347,11 @@ impl Metrics {
         self.watch.written(responses, took);
     }
 
+    /// Returns the seconds for which the oldest unsent watch response has waited.
+    pub(crate) fn watch_lag(&self) -> &Gauge {
+        &self.watch.lag
+    }
+
     /// Returns the gRPC metrics for calls on the direct path, which bypasses the tower layer.
     pub(crate) fn calls(&self) -> Arc<dyn CallMetrics> {
         self.grpc.clone()

@@ -9,6 +9,7 @@
 mod clients;
 mod debian;
 mod image;
+mod incidents;
 mod kubernetes;
 mod leases;
 mod patroni;
@@ -58,6 +59,12 @@ const SCENARIOS: &[Scenario] = &[
         run: ui::top,
     },
     Scenario { name: "ui-cost", about: "the CPU time of an open status page", short: false, run: ui::cost },
+    Scenario {
+        name: "incidents",
+        about: "doctor, top and the status page name the causes of fifteen incidents",
+        short: false,
+        run: incidents::run,
+    },
     Scenario {
         name: "python-etcd",
         about: "keys, watches and locks of python-etcd, which uses the v2 API",
@@ -123,6 +130,12 @@ const SCENARIOS: &[Scenario] = &[
         about: "a Kubernetes control plane through leader loss, backup and restore",
         short: false,
         run: kubernetes::operate,
+    },
+    Scenario {
+        name: "kubernetes-doctor",
+        about: "doctor has no warning for a healthy cluster under a Kubernetes control plane",
+        short: false,
+        run: kubernetes::diagnose,
     },
     Scenario {
         name: "kubernetes-undo",

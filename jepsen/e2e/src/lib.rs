@@ -11,13 +11,14 @@
 //! - [`side_by_side`] compares `cairnctl` with `etcdctl` against one server.
 //! - [`matrix`] selects the [`clients`] that `cairnctl` is compared with, and [`recording`] keeps their outputs.
 //! - [`comparison`] has the generator, the state comparison and the list of etcd's defects for random tests.
-//! - [`certificates`], [`metrics`], [`ranges`] and [`websocket`] support the tests of those topics.
+//! - [`certificates`], [`doctor`], [`metrics`], [`ranges`] and [`websocket`] support the tests of those topics.
 
 mod background;
 pub mod certificates;
 pub mod clients;
 pub mod comparison;
 pub mod ctl;
+pub mod doctor;
 pub mod matrix;
 pub mod metrics;
 pub mod normalise;

@@ -80,7 +80,7 @@ fn summary(cluster: &Cluster) -> String {
     }
     match checks::spare_voters(cluster) {
         None => {}
-        Some(0) => text += " The cluster stops if one more voter fails.",
+        Some(0) => text += " One more failure can stop the cluster.",
         Some(spare) => text += &format!(" The cluster survives {}.", plural(spare as u64, "more failure")),
     }
     printable(&text)

@@ -175,7 +175,10 @@ pub struct Report {
     pub leases: u64,
     /// The mean TTL of the leases that were granted since the start, in seconds.
     pub lease_ttl: u64,
+    /// The watchers that were behind in each scrape of the metrics.
     pub slow_watchers: u64,
+    /// The seconds for which the oldest unsent watch event has waited. Releases before 0.4.0 and etcd do not say.
+    pub watch_lag: Option<u64>,
     /// Each peer that the member reaches only through another member, with that member if it is known.
     pub relays: Vec<(String, String)>,
     /// The peers to which a member of etcd has no connection.

@@ -70,6 +70,7 @@ fn incidents() -> Vec<(&'static str, Value)> {
         ("other_history!! member_down!c", json!({ "a": { "foreignPeers": 1 }, "c": null })),
         ("disk_full!!b", json!({ "b": modes("disk_exhausted log_hangs far_behind") })),
         ("disk_full!!b no_space!! member_down!c", json!({ "b": modes("disk_on_reserve"), "c": null, "cluster": alarm("NOSPACE", "d15c") })),
+        ("disk_full!b", json!({ "b": { "volume": { "free": 0, "size": 500 * MIB } } })),
         ("disk_hangs!!b", json!({ "b": modes("log_hangs far_behind") })),
         ("database_damaged!!b", json!({ "b": modes("database_lost log_under_repair unlisted") })),
         ("database_damaged!!a corrupt!!a", json!({ "a": modes("database_read_only"), "cluster": alarm("CORRUPT", "a") })),
@@ -92,7 +93,8 @@ fn incidents() -> Vec<(&'static str, Value)> {
         ("fragmented:b", json!({ "b": { "dbSize": 2040 * MIB } })),
         ("lease_leak!", json!({ "all": { "leases": 5000, "leaseTtl": 3600 } })),
         ("lease_leak!", json!({ "all": { "leases": 1500, "recent": { "surplusLeases": 1200, "leasesKeepRising": true } } })),
-        ("stuck_watcher!b", json!({ "b": { "slowWatchers": 1, "recent": { "watchersSlowFor": 20 } } })),
+        ("stuck_watcher!b", json!({ "b": { "watchLag": 15 }, "c": { "slowWatchers": 9, "watchLag": 0 } })),
+        ("stuck_watcher:b", json!({ "b": { "slowWatchers": 1 } })),
         ("slow_reads!b overloaded!b requests_refused!b", json!({ "b": { "recent": { "read": 1, "queue": 1, "refusalRate": 9 } } })),
         ("archive_failing!!a archive_behind!!", json!({ "a": { "archive": { "lag": 61, "verified": NOW, "failure": "denied" } } })),
         ("archive_gap! archive_unverified!", json!({ "a": { "archive": { "gap": NOW, "verified": NOW - 200_000 } } })),
@@ -114,7 +116,7 @@ fn incidents() -> Vec<(&'static str, Value)> {
 fn each_incident_has_its_cause_first_and_every_kind_occurs() {
     let mut cases: Vec<_> =
         incidents().iter().map(|(expected, changes)| (*expected, cluster(changes))).collect();
-    let endpoints = || vec![Endpoint { url: "http://d:1".into(), why: "a reason".into() }];
+    let endpoints = || vec![Endpoint { url: "http://d:1".into(), why: "A reason.".into() }];
     let strays =
         Cluster { silent_endpoints: endpoints(), foreign_endpoints: endpoints(), ..cluster(&json!({})) };
     cases.push(("other_cluster!! endpoint_down!", strays));
@@ -218,6 +220,14 @@ fn a_sick_voter_is_no_spare() {
         let diagnosis = diagnose(&cluster(&json!({ "b": { "modes": [mode] } })));
         assert_eq!((diagnosis.severity, diagnosis.failures_tolerated), (Some(severity), 0));
     }
+}
+
+#[test]
+fn the_only_relay_is_no_spare() {
+    let mut cluster = cluster(&json!({ "a": { "relays": [["c", "b"]] } }));
+    assert_eq!(diagnose(&cluster).failures_tolerated, 0);
+    cluster.members.extend(["d", "e"].map(|id| Member { id: id.into(), up: true, ..Member::default() }));
+    assert_eq!(diagnose(&cluster).failures_tolerated, 2);
 }
 
 #[test]

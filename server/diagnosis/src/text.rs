@@ -25,12 +25,13 @@ pub(crate) fn size(bytes: u64) -> String {
 
 pub(crate) fn duration(seconds: f64) -> String {
     match seconds {
-        ..0.01 => format!("{:.1} ms", seconds * 1000.0),
-        ..1.0 => format!("{:.0} ms", seconds * 1000.0),
-        ..10.0 => format!("{seconds:.1} s"),
-        ..120.0 => format!("{seconds:.0} s"),
-        ..7200.0 => format!("{:.0} minutes", seconds / 60.0),
-        ..172_800.0 => format!("{:.0} hours", seconds / 3600.0),
+        ..0.0001 => "less than 0.1 ms".to_owned(),
+        0.0001..0.01 => format!("{:.1} ms", seconds * 1000.0),
+        0.01..1.0 => format!("{:.0} ms", seconds * 1000.0),
+        1.0..10.0 => format!("{seconds:.1} s"),
+        10.0..120.0 => format!("{seconds:.0} s"),
+        120.0..7200.0 => format!("{:.0} minutes", seconds / 60.0),
+        7200.0..172_800.0 => format!("{:.0} hours", seconds / 3600.0),
         _ => format!("{:.0} days", seconds / 86_400.0),
     }
 }

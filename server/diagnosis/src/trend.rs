@@ -45,7 +45,6 @@ pub struct Sample {
     pub db_size_in_use: u64,
     pub disk_used: Option<u64>,
     pub leases: u64,
-    pub slow_watchers: u64,
     pub leader_changes: u64,
     /// The requests that a rate limit or the lack of memory for responses has refused.
     pub refused: u64,
@@ -89,8 +88,6 @@ pub struct Recent {
     pub surplus_leases: u64,
     /// Whether the number of leases has risen for ten minutes.
     pub leases_keep_rising: bool,
-    /// For how long each sample has had a watcher that is behind.
-    pub watchers_slow_for: f64,
     /// The changes of the leader within 15 minutes.
     pub elections: u64,
     /// The changes of the leader within a minute.
@@ -106,7 +103,6 @@ pub struct Trend {
     samples: Vec<Sample>,
     history_bytes: u64,
     compacted_at: Option<f64>,
-    watchers_slow_since: Option<f64>,
 }
 
 impl Trend {
@@ -121,8 +117,6 @@ impl Trend {
             Some(last) => self.history_bytes = self.history_bytes.saturating_add(sample.replaced_bytes(last)),
             None => {}
         }
-        self.watchers_slow_since =
-            self.watchers_slow_since.or(Some(now)).filter(|_| sample.slow_watchers > 0);
         self.samples.push(sample);
         self.thin_out(now);
     }
@@ -173,7 +167,6 @@ impl Trend {
             compaction_age: self.compacted_at.map(|at| last.at - at),
             surplus_leases: last.leases.saturating_sub(first.leases).saturating_sub(new_keys),
             leases_keep_rising: self.growth(LONG_WINDOW, |it| Some(it.leases)).is_some_and(|it| it > 0.1),
-            watchers_slow_for: self.watchers_slow_since.map_or(0.0, |at| last.at - at),
             elections: elections(15.0 * MINUTE),
             latest_elections: elections(MINUTE),
             refusal_rate: rate(|sample| sample.refused),
@@ -276,13 +269,5 @@ mod tests {
         assert_eq!(advance(trend, 20, puts(1)).history_bytes, 9000);
         let recent = advance(trend, 6, |sample| sample.compacted = 5);
         assert_eq!((recent.history_bytes, recent.compaction_age), (0, Some(4.0)));
-    }
-
-    #[test]
-    fn a_watcher_that_catches_up_starts_over() {
-        let trend = &mut Trend::default();
-        assert_eq!(advance(trend, 30, |sample| sample.slow_watchers = 1).watchers_slow_for, 28.0);
-        advance(trend, 2, |sample| sample.slow_watchers = 0);
-        assert_eq!(advance(trend, 4, |sample| sample.slow_watchers = 1).watchers_slow_for, 2.0);
     }
 }

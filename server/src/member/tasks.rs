@@ -46,6 +46,8 @@ impl Tasks {
     ) -> Result<Self, String> {
         let Context { config, metrics, .. } = context;
         let (handle, peers) = (&services.handle, network.peers.clone());
+        // The first sample needs a status, so that the trend covers the first writes.
+        metrics.observe(&status.borrow());
         let mut tasks = vec![
             spawn_comparisons(context, network, &status, handle),
             tokio::spawn(peer_calls::probe(peers.clone(), status.clone(), metrics.clone())),

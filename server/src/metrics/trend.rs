@@ -108,7 +108,6 @@ impl Metrics {
             db_size_in_use: status.db_size_in_use,
             disk_used: volume.map(|volume| volume.size.saturating_sub(volume.free)),
             leases: status.leases as u64,
-            slow_watchers: status.slow_watchers as u64,
             leader_changes: self.leader_changes.value(),
             refused: self.responses.refused()
                 + limited.iter().map(|it| it.load(Ordering::Relaxed)).sum::<u64>(),

@@ -1,10 +1,10 @@
-//! The time taken to write watch responses, under the names of etcd's send loop metrics.
+//! The time taken to write watch responses, under the names of etcd's send loop metrics, and the lag of the watchers.
 
 use std::time::Duration;
 
 use cairn_net::services::WatchResponses;
 
-use super::text::{Histogram, Page};
+use super::text::{Gauge, Histogram, Page};
 
 #[derive(Debug)]
 pub(super) struct WatchMetrics {
@@ -12,12 +12,19 @@ pub(super) struct WatchMetrics {
     each_event: Histogram,
     control: Histogram,
     progress: Histogram,
+    pub(super) lag: Gauge,
 }
 
 impl WatchMetrics {
     pub(super) fn new() -> Self {
         let histogram = || Histogram::exponential(0.001, 2.0, 14);
-        Self { events: histogram(), each_event: histogram(), control: histogram(), progress: histogram() }
+        Self {
+            events: histogram(),
+            each_event: histogram(),
+            control: histogram(),
+            progress: histogram(),
+            lag: Gauge::default(),
+        }
     }
 
     pub(super) fn written(&self, responses: WatchResponses, took: Duration) {
@@ -32,6 +39,8 @@ impl WatchMetrics {
     }
 
     pub(super) fn encode(&self, page: &mut Page) {
+        let help = "How long the oldest unsent watch response has waited for its client.";
+        page.gauge("cairn_watch_lag_seconds", help, &[], &self.lag);
         let help = "Time taken to write a response with events to a watch stream, in seconds.";
         let name = "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds";
         page.histogram(name, help, &[], &self.events);

@@ -55,7 +55,7 @@ pub(crate) fn report(metrics: &Metrics) -> Value {
         "backup": metrics.backups().report(),
         "certificates": certificates,
         "leaseTtl": status.lease_counts.ttl_seconds.checked_div(status.lease_counts.granted).unwrap_or(0),
-        "slowWatchers": status.slow_watchers,
+        "watchLag": metrics.watch_lag().value(),
         "foreignPeers": status.foreign_peers.len(),
         "repairs": metrics.damage().repairs(),
         "unverified": metrics.shadow().is_unverified(),

@@ -22,7 +22,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use cairn_harness::Binary;
+use cairn_harness::{Binary, programs};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -51,6 +51,9 @@ const SHORT_INTERVALS: &[&str] = &["--etcd-compaction-interval=10s", "--event-tt
 const CONVERTED_MEGABYTES: usize = 500;
 /// Two of etcd's default election timeouts.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// Each half of the rounds outlasts the 20 seconds after which growth or a slow watcher is a finding.
+const DIAGNOSIS_ROUNDS: usize = 30;
+const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(2);
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -72,6 +75,25 @@ pub(crate) fn operate() {
     println!("old revisions are compacted, and events expire");
 
     site.back_up_and_restore(&archive);
+    site.finish();
+}
+
+/// Runs `doctor` again and again on a young cluster, whose control plane is first busy and then idle. No run may warn.
+pub(crate) fn diagnose() {
+    let [kubernetes, archive] = locate([KUBERNETES, ARCHIVE]);
+    let mut site = Site::start(&kubernetes, &archive, &[]);
+    let mut doctor = programs::command(programs::cairnctl().expect("cairnctl is built"));
+    doctor.args(site.store.client_flags()).arg("doctor");
+    for round in 0..DIAGNOSIS_ROUNDS {
+        if round < DIAGNOSIS_ROUNDS / 2 {
+            (0..20).for_each(|number| site.api.create_widget(&format!("busy-{round}-{number}")));
+            site.check_works(&format!("scaled-{round}"), 2 + 8 * (round % 2));
+        }
+        let finished = programs::run(&mut doctor).expect("cairnctl starts");
+        assert!(finished.success() && finished.stdout.starts_with("Healthy: 3 of 3"), "{}", finished.text());
+        std::thread::sleep(DIAGNOSIS_INTERVAL);
+    }
+    println!("{DIAGNOSIS_ROUNDS} runs of doctor had no warning");
     site.finish();
 }
 

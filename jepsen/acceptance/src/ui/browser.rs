@@ -1,10 +1,10 @@
 //! Drives a headless Chromium with one page through the DevTools protocol.
 //!
-//! The browser can reach only the loopback interface. Tests poll the page with [`Browser::until`] instead of
+//! The browser can reach only the loopback interface and one member of a testbed. Tests poll the page with [`Browser::until`] instead of
 //! sleeping. Script errors and content security policy violations are collected and fail the scenario in
 //! [`Browser::close`].
 
-use std::net::TcpStream;
+use std::net::{Ipv4Addr, TcpStream};
 use std::path::Path;
 
 use std::time::{Duration, Instant};
@@ -32,6 +32,11 @@ pub(crate) struct Browser {
 
 impl Browser {
     pub(crate) fn start() -> Self {
+        Self::reaching(Ipv4Addr::LOCALHOST)
+    }
+
+    /// Starts a browser that may connect to `address`.
+    pub(crate) fn reaching(address: Ipv4Addr) -> Self {
         let profile = tempfile::Builder::new().prefix("browser").tempdir().expect("a temporary directory");
         let mut command = programs::command("chromium");
         command.args(["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage"]);
@@ -39,7 +44,9 @@ impl Browser {
         command.args(["--disable-sync", "--disable-extensions", "--hide-scrollbars", "--lang=en"]);
         // The scenario's servers use self-signed certificates, and no other host is reachable.
         command.args(["--ignore-certificate-errors", "--no-proxy-server"]);
-        command.arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost");
+        command.arg(format!("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE {address}, EXCLUDE localhost"));
+        // Chromium would otherwise report that it ignores the page's opener policy on a remote host without TLS.
+        command.arg(format!("--unsafely-treat-insecure-origin-as-secure=http://{address}:2379"));
         command.arg("--remote-debugging-port=0").arg(format!("--user-data-dir={}", profile.path().display()));
         let process = Process::spawn(command.arg("about:blank"), &profile.path().join("chromium.log"));
         let mut process = process.expect("Debian's package `chromium` is installed");

@@ -151,7 +151,7 @@ pub(crate) fn run() {
     }
     browser.until_text(".verdict", "Quorum lost: 1 of 3 members reachable");
     let text = browser.text("main");
-    assert!(text.contains("--force-new-cluster") && !text.contains("member replace"), "{text}");
+    assert!(text.contains("cairnctl recover") && !text.contains("member replace"), "{text}");
     members.start_stopped();
     browser.until_text(".verdict", "Healthy");
 

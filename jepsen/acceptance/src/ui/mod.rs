@@ -11,8 +11,7 @@ mod users;
 
 use serde_json::json;
 
-use self::browser::Browser;
-
+pub(crate) use self::browser::Browser;
 pub(crate) use self::cluster::run as cluster;
 pub(crate) use self::cost::run as cost;
 pub(crate) use self::keys::run as keys;
@@ -26,7 +25,7 @@ const NAMED: [&str; 9] =
 impl Browser {
     /// Panics if the page has low contrast, overflows a narrow window, or has elements that a screen reader
     /// cannot name.
-    fn check_accessible(&mut self) {
+    pub(crate) fn check_accessible(&mut self) {
         for (width, dark) in [(1280, false), (1280, true), (360, false)] {
             self.resize(width, 900, width < 500);
             self.dark(dark);

@@ -6,6 +6,7 @@ mod archive;
 mod bolt;
 mod container;
 mod differential;
+mod doctor;
 mod flags;
 mod gateway;
 mod jwt;

@@ -220,6 +220,19 @@ fn promtool_accepts_the_alert_rules() {
 }
 
 #[test]
+fn promtool_fires_each_alert() {
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
+    let tested =
+        run(programs::command("promtool").args(["test", "rules"]).arg(docs.join("tests/alerts.yaml")));
+    assert!(tested.success(), "{}", tested.text());
+    let [rules, cases] =
+        ["alerts.yaml", "tests/alerts.yaml"].map(|it| std::fs::read_to_string(docs.join(it)).unwrap());
+    for alert in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
+        assert!(cases.contains(&format!("alertname=\"{alert}\"")), "no case fires {alert}");
+    }
+}
+
+#[test]
 fn promtool_reports_nothing_that_it_does_not_report_for_etcd() {
     let [etcd, cairn] = Side::BOTH.map(|side| {
         let cluster = side.start(1, &[]);

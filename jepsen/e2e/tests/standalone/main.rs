@@ -12,6 +12,7 @@ mod deployers;
 mod diagnostics;
 mod dns;
 mod dns_client;
+mod doctor;
 mod grpc_limits;
 mod grpc_rules;
 mod http2;

@@ -8,9 +8,12 @@ use std::sync::LazyLock;
 use cairn_e2e::ctl::ctl;
 use cairn_e2e::metrics::{Family, families, scrape};
 use cairn_e2e::servers::Side;
-use cairn_harness::{Ports, http};
+use cairn_e2e::wait::eventually;
+use cairn_harness::{Member, Ports, http};
 use regex::Regex;
 use serde_json::Value;
+
+use crate::json::send_json;
 
 const GRPC: &[&str] = &["grpc_method", "grpc_service", "grpc_type"];
 
@@ -53,31 +56,42 @@ const USED_BY_ETCD_RULES: [(&str, &str, &[&str]); 31] = [
 /// Labels that Prometheus adds when it scrapes a target.
 const TARGET_LABELS: [&str; 3] = ["endpoint", "instance", "job"];
 
-/// Matches label matchers in braces, and label lists after `by` or `without`.
+/// Matches label matchers in braces, and label lists after `by`, `without` or `ignoring`.
 static LABELS: LazyLock<Regex> =
-    LazyLock::new(|| Regex::new(r"\{([^}]*)\}|\b(?:by|without) ?\(([^)]*)\)").expect("valid"));
+    LazyLock::new(|| Regex::new(r"\{([^}]*)\}|\b(?:by|without|ignoring) ?\(([^)]*)\)").expect("valid"));
 static MATCHER: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r#"(\w+)(?:(?:=~|!~|!=|=)"[^"]*")?"#).expect("valid"));
 static NAME: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"\b(?:cairn|etcd|go|grpc|os|process|promhttp)_\w+").expect("valid"));
 
-/// All metric families of a three-member cluster that has served v2 and v3 requests, and of a member with a
-/// certificate.
+/// All metric families of a three-member cluster that has served v2 and v3 requests, and has then got an alarm and lost its
+/// quorum, and of a member with a certificate and backups.
 static EXPORTED: LazyLock<BTreeMap<String, Family>> = LazyLock::new(|| {
     let archive = tempfile::tempdir().unwrap();
     let archive_url = format!("--archive-url=file://{}", archive.path().display());
-    let cluster =
+    let mut cluster =
         Side::Cairn.start(3, &["--enable-v2", "--metrics=extensive", &archive_url, "--archive-unencrypted"]);
     let url = cluster.client_url(0);
     ctl(&url, "put a b");
     http::get(&format!("{url}/v2/keys/")).unwrap();
     http::get(&format!("{url}/v2/keys/none")).unwrap_err();
-    let mut exported = families(&scrape(&url));
+    send_json(
+        &url,
+        "POST",
+        "/v3/maintenance/alarm",
+        "",
+        r#"{"action":"ACTIVATE","alarm":"NOSPACE","memberID":1}"#,
+    );
+    cluster.members[1..].iter_mut().for_each(Member::kill);
+    let mut exported = eventually("the member has a mode", || {
+        Some(families(&scrape(&url))).filter(|exported| exported.contains_key("cairn_server_mode"))
+    });
 
     let ports = Ports::free();
     let plain = ports.client_url();
     let urls = format!("--listen-client-urls={plain},{}", plain.replace("http", "https"));
-    let _member = Side::Cairn.start_on(&[ports], &[&urls, "--auto-tls"]);
+    let backups = format!("--backup-dir={}/backups", cluster.directory().display());
+    let _member = Side::Cairn.start_on(&[ports], &[&urls, "--auto-tls", &backups]);
     for (name, family) in families(&scrape(&plain)) {
         exported.entry(name).or_insert(family);
     }
@@ -151,6 +165,8 @@ fn the_metrics_of_cairns_rules_and_dashboard_exist() {
     let mut panels = Vec::new();
     expressions(&serde_json::from_reader(dashboard).unwrap(), &mut panels);
     assert!(panels.len() > 10, "{panels:?}");
+    // Every combination of a method and a code has a series, and nearly all stay zero.
+    assert!(panels.iter().all(|it| !it.contains("by (grpc_method") || it.ends_with(" > 0")), "{panels:?}");
     let missing: Vec<String> =
         rules.iter().chain(&panels).flat_map(|expression| missing(expression)).collect();
     assert!(missing.is_empty(), "{}", missing.join("\n"));

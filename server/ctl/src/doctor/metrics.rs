@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use cairn_diagnosis::{
-    Alarm, Archive, Backup, Certificate, Recent, Report, Sample, Source, Timing, Trend, Volume,
+    Alarm, Archive, Backup, Certificate, Member, Recent, Report, Sample, Source, Timing, Trend, Volume,
 };
 
 const ACTIVE_PEERS: &str = "etcd_network_active_peers";
@@ -129,12 +129,29 @@ impl Scrape {
             put_bytes: self.count("etcd_debugging_mvcc_total_put_size_in_bytes"),
             db_size_in_use: self.count("etcd_mvcc_db_total_size_in_use_in_bytes"),
             leases: self.value("cairn_leases").unwrap_or(remaining),
-            slow_watchers: self.count("etcd_debugging_mvcc_slow_watcher_total"),
             leader_changes: self.count("etcd_server_leader_changes_seen_total"),
             refused: rejected.saturating_add(self.count("cairn_responses_refused_total")),
             ..Sample::default()
         }
     }
+}
+
+/// Returns whether a member of etcd has sent messages to `peer` throughout the scrapes, and has had no response. etcd
+/// counts a frozen peer as connected for many seconds.
+pub(super) fn is_silent(peer: &Member, scrapes: &[Scrape]) -> bool {
+    // The first scrape may be much older than the others.
+    let [_, first, _, .., last] = scrapes else { return false };
+    let expects_response = |scrape: &Scrape| {
+        let campaigns = scrape.count("etcd_server_has_leader") == 0 && !scrape.is_learner();
+        scrape.count("etcd_server_is_leader") > 0 || (campaigns && !peer.learner)
+    };
+    let received = |scrape: &Scrape| {
+        let mut peers = scrape.series("etcd_network_peer_received_bytes_total");
+        peers.find(|series| series.label("From") == peer.id).map(|series| series.value)
+    };
+    last.source() == Source::EtcdMetrics
+        && scrapes[1..].iter().all(expects_response)
+        && received(first) == received(last)
 }
 
 /// Adds what the scrapes show to the `known` report, which is that of an older release or comes from the status.
@@ -166,7 +183,12 @@ pub(super) fn complete(known: Option<Report>, scrapes: &[Scrape], now: u64) -> O
         quota: last.count("etcd_server_quota_backend_bytes") as i64,
         leases: sample.leases,
         lease_ttl: (ttls.seconds as u64).checked_div(ttls.count).unwrap_or(0),
-        slow_watchers: sample.slow_watchers,
+        slow_watchers: scrapes
+            .iter()
+            .map(|it| it.count("etcd_debugging_mvcc_slow_watcher_total"))
+            .min()
+            .unwrap_or(0),
+        watch_lag: last.value("cairn_watch_lag_seconds"),
         foreign_peers: last.count("cairn_network_foreign_peers"),
         repairs: last.count("cairn_backend_repairs_total"),
         unverified: last.count("cairn_shadow_unverified") > 0,
@@ -265,6 +287,23 @@ fn parse_line(line: &str) -> Option<(&str, Series)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_member_that_expects_responses_finds_a_peer_silent() {
+        let is_found = |leads: u8, received: [u32; 4]| {
+            let scrapes = received.map(|bytes| {
+                let page = format!(
+                    "etcd_server_id{{server_id=\"a\"}} 1\netcd_server_has_leader 1\netcd_server_is_leader {leads}\n\
+                     etcd_network_peer_received_bytes_total{{From=\"b\"}} {bytes}"
+                );
+                Scrape::parse(&page).unwrap()
+            });
+            is_silent(&Member { id: "b".into(), ..Member::default() }, &scrapes)
+        };
+        assert!(is_found(1, [1, 2, 2, 2]));
+        assert!(!is_found(1, [1, 2, 2, 3]));
+        assert!(!is_found(0, [2, 2, 2, 2]));
+    }
 
     #[test]
     fn labels_may_contain_the_formats_own_characters() {

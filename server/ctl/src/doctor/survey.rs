@@ -113,7 +113,10 @@ fn merge(visits: &[Visit]) -> Cluster {
         let copies: Vec<&Member> = views.iter().filter_map(|(_, view)| view.find(&member.id)).collect();
         let reports = copies.iter().filter_map(|copy| copy.report.as_ref());
         member.report = reports.max_by_key(|it| (is_complete(it), it.recent.is_some(), it.applied)).cloned();
-        if let Some(reached) = copies.iter().find(|copy| copy.up) {
+        if member.report.is_none() && visits.iter().any(|visit| visit.finds_silent(member)) {
+            member.up = false;
+            member.why = "its peers receive no messages from it".to_owned();
+        } else if let Some(reached) = copies.iter().find(|copy| copy.up) {
             member.up = true;
             member.why.clone_from(&reached.why);
         }

@@ -91,6 +91,11 @@ impl Visit {
         self.description.is_some() || !self.members.is_empty()
     }
 
+    /// Returns whether `peer` ignores this member's messages.
+    pub(super) fn finds_silent(&self, peer: &Member) -> bool {
+        metrics::is_silent(peer, &self.scrapes)
+    }
+
     /// Returns the cluster as this member sees it, or `None` if no member has answered.
     pub(super) fn view(&self, now: u64) -> Option<Cluster> {
         let id = self.member_id()?;
@@ -174,7 +179,7 @@ impl Visit {
             } else if member.up {
                 member.why = "add its URL to --endpoints".to_owned();
             } else {
-                member.why = "no connection to it is known".to_owned();
+                member.why = "its peers have no connection to it".to_owned();
             }
         }
         let alarms = match &self.status {

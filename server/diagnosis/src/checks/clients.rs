@@ -2,15 +2,15 @@
 
 use crate::finding::Severity::{Notice, Warning};
 use crate::finding::{Finding, Kind};
-use crate::report::{Cluster, Report, Source};
+use crate::report::{Cluster, Report};
 use crate::text::{duration, plural};
 use crate::trend::Recent;
 
 const TOP_CLIENTS: &str = "cairnctl top clients --once";
 /// A request that spends this many seconds in one stage is slow.
 const STAGE_SLOW: f64 = 0.15;
-/// A watcher that reads its stream usually catches up within this many seconds.
-const CATCH_UP_TIME: f64 = 20.0;
+/// A watcher that reads its stream gets each event within this many seconds.
+const WATCH_LAG_MAX: u64 = 15;
 const LEAKED_LEASES_MIN: u64 = 1000;
 /// Leases with a shorter TTL, in seconds, either expire soon or are sessions that a client keeps alive.
 const LEAKED_TTL_MIN: u64 = 300;
@@ -19,12 +19,7 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
     let mut found = Vec::from_iter(cluster.recent().find_map(|(_, report, recent)| leases(report, recent)));
     for (member, report, recent) in cluster.recent() {
         let name = member.label();
-        let all = [
-            reads(name, recent),
-            queue(name, recent),
-            refusals(name, recent),
-            watchers(name, report, recent),
-        ];
+        let all = [reads(name, recent), queue(name, recent), refusals(name, recent), watchers(name, report)];
         found.extend(all.into_iter().flatten().map(|finding| finding.on([member])));
     }
     found
@@ -55,7 +50,7 @@ fn leases(report: &Report, recent: &Recent) -> Option<Finding> {
         );
     Some(
         finding
-            .command(TOP_CLIENTS)
+            .command("cairnctl top clients --once --sort leases")
             .command("cairnctl lease list")
             .command("cairnctl lease timetolive --keys ID"),
     )
@@ -91,20 +86,20 @@ fn refusals(name: &str, recent: &Recent) -> Option<Finding> {
     })
 }
 
-fn watchers(name: &str, report: &Report, recent: &Recent) -> Option<Finding> {
-    let severity = match recent.watchers_slow_for {
-        _ if report.slow_watchers == 0 => return None,
-        CATCH_UP_TIME.. => Warning,
-        // A few seconds of metrics cannot tell a stuck watcher from one that catches up.
-        2.0.. if report.source != Source::Member => Notice,
+fn watchers(name: &str, report: &Report) -> Option<Finding> {
+    let (severity, evidence) = match report.watch_lag {
+        Some(lag @ WATCH_LAG_MAX..) => {
+            (Warning, format!("An event has waited {} for its client.", duration(lag as f64)))
+        }
+        // This count cannot tell a stuck watcher from one that catches up.
+        None if report.slow_watchers > 0 => (
+            Notice,
+            format!("The member has {} behind its revision.", plural(report.slow_watchers, "watcher")),
+        ),
         _ => return None,
     };
     let finding = Finding::new(Kind::StuckWatcher, severity, format!("A watcher on {name} does not keep up"))
-        .evidence(format!(
-            "The member has {} behind its revision, and has had such watchers for at least {}.",
-            plural(report.slow_watchers, "watcher"),
-            duration(recent.watchers_slow_for)
-        ))
-        .advice("The client acts on old data, and a compaction will cancel its watch. Find the client, and restart it.");
+        .evidence(evidence)
+        .advice("The client acts on old data, and a compaction can cancel its watch. Find the client, and restart it.");
     Some(finding.command("cairnctl top watchers --once"))
 }

@@ -33,9 +33,20 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
     found
 }
 
-/// Returns the number of working voters beyond a quorum, or `None` if they are no quorum.
+/// Returns how many voters may fail, whichever they are, or `None` if the working voters are no quorum.
 pub(crate) fn spare_voters(cluster: &Cluster) -> Option<usize> {
-    cluster.voters().filter(|member| works(member)).count().checked_sub(cluster.quorum())
+    let working: Vec<&Member> = cluster.voters().filter(|member| works(member)).collect();
+    let spare = working.len().checked_sub(cluster.quorum())?;
+    let lacks_link = |from: &Member, to: &Member| {
+        let Some(report) = &from.report else { return false };
+        report.relays.iter().map(|(peer, _)| peer).chain(&report.disconnected).any(|peer| *peer == to.id)
+    };
+    let broken_links =
+        |one: &&Member| working.iter().filter(|it| lacks_link(one, it) || lacks_link(it, one)).count();
+    let mut broken: Vec<usize> = working.iter().map(broken_links).collect();
+    broken.sort_unstable();
+    // At worst the best connected voters fail, and the relays with them. The next voter must then reach a quorum directly.
+    Some((0..=spare).rfind(|failed| failed + broken[*failed] <= spare).unwrap_or(0))
 }
 
 /// Returns whether a member can help to commit a write.
@@ -122,7 +133,7 @@ fn member_down(member: &Member, has_quorum: bool) -> Finding {
     }
     let finding = Finding::new(Kind::MemberDown, Warning, format!("{name} is unreachable"))
         .on([member])
-        .evidence(format!("The member does not respond: {}.", member.why))
+        .evidence(format!("The member gives no report: {}.", member.why))
         .command("systemctl status cairn");
     let advice = format!("On the host of {name}, start the member, or check its log and its network.");
     if has_quorum {

@@ -68,13 +68,13 @@ fn has_alarm(cluster: &Cluster) -> bool {
     cluster.alarms.iter().any(|alarm| alarm.alarm == AlarmKind::NoSpace.name())
 }
 
-/// Returns the severity and the seconds until `free` bytes are used up, if that takes less than a day. Growth far
+/// Returns the severity and the seconds until `free` bytes are used up, if that happens soon. Growth far
 /// from the limit is usually an import or the time before the first compaction.
 fn forecast(free: u64, growth: f64, is_near: bool) -> Option<(Severity, f64)> {
     let seconds = free as f64 / growth;
-    let urgent = if is_near { 4.0 * HOUR } else { HOUR / 4.0 };
-    (growth > 0.0 && seconds < 24.0 * HOUR)
-        .then_some((if seconds < urgent { Warning } else { Notice }, seconds))
+    let [urgent, horizon] = if is_near { [4.0 * HOUR, 24.0 * HOUR] } else { [HOUR / 4.0, 4.0 * HOUR] };
+    let severity = if seconds < urgent { Warning } else { Notice };
+    (growth > 0.0 && seconds < horizon).then_some((severity, seconds))
 }
 
 fn describe_growth(growth: f64) -> String {
@@ -174,11 +174,15 @@ fn volume(member: &Member, report: &Report) -> Option<Finding> {
     let is_low = volume.free < volume.size / 10 && volume.free < report.db_size.max(1 << 30);
     let severity = is_low.then_some(Warning).max(forecast.map(|(severity, _)| severity))?;
     let name = member.label();
-    let title = match forecast {
-        Some((_, seconds)) => format!("The disk of {name} is full in about {}", duration(seconds)),
-        None => format!("The disk of {name} is nearly full"),
+    let (kind, title) = match forecast {
+        // The member itself notices a full disk only when one of its files must grow.
+        _ if volume.free == 0 => (Kind::DiskFull, format!("The disk of {name} is full")),
+        Some((_, seconds)) => {
+            (Kind::DiskLow, format!("The disk of {name} is full in about {}", duration(seconds)))
+        }
+        None => (Kind::DiskLow, format!("The disk of {name} is nearly full")),
     };
-    let finding = Finding::new(Kind::DiskLow, severity, title)
+    let finding = Finding::new(kind, severity, title)
         .on([member])
         .evidence(format!("{} of {} are free.", size(volume.free), size(volume.size)))
         .evidence(describe_growth(growth))

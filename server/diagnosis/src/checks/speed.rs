@@ -41,7 +41,7 @@ fn disks(cluster: &Cluster) -> Vec<Finding> {
             .evidence(format!("A {operation} takes {}.", duration(seconds)))
             .advice(format!(
                 "On the host of {name}, stop other users of the disk, or move the data or --wal-dir to a faster \
-                 disk. Writes are slow while the fast members are no quorum."
+                 disk. Writes stay fast only while a quorum has fast disks."
             ))
             .command("iostat -x 1 5");
         if let Some((other, sync)) = fastest.filter(|(other, _)| other.id != member.id) {

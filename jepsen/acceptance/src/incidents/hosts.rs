@@ -1,0 +1,90 @@
+//! The incidents of disks, links and processes.
+
+use std::time::Duration;
+
+use cairn_client::proto::etcdserverpb::RangeRequest;
+use cairn_harness::programs;
+use cairn_jepsen::testbed::Fault;
+
+use super::site::{Site, repeat};
+use crate::support::output;
+
+pub(super) fn slow_disk(site: &mut Site<'_>) {
+    site.inject(&Fault::SlowDisk(2, Duration::from_millis(400)));
+    site.await_cause("slow_disk", &["m2"]);
+    let cell = "document.querySelector('tr:nth-child(3) [data-label=\"Sync time\"]').innerText";
+    site.browser.until(&format!("/^([4-9]\\d\\d\\sms|[\\d.]+\\ss)$/.test({cell})"));
+    site.browser.check_accessible();
+    site.browser.screenshot("ui-slow-disk.png", true);
+    site.heal();
+}
+
+pub(super) fn hung_disk(site: &mut Site<'_>) {
+    site.inject(&Fault::HungDisk(2));
+    site.await_cause("disk_hangs", &["m2"]);
+    site.heal();
+}
+
+/// Another file takes the free space of one follower's volume.
+pub(super) fn full_disk(site: &mut Site<'_>) {
+    let volume = site.volume(1);
+    let resize = |size| {
+        output(programs::command("mount").args(["-n", "-o", &format!("remount,size={size}")]).arg(&volume))
+    };
+    resize("512m");
+    let mut other = std::fs::File::create(volume.join("other")).expect("the volume has space");
+    let (client, _) = site.client(0);
+    let load =
+        repeat(&client, 100, |client, _| async move { client.put("/ballast", &"v".repeat(20_000)).await });
+    // The member gives up its spare files first, and the other file takes that space too.
+    site.poll("doctor", |diagnosis| {
+        std::io::copy(&mut std::io::repeat(0), &mut other).expect_err("the volume fills");
+        diagnosis["failuresTolerated"] == 0
+    });
+    site.await_cause("disk_full", &["m1"]);
+    drop(load);
+    resize("8g");
+}
+
+pub(super) fn broken_link(site: &mut Site<'_>) {
+    site.inject(&Fault::cut(3, |from, to| (from, to) == (0, 2)));
+    site.await_cause("link_down", &["m0", "m2"]);
+    site.heal();
+}
+
+/// Uploads saturate the narrow link to the host of `m1`, so its peers' packets wait in the router's queue.
+pub(super) fn slow_network(site: &mut Site<'_>) {
+    output(
+        programs::command("tc")
+            .args("qdisc add dev veth1 root tbf rate 100kbps burst 4k limit 1m".split(' ')),
+    );
+    let _uploads = [(); 8].map(|()| {
+        repeat(&site.client(1).0, 0, |client, _| async move {
+            let key = "k".repeat(5000).into();
+            client.range(RangeRequest { key, serializable: true, ..RangeRequest::default() }).await
+        })
+    });
+    site.await_cause("slow_link", &["m1"]);
+    output(programs::command("tc").args("qdisc del dev veth1 root".split(' ')));
+}
+
+pub(super) fn isolated_member(site: &mut Site<'_>) {
+    site.inject(&Fault::cut(3, |member, _| member == 1));
+    // Only the command reaches the member's client port.
+    site.await_doctor("member_cut_off", &["m1"]);
+    site.await_page("member_down", &["m1"]);
+    site.heal();
+}
+
+pub(super) fn frozen_member(site: &mut Site<'_>) {
+    site.inject(&Fault::Pause(1));
+    site.await_cause("member_down", &["m1"]);
+    site.heal();
+}
+
+pub(super) fn lost_quorum(site: &mut Site<'_>) {
+    site.inject(&Fault::Kill(1));
+    site.inject(&Fault::Kill(2));
+    site.await_cause("no_quorum", &["m1", "m2"]);
+    site.heal();
+}

@@ -190,6 +190,7 @@ pub(crate) struct Driver {
     /// The times of the current batch of events; `None` between batches.
     batch: Option<BatchTimes>,
     timeline: Timeline,
+    metrics: Arc<Metrics>,
     held_back: Arc<Counts>,
     status_at: Time,
     status_due: bool,
@@ -213,7 +214,8 @@ impl Driver {
             missed: 0,
             batch: None,
             held_back: metrics.held_back().clone(),
-            timeline: Timeline::new(metrics),
+            timeline: Timeline::new(metrics.clone()),
+            metrics,
             status_at: Time(0),
             status_due: true,
             has_sent: false,
@@ -349,6 +351,7 @@ impl Driver {
         self.node.set_read_generation(OPEN_READS.advance());
         let status = self.node.status();
         self.streams.observe(status.revision);
+        self.metrics.watch_lag().set(self.streams.longest_lag(now).as_secs());
         // Complete a resignation only when there is a new leader, so that clients find one when they fail
         // over.
         let replaced = ![MemberId::NONE, status.member_id].contains(&status.leader);

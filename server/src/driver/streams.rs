@@ -197,6 +197,12 @@ impl Streams {
         self.revision = self.revision.max(revision);
     }
 
+    /// Returns the longest present lag of a client's stream.
+    pub(super) fn longest_lag(&self, now: Time) -> Duration {
+        let clients = self.open.values().filter(|stream| stream.source.is_some());
+        clients.map(|stream| stream.lag(now)).max().unwrap_or_default()
+    }
+
     /// Returns the streams that lag most, and those that have lagged within `window`.
     pub(super) fn rows(&self, now: Time, window: Duration, rows_max: usize) -> Vec<WatcherRow> {
         let mut streams: Vec<_> = self.open.iter().filter(|(_, stream)| stream.source.is_some()).collect();

@@ -84,7 +84,7 @@ pub struct Recent {
     pub history_bytes: u64,
     /// The age of the last compaction since the start.
     pub compaction_age: Option<f64>,
-    /// By how much the new leases of the last hour outnumber its new keys.
+    /// The most by which new leases outnumber new keys, since any moment of the last hour.
     pub surplus_leases: u64,
     /// Whether the number of leases has risen for ten minutes.
     pub leases_keep_rising: bool,
@@ -152,8 +152,10 @@ impl Trend {
             let typical = self.typical(|sample| sample.round_trips.get(peer).copied().unwrap_or_default())?;
             Some((peer.clone(), typical))
         };
-        let first = since(HOUR);
-        let new_keys = u64::try_from(last.keys.saturating_sub(first.keys)).unwrap_or(0);
+        let surplus_leases = |earlier: &Sample| {
+            let new_keys = u64::try_from(last.keys.saturating_sub(earlier.keys)).unwrap_or(0);
+            last.leases.saturating_sub(earlier.leases).saturating_sub(new_keys)
+        };
         Recent {
             sync: self.typical(|sample| sample.syncs),
             commit: self.typical(|sample| sample.commits),
@@ -165,7 +167,7 @@ impl Trend {
             disk_growth: growth(|sample| sample.disk_used),
             history_bytes: self.history_bytes,
             compaction_age: self.compacted_at.map(|at| last.at - at),
-            surplus_leases: last.leases.saturating_sub(first.leases).saturating_sub(new_keys),
+            surplus_leases: self.samples.iter().map(surplus_leases).max().unwrap_or(0),
             leases_keep_rising: self.growth(LONG_WINDOW, |it| Some(it.leases)).is_some_and(|it| it > 0.1),
             elections: elections(15.0 * MINUTE),
             latest_elections: elections(MINUTE),
@@ -253,6 +255,14 @@ mod tests {
         for _ in 0..2000 {
             assert_eq!(advance(trend, 2, sawtooth).db_growth, 0.0);
         }
+    }
+
+    #[test]
+    fn earlier_keys_do_not_hide_leaked_leases() {
+        let trend = &mut Trend::default();
+        advance(trend, 20, |sample| sample.keys += 1000);
+        assert_eq!(advance(trend, 20, |sample| sample.leases += 100).surplus_leases, 1000);
+        assert_eq!(advance(trend, 2, |sample| sample.leases = 0).surplus_leases, 0);
     }
 
     #[test]

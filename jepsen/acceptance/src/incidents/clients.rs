@@ -38,7 +38,7 @@ pub(super) fn stuck_watcher(site: &mut Site<'_>) {
 
 pub(super) fn lease_leak(site: &mut Site<'_>) {
     let (client, address) = site.client(1);
-    let leases = many(&client, 1200, |client, _| async move {
+    let leases = many(&client, 1500, |client, _| async move {
         client.grant(86_400).await.or_fail("grant").expect("the lease is granted").id
     });
     site.await_cause("lease_leak", &[]);

@@ -102,9 +102,15 @@ impl Connector {
         SYSTEM.get_or_init(|| Self::open(&TlsOptions::default())).clone()
     }
 
-    /// Returns the client certificate, for the metrics.
+    /// Returns the client certificate, for the metrics. Also starts a check of its files, because the next handshake with a
+    /// peer may be months away.
     pub fn certificate(&self) -> Option<Certificate> {
-        self.0.identity.as_ref().map(|identity| identity.current().certificate.clone())
+        let identity = self.0.identity.as_ref()?;
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            let identity = identity.clone();
+            runtime.spawn(async move { identity.refresh().await });
+        }
+        Some(identity.current().certificate.clone())
     }
 
     /// Performs the handshake with `host`.

@@ -2,6 +2,7 @@
 
 use cairn_harness::TIMEOUT;
 use cairn_harness::client::{Client, prefix_range, prefix_watcher, revision};
+use tokio::runtime::Runtime;
 
 use super::site::{Site, many, repeat, wait};
 
@@ -26,14 +27,20 @@ pub(super) fn stuck_watcher(site: &mut Site<'_>) {
         let mut watch = client.watch(vec![prefix_watcher("/app/", 0)]).await.expect("the watch opens");
         while watch.next_response().await.is_ok() {}
     });
-    let stuck = Client::with_small_windows(&site.url(1), TIMEOUT);
-    let mut watch = wait(stuck.watch(vec![prefix_watcher("/events/", 0)])).expect("the watch opens");
-    wait(watch.next_response()).expect("the watcher is created");
+    // The client has its own runtime, whose end closes the connection like the exit of a process.
+    let program = Runtime::new().expect("a runtime can be created");
+    let _watch = program.block_on(async {
+        let stuck = Client::with_small_windows(&site.url(1), TIMEOUT);
+        let mut watch = stuck.watch(vec![prefix_watcher("/events/", 0)]).await.expect("the watch opens");
+        watch.next_response().await.expect("the watcher is created");
+        watch
+    });
     for number in 0..100 {
         wait(put(healthy.clone(), format!("/events/{number}"), 20_000));
     }
     site.await_cause("stuck_watcher", &["m1"]);
     site.await_top("watchers", None, &[("name", "/events/"), ("member", "m1")]);
+    program.shutdown_background();
 }
 
 pub(super) fn lease_leak(site: &mut Site<'_>) {

@@ -102,10 +102,14 @@ impl Backups {
     pub(crate) async fn run(self) {
         // The name of the newest known backup. Names sort by time.
         let mut newest = String::new();
-        let mut has_compared = false;
+        // A backup that this run writes before its comparison would pass for the sign of an earlier comparison.
+        let directory = self.options.directory.clone();
+        let listed = spawn_blocking(move || backups::list(&directory).unwrap_or_default());
+        let inherited = listed.await.unwrap_or_default();
+        let mut has_compared = inherited.is_empty();
         loop {
             sleep(CHECK_PERIOD).await;
-            has_compared = has_compared || self.compare_with_cluster().await;
+            has_compared = has_compared || self.compare_with_cluster(inherited.clone()).await;
             let part = Part::of(&self.handle.status().borrow(), |id| self.peers.etcd_for(id).is_some());
             let due = name_at(self.options.schedule.last_due(SystemTime::now()));
             // The upper bound matters when the clock was set back.
@@ -146,12 +150,7 @@ impl Backups {
 
     /// Protects the backups that have data which the cluster lacks. A loss involves a start, and new writes could hide it
     /// before the next backup. Returns false if the member cannot read the cluster's state yet.
-    async fn compare_with_cluster(&self) -> bool {
-        let directory = self.options.directory.clone();
-        let Ok(Ok(found)) = spawn_blocking(move || backups::list(&directory)).await else { return true };
-        if found.is_empty() {
-            return true;
-        }
+    async fn compare_with_cluster(&self, found: Vec<backups::Backup>) -> bool {
         if self.handle.request(Request::MemberList { linearizable: true }, None).await.is_err() {
             return false;
         }

@@ -161,19 +161,25 @@ pub fn protect(directory: &Path, newest: &str) -> Result<Vec<String>, Fatal> {
 }
 
 /// Like [`protect`], for the state of the running cluster, which also shows a loss behind a bumped revision. The backups
-/// must have been listed before the view was taken.
+/// must have been listed at the member's start.
 ///
 /// # Errors
 /// The view cannot be read, or a marker cannot be written.
 pub fn protect_ahead_of(view: &StoreView, backups: Vec<Backup>) -> Result<Vec<String>, Fatal> {
     let position = Position::of_view(view)?;
-    protect_lost(backups, |old| Ok(old.is_ahead_of(position) || may_have_skipped(view, old.revision)?))
+    // A restore starts the log again, and each entry adds at most one revision.
+    let restored = position.revision.saturating_sub_unsigned(applied_position(view)?.index.0);
+    // Such a backup was restored without a bump, or an earlier start has compared the others. Compactions may since have
+    // removed the restored changes.
+    let is_current = |old: Position| old.revision >= restored && !old.is_ahead_of(position);
+    let is_settled = backups.iter().rev().any(|backup| Position::of(&backup.path).is_ok_and(is_current));
+    protect_lost(backups, |old| {
+        Ok(old.is_ahead_of(position) || !is_settled && may_have_skipped(view, old.revision, restored)?)
+    })
 }
 
 /// Returns whether a restore has taken the cluster past a revision, and no restored change shows that it had reached it.
-fn may_have_skipped(view: &StoreView, revision: i64) -> Result<bool, Fatal> {
-    // A restore starts the log again, and each entry adds at most one revision.
-    let restored = view.revision().saturating_sub_unsigned(applied_position(view)?.index.0);
+fn may_have_skipped(view: &StoreView, revision: i64, restored: i64) -> Result<bool, Fatal> {
     if revision <= 1 || revision >= restored {
         return Ok(false);
     }

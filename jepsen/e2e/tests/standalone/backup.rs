@@ -80,23 +80,35 @@ fn a_start_protects_the_backups_that_have_lost_data() {
 
 #[test]
 fn a_bumped_revision_hides_no_loss() {
+    let kept = kept_after_restore(1, &["--bump-revision=1000000", "--mark-compacted"], &["put later value"]);
+    assert_eq!(kept, [false, false, true]);
+}
+
+#[test]
+fn a_compaction_after_an_ordinary_restore_is_no_loss() {
+    assert_eq!(kept_after_restore(2, &[], &["put key later", "compaction 32 --physical"]), [false; 3]);
+}
+
+/// Saves three backups, restores one of them, and runs commands. Returns which backups survive a restart and a rotation.
+fn kept_after_restore(restored: usize, flags: &[&str], commands: &[&str]) -> [bool; 3] {
     let directory = tempfile::tempdir().unwrap();
     let backups = [1, 2, 3].map(|day| directory.path().join(format!("backup-2020010{day}T000000Z.db")));
     let mut cluster = Side::Cairn.start(1, &[]);
     for backup in &backups {
-        ctl(&cluster.client_url(0), "put key value");
+        (0..10).for_each(|_| drop(ctl(&cluster.client_url(0), "put key value")));
         ctl(&cluster.client_url(0), &format!("snapshot save {}", backup.display()));
     }
     cluster.kill_all();
     let member = &mut cluster.members[0];
     fs::remove_dir_all(&member.data_dir).unwrap();
-    let bump = ["--bump-revision=1000000", "--mark-compacted"];
-    output(restore_command(Tool::Cairnctl.binary(), &backups[1], member).args(bump));
+    output(restore_command(Tool::Cairnctl.binary(), &backups[restored], member).args(flags));
     member.start().unwrap();
-    ctl(&member.client_url(), "put later value");
+    for command in commands {
+        ctl(&member.client_url(), command);
+    }
     member.flags.push(format!("--backup-dir={}", directory.path().display()));
     member.flags.extend(["--backup-keep=1", "--backup-schedule=1s"].map(str::to_owned));
     member.restart().unwrap();
     member.process().wait_for_log("deleted old backups").unwrap();
-    assert_eq!(backups.map(|backup| backup.exists()), [false, false, true]);
+    backups.map(|backup| backup.exists())
 }

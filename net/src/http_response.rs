@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::response::Response;
 use cairn_core::error::Error;
 use cairn_core::referral;
-use http::{HeaderValue, Method, StatusCode, header};
+use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use tonic::Code;
 
 use crate::convert;
@@ -13,12 +13,22 @@ use crate::convert;
 pub(crate) const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 /// The content type of JSON.
 pub const JSON: HeaderValue = HeaderValue::from_static("application/json");
+/// Marks a response that gets no CORS headers.
+pub(crate) const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 
 /// Builds a response with a status, a content type and a body.
 pub fn respond(status: StatusCode, content_type: HeaderValue, body: impl Into<Body>) -> Response {
     let mut response = Response::new(body.into());
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, content_type);
+    response
+}
+
+/// Builds a JSON response that no cache may store and no page of another origin may read, whatever `--cors` allows.
+pub fn private_json(body: String) -> Response {
+    let mut response = respond(StatusCode::OK, JSON, body);
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response.headers_mut().insert(RESOURCE_POLICY, HeaderValue::from_static("same-origin"));
     response
 }
 

@@ -17,7 +17,7 @@ use super::probes::{self, HealthCheck, Probes};
 use super::v2::{self, V2Http};
 use super::{log_level, version};
 use crate::admission::{Admission, Policy};
-use crate::http_response::{error, not_found, reject_method, respond};
+use crate::http_response::{RESOURCE_POLICY, error, not_found, reject_method, respond};
 use crate::routes::{Encrypted, Port, RouteTable};
 
 const METRICS_TYPE: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
@@ -103,7 +103,7 @@ async fn guard(State(state): State<Arc<ClientHttp>>, request: Request, next: Nex
         Method::OPTIONS => Response::default(),
         _ => next.run(request).await,
     };
-    if let Some(origin) = origin {
+    if let Some(origin) = origin.filter(|_| !response.headers().contains_key(RESOURCE_POLICY)) {
         let headers = response.headers_mut();
         headers.insert(
             header::ACCESS_CONTROL_ALLOW_METHODS,

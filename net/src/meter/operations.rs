@@ -16,6 +16,8 @@ use crate::reply::{LargeReply, Reply};
 pub(super) const FAILED: Returned = Returned { keys: 0, visited: 0, bytes: 0, has_failed: true };
 /// The number of operations that a summary lists.
 const SUMMARIZED_MAX: usize = 4;
+/// The index of a branch's last operation in a ticket, which holds 256. That operation also stands for all further ones.
+const INDEX_MAX: u16 = 127;
 
 /// Adds the operations of a request to a ticket.
 pub fn add_operations(ticket: &mut Ticket, request: &Request) {
@@ -96,7 +98,8 @@ pub(super) fn returned(operation: &Operation<'_>, result: &Result<Reply, Error>)
         ResponseBody::Txn(response) => {
             let (_, index) =
                 operation.position.filter(|(is_success, _)| *is_success == response.succeeded)?;
-            response.responses.get(usize::from(index)).map(returned_by).unwrap_or_default()
+            let count = if index == INDEX_MAX { usize::MAX } else { 1 };
+            returned_by_all(response.responses.iter().skip(index.into()).take(count))
         }
         ResponseBody::LeaseTimeToLive { keys, .. } => sized(keys.iter().map(|key| key.len()).sum()),
         ResponseBody::LeaseLeases { leases } => sized(size_of_val(leases.as_slice())),
@@ -118,8 +121,16 @@ fn add_branches(ticket: &mut Ticket, txn: &TxnRequest) {
         if branch.is_empty() {
             ticket.push(Operation { position: Some((is_success, 0)), ..first_comparison(txn) });
         }
-        for (index, op) in (0..u16::MAX).zip(branch) {
+        for (index, op) in (0..INDEX_MAX).zip(branch) {
             ticket.push(Operation { position: Some((is_success, index)), ..operation(op) });
+        }
+        let rest = branch.iter().skip(INDEX_MAX.into()).map(operation).reduce(|sum, next| Operation {
+            action: if next.action == Action::Write { Action::Write } else { sum.action },
+            bytes: sum.bytes + next.bytes,
+            ..label("large transactions")
+        });
+        if let Some(rest) = rest {
+            ticket.push(Operation { position: Some((is_success, INDEX_MAX)), ..rest });
         }
     }
 }
@@ -179,15 +190,17 @@ fn returned_by(op: &ResponseOp) -> Returned {
         ResponseOp::Range(response) => found(response),
         ResponseOp::Put(response) => rows(response.prev_kv.as_slice()),
         ResponseOp::DeleteRange(response) => deleted(response),
-        ResponseOp::Txn(response) => {
-            response.responses.iter().map(returned_by).fold(Returned::default(), |sum, inner| Returned {
-                keys: sum.keys + inner.keys,
-                visited: sum.visited + inner.visited,
-                bytes: sum.bytes + inner.bytes,
-                has_failed: false,
-            })
-        }
+        ResponseOp::Txn(response) => returned_by_all(response.responses.iter()),
     }
+}
+
+fn returned_by_all<'a>(ops: impl Iterator<Item = &'a ResponseOp>) -> Returned {
+    ops.map(returned_by).fold(Returned::default(), |sum, inner| Returned {
+        keys: sum.keys + inner.keys,
+        visited: sum.visited + inner.visited,
+        bytes: sum.bytes + inner.bytes,
+        has_failed: false,
+    })
 }
 
 fn found(response: &RangeResponse) -> Returned {

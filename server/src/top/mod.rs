@@ -19,10 +19,10 @@ use axum::routing::get;
 use bytes::Bytes;
 use cairn_core::error::Error;
 use cairn_net::admission::{ClientHandle, Policy};
-use cairn_net::http_response::{JSON, json_error, respond};
+use cairn_net::http_response::{JSON, json_error, private_json, respond};
 use cairn_net::routes::{Port, RouteTable};
 use cairn_usage::{Dimension, Order};
-use http::{HeaderValue, StatusCode, header};
+use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, oneshot};
@@ -149,10 +149,8 @@ async fn serve(
     if !(1..=WINDOW_MAX.as_secs()).contains(&options.seconds) {
         return invalid(format!("seconds must be between 1 and {}", WINDOW_MAX.as_secs()));
     }
-    let mut response = match top.report(&client, options).await {
-        Ok(report) => respond(StatusCode::OK, JSON, report.to_string()),
+    match top.report(&client, options).await {
+        Ok(report) => private_json(report.to_string()),
         Err(error) => json_error(error),
-    };
-    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    response
+    }
 }

@@ -12,10 +12,9 @@ use cairn_core::node::Status;
 use cairn_core::node::condition::Limit;
 use cairn_diagnosis::{Cluster, diagnose};
 use cairn_net::admission::Policy;
-use cairn_net::http_response::{JSON, respond};
+use cairn_net::http_response::private_json;
 use cairn_net::routes::{Port, RouteTable};
 use futures::future::join_all;
-use http::StatusCode;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, watch};
@@ -47,9 +46,8 @@ impl ClusterView {
     /// Registers the route of `cairnctl doctor`, which works without the page. A port for gRPC has it too, because
     /// members advertise that port.
     pub(crate) fn register(self: Arc<Self>, table: &mut RouteTable) {
-        let describe = move || async move {
-            respond(StatusCode::OK, JSON, format!("{{\"cluster\":{}}}", self.describe().await))
-        };
+        let describe =
+            move || async move { private_json(format!("{{\"cluster\":{}}}", self.describe().await)) };
         table.http(cairn_diagnosis::PATH, Policy::User, Port::CLIENT, get(describe));
     }
 

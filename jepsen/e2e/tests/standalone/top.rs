@@ -209,6 +209,36 @@ async fn the_space_of_very_many_prefixes_joins_their_parent() {
     assert!(space["exact"] == false && space["total"]["liveBytes"] == 121_000, "{space:#}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn both_branches_of_a_large_transaction_are_in_the_totals() {
+    let cluster = Side::Cairn.start(1, &["--max-txn-ops=300"]);
+    let url = cluster.client_url(0);
+    let client = Client::new(&url, TIMEOUT);
+    let read = pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(prefix_range("/a/100"))) };
+    let txn = pb::TxnRequest {
+        compare: vec![pb::Compare { key: "/a/100".into(), ..Default::default() }],
+        success: (100..400).map(|number| put_op(&format!("/a/{number}"), "1234")).collect(),
+        failure: vec![read; 200],
+    };
+    assert!(client.txn(txn.clone()).await.ok().unwrap().succeeded);
+    assert_eq!(top(&url, "prefixes")["total"]["receivedBytes"], 3000);
+    assert!(!client.txn(txn).await.ok().unwrap().succeeded);
+    assert_eq!(top(&url, "prefixes")["total"]["sentBytes"], 2000);
+}
+
+#[test]
+fn pages_of_other_origins_cannot_read_the_reports() {
+    let cluster = Side::Cairn.start(1, &["--enable-grpc-gateway=false"]);
+    for (path, allowed) in [("/version", Some("*")), ("/cairn/top", None), ("/diagnosis", None)] {
+        let response = send_json(&cluster.client_url(0), "GET", path, "", "");
+        assert_eq!(
+            (response.status, response.header("access-control-allow-origin")),
+            (200, allowed),
+            "{path}"
+        );
+    }
+}
+
 #[test]
 fn only_root_sees_users_and_certificates() {
     let flags = [LOG_ALL[0], "--bcrypt-cost=4"];

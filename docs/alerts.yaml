@@ -121,7 +121,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.job }} has the alarm CORRUPT, and rejects writes."
-          description: "Run cairnctl endpoint hashkv --cluster, and replace the member that differs (docs/troubleshooting.md#damage)."
+          description: "Run cairnctl doctor, which tells damage from the switch of a live migration (docs/troubleshooting.md#damage)."
       - alert: CairnUnknownAlarm
         expr: max without (instance, server_id) (etcd_debugging_server_alarms{alarm_type!~"NOSPACE|CORRUPT"}) > 0
         for: 5m

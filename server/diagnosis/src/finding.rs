@@ -53,6 +53,7 @@ kinds! {
     DatabaseDamaged "troubleshooting.md#damage",
     LogDamaged "troubleshooting.md#damage",
     Diverged "shadow.md#when-it-stops",
+    MigrationSource "migration.md#2-switch",
     Corrupt "troubleshooting.md#damage",
     DiskHangs "troubleshooting.md#a-disk-is-slow",
     NoQuorum "troubleshooting.md#no-quorum",
@@ -98,6 +99,19 @@ kinds! {
 }
 
 impl Kind {
+    /// Returns the beginnings of the commands that can lose data while a finding of this kind lasts.
+    fn unsafe_commands(self) -> &'static [&'static str] {
+        match self {
+            // One command disarms all alarms, and an unfinished switch still reads the history.
+            Self::MigrationSource => &["cairnctl alarm disarm", "cairnctl compact"],
+            // It is not known yet which members have the right data, or which cluster would get the command.
+            Self::Corrupt | Self::OtherHistory | Self::OtherCluster => {
+                &["cairnctl alarm disarm", "cairnctl compact", "cairnctl member replace"]
+            }
+            _ => &[],
+        }
+    }
+
     /// Returns the critical findings that a warning of this kind can cause.
     fn consequences(self) -> &'static [Self] {
         match self {
@@ -179,6 +193,22 @@ impl Finding {
             [&mut self.title, &mut self.evidence, &mut self.advice].into_iter().chain(&mut self.members)
         {
             *text = printable(text);
+        }
+    }
+}
+
+/// Removes the remedy of each finding that has a command which another finding makes unsafe.
+pub(crate) fn withhold_unsafe_commands(findings: &mut [Finding]) {
+    let obstacles: Vec<(Kind, String)> = findings.iter().map(|it| (it.kind, it.title.clone())).collect();
+    for (kind, title) in obstacles {
+        let is_unsafe = |command: &String| kind.unsafe_commands().iter().any(|it| command.starts_with(it));
+        for finding in &mut *findings {
+            if let Some(first) = finding.commands.iter().position(is_unsafe) {
+                // The later commands depend on that one.
+                finding.commands.truncate(first);
+                finding.advice =
+                    format!("Resolve \"{title}\" first. Until then, the usual remedy can lose data.");
+            }
         }
     }
 }

@@ -49,6 +49,7 @@ pub struct Diagnosis {
 pub fn diagnose(cluster: &Cluster) -> Diagnosis {
     let mut findings = checks::run(cluster);
     finding::rank(&mut findings);
+    finding::withhold_unsafe_commands(&mut findings);
     let has_top = cluster.reports().any(|(_, report)| report.has_top());
     for finding in &mut findings {
         finding.finish(has_top);

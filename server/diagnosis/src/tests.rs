@@ -74,6 +74,7 @@ fn incidents() -> Vec<(&'static str, Value)> {
         ("disk_hangs!!b", json!({ "b": modes("log_hangs far_behind") })),
         ("database_damaged!!b", json!({ "b": modes("database_lost log_under_repair unlisted") })),
         ("database_damaged!!a corrupt!!a", json!({ "a": modes("database_read_only"), "cluster": alarm("CORRUPT", "a") })),
+        ("migration_source!!", json!({ "cluster": alarm("CORRUPT", "ca12badabcb00001") })),
         ("log_damaged!b", json!({ "b": modes("log_incomplete behind") })),
         ("diverged!!b", json!({ "b": { "modes": ["diverged"], "unverified": true } })),
         ("slow_disk!b member_behind!b", json!({ "b": { "modes": ["behind"], "recent": { "sync": 0.4 } } })),
@@ -228,6 +229,33 @@ fn the_only_relay_is_no_spare() {
     assert_eq!(diagnose(&cluster).failures_tolerated, 0);
     cluster.members.extend(["d", "e"].map(|id| Member { id: id.into(), up: true, ..Member::default() }));
     assert_eq!(diagnose(&cluster).failures_tolerated, 2);
+}
+
+fn commands(changes: &Value) -> String {
+    diagnose(&cluster(changes)).findings.iter().map(|it| it.commands.join("\n") + "\n").collect()
+}
+
+#[test]
+fn a_second_fault_withholds_the_commands_that_could_lose_data() {
+    for (alarm, member, foreign_peers, expected) in [
+        ("7", "a", 0, [true, true, true]),
+        ("7", "a", 1, [false, false, false]),
+        ("CORRUPT", "b", 0, [false, false, false]),
+        ("CORRUPT", "ca12badabcb00001", 0, [false, false, true]),
+    ] {
+        let alarms = json!([{ "alarm": "NOSPACE", "member": "a" }, { "alarm": alarm, "member": member }]);
+        let report = json!({ "dbSizeInUse": 2048 * MIB, "foreignPeers": foreign_peers });
+        let text = commands(&json!({ "a": report, "c": null, "cluster": { "alarms": alarms } }));
+        assert_eq!(["disarm", "compact", "replace"].map(|word| text.contains(word)), expected, "{text}");
+    }
+}
+
+#[test]
+fn the_leadership_is_moved_at_the_leaders_endpoint() {
+    assert!(
+        commands(&json!({ "a": { "recent": { "sync": 0.4 } } }))
+            .contains("move-leader b --endpoints LEADER_URL")
+    );
 }
 
 #[test]

@@ -35,6 +35,7 @@ fn a_stray_endpoint_a_wrong_password_and_a_missing_login_are_named() {
     let [url, stray] = clusters.each_ref().map(|cluster| cluster.client_url(0));
     let printed = run(&mut Tool::Cairnctl.command_at(&format!("{url},{stray}"), "doctor")).stdout;
     assert_eq!(printed.lines().nth(2), Some(&*format!("CRITICAL: {stray} belongs to another cluster")));
+    assert!(printed.contains("Run cairnctl with the same endpoints"), "{printed}");
 
     enable_auth(&url);
     let denied = run(&mut Tool::Cairnctl.command_at(&url, "doctor --user root:wrong"));

@@ -70,6 +70,12 @@ fn render(diagnosis: &Diagnosis, width: usize) -> String {
             let _ = writeln!(out, "    $ {command}");
         }
     }
+    // A pasted command would otherwise go to the default endpoint, which may belong to another cluster.
+    if diagnosis.findings.iter().flat_map(|it| &it.commands).any(|it| it.starts_with("cairnctl ")) {
+        out.push_str(
+            "\nRun cairnctl with the same endpoints and credentials, unless a command names others.\n",
+        );
+    }
     if !diagnosis.unchecked.is_empty() {
         let _ = writeln!(out, "\n{}", bold.apply_to("Not checked:"));
     }

@@ -2,20 +2,38 @@
 
 use std::collections::BTreeMap;
 
-use cairn_core::api::{AlarmKind, AlarmMember};
+use cairn_core::api::{AlarmKind, AlarmMember, Attempt};
 
 use super::space;
 use crate::finding::Severity::{Critical, Warning};
 use crate::finding::{Finding, Kind};
-use crate::report::Cluster;
+use crate::report::{Alarm, Cluster};
 use crate::text::list;
 
 pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
     let mut raised = BTreeMap::<&str, Vec<&str>>::new();
-    for alarm in &cluster.alarms {
+    for alarm in cluster.alarms.iter().filter(|alarm| !is_fence(alarm)) {
         raised.entry(&alarm.alarm).or_default().push(&alarm.member);
     }
-    raised.iter().map(|(name, ids)| of_alarm(cluster, name, ids)).collect()
+    let fence = cluster.alarms.iter().find(|alarm| is_fence(alarm)).map(of_fence);
+    raised.iter().map(|(name, ids)| of_alarm(cluster, name, ids)).chain(fence).collect()
+}
+
+/// Returns whether a live migration has raised the alarm, in order to stop the writes at its source.
+fn is_fence(alarm: &Alarm) -> bool {
+    alarm.alarm == AlarmKind::Corrupt.name()
+        && u64::from_str_radix(&alarm.member, 16).is_ok_and(|id| Attempt(id).is_fence())
+}
+
+fn of_fence(alarm: &Alarm) -> Finding {
+    Finding::new(Kind::MigrationSource, Critical, "A live migration has stopped the writes of this cluster")
+        .evidence(format!("The alarm CORRUPT has the reserved ID {}, which means no damage.", alarm.member))
+        .advice(
+            "Do not disarm the alarm while the target runs, or both clusters may accept writes. If the target is \
+             open, move the clients there and stop this cluster. Otherwise run cairnctl migrate again, with \
+             --switch or --abort.",
+        )
+        .command("cairnctl doctor --endpoints TARGET_URL")
 }
 
 fn of_alarm(cluster: &Cluster, name: &str, ids: &[&str]) -> Finding {
@@ -34,7 +52,8 @@ fn of_alarm(cluster: &Cluster, name: &str, ids: &[&str]) -> Finding {
         .evidence(raised)
         .advice(
             "Compare the hashes, replace the member whose hash differs, then disarm the alarm. If no \
-                     majority agrees, restore a backup.",
+             majority agrees, restore a backup. If Cairn 0.1.1 took this cluster over from etcd, the majority may be \
+             wrong, so read docs/upgrading.md first.",
         )
         .command("cairnctl endpoint hashkv --cluster"),
         Some(AlarmKind::Unnamed(_)) | None => {
@@ -64,10 +83,7 @@ fn no_space(cluster: &Cluster, ids: &[&str], raised: &str) -> Finding {
     if fullest.is_some_and(|usage| usage.share() < 0.5) {
         return finding("the alarm is active although the quota has room")
             .evidence(evidence)
-            .advice(
-                "Disarm the alarm once the disks have space. Leave it if a live migration has raised it to stop \
-                 this cluster.",
-            )
+            .advice("Disarm the alarm once the disks have space.")
             .command("cairnctl alarm disarm");
     }
     let full = finding("the database is full").evidence(evidence).advice(

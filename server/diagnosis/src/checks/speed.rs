@@ -47,7 +47,9 @@ fn disks(cluster: &Cluster) -> Vec<Finding> {
         if let Some((other, sync)) = fastest.filter(|(other, _)| other.id != member.id) {
             finding = finding.evidence(format!("{} syncs in {}.", other.label(), duration(sync)));
             if cluster.leader().is_some_and(|leader| leader.id == member.id) {
-                finding = finding.command(format!("cairnctl move-leader {}", other.argument()));
+                // The command fails at any other endpoint.
+                finding = finding
+                    .command(format!("cairnctl move-leader {} --endpoints LEADER_URL", other.argument()));
             }
         }
         found.push(finding);

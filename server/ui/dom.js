@@ -83,9 +83,9 @@ export function plural(value, one, many = one + "s") {
   return `${count(value)} ${value === 1 ? one : many}`;
 }
 
-/** Formats a size. 1 KB is 1024 bytes, as in --quota-backend-bytes and cairnctl. */
+/** Formats a size in binary units, as the findings do. */
 export function size(bytes) {
-  const units = ["B", "KB", "MB", "GB", "TB"];
+  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
   let unit = 0;
   for (; bytes >= 1024 && unit < units.length - 1; unit++) bytes /= 1024;
   return `${number.format(bytes)}\u00a0${units[unit]}`;

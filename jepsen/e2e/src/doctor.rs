@@ -62,11 +62,11 @@ pub fn check_common_incidents(server: &Path) -> Value {
     let full = eventually("the alarm follows its cause", || {
         Some(await_first(&url, "", &["no_compaction"])).filter(|it| it["findings"][1]["kind"] == "no_space")
     });
-    for command in full["findings"][0]["commands"].as_array().expect("a list") {
-        ctl(
-            &url,
-            command.as_str().and_then(|it| it.strip_prefix("cairnctl ")).expect("a command of cairnctl"),
-        );
+    for command in (0..2).flat_map(|at| full["findings"][at]["commands"].as_array().expect("a list")) {
+        let line =
+            command.as_str().and_then(|it| it.strip_prefix("cairnctl ")).expect("a command of cairnctl");
+        assert!(line.ends_with(&format!(" --endpoints={url}")), "{line}");
+        run(&mut Tool::Cairnctl.command(line)).into_result().expect("the command works as it is printed");
     }
     ctl(&url, "put key value");
 

@@ -45,6 +45,7 @@ mod role;
 mod root_password;
 mod salvage;
 mod schema;
+mod shell;
 mod snapshot;
 mod takeover;
 mod top;

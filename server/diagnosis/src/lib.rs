@@ -14,6 +14,7 @@ mod tests;
 mod text;
 mod trend;
 
+use cairn_core::api::AlarmKind;
 use serde::Serialize;
 
 pub use crate::finding::{Finding, Kind, Severity};
@@ -50,7 +51,7 @@ pub fn diagnose(cluster: &Cluster) -> Diagnosis {
     let mut findings = checks::run(cluster);
     finding::rank(&mut findings);
     finding::withhold_unsafe_commands(&mut findings);
-    let has_top = cluster.reports().any(|(_, report)| report.has_top());
+    let has_top = cluster.has_top();
     for finding in &mut findings {
         finding.finish(has_top);
     }
@@ -79,7 +80,10 @@ fn summary(cluster: &Cluster) -> String {
     if let Some(leader) = cluster.leader().filter(|_| cluster.members.len() > 1) {
         text += &format!(" The leader is {}.", leader.label());
     }
+    let stops_writes =
+        |it: &Alarm| it.alarm == AlarmKind::NoSpace.name() || it.alarm == AlarmKind::Corrupt.name();
     match checks::spare_voters(cluster) {
+        _ if cluster.alarms.iter().any(stops_writes) => text += " The cluster rejects writes.",
         None => {}
         Some(0) => text += " One more failure can stop the cluster.",
         Some(spare) => text += &format!(" The cluster survives {}.", plural(spare as u64, "more failure")),
@@ -102,8 +106,8 @@ fn unchecked(cluster: &Cluster) -> Vec<String> {
                 "free disk space, growth, recent elections and round trips, which that release does not report"
             }
             Some((Source::EtcdMetrics, _)) => {
-                "hung disks, free disk space, growth, recent elections and round trips, certificates and backups, \
-                 which etcd does not report"
+                "hung disks, links that drop packets between followers, free disk space, growth, recent elections and \
+                 round trips, certificates and backups, which etcd does not report"
             }
             Some((Source::Status, _)) => {
                 "everything except the leader, the alarms and the database's size, because /metrics is not available"

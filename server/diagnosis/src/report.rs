@@ -47,6 +47,11 @@ impl Cluster {
         self.members.iter().find(|member| member.id == id)
     }
 
+    /// Returns whether any member serves `cairnctl top`.
+    pub fn has_top(&self) -> bool {
+        self.reports().any(|(_, report)| report.has_top())
+    }
+
     pub(crate) fn label<'a>(&'a self, id: &'a str) -> &'a str {
         self.find(id).map_or(id, Member::label)
     }

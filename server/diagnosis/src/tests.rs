@@ -88,7 +88,8 @@ fn incidents() -> Vec<(&'static str, Value)> {
         ("no_compaction:", json!({ "all": { "recent": { "historyBytes": 60 * MIB } } })),
         ("no_compaction!", json!({ "all": { "revision": 500_000, "uptime": 100_000 } })),
         ("quota_low!", json!({ "b": { "quota": 110 * MIB } })),
-        ("quota_low!", json!({ "all": { "recent": { "dbGrowth": 5 * MIB } } })),
+        ("quota_low:", json!({ "all": { "recent": { "dbGrowth": 5 * MIB } } })),
+        ("quota_low!", json!({ "all": { "dbSizeInUse": 205 * MIB, "recent": { "dbGrowth": 5 * MIB } } })),
         ("disk_low!b", json!({ "b": { "volume": { "free": 500 * MIB, "size": 10_000 * MIB } } })),
         ("disk_low!b", json!({ "b": { "recent": { "diskGrowth": 100 * MIB } } })),
         ("fragmented:b", json!({ "b": { "dbSize": 2040 * MIB } })),
@@ -126,6 +127,7 @@ fn each_incident_has_its_cause_first_and_every_kind_occurs() {
         assert_eq!(outline(&cluster), expected);
         for finding in diagnose(&cluster).findings {
             assert!(finding.evidence.ends_with('.') && finding.advice.ends_with('.'), "{finding:?}");
+            assert!(!finding.evidence.contains("modes"), "{finding:?}");
             unseen.remove(&finding.kind);
         }
     }
@@ -275,4 +277,40 @@ fn a_members_text_reaches_neither_the_terminal_nor_a_command() {
     let diagnosis = diagnose(&cluster);
     assert!(!json!(diagnosis).to_string().contains("\\u001b"));
     assert!(!diagnosis.findings[0].commands.concat().contains('$'));
+}
+
+#[test]
+fn an_estimate_only_prompts_a_measurement() {
+    for recent in [json!({ "historyBytes": 63 * MIB }), json!({ "dbGrowth": 3 * MIB })] {
+        let finding = diagnose(&cluster(&json!({ "all": { "recent": recent } }))).findings.remove(0);
+        assert_eq!(finding.commands, ["cairnctl top space --once"]);
+        assert!(finding.severity == Notice && !finding.evidence.contains("63"), "{finding:?}");
+    }
+}
+
+#[test]
+fn a_full_database_rejects_writes_and_has_each_command_once() {
+    for history in [0, 2000 * MIB] {
+        let diagnosis = diagnose(&cluster(&json!({
+            "all": { "dbSizeInUse": 2048 * MIB, "recent": { "historyBytes": history } },
+            "cluster": { "alarms": [{ "alarm": "NOSPACE", "member": "a" }] },
+        })));
+        assert!(diagnosis.summary.ends_with("The leader is a. The cluster rejects writes."));
+        let lines = diagnosis.findings.iter().flat_map(|it| &it.commands);
+        let verbs: Vec<&str> = lines.filter_map(|it| it.split(' ').nth(1)).collect();
+        assert_eq!(verbs, ["top", "compact", "defrag", "alarm"]);
+    }
+}
+
+#[test]
+fn no_claim_is_made_about_the_links_between_followers_of_etcd() {
+    let mut cluster = cluster(&json!({ "c": { "leader": "0" } }));
+    for member in &mut cluster.members {
+        member.report.as_mut().unwrap().source = Source::EtcdMetrics;
+    }
+    let diagnosis = diagnose(&cluster);
+    assert_eq!(diagnosis.findings[0].title, "c has no contact with the leader");
+    assert!(diagnosis.findings[0].advice.ends_with("between c and a."));
+    assert!(diagnosis.unchecked[0].contains("links that drop packets between followers"));
+    assert!(!cluster.has_top());
 }

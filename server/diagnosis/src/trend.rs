@@ -14,6 +14,8 @@ const HOUR: f64 = 3600.0;
 /// The windows over which growth must last, in seconds. The short one finds a runaway client, and the long one finds bursts.
 const SHORT_WINDOW: f64 = 20.0;
 const LONG_WINDOW: f64 = 10.0 * MINUTE;
+/// Growth over the short window has ended once it pauses for this many seconds.
+const PAUSE_MAX: f64 = 6.0;
 /// A typical duration is the median of at most this many intervals.
 const INTERVALS_MAX: usize = 5;
 
@@ -130,6 +132,10 @@ impl Trend {
             if is_merged {
                 first.db_size_in_use = first.db_size_in_use.max(sample.db_size_in_use);
                 first.disk_used = first.disk_used.max(sample.disk_used);
+                // Otherwise the keys that preceded a leak within its minute would count as the keys of its leases.
+                if sample.leases <= first.leases {
+                    first.keys = first.keys.max(sample.keys);
+                }
             }
             is_merged
         });
@@ -144,7 +150,11 @@ impl Trend {
             counter(last).saturating_sub(counter(first)) as f64 / (last.at - first.at).max(1.0)
         };
         let growth = |level: fn(&Sample) -> Option<u64>| {
-            [SHORT_WINDOW, LONG_WINDOW].iter().filter_map(|it| self.growth(*it, level)).fold(0.0, f64::max)
+            let over = |window| self.growth(window, level).unwrap_or(0.0);
+            let latest_rise = level(last).unwrap_or(0).saturating_sub(level(since(PAUSE_MAX)).unwrap_or(0));
+            // Other clients keep writing a little after an import, so the rise must be worth a second of the growth.
+            let short = Some(over(SHORT_WINDOW)).filter(|rate| latest_rise as f64 >= *rate);
+            short.unwrap_or(0.0).max(over(LONG_WINDOW))
         };
         // The first leader after a start is no change.
         let elections = |age| last.leader_changes.saturating_sub(since(age).leader_changes.max(1));
@@ -244,7 +254,7 @@ mod tests {
         assert!(trend.samples.len() <= 92);
         assert_eq!(advance(trend, 8, |sample| sample.db_size_in_use += 2000).db_growth, 0.0);
         assert_eq!(advance(trend, 12, |sample| sample.db_size_in_use += 2000).db_growth, 1000.0);
-        assert_eq!(advance(trend, 10, |_| {}).db_growth, 0.0);
+        assert_eq!(advance(trend, 6, |sample| sample.db_size_in_use += 1).db_growth, 0.0);
     }
 
     #[test]
@@ -262,6 +272,7 @@ mod tests {
         let trend = &mut Trend::default();
         advance(trend, 20, |sample| sample.keys += 1000);
         assert_eq!(advance(trend, 20, |sample| sample.leases += 100).surplus_leases, 1000);
+        assert_eq!(advance(trend, 300, |_| {}).surplus_leases, 1000);
         assert_eq!(advance(trend, 2, |sample| sample.leases = 0).surplus_leases, 0);
     }
 

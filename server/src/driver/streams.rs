@@ -220,7 +220,10 @@ impl Streams {
                 Some(_) => LagState::Resumed,
                 None => LagState::Closed,
             };
-            rows.insert(past.stream, WatcherRow { state, ..past.row.clone() });
+            let open = self.open.get(&past.stream);
+            let pending_bytes = open.map_or(0, |stream| stream.pending_bytes);
+            let sent_bytes = open.map_or(past.row.sent_bytes, |stream| stream.sent_bytes);
+            rows.insert(past.stream, WatcherRow { state, pending_bytes, sent_bytes, ..past.row.clone() });
         }
         let mut rows: Vec<_> = rows.into_values().collect();
         rows.sort_by_key(WatcherRow::rank);

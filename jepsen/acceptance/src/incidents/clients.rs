@@ -45,7 +45,7 @@ pub(super) fn stuck_watcher(site: &mut Site<'_>) {
 
 pub(super) fn lease_leak(site: &mut Site<'_>) {
     let (client, address) = site.client(1);
-    let leases = many(&client, 1500, |client, _| async move {
+    let leases = many(&client, 1200, |client, _| async move {
         client.grant(86_400).await.or_fail("grant").expect("the lease is granted").id
     });
     site.await_cause("lease_leak", &[]);
@@ -62,6 +62,12 @@ pub(super) fn no_compaction(site: &mut Site<'_>) {
     let finding = site.await_cause("no_compaction", &[]);
     site.await_top("space", None, &[("name", "/state/"), ("key", "/state/blob")]);
     site.follow(&finding);
+    // The measurement has confirmed the finding, so the operator follows the manual.
+    let (status, _) = site.poll("endpoint status", |status| status.is_array());
+    let compaction = format!("compact --physical {}", status[0]["Status"]["header"]["revision"]);
+    for line in [compaction.as_str(), "defrag --cluster"] {
+        site.ctl(&format!("{line} --command-timeout 10m")).into_result().expect("the space is freed");
+    }
 }
 
 pub(super) fn growth(site: &mut Site<'_>) {
@@ -85,7 +91,7 @@ pub(super) fn full_quota(site: &mut Site<'_>) {
     site.await_cause("no_space", &[]);
     site.await_top("space", None, &[("name", "/files/")]);
     let deleted = wait(client.delete_prefix("/files/")).or_fail("delete").expect("the keys are deleted");
-    let compaction = format!(" {}\"", revision(&deleted.header));
+    let compaction = format!(" {} --endpoints=", revision(&deleted.header));
     let (diagnosis, _) =
         site.poll("doctor", |it| it["findings"][0]["commands"].to_string().contains(&compaction));
     site.follow(&diagnosis["findings"][0]);

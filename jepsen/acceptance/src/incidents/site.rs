@@ -140,7 +140,8 @@ impl<'a> Site<'a> {
         for command in finding["commands"].as_array().expect("a list") {
             let line =
                 command.as_str().and_then(|it| it.strip_prefix("cairnctl ")).expect("a command of cairnctl");
-            self.ctl(line).into_result().unwrap_or_else(|error| panic!("{line}: {error}"));
+            assert!(line.ends_with(&format!(" --endpoints={}", self.url(0))), "{line}");
+            output(programs::command(programs::cairnctl().expect("cairnctl is built")).args(line.split(' ')));
         }
     }
 

@@ -45,7 +45,7 @@ pub(crate) fn run() {
     for (view, texts) in [
         ("Clients", ["127.0.0.1", "/jobs/*"]),
         ("Watchers", ["lagging", "/jobs/*"]),
-        ("Space", ["/jobs/state", "3.7\u{a0}MB"]),
+        ("Space", ["/jobs/state", "3.7\u{a0}MiB"]),
         ("Keys", ["/jobs/state", "40"]),
     ] {
         browser.click(".views button", view);

@@ -35,7 +35,7 @@ fn a_stray_endpoint_a_wrong_password_and_a_missing_login_are_named() {
     let [url, stray] = clusters.each_ref().map(|cluster| cluster.client_url(0));
     let printed = run(&mut Tool::Cairnctl.command_at(&format!("{url},{stray}"), "doctor")).stdout;
     assert_eq!(printed.lines().nth(2), Some(&*format!("CRITICAL: {stray} belongs to another cluster")));
-    assert!(printed.contains("Run cairnctl with the same endpoints"), "{printed}");
+    assert!(printed.contains(&format!("status -w json --endpoints={url},{stray}\n")), "{printed}");
 
     enable_auth(&url);
     let denied = run(&mut Tool::Cairnctl.command_at(&url, "doctor --user root:wrong"));
@@ -70,4 +70,16 @@ fn a_failing_backup_command_and_an_expiring_certificate_clear_after_their_repair
     await_first(&url, &tls, &["certificate_expires", "m0"]);
     ca.issue(&directory, "root", &Spec::new("root"), "");
     assert_eq!(await_first(&url, &tls, &[])["unchecked"], json!([]));
+}
+
+#[test]
+fn a_healthy_verdict_points_to_top_without_the_password() {
+    let cluster = Side::Cairn.start(1, &["--bcrypt-cost=4"]);
+    let url = cluster.client_url(0);
+    enable_auth(&url);
+    let finished = run(&mut Tool::Cairnctl.command_at(&url, "doctor --user root:r"));
+    let hint = format!("$ cairnctl top --once --endpoints={url} --user=root\n");
+    // A busy or full host can cause a warning.
+    assert_eq!(finished.stdout.ends_with(&hint), finished.success(), "{finished:?}");
+    assert!(finished.stdout.contains("1 of 1") && !finished.stdout.contains("root:r"), "{finished:?}");
 }

@@ -177,7 +177,8 @@ async fn a_stuck_watcher_and_a_rewritten_key_come_first() {
     assert!(first["name"] == "/jobs/*" && first["watchers"] == 2 && is_local(&first["client"]), "{first}");
     assert_eq!(first["pendingBytes"], first["lagRevisions"].as_u64().unwrap() * 100_000);
     runtime.shutdown_background();
-    assert_eq!(first_in("closed")["client"], first["client"]);
+    let closed = first_in("closed");
+    assert!(closed["client"] == first["client"] && closed["pendingBytes"] == 0, "{closed}");
 
     let first = &top(&url, "space")["rows"][0];
     assert!(

@@ -7,11 +7,11 @@ use super::driver::Driver;
 use super::step::{Choice, Replacement, choose};
 use super::survey::{Side, Survey};
 use super::{printable, refusal};
-use crate::args::Global;
 use crate::client::Client;
 use crate::environment::variable;
 use crate::error::Outcome;
 use crate::output::print_line;
+use crate::shell::{connection_flags, quoted};
 
 pub(super) async fn run(client: &Client) -> Outcome {
     let driver = Driver::open(client).await?;
@@ -138,61 +138,4 @@ fn replace_command(replacement: &Replacement, flags: &str) -> String {
     format!(
         "  cairnctl convert replace {old:x} --name {name} --peer-urls {peer_urls} --client-url {client_url}{flags}"
     )
-}
-
-/// Returns the flags with which the command has connected, without secrets. A flag must not repeat its variable.
-fn connection_flags(global: &Global, has_variable: impl Fn(&str) -> bool) -> String {
-    let (tls, discovery) = (&global.tls, &global.discovery);
-    let switch =
-        |value: bool, default: bool| if value == default { String::new() } else { value.to_string() };
-    let duration = |value, default| {
-        Some(cairn_core::go::format_duration(value)).filter(|text| text != default).unwrap_or_default()
-    };
-    let flags = [
-        (
-            "endpoints",
-            if discovery.discovery_srv.is_empty() { global.endpoints.join(",") } else { String::new() },
-        ),
-        ("discovery-srv", discovery.discovery_srv.clone()),
-        ("discovery-srv-name", discovery.discovery_srv_name.clone()),
-        ("insecure-discovery", switch(discovery.insecure_discovery, true)),
-        ("cacert", tls.cacert.clone()),
-        ("cert", tls.cert.clone()),
-        ("key", tls.key.clone()),
-        ("insecure-transport", switch(tls.insecure_transport, true)),
-        ("insecure-skip-tls-verify", switch(tls.insecure_skip_tls_verify, false)),
-        ("user", global.login.user.split(':').next().unwrap_or_default().to_owned()),
-        ("dial-timeout", duration(global.dial_timeout, "2s")),
-        ("command-timeout", duration(global.command_timeout, "5s")),
-    ];
-    let given = flags.into_iter().filter(|(flag, value)| !value.is_empty() && !has_variable(flag));
-    let mut words: Vec<String> = given.map(|(flag, value)| format!(" --{flag}={}", quoted(&value))).collect();
-    if !global.login.auth_jwt_token.is_empty() && !has_variable("auth-jwt-token") {
-        words.push(" --auth-jwt-token=\"$TOKEN\"".to_owned());
-    }
-    words.concat()
-}
-
-/// Quotes a word for a shell, if it needs that.
-fn quoted(word: &str) -> String {
-    let is_plain = word.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.,:/".contains(letter));
-    if is_plain { word.to_owned() } else { format!("'{}'", printable(word).replace('\'', r"'\''")) }
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::Parser as _;
-
-    use super::*;
-    use crate::cli::Cli;
-
-    #[test]
-    fn printed_flags_connect_again_and_have_no_secret() {
-        let line = "ctl --endpoints=a:1,[::1]:2 --cacert=ca.pem --key=k --user=root:secret --auth-jwt-token=secret version";
-        let global = Cli::parse_from(line.split(' ')).global;
-        assert_eq!(
-            connection_flags(&global, |flag| flag == "key"),
-            " --endpoints='a:1,[::1]:2' --cacert=ca.pem --user=root --auth-jwt-token=\"$TOKEN\""
-        );
-    }
 }

@@ -1,10 +1,11 @@
 //! `doctor`, which prints the diagnosis of a cluster.
 //!
 //! `visit` asks one URL, `metrics` derives a report from what etcd and older releases export, and `survey` combines the
-//! answers. The rules are in `cairn_diagnosis`.
+//! answers. `commands` adds the connection flags to the printed commands. The rules are in `cairn_diagnosis`.
 //!
 //! Invariant: the command needs no quorum, and sends credentials only to the operator's endpoints.
 
+mod commands;
 mod metrics;
 mod survey;
 mod visit;
@@ -16,6 +17,7 @@ use console::Style;
 
 use crate::args::Words;
 use crate::client::Client;
+use crate::environment::variable;
 use crate::error::{CtlError, EXIT_BAD_CONNECTION, EXIT_ERROR, Outcome};
 use crate::output::{self, Format};
 
@@ -39,12 +41,24 @@ pub(crate) async fn run(client: &Client, words: &Words) -> Outcome {
     if !matches!(client.format, Format::Simple | Format::Json) {
         return Err(client.format.unsupported());
     }
-    let diagnosis = diagnose(&survey::run(client).await?);
+    let cluster = survey::run(client).await?;
+    let mut diagnosis = diagnose(&cluster);
+    let has_variable = |flag: &str| std::env::var_os(variable(flag)).is_some();
+    let directed = |command: &str| commands::directed(command, &client.global, has_variable);
+    for command in diagnosis.findings.iter_mut().flat_map(|finding| &mut finding.commands) {
+        *command = directed(command);
+    }
     if client.format == Format::Json {
         output::print_line(&serde_json::json!(diagnosis).to_string())?;
     } else {
         let columns = console::Term::stdout().size_checked().map(|(_, columns)| usize::from(columns));
         output::print(render(&diagnosis, columns.unwrap_or(WIDTH_MAX).min(WIDTH_MAX)).as_bytes())?;
+        if diagnosis.severity <= Some(Severity::Notice) && cluster.has_top() {
+            let top = directed("cairnctl top --once");
+            output::print_line(&format!(
+                "\nIf requests are slow, find the busiest keys and clients:\n    $ {top}"
+            ))?;
+        }
     }
     // These are also the codes of a monitoring plugin.
     match diagnosis.severity {
@@ -69,12 +83,6 @@ fn render(diagnosis: &Diagnosis, width: usize) -> String {
         for command in &finding.commands {
             let _ = writeln!(out, "    $ {command}");
         }
-    }
-    // A pasted command would otherwise go to the default endpoint, which may belong to another cluster.
-    if diagnosis.findings.iter().flat_map(|it| &it.commands).any(|it| it.starts_with("cairnctl ")) {
-        out.push_str(
-            "\nRun cairnctl with the same endpoints and credentials, unless a command names others.\n",
-        );
     }
     if !diagnosis.unchecked.is_empty() {
         let _ = writeln!(out, "\n{}", bold.apply_to("Not checked:"));

@@ -45,8 +45,8 @@ fn leases(report: &Report, recent: &Recent) -> Option<Finding> {
         .evidence(evidence)
         .evidence(format!("The mean TTL is {}.", duration(report.lease_ttl as f64)))
         .advice(
-            "Find the client that grants the leases, and make it reuse or revoke them. Revoke a lease yourself \
-             only if it has no keys.",
+            "Find the client that grants the leases, and make it reuse or revoke them. The manual has a command \
+             that revokes the leases without keys.",
         );
     Some(
         finding

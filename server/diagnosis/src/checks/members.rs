@@ -156,13 +156,25 @@ fn stragglers(cluster: &Cluster) -> Vec<Finding> {
         }
         let lag = committed.saturating_sub(report.applied);
         if cluster.has_leader() && !report.has_leader() {
-            found.push(modes::cut_off(member.label()).on([member]));
+            found.push(leaderless(cluster, member));
         } else if report.applied > 0 && lag as f64 > LAG_ENTRIES_MAX + REPORT_SKEW * rate {
             let evidence = format!("The member has not applied {lag} committed entries.");
             found.push(modes::behind(member.label()).on([member]).evidence(evidence));
         }
     }
     found
+}
+
+/// A member of etcd loses its leader with a single link, so its other links may work.
+fn leaderless(cluster: &Cluster, member: &Member) -> Finding {
+    let name = member.label();
+    let leader =
+        cluster.leader().filter(|leader| leader.id != member.id).map_or("the other members", Member::label);
+    Finding::new(Kind::MemberCutOff, Warning, format!("{name} has no contact with the leader"))
+        .on([member])
+        .evidence("The member runs and knows no leader, although another member does.")
+        .advice(format!("Check the routes, firewalls and peer certificates between {name} and {leader}."))
+        .command(MEMBER_LIST)
 }
 
 /// Returns one finding for each pair of running members whose link is down in either direction.

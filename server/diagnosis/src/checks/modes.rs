@@ -30,8 +30,12 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
         let fault = faults.into_iter().flatten().rev().max_by_key(|finding| finding.severity);
         let all =
             [of_disk(disk, report, name), fault, of_changeover(changeover, member), unknown(report, name)];
-        let modes = format!("Its modes are: {}.", report.modes.join(", "));
-        found.extend(all.into_iter().flatten().map(|finding| finding.on([member]).evidence(&modes)));
+        for mut finding in all.into_iter().flatten() {
+            if finding.evidence.is_empty() {
+                finding = finding.evidence("The member reports this state itself.");
+            }
+            found.push(finding.on([member]));
+        }
     }
     found
 }
@@ -145,7 +149,7 @@ pub(super) fn behind(name: &str) -> Finding {
         .advice("The member catches up unless its disk, its network or its CPU is too slow.")
 }
 
-pub(super) fn cut_off(name: &str) -> Finding {
+fn cut_off(name: &str) -> Finding {
     Finding::new(Kind::MemberCutOff, Warning, format!("{name} is cut off from the other members"))
         .evidence("The member runs, but has no contact with a quorum.")
         .advice(format!(

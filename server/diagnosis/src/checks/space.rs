@@ -1,4 +1,7 @@
 //! The findings about space: the quota, the volumes, the history and free blocks.
+//!
+//! Counters cannot tell history from live data, and a compaction is irreversible. The estimate of the history therefore
+//! only prompts a measurement, and only NOSPACE prints the command that compacts.
 
 use cairn_core::api::AlarmKind;
 use cairn_core::node::condition::Disk;
@@ -7,9 +10,12 @@ use super::modes::condition;
 use crate::finding::Severity::{Critical, Notice, Warning};
 use crate::finding::{Finding, Kind, Severity};
 use crate::report::{Cluster, Member, Report};
-use crate::text::{duration, list, size};
+use crate::text::{duration, list, plural, size};
 
+const TOP_SPACE: &str = "cairnctl top space --once";
 const HOUR: f64 = 3600.0;
+/// Below this share of the quota, fast growth cannot be told from a short import.
+const IMPORT_SHARE_MAX: f64 = 0.1;
 /// Less history is not worth a finding, unless the quota is small.
 const HISTORY_BYTES_MIN: u64 = 32 << 20;
 /// With this many uncompacted revisions, their ratio to the keys estimates the history from before the member's start.
@@ -52,16 +58,18 @@ pub(super) fn fullest(cluster: &Cluster) -> Option<Usage<'_>> {
     limited.map(|(member, report)| Usage { member, report }).max_by(|a, b| a.share().total_cmp(&b.share()))
 }
 
-/// Appends the commands that show the use of the space, and free the history.
-pub(super) fn with_compaction(finding: Finding, cluster: &Cluster) -> Finding {
+/// Appends the commands that end the alarm NOSPACE.
+pub(super) fn with_compaction(mut finding: Finding, cluster: &Cluster) -> Finding {
     let revision = cluster.reports().map(|(_, report)| report.revision).max().unwrap_or(0);
-    let mut finding = finding.command("cairnctl top space --once");
+    // The finding about the history comes first, and has this command.
+    if history(cluster, true).is_none() {
+        finding = finding.command(TOP_SPACE);
+    }
     // A second compaction at the same revision would fail.
     if cluster.reports().all(|(_, report)| report.compacted < revision) {
         finding = finding.command(format!("cairnctl compact --physical --command-timeout 10m {revision}"));
     }
-    finding = finding.command("cairnctl defrag --cluster --command-timeout 10m");
-    if has_alarm(cluster) { finding.command("cairnctl alarm disarm") } else { finding }
+    finding.command("cairnctl defrag --cluster --command-timeout 10m").command("cairnctl alarm disarm")
 }
 
 fn has_alarm(cluster: &Cluster) -> bool {
@@ -98,9 +106,13 @@ fn quota(cluster: &Cluster) -> Option<Finding> {
         0.8.. => Some(Warning),
         _ => None,
     };
-    let severity = by_level.max(forecast.map(|(severity, _)| severity))?;
+    let by_growth =
+        forecast.map(|(severity, _)| if usage.share() < IMPORT_SHARE_MAX { Notice } else { severity });
+    let severity = by_level.max(by_growth)?;
     let title = match forecast {
-        Some((_, seconds)) => format!("The database reaches its quota in about {}", duration(seconds)),
+        Some((_, seconds)) => {
+            format!("At its recent rate, the database reaches its quota in about {}", duration(seconds))
+        }
         None => "The database has nearly reached its quota".to_owned(),
     };
     let finding = Finding::new(Kind::QuotaLow, severity, title)
@@ -110,7 +122,7 @@ fn quota(cluster: &Cluster) -> Option<Finding> {
             "Writes stop at the quota. Find the prefix that takes the space. Compact if that space is history; \
              otherwise delete keys, or raise --quota-backend-bytes.",
         );
-    Some(with_compaction(finding, cluster))
+    Some(finding.command(TOP_SPACE))
 }
 
 fn history(cluster: &Cluster, is_short: bool) -> Option<Finding> {
@@ -142,26 +154,27 @@ fn history(cluster: &Cluster, is_short: bool) -> Option<Finding> {
         return None;
     }
     let severity = if is_short || is_large || unchanged_for > 25.0 * HOUR { Warning } else { Notice };
-    let finding = Finding::new(
-        Kind::NoCompaction,
-        severity,
-        "Old revisions fill the database, and no compaction removes them",
-    )
-    .evidence(format!(
-        "About {} of the {} in use are history. {last}",
-        size(bytes),
-        size(report.db_size_in_use)
-    ))
-    .advice(
-        "Compact the history, unless clients need the old revisions. Then start the members with \
-             --auto-compaction-retention=1h.",
-    );
-    Some(with_compaction(finding, cluster))
+    let finding = Finding::new(Kind::NoCompaction, severity, "Nobody compacts, so old revisions may fill the database")
+        .evidence(format!(
+            "The database uses {} for {} and {}. {last}",
+            size(report.db_size_in_use),
+            plural(report.keys.unsigned_abs(), "key"),
+            plural(revisions(report).unsigned_abs(), "revision")
+        ))
+        .advice(
+            "Compare that size with the live data first, because a compaction cannot be undone. If much of it is \
+             history that no client needs, compact, and start the members with --auto-compaction-retention=1h.",
+        );
+    Some(finding.command(TOP_SPACE))
+}
+
+fn revisions(report: &Report) -> i64 {
+    report.revision.saturating_sub(report.compacted.max(0))
 }
 
 fn history_bytes(report: &Report) -> u64 {
     let observed = report.recent.as_ref().map_or(0, |recent| recent.history_bytes);
-    let revisions = report.revision.saturating_sub(report.compacted.max(0));
+    let revisions = revisions(report);
     let share = if revisions >= REVISIONS_MIN { 1.0 - report.keys as f64 / revisions as f64 } else { 0.0 };
     observed.max((share * report.db_size_in_use as f64) as u64).min(report.db_size_in_use)
 }

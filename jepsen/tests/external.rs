@@ -11,7 +11,7 @@ use cairn_jepsen::scenario::{
 };
 use tokio::sync::RwLock;
 
-use self::support::{binary, check_running_cluster, passes};
+use self::support::{TIMEOUT_MS, binary, check_running_cluster, passes};
 
 /// A scenario that bounds a recovery time takes this lock exclusively. The other scenarios share the machine.
 static MACHINE: RwLock<()> = RwLock::const_new(());
@@ -24,7 +24,7 @@ async fn released_versions_upgrade_and_downgrade_under_load() {
     for old in std::env::split_paths(&paths) {
         println!("from {}", old.display());
         let scenario =
-            Upgrade { old, writers: 8, watchers: 3, leases: 3, fail_ms: 6_000, between: 200, seed: 6 };
+            Upgrade { old, writers: 8, watchers: 3, leases: 3, fail_ms: TIMEOUT_MS, between: 200, seed: 6 };
         passes(scenario.run(&binary()).await);
     }
 }

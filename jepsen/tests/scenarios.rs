@@ -14,10 +14,7 @@ use cairn_jepsen::scenario::{
 };
 use cairn_jepsen::workload::{Plan, WRITER_PREFIX, Workloads};
 
-use self::support::{binary, check_running_cluster, passes};
-
-/// The limit of every other wait, which only detects a hang.
-const TIMEOUT_MS: u64 = TIMEOUT.as_millis() as u64;
+use self::support::{TIMEOUT_MS, binary, check_running_cluster, passes};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn killing_the_leader_loses_no_writes() {

@@ -1,7 +1,7 @@
 //! The stress scenarios with small sizes.
 //!
-//! A shared machine makes latencies unreliable, so the latency bounds are switched off. `cairn-bench` has the full
-//! sizes and the bounds as its defaults.
+//! A shared machine makes latencies and rates unreliable, so `.ci/full` checks their bounds. `cairn-bench` has the
+//! full sizes and the bounds as its defaults.
 
 use cairn_benches::scenario::{Big, HalfOpen, LatencyBound, Overload, Stalls};
 use cairn_harness::Binary;
@@ -24,7 +24,7 @@ async fn a_full_range_returns_every_key_and_causes_no_election() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_greedy_client_does_not_starve_other_clients() {
+async fn a_greedy_client_causes_no_election_and_no_expiry() {
     let _machine = MACHINE.lock().await;
     let scenario = Overload {
         load_factor: 20.0,
@@ -33,7 +33,7 @@ async fn a_greedy_client_does_not_starve_other_clients() {
         ttl: 3,
         rounds: 2,
         phase_ms: 1_500,
-        throughput_min: 0.5,
+        throughput_min: 0.0,
         p99_ratio_max: LatencyBound(None),
         members: 1,
     };

@@ -1,9 +1,12 @@
 //! Helpers for the standalone and the external tests.
 
 use cairn_harness::figures::Figures;
-use cairn_harness::{Binary, Result};
+use cairn_harness::{Binary, Result, TIMEOUT};
 use cairn_jepsen::scenario::Running;
 use cairn_jepsen::{control, report};
+
+/// The limit of every other wait, which only detects a hang.
+pub(crate) const TIMEOUT_MS: u64 = TIMEOUT.as_millis() as u64;
 
 /// Returns the server under test.
 pub(crate) fn binary() -> Binary {

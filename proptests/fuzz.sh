@@ -20,7 +20,7 @@ cd "$(dirname "$self")/.."
 target=${CARGO_TARGET_DIR:-target}
 export CAIRN_FUZZ_CORPUS=$target/fuzz/$1
 # With --workspace, dependencies get the features that the server enables.
-RUSTC_WORKSPACE_WRAPPER=$self "${CARGO:-cargo}" build --workspace --features cairn-proptests/libfuzzer --example libfuzzer \
+RUSTC_WORKSPACE_WRAPPER=$self "${CARGO:-cargo}" build --workspace --features cairn-fuzz/libfuzzer --example libfuzzer \
     --config 'profile.dev.package."*".opt-level=1'
 if [ -w /dev/shm ]; then export TMPDIR=/dev/shm; fi
 TMPDIR=$(mktemp -d)

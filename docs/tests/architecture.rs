@@ -34,7 +34,6 @@ const USES: &[(&str, &[&str])] = &[
     (
         "server",
         &[
-            "allocator",
             "archive",
             "background",
             "bucket",
@@ -43,7 +42,6 @@ const USES: &[(&str, &[&str])] = &[
             "datadir",
             "diagnosis",
             "net",
-            "nss",
             "platform",
             "proxy",
             "rafthttp",
@@ -56,6 +54,7 @@ const USES: &[(&str, &[&str])] = &[
     ("server/datadir", &["background", "core", "platform"]),
     ("server/diagnosis", &["core"]),
     ("server/nss", &[]),
+    ("server/programs", &["allocator", "ctl", "nss", "server"]),
     ("server/proxy", &["client", "core", "net"]),
     ("sim", &["archive", "checkers", "core"]),
     ("sim/bugs", &[]),

@@ -54,4 +54,4 @@ cargo_static() (
 )
 
 # Usage: compile_release ARCH
-compile_release() { cargo_static "$1" build --release -p cairn-server -p cairn-ctl; }
+compile_release() { cargo_static "$1" build --release -p cairn; }

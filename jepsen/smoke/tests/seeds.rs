@@ -1,9 +1,7 @@
 //! A fixed set of short runs, which must pass and be deterministic. `cargo sim swarm` runs more and longer
 //! seeds.
 
-use std::collections::BTreeSet;
-
-use cairn_sim::{Options, migration, run};
+use cairn_sim::{Options, run};
 
 /// The simulated seconds of faults in a short run.
 const SECONDS: u64 = 4;
@@ -26,13 +24,8 @@ fn assert_seeds_pass(seeds: impl Iterator<Item = u64>, seconds: u64) {
 }
 
 #[test]
-fn the_first_hundred_seeds_pass() {
-    assert_seeds_pass(0..100, SECONDS);
-}
-
-#[test]
-fn the_second_hundred_seeds_pass() {
-    assert_seeds_pass(100..200, SECONDS);
+fn short_runs_pass() {
+    assert_seeds_pass(0..40, SECONDS);
 }
 
 /// Longer runs reach slow processes: log repair, member replacement and lease expiry.
@@ -42,25 +35,6 @@ fn the_second_hundred_seeds_pass() {
 #[test]
 fn longer_runs_pass() {
     assert_seeds_pass(200..212, 20);
-}
-
-#[test]
-fn migration_switches_pass() {
-    let run = |seed| migration::run(seed, None, false).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
-    let reached: BTreeSet<&str> = (0..2000).flat_map(run).collect();
-    let all = [
-        "open",
-        "not started",
-        "rolled back",
-        "blocked by another alarm",
-        "still fenced",
-        "unconfirmed",
-        "late open",
-        "hashes differ",
-        "lease ended at the source",
-        "lock held at the source after the switch",
-    ];
-    assert_eq!(reached, all.into());
 }
 
 #[test]

@@ -13,7 +13,7 @@ pub(crate) const NO_WARNINGS: &str = "#![allow(unused, missing_docs)] ";
 /// The package of the core's simulation.
 pub(crate) const SIMULATOR: &[&str] = &["cairn-sim"];
 /// The packages of the simulation of whole servers, and of its programs.
-pub(crate) const SERVERS: &[&str] = &["cairn-servers", "cairn-guest", "cairn-server", "cairn-ctl"];
+pub(crate) const SERVERS: &[&str] = &["cairn-servers", "cairn-guest", "cairn"];
 /// The build directory of the simulations.
 pub(crate) const SIMULATIONS: &str = "madsim";
 

@@ -2,3 +2,4 @@
 //! The fixed seeds are in `jepsen/smoke`, so that a plain `cargo test` runs them.
 
 mod disks;
+mod switches;

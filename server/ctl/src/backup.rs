@@ -21,11 +21,11 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 /// The subcommands of `backup`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
-    /// Lists the backups in a directory, or the restorable periods of an archive at s3://BUCKET/PREFIX or file:///PATH
+    /// Lists the backups in a directory, or the restorable periods of an archive at s3://BUCKET/PREFIX or file:///PATH: list DIR, list URL
     List(Box<archive::ListArgs>),
-    /// Checks the integrity of a backup file, of all backups in a directory, or of the archive at a URL
+    /// Checks the integrity of a backup file, of all backups in a directory, or of the archive at a URL: verify PATH, verify URL
     Verify(Box<archive::VerifyArgs>),
-    /// Restores a data directory from a backup file, or from the newest intact backup in a directory
+    /// Restores a data directory from a backup file, or from the newest intact backup in a directory: restore PATH
     Restore(Box<RestoreArgs>),
     /// Writes a snapshot of any second in an archive: export URL FILE
     Export(Box<archive::ExportArgs>),

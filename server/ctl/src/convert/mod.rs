@@ -38,7 +38,7 @@ pub(crate) enum ConvertCommand {
     Finish(Finish),
     /// Lists the members' programs, checks that the cluster can be converted, and prints the next commands
     Plan(Words),
-    /// Replaces a member by a new member of Cairn or etcd; can be interrupted and repeated
+    /// Replaces a member by a new member of Cairn or etcd; can be interrupted and repeated: replace ID
     Replace(Replace),
     /// Replaces all members on their hosts, by Cairn or by etcd; can be interrupted and repeated
     Run(Run),

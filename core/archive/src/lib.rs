@@ -33,6 +33,7 @@ mod member;
 mod replay;
 mod retention;
 mod verification;
+mod windows;
 
 pub use backlog::spill_backlog;
 pub use base_writer::BaseWriter;

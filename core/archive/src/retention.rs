@@ -16,6 +16,7 @@ use crate::ages::Ages;
 use crate::format::{self, Manifest, Part, Segment, Timeline, is_base_name, micros};
 use crate::listing::{self, GROUP_SEGMENTS};
 use crate::member::Tail;
+use crate::windows::Windows;
 use crate::{Base, Bucket, Error, Event, Member, Options, Result, idle};
 
 /// The number of bases before the window that stay. The window needs one. Its predecessor serves a restore that began
@@ -50,6 +51,7 @@ struct Stock {
     /// The number of the last segment, and when it was created.
     last: u64,
     ended: UnixMicros,
+    windows: Windows,
 }
 
 /// The border between the old and the recent objects of a timeline.
@@ -110,6 +112,10 @@ impl<M: Member, B: Bucket> Retention<'_, M, B> {
         else {
             return result;
         };
+        if self.tail.is_some() {
+            // A full bucket must not stop retention. The next round repeats the change.
+            let _ = newest.windows.replace(self.bucket, self.window).await;
+        }
         let time = self.end(newest).await?.time;
         let window = micros(self.window);
         let mut ages = Ages::new(window, micros(self.step_max()));
@@ -121,6 +127,7 @@ impl<M: Member, B: Bucket> Retention<'_, M, B> {
             let pruned = match self.end(stock).await {
                 // That timeline may have data which the cluster has lost.
                 Ok(end) if end.counters.is_ahead_of(own.mark.counters) => Ok(()),
+                Ok(end) if self.is_in_longer_window(stock, end, newest, time) => Ok(()),
                 Ok(end) => self.prune_timeline(stock, end, &horizon, &mut cover).await,
                 Err(error) if error.is_unreadable() => Ok(()),
                 Err(error) => Err(error),
@@ -134,7 +141,9 @@ impl<M: Member, B: Bucket> Retention<'_, M, B> {
         let Some((last, ended)) = listing::last_segment(self.bucket, timeline).await? else {
             return Ok(None);
         };
-        Ok(Some(Stock { timeline, bases: listing::bases(self.bucket, timeline).await?, last, ended }))
+        let bases = listing::bases(self.bucket, timeline).await?;
+        let windows = Windows::list(self.bucket, timeline).await?;
+        Ok(Some(Stock { timeline, bases, last, ended, windows }))
     }
 
     fn tail_of(&self, stock: &Stock) -> Option<Tail> {
@@ -147,6 +156,14 @@ impl<M: Member, B: Bucket> Retention<'_, M, B> {
         }
         let segment: Segment = format::read(self.bucket, &stock.timeline.segment(stock.last)).await?;
         Ok(segment.head.end.mark)
+    }
+
+    /// Returns whether another timeline was written under a longer window, which has not passed on one of the clocks.
+    /// `end` and `time` are the ends of the two timelines on the members' clocks.
+    fn is_in_longer_window(&self, stock: &Stock, end: Mark, newest: &Stock, time: UnixMicros) -> bool {
+        let window = stock.windows.longest();
+        let age = newest.ended.saturating_sub(stock.ended).min(time.saturating_sub(end.time));
+        stock.timeline != newest.timeline && window > self.window && age < micros(window)
     }
 
     /// Returns the longest time between two bases that does not suggest a jump of the clock.
@@ -172,6 +189,7 @@ impl<M: Member, B: Bucket> Retention<'_, M, B> {
             delete_before(self.bucket, timeline, None, stock.last).await?;
             idle::delete(self.bucket, timeline).await?;
             self.bucket.delete(&[timeline.fork_note()]).await?;
+            stock.windows.delete_except(self.bucket, None).await?;
             // The last segment shows that the timeline may be deleted, so it stays until the end.
             self.bucket.delete(&[timeline.segment(stock.last)]).await?;
             self.member.report(Event::TimelineDeleted(timeline));

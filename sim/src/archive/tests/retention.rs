@@ -98,6 +98,25 @@ fn a_shorter_retention_applies_only_after_the_longer_one_has_gone() {
     assert!(catalog.periods().find(|period| period.timeline == timeline).unwrap().bases.len() < 10);
 }
 
+#[test]
+fn the_timeline_of_a_stopped_original_keeps_its_own_retention() {
+    let mut world = with_retention(250);
+    let first = first_point(&world);
+    let restored = world.auditor.catalog().periods().next().unwrap().end();
+    world.run(5).unwrap();
+    world.sites.clear();
+    world.settings.options.retention = Duration::from_secs(10);
+    world.bootstrap(world.auditor.try_restore(&restored).unwrap());
+    world.run(235).unwrap();
+    // The original's claim has expired, so the clone prunes its own timeline.
+    assert!(world.auditor.catalog().periods().next_back().unwrap().bases.len() < 10);
+    assert_eq!(first_point(&world), first);
+
+    world.run(40).unwrap();
+    let directory = restored.period.timeline.path("");
+    assert!(!world.server().objects.keys().any(|name| name.starts_with(&directory)));
+}
+
 /// With a fixed capacity, each deletion makes room for one object.
 #[test]
 fn a_clone_deletes_no_history_from_a_full_bucket() {

@@ -38,6 +38,8 @@ use tower::ServiceExt as _;
 
 /// The member is replaced after this many requests, which discards their data.
 const REQUESTS_PER_MEMBER: u64 = 10_000;
+/// A busy host takes longer instead of testing less.
+const REQUESTS_MIN: u64 = 2000;
 /// The memory limit of this process, including its members' data.
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
 /// The timeout for a response that must not block.
@@ -144,13 +146,14 @@ fn fuzz(
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let started = Instant::now();
     let (mut sent, mut succeeded, mut refused) = (0_u64, 0_u64, 0_u64);
-    while started.elapsed() < duration {
+    let is_running = |sent| sent < REQUESTS_MIN || started.elapsed() < duration;
+    while is_running(sent) {
         let auth = AuthOptions { bcrypt_cost: 4, ..AuthOptions::default() };
         let auth = Arc::new(Authenticator::new(auth));
         let member = Member::start(seed, auth.clone());
         let router = runtime.block_on(async { client_router(&member, auth) });
         let last = sent + REQUESTS_PER_MEMBER;
-        while sent < last && started.elapsed() < duration {
+        while sent < last && is_running(sent) {
             let input = generate(&mut Rng::derive(seed, &[sent]));
             let explain = |what: &dyn Debug| -> ! {
                 let body = String::from_utf8_lossy(&input.body);

@@ -100,10 +100,12 @@ async fn the_page_is_complete_and_loads_no_foreign_resources() {
         "key.js",
         "keys.js",
         "live.js",
+        "plot.js",
         "rates.js",
         "shadow.js",
         "status.js",
         "style.css",
+        "top.js",
         "value.js",
     ];
     assert_eq!(files, expected);

@@ -161,9 +161,16 @@ impl<'a, M: Member, B: Bucket> BaseWriter<'a, M, B> {
             return Ok(());
         }
         self.pruned = Some((now, window));
-        Retention { member: self.member, bucket: self.bucket, options, tail: status.tail, window }
-            .prune(&mut self.activity)
-            .await
+        Retention {
+            member: self.member,
+            bucket: self.bucket,
+            options,
+            tail: status.tail,
+            window,
+            needs_room: status.cannot_create,
+        }
+        .prune(&mut self.activity)
+        .await
     }
 
     fn is_outdated(&self, base: &Manifest, head: Head) -> bool {

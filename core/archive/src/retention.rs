@@ -33,6 +33,9 @@ pub(crate) struct Retention<'a, M, B> {
     /// `None` if the bucket has no room for the start of this member's timeline.
     pub(crate) tail: Option<Tail>,
     pub(crate) window: Duration,
+    /// Whether the bucket refuses new objects. The window then applies to every timeline, because the restart that
+    /// shortens it can also start a new one.
+    pub(crate) needs_room: bool,
 }
 
 /// When this leader has seen other clusters extend their timelines. No wall clock can make such a timeline old.
@@ -127,7 +130,7 @@ impl<M: Member, B: Bucket> Retention<'_, M, B> {
             let pruned = match self.end(stock).await {
                 // That timeline may have data which the cluster has lost.
                 Ok(end) if end.counters.is_ahead_of(own.mark.counters) => Ok(()),
-                Ok(end) if self.is_in_longer_window(stock, end, newest, time) => Ok(()),
+                Ok(end) if !self.needs_room && self.is_in_longer_window(stock, end, newest, time) => Ok(()),
                 Ok(end) => self.prune_timeline(stock, end, &horizon, &mut cover).await,
                 Err(error) if error.is_unreadable() => Ok(()),
                 Err(error) => Err(error),

@@ -117,6 +117,25 @@ fn the_timeline_of_a_stopped_original_keeps_its_own_retention() {
     assert!(!world.server().objects.keys().any(|name| name.starts_with(&directory)));
 }
 
+#[test]
+fn a_shorter_retention_makes_room_in_the_timeline_before_the_restart() {
+    let mut world = with_retention(86_400);
+    world.run(30).unwrap();
+    let first = first_point(&world);
+    world.server().capacity = 0;
+    world.run(2).unwrap();
+    let id = world.sites[0].cluster.borrow().ids()[0];
+    world.sites[0].settings.options.retention = Duration::from_secs(10);
+    world.sites[0].restart(id);
+    world.heal();
+    world.run(5).unwrap();
+    assert_eq!(world.auditor.catalog().timelines.len(), 2);
+
+    world.server().capacity = 0;
+    world.run(50).unwrap();
+    assert_ne!(first_point(&world), first);
+}
+
 /// With a fixed capacity, each deletion makes room for one object.
 #[test]
 fn a_clone_deletes_no_history_from_a_full_bucket() {

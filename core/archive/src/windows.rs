@@ -1,7 +1,7 @@
 //! Records in each timeline the window of retention under which it is written.
 //!
 //! A claim ends with its leader. This note stays, so a clone with a shorter retention cannot delete the timeline of an
-//! original that is down. The note is an empty object whose name has the seconds.
+//! original that is down, unless the bucket is full. The note is an empty object whose name has the seconds.
 
 use std::time::Duration;
 

@@ -18,7 +18,7 @@ mod vdso;
 mod volume;
 pub mod world;
 
-pub use self::kernel::{Conditions, Trigger};
+pub use self::kernel::{Conditions, FileOperation, Trigger};
 pub use self::machine::{Finished, Machine, Process};
 pub use self::program::{Exit, Output, Program};
 pub use self::volume::{Syncs, Volume};

@@ -32,6 +32,7 @@ pub(crate) struct Inode {
     pub(crate) blocks: u64,
     allocated: Vec<bool>,
     is_damaged: bool,
+    damaged_blocks: u64,
     syncs: Syncs,
     synced_len: u64,
 }
@@ -106,6 +107,11 @@ impl Volume {
         bytes.sync();
     }
 
+    /// Returns the bytes that a file occupies, or 0 if it does not exist.
+    pub fn allocated(&self, path: &str) -> u64 {
+        self.find(ROOT, path).map_or(0, |id| BLOCK * self.inodes[&id].blocks)
+    }
+
     /// Returns whether a process has the file open.
     pub fn is_open(&self, path: &str) -> bool {
         self.find(ROOT, path).is_ok_and(|id| self.inodes[&id].opens > 0)
@@ -151,7 +157,22 @@ impl Volume {
     /// Damages a file's contents. Returns a description, or `None` if nothing has changed.
     pub fn damage(&mut self, path: &str, fault: Fault, rng: &mut Rng) -> Option<String> {
         let inode = self.inode(self.find(ROOT, path).ok()?);
-        inode.bytes.inject(fault, rng).inspect(|_| inode.is_damaged = true)
+        let before = inode.bytes.clone();
+        let description = inode.bytes.inject(fault, rng)?;
+        let read = |bytes: &FileBytes, block: u64| {
+            let mut contents = [0; BLOCK as usize];
+            bytes.read(block * BLOCK, &mut contents).ok().map(|_| contents)
+        };
+        let blocks = 0..before.len().div_ceil(BLOCK);
+        let changed = blocks.filter(|block| read(&before, *block) != read(&inode.bytes, *block));
+        inode.damaged_blocks += changed.count() as u64;
+        inode.is_damaged = true;
+        Some(description)
+    }
+
+    /// Returns how many of a file's blocks [`Volume::damage`] has ever changed, cut off or made unreadable.
+    pub fn damaged_blocks(&self, path: &str) -> u64 {
+        self.find(ROOT, path).map_or(0, |id| self.inodes[&id].damaged_blocks)
     }
 
     /// Returns whether [`Volume::damage`] has ever changed the file.

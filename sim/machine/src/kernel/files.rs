@@ -6,7 +6,7 @@ use cairn_core::disk::{BLOCK, SECTOR};
 use nix::errno::Errno;
 use nix::libc;
 
-use super::{Caller, Kernel, Kind, OpenFile, Outcome, Return, Trigger, Wait};
+use super::{Caller, Kernel, Kind, OpenFile, Outcome, Return, Trigger};
 use crate::tracee::Call;
 use crate::volume::{EMPTY, Name, ROOT};
 use crate::world;
@@ -47,7 +47,7 @@ impl Kernel {
         Ok(self.volume.find(start, &path)?)
     }
 
-    fn name(&mut self, caller: Caller, at: At) -> Return<Name> {
+    pub(super) fn name(&mut self, caller: Caller, at: At) -> Return<Name> {
         let (start, path) = self.path(caller, at)?;
         Ok(self.volume.name(start, &path)?)
     }
@@ -109,6 +109,9 @@ impl Kernel {
         if bytes.is_empty() {
             return Ok(0);
         }
+        if self.conditions.copies_on_write && self.volume.free() < BLOCK {
+            return Err(Errno::ENOSPC.into());
+        }
         let len = self.volume.allocate(id, offset..offset + bytes.len() as u64) - offset;
         if len == 0 {
             return Err(Errno::ENOSPC.into());
@@ -147,17 +150,8 @@ impl Kernel {
 
     pub(super) fn sync(&mut self, caller: Caller, descriptor: u64) -> Return {
         let id = self.file(caller, descriptor)?.inode;
-        let latency = self.conditions.sync.draw(&mut self.rng);
-        self.block(caller, Wait::Disk, Some(latency))?;
-        if self.conditions.is_disk_stuck {
-            return Err(Outcome::Blocked(Wait::Disk));
-        }
         let is_directory = self.volume.inode(id).is_directory;
         self.count(caller, if is_directory { NAME_CHANGE } else { &[Trigger::Disk] })?;
-        if !is_directory && std::mem::take(&mut self.conditions.fails_sync) {
-            self.volume.inode(id).bytes.fail_sync();
-            return Err(Errno::EIO.into());
-        }
         self.volume.sync(id);
         Ok(0)
     }

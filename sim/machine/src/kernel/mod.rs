@@ -4,6 +4,7 @@
 
 mod calls;
 mod descriptors;
+mod disk;
 mod files;
 mod polling;
 mod sockets;
@@ -19,6 +20,7 @@ use futures::channel::mpsc::UnboundedSender;
 use nix::errno::Errno;
 use nix::unistd::Pid;
 
+pub use self::disk::FileOperation;
 use crate::program::{Output, Program};
 use crate::tcp::{Connection, Segment};
 use crate::tracee::{Call, Memory, Tracee};
@@ -40,10 +42,16 @@ pub struct Conditions {
     pub preemption: Latency,
     /// The duration of a sync.
     pub sync: Latency,
-    /// No sync finishes.
-    pub is_disk_stuck: bool,
-    /// The next sync of a file fails, and its data is not written.
-    pub fails_sync: bool,
+    /// The duration of any other file operation, if it takes time.
+    pub access: Option<Latency>,
+    /// The operations that do not finish.
+    pub hanging: Vec<FileOperation>,
+    /// An operation that fails once with EIO, after this many successes.
+    pub failing: Option<(FileOperation, u64)>,
+    /// The number of operations that have failed in this way.
+    pub failures: u64,
+    /// Overwriting needs free space too.
+    pub copies_on_write: bool,
     /// The size of the unit that a power loss may garble.
     pub garble: Option<u64>,
     /// The bytes that a connection may send ahead of its reader; at least 4 KiB.
@@ -62,8 +70,11 @@ impl Default for Conditions {
             preempt_one_in: 16,
             preemption: up_to(MS / 10),
             sync: up_to(MS),
-            is_disk_stuck: false,
-            fails_sync: false,
+            access: None,
+            hanging: Vec::new(),
+            failing: None,
+            failures: 0,
+            copies_on_write: false,
             garble: None,
             window: 1 << 20,
             wall_offset: 1_800_000_000 * SECOND,
@@ -271,7 +282,7 @@ impl Kernel {
         self.boot_id = self.rng.next_u64();
     }
 
-    /// Lets blocked syncs see the new conditions.
+    /// Lets blocked file operations see the new conditions.
     pub(crate) fn conditions_changed(&self) {
         self.wake(|wait| wait == Wait::Disk);
     }

@@ -154,7 +154,7 @@ impl Kernel {
     }
 
     fn serve(&mut self, caller: Caller, call: Box<Call>) -> Poll<()> {
-        let result = self.dispatch(caller, &call);
+        let result = self.await_disk(caller, &call).and_then(|()| self.dispatch(caller, &call));
         if self.conditions.prints_calls {
             let (number, args) = (call.number(), call.args());
             println!(

@@ -226,7 +226,7 @@ impl Run {
         self.era().leases.borrow_mut().end_outage(now());
         let mut state = self.host(host);
         (state.process, state.started_at) = (Some(process), now());
-        state.had_failing_sync = self.machines[host].conditions(|conditions| conditions.fails_sync);
+        state.had_failing_sync = self.machines[host].conditions(|conditions| conditions.failing.is_some());
         output
     }
 

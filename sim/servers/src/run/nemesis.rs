@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use cairn_core::api::Request;
-use cairn_machine::Trigger;
 use cairn_machine::world::now;
+use cairn_machine::{FileOperation, Trigger};
 use cairn_sim::fault::Fault;
 use cairn_sim::random::log_uniform;
 use cairn_sim::time::{Latency, MS, SECOND};
@@ -90,7 +90,8 @@ impl Run {
                 self.crash(host);
             }
             Fault::SyncFails => {
-                self.machines[host].conditions(|conditions| conditions.fails_sync = true);
+                self.machines[host]
+                    .conditions(|conditions| conditions.failing = Some((FileOperation::Sync, 0)));
                 self.host(host).had_failing_sync = true;
                 add(host, Effect::Armed);
             }
@@ -212,8 +213,9 @@ impl Run {
             machine.conditions(|conditions| {
                 conditions.preemption = slowed(usual.preemption, Effect::SlowCpu);
                 conditions.sync = slowed(usual.sync, Effect::SlowDisk);
-                conditions.is_disk_stuck = has(Effect::StuckDisk);
-                conditions.fails_sync &= has(Effect::Armed);
+                conditions.hanging =
+                    if has(Effect::StuckDisk) { FileOperation::SYNCS.into() } else { Vec::new() };
+                conditions.failing = conditions.failing.filter(|_| has(Effect::Armed));
                 conditions.window = if has(Effect::Throttled) { THROTTLED_WINDOW } else { usual.window };
             });
             if index < HOSTS && !has(Effect::Armed) && !has(Effect::Storm) {

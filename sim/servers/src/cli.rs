@@ -10,6 +10,7 @@ use clap::{Args, Parser, Subcommand, value_parser};
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike as _;
 
+use crate::judge::Excuse;
 use crate::pairs::{self, Pairs};
 use crate::programs::Programs;
 use crate::report::Report;
@@ -55,6 +56,8 @@ enum Command {
     Swarm(Seeds),
     /// Runs each seed here and in a second process, and compares the traces.
     Check(Seeds),
+    /// Prints the cases in which the judge demands less, each with its end and its basis in the manual.
+    Excuses,
     /// Searches for a seed that fails only with an injected bug. `cargo planted` runs this command.
     #[command(hide = true, args_override_self = true)]
     Find {
@@ -110,6 +113,10 @@ pub fn main() -> ExitCode {
 }
 
 fn execute(cli: Cli) -> Result<bool, String> {
+    if matches!(cli.command, Command::Excuses) {
+        print_excuses();
+        return Ok(true);
+    }
     let absolute =
         |path: Option<PathBuf>| path.map(std::path::absolute).transpose().map_err(|error| error.to_string());
     let (previous, etcd) = (absolute(cli.previous)?, absolute(cli.etcd)?);
@@ -128,6 +135,7 @@ fn execute(cli: Cli) -> Result<bool, String> {
         }
         Command::Swarm(seeds) => swarm(&seeds, &programs),
         Command::Check(seeds) => check(&seeds, &programs),
+        Command::Excuses => unreachable!("this command needs no programs"),
         Command::Find { bug, seeds } => find(bug, &seeds, &programs),
     })
 }
@@ -156,13 +164,13 @@ fn summarize(reports: &[Report], programs: &Programs, cpu_seconds: i64) -> bool 
     let sum = |field: fn(&Report) -> u64| reports.iter().map(field).sum::<u64>();
     let failures = sum(|report| report.violation.is_some().into());
     println!(
-        "{} seeds, {failures} failed; {} simulated seconds, {} responses, {} system calls, {} audits during faults; {cpu_seconds} s of CPU time",
+        "{} seeds, {failures} failed; {} simulated seconds, {} responses, {} system calls; {cpu_seconds} s of CPU time",
         reports.len(),
         sum(|report| report.duration) / SECOND,
         sum(|report| report.responses),
         sum(|report| report.trace.calls),
-        sum(|report| report.audits),
     );
+    print_demands(reports);
     if failures > 0 {
         println!("Replay a seed with the same programs: cargo servers run SEED --show logs");
     }
@@ -179,6 +187,35 @@ fn summarize(reports: &[Report], programs: &Programs, cpu_seconds: i64) -> bool 
         missing.iter().for_each(|(mode, event)| println!("not reached: {event:?} with {mode:?}"));
     }
     failures == 0 && (missing.is_empty() || !needs_all)
+}
+
+/// Prints how much the judge has demanded, and how often it has used each excuse.
+fn print_demands(reports: &[Report]) {
+    let sum = |field: fn(&Report) -> u64| reports.iter().map(field).sum::<u64>();
+    println!("{} runs had all final checks", sum(|report| report.has_final_checks.into()));
+    let under_faults = sum(|report| report.audits.under_faults);
+    let eased = sum(|report| report.audits.eased);
+    let calm = sum(|report| report.audits.calm);
+    let demanding = under_faults + eased + calm;
+    let all = demanding + sum(|report| report.audits.empty);
+    println!(
+        "{demanding} of {all} audits ({}%) demanded service: {under_faults} under the faults that they found, \
+         {eased} after ending faults until a majority was back, and {calm} without faults",
+        100 * demanding / all.max(1)
+    );
+    println!("{:>6} {:>5}  excuse", "uses", "seeds");
+    for excuse in Excuse::ALL {
+        let uses = Vec::from_iter(reports.iter().filter_map(|report| report.excuses.get(excuse)));
+        println!("{:6} {:5}  {excuse:?}", uses.iter().copied().sum::<u64>(), uses.len());
+    }
+}
+
+fn print_excuses() {
+    for excuse in Excuse::ALL {
+        let row = excuse.row();
+        let (page, sentence) = row.basis;
+        println!("{excuse:?}\n  waives: {}\n  until:  {}\n  docs/{page}: {sentence}", row.waives, row.until);
+    }
 }
 
 fn check(seeds: &Seeds, programs: &Programs) -> bool {

@@ -8,6 +8,7 @@
 
 pub mod cli;
 mod client;
+mod judge;
 mod pairs;
 mod plan;
 mod programs;
@@ -15,5 +16,5 @@ mod report;
 mod run;
 
 pub use self::programs::Programs;
-pub use self::report::Report;
+pub use self::report::{Audits, Report};
 pub use self::run::{Verbosity, run};

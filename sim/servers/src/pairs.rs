@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use cairn_sim::fault::Fault;
 
-use crate::plan::{Action, Event, Mode, Recovery, Setting, State};
+use crate::plan::{Event, Mode, Recovery, Setting, State};
 use crate::programs::Programs;
 
 pub(crate) type Pairs = BTreeSet<(Mode, Event)>;
@@ -17,13 +17,6 @@ pub(crate) fn exclusion(mode: Mode, event: Event) -> Option<&'static str> {
             "the guarantees exclude a quorum of wiped members"
         }
         (State::SingleVoter, Event::Fault(Fault::MoveLeader)) => "there is no other voter",
-        (State::PreviousRelease, Event::Fault(fault)) if fault.damages() || fault == Fault::FullDisk => {
-            "0.2.0 is known to mishandle damage and full disks"
-        }
-        (State::PreviousRelease, Event::Action(Action::Flood)) => "0.2.0 is known to mishandle backlogs",
-        (State::Transition, Event::Fault(Fault::FullDisk | Fault::SyncFails | Fault::RestartStorm)) => {
-            "etcd may not start again"
-        }
         (State::Transition, Event::Recovery(way)) if way != Recovery::Restore => {
             "the manual offers only a restore"
         }

@@ -1,6 +1,6 @@
 //! Everything that a seed decides before its run. Each mode, fault and action is drawn independently of the others.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use cairn_core::disk::BLOCK;
@@ -42,6 +42,8 @@ listed! {
         AutoPromote,
         SmallQuota,
         SmallVolume,
+        /// The volumes need free space to overwrite data.
+        CopyOnWrite,
         ScheduledBackups,
         CorruptionChecks,
         /// Clients abandon leases, and watch them expire.
@@ -114,6 +116,24 @@ listed! {
     }
 }
 
+listed! {
+    /// Events that share one weight, so that their share of a run does not depend on their number.
+    Group {
+        Kill,
+        Delay,
+        Network,
+        Disk,
+        FullDisk,
+        Damage,
+        Wipe,
+        Membership,
+        Flood,
+        Maintenance,
+        Recovery,
+        Accident,
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Mode {
     Setting(Setting),
@@ -143,7 +163,7 @@ impl Setting {
     fn rarity(self) -> u64 {
         match self {
             Self::FullSize => 16,
-            Self::Tls | Self::LeasingProxies | Self::DeadPeerUrls => 8,
+            Self::Tls | Self::LeasingProxies | Self::DeadPeerUrls | Self::CopyOnWrite => 8,
             _ => 4,
         }
     }
@@ -166,27 +186,48 @@ impl Event {
             .chain([Self::Accident])
     }
 
-    /// Returns the group that shares one weight, so that a group's share does not depend on its number of variants.
-    fn group(self) -> u64 {
+    fn group(self) -> Group {
         match self {
-            Self::Fault(Fault::FullDisk) => 0,
-            Self::Fault(Fault::Wipe) => 1,
-            Self::Fault(fault) if fault.damages() => 2,
-            Self::Fault(fault) if fault >= Fault::SlowDisk => 3,
-            Self::Fault(fault) if fault >= Fault::Partition => 4,
-            Self::Fault(fault) if fault >= Fault::Pause => 5,
-            Self::Fault(_) => 6,
-            Self::Action(Action::AddLearner | Action::AddVoter | Action::Remove | Action::Reconcile) => 7,
-            Self::Action(Action::Flood) => 8,
-            Self::Action(_) => 9,
-            Self::Recovery(_) => 10,
-            Self::Accident => 11,
+            Self::Fault(fault) => Group::of(fault),
+            Self::Action(Action::AddLearner | Action::AddVoter | Action::Remove | Action::Reconcile) => {
+                Group::Membership
+            }
+            Self::Action(Action::Flood) => Group::Flood,
+            Self::Action(_) => Group::Maintenance,
+            Self::Recovery(_) => Group::Recovery,
+            Self::Accident => Group::Accident,
         }
     }
 }
 
-/// The highest weight of each group. Recoveries and accidents are rarer, because they take much CPU time.
-const GROUP_WEIGHTS: [u64; 12] = [6, 3, 12, 8, 12, 8, 16, 8, 8, 8, 3, 6];
+impl Group {
+    fn of(fault: Fault) -> Self {
+        use Fault::*;
+
+        match fault {
+            Crash | CrashInDrain | CrashAtSync | CrashAll | RestartStorm => Self::Kill,
+            Pause | SlowCpu | ClockStep | ClockStrobe | MoveLeader => Self::Delay,
+            Partition | OneWay | NonTransitive | IsolateLeader | IsolateOne | Swizzle | Clog | Throttle
+            | Reset | HalfOpen => Self::Network,
+            SlowDisk | StuckDisk | SyncFails | ReadMisdirected => Self::Disk,
+            FullDisk => Self::FullDisk,
+            ReadFails | BitRot | WriteLost | WriteMisdirected | FileMissing | FileRenamedBack
+            | FileTruncated | FileExtended | Rollback => Self::Damage,
+            Wipe => Self::Wipe,
+        }
+    }
+
+    /// Recoveries and accidents are rarer, because they take much CPU time.
+    fn weight_max(self) -> u64 {
+        match self {
+            Self::Kill | Self::Disk => 16,
+            Self::Network | Self::Damage => 12,
+            Self::Delay | Self::Membership | Self::Flood | Self::Maintenance => 8,
+            Self::FullDisk | Self::Accident => 6,
+            Self::Wipe | Self::Recovery => 3,
+        }
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct Plan {
@@ -209,6 +250,7 @@ pub(crate) struct Plan {
     /// The flags that etcd lacks.
     pub(crate) cairn_flags: String,
     pub(crate) election_timeout: u64,
+    snapshot_count: u64,
     pub(crate) volume_bytes: u64,
     /// The factor for amounts of data, relative to servers in miniature.
     pub(crate) scale: u64,
@@ -249,10 +291,12 @@ impl Plan {
             sync: up_to(pick(rng, &[1, 3, 10]) * MS, pick(rng, &[0, 20])),
             garble: rng.chance(1, 2).then_some(BLOCK),
             window: pick(rng, &[128 << 10, 2 << 20]),
+            copies_on_write: settings.contains(&Setting::CopyOnWrite),
             ..Conditions::default()
         };
         let workload = Options::draw(seed, 0);
-        let [flags, cairn_flags] = draw_flags(rng, &settings, election_ms, is_etcd_old);
+        let snapshot_count = pick(rng, &[5, 20, SNAPSHOT_COUNT_MAX]);
+        let [flags, cairn_flags] = draw_flags(rng, &settings, election_ms, snapshot_count, is_etcd_old);
         let spares_majority = seed % 8 == 4;
         let sizes: &[usize] = if spares_majority { &[3, 3, 5] } else { &[1, 2, 3, 3, 3, 3, 3, 5] };
         Self {
@@ -267,6 +311,7 @@ impl Plan {
             flags,
             cairn_flags,
             election_timeout: election_ms * MS,
+            snapshot_count,
             volume_bytes: if settings.contains(&Setting::SmallVolume) {
                 (if origin == Release::Current { scale } else { 32 }) * (32 << 20)
             } else {
@@ -283,7 +328,7 @@ impl Plan {
 
     /// Returns whether the members take no snapshot of their own, and keep their whole log.
     pub(crate) fn keeps_log(&self) -> bool {
-        self.flags.contains(&format!("--snapshot-count={SNAPSHOT_COUNT_MAX} "))
+        self.snapshot_count == SNAPSHOT_COUNT_MAX
     }
 
     pub(crate) fn has(&self, setting: Setting) -> bool {
@@ -297,9 +342,10 @@ impl Plan {
 
 /// Omits a third of the groups and a third of the events, which makes rare combinations of the others more likely.
 fn draw_weights(rng: &mut Rng) -> Vec<u64> {
-    let groups = GROUP_WEIGHTS.map(|max| (1 + rng.below(max)) * u64::from(rng.chance(2, 3)));
+    let draw = |group: &Group| (*group, (1 + rng.below(group.weight_max())) * u64::from(rng.chance(2, 3)));
+    let groups = BTreeMap::from_iter(Group::ALL.iter().map(draw));
     let size = |group| Event::all().filter(|event| event.group() == group).count() as u64;
-    let weight = |event: Event| 1000 * groups[event.group() as usize] / size(event.group());
+    let weight = |event: Event| 1000 * groups[&event.group()] / size(event.group());
     Event::all().map(|event| weight(event) * u64::from(rng.chance(2, 3))).collect()
 }
 
@@ -308,9 +354,10 @@ fn draw_flags(
     rng: &mut Rng,
     settings: &BTreeSet<Setting>,
     election_ms: u64,
+    snapshot_count: u64,
     is_etcd_old: bool,
 ) -> [String; 2] {
-    let (heartbeat_ms, snapshot_count) = (election_ms / 10, pick(rng, &[5, 20, SNAPSHOT_COUNT_MAX]));
+    let heartbeat_ms = election_ms / 10;
     let mut both = format!(
         "--election-timeout={election_ms} --heartbeat-interval={heartbeat_ms} --snapshot-count={snapshot_count} --bcrypt-cost=4"
     );

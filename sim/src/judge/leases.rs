@@ -54,6 +54,11 @@ impl AbandonedLeases {
         self.disturbances += 1;
     }
 
+    /// Returns whether a lease may end at `now` only because the members may have forgotten its grace period.
+    pub fn has_lost_grace(&self, id: i64, now: u64) -> bool {
+        self.disturbances > 1 && self.leases.get(&id).is_some_and(|lease| now < lease.grace_end)
+    }
+
     /// Forgets a lease that has ended.
     ///
     /// # Errors

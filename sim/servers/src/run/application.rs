@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use cairn_core::api::{PutRequest, RangeRequest, Request, ResponseBody, WatchCreateRequest};
-use cairn_core::error::Error;
 use cairn_core::types::{EventKind, LeaseId};
 use cairn_guest::{Answer, Call, Operation, Route};
 use cairn_machine::world::{now, sleep};
@@ -17,6 +16,7 @@ use cairn_sim::time::{MS, SECOND};
 use futures::StreamExt as _;
 
 use super::Run;
+use crate::judge::Excuse;
 use crate::plan::Setting;
 
 const RULE: &str = "unnoticed minority";
@@ -87,7 +87,7 @@ impl Run {
             self.spawn(async move |run| {
                 while now() < sender.requests_end {
                     run.start_request(&sender, client);
-                    sleep(run.below(election * 2 / 3)).await;
+                    sleep(run.dice.below(election * 2 / 3)).await;
                 }
             });
             self.spawn(async move |run| run.watch_writes(&watcher, client).await);
@@ -97,7 +97,7 @@ impl Run {
         self.spawn(async move |run| {
             while now() < contender.requests_end {
                 let _ = run.pass_lock(&contender, [leases[0], leases[1]]).await;
-                sleep(run.below(election)).await;
+                sleep(run.dice.below(election)).await;
             }
         });
         application
@@ -118,7 +118,7 @@ impl Run {
     fn start_request(self: &Rc<Self>, application: &Rc<Application>, client: usize) {
         let application = application.clone();
         self.spawn(async move |run| {
-            if run.one_in(3) {
+            if run.dice.one_in(3) {
                 let read = Request::Range(RangeRequest { key: "0".into(), ..RangeRequest::default() });
                 run.expect_success(&application, client, Operation::Unary(read)).await;
             } else {
@@ -131,7 +131,7 @@ impl Run {
     async fn write_once(&self, application: &Application, client: usize) {
         let key = application.writes.replace(application.writes.get() + 1).to_string();
         // Large values use up the space that a member has set aside, and fill the queue of a hung disk.
-        let is_large = !self.plan.has(Setting::SmallQuota) && self.one_in(8);
+        let is_large = !self.plan.has(Setting::SmallQuota) && self.dice.one_in(8);
         let value = vec![b'.'; if is_large { 16 << 10 } else { 1 }].into();
         let put = Request::Put(PutRequest { key: key.clone().into(), value, ..PutRequest::default() });
         if self.expect_success(application, client, Operation::Unary(put)).await.is_none() {
@@ -139,7 +139,7 @@ impl Run {
         }
         sleep(EVENT_DELAY_MAX * self.plan.election_timeout).await;
         if let Some(watcher) = application.seen.iter().position(|seen| !seen.borrow().contains(&key)) {
-            self.fail(RULE, format_args!("client {watcher} lacks the event of key {key}"));
+            self.journal.fail(RULE, format_args!("client {watcher} lacks the event of key {key}"));
         }
     }
 
@@ -152,7 +152,7 @@ impl Run {
         };
         lock(0).await?;
         let release = async {
-            sleep(self.below(self.plan.election_timeout)).await;
+            sleep(self.dice.below(self.plan.election_timeout)).await;
             let unlock = Operation::Unlock { key: format!("{name}/{:x}", leases[0]) };
             self.expect_success(application, 0, unlock).await
         };
@@ -170,10 +170,11 @@ impl Run {
         let call = application.call(client, REQUEST_TIMEOUT * election, operation.clone());
         let Err(error) = self.call(call).await else { return Some(()) };
         let is_early = application.fault_at.get().is_some_and(|fault| start <= fault + GRACE * election);
-        let exceeds_quota =
-            self.plan.has(Setting::SmallQuota) && Error::from_message(&error) == Error::NoSpace;
-        if !is_early && !exceeds_quota {
-            self.fail(
+        let exceeds_quota = self.plan.has(Setting::SmallQuota) && error.contains("database space exceeded");
+        if !self.journal.excuses(is_early, Excuse::EarlyRequest)
+            && !self.journal.excuses(exceeds_quota, Excuse::Quota)
+        {
+            self.journal.fail(
                 RULE,
                 format_args!(
                     "{operation:?} of client {client} failed after {} ms: {error}",
@@ -200,18 +201,21 @@ impl Run {
                 _ if now() >= application.streams_end => return,
                 Some(Answer::Watch { events, .. }) => events,
                 end => {
-                    return self.fail(RULE, format_args!("the watch of client {client} has ended: {end:?}"));
+                    return self
+                        .journal
+                        .fail(RULE, format_args!("the watch of client {client} has ended: {end:?}"));
                 }
             };
             for event in events {
                 let key = text(&event.kv.key);
                 let delivered = &mut era.recording.borrow_mut().delivered[client];
                 if event.kind == EventKind::Delete {
-                    self.fail(RULE, format_args!("{key} has expired"));
+                    self.journal.fail(RULE, format_args!("{key} has expired"));
                 } else if event.kv.version > 1 {
-                    self.fail(RULE, format_args!("the write of key {key} was applied twice"));
+                    self.journal.fail(RULE, format_args!("the write of key {key} was applied twice"));
                 } else if event.kv.mod_revision <= *delivered {
-                    self.fail(RULE, format_args!("client {client} got key {key} twice or out of order"));
+                    self.journal
+                        .fail(RULE, format_args!("client {client} got key {key} twice or out of order"));
                 }
                 *delivered = event.kv.mod_revision;
                 application.seen[client].borrow_mut().insert(key);
@@ -226,7 +230,7 @@ impl Run {
         let operation = Operation::KeepAlive { id, ttl: TTL * self.plan.election_timeout };
         let end = self.call(application.call(client, application.streams_end - now(), operation)).await;
         if now() < application.streams_end {
-            self.fail(RULE, format_args!("client {client} has lost its lease: {end:?}"));
+            self.journal.fail(RULE, format_args!("client {client} has lost its lease: {end:?}"));
         }
     }
 }

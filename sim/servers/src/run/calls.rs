@@ -71,19 +71,19 @@ impl Run {
     pub(super) async fn call(&self, call: Call) -> Result<Answer, String> {
         let start = now();
         let answer = self.era().client.send(&call).next().await;
-        if self.verbosity >= Verbosity::Requests {
+        if self.journal.prints(Verbosity::Requests) {
             let text = format!(
                 "{:?} {:?} after {} ms: {answer:?}",
                 call.route.urls,
                 call.operation,
                 (now() - start) / MS
             );
-            self.note(text.replace("....", ""));
+            self.journal.note(text.replace("....", ""));
         }
         match answer.ok_or("the client was killed")? {
             Answer::Failed(error) => Err(error),
             answer => {
-                self.report.borrow_mut().responses += 1;
+                self.journal.report().responses += 1;
                 Ok(answer)
             }
         }
@@ -141,7 +141,7 @@ impl Run {
 
     /// Draws the disk operation at which the operator abandons a command.
     pub(super) fn draw_kill(&self, operations_max: u64) -> Option<(Trigger, u64)> {
-        Some((Trigger::Disk, self.below(operations_max)))
+        Some((Trigger::Disk, self.dice.below(operations_max)))
     }
 
     /// Runs a command until it ends, or is killed at one of its operations.
@@ -152,7 +152,7 @@ impl Run {
         args: &str,
         kill: Option<(Trigger, u64)>,
     ) -> Finished {
-        self.note(format_args!("m{machine}$ {program} {args}"));
+        self.journal.note(format_args!("m{machine}$ {program} {args}"));
         let (process, output) = self.machines[machine].spawn(self.programs.command(program, args));
         process.kill_after(kill);
         let finished = match select(Box::pin(Finished::collect(output)), sleep(COMMAND_TIMEOUT)).await {
@@ -162,9 +162,9 @@ impl Run {
                 finished.await
             }
         };
-        self.note(format_args!("m{machine}$ {:?}: {}", finished.exit, finished.text.trim()));
+        self.journal.note(format_args!("m{machine}$ {:?}: {}", finished.exit, finished.text.trim()));
         if matches!(finished.exit, Exit::Crashed(_)) || finished.text.contains("panicked") {
-            self.fail("crash", format_args!("{program} {args}: {finished:?}"));
+            self.journal.fail("crash", format_args!("{program} {args}: {finished:?}"));
         }
         finished
     }

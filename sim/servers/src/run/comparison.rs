@@ -26,7 +26,7 @@ const VALUE_BYTES: usize = 1_400_000;
 impl Run {
     pub(super) async fn compare_with_etcd(self: &Rc<Self>) -> Result<(), String> {
         self.is_in_transition.set(true);
-        if self.one_in(2) {
+        if self.dice.one_in(2) {
             self.found_etcd().await;
             self.demand_refused_join().await?;
         }
@@ -45,14 +45,14 @@ impl Run {
         if self.plan.has(Setting::Auth) {
             self.enable_auth(ETCD).await?;
         }
-        self.write_at_random(ETCD, self.below(60)).await?;
+        self.write_at_random(ETCD, self.dice.below(60)).await?;
         // A shadow refuses a cluster with v2 keys.
         if !self.plan.has(Setting::V2) {
             self.follow_as_shadow().await?;
         }
         self.is_in_transition.set(false);
         let expected = self.take_over_alone().await?;
-        match self.below(3) {
+        match self.dice.below(3) {
             0 => self.replace_alone(&expected).await,
             1 => {
                 self.undo_takeover(&expected).await?;
@@ -137,8 +137,8 @@ impl Run {
         self.host(JOINER).is_enabled = true;
         for _ in 0..3 {
             self.crash(JOINER);
-            sleep(self.below(2 * SECOND)).await;
-            self.write_at_random(ETCD, self.below(120)).await?;
+            sleep(self.dice.below(2 * SECOND)).await;
+            self.write_at_random(ETCD, self.dice.below(120)).await?;
         }
         self.demand("comparison", 0, async || self.control(&[JOINER], "convert status").await).await;
         self.demand("promotion", 0, async || self.reconcile().await).await;
@@ -158,7 +158,7 @@ impl Run {
             return Err(format!("a takeover beside etcd: {beside_etcd:?}"));
         }
         let earlier = self.machines[ETCD].volume(|volume| volume.clone());
-        self.write_at_random(ETCD, self.below(60)).await?;
+        self.write_at_random(ETCD, self.dice.below(60)).await?;
         let mut expected = self.dump(ETCD).await?;
         self.host(ETCD).is_enabled = false;
         self.crash(ETCD);
@@ -182,7 +182,7 @@ impl Run {
         if !self.plan.has(Setting::V2) {
             check.into_result()?;
         }
-        if !self.plan.is_etcd_old && self.one_in(2) {
+        if !self.plan.is_etcd_old && self.dice.one_in(2) {
             for version in ["3.6", "3.7"] {
                 self.run_tool(
                     ETCD,
@@ -205,7 +205,7 @@ impl Run {
             .iter()
             .any(|path| path.contains("/member.etcd"))
         {
-            operations += 1 + self.below(5);
+            operations += 1 + self.dice.below(5);
             let finished = self.execute(ETCD, "cairn", flags, Some((Trigger::Name, operations))).await;
             if finished.exit != Exit::Killed {
                 return Err(finished.text);
@@ -217,7 +217,7 @@ impl Run {
         for _ in 0..4 {
             self.stop(ETCD).await;
             self.machines[ETCD].volume(|volume| *volume = original.clone());
-            let kill = (Trigger::Name, operations - self.below(operations * 2 / 3));
+            let kill = (Trigger::Name, operations - self.dice.below(operations * 2 / 3));
             self.execute(ETCD, "cairn", flags, Some(kill)).await;
             self.power_off(ETCD);
             self.complete_takeover(&original, expected).await?;
@@ -273,7 +273,7 @@ impl Run {
         let command =
             format!("migrate --switch --from={from} --to={to} --user={ROOT}:{ROOT} --to-user={ROOT}:{ROOT}");
         self.await_start(LAB).await;
-        self.execute(OFFICE, "cairnctl", &command, Some((Trigger::Send, self.below(100)))).await;
+        self.execute(OFFICE, "cairnctl", &command, Some((Trigger::Send, self.dice.below(100)))).await;
         self.execute(OFFICE, "cairnctl", &command, None).await.into_result()?;
         // The v2 keys get new expiry times.
         self.expect_dump("the migration", LAB, &expected[..expected.len() - 1]).await

@@ -43,14 +43,14 @@ impl Run {
         }
         for &host in members {
             self.upgrade(host);
-            if self.one_in(2) {
+            if self.dice.one_in(2) {
                 self.execute(host, "cairn", &format!("{} --dry-run", self.server_flags(host)), None).await;
             }
             // A first attempt is interrupted, and perhaps undone. Alone, a member of several cannot commit anything.
-            if members.len() > 1 && self.one_in(2) {
+            if members.len() > 1 && self.dice.one_in(2) {
                 self.execute(host, "cairn", &self.server_flags(host), self.draw_kill(60)).await;
                 self.crash(host);
-                if self.one_in(2) {
+                if self.dice.one_in(2) {
                     let undo = format!("takeover undo --yes {}", self.directory_flags("", HOME));
                     self.execute(host, "cairnctl", &undo, self.draw_kill(30)).await;
                     self.crash(host);
@@ -60,7 +60,11 @@ impl Run {
         }
         for &host in members {
             let mut state = self.host(host);
-            (state.is_enabled, state.served_at, state.replicated_at, state.image) = (true, 0, 0, None);
+            state.is_enabled = true;
+            state.awaits_takeover = true;
+            state.served_at = 0;
+            state.replicated_at = 0;
+            state.image = None;
             state.lost_power_at = now();
         }
     }

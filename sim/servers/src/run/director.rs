@@ -10,8 +10,10 @@ use cairn_sim::time::{MS, SECOND};
 use madsim::net::NetSim;
 use madsim::task::JoinHandle;
 
+use super::audit::REPAIR_PAUSE;
 use super::calls::retry;
 use super::{OFFICE, Run};
+use crate::judge::Excuse;
 use crate::pairs::exclusion;
 use crate::plan::{Action, Event, Mode, Recovery, Release, Setting, State};
 use cairn_sim::judge::{Effect, HOSTS, Harm, Standing};
@@ -20,7 +22,7 @@ const MINORITY_ROUNDS: u64 = 4;
 
 impl Run {
     pub(super) async fn direct(self: &Rc<Self>) {
-        self.note(format_args!(
+        self.journal.note(format_args!(
             "{} voters, {:?}, {}{}",
             self.plan.voters, self.plan.settings, self.plan.flags, self.plan.cairn_flags
         ));
@@ -29,10 +31,11 @@ impl Run {
         });
         (0..HOSTS).for_each(|host| drop(self.spawn(async move |run| run.supervise(host).await)));
         if self.plan.is_comparison {
-            return self
-                .compare_with_etcd()
-                .await
-                .unwrap_or_else(|error| self.fail("equality with etcd", error));
+            match self.compare_with_etcd().await {
+                Ok(()) => self.journal.report().has_final_checks = true,
+                Err(error) => self.journal.fail("equality with etcd", error),
+            }
+            return;
         }
         self.bootstrap().await;
         if self.plan.has(Setting::Restored) {
@@ -48,7 +51,7 @@ impl Run {
         }
         let mut operator = None;
         for _ in 0..self.plan.events {
-            if self.is_in_transition.get() && self.one_in(2) {
+            if self.is_in_transition.get() && self.dice.one_in(2) {
                 self.await_operator(&mut operator).await;
                 operator = Some(self.spawn(async |run| drop(run.convert().await)));
                 if self.plan.takes_over {
@@ -56,8 +59,8 @@ impl Run {
                 }
             }
             self.cause_event(&mut operator).await;
-            let pause = log_uniform(&mut self.rng.borrow_mut(), 20 * MS, 6 * SECOND);
-            if self.one_in(3) {
+            let pause = log_uniform(&mut self.dice.rng(), 20 * MS, 6 * SECOND);
+            if self.dice.one_in(3) {
                 self.await_operator(&mut operator).await;
                 self.audit_and_reconcile().await;
             }
@@ -82,23 +85,23 @@ impl Run {
             self.found(host, &founders);
             let mut state = self.host(host);
             state.is_enabled = true;
-            if self.plan.origin == Release::Etcd || host == 0 || self.one_in(2) {
+            if self.plan.origin == Release::Etcd || host == 0 || self.dice.one_in(2) {
                 state.release = self.plan.origin;
             }
         }
-        if self.plan.origin == Release::Current && self.one_in(4) {
+        if self.plan.origin == Release::Current && self.dice.one_in(4) {
             self.inject(Fault::RestartStorm, self.any_member());
             self.pass(2 * SECOND).await;
             self.end_faults(|_| true);
         }
         self.begin_era().await;
-        let keys = 1 + self.below(100);
+        let keys = 1 + self.dice.below(100);
         self.demand("write", 0, async || self.extend_ledger(0, keys).await).await;
         self.demand("snapshot", 0, async || self.save_snapshot(0).await).await;
         if self.plan.origin == Release::Current && self.plan.keeps_log() {
             self.salvage_from_log(0).await;
         }
-        if self.one_in(4) {
+        if self.dice.one_in(4) {
             self.start_with_defaults().await;
         }
         for host in founders.len()..self.plan.voters.min(3) {
@@ -132,8 +135,10 @@ impl Run {
         (HOSTS..=OFFICE).for_each(|machine| self.machines[machine].power_off());
         // The clients' tasks record their last outcomes.
         sleep(MS).await;
-        if let Err(violation) = era.recording.take().check() {
-            self.fail(&violation.rule, violation.what);
+        let recording = era.recording.take();
+        self.journal.excuses(recording.is_incomplete(), Excuse::UnrecordedChange);
+        if let Err(violation) = recording.check() {
+            self.journal.fail(&violation.rule, violation.what);
         }
     }
 
@@ -141,7 +146,7 @@ impl Run {
     async fn pass(&self, duration: u64) {
         let end = now() + duration;
         while now() < end {
-            let next = self.faults.borrow().iter().map(|fault| fault.until).fold(end, u64::min);
+            let next = self.faults.active().iter().map(|fault| fault.until).fold(end, u64::min);
             sleep(next.saturating_sub(now())).await;
             self.end_faults(|fault| fault.until <= now());
         }
@@ -185,12 +190,12 @@ impl Run {
     }
 
     async fn cause_event(self: &Rc<Self>, operator: &mut Option<JoinHandle<()>>) {
-        let event = self.plan.choose(&mut self.rng.borrow_mut());
+        let event = self.plan.choose(&mut self.dice.rng());
         if !matches!(event, Event::Fault(_) | Event::Action(Action::Flood)) {
             self.await_operator(operator).await;
         }
         self.burst();
-        sleep(self.below(30 * MS)).await;
+        sleep(self.dice.below(30 * MS)).await;
         let modes = self.modes();
         if self.is_excluded(event) {
             return;
@@ -203,13 +208,13 @@ impl Run {
                 if !self.inject(fault, victim) {
                     return;
                 }
-                if self.one_in(2) {
+                if self.dice.one_in(2) {
                     self.surge(victim);
                 }
             }
             Event::Accident => {
                 self.cause_accident();
-                self.pass(self.below(self.bound())).await;
+                self.pass(self.dice.below(self.bound())).await;
                 self.audit().await;
                 self.make_whole().await;
             }
@@ -222,17 +227,18 @@ impl Run {
                 }
             }
         }
-        self.report.borrow_mut().pairs.extend(modes.into_iter().map(|mode| (mode, event)));
+        self.journal.report().pairs.extend(modes.into_iter().map(|mode| (mode, event)));
     }
 
-    /// After an audit during faults, the operator tries a recovery, and after other audits a start. Half of the time, the operator then reconciles the cluster.
+    /// After an audit during faults, the operator tries a recovery, and after other audits a start. A cluster without a
+    /// promise is then made whole, so that later audits demand something again.
     async fn audit_and_reconcile(self: &Rc<Self>) {
         let is_promised = self.audit().await;
         if !self.situation().is_calm() && !self.is_in_transition.get() {
             // One drill chooses among the copies, and another one uses a single copy.
             self.drill(Recovery::Recover).await;
-            if self.one_in(2) {
-                self.drill(self.pick(&[
+            if self.dice.one_in(2) {
+                self.drill(self.dice.pick(&[
                     Recovery::Export,
                     Recovery::Salvage,
                     Recovery::Salvage,
@@ -243,51 +249,63 @@ impl Run {
         } else if self.plan.origin == Release::Current {
             self.try_any_mistake(self.any_member()).await;
         }
-        if is_promised && self.one_in(2) {
+        if !is_promised {
+            self.make_whole().await;
+        } else if self.dice.one_in(2) {
             let _ = self.reconcile().await;
         }
     }
 
-    /// Ends all faults. The cluster must become whole again, by a recovery if the faults have broken its promise.
+    /// Ends all faults and all harm. The cluster must become whole again, by a recovery if the faults have broken its promise.
     async fn make_whole(self: &Rc<Self>) {
         self.end_faults(|_| true);
+        let serve = async || {
+            self.reconcile().await?;
+            for host in self.situation().members() {
+                self.probe(host).await?;
+            }
+            Ok(())
+        };
+        let repair = async || {
+            serve().await?;
+            self.expose_damage().await
+        };
         loop {
             let situation = self.situation();
             let is_unharmed = situation.members().iter().all(|host| situation.harms[*host] == Harm::None);
-            let is_promised = is_unharmed || situation.promise().is_some();
-            let reconcile = async || {
-                self.reconcile().await?;
-                for host in self.situation().members() {
-                    self.probe(host).await?;
-                }
-                Ok(())
-            };
-            if is_promised {
-                break self.demand("whole cluster", 90 * SECOND, reconcile).await;
-            } else if retry(self.bound() / 2, reconcile).await.is_ok() {
-                break;
+            if is_unharmed || situation.promise().is_some() {
+                self.demand("whole cluster", 90 * SECOND, serve).await;
+                return self.demand("end of all damage", REPAIR_PAUSE, repair).await;
+            }
+            if retry(self.bound() / 2, serve).await.is_ok() && retry(self.bound(), repair).await.is_ok() {
+                return;
             }
             self.recover(if self.is_in_transition.get() { Recovery::Restore } else { Recovery::Recover })
                 .await;
         }
     }
 
+    /// Makes the cluster whole, completes an upgrade or a conversion, and runs every check.
     async fn finish(self: &Rc<Self>) {
         self.make_whole().await;
         self.restart_http_proxy();
-        if self.situation().is_calm() {
-            self.demand("end of the conversion", 120 * SECOND, async || self.convert().await).await;
+        self.demand("end of the conversion", 120 * SECOND, async || self.convert().await).await;
+        for host in self.situation().members() {
+            if self.host(host).release == Release::Previous {
+                let _ = self.act(Action::Restart, host).await;
+            }
         }
-        if self.audit().await {
-            let revision = self.demand("read", 0, async || self.verify_ledger(self.any_member()).await).await;
+        let situation = self.situation();
+        assert!(situation.is_calm(), "the final checks need a whole cluster, and not {situation:?}");
+        self.audit().await;
+        for host in situation.members() {
+            let revision = self.demand("read", 0, async || self.verify_ledger(host).await).await;
             self.demand("delivery of all events", 0, async || self.check_recorded(revision)).await;
-            if self.one_in(3) {
-                self.demand_expiry().await;
-            }
-            if self.plan.origin == Release::Current && self.situation().is_calm() {
-                self.audit_upkeep().await;
-            }
         }
+        self.demand_expiry().await;
+        self.audit_upkeep().await;
+        self.demand("record of all changes", 0, async || self.check_recording()).await;
         self.end_era().await;
+        self.journal.report().has_final_checks = true;
     }
 }

@@ -54,23 +54,23 @@ impl Run {
     }
 
     fn draw_key(&self) -> String {
-        STANDARD.encode([b'a' + self.below(8) as u8])
+        STANDARD.encode([b'a' + self.dice.below(8) as u8])
     }
 
     /// The range may be empty or reversed.
     fn draw_range(&self) -> Value {
-        json!({ "key": self.draw_key(), "range_end": if self.one_in(3) { String::new() } else { self.draw_key() } })
+        json!({ "key": self.draw_key(), "range_end": if self.dice.one_in(3) { String::new() } else { self.draw_key() } })
     }
 
     fn draw_operation(&self) -> Value {
-        match self.below(8) {
+        match self.dice.below(8) {
             0..2 => json!({ "request_delete_range": self.draw_range() }),
             2 => json!({ "request_txn": self.draw_transaction() }),
             3 => {
-                json!({ "request_put": { "key": self.draw_key(), "ignore_value": true, "ignore_lease": self.one_in(2) } })
+                json!({ "request_put": { "key": self.draw_key(), "ignore_value": true, "ignore_lease": self.dice.one_in(2) } })
             }
             _ => {
-                json!({ "request_put": { "key": self.draw_key(), "value": self.draw_key(), "lease": self.pick(&[0, 0, 1, 2]) } })
+                json!({ "request_put": { "key": self.draw_key(), "value": self.draw_key(), "lease": self.dice.pick(&[0, 0, 1, 2]) } })
             }
         }
     }
@@ -78,11 +78,11 @@ impl Run {
     fn draw_transaction(&self) -> Value {
         let mut compare = self.draw_range();
         let (target, field) =
-            self.pick(&[("VERSION", "version"), ("MOD", "mod_revision"), ("LEASE", "lease")]);
+            self.dice.pick(&[("VERSION", "version"), ("MOD", "mod_revision"), ("LEASE", "lease")]);
         (compare["target"], compare[field], compare["result"]) =
-            (json!(target), json!(self.below(3)), json!(self.below(4)));
-        let operations = || Vec::from_iter((0..1 + self.below(2)).map(|_| self.draw_operation()));
-        json!({ "compare": Vec::from_iter(self.one_in(2).then_some(compare)), "success": operations(), "failure": operations() })
+            (json!(target), json!(self.dice.below(3)), json!(self.dice.below(4)));
+        let operations = || Vec::from_iter((0..1 + self.dice.below(2)).map(|_| self.draw_operation()));
+        json!({ "compare": Vec::from_iter(self.dice.one_in(2).then_some(compare)), "success": operations(), "failure": operations() })
     }
 
     /// The order of more than twelve permissions depends on the Go release that has built etcd.
@@ -98,22 +98,22 @@ impl Run {
         let alarm = |action| json!({ "action": action, "memberID": 1, "alarm": "NOSPACE" });
         let mut revision = json!(1);
         for _ in 0..count {
-            let (mut range, user) = (self.draw_range(), format!("user{}", self.below(8)));
-            (range["permType"], range["role"]) = (json!(self.below(3)), json!(GUEST));
-            let guest = if self.one_in(4) { String::new() } else { guest.clone() };
-            let (token, path, body) = match self.below(40) {
+            let (mut range, user) = (self.draw_range(), format!("user{}", self.dice.below(8)));
+            (range["permType"], range["role"]) = (json!(self.dice.below(3)), json!(GUEST));
+            let guest = if self.dice.one_in(4) { String::new() } else { guest.clone() };
+            let (token, path, body) = match self.dice.below(40) {
                 0..8 if !self.may_grant(host, &root).await? => continue,
                 0..8 => (&root, "auth/role/grant", json!({ "name": GUEST, "perm": range })),
                 8..11 => (&root, "auth/role/revoke", range),
                 11 => (
                     &root,
                     "auth/user/add",
-                    json!({ "name": user, "password": "p".repeat(1 + self.below(128) as usize) }),
+                    json!({ "name": user, "password": "p".repeat(1 + self.dice.below(128) as usize) }),
                 ),
                 12 => (&root, "auth/user/delete", json!({ "name": user })),
-                13..15 => (&root, "lease/grant", json!({ "ID": 1 + self.below(2), "TTL": 100_000 })),
-                15 => (&guest, "lease/revoke", json!({ "ID": 1 + self.below(2) })),
-                16 if self.one_in(4) => {
+                13..15 => (&root, "lease/grant", json!({ "ID": 1 + self.dice.below(2), "TTL": 100_000 })),
+                15 => (&guest, "lease/revoke", json!({ "ID": 1 + self.dice.below(2) })),
+                16 if self.dice.one_in(4) => {
                     (&root, "kv/compaction", json!({ "revision": revision, "physical": true }))
                 }
                 17 => (&root, "maintenance/alarm", alarm("ACTIVATE")),
@@ -125,12 +125,12 @@ impl Run {
             if let Ok(response) = self.post(host, token, path, &body).await {
                 revision = response["header"]["revision"].clone();
             }
-            if self.plan.has(Setting::V2) && self.one_in(2) {
+            if self.plan.has(Setting::V2) && self.dice.one_in(2) {
                 let (path, query) = (
-                    self.pick(&["a", "a/b", "c", "c/d/e", &user]),
-                    self.pick(&["", "ttl=100000", "recursive=true", "prevExist=true"]),
+                    self.dice.pick(&["a", "a/b", "c", "c/d/e", &user]),
+                    self.dice.pick(&["", "ttl=100000", "recursive=true", "prevExist=true"]),
                 );
-                let method = self.pick(&["PUT", "PUT", "POST", "DELETE"]);
+                let method = self.dice.pick(&["PUT", "PUT", "POST", "DELETE"]);
                 let _ = self
                     .http(self.client_url(host), method, &format!("/v2/keys/{path}?value={user}&{query}"))
                     .await;

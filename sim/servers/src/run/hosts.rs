@@ -12,10 +12,17 @@ use futures::StreamExt as _;
 use futures::channel::mpsc::UnboundedReceiver;
 
 use super::{HOME, LOGIN_FILE, Run, Verbosity};
+use crate::judge::Excuse;
+use crate::judge::exits::{self, Circumstances};
+use crate::judge::losses::Damage;
 use crate::plan::{Release, Setting};
 use cairn_sim::judge::{Effect, HOSTS, Harm, Standing};
 
 const POLL_INTERVAL: u64 = 50 * MS;
+/// A server waits up to 20 s for its last flush, after it has handed over and closed its connections.
+const STOP_TIMEOUT: u64 = 40 * SECOND;
+/// The service manager kills another program or a frozen server after this time.
+const KILL_TIMEOUT: u64 = 10 * SECOND;
 /// etcd leaves it to TCP to end a snapshot on a silenced connection. This time replaces TCP's 15 minutes.
 const ETCD_SNAPSHOT_TIMEOUT: u64 = 10 * SECOND;
 
@@ -27,6 +34,10 @@ pub(super) struct Host {
     /// The hosts and the token with which the member has created its cluster. A member that has joined has none.
     pub(super) founders: Option<(Vec<usize>, u64)>,
     pub(super) forces_new_cluster: bool,
+    /// Whether the member was added to a conversion without being a learner first.
+    pub(super) joins_etcd_as_voter: bool,
+    /// Whether the files may still be etcd's, although Cairn is installed.
+    pub(super) awaits_takeover: bool,
     /// Whether the service manager starts the server.
     pub(super) is_enabled: bool,
     pub(super) process: Option<Process>,
@@ -36,17 +47,21 @@ pub(super) struct Host {
     pub(super) served_at: u64,
     /// When all members were last known to have synced everything, including this member's URLs.
     pub(super) replicated_at: u64,
+    /// The member's database has all keys that were acknowledged before this time.
+    pub(super) flushed_at: u64,
     /// Whether the member has been the only voter since `replicated_at`, so that its database may know of no other.
     pub(super) was_only_voter: bool,
     /// When `convert finish` returned. The member's own disk records the end of the transition later.
     pub(super) converted_at: u64,
+    pub(super) killed_at: u64,
     pub(super) lost_power_at: u64,
     pub(super) harm: Harm,
     pub(super) harmed_at: u64,
-    /// Whether a sync of the current process may have failed.
-    pub(super) had_failing_sync: bool,
-    /// Whether the member has reported that its reserve is not enough, since a fault filled its disk.
-    pub(super) has_asked_for_space: bool,
+    pub(super) damage: Damage,
+    /// The number of the machine's file operations that had failed when the current process started.
+    pub(super) failures_at_start: u64,
+    /// The size of the reserve when a fault last filled the disk.
+    pub(super) reserve_bytes: u64,
     /// The error with which the server last exited, unless it has served since then.
     pub(super) refusal: Option<String>,
     /// An earlier state of the volume, with `was_only_voter` of that time.
@@ -117,38 +132,72 @@ impl Run {
         self.host(host).process.clone().filter(Process::is_running)
     }
 
-    /// Kills a host's server, half of the time by a power loss. etcd and 0.2.0 assume more of a disk than this one offers.
+    /// Kills a host's server, half of the time by a power loss.
     pub(super) fn crash(&self, host: usize) {
-        if self.one_in(2) && self.host(host).release == Release::Current {
+        let is_other_program = self.host(host).release != Release::Current;
+        if self.dice.one_in(2) && !self.journal.excuses(is_other_program, Excuse::OtherProgram) {
             self.power_off(host);
         }
         self.process(host).inspect(Process::kill);
+        self.host(host).killed_at = now();
     }
 
     pub(super) fn power_off(&self, host: usize) {
-        self.note(format_args!("m{host} loses power"));
-        if self.host(host).harm != Harm::None {
-            self.sync_end_record(host);
-        }
+        self.journal.note(format_args!("m{host} loses power"));
+        self.protect_end_record(host);
         self.host(host).lost_power_at = now();
         self.machines[host].power_off();
     }
 
-    /// The guarantees exclude the loss of both the log's last batches and their record.
-    pub(super) fn sync_end_record(&self, host: usize) {
-        self.machines[host].volume(|volume| volume.sync_file(&format!("{}/log.end", self.log_directory())));
+    /// Returns whether a file operation has failed since the host's server last started.
+    pub(super) fn had_failure(&self, host: usize) -> bool {
+        self.failures(host) > self.host(host).failures_at_start
     }
 
-    /// Disables a host's service and stops it with SIGTERM, or with SIGKILL if that takes too long.
+    pub(super) fn failures(&self, host: usize) -> u64 {
+        self.machines[host].conditions(|conditions| conditions.failures)
+    }
+
+    /// Disables a host's service, and stops it with SIGTERM.
     pub(super) async fn stop(&self, host: usize) {
         self.host(host).is_enabled = false;
         let Some(process) = self.process(host) else { return };
+        let start = now();
         process.terminate();
-        let deadline = now() + 10 * SECOND;
-        while process.is_running() && now() < deadline {
+        while process.is_running() {
             sleep(POLL_INTERVAL).await;
+            let waited = now() - start;
+            let is_frozen = self.faults.had(host, &[Effect::Paused, Effect::StuckDisk], start);
+            if !process.is_running() {
+                break;
+            } else if waited > KILL_TIMEOUT && self.host(host).release != Release::Current {
+                self.journal.excuse(Excuse::OtherProgram);
+            } else if waited > KILL_TIMEOUT && is_frozen {
+                self.journal.excuse(Excuse::FrozenAtStop);
+            } else if waited > STOP_TIMEOUT {
+                self.journal
+                    .fail("shutdown", format_args!("m{host} runs {} s after SIGTERM", waited / SECOND));
+            } else {
+                continue;
+            }
+            return process.kill();
         }
-        process.kill();
+        // A server that stops in good order flushes its database.
+        let started_at = self.host(host).started_at;
+        if self.host(host).served_at > started_at && self.has_run_undisturbed(host, started_at) {
+            let mut state = self.host(host);
+            state.flushed_at = state.replicated_at;
+        }
+    }
+
+    /// Returns whether no fault has hit an intact member of this release from `since` on.
+    pub(super) fn has_run_undisturbed(&self, host: usize, since: u64) -> bool {
+        let state = self.host(host).clone();
+        state.release == Release::Current
+            && state.harm == Harm::None
+            && state.harmed_at.max(state.killed_at) < since
+            && !self.is_short_of_space(host)
+            && !self.faults.any_since(since, |fault| fault.machine == host)
     }
 
     /// Installs the current release on a stopped host. Linux has long written what the earlier program did not sync.
@@ -173,7 +222,7 @@ impl Run {
     pub(super) async fn supervise(self: &Rc<Self>, host: usize) {
         loop {
             sleep(POLL_INTERVAL).await;
-            if self.is_affected(host, Effect::Down) || self.is_affected(host, Effect::Paused) {
+            if self.faults.has(host, Effect::Down) || self.faults.has(host, Effect::Paused) {
                 continue;
             }
             self.machines[host].power_on();
@@ -187,7 +236,7 @@ impl Run {
     }
 
     /// A running wiped member would take a new member for the founder that once had its URL. The current release
-    /// refuses that member's list, and 0.2.0 does not.
+    /// refuses that member's list, and other programs may not.
     fn may_join_wiped_member(&self, host: usize) -> bool {
         let state = self.host(host).clone();
         let expects_host = |peer: usize| {
@@ -217,16 +266,17 @@ impl Run {
             Release::Etcd => self.plan.etcd.as_deref().expect("the plan has checked it"),
             Release::Previous => self.programs.previous.as_deref().expect("the plan has checked it"),
         };
-        self.note(format_args!("m{host} starts: {release:?}"));
+        self.journal.note(format_args!("m{host} starts: {release:?}"));
         let (process, output) =
             self.machines[host].spawn(self.programs.command(program, &self.server_flags(host)));
-        if self.is_affected(host, Effect::Storm) {
-            process.kill_after(Some((Trigger::Disk, self.below(16))));
+        if self.faults.has(host, Effect::Storm) {
+            process.kill_after(Some((Trigger::Disk, self.dice.below(16))));
         }
         self.era().leases.borrow_mut().end_outage(now());
         let mut state = self.host(host);
-        (state.process, state.started_at) = (Some(process), now());
-        state.had_failing_sync = self.machines[host].conditions(|conditions| conditions.failing.is_some());
+        state.process = Some(process);
+        state.started_at = now();
+        state.failures_at_start = self.failures(host);
         output
     }
 
@@ -242,18 +292,18 @@ impl Run {
                 Output::Stdout(bytes) | Output::Stderr(bytes) => bytes,
                 Output::Exited(exit) => return (exit, error),
                 Output::Restarted => {
-                    self.note(format_args!("m{machine} restarts itself"));
+                    self.journal.note(format_args!("m{machine} restarts itself"));
                     self.host(machine).started_at = now();
                     continue;
                 }
             };
             let line = String::from_utf8_lossy(&bytes);
-            self.print(Verbosity::Logs, format_args!("m{machine}: {}", line.trim_end()));
+            self.journal.print(Verbosity::Logs, format_args!("m{machine}: {}", line.trim_end()));
             if machine < HOSTS && self.host(machine).release == Release::Etcd {
                 self.follow_etcd(machine, &line, &mut snapshots);
             }
             if line.contains("became leader") && machine < HOSTS {
-                self.note(format_args!("m{machine} leads"));
+                self.journal.note(format_args!("m{machine} leads"));
                 self.era().leader.set(machine);
                 self.check_new_leader(machine);
             } else if line.starts_with(r#"{"level":"fatal""#) || !line.starts_with('{') {
@@ -261,21 +311,16 @@ impl Run {
             } else if line.contains(r#""msg":"starting member""#) && self.host(machine).harm == Harm::Wiped {
                 self.stop_joining_members();
             } else if line.contains("panicked") {
-                self.fail("crash", format_args!("m{machine}: {line}"));
+                self.journal.fail("crash", format_args!("m{machine}: {line}"));
             } else if line.contains("this member has stopped serving") {
-                self.fail("equality with etcd", format_args!("m{machine}: {line}"));
-            } else if line.contains("the database is damaged") && self.host(machine).harmed_at == 0 {
-                self.fail("damage without a cause", format_args!("m{machine}: {line}"));
-            } else if advises_larger_volume(&line) {
-                self.host(machine).has_asked_for_space |= self.is_affected(machine, Effect::FullDisk);
-                self.enlarge_volume(machine);
-            } else if line.contains("failed to save incoming") && line.contains("enlarge the volume") {
-                self.host(machine).has_asked_for_space |= self.is_affected(machine, Effect::FullDisk);
-            } else if line.contains("only the reserve is left")
-                && self.machines[machine].volume(|volume| volume.free() < volume.capacity / 4)
+                self.journal.fail("equality with etcd", format_args!("m{machine}: {line}"));
+            } else if line.contains("the database is damaged")
+                && self.host(machine).harmed_at == 0
+                && !self.had_failure(machine)
             {
-                // The load has filled the volume.
-                self.had_full_disk.set(true);
+                self.journal.fail("damage without a cause", format_args!("m{machine}: {line}"));
+            } else if advises_larger_volume(&line) {
+                self.enlarge_volume(machine);
             }
         }
     }
@@ -290,6 +335,8 @@ impl Run {
         } else if is("sent database snapshot") || is("failed to send database snapshot") {
             snapshots.pop();
         } else if snapshots.first().is_some_and(|start| start + ETCD_SNAPSHOT_TIMEOUT < now()) {
+            self.journal.excuse(Excuse::EtcdSilentConnection);
+            snapshots[0] = now();
             self.machines[..HOSTS]
                 .iter()
                 .for_each(|peer| self.machines[host].expire_silenced_connections(peer));
@@ -300,37 +347,35 @@ impl Run {
         self.situation().voters().iter().all(|voter| *voter == host)
     }
 
-    /// Follows the advice of a member that has run out of space, unless a fault has filled the disk.
-    fn enlarge_volume(&self, host: usize) {
-        if !self.is_affected(host, Effect::FullDisk) {
-            self.note(format_args!("the operator enlarges the volume of m{host}"));
-            self.machines[host].volume(|volume| volume.capacity = 2 * self.plan.volume_bytes);
-        }
-    }
-
     fn handle_exit(&self, host: usize, release: Release, exit: Exit, error: String) {
-        self.note(format_args!("m{host} ends: {exit:?} {error}"));
+        self.journal.note(format_args!("m{host} ends: {exit:?} {error}"));
         // Other releases keep no grace period.
         if self.plan.origin == Release::Current && (0..HOSTS).all(|host| self.process(host).is_none()) {
             self.era().leases.borrow_mut().begin_outage(now());
         }
-        let mut delay = self.below(500 * MS);
+        let mut delay = self.dice.below(500 * MS);
         match exit {
-            // etcd 3.7 can fault while it stops, right after it has closed its database.
-            Exit::Crashed(_) if release == Release::Etcd => {}
-            Exit::Crashed(signal) => self.fail("crash", format_args!("m{host} got signal {signal}: {error}")),
-            Exit::Killed
-                if self.is_affected(host, Effect::Armed) || self.is_affected(host, Effect::Storm) =>
-            {
+            Exit::Crashed(_) if release == Release::Etcd => self.journal.excuse(Excuse::EtcdExit),
+            Exit::Crashed(signal) => {
+                self.journal.fail("crash", format_args!("m{host} got signal {signal}: {error}"))
+            }
+            Exit::Killed if self.faults.has(host, Effect::Armed) || self.faults.has(host, Effect::Storm) => {
                 self.crash(host)
             }
             Exit::Killed | Exit::Terminated => {}
             Exit::Code(code) => {
-                if self.plan.origin == Release::Etcd && error.contains("can join etcd only as a learner") {
-                    self.host(host).harm = Harm::Severe;
+                let excuse = match release {
+                    Release::Etcd => Some(Excuse::EtcdExit),
+                    _ => exits::explain(&self.circumstances(host), code, &error),
+                };
+                match excuse {
+                    Some(excuse) => self.journal.excuse(excuse),
+                    None => self
+                        .journal
+                        .fail("needless exit", format_args!("m{host} exited with {code}: {error}")),
                 }
-                if !self.may_exit(host, &error) {
-                    self.fail("needless exit", format_args!("m{host} exited with {code}: {error}"));
+                if excuse == Some(Excuse::VoterBesideEtcd) {
+                    self.host(host).harm = Harm::Severe;
                 }
                 if self.host(host).refusal.replace(error).is_some() {
                     delay += 3 * SECOND;
@@ -340,28 +385,20 @@ impl Run {
         self.host(host).restart_at = now() + delay;
     }
 
-    /// Returns whether the manual allows a server to exit by itself.
-    fn may_exit(&self, host: usize, error: &str) -> bool {
-        let (is_only_voter, state) = (self.may_be_only_voter(host), self.host(host));
-        let is_joining = state.founders.is_none() && state.served_at == 0;
-        let lacks_space = self.had_full_disk.get()
-            && (error.contains("o space left") || error.contains("not enough space"));
-        let may_be_alone = is_only_voter || state.was_only_voter || state.replicated_at == 0;
-        matches!(state.standing, Standing::Outside | Standing::Removing)
-            || state.had_failing_sync && error.contains("Input/output error")
-            || state.release == Release::Etcd
-            || state.harm >= Harm::Severe
-            // The recovery fails for this, unless its source was no intact voter.
-            || state.forces_new_cluster && error.contains("never joined it or was removed")
-            || state.harm == Harm::Repairable
-                && (may_be_alone || lacks_space)
-            || is_joining
-                && (error.contains("cannot fetch cluster info")
-                    || error.contains("incompatible with current running cluster")
-                    || error.contains("error validating peerURLs"))
-            // Until the addition is confirmed, a peer may still list the removed member that had these URLs.
-            || matches!(state.standing, Standing::Adding { .. }) && error.contains("already been bootstrapped")
-            || state.served_at == 0 && lacks_space
+    fn circumstances(&self, host: usize) -> Circumstances {
+        let state = self.host(host).clone();
+        Circumstances {
+            standing: state.standing,
+            harm: state.harm,
+            has_served: state.served_at > 0,
+            joins: state.founders.is_none(),
+            joins_etcd_as_voter: state.joins_etcd_as_voter,
+            is_forced: state.forces_new_cluster,
+            may_be_alone: self.may_be_only_voter(host) || state.was_only_voter || state.replicated_at == 0,
+            had_failure: self.had_failure(host),
+            lacked_space: self.has_lacked_space(host, state.started_at),
+            copies_on_write: self.plan.has(Setting::CopyOnWrite),
+        }
     }
 }
 

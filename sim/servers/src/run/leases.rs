@@ -6,12 +6,13 @@ use cairn_sim::judge::GRACE;
 use cairn_sim::time::SECOND;
 
 use super::{Era, Run};
+use crate::judge::Excuse;
 
 const PREFIX: &str = "lease/";
 
 impl Run {
     pub(super) async fn abandon_lease(&self, era: &Era) -> Result<(), String> {
-        let (host, start, ttl) = (self.any_member(), now(), GRACE - self.below(5) * SECOND);
+        let (host, start, ttl) = (self.any_member(), now(), GRACE - self.dice.below(5) * SECOND);
         let granted = self.ask(host, Request::LeaseGrant { id: 0, ttl: (ttl / SECOND) as i64 }).await?;
         let ResponseBody::LeaseGrant { id, .. } = granted.body else {
             unreachable!("the request is a grant")
@@ -26,10 +27,11 @@ impl Run {
     }
 
     pub(super) fn check_deletion(&self, era: &Era, key: &str) {
-        if let Some(id) = key.strip_prefix(PREFIX).and_then(|id| id.parse().ok())
-            && let Err(error) = era.leases.borrow_mut().check_end(id, now())
-        {
-            self.fail("lease", error);
+        let Some(id) = key.strip_prefix(PREFIX).and_then(|id| id.parse().ok()) else { return };
+        let mut leases = era.leases.borrow_mut();
+        self.journal.excuses(leases.has_lost_grace(id, now()), Excuse::ForgottenGrace);
+        if let Err(error) = leases.check_end(id, now()) {
+            self.journal.fail("lease", error);
         }
     }
 

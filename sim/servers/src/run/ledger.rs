@@ -8,6 +8,7 @@ use cairn_sim::history::convert::text;
 use serde_json::Value;
 
 use super::Run;
+use crate::judge::Excuse;
 use crate::plan::Setting;
 
 const RULE: &str = "durability";
@@ -61,7 +62,7 @@ impl Run {
     /// Writes new keys in one transaction, and returns its revision.
     pub(super) async fn extend_ledger(&self, host: usize, count: u64) -> Result<i64, String> {
         let drafts: Vec<_> =
-            (0..count).map(|_| self.ledger.borrow_mut().draft("ledger/", self.below(600))).collect();
+            (0..count).map(|_| self.ledger.borrow_mut().draft("ledger/", self.dice.below(600))).collect();
         let put = |(key, value): (String, String)| PutRequest {
             key: key.into(),
             value: value.into(),
@@ -85,10 +86,11 @@ impl Run {
         let expected = self.ledger.borrow().confirmed.keys().filter(|key| !key.starts_with('/')).count();
         let call = now();
         if let ResponseBody::Range(found) = self.ask(host, range(true)).await?.body
-            && !self.era().may_be_stale(call)
             && found.count < expected as i64
+            && !self.journal.excuses(self.era().may_be_stale(call), Excuse::EtcdStaleRead)
         {
-            self.fail(RULE, format_args!("m{host} has {} of {expected} acknowledged keys", found.count));
+            self.journal
+                .fail(RULE, format_args!("m{host} has {} of {expected} acknowledged keys", found.count));
         }
         Ok(())
     }
@@ -125,11 +127,12 @@ impl Run {
         }
         let lost = Vec::from_iter(expected.iter().filter(|key| !found.contains_key(*key)));
         if let Some(key) = lost.first() {
-            self.fail(RULE, format_args!("m{host} lacks {} acknowledged keys, such as {key}", lost.len()));
+            self.journal
+                .fail(RULE, format_args!("m{host} lacks {} acknowledged keys, such as {key}", lost.len()));
         }
         for (key, value) in &found {
             if self.ledger.borrow().sent.get(key).is_none_or(|sent| sent != value && !sent.is_empty()) {
-                self.fail(RULE, format_args!("m{host} has {key} = {value:?}, which nobody wrote"));
+                self.journal.fail(RULE, format_args!("m{host} has {key} = {value:?}, which nobody wrote"));
             }
         }
         Ok((response.header.revision, found.into_keys().collect()))

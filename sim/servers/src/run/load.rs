@@ -6,9 +6,8 @@ use cairn_checkers::history::NEVER;
 use cairn_checkers::recording::WatchStream;
 use cairn_checkers::watch::Watcher;
 use cairn_checkers::{Change, History, Operation, Outcome, Replay, Verdicts, Violation, suite};
-use cairn_core::api::{Request, ResponseBody};
+use cairn_core::api::{Request, RequestOp, ResponseBody, TxnRequest};
 use cairn_core::error::Error;
-use cairn_core::mvcc::is_read_only;
 use cairn_core::types::MemberId;
 use cairn_guest::{Answer, Call, Route};
 use cairn_machine::world::now;
@@ -19,6 +18,7 @@ use cairn_sim::workload::script::{Completion, ScriptHistory};
 use cairn_sim::workload::{Generator, draw_script};
 
 use super::{Era, Run};
+use crate::judge::Excuse;
 use crate::plan::{Release, Setting};
 
 const CLIENTS: u64 = 3;
@@ -43,6 +43,11 @@ pub(super) struct Recording {
 }
 
 impl Recording {
+    /// Returns whether a response has a revision that the recorded changes do not reach.
+    pub(super) fn is_incomplete(&self) -> bool {
+        self.operations.iter().any(|operation| operation.revision() > Some(self.revision))
+    }
+
     pub(super) fn check(mut self) -> Result<(), Violation> {
         // A cluster may be lost before its last changes are recorded. The ledger covers that time.
         for operation in
@@ -83,7 +88,7 @@ impl Run {
         *self.era().recording.borrow_mut() =
             Recording { revision, compacted: revision, ..Recording::default() };
         for client in 0..CLIENTS {
-            let mut script = draw_script(&mut self.rng.borrow_mut(), client, &self.plan.workload);
+            let mut script = draw_script(&mut self.dice.rng(), client, &self.plan.workload);
             self.repeat(1500 * MS, async move |run, era| {
                 let (request, call) = (run.generate(era, |generator| script.next(generator)), now());
                 let (number, reply) = run.operate(era, client, request).await;
@@ -103,7 +108,7 @@ impl Run {
 
     async fn use_ledger(&self) {
         let host = self.any_member();
-        let _ = match self.below(4) {
+        let _ = match self.dice.below(4) {
             0 if self.plan.has(Setting::V2) => self.extend_v2_ledger(host).await,
             1 => self.count_ledger(host).await,
             _ => self.extend_ledger(host, 1).await.map(drop),
@@ -112,7 +117,7 @@ impl Run {
 
     /// Sends several requests at once, so that the next fault finds them in flight.
     pub(super) fn burst(self: &Rc<Self>) {
-        for client in CLIENTS..CLIENTS + self.below(10) {
+        for client in CLIENTS..CLIENTS + self.dice.below(10) {
             let era = self.era();
             self.spawn(async move |run| match client % 4 {
                 0 => run.use_ledger().await,
@@ -125,7 +130,7 @@ impl Run {
 
     /// Sends many writes to one member at once, as clients do that retry.
     pub(super) fn surge(self: &Rc<Self>, host: usize) {
-        for _ in 0..self.below(100) {
+        for _ in 0..self.dice.below(100) {
             self.spawn(async move |run| run.fill(host, 0, 1).await);
         }
     }
@@ -143,7 +148,7 @@ impl Run {
             (self.host(self.any_member()).id.unwrap_or(MemberId::NONE), era.recording.borrow());
         draw(&mut Generator {
             options: &self.plan.workload,
-            rng: &mut self.rng.borrow_mut(),
+            rng: &mut self.dice.rng(),
             number: recording.operations.len() as u64,
             revision: recording.revision,
             compact: recording.compacted,
@@ -156,8 +161,8 @@ impl Run {
     /// Draws one member, a pool of all members, or the proxy. Returns the host in the first case.
     pub(super) fn draw_route(&self) -> (Route, Option<usize>) {
         let host = self.any_member();
-        match self.below(4) {
-            0 => (Route { waits: self.one_in(2), ..self.route(&self.situation().members()) }, None),
+        match self.dice.below(4) {
+            0 => (Route { waits: self.dice.one_in(2), ..self.route(&self.situation().members()) }, None),
             1 | 2 if self.plan.has(Setting::GrpcProxy) => (self.grpc_proxy_route(), None),
             _ => (self.route(&[host]), Some(host)),
         }
@@ -175,7 +180,8 @@ impl Run {
             request,
             Request::Range(_) | Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_)
         );
-        if is_for_keys && route.urls.len() > 1 && self.plan.origin == Release::Current && self.one_in(2) {
+        if is_for_keys && route.urls.len() > 1 && self.plan.origin == Release::Current && self.dice.one_in(2)
+        {
             route = Route { go_client: Some(0), waits: false, ..route };
         }
         let number = {
@@ -202,19 +208,25 @@ impl Run {
             Request::Txn(txn) => is_read_only(txn),
             other => matches!(other, Request::Range(_)),
         };
-        let (timeout, operation) = (self.pick(&[1, 3, 10]) * SECOND, cairn_guest::Operation::Unary(request));
+        let (timeout, operation) =
+            (self.dice.pick(&[1, 3, 10]) * SECOND, cairn_guest::Operation::Unary(request));
         let may_reach_etcd = || {
             self.is_in_transition.get() && host.is_none_or(|host| self.host(host).release == Release::Etcd)
         };
         let may_have_reached_etcd = may_reach_etcd();
         let reply = match self.call(Call { route, namespace: era.namespace(), timeout, operation }).await {
-            _ if is_read && era.may_be_stale(call) => return (number, None),
+            _ if self.journal.excuses(is_read && era.may_be_stale(call), Excuse::EtcdStaleRead) => {
+                return (number, None);
+            }
             Ok(Answer::Unary(response)) => Ok(*response),
             Ok(_) => unreachable!("the call is unary"),
             Err(text) => match Error::from_message(&text) {
                 Error::Other(_) if text != NOT_SENT => return (number, None),
                 // etcd applies the write that exceeds its quota, and then returns this error.
-                Error::NoSpace if may_have_reached_etcd || may_reach_etcd() => return (number, None),
+                Error::NoSpace if may_have_reached_etcd || may_reach_etcd() => {
+                    self.journal.excuse(Excuse::EtcdWriteOverQuota);
+                    return (number, None);
+                }
                 error => Err(error),
             },
         };
@@ -232,4 +244,12 @@ impl Run {
         }
         (number, Some(reply))
     }
+}
+
+fn is_read_only(txn: &TxnRequest) -> bool {
+    txn.success.iter().chain(&txn.failure).all(|operation| match operation {
+        RequestOp::Range(_) => true,
+        RequestOp::Txn(nested) => is_read_only(nested),
+        RequestOp::Put(_) | RequestOp::DeleteRange(_) => false,
+    })
 }

@@ -16,6 +16,7 @@ use cairn_sim::time::{MS, SECOND};
 use futures::future::{Either, select};
 
 use super::{Era, Run};
+use crate::judge::Excuse;
 use crate::plan::Release;
 
 const RULE: &str = "lock";
@@ -26,8 +27,7 @@ const WAIT_MAX: u64 = TTL_SECONDS.unsigned_abs() * SECOND;
 
 impl Run {
     pub(super) fn start_contenders(self: &Rc<Self>) {
-        // etcd and earlier releases break these rules.
-        if self.plan.origin != Release::Current {
+        if self.journal.excuses(self.plan.origin != Release::Current, Excuse::OtherProgram) {
             return;
         }
         for _ in 0..CONTENDERS {
@@ -43,20 +43,23 @@ impl Run {
         let ResponseBody::LeaseGrant { id, .. } = granted.body else {
             unreachable!("the request is a grant")
         };
-        let answer =
-            if self.one_in(2) { self.acquire(name, id).await } else { self.repeat_in_order(name, id).await };
+        let answer = if self.dice.one_in(2) {
+            self.acquire(name, id).await
+        } else {
+            self.repeat_in_order(name, id).await
+        };
         if let Ok(Answer::Locked { revision }) = answer
             && let Ok(Some(what)) = self.hold(name, id, revision, self.draw_route().0).await
             && !era.is_over.get()
         {
-            self.fail(RULE, format_args!("{name}/{id:x}, locked at revision {revision}, {what}"));
+            self.journal.fail(RULE, format_args!("{name}/{id:x}, locked at revision {revision}, {what}"));
         }
         self.request(self.draw_route().0, Request::LeaseRevoke { id }).await.map(drop)
     }
 
     /// Makes several calls, which may reach their members in any order.
     async fn acquire(&self, name: &str, lease: LeaseId) -> Result<Answer, String> {
-        for _ in 0..self.below(REPETITIONS_MAX + 1) {
+        for _ in 0..self.dice.below(REPETITIONS_MAX + 1) {
             if let Some(answer) = self.try_lock(self.draw_route().0, name, lease).await {
                 return Ok(answer);
             }
@@ -75,15 +78,16 @@ impl Run {
         let answer = self.lock(second.clone(), name, lease, WAIT_MAX).await;
         if answer.as_ref().is_err_and(|error| error == "mutex: session is expired") {
             self.request(second, check_key(name, own)).await?;
-            self.fail(RULE, format_args!("{name}/{lease:x} has lost its place although its lease lives"));
+            self.journal
+                .fail(RULE, format_args!("{name}/{lease:x} has lost its place although its lease lives"));
         }
         answer
     }
 
     /// Waits for a call for a while, and then leaves it running for another while.
     async fn try_lock(&self, route: Route, name: &str, lease: LeaseId) -> Option<Answer> {
-        let wait = log_uniform(&mut self.rng.borrow_mut(), MS, SECOND);
-        let call = self.lock(route, name, lease, wait + self.below(500 * MS));
+        let wait = log_uniform(&mut self.dice.rng(), MS, SECOND);
+        let call = self.lock(route, name, lease, wait + self.dice.below(500 * MS));
         match select(Box::pin(call), sleep(wait)).await {
             Either::Left((answer, _)) => answer.ok(),
             Either::Right(_) => None,
@@ -117,7 +121,7 @@ impl Run {
         let Some(own) = oldest.filter(|kv| kv.lease == lease) else {
             return Ok(Some("was not the oldest key"));
         };
-        sleep(self.below(2 * SECOND)).await;
+        sleep(self.dice.below(2 * SECOND)).await;
         let checked = self.request(route, check_key(name, own)).await?;
         let is_lost = matches!(checked.body, ResponseBody::Txn(txn) if !txn.succeeded);
         Ok(is_lost.then_some("was deleted although its lease lives"))

@@ -3,18 +3,19 @@
 use std::collections::BTreeMap;
 
 use cairn_core::api::{Request, ResponseBody};
-use cairn_core::error::Error;
 use cairn_machine::Process;
+use cairn_machine::world::now;
 
 use super::Run;
+use crate::judge::exits::REPLACEMENT;
 use crate::plan::Setting;
 use cairn_sim::judge::{HOSTS, Harm, Standing};
 
 /// Returns whether a command's output proves that its change has not happened.
 fn is_refusal(output: &str) -> bool {
-    [Error::Unhealthy, Error::MemberNotEnoughStarted, Error::TooManyLearners]
+    ["unhealthy cluster", "due to not enough started members", "too many learner members"]
         .iter()
-        .any(|error| output.contains(&error.to_string()))
+        .any(|error| output.contains(error))
 }
 
 impl Run {
@@ -36,11 +37,12 @@ impl Run {
     fn contact(&self, host: usize) -> usize {
         let mut voters = self.situation().voters();
         voters.retain(|voter| *voter != host && self.process(*voter).is_some());
-        if voters.is_empty() { host } else { self.pick(&voters) }
+        if voters.is_empty() { host } else { self.dice.pick(&voters) }
     }
 
     pub(super) async fn add_member(&self, host: usize, is_learner: bool) -> Result<(), String> {
         self.reset_host(host);
+        self.host(host).joins_etcd_as_voter = self.is_in_transition.get() && !is_learner;
         self.begin_change(host, Standing::Adding { is_learner }).await
     }
 
@@ -65,6 +67,9 @@ impl Run {
         let (contact, standing) = (self.contact(host), self.host(host).standing);
         if let [voter] = self.situation().voters()[..] {
             self.host(voter).was_only_voter = true;
+        }
+        if !matches!(standing, Standing::Outside | Standing::Voter) {
+            self.era().changed_at.set(now());
         }
         let id = || self.host(host).id.ok_or("the member has no ID");
         match standing {
@@ -142,13 +147,5 @@ impl Run {
 }
 
 fn advises_replacement(error: &str) -> bool {
-    [
-        "emove this member",
-        "remove member",
-        "eplace this member",
-        "eplace the member",
-        "already been bootstrapped",
-    ]
-    .iter()
-    .any(|words| error.contains(words))
+    error.contains("already been bootstrapped") || REPLACEMENT.iter().any(|words| error.contains(words))
 }

@@ -23,12 +23,12 @@ impl Run {
         process.kill();
         let log = Finished::collect(output).await.text;
         if !log.contains("ready to serve client requests") {
-            self.fail("liveness", format_args!("a server without flags is not ready: {log}"));
+            self.journal.fail("liveness", format_args!("a server without flags is not ready: {log}"));
         }
     }
 
     pub(super) async fn try_any_mistake(&self, host: usize) {
-        self.try_mistake(host, self.below(MISTAKES + 2)).await;
+        self.try_mistake(host, self.dice.below(MISTAKES + 2)).await;
     }
 
     pub(super) async fn try_every_mistake(&self, host: usize) {
@@ -64,7 +64,7 @@ impl Run {
         let digest = machine.volume(|volume| volume.digest());
         let dry_run = self.execute(LAB, "cairn", &format!("{flags} --dry-run"), None).await;
         if machine.volume(|volume| volume.digest()) != digest {
-            self.fail("dry run", "the files have changed");
+            self.journal.fail("dry run", "the files have changed");
         }
         let (process, output) = machine.spawn(self.programs.command("cairn", &flags));
         sleep(3 * SECOND).await;
@@ -83,7 +83,7 @@ impl Run {
         };
         if !is_predicted {
             let last = start.text.lines().last().unwrap_or_default();
-            self.fail(
+            self.journal.fail(
                 "dry run",
                 format_args!("after {reason:?}, the start ends with {:?}: {last}", start.exit),
             );

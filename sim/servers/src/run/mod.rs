@@ -1,5 +1,6 @@
-//! One run: its shared state, and the tasks that act on it. `director` orders the phases.
+//! One run, and the tasks that act on it. `director` orders the phases.
 //!
+//! `dice`, `journal`, `faults`, `Ledger` and `Era` own their state, and do not see the run.
 //! All tasks run on one thread, and hold no borrow while they wait.
 
 mod application;
@@ -8,9 +9,12 @@ mod calls;
 mod comparison;
 mod conversion;
 mod damage;
+mod dice;
 mod director;
+mod faults;
 mod gateway;
 mod hosts;
+mod journal;
 mod leases;
 mod ledger;
 mod load;
@@ -23,10 +27,10 @@ mod nemesis;
 mod operator;
 mod proxies;
 mod recovery;
+mod space;
 mod watchers;
 
 use std::cell::{Cell, RefCell, RefMut};
-use std::fmt::Display;
 use std::net::Ipv4Addr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
@@ -35,19 +39,21 @@ use cairn_checkers::Violation;
 use cairn_core::rng::Rng;
 use cairn_machine::world::{self, now};
 use cairn_machine::{Conditions, Machine, Volume};
-use cairn_sim::random::pick;
 use cairn_sim::time::{MS, SECOND};
 use futures::channel::oneshot;
 use futures::future::select;
 use madsim::task::{AbortHandle, JoinHandle};
 
+use self::dice::Dice;
+use self::faults::Faults;
 use self::hosts::Host;
+use self::journal::Journal;
+pub use self::journal::Verbosity;
 use self::ledger::Ledger;
 use self::load::Recording;
-use self::nemesis::Active;
 use self::recovery::Backup;
 use crate::client::Client;
-use crate::plan::{Plan, Release, Setting};
+use crate::plan::{Plan, Setting};
 use crate::programs::Programs;
 use crate::report::Report;
 use cairn_sim::judge::{AbandonedLeases, Effect, HOSTS, Situation};
@@ -64,40 +70,20 @@ const HOME: &str = "/cairn";
 /// The file with the login for comparisons with etcd.
 const LOGIN_FILE: &str = "/login";
 
-/// What a run prints.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-pub enum Verbosity {
-    /// Only the result.
-    Nothing,
-    /// Faults, commands, starts and exits.
-    Events,
-    /// The servers' logs.
-    Logs,
-    /// Requests and responses.
-    Requests,
-    /// System calls.
-    Calls,
-}
-
 struct Run {
     plan: Plan,
     programs: Programs,
-    verbosity: Verbosity,
-    rng: RefCell<Rng>,
+    dice: Dice,
+    journal: Journal,
+    faults: Faults,
     machines: Vec<Machine>,
     hosts: [RefCell<Host>; OFFICE],
-    faults: RefCell<Vec<Active>>,
     era: RefCell<Rc<Era>>,
     ledger: RefCell<Ledger>,
     backup: RefCell<Option<Backup>>,
-    /// Whether a disk has been full, which explains NOSPACE.
-    had_full_disk: Cell<bool>,
     /// Whether members of etcd may belong to the cluster.
     is_in_transition: Cell<bool>,
-    report: RefCell<Report>,
     tasks: RefCell<Vec<AbortHandle>>,
-    /// Dropping this sender ends the run.
-    alive: Cell<Option<oneshot::Sender<()>>>,
 }
 
 /// The life of one cluster, which a recovery ends. The workloads of each era have their own keys.
@@ -109,8 +95,8 @@ struct Era {
     leader: Cell<usize>,
     /// When a member of etcd last became the leader while it may have been the only voter.
     lone_etcd_led_at: Cell<Option<u64>>,
-    /// When a fault last may have kept running members from connecting.
-    hindered_at: Cell<u64>,
+    /// When the operator last worked on a membership change.
+    changed_at: Cell<u64>,
     /// The number of floods in progress.
     floods: Cell<u64>,
     recording: RefCell<Recording>,
@@ -127,7 +113,8 @@ pub fn run(seed: u64, programs: &Programs, verbosity: Verbosity) -> Report {
         // madsim leaks the tasks that remain at its end, and they hold all volumes.
         run.tasks.take().iter().for_each(AbortHandle::abort);
         world::sleep(MS).await;
-        Report { duration: now(), ..run.report.take() }
+        let report = std::mem::take(&mut *run.journal.report());
+        Report { duration: now(), ..report }
     };
     match catch_unwind(AssertUnwindSafe(|| world::run(seed, simulate))) {
         Ok((report, trace)) => Report { seed, trace, ..report },
@@ -140,24 +127,23 @@ pub fn run(seed: u64, programs: &Programs, verbosity: Verbosity) -> Report {
 
 impl Era {
     fn new(number: u64, office: &Machine, programs: &Programs) -> Self {
-        let (is_over, leader, hindered_at, floods, recording, leases) = Default::default();
         Self {
             number,
             client: Client::start(office, programs),
-            is_over,
-            leader,
+            is_over: Cell::default(),
+            leader: Cell::default(),
             lone_etcd_led_at: Cell::default(),
-            hindered_at,
-            floods,
-            recording,
-            leases,
+            changed_at: Cell::default(),
+            floods: Cell::default(),
+            recording: RefCell::default(),
+            leases: RefCell::default(),
         }
     }
 
     /// Returns whether a read that began at `call` may be stale through a fault of etcd: as the only voter, a new leader
     /// serves reads before it has committed an entry.
     fn may_be_stale(&self, call: u64) -> bool {
-        self.lone_etcd_led_at.get().is_some_and(|led_at| call < led_at + cairn_sim::time::SECOND)
+        self.lone_etcd_led_at.get().is_some_and(|led_at| call < led_at + SECOND)
     }
 
     fn namespace(&self) -> String {
@@ -182,26 +168,20 @@ impl Run {
             )
         };
         let machines: Vec<Machine> = (0..=OFFICE).map(machine).collect();
-        let (hosts, faults, ledger, backup, had_full_disk, is_in_transition, report, tasks) =
-            Default::default();
-        let era = RefCell::new(Rc::new(Era::new(0, &machines[OFFICE], &programs)));
-        let (rng, alive) = (RefCell::new(Rng::new(seed)), Cell::new(Some(alive)));
+        let era = Era::new(0, &machines[OFFICE], &programs);
         Self {
             plan,
             programs,
-            verbosity,
-            rng,
+            dice: Dice::new(seed),
+            journal: Journal::new(verbosity, alive),
+            faults: Faults::default(),
             machines,
-            hosts,
-            faults,
-            era,
-            ledger,
-            backup,
-            had_full_disk,
-            is_in_transition,
-            report,
-            tasks,
-            alive,
+            hosts: Default::default(),
+            era: RefCell::new(Rc::new(era)),
+            ledger: RefCell::default(),
+            backup: RefCell::default(),
+            is_in_transition: Cell::default(),
+            tasks: RefCell::default(),
         }
     }
 
@@ -214,11 +194,14 @@ impl Run {
     }
 
     fn situation(&self) -> Situation {
-        let mut effects: Vec<_> =
-            self.faults.borrow().iter().map(|fault| (fault.machine, fault.effect)).collect();
+        let mut effects =
+            Vec::from_iter(self.faults.active().iter().map(|fault| (fault.machine, fault.effect)));
         for host in 0..HOSTS {
-            // A takeover needs free space.
-            if effects.contains(&(host, Effect::FullDisk)) && self.awaits_takeover(host) {
+            let has = |effect| self.faults.has(host, effect);
+            // A takeover needs free space, and so does an overwrite on some volumes.
+            let needs_space = self.host(host).awaits_takeover || self.plan.has(Setting::CopyOnWrite);
+            // A pending kill or failure may stop the member at any time.
+            if has(Effect::Armed) || has(Effect::Storm) || (has(Effect::FullDisk) && needs_space) {
                 effects.push((host, Effect::Down));
             }
         }
@@ -227,10 +210,6 @@ impl Run {
             harms: std::array::from_fn(|host| self.host(host).harm),
             effects,
         }
-    }
-
-    fn awaits_takeover(&self, host: usize) -> bool {
-        self.plan.origin == Release::Etcd && self.host(host).served_at == 0
     }
 
     fn spawn(self: &Rc<Self>, task: impl AsyncFnOnce(&Rc<Self>) + 'static) -> JoinHandle<()> {
@@ -245,7 +224,7 @@ impl Run {
         let era = self.era();
         self.spawn(async move |run| {
             loop {
-                world::sleep(run.below(pause_max)).await;
+                world::sleep(run.dice.below(pause_max)).await;
                 if era.is_over.get() {
                     return;
                 }
@@ -254,38 +233,7 @@ impl Run {
         });
     }
 
-    fn below(&self, bound: u64) -> u64 {
-        self.rng.borrow_mut().below(bound)
-    }
-
-    fn one_in(&self, count: u64) -> bool {
-        self.below(count) == 0
-    }
-
-    fn pick<T: Copy>(&self, choices: &[T]) -> T {
-        pick(&mut self.rng.borrow_mut(), choices)
-    }
-
     fn any_member(&self) -> usize {
-        self.pick(&self.situation().members())
-    }
-
-    fn print(&self, level: Verbosity, text: impl Display) {
-        if level <= self.verbosity {
-            println!("{:10.6} {text}", now() as f64 / SECOND as f64);
-        }
-    }
-
-    fn note(&self, text: impl Display) {
-        self.print(Verbosity::Events, text);
-    }
-
-    /// Ends the run with a violation. The caller continues until it waits.
-    fn fail(&self, rule: &str, what: impl Display) {
-        if self.alive.take().is_some() {
-            // The workloads pad their values with dots.
-            self.report.borrow_mut().violation =
-                Some(Violation::new(rule, what.to_string().replace("....", ""), &[]));
-        }
+        self.dice.pick(&self.situation().members())
     }
 }

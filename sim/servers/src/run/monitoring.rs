@@ -60,7 +60,7 @@ impl Run {
             sleep(BACKUP_SECONDS * SECOND).await;
             let syncs = self.machines.iter().map(|machine| machine.volume(|volume| volume.syncs("/backups")));
             for syncs in syncs.filter(|syncs| syncs.bytes_max > BACKUP_SYNC_BYTES_MAX) {
-                self.fail("cost", format_args!("the backups needed {syncs:?}"));
+                self.journal.fail("cost", format_args!("the backups needed {syncs:?}"));
             }
         }
         let _ = self.defragment(host).await;
@@ -101,7 +101,7 @@ impl Run {
             let started_at = self.host(host).started_at;
             let is_hidden = self.scrape(host).await.is_ok_and(|metrics| metrics.get(DEFRAGMENTING) == 0.0);
             if is_hidden && is_running() && self.host(host).started_at == started_at {
-                self.fail("metrics", format_args!("m{host} hides its defragmentation"));
+                self.journal.fail("metrics", format_args!("m{host} hides its defragmentation"));
             }
         };
         match select(Box::pin(self.control(&[host], "defrag")), Box::pin(monitor)).await {

@@ -1,13 +1,13 @@
 //! The operator's actions on a running cluster. They overlap with faults, so any of them may fail.
 
-use cairn_core::api::{DeleteRangeRequest, Request};
 use cairn_guest::ROOT;
+use cairn_machine::world::now;
 use cairn_machine::{Exit, Trigger};
 use futures::future::join_all;
 
-use super::calls::{TIMEOUT, retry};
 use super::{HOME, Run};
-use crate::plan::{Action, Release, Setting};
+use crate::judge::Excuse;
+use crate::plan::{Action, Release};
 use cairn_sim::judge::{Harm, Standing};
 
 const FLOOD_CLIENTS: u64 = 4;
@@ -35,11 +35,11 @@ impl Run {
             }
             _ => situation.members().into_iter().filter(|host| self.host(*host).is_enabled).collect(),
         };
-        (!hosts.is_empty()).then(|| self.pick(&hosts))
+        (!hosts.is_empty()).then(|| self.dice.pick(&hosts))
     }
 
     pub(super) async fn act(&self, action: Action, host: usize) -> Result<(), String> {
-        self.note(format_args!("action: {action:?} at m{host}"));
+        self.journal.note(format_args!("action: {action:?} at m{host}"));
         match action {
             Action::AddLearner | Action::AddVoter => {
                 self.add_member(host, action == Action::AddLearner).await?
@@ -48,7 +48,7 @@ impl Run {
             Action::Reconcile => self.reconcile().await?,
             Action::Defragment => self.defragment(host).await?,
             Action::SaveSnapshot => self.save_snapshot(host).await?,
-            Action::Flood => self.flood(host, 1 + self.below(16)).await,
+            Action::Flood => self.flood(host, 1 + self.dice.below(16)).await,
             Action::StartTwice => self.start_twice(host).await,
             Action::Restart | Action::Inspect => {
                 self.stop(host).await;
@@ -74,7 +74,7 @@ impl Run {
                 self.execute(host, "cairn", &self.server_flags(host), Some((Trigger::Disk, 3))).await;
             self.host(host).is_enabled = true;
             if second.exit == Exit::Code(0) && first.is_running() {
-                self.fail("refusal", format_args!("a second server on m{host} reported no error"));
+                self.journal.fail("refusal", format_args!("a second server on m{host} reported no error"));
             }
         }
     }
@@ -82,23 +82,28 @@ impl Run {
     /// Runs an offline tool, which may be abandoned. Without harm, no tool may find the files unusable.
     async fn inspect(&self, host: usize) {
         let directories = self.directory_flags("", HOME);
-        let (program, args) = match self.below(4) {
+        let (program, args) = match self.dice.below(4) {
             0 => ("cairn", format!("{} --dry-run", self.server_flags(host))),
             1 => ("cairnctl", format!("verify {directories}")),
             2 => ("cairnctl", format!("hashkv {HOME}/data/member/snap/db")),
             _ => ("cairnctl", format!("defrag --data-dir={HOME}/data")),
         };
-        let kill = self.draw_kill(8).filter(|_| self.one_in(3));
+        let kill = self.draw_kill(8).filter(|_| self.dice.one_in(3));
+        let start = now();
+        let failures = self.failures(host);
         let finished = self.execute(host, program, &args, kill).await;
-        let state = self.host(host).clone();
-        let is_excused = state.harm != Harm::None
-            || state.had_failing_sync
-            || state.served_at == 0
-            || self.had_full_disk.get();
-        if matches!(finished.exit, Exit::Code(1..)) && !is_excused {
-            self.fail("tool", format_args!("{program} {args}: {}", finished.text));
+        if matches!(finished.exit, Exit::Code(1..)) {
+            let state = self.host(host).clone();
+            let is_unfit = state.harm != Harm::None || state.served_at == 0;
+            let lacked_space = self.has_lacked_space(host, start) && finished.text.contains("space");
+            if !self.journal.excuses(is_unfit, Excuse::UnfitRemains)
+                && !self.journal.excuses(self.failures(host) > failures, Excuse::FailedOperation)
+                && !self.journal.excuses(lacked_space, Excuse::NoSpaceToStart)
+            {
+                self.journal.fail("tool", format_args!("{program} {args}: {}", finished.text));
+            }
         }
-        if self.one_in(3) {
+        if self.dice.one_in(3) {
             self.power_off(host);
         }
     }
@@ -116,21 +121,10 @@ impl Run {
         era.floods.update(|floods| floods - 1);
     }
 
-    /// Follows the procedure for NOSPACE in `docs/alarms.md`.
-    pub(super) async fn free_space(&self, hosts: &[usize]) -> Result<(), String> {
-        let (era, host) = (self.era(), self.pick(hosts));
-        let bulk = DeleteRangeRequest { key: "bulk/".into(), range_end: "bulk0".into(), prev_kv: false };
-        let revision = self.ask(host, Request::DeleteRange(bulk)).await?.header.revision;
-        retry(TIMEOUT, async || self.check_recorded(revision)).await?;
-        let compacted = era.recording.borrow().compacted;
-        era.recording.borrow_mut().compacted = compacted.max(revision);
-        // The revision may be compacted already.
-        let _ = self.ask(host, Request::Compact { revision, physical: true }).await;
-        if !self.plan.has(Setting::AutoDefrag) || self.is_in_transition.get() {
-            self.control(hosts, "defrag").await?;
-            self.control(&[host], "alarm disarm").await?;
-        }
-        Ok(())
+    /// Succeeds if the recorded changes cover every response so far, so that the checkers see the whole history.
+    pub(super) fn check_recording(&self) -> Result<(), String> {
+        let is_incomplete = self.era().recording.borrow().is_incomplete();
+        if is_incomplete { Err("the watcher lags behind the responses".to_owned()) } else { Ok(()) }
     }
 
     pub(super) fn check_recorded(&self, revision: i64) -> Result<(), String> {

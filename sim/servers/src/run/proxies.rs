@@ -56,7 +56,7 @@ impl Run {
                 );
                 let newest = newest.clone();
                 self.repeat(SECOND, async move |run, _| {
-                    drop(run.use_owned_key(machine, run.one_in(8), &newest).await)
+                    drop(run.use_owned_key(machine, run.dice.one_in(8), &newest).await)
                 });
             }
         }
@@ -80,7 +80,7 @@ impl Run {
     pub(super) fn restart_http_proxy(self: &Rc<Self>) {
         if let Some(process) = self.process(PROXIES[1]) {
             process.kill();
-            self.start_http_proxy(self.pick(&["--proxy=on", ""]));
+            self.start_http_proxy(self.dice.pick(&["--proxy=on", ""]));
         }
     }
 
@@ -90,7 +90,7 @@ impl Run {
         self.spawn(async move |run| match run.follow_log(machine, output).await {
             (Exit::Killed, _) => {}
             (exit, error) => {
-                run.fail("needless exit", format_args!("m{machine} ended with {exit:?}: {error}"))
+                run.journal.fail("needless exit", format_args!("m{machine} ended with {exit:?}: {error}"))
             }
         });
         process
@@ -109,7 +109,7 @@ impl Run {
             _ => response.header.revision,
         };
         if revision < known {
-            self.fail(
+            self.journal.fail(
                 "linearizability",
                 format_args!("a leasing proxy returned revision {revision} after {known}"),
             );

@@ -1,8 +1,8 @@
 //! Gives up a cluster in whatever state it is, and creates another from its remains with the documented tools.
 //!
-//! A tool may refuse damaged remains, and may report a loss. The new cluster must have every other key that the remains hold.
+//! A tool may refuse damaged remains, and may report a loss. The new cluster must have the keys that the damage leaves, whatever
+//! the tool prints, and also every key whose loss the tool has not reported.
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use bytes::Buf as _;
@@ -14,18 +14,14 @@ use super::calls::retry;
 use super::damage::DATABASE;
 use super::hosts::Host;
 use super::{Era, HOME, LAB, OFFICE, Run};
+use crate::judge::Excuse;
+use crate::judge::losses::{Damage, Expected, Keys, Source};
 use crate::plan::{Recovery, Release, Setting};
 use cairn_sim::judge::{HOSTS, Harm, Standing};
 
 const SNAPSHOT: &str = "/snapshot.db";
 /// The start of a database that release 0.1.0 accepts.
 const FIRST_FORMAT: &[u8] = b"CAIRN-DB\x02";
-
-/// No block holds more of the ledger's values.
-const BLOCK_KEYS_MAX: u64 = 30;
-
-/// Keys of the ledger.
-type Keys = BTreeSet<String>;
 
 /// A volume with a snapshot, and the keys that this snapshot must have.
 #[derive(Clone, Debug)]
@@ -39,8 +35,16 @@ struct Remains {
     host: usize,
     state: Host,
     volume: Volume,
-    /// The keys that the member had certainly synced.
-    keys: Keys,
+    source: Source,
+}
+
+/// What is left of a cluster.
+struct Survivors {
+    /// In a random order.
+    members: Vec<Remains>,
+    acknowledged: Keys,
+    /// Whether every quorum has included one of the intact members.
+    have_every_write: bool,
 }
 
 impl Remains {
@@ -71,7 +75,7 @@ impl Run {
         if self.host(host).started_at < start {
             let volume = self.machines[OFFICE].volume(|volume| volume.clone());
             if self.plan.origin == Release::Current && has_needless_overflow(&volume.read(SNAPSHOT)) {
-                self.fail("cost", "a snapshot wastes pages");
+                self.journal.fail("cost", "a snapshot wastes pages");
             }
             *self.backup.borrow_mut() =
                 Some(Backup { volume, keys: self.ledger.borrow().confirmed_before(start) });
@@ -81,31 +85,49 @@ impl Run {
 
     /// Replaces the cluster. If the first way fails, the operator salvages a member, and then restores the last snapshot.
     pub(super) async fn recover(self: &Rc<Self>, first: Recovery) {
-        let remains = self.give_up().await;
-        let is_intact = remains.iter().all(Remains::is_intact);
-        let acknowledged = self.ledger.borrow().confirmed_before(u64::MAX);
+        let survivors = self.give_up().await;
+        let hosts = Vec::from_iter(survivors.members.iter().map(|remains| remains.host));
+        let mut expected = Expected::default();
         for way in [first, Recovery::Salvage, Recovery::Restore] {
-            self.note(format_args!(
-                "recovery: {way:?} from {:?}",
-                Vec::from_iter(remains.iter().map(|remains| remains.host))
-            ));
+            self.journal.note(format_args!("recovery: {way:?} from {hosts:?}"));
             (0..HOSTS).for_each(|host| self.reset_host(host));
-            match self.rebuild(way, &remains, &acknowledged).await {
-                Ok(()) => break,
-                Err(error) if is_intact || way == Recovery::Restore => {
-                    self.fail("recovery", format_args!("{way:?}: {error}"))
+            match self.rebuild(way, &survivors).await {
+                Ok(keys) => {
+                    expected = keys;
+                    break;
                 }
-                Err(_) => {}
+                Err(error) => self.judge_refusal(way, &survivors, &error),
             }
         }
         self.begin_era().await;
+        let found = self.ledger.borrow().confirmed_before(u64::MAX);
+        self.judge_losses(&expected, &found);
+    }
+
+    /// A tool may refuse only the remains that it reads, and only if one of them is no intact voter.
+    fn judge_refusal(&self, way: Recovery, survivors: &Survivors, error: &str) {
+        let used = match way {
+            Recovery::Restore => &[][..],
+            Recovery::Recover => &survivors.members,
+            _ => &survivors.members[..1],
+        };
+        if !self.journal.excuses(!used.iter().all(Remains::is_intact), Excuse::UnfitRemains) {
+            self.journal.fail("recovery", format_args!("{way:?}: {error}"));
+        }
+    }
+
+    fn judge_losses(&self, expected: &Expected, found: &Keys) {
+        expected.excuse.inspect(|excuse| self.journal.excuse(*excuse));
+        if let Err(error) = expected.check_losses(found) {
+            self.journal.fail("recovery", error);
+        }
     }
 
     /// Ends the era, stops all members, and returns what is left.
-    async fn give_up(&self) -> Vec<Remains> {
+    async fn give_up(&self) -> Survivors {
         self.end_era().await;
         let situation = self.situation();
-        if self.one_in(3) {
+        if self.dice.one_in(3) {
             join_all(situation.members().into_iter().map(|host| self.stop(host))).await;
         }
         situation.members().into_iter().for_each(|host| self.crash(host));
@@ -117,55 +139,54 @@ impl Run {
         remains
     }
 
-    /// Returns the volumes of some members at this instant, in a random order.
-    fn copy_remains(&self) -> Vec<Remains> {
+    /// Returns the volumes of some members at this instant.
+    fn copy_remains(&self) -> Survivors {
         let situation = self.situation();
-        let mut remains = Vec::new();
+        let keys_before =
+            |time| if time == 0 { Keys::new() } else { self.ledger.borrow().confirmed_before(time) };
+        let mut members = Vec::new();
         for host in situation.members().into_iter().filter(|host| situation.harms[*host] < Harm::Wiped) {
-            let (state, volume) =
-                (self.host(host).clone(), self.machines[host].volume(|volume| volume.clone()));
+            let state = self.host(host).clone();
+            let volume = self.machines[host].volume(|volume| volume.clone());
             let is_only_voter = situation.members() == [host] && state.replicated_at > 0;
-            let until = if is_only_voter { u64::MAX } else { state.replicated_at };
-            let keys = if until == 0 { Keys::new() } else { self.ledger.borrow().confirmed_before(until) };
-            remains
-                .insert(self.below(remains.len() as u64 + 1) as usize, Remains { host, state, volume, keys });
+            let source = Source {
+                damage: Damage { database_blocks: volume.damaged_blocks(DATABASE), ..state.damage },
+                synced: keys_before(if is_only_voter { u64::MAX } else { state.replicated_at }),
+                flushed: keys_before(state.flushed_at),
+            };
+            let at = self.dice.below(members.len() as u64 + 1) as usize;
+            members.insert(at, Remains { host, state, volume, source });
         }
-        remains.truncate(1 + self.below(2 * remains.len() as u64) as usize);
-        remains
+        members.truncate(1 + self.dice.below(2 * members.len() as u64) as usize);
+        let changed_at = self.era().changed_at.get();
+        let is_witness = |remains: &&Remains| remains.is_intact() && remains.state.replicated_at > changed_at;
+        let voters = situation.hosts(Standing::may_vote).len();
+        let missing = voters - members.iter().filter(is_witness).count();
+        Survivors { members, acknowledged: keys_before(u64::MAX), have_every_write: 2 * missing <= voters }
     }
 
     /// Tries a recovery on copies of the volumes, while the cluster runs on.
     pub(super) async fn drill(self: &Rc<Self>, way: Recovery) {
-        let (mut remains, acknowledged) =
-            (self.copy_remains(), self.ledger.borrow().confirmed_before(u64::MAX));
-        let zeroed = if way == Recovery::Salvage && remains[0].is_intact() { 1 + self.below(3) } else { 0 };
+        let mut survivors = self.copy_remains();
+        let first = &mut survivors.members[0];
+        let zeroed = if way == Recovery::Salvage && first.is_intact() { 1 + self.dice.below(3) } else { 0 };
         if zeroed > 0 {
             // A file's start describes the rest, so it is hit as often as all other blocks.
-            remains[0].volume.zero_blocks(DATABASE, zeroed, |blocks| self.below(2) * self.below(blocks));
-            remains[0].state.harm = Harm::Repairable;
+            first.volume.zero_blocks(DATABASE, zeroed, |blocks| self.dice.below(2) * self.dice.below(blocks));
+            first.state.harm = Harm::Repairable;
+            first.source.damage.database_blocks = zeroed;
         }
-        self.note(format_args!("drill: {way:?} with {zeroed} zeroed blocks"));
+        self.journal.note(format_args!("drill: {way:?} with {zeroed} zeroed blocks"));
         self.reset_host(LAB);
         self.found(LAB, &[LAB]);
-        match self.create_from_copies(way, LAB, &remains, &acknowledged).await {
-            Ok(keys) => {
+        match self.create_from_copies(way, LAB, &survivors).await {
+            Ok(expected) => {
                 self.start_unsupervised(LAB, &self.server_flags(LAB));
-                let (_, found) =
-                    self.demand("read after a drill", 0, async || self.read_ledger(LAB, &keys).await).await;
-                // The v2 store is lost as a whole.
-                let lost = remains[0]
-                    .keys
-                    .iter()
-                    .filter(|key| !key.starts_with('/') && !found.contains(key))
-                    .count() as u64;
-                if zeroed > 0 && lost > zeroed * BLOCK_KEYS_MAX {
-                    self.fail("recovery", format_args!("{zeroed} zeroed blocks have cost {lost} keys"));
-                }
+                let read = async || self.read_ledger(LAB, &expected.certain).await;
+                let (_, found) = self.demand("read after a drill", 0, read).await;
+                self.judge_losses(&expected, &Keys::from_iter(found));
             }
-            Err(error) if remains.iter().all(Remains::is_intact) => {
-                self.fail("recovery", format_args!("{way:?}: {error}"))
-            }
-            Err(_) => {}
+            Err(error) => self.judge_refusal(way, &survivors, &error),
         }
         self.reset_host(LAB);
     }
@@ -183,22 +204,23 @@ impl Run {
             format!("salvage {} {}", self.directory_flags("from-", "/old"), self.identity_flags(LAB));
         let findings = self.run_tool(LAB, &command).await;
         if !findings.as_ref().is_ok_and(|text| !text.contains("lost:")) {
-            self.fail("recovery", format_args!("a salvage from a complete log: {findings:?}"));
+            self.journal.fail("recovery", format_args!("a salvage from a complete log: {findings:?}"));
         }
     }
 
-    async fn rebuild(&self, way: Recovery, remains: &[Remains], acknowledged: &Keys) -> Result<(), String> {
-        let source = &remains[0];
+    async fn rebuild(&self, way: Recovery, survivors: &Survivors) -> Result<Expected, String> {
+        let source = &survivors.members[0];
+        let mut expected = Expected::default();
         let is_forced = way.is_forced();
         let hosts = if is_forced { vec![source.host] } else { Vec::from_iter(0..self.plan.voters.min(3)) };
         for &host in &hosts {
             self.found(host, &hosts);
-            if host == 2 && !is_forced && self.one_in(8) {
-                self.note("the operator forgets m2");
+            if host == 2 && !is_forced && self.dice.one_in(8) {
+                self.journal.note("the operator forgets m2");
                 continue;
             }
-            let keys = self.create_from_copies(way, host, remains, acknowledged).await?;
-            self.ledger.borrow_mut().expect(keys);
+            expected = self.create_from_copies(way, host, survivors).await?;
+            self.ledger.borrow_mut().expect(expected.certain.clone());
             self.host(host).forces_new_cluster = is_forced;
         }
         hosts.iter().for_each(|host| self.host(*host).is_enabled = true);
@@ -208,7 +230,7 @@ impl Run {
             let mut state = self.host(source.host);
             (state.forces_new_cluster, state.founders) = (false, None);
         }
-        Ok(())
+        Ok(expected)
     }
 
     /// Copies the remains to a host, and creates a member from them just before a power loss.
@@ -216,24 +238,28 @@ impl Run {
         &self,
         way: Recovery,
         host: usize,
-        remains: &[Remains],
-        acknowledged: &Keys,
-    ) -> Result<Keys, String> {
+        survivors: &Survivors,
+    ) -> Result<Expected, String> {
+        let remains = &survivors.members;
         self.machines[host]
             .volume(|volume| remains.iter().for_each(|old| _ = volume.copy(&old.volume, HOME, &old.home())));
         // The tools need room for several copies of the data.
         self.machines[host].volume(|volume| volume.capacity *= 16);
-        let keys = self.create_member(way, host, remains, acknowledged).await?;
+        let expected = self.create_member(way, host, survivors).await?;
         self.power_off(host);
         let has_first_format =
             self.machines[host].volume(|volume| volume.read(DATABASE).starts_with(FIRST_FORMAT));
         // The users are older than any key.
-        if has_first_format && !way.is_forced() && !keys.is_empty() && self.plan.has(Setting::Auth) {
-            self.fail("format", "release 0.1.0 would open this database, and drop its users");
+        if has_first_format
+            && !way.is_forced()
+            && !expected.certain.is_empty()
+            && self.plan.has(Setting::Auth)
+        {
+            self.journal.fail("format", "release 0.1.0 would open this database, and drop its users");
         }
         self.machines[host].volume(|volume| volume.capacity = self.plan.volume_bytes);
         self.machines[host].volume(|volume| remains.iter().for_each(|old| volume.remove(&old.home())));
-        Ok(keys)
+        Ok(expected)
     }
 
     /// Creates a host's data directory, and returns the keys that it must have.
@@ -241,11 +267,13 @@ impl Run {
         &self,
         way: Recovery,
         host: usize,
-        remains: &[Remains],
-        acknowledged: &Keys,
-    ) -> Result<Keys, String> {
-        let (source, identity) = (&remains[0], self.identity_flags(host));
-        let (home, mut keys) = (source.home(), source.keys.clone());
+        survivors: &Survivors,
+    ) -> Result<Expected, String> {
+        let first = &survivors.members[0];
+        let identity = self.identity_flags(host);
+        let home = first.home();
+        let mut expected = first.source.expect(way);
+        let exactly = |keys: &Keys| Expected { certain: keys.clone(), ..Expected::default() };
         let restore =
             async |file: &str| self.run_tool(host, &format!("snapshot restore {file} {identity}")).await;
         match way {
@@ -253,50 +281,51 @@ impl Run {
                 let backup = self.backup.borrow().clone().expect("a run starts with a snapshot");
                 self.machines[host].volume(|volume| volume.copy(&backup.volume, SNAPSHOT, SNAPSHOT));
                 restore(SNAPSHOT).await?;
-                keys = backup.keys;
+                expected = exactly(&backup.keys);
             }
             Recovery::Export => {
-                if self.export(host, source).await?.contains("warn") {
-                    keys.clear();
+                if !self.export(host, first).await?.contains("warn") {
+                    expected = exactly(&first.source.synced);
                 }
                 restore(&format!("{home}.db --bump-revision=1000 --mark-compacted")).await?;
             }
             Recovery::CopyDatabase => {
                 restore(&format!("{home}/data/member/snap/db --skip-hash-check")).await?;
-                // The database alone may lack any recent write.
-                keys.clear();
             }
             Recovery::Recover => {
                 let mut sources = String::new();
-                for survivor in remains {
+                for survivor in &survivors.members {
                     let suffix = if self.plan.has(Setting::WalDir) {
                         self.export(host, survivor).await.and(Ok(".db"))?
                     } else {
                         "/data"
                     };
                     sources += &format!(" {}{suffix}", survivor.home());
+                    expected.certain.extend(survivor.source.expect(way).certain);
                 }
-                if !self
-                    .run_tool(host, &format!("recover {sources} {identity}"))
-                    .await?
-                    .contains("may be lost")
-                {
-                    keys.clone_from(acknowledged);
-                } else if !source.is_intact() {
-                    keys.clear();
+                expected.excuse = Some(Excuse::MissingVoters);
+                let findings = self.run_tool(host, &format!("recover {sources} {identity}")).await?;
+                if survivors.have_every_write || !findings.contains("may be lost") {
+                    expected = exactly(&survivors.acknowledged);
                 }
             }
             Recovery::Salvage => {
-                let findings = self
-                    .run_tool(host, &format!("salvage {} {identity}", self.directory_flags("from-", &home)))
-                    .await?;
-                let losses = findings
+                let command = format!("salvage {} {identity}", self.directory_flags("from-", &home));
+                let findings = self.run_tool(host, &command).await?;
+                let is_loss = |line: &&str| line.starts_with("lost:") || line.starts_with("doubtful:");
+                if findings
                     .lines()
-                    .filter(|line| line.starts_with("lost:") || line.starts_with("doubtful:"));
-                let is_exact =
-                    losses.into_iter().all(|line| line.contains(" key ") || line.contains(" lease "));
-                keys.retain(|key| is_exact && !findings.contains(key));
-                self.ledger.borrow_mut().distrust(|key| findings.contains(key));
+                    .filter(is_loss)
+                    .all(|line| line.contains(" key ") || line.contains(" lease "))
+                {
+                    let unnamed = first.source.synced.iter().filter(|key| !findings.contains(*key));
+                    expected.certain.extend(unnamed.cloned());
+                }
+                if first.source.damage != Damage::default() {
+                    self.ledger
+                        .borrow_mut()
+                        .distrust(|key| findings.contains(key) && !expected.certain.contains(key));
+                }
             }
             Recovery::CopyDirectory => {
                 let target = self.directory_flags("backup-", HOME).replace("backup-data-dir", "backup-dir");
@@ -304,12 +333,14 @@ impl Run {
                     .await?;
             }
             Recovery::ForceNewCluster => {
-                self.machines[host].volume(|volume| volume.copy(&source.volume, HOME, HOME));
+                self.machines[host].volume(|volume| volume.copy(&first.volume, HOME, HOME));
                 let mut state = self.host(host);
-                (state.harm, state.harmed_at) = (source.state.harm, source.state.harmed_at);
+                state.harm = first.state.harm;
+                state.harmed_at = first.state.harmed_at;
+                state.damage = first.state.damage;
             }
         }
-        Ok(keys)
+        Ok(expected)
     }
 
     async fn export(&self, host: usize, source: &Remains) -> Result<String, String> {
@@ -319,7 +350,7 @@ impl Run {
 
     /// Runs an offline command. The operator sometimes abandons it first, and sometimes repeats it by mistake.
     pub(super) async fn run_tool(&self, host: usize, args: &str) -> Result<String, String> {
-        let kill = self.draw_kill(40).filter(|_| self.one_in(4));
+        let kill = self.draw_kill(40).filter(|_| self.dice.one_in(4));
         let mut finished = self.execute(host, "cairnctl", args, kill).await;
         if finished.exit == Exit::Killed {
             self.crash(host);
@@ -330,7 +361,7 @@ impl Run {
                 finished = self.execute(host, "cairnctl", args, None).await;
             }
         }
-        if finished.exit == Exit::Code(0) && self.one_in(8) {
+        if finished.exit == Exit::Code(0) && self.dice.one_in(8) {
             self.execute(host, "cairnctl", args, None).await;
         }
         finished.into_result()

@@ -25,14 +25,14 @@ impl Run {
                 let own = run.generate(era, watch::create);
                 // A proxy coalesces watchers that differ only in their start.
                 let shared = WatchCreateRequest { start_revision: own.start_revision, ..shared.clone() };
-                run.watch(era, if run.one_in(3) { own } else { shared }).await;
+                run.watch(era, if run.dice.one_in(3) { own } else { shared }).await;
             });
         }
     }
 
     async fn watch(&self, era: &Era, request: WatchCreateRequest) {
         let mut stream = WatchStream { request: convert::watch_request(&request), responses: Vec::new() };
-        let (route, timeout) = (self.draw_route().0, self.below(20 * SECOND));
+        let (route, timeout) = (self.draw_route().0, self.dice.below(20 * SECOND));
         let mut answers = era.client.send(&Call {
             route,
             namespace: era.namespace(),
@@ -78,7 +78,7 @@ impl Run {
         let mut answers = era.client.send(&call);
         while let Some(Answer::Watch { revision, created, canceled, events, .. }) = answers.next().await {
             if canceled {
-                return self.fail(
+                return self.journal.fail(
                     "watch reliable",
                     format_args!("m{host} has compacted {start_revision}, which nobody requested"),
                 );

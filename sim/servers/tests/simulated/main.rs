@@ -12,9 +12,9 @@ fn seeds_pass_and_demand_service_during_faults() {
     let programs = Programs::find(None).unwrap();
     let reports = Vec::from_iter((3..=8).map(|seed| run(seed, &programs, Verbosity::Nothing)));
     for report in &reports {
-        assert!(report.violation.is_none() && report.responses > 0, "{report}");
+        assert!(report.violation.is_none() && report.has_final_checks, "{report}");
     }
-    assert!(reports.iter().any(|report| report.audits > 0));
+    assert!(reports.iter().any(|report| report.audits.under_faults > 0));
 }
 
 #[test]

@@ -1,0 +1,244 @@
+//! The table of all cases in which a run demands less, or leaves a fault out.
+
+/// Defines the enum and its table. A row says what is not demanded, when that ends, and where the manual allows it.
+macro_rules! excuses {
+    ($($name:ident { waives: $waives:literal, until: $until:literal, basis: $basis:expr, })*) => {
+        /// A reason to demand less.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub(crate) enum Excuse { $($name,)* }
+
+        impl Excuse {
+            pub(crate) const ALL: &[Self] = &[$(Self::$name,)*];
+
+            pub(crate) fn row(self) -> Row {
+                match self { $(Self::$name => Row { waives: $waives, until: $until, basis: $basis },)* }
+            }
+        }
+    };
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Row {
+    pub(crate) waives: &'static str,
+    pub(crate) until: &'static str,
+    /// A page below `docs`, and its words.
+    pub(crate) basis: (&'static str, &'static str),
+}
+
+const GUARANTEES: &str = "guarantees.md";
+const REPAIRS: &str = "internals/repairs.md";
+const MAJORITY: (&str, &str) = (GUARANTEES, "Writes and linearizable reads fail until a majority is back.");
+const OTHER_PROGRAM: (&str, &str) =
+    (GUARANTEES, "A member that runs etcd or an earlier release has the behaviour of that program.");
+const WIPED_QUORUM: (&str, &str) =
+    (GUARANTEES, "creates an empty cluster while the members that know better are silent.");
+
+excuses! {
+    // Service.
+    NoQuorum {
+        waives: "service under faults that leave no connected majority",
+        until: "the audit has ended enough of these faults, one at a time",
+        basis: MAJORITY,
+    }
+    HarmedMajority {
+        waives: "all service in one audit",
+        until: "the operator has repaired or recovered the cluster, right after that audit",
+        basis: MAJORITY,
+    }
+    PartialPartition {
+        waives: "service at all members but one",
+        until: "the links form separate groups again",
+        basis: (GUARANTEES, "A member that needs two relays to reach the leader does not serve."),
+    }
+    SlowLink {
+        waives: "service over a throttled link",
+        until: "the audit has ended the throttling",
+        basis: (GUARANTEES, "plus the network's and the disks' latency."),
+    }
+    NoRelayInTransition {
+        waives: "service in a partial partition during a conversion",
+        until: "the audit has healed the links",
+        basis: ("conversion.md", "They do not repair damaged files, relay messages, shorten a failover"),
+    }
+    RepairPause {
+        waives: "service at a damaged member",
+        until: "one more minute has passed",
+        basis: (REPAIRS, "The member then pauses for 2 to 60 s, and asks another peer."),
+    }
+    NoSpace {
+        waives: "writes and logins, if they are refused for a lack of space",
+        until: "a quorum of the volumes has space",
+        basis: (GUARANTEES, "is raised when no quorum of running members with free space remains"),
+    }
+    FullStandIn {
+        waives: "reads, while the majority needs a member whose reserve is too small for its backlog",
+        until: "the audit has made space on that volume",
+        basis: ("alarms.md", "the full member falls behind and cannot stand in for a failed voter."),
+    }
+    Quota {
+        waives: "writes under a small quota, if they are refused for a lack of space",
+        until: "the operator has compacted and disarmed the alarm, within the audit",
+        basis: ("alarms.md", "when you or `--auto-defrag` disarm it"),
+    }
+    EarlyRequest {
+        waives: "the success of an application's request",
+        until: "three election timeouts have passed since the fault",
+        basis: (GUARANTEES, "No request fails that begins more than three election timeouts after the fault."),
+    }
+    ForgottenGrace {
+        waives: "the grace period of a lease after an outage",
+        until: "the next outage",
+        basis: (GUARANTEES, "A lease lives for at least its TTL after each acknowledged grant or renewal"),
+    }
+    UnrecordedChange {
+        waives: "the check of a response whose revision no watcher received before the cluster was lost",
+        until: "the recovery, after which the ledger's keys are checked",
+        basis: MAJORITY,
+    }
+
+    // Exits.
+    Removed {
+        waives: "a running server",
+        until: "the host is added again",
+        basis: ("refusals.md", "and was removed from the cluster"),
+    }
+    Joining {
+        waives: "the start of a new member",
+        until: "the member has served",
+        basis: (REPAIRS, "If no peer responds, it exits with `cannot fetch cluster info from peer urls`."),
+    }
+    VoterBesideEtcd {
+        waives: "the start of a member that was added to a conversion as a voter",
+        until: "the operator has replaced the member",
+        basis: ("shadow.md", "joins a running cluster of etcd 3.4 to 3.7 as a learner."),
+    }
+    FailedOperation {
+        waives: "a running server or a successful tool, and the removal of temporary files",
+        until: "the process whose file operation has failed is gone",
+        basis: (GUARANTEES, "| A write or sync of the log fails | The member exits. |"),
+    }
+    NoSpaceToStart {
+        waives: "the first start, a repair or an offline tool on a volume without space",
+        until: "the volume has space",
+        basis: ("damage.md", "Its disk needs room for a second copy of the database."),
+    }
+    CopyOnWrite {
+        waives: "a running server on a full volume that copies on write",
+        until: "the volume has space",
+        basis: (GUARANTEES, "On a copy-on-write file system, the member may exit instead."),
+    }
+    Wiped {
+        waives: "a running server",
+        until: "the operator has replaced the member",
+        basis: (GUARANTEES, "Each exits with `has already been bootstrapped` when it meets a peer that knows it"),
+    }
+    BeyondRepair {
+        waives: "a running server, after the loss of a file of its log or after damage in a conversion",
+        until: "the operator has replaced the member",
+        basis: (REPAIRS, "A member also exits, with the advice to replace or salvage it, in these cases:"),
+    }
+    DamagedAlone {
+        waives: "a running server that is damaged, and may know of no other voter",
+        until: "the operator has replaced or recovered the member",
+        basis: (GUARANTEES, "otherwise it exits and names the file and `cairnctl salvage`."),
+    }
+    FrozenAtStop {
+        waives: "the exit after SIGTERM",
+        until: "the process is neither paused nor blocked by its disk",
+        basis: (GUARANTEES, "A frozen process or a dead host cannot react."),
+    }
+
+    // Recoveries and tools.
+    UnfitRemains {
+        waives: "the success of a tool on a member that is damaged, or has not served as a voter",
+        until: "the operator has tried a salvage, and then a restore",
+        basis: ("refusals.md", "Use another member, or run `cairnctl salvage`."),
+    }
+    MissingVoters {
+        waives: "the keys that were acknowledged after the survivors were last known to have synced everything",
+        until: "the new cluster has started",
+        basis: ("snapshots.md", "so they may have acknowledged writes that no survivor has."),
+    }
+    UnflushedKeys {
+        waives: "the keys that only a log has, if that log is damaged or left behind",
+        until: "the new cluster has started",
+        basis: ("snapshots.md", "The database of a running or killed member may lack the last ten seconds of writes."),
+    }
+    DamagedBlocks {
+        waives: "30 keys for each damaged block of the database, and the v2 store",
+        until: "the new cluster has started",
+        basis: ("damage.md", "creates a member of a new cluster from the readable part of a data directory"),
+    }
+    DestroyedRemains {
+        waives: "the keys of a member whose database is lost or outdated, or is damaged along with its log",
+        until: "the new cluster has started",
+        basis: (REPAIRS, "Only the numbers of lost entries are known, so the findings cannot list their keys."),
+    }
+
+    // Faults that are left out.
+    WipedQuorum {
+        waives: "a wipe that no peer could recognise, and requests to a wiped founder",
+        until: "all members have joined, and no other member is wiped",
+        basis: WIPED_QUORUM,
+    }
+    EndRecord {
+        waives: "the loss of both a log's batches and their record",
+        until: "the damaged file is replaced",
+        basis: (GUARANTEES, "A disk that loses both the last synced batches of the log and"),
+    }
+    OtherProgram {
+        waives: "damage, power losses, full and failing disks, and the rules for locks and alarms",
+        until: "the member runs this release",
+        basis: OTHER_PROGRAM,
+    }
+
+    // Faults of etcd.
+    EtcdExit {
+        waives: "a running server",
+        until: "the service manager has restarted etcd",
+        basis: OTHER_PROGRAM,
+    }
+    EtcdHungDisk {
+        waives: "service while a disk of etcd hangs",
+        until: "the audit has ended the fault",
+        basis: OTHER_PROGRAM,
+    }
+    EtcdCongestion {
+        waives: "the bound for service while all members run etcd",
+        until: "ten more minutes have passed",
+        basis: OTHER_PROGRAM,
+    }
+    EtcdSilentConnection {
+        waives: "a silenced connection between two members of etcd, or under a snapshot of etcd",
+        until: "the snapshot has hung for ten seconds",
+        basis: OTHER_PROGRAM,
+    }
+    EtcdStaleRead {
+        waives: "the check of a read",
+        until: "a second has passed since the election of etcd's only voter",
+        basis: OTHER_PROGRAM,
+    }
+    EtcdWriteOverQuota {
+        waives: "that a write which is refused with NOSPACE has no effect",
+        until: "the request cannot reach a member of etcd",
+        basis: OTHER_PROGRAM,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::Excuse;
+
+    #[test]
+    fn the_manual_has_the_sentence_behind_each_excuse() {
+        let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
+        for excuse in Excuse::ALL {
+            let (page, sentence) = excuse.row().basis;
+            let text = std::fs::read_to_string(manual.join(page)).unwrap();
+            let text = Vec::from_iter(text.split_whitespace()).join(" ");
+            assert!(text.contains(sentence), "{excuse:?}: {page} does not say {sentence:?}");
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! The verdicts that only whole servers need. `cairn_sim::judge` computes the promised service for both simulations.
+//!
+//! **Invariant:** only the injected faults, the operator's actions and the state of the machines can excuse a failure. A
+//! message of the product can add a demand, but never removes one. Every exception is an [`Excuse`].
+
+mod excuses;
+pub(crate) mod exits;
+pub(crate) mod losses;
+pub(crate) mod partitions;
+
+pub(crate) use self::excuses::Excuse;

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 /// The name and the password of the administrator.
 pub const ROOT: &str = "root";
+/// The only bucket of the S3 server, which is `cairn-guest bucket ADDRESS`.
+pub const BUCKET: &str = "backups";
 
 /// Selects a pool of connections. Calls with equal routes share one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

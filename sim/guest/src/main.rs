@@ -1,5 +1,6 @@
-//! The simulation's own programs on a simulated machine: the launcher of every process, and the client.
+//! The simulation's own programs on a simulated machine: the launcher of every process, the client, and an S3 server.
 
+mod bucket;
 mod client;
 mod convert;
 mod go;
@@ -15,6 +16,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         [command] if command == "client" => {
             tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(client::serve())
         }
+        [command, address] if command == "bucket" => tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?
+            .block_on(bucket::serve(address)),
         _ => Err("only `cargo servers` starts this program".into()),
     }
 }

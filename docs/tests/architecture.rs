@@ -59,8 +59,9 @@ const USES: &[(&str, &[&str])] = &[
     ("sim", &["archive", "checkers", "core"]),
     ("sim/bugs", &[]),
     ("sim/checkers", &[]),
-    ("sim/guest", &["client", "core"]),
-    ("sim/machine", &["core", "sim"]),
+    ("sim/guest", &["client", "core", "launcher"]),
+    ("sim/launcher", &[]),
+    ("sim/machine", &["core", "launcher", "sim"]),
     ("sim/servers", &["checkers", "core", "guest", "harness", "machine", "sim"]),
 ];
 

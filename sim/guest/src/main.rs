@@ -4,15 +4,13 @@ mod bucket;
 mod client;
 mod convert;
 mod go;
-#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
-mod launch;
 
 use std::error::Error;
 
 fn main() -> Result<(), Box<dyn Error>> {
+    #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+    cairn_launcher::launch_if_asked();
     match &std::env::args().skip(1).collect::<Vec<_>>()[..] {
-        #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
-        [command, program, args @ ..] if command == "launch" => launch::launch(program.as_ref(), args),
         [command] if command == "client" => {
             tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(client::serve())
         }

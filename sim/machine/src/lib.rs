@@ -4,19 +4,25 @@
 //! from one call to the next. Each [`Machine`] is a madsim node, and each of its threads is a task of that node. Its TCP
 //! segments travel through madsim's network, and its files are on a [`Volume`].
 //!
-//! **Invariant:** the host's kernel gives a program only memory, threads, signal handlers and shared libraries. No socket
-//! reaches the host, and no file but a coverage profile is written there.
+//! **Invariant:** the host's kernel gives a program only memory, threads, signal handlers and mappings of files. A program
+//! holds no descriptor of the host. No socket reaches the host, and no file but a coverage profile is written there.
 
 #![cfg(all(madsim, target_os = "linux", target_arch = "x86_64"))]
 
+mod host;
 mod kernel;
+mod launch;
 mod machine;
+mod memory;
+mod names;
 mod program;
 mod tcp;
 mod tracee;
 mod vdso;
 mod volume;
 pub mod world;
+
+pub use cairn_launcher::launch_if_asked;
 
 pub use self::kernel::{Conditions, FileOperation, Trigger};
 pub use self::machine::{Finished, Machine, Process};

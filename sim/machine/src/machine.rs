@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_core::rng::Rng;
@@ -11,7 +12,9 @@ use futures::channel::mpsc::{self, UnboundedReceiver};
 use madsim::net::{Endpoint, NetSim};
 use madsim::runtime::Handle;
 use madsim::task::NodeId;
+use nix::sys::signal::Signal;
 
+use crate::host::HostFiles;
 use crate::kernel::{Conditions, Kernel, Packet, Trigger};
 use crate::program::{Exit, Output, Program};
 use crate::tcp::Connection;
@@ -81,6 +84,15 @@ impl Machine {
         access(&mut self.kernel().volume)
     }
 
+    /// Lets programs read the host's files wherever the volume has no such path, and starts them in `working_directory`.
+    ///
+    /// New files go to the volume, and a change of a host's file fails with EROFS. The host's `/proc`, `/sys` and `/dev` stay
+    /// hidden, and so do the entries of `/tmp` that neither the working directory nor a [`Program`] names.
+    pub fn show_host_files(&self, working_directory: &Path) {
+        let directory = working_directory.canonicalize().unwrap_or_else(|_| working_directory.to_owned());
+        self.kernel().host = Some(HostFiles::new(directory.to_string_lossy().into_owned()));
+    }
+
     /// Reads or changes the conditions.
     pub fn conditions<T>(&self, access: impl FnOnce(&mut Conditions) -> T) -> T {
         let mut kernel = self.kernel();
@@ -147,19 +159,25 @@ impl Machine {
                 }
             });
         }
+        let machine = self.clone();
         madsim::task::spawn(async move {
             loop {
                 world::sleep(TCP_TICK).await;
-                self.kernel().tick();
+                machine.kernel().tick();
             }
         });
         while let Some(packet) = packets.next().await {
+            // No fault of the network affects the connections within a machine.
+            if packet.to.ip().is_loopback() || *packet.to.ip() == self.address {
+                self.kernel().receive(packet);
+                continue;
+            }
             let (endpoint, to) = (endpoint.clone(), (*packet.to.ip(), PORT).into());
             madsim::task::spawn(async move { endpoint.send_to_raw(to, 0, Box::new(packet)).await });
         }
     }
 
-    /// Starts a program, and boots the machine if necessary.
+    /// Starts a program, and boots the machine if necessary. A failure is reported as [`Exit::NotStarted`].
     pub fn spawn(&self, program: Program) -> (Process, UnboundedReceiver<Output>) {
         self.power_on();
         let (sender, output) = mpsc::unbounded();
@@ -195,7 +213,7 @@ impl Process {
 
     /// Sends SIGTERM.
     pub fn terminate(&self) {
-        self.machine.kernel().terminate(self.id);
+        self.machine.kernel().send_signal(self.id, None, Signal::SIGTERM);
     }
 
     /// Kills the process after this many more operations of a kind. `None` cancels that.

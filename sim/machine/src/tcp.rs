@@ -13,6 +13,10 @@ const TIMEOUT: u64 = 200 * MS;
 const TIMEOUT_MAX: u64 = 120 * SECOND;
 /// A connection fails after this time without an acknowledgement.
 const ACK_TIMEOUT: u64 = 900 * SECOND;
+/// An attempt to connect fails after this time.
+const CONNECT_TIMEOUT: u64 = 127 * SECOND;
+/// A closed socket waits this long for the end of its peer's stream.
+const FIN_TIMEOUT: u64 = 60 * SECOND;
 /// A reader announces free space in steps of this size. It must be smaller than any window.
 const UPDATE_BYTES: u64 = 2048;
 
@@ -39,13 +43,19 @@ pub(crate) enum Segment {
 #[derive(Debug, Default)]
 pub(crate) struct Connection {
     pub(crate) outbox: Vec<Segment>,
+    /// The error that no call has reported yet.
     pub(crate) error: Option<Errno>,
     /// The idle time before a probe.
     pub(crate) keep_alive: Option<u64>,
-    /// Whether the peer has ended its stream.
-    pub(crate) has_ended: bool,
     /// Whether all segments that this end sends are lost.
     pub(crate) is_silenced: bool,
+    /// Whether a reset or a timeout has ended the connection.
+    pub(crate) is_broken: bool,
+    /// Whether the program has shut down its reading side.
+    pub(crate) is_deaf: bool,
+    /// Whether the peer has ended its stream.
+    has_ended: bool,
+    /// Whether the program has ended its stream.
     is_shut_down: bool,
     /// Whether the last write found the window full.
     is_blocked: bool,
@@ -69,16 +79,30 @@ impl Connection {
         self.queue(now, Data::Syn);
     }
 
-    fn is_connecting(&self) -> bool {
-        self.unacked.front() == Some(&Data::Syn)
+    pub(crate) fn is_connecting(&self) -> bool {
+        !self.is_broken && self.unacked.front() == Some(&Data::Syn)
     }
 
-    pub(crate) fn has_unread(&self) -> bool {
-        !self.unread.is_empty()
+    pub(crate) fn unread_len(&self) -> usize {
+        self.unread.len()
     }
 
-    pub(crate) fn is_flushed(&self) -> bool {
-        self.unacked.is_empty()
+    pub(crate) fn is_read_over(&self) -> bool {
+        self.is_broken || self.has_ended || self.is_deaf
+    }
+
+    pub(crate) fn is_write_over(&self) -> bool {
+        self.is_broken || self.is_shut_down
+    }
+
+    /// Returns whether no data can travel in either direction.
+    pub(crate) fn is_finished(&self) -> bool {
+        self.is_broken || self.has_ended && self.is_shut_down
+    }
+
+    /// Returns whether a closed socket has nothing more to send or to wait for.
+    pub(crate) fn is_settled(&self, now: u64) -> bool {
+        self.unacked.is_empty() && (self.has_ended || now >= self.active_at + FIN_TIMEOUT)
     }
 
     /// Returns the number of bytes that a write would accept.
@@ -94,8 +118,8 @@ impl Connection {
         window: u64,
         segment_bytes: usize,
     ) -> Result<u64, Errno> {
-        if self.error.is_some() || self.is_shut_down {
-            return Err(Errno::EPIPE);
+        if self.is_write_over() {
+            return Err(self.error.take().unwrap_or(Errno::EPIPE));
         }
         let len = self.room(window).min(bytes.len() as u64);
         self.is_blocked = len < bytes.len() as u64;
@@ -109,7 +133,12 @@ impl Connection {
 
     pub(crate) fn read(&mut self, len: u64, peek: bool) -> Result<Vec<u8>, Errno> {
         if self.unread.is_empty() && !self.has_ended {
-            return Err(self.error.unwrap_or(Errno::EAGAIN));
+            if let Some(error) = self.error.take() {
+                return Err(error);
+            }
+            if !self.is_read_over() {
+                return Err(Errno::EAGAIN);
+            }
         }
         let mut bytes = Vec::new();
         for part in <[&[u8]; 2]>::from(self.unread.as_slices()) {
@@ -119,7 +148,7 @@ impl Connection {
             self.unread.drain(..bytes.len());
             self.consumed += bytes.len() as u64;
         }
-        if self.consumed >= self.announced + UPDATE_BYTES && self.error.is_none() {
+        if self.consumed >= self.announced + UPDATE_BYTES && !self.is_broken && !self.has_ended {
             self.send(None);
         }
         Ok(bytes)
@@ -127,16 +156,35 @@ impl Connection {
 
     pub(crate) fn shut_down(&mut self, now: u64) {
         if self.is_connecting() {
-            self.error = Some(Errno::ECONNABORTED);
-        } else if !std::mem::replace(&mut self.is_shut_down, true) && self.error.is_none() {
+            self.fail(Errno::ECONNRESET);
+        } else if !self.is_write_over() {
+            self.is_shut_down = true;
             self.queue(now, Data::Fin);
         }
     }
 
     pub(crate) fn reset(&mut self) {
-        if self.error.is_none() {
-            self.error = Some(Errno::ECONNRESET);
+        if !self.is_broken {
+            self.fail(Errno::ECONNRESET);
             self.outbox.push(Segment::Reset);
+        }
+    }
+
+    fn fail(&mut self, error: Errno) {
+        self.is_broken = true;
+        self.error = Some(error);
+    }
+
+    fn receive_reset(&mut self) {
+        if self.is_connecting() {
+            self.fail(Errno::ECONNREFUSED);
+        } else if !self.has_ended {
+            self.fail(Errno::ECONNRESET);
+        } else if !self.is_shut_down {
+            self.fail(Errno::EPIPE);
+        } else {
+            // Both streams have ended, so the peer may have forgotten the connection.
+            self.is_broken = true;
         }
     }
 
@@ -144,7 +192,7 @@ impl Connection {
     pub(crate) fn receive(&mut self, now: u64, segment: Segment, window: u64) -> bool {
         let before = (self.is_connecting(), self.is_blocked, self.unread.len(), self.has_ended);
         let Segment::Normal { data, ack, consumed } = segment else {
-            self.error = Some(if self.is_connecting() { Errno::ECONNREFUSED } else { Errno::ECONNRESET });
+            self.receive_reset();
             return true;
         };
         // Such a segment belongs to an earlier connection between the same ports.
@@ -180,8 +228,8 @@ impl Connection {
             if idle_max.is_some_and(|idle| now >= self.active_at + idle) {
                 self.queue(now, Data::Bytes(Bytes::new()));
             }
-        } else if now >= self.active_at + ACK_TIMEOUT {
-            self.error = Some(Errno::ETIMEDOUT);
+        } else if now >= self.active_at + if self.is_connecting() { CONNECT_TIMEOUT } else { ACK_TIMEOUT } {
+            self.fail(Errno::ETIMEDOUT);
         } else if now >= self.retransmit_at {
             self.timeout = TIMEOUT_MAX.min(2 * self.timeout);
             self.retransmit_at = now + self.timeout;

@@ -1,36 +1,29 @@
-//! Controls a process of the host through ptrace. The seccomp filter of `cairn-guest launch` stops it at each system call.
+//! Controls a process of the host through ptrace. The launcher's seccomp filter stops it at each system call.
 //!
 //! **Invariant:** all threads are stopped between two calls of this module.
 
+use std::cell::Cell;
 use std::fs::File;
-use std::io::{IoSlice, IoSliceMut};
+use std::io;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt as _;
-use std::process::{Command, Stdio};
 
 use cairn_core::rng::Rng;
 use nix::errno::Errno;
 use nix::libc::{self, user_regs_struct as Registers};
-use nix::sys::ptrace::{self, Options};
+use nix::sys::ptrace;
 use nix::sys::signal::{Signal, kill};
-use nix::sys::uio::{RemoteIoVec, process_vm_readv, process_vm_writev};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
-use crate::program::Program;
+use crate::launch::launch;
+use crate::memory::Memory;
+use crate::program::{BUSY_SECONDS_MAX, Exit, Program};
 use crate::vdso;
 
 const STOPPED: &str = "only the simulator resumes or kills a traced thread";
-const PAGE: u64 = 4096;
-
-/// Variables that keep libraries from bypassing the system calls, or from making needless ones.
-const ENVIRONMENT: [(&str, &str); 4] = [
-    // Hides the instruction RDRAND from AWS-LC.
-    ("OPENSSL_ia32cap", "~0x4000000000000000:~0"),
-    ("_RJEM_MALLOC_CONF", "background_thread:false,dirty_decay_ms:-1"),
-    // With more, a thread of Go may spin without a call until another thread has run.
-    ("GOMAXPROCS", "1"),
-    ("GODEBUG", "asyncpreemptoff=1"),
-];
+/// The length of the instruction SYSCALL.
+const SYSCALL_BYTES: u64 = 2;
 
 /// A process of the host. Dropping it kills the process.
 #[derive(Debug)]
@@ -45,14 +38,26 @@ pub(crate) struct Tracee {
     /// The processor's time stamp counter. Its steps come from the seed.
     cycles: u64,
     rng: Rng,
+    /// The last fault, such as SIGSEGV, that the program's own handler got.
+    pub(crate) handled_fault: Option<Signal>,
 }
 
 /// Why a thread has stopped.
 pub(crate) enum Stop {
     Call(Box<Call>),
     Cloned(Pid),
+    /// The thread has ended.
     Exited,
-    Crashed(Signal),
+    /// The whole process must end.
+    Failed(Exit),
+}
+
+/// What a thread does with a signal.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Disposition {
+    pub(crate) is_blocked: bool,
+    pub(crate) is_ignored: bool,
+    pub(crate) is_caught: bool,
 }
 
 /// A system call at which a thread has stopped.
@@ -60,38 +65,79 @@ pub(crate) enum Stop {
 pub(crate) struct Call {
     thread: Pid,
     registers: Registers,
+    /// Whether the host has performed another call in place of this one.
+    is_substituted: Cell<bool>,
 }
 
 impl Tracee {
-    /// Starts a program, and stops it before its first instruction.
-    pub(crate) fn launch(program: &Program, mut rng: Rng) -> Self {
-        let mut command = Command::new(&program.launcher);
-        command.arg("launch").arg(&program.path).args(&program.args);
-        command.env_clear().envs(ENVIRONMENT).envs(program.env.iter().cloned());
-        let id = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().map(|child| child.id());
-        let pid = Pid::from_raw(
-            id.unwrap_or_else(|error| panic!("{}: {error}", program.launcher.display())) as i32
-        );
-        let options =
-            Options::PTRACE_O_TRACESECCOMP | Options::PTRACE_O_TRACECLONE | Options::PTRACE_O_TRACEEXEC;
-        while !matches!(wait(pid), WaitStatus::PtraceEvent(_, _, libc::PTRACE_EVENT_EXEC)) {
-            let resumed = ptrace::setoptions(pid, options | Options::PTRACE_O_EXITKILL)
-                .and_then(|()| ptrace::cont(pid, None));
-            assert!(resumed.is_ok(), "cannot start {} under ptrace", program.path.display());
-        }
-        let memory = File::options().write(true).open(format!("/proc/{pid}/mem")).expect("/proc is mounted");
-        let vector = std::fs::read(format!("/proc/{pid}/auxv")).expect("/proc is mounted");
+    /// Starts a program under the name `name`, and stops it before its first instruction.
+    pub(crate) fn launch(program: &Program, name: &str, rng: Rng) -> Result<Self, String> {
+        let pid = launch(program, name)?;
+        let describe = |error| format!("cannot change the new process through /proc/{pid}: {error}");
+        let memory = File::options().write(true).open(format!("/proc/{pid}/mem"));
+        let memory = memory.inspect_err(|_| end(pid, &[pid])).map_err(describe)?;
+        let threads = vec![pid];
+        let mut tracee =
+            Self { pid, threads, memory, vdso: 0, clocks: [0; 2], cycles: 0, rng, handled_fault: None };
+        tracee.replace_clocks_and_entropy().map_err(describe)?;
+        Ok(tracee)
+    }
+
+    fn replace_clocks_and_entropy(&mut self) -> io::Result<()> {
+        let vector = self.auxiliary_vector()?;
         let find = |kind: u64| {
-            let mut entries = vector.as_chunks::<8>().0.chunks(2);
-            u64::from_le_bytes(
-                entries.find(|entry| entry[0] == kind.to_le_bytes()).expect("Linux provides it")[1],
-            )
+            let entry = vector.as_chunks::<8>().0.chunks(2).find(|entry| entry[0] == kind.to_le_bytes());
+            entry.map(|entry| u64::from_le_bytes(entry[1])).ok_or(io::Error::other("the kernel has no vDSO"))
         };
-        let vdso = find(libc::AT_SYSINFO_EHDR);
-        // No program here reads this copy of its path.
-        memory.write_all_at(&vdso::image(find(libc::AT_EXECFN)), vdso).expect("a tracer may change the vDSO");
-        Memory(pid).write_words(find(libc::AT_RANDOM), &[rng.next_u64(), rng.next_u64()]).expect(STOPPED);
-        Self { pid, threads: vec![pid], memory, vdso, clocks: [0; 2], cycles: 0, rng }
+        let memory = Memory(self.pid);
+        self.vdso = find(libc::AT_SYSINFO_EHDR)?;
+        // The program's path is followed by the last word of the stack, which nothing uses.
+        let path = find(libc::AT_EXECFN)?;
+        let counter = path + memory.string(path)?.len() as u64 + 1;
+        self.memory.write_all_at(&vdso::image(counter), self.vdso)?;
+        Ok(memory.write_words(find(libc::AT_RANDOM)?, &[self.rng.next_u64(), self.rng.next_u64()])?)
+    }
+
+    pub(crate) fn auxiliary_vector(&self) -> io::Result<Vec<u8>> {
+        std::fs::read(format!("/proc/{}/auxv", self.pid))
+    }
+
+    /// Returns the path of the running executable. For a script, it is the interpreter.
+    pub(crate) fn executable(&self) -> String {
+        let path = std::fs::read_link(format!("/proc/{}/exe", self.pid)).expect(STOPPED);
+        path.to_string_lossy().into_owned()
+    }
+
+    pub(crate) fn disposition(&self, thread: Pid, signal: Signal) -> Disposition {
+        let status = std::fs::read(format!("/proc/{}/task/{thread}/status", self.pid)).expect(STOPPED);
+        let status = String::from_utf8_lossy(&status);
+        let is_in = |set: &str| {
+            let digits = status.lines().find_map(|line| line.strip_prefix(set));
+            let mask = digits.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok());
+            mask.expect("Linux lists the set") >> (signal as i32 - 1) & 1 == 1
+        };
+        Disposition {
+            is_blocked: is_in("SigBlk:"),
+            is_ignored: is_in("SigIgn:"),
+            is_caught: is_in("SigCgt:"),
+        }
+    }
+
+    /// Performs a call of `mmap` on a file that the simulator has open. The process has the file open only meanwhile.
+    pub(crate) fn map(&self, call: &Call, file: &File, is_shared: bool) -> Result<u64, Errno> {
+        let path = format!("/proc/{}/fd/{}\0", std::process::id(), file.as_raw_fd());
+        let path_address = self.vdso + vdso::SCRATCH;
+        self.memory.write_all_at(path.as_bytes(), path_address).expect(STOPPED);
+        let [address, len, protection, mut flags, _, offset] = call.args();
+        let mut access = libc::O_RDWR;
+        if !is_shared {
+            access = libc::O_RDONLY;
+            flags = flags & !(libc::MAP_TYPE as u64) | libc::MAP_PRIVATE as u64;
+        }
+        let descriptor = call.substitute(libc::SYS_open, [path_address, access as u64, 0, 0, 0, 0])?;
+        let result = call.substitute(libc::SYS_mmap, [address, len, protection, flags, descriptor, offset]);
+        call.substitute(libc::SYS_close, [descriptor, 0, 0, 0, 0, 0])?;
+        result
     }
 
     pub(crate) fn set_clocks(&mut self, monotonic: u64, wall_offset: u64) {
@@ -105,14 +151,17 @@ impl Tracee {
 
     /// Runs a thread until it stops again. The host performs the thread's call, unless that call was finished.
     pub(crate) fn resume(&mut self, thread: Pid) -> Stop {
-        let mut signal = None;
+        let mut delivered = None;
+        let mut busy_seconds = 0;
         loop {
-            ptrace::cont(thread, signal.take()).expect(STOPPED);
+            ptrace::cont(thread, delivered.take()).expect(STOPPED);
             match wait(thread) {
                 WaitStatus::PtraceEvent(_, _, libc::PTRACE_EVENT_SECCOMP) => {
+                    let registers = ptrace::getregs(thread).expect(STOPPED);
                     return Stop::Call(Box::new(Call {
                         thread,
-                        registers: ptrace::getregs(thread).expect(STOPPED),
+                        registers,
+                        is_substituted: Cell::new(false),
                     }));
                 }
                 WaitStatus::PtraceEvent(_, _, libc::PTRACE_EVENT_CLONE) => {
@@ -125,14 +174,29 @@ impl Tracee {
                     self.threads.retain(|other| *other != thread);
                     return Stop::Exited;
                 }
-                WaitStatus::Stopped(_, Signal::SIGTERM) => signal = Some(Signal::SIGTERM),
-                // The terminal sends these signals to the whole process group.
-                WaitStatus::Stopped(
-                    _,
-                    Signal::SIGWINCH | Signal::SIGTSTP | Signal::SIGSTOP | Signal::SIGCONT,
-                ) => {}
                 WaitStatus::Stopped(_, Signal::SIGSEGV) if self.emulate_time_stamp(thread) => {}
-                WaitStatus::Stopped(_, signal) => return Stop::Crashed(signal),
+                WaitStatus::Stopped(_, signal) => {
+                    let origin = ptrace::getsiginfo(thread).expect(STOPPED).si_code;
+                    match signal {
+                        Signal::SIGXCPU if origin == libc::SI_KERNEL => busy_seconds += 1,
+                        // A signal from another process of the host is no part of the simulation.
+                        _ if origin == libc::SI_USER => {}
+                        Signal::SIGSYS if origin != libc::SI_TKILL => {
+                            return Stop::Failed(Exit::Unsupported("a 32-bit system call".to_owned()));
+                        }
+                        _ if !self.disposition(thread, signal).is_caught => {
+                            return Stop::Failed(Exit::by_signal(signal));
+                        }
+                        _ if origin == libc::SI_TKILL => delivered = Some(signal),
+                        _ => {
+                            self.handled_fault = Some(signal);
+                            delivered = Some(signal);
+                        }
+                    }
+                    if busy_seconds > BUSY_SECONDS_MAX {
+                        return Stop::Failed(Exit::by_signal(Signal::SIGXCPU));
+                    }
+                }
                 status => panic!("{STOPPED}: {status:?}"),
             }
         }
@@ -154,11 +218,15 @@ impl Tracee {
 
 impl Drop for Tracee {
     fn drop(&mut self) {
-        let _ = kill(self.pid, Signal::SIGKILL);
-        // The main thread's end is reported only after that of all others.
-        for thread in self.threads.iter().rev() {
-            let _ = waitpid(*thread, Some(WaitPidFlag::__WALL));
-        }
+        end(self.pid, &self.threads);
+    }
+}
+
+fn end(process: Pid, threads: &[Pid]) {
+    let _ = kill(process, Signal::SIGKILL);
+    // The main thread's end is reported only after that of all others.
+    for thread in threads.iter().rev() {
+        let _ = waitpid(*thread, Some(WaitPidFlag::__WALL));
     }
 }
 
@@ -185,84 +253,40 @@ impl Call {
         ptrace::setregs(self.thread, Registers { orig_rax: u64::MAX, rax, ..self.registers }).expect(STOPPED);
     }
 
-    /// Lets the host perform another call in the thread. This call must still be finished.
-    pub(crate) fn substitute(&self, number: i64, [rdi, rsi, rdx, r10, r8, r9]: [u64; 6]) {
-        let registers = Registers { orig_rax: number as u64, rdi, rsi, rdx, r10, r8, r9, ..self.registers };
-        ptrace::setregs(self.thread, registers)
-            .and_then(|()| ptrace::syscall(self.thread, None))
-            .expect(STOPPED);
-        wait(self.thread);
+    /// Makes the thread repeat the call, and keeps this attempt from the host.
+    pub(crate) fn restart(&self) {
+        let rip = self.registers.rip - SYSCALL_BYTES;
+        let registers = Registers { orig_rax: u64::MAX, rax: self.registers.orig_rax, rip, ..self.registers };
+        ptrace::setregs(self.thread, registers).expect(STOPPED);
     }
 
-    /// Makes the thread run its handler of SIGTERM, and then repeat the call.
-    pub(crate) fn interrupt(mut self) {
-        self.substitute(libc::SYS_tkill, [self.thread.as_raw() as u64, libc::SIGTERM as u64, 0, 0, 0, 0]);
-        self.registers.rip -= 2;
-        self.finish(self.registers.orig_rax);
-    }
-}
-
-/// The address space of a thread.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Memory(Pid);
-
-impl Memory {
-    pub(crate) fn read(self, address: u64, len: u64) -> Result<Vec<u8>, Errno> {
-        self.read_parts(&[RemoteIoVec { base: address as usize, len: len as usize }])
-    }
-
-    /// Reads the bytes of an array of `iovec`s.
-    pub(crate) fn gather(self, address: u64, count: u64) -> Result<Vec<u8>, Errno> {
-        let part = |words: &[[u8; 8]]| RemoteIoVec {
-            base: usize::from_le_bytes(words[0]),
-            len: usize::from_le_bytes(words[1]),
-        };
-        self.read_parts(
-            &self.read(address, 16 * count)?.as_chunks().0.chunks(2).map(part).collect::<Vec<_>>(),
-        )
-    }
-
-    fn read_parts(self, parts: &[RemoteIoVec]) -> Result<Vec<u8>, Errno> {
-        let mut bytes = vec![0; parts.iter().map(|part| part.len).sum()];
-        let len = process_vm_readv(self.0, &mut [IoSliceMut::new(&mut bytes)], parts)?;
-        if len == bytes.len() { Ok(bytes) } else { Err(Errno::EFAULT) }
-    }
-
-    pub(crate) fn int(self, address: u64) -> Result<i32, Errno> {
-        Ok(i32::from_le_bytes(self.read(address, 4)?.as_chunks().0[0]))
-    }
-
-    pub(crate) fn words<const N: usize>(self, address: u64) -> Result<[u64; N], Errno> {
-        let bytes = self.read(address, 8 * N as u64)?;
-        Ok(std::array::from_fn(|at| u64::from_le_bytes(bytes.as_chunks().0[at])))
-    }
-
-    pub(crate) fn string(self, mut address: u64) -> Result<String, Errno> {
-        let mut bytes = Vec::new();
-        loop {
-            // The next page may not be mapped.
-            let len = (PAGE - address % PAGE).min(256);
-            bytes.extend(self.read(address, len)?);
-            if let Some(end) = bytes.iter().position(|byte| *byte == 0) {
-                return Ok(String::from_utf8_lossy(&bytes[..end]).into_owned());
+    /// Lets the host perform another call in the thread. This call must still be finished or restarted.
+    pub(crate) fn substitute(
+        &self,
+        number: i64,
+        [rdi, rsi, rdx, r10, r8, r9]: [u64; 6],
+    ) -> Result<u64, Errno> {
+        if self.is_substituted.replace(true) {
+            // Only a thread that is entering a call can perform one. SIGXCPU may stop it on the way there.
+            self.restart();
+            ptrace::cont(self.thread, None).expect(STOPPED);
+            while let WaitStatus::Stopped(..) = wait(self.thread) {
+                ptrace::cont(self.thread, None).expect(STOPPED);
             }
-            address += len;
+        }
+        let registers = Registers { orig_rax: number as u64, rdi, rsi, rdx, r10, r8, r9, ..self.registers };
+        ptrace::setregs(self.thread, registers).expect(STOPPED);
+        ptrace::syscall(self.thread, None).expect(STOPPED);
+        wait(self.thread);
+        match ptrace::getregs(self.thread).expect(STOPPED).rax as i64 {
+            error @ -4095..0 => Err(Errno::from_i32(-error as i32)),
+            value => Ok(value as u64),
         }
     }
 
-    /// Reads an array of strings that ends with a null pointer.
-    pub(crate) fn strings(self, address: u64) -> Result<Vec<String>, Errno> {
-        let pointers =
-            (address..).step_by(8).map(|at| self.words(at)).take_while(|pointer| *pointer != Ok([0]));
-        pointers.map(|pointer| self.string(pointer?[0])).collect()
-    }
-
-    pub(crate) fn write(self, address: u64, bytes: &[u8]) -> Result<(), Errno> {
-        let remote = RemoteIoVec { base: address as usize, len: bytes.len() };
-        process_vm_writev(self.0, &[IoSlice::new(bytes)], &[remote]).map(drop)
-    }
-
-    pub(crate) fn write_words(self, address: u64, words: &[u64]) -> Result<(), Errno> {
-        self.write(address, &words.iter().flat_map(|word| word.to_le_bytes()).collect::<Vec<u8>>())
+    /// Makes the thread run its handler of a signal when it continues. This call must still be finished or restarted.
+    pub(crate) fn raise(&self, signal: Signal) {
+        let args = [self.thread.as_raw() as u64, signal as u64, 0, 0, 0, 0];
+        self.substitute(libc::SYS_tkill, args).expect("a thread may signal itself");
     }
 }

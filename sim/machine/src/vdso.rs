@@ -4,6 +4,8 @@
 pub(crate) const MONOTONIC: u64 = 0x800;
 /// The offset of the nanoseconds by which the wall clock is ahead of the monotonic clock.
 pub(crate) const WALL_OFFSET: u64 = 0x808;
+/// The offset of free space, for the arguments of calls that the simulator makes in the process.
+pub(crate) const SCRATCH: u64 = 0x900;
 
 const COUNTER_ADDRESS: u64 = 0x810;
 const DYNAMIC: u64 = 0x100;

@@ -192,6 +192,31 @@ impl Volume {
         self.inodes.get_mut(&id).expect("an inode exists while it is named or open")
     }
 
+    pub(crate) fn is_directory(&self, id: u64) -> bool {
+        self.inodes[&id].is_directory
+    }
+
+    /// Returns the path of a directory. The root's path is empty.
+    pub(crate) fn path_of(&self, directory: u64) -> Result<String, Errno> {
+        if !self.is_directory(directory) {
+            return Err(Errno::ENOTDIR);
+        }
+        if directory == ROOT {
+            return Ok(String::new());
+        }
+        let (parent, name) = self.name_of(directory).ok_or(Errno::ENOENT)?;
+        Ok(format!("{}/{name}", self.path_of(*parent)?))
+    }
+
+    /// Creates a directory that stands for one of the host, and therefore survives a power loss.
+    pub(crate) fn mirror_directory(&mut self, path: &str) -> Result<(), Errno> {
+        let name = self.name(ROOT, path)?;
+        let id = self.add(Inode { is_directory: true, mode: 0o755, ..Inode::default() });
+        self.names.insert(name.clone(), id);
+        self.durable.insert(name, id);
+        Ok(())
+    }
+
     /// Returns the inode of a path, which may be relative to `directory`.
     pub(crate) fn find(&self, directory: u64, path: &str) -> Result<u64, Errno> {
         let start = if path.starts_with('/') { ROOT } else { directory };

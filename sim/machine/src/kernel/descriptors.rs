@@ -1,12 +1,16 @@
 //! The table of descriptors, and the calls that work on any kind of object.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::io::Write as _;
 
 use nix::errno::Errno;
-use nix::libc::{self, O_NONBLOCK};
+use nix::libc::{self, O_ACCMODE, O_CLOEXEC, O_NONBLOCK, O_RDONLY, O_RDWR, O_WRONLY};
 
-use super::{Caller, FIRST_DESCRIPTOR, Kernel, Kind, Object, Outcome, Return, Trigger, Wait};
+use super::{Caller, DESCRIPTORS_MAX, Kernel, Kind, Object, Outcome, Return, Trigger, Wait};
 use crate::world;
+
+/// The flags that `F_SETFL` changes.
+const STATUS_FLAGS: i32 = O_NONBLOCK | libc::O_APPEND;
 
 impl Kernel {
     pub(super) fn add_object(&mut self, kind: Kind, flags: i32) -> u64 {
@@ -17,36 +21,56 @@ impl Kernel {
 
     /// Creates an object, and returns its descriptor.
     pub(super) fn open_object(&mut self, caller: Caller, kind: Kind, flags: i32) -> u64 {
-        let id = self.add_object(kind, flags);
-        self.attach(caller, id)
+        let id = self.add_object(kind, flags & (O_ACCMODE | STATUS_FLAGS));
+        self.attach(caller.process, id, 0, flags)
     }
 
-    /// Gives an object the lowest free descriptor.
-    pub(super) fn attach(&mut self, caller: Caller, id: u64) -> u64 {
-        let used = self.process(caller.process).descriptors.range(FIRST_DESCRIPTOR..).zip(FIRST_DESCRIPTOR..);
-        let descriptor = FIRST_DESCRIPTOR + used.take_while(|((used, _), next)| *used == next).count() as i32;
-        self.attach_at(caller.process, descriptor, id);
-        descriptor as u64
-    }
-
-    pub(super) fn attach_at(&mut self, process: u64, descriptor: i32, id: u64) {
-        self.process(process).descriptors.insert(descriptor, id);
+    /// Gives an object the lowest free descriptor from `lowest` on. Of the flags, only `O_CLOEXEC` counts.
+    pub(super) fn attach(&mut self, process: u64, id: u64, lowest: i32, flags: i32) -> u64 {
         self.object(id).descriptors += 1;
+        let process = self.process(process);
+        let used = process.descriptors.range(lowest..).zip(lowest..);
+        let descriptor = lowest + used.take_while(|((used, _), next)| *used == next).count() as i32;
+        process.descriptors.insert(descriptor, id);
+        if flags & O_CLOEXEC != 0 {
+            process.closed_on_exec.insert(descriptor);
+        }
+        descriptor as u64
     }
 
     /// Returns a descriptor's object.
     pub(super) fn resolve(&self, caller: Caller, descriptor: u64) -> Return {
-        match descriptor as i32 {
-            3..FIRST_DESCRIPTOR => Err(Outcome::Host),
-            descriptor => {
-                Ok(*self.processes[&caller.process].descriptors.get(&descriptor).ok_or(Errno::EBADF)?)
-            }
+        Ok(*self.processes[&caller.process].descriptors.get(&(descriptor as i32)).ok_or(Errno::EBADF)?)
+    }
+
+    pub(super) fn duplicate(&mut self, caller: Caller, descriptor: u64, lowest: i32, flags: i32) -> Return {
+        let id = self.resolve(caller, descriptor)?;
+        if !(0..DESCRIPTORS_MAX).contains(&lowest) {
+            return Err(Errno::EINVAL.into());
         }
+        Ok(self.attach(caller.process, id, lowest, flags))
+    }
+
+    pub(super) fn duplicate_onto(
+        &mut self,
+        caller: Caller,
+        descriptor: u64,
+        target: u64,
+        flags: i32,
+    ) -> Return {
+        self.resolve(caller, descriptor)?;
+        if descriptor as i32 == target as i32 {
+            return Ok(target);
+        }
+        let _ = self.close(caller, target);
+        self.duplicate(caller, descriptor, target as i32, flags)
     }
 
     pub(super) fn close(&mut self, caller: Caller, descriptor: u64) -> Return {
         self.release(self.resolve(caller, descriptor)?);
-        self.process(caller.process).descriptors.remove(&(descriptor as i32));
+        let process = self.process(caller.process);
+        process.descriptors.remove(&(descriptor as i32));
+        process.closed_on_exec.remove(&(descriptor as i32));
         Ok(0)
     }
 
@@ -61,18 +85,30 @@ impl Kernel {
             return self.close_socket(id);
         }
         match self.objects.remove(&id).map(|object| object.kind) {
-            Some(Kind::File(file)) => self.volume.inode(file.inode).opens -= 1,
+            Some(Kind::File(file)) => {
+                self.volume.inode(file.inode).opens -= 1;
+                self.wake(|wait| wait == Wait::Lock);
+            }
             Some(Kind::Pipe { peer: Some(other), .. }) => self.change_pipe(other, |_, peer| *peer = None),
             _ => {}
         }
     }
 
-    pub(super) fn pipe(&mut self, caller: Caller, flags: i32, descriptors: u64) -> Return {
-        let [first, second] = [self.last_id + 2, self.last_id + 1].map(|peer| {
-            let kind = Kind::Pipe { unread: VecDeque::new(), peer: Some(peer) };
-            self.open_object(caller, kind, flags & O_NONBLOCK | libc::O_RDWR)
-        });
+    /// Creates a pipe or a socket pair, whose ends have the given access modes.
+    pub(super) fn pipe(&mut self, caller: Caller, modes: [i32; 2], flags: i32, descriptors: u64) -> Return {
+        let end = |peer| Kind::Pipe { unread: VecDeque::new(), peer: Some(peer) };
+        let flags = flags & (O_NONBLOCK | O_CLOEXEC);
+        let first_id = self.last_id + 1;
+        let first = self.open_object(caller, end(first_id + 1), flags | modes[0]);
+        let second = self.open_object(caller, end(first_id), flags | modes[1]);
         caller.fill(descriptors, &[second << 32 | first])
+    }
+
+    pub(super) fn event_counter(&mut self, caller: Caller, count: u32, flags: i32) -> Return {
+        if flags & libc::EFD_SEMAPHORE != 0 {
+            return Err(Outcome::Unsupported("an eventfd with EFD_SEMAPHORE".to_owned()));
+        }
+        Ok(self.open_object(caller, Kind::Counter(count.into()), flags | O_RDWR))
     }
 
     fn change_pipe(&mut self, id: u64, change: impl FnOnce(&mut VecDeque<u8>, &mut Option<u64>)) {
@@ -90,29 +126,68 @@ impl Kernel {
     }
 
     pub(super) fn fcntl(&mut self, caller: Caller, descriptor: u64, command: i32, argument: u64) -> Return {
-        // The holder of a coverage profile's lock may be stopped, and the host would wait for it forever.
-        if command == libc::F_SETLKW && (descriptor as i32) < FIRST_DESCRIPTOR {
-            return Ok(0);
-        }
         let id = self.resolve(caller, descriptor)?;
-        let flags = &mut self.object(id).flags;
+        let closed_on_exec = &mut self.process(caller.process).closed_on_exec;
         match command {
-            libc::F_DUPFD_CLOEXEC => return Ok(self.attach(caller, id)),
-            libc::F_GETFL => return Ok(*flags as u64),
-            libc::F_SETFL => *flags = *flags & !O_NONBLOCK | argument as i32 & O_NONBLOCK,
-            libc::F_GETFD | libc::F_SETFD | libc::F_OFD_GETLK => {}
-            libc::F_SETLK | libc::F_OFD_SETLK | libc::F_OFD_SETLKW => {
-                let kind = [libc::LOCK_SH, libc::LOCK_EX, libc::LOCK_UN]
-                    [caller.memory.int(argument)? as u16 as usize];
-                return self.lock(caller, descriptor, 1, kind);
+            libc::F_GETFD => return Ok(closed_on_exec.contains(&(descriptor as i32)).into()),
+            libc::F_SETFD if argument as i32 & libc::FD_CLOEXEC == 0 => {
+                closed_on_exec.remove(&(descriptor as i32));
             }
-            other => panic!("fcntl command {other} is not simulated"),
+            libc::F_SETFD => {
+                closed_on_exec.insert(descriptor as i32);
+            }
+            libc::F_DUPFD => return self.duplicate(caller, descriptor, argument as i32, 0),
+            libc::F_DUPFD_CLOEXEC => return self.duplicate(caller, descriptor, argument as i32, O_CLOEXEC),
+            libc::F_GETFL => return Ok(self.object(id).flags as u64),
+            libc::F_SETFL => {
+                let flags = &mut self.object(id).flags;
+                *flags = *flags & !STATUS_FLAGS | argument as i32 & STATUS_FLAGS;
+            }
+            // etcd only tests whether this command exists.
+            libc::F_OFD_GETLK => {}
+            libc::F_SETLK | libc::F_SETLKW | libc::F_OFD_SETLK | libc::F_OFD_SETLKW => {
+                let kinds = [libc::LOCK_SH, libc::LOCK_EX, libc::LOCK_UN];
+                let kind = kinds.get(caller.memory.int(argument)? as u16 as usize).ok_or(Errno::EINVAL)?;
+                let waits = matches!(command, libc::F_SETLKW | libc::F_OFD_SETLKW);
+                return self.lock(caller, descriptor, 1, if waits { *kind } else { kind | libc::LOCK_NB });
+            }
+            other => return Err(Outcome::Unsupported(format!("the fcntl command {other}"))),
         }
         Ok(0)
     }
 
-    pub(super) fn read(&mut self, caller: Caller, descriptor: u64, len: u64, flags: i32) -> Return<Vec<u8>> {
+    pub(super) fn ioctl(&mut self, caller: Caller, descriptor: u64, request: u64, argument: u64) -> Return {
         let id = self.resolve(caller, descriptor)?;
+        match request as _ {
+            libc::FIOCLEX => self.fcntl(caller, descriptor, libc::F_SETFD, libc::FD_CLOEXEC as u64),
+            libc::FIONCLEX => self.fcntl(caller, descriptor, libc::F_SETFD, 0),
+            libc::FIONBIO => {
+                let flag = if caller.memory.int(argument)? == 0 { 0 } else { O_NONBLOCK };
+                let flags = &mut self.object(id).flags;
+                *flags = *flags & !O_NONBLOCK | flag;
+                Ok(0)
+            }
+            libc::FIONREAD => {
+                let len = match &self.object(id).kind {
+                    Kind::Pipe { unread, .. } => unread.len(),
+                    Kind::Socket(socket) => socket.connection.unread_len(),
+                    _ => return Err(Errno::ENOTTY.into()),
+                };
+                caller.copy_out(argument, &(len as u32).to_le_bytes()).and(Ok(0))
+            }
+            _ => Err(Errno::ENOTTY.into()),
+        }
+    }
+
+    /// Returns a descriptor's object, unless it has the access mode `excluded`.
+    pub(super) fn resolve_unless(&self, caller: Caller, descriptor: u64, excluded: i32) -> Return {
+        let id = self.resolve(caller, descriptor)?;
+        if self.objects[&id].flags & O_ACCMODE == excluded { Err(Errno::EBADF.into()) } else { Ok(id) }
+    }
+
+    /// `flags` are those of `recv`.
+    pub(super) fn read(&mut self, caller: Caller, descriptor: u64, len: u64, flags: i32) -> Return<Vec<u8>> {
+        let id = self.resolve_unless(caller, descriptor, O_WRONLY)?;
         let result = match &mut self.object(id).kind {
             Kind::File(file) => {
                 let offset = file.offset;
@@ -120,26 +195,55 @@ impl Kernel {
                 self.file(caller, descriptor)?.offset += bytes.len() as u64;
                 Ok(bytes)
             }
-            Kind::Pipe { unread, peer: Some(_) } if unread.is_empty() => Err(Errno::EAGAIN),
+            Kind::Host(file) => Ok(file.read(len)?),
+            Kind::Pipe { unread, peer: Some(_) } if unread.is_empty() && len > 0 => Err(Errno::EAGAIN),
             Kind::Pipe { unread, .. } => Ok(unread.drain(..unread.len().min(len as usize)).collect()),
             Kind::Counter(0) => Err(Errno::EAGAIN),
+            Kind::Counter(_) if len < 8 => Err(Errno::EINVAL),
             Kind::Counter(count) => Ok(std::mem::take(count).to_le_bytes().to_vec()),
+            Kind::Null => Ok(Vec::new()),
             Kind::Random => Ok(self.random_bytes(len)),
+            Kind::Socket(socket) if socket.remote.is_none() => Err(Errno::ENOTCONN),
             Kind::Socket(_) => {
                 self.with_connection(id, |connection| connection.read(len, flags & libc::MSG_PEEK != 0))
             }
             Kind::Output(_) | Kind::Epoll(_) => Err(Errno::EINVAL),
         };
-        self.wait_if_blocking(id, result)
+        if result == Err(Errno::EAGAIN) && flags & libc::MSG_DONTWAIT == 0 {
+            return Err(self.wait_for(caller, id, libc::SO_RCVTIMEO));
+        }
+        Ok(result?)
     }
 
-    pub(super) fn write(&mut self, caller: Caller, descriptor: u64, bytes: Vec<u8>) -> Return {
-        let (id, len) = (self.resolve(caller, descriptor)?, bytes.len() as u64);
+    /// Reads into an array of `iovec`s.
+    pub(super) fn read_parts(
+        &mut self,
+        caller: Caller,
+        descriptor: u64,
+        parts: u64,
+        count: u64,
+        flags: i32,
+    ) -> Return {
+        let parts = caller.memory.parts(parts, count)?;
+        let bytes = self.read(caller, descriptor, parts.iter().map(|part| part.len as u64).sum(), flags)?;
+        caller.memory.scatter(&parts, &bytes)?;
+        Ok(bytes.len() as u64)
+    }
+
+    /// `flags` are those of `send`.
+    pub(super) fn write(&mut self, caller: Caller, descriptor: u64, bytes: Vec<u8>, flags: i32) -> Return {
+        let id = self.resolve_unless(caller, descriptor, O_RDONLY)?;
+        let len = bytes.len() as u64;
+        // A coverage profile is shared with other runs.
+        if let Kind::Host(profile) = &mut self.object(id).kind {
+            profile.file.write_all(&bytes)?;
+            return Ok(len);
+        }
         world::trace_bytes(&bytes);
-        let Object { kind, flags, .. } = self.object(id);
-        match *kind {
+        let object = self.object(id);
+        match object.kind {
             Kind::File(_) => {
-                let whence = if *flags & libc::O_APPEND == 0 { libc::SEEK_CUR } else { libc::SEEK_END };
+                let whence = if object.flags & libc::O_APPEND == 0 { libc::SEEK_CUR } else { libc::SEEK_END };
                 let offset = self.seek(caller, descriptor, 0, whence)?;
                 let written = self.write_at(caller, descriptor, offset, &bytes)?;
                 self.file(caller, descriptor)?.offset += written;
@@ -148,27 +252,34 @@ impl Kernel {
             Kind::Socket(_) => {
                 self.count(caller, &[Trigger::Send])?;
                 let result = self.send(id, bytes);
-                return self.wait_if_blocking(id, result);
+                if result == Err(Errno::EAGAIN) && flags & libc::MSG_DONTWAIT == 0 {
+                    return Err(self.wait_for(caller, id, libc::SO_SNDTIMEO));
+                }
+                return Ok(result?);
             }
             Kind::Pipe { peer, .. } => {
                 self.change_pipe(peer.ok_or(Errno::EPIPE)?, |unread, _| unread.extend(bytes))
             }
             Kind::Output(event) => drop(self.process(caller.process).output.unbounded_send(event(bytes))),
             Kind::Counter(ref mut count) => {
-                *count += u64::from_le_bytes(*bytes.first_chunk().ok_or(Errno::EINVAL)?);
+                *count = count.saturating_add(u64::from_le_bytes(*bytes.first_chunk().ok_or(Errno::EINVAL)?));
                 self.notify(id);
             }
-            Kind::Random | Kind::Epoll(_) => return Err(Errno::EINVAL.into()),
+            Kind::Null | Kind::Random => {}
+            Kind::Host(_) | Kind::Epoll(_) => return Err(Errno::EINVAL.into()),
         }
         Ok(len)
     }
 
-    pub(super) fn wait_if_blocking<T>(&self, id: u64, result: Result<T, Errno>) -> Return<T> {
-        match result {
-            Err(Errno::EAGAIN) if self.objects[&id].flags & O_NONBLOCK == 0 => {
-                Err(Outcome::Blocked(Wait::Object(id)))
-            }
-            result => Ok(result?),
-        }
+    /// Blocks a call on an object that is not ready. The call fails with EAGAIN if the object has `O_NONBLOCK`, or after
+    /// the timeout in the socket's `option`.
+    pub(super) fn wait_for(&mut self, caller: Caller, id: u64, option: i32) -> Outcome {
+        let object = &self.objects[&id];
+        let timeout = match &object.kind {
+            _ if object.flags & O_NONBLOCK != 0 => Some(0),
+            Kind::Socket(socket) => socket.timeout(option),
+            _ => None,
+        };
+        self.block(caller, Wait::Object(id), timeout).err().unwrap_or(Errno::EAGAIN.into())
     }
 }

@@ -100,10 +100,12 @@ impl Kernel {
             SYS_close => (Close, (a, 0)),
             SYS_fstat | SYS_fstatfs | SYS_getdents64 | SYS_flock | SYS_fchmod => (Inspect, (a, 0)),
             SYS_stat | SYS_lstat | SYS_statfs | SYS_access | SYS_readlink | SYS_chmod => (Inspect, (cwd, a)),
-            SYS_newfstatat | SYS_faccessat | SYS_faccessat2 | SYS_readlinkat => (Inspect, (a, b)),
+            SYS_newfstatat | SYS_fchmodat | SYS_faccessat | SYS_faccessat2 | SYS_readlinkat => {
+                (Inspect, (a, b))
+            }
             SYS_open => (of_open(b), (cwd, a)),
             SYS_openat => (of_open(c), (a, b)),
-            SYS_mkdir | SYS_unlink | SYS_rmdir | SYS_rename => (ChangeName, (cwd, a)),
+            SYS_creat | SYS_link | SYS_mkdir | SYS_unlink | SYS_rmdir | SYS_rename => (ChangeName, (cwd, a)),
             SYS_mkdirat | SYS_unlinkat | SYS_linkat | SYS_renameat | SYS_renameat2 => (ChangeName, (a, b)),
             _ => return None,
         };

@@ -1,4 +1,4 @@
-//! The calls on files and directories. The working directory is the root, and there are no symbolic links.
+//! The calls that open and describe files, and those on the contents of the volume's files.
 
 use std::ops::Range;
 
@@ -6,85 +6,81 @@ use cairn_core::disk::{BLOCK, SECTOR};
 use nix::errno::Errno;
 use nix::libc;
 
-use super::{Caller, Kernel, Kind, OpenFile, Outcome, Return, Trigger};
+use super::paths::{At, Device, Place};
+use super::{
+    Caller, Kernel, Kind, NAME_CHANGE, Object, OpenFile, Outcome, Return, Trigger, Wait, host_files,
+};
 use crate::tracee::Call;
-use crate::volume::{EMPTY, Name, ROOT};
 use crate::world;
 
-/// A directory's descriptor, and the address of a path that may be relative to it. The address 0 is an empty path.
-type At = (u64, u64);
-
-const NAME_CHANGE: &[Trigger] = &[Trigger::Disk, Trigger::Name];
 /// Mapped files lie at multiples of [`MAPPING_BYTES`] above this address, which no allocator uses.
 const MAPPINGS: u64 = 0x2000_0000_0000;
 const MAPPING_BYTES: u64 = 1 << 36;
+/// A longer file would not fit into its mapping.
+const FILE_BYTES_MAX: u64 = MAPPING_BYTES;
 
 impl Kernel {
     pub(super) fn file(&mut self, caller: Caller, descriptor: u64) -> Return<&mut OpenFile> {
         match &mut self.object(self.resolve(caller, descriptor)?).kind {
             Kind::File(file) => Ok(file),
-            _ => Err(Errno::EINVAL.into()),
+            _ => Err(Errno::ESPIPE.into()),
         }
     }
 
     fn writable_inode(&mut self, caller: Caller, descriptor: u64) -> Return {
-        if self.objects[&self.resolve(caller, descriptor)?].flags & libc::O_ACCMODE == libc::O_RDONLY {
-            return Err(Errno::EBADF.into());
-        }
+        self.resolve_unless(caller, descriptor, libc::O_RDONLY)?;
         Ok(self.file(caller, descriptor)?.inode)
     }
 
-    fn path(&mut self, caller: Caller, (directory, path): At) -> Return<(u64, String)> {
-        let start =
-            if directory as i32 == libc::AT_FDCWD { ROOT } else { self.file(caller, directory)?.inode };
-        let path = if path == 0 { String::new() } else { caller.memory.string(path)? };
-        // Without this device, AWS-LC collects entropy from the time stamp counter, which takes seconds here.
-        Ok(if path == "/dev/sysgenid" { (EMPTY, String::new()) } else { (start, path) })
-    }
-
-    pub(super) fn find(&mut self, caller: Caller, at: At) -> Return {
-        let (start, path) = self.path(caller, at)?;
-        Ok(self.volume.find(start, &path)?)
-    }
-
-    pub(super) fn name(&mut self, caller: Caller, at: At) -> Return<Name> {
-        let (start, path) = self.path(caller, at)?;
-        Ok(self.volume.name(start, &path)?)
-    }
-
     pub(super) fn open(&mut self, caller: Caller, at: At, flags: i32, mode: u64) -> Return {
-        let (start, path) = self.path(caller, at)?;
-        let has = |flag: i32| flags & flag == flag;
-        let is_writable = flags & libc::O_ACCMODE != libc::O_RDONLY;
-        let text = |text: String| Kind::Pipe { unread: text.into_bytes().into(), peer: None };
-        let kind = match path.as_str() {
-            _ if path.contains(".so.") && !is_writable || path.ends_with(".profraw") => {
-                return Err(Outcome::Host);
+        if flags & libc::O_TMPFILE == libc::O_TMPFILE {
+            return Err(Errno::EOPNOTSUPP.into());
+        }
+        let text = |text: Vec<u8>| Kind::Pipe { unread: text.into(), peer: None };
+        let kind = match self.locate(caller, at, flags & libc::O_NOFOLLOW == 0)? {
+            Place::Volume(_, path) if self.is_profile(caller, &path) => {
+                return self.open_profile(caller, path, flags);
             }
-            _ if has(libc::O_TMPFILE) => return Err(Errno::EOPNOTSUPP.into()),
-            "/dev/urandom" => Kind::Random,
-            "/proc/sys/kernel/random/boot_id" => text(format!("{:016x}\n", self.boot_id)),
-            "/proc/self/auxv" => return Err(Outcome::Host),
-            _ => {
-                let id = match self.volume.find(start, &path) {
-                    Ok(_) if has(libc::O_CREAT | libc::O_EXCL) => Err(Errno::EEXIST),
-                    Err(Errno::ENOENT) if has(libc::O_CREAT) => {
-                        self.count(caller, NAME_CHANGE)?;
-                        self.volume.create(self.volume.name(start, &path)?, false, mode)
-                    }
-                    found => found,
-                }?;
-                match self.volume.inode(id).is_directory {
-                    true if is_writable => return Err(Errno::EISDIR.into()),
-                    false if has(libc::O_DIRECTORY) => return Err(Errno::ENOTDIR.into()),
-                    false if has(libc::O_TRUNC) => self.volume.truncate(id, 0),
-                    _ => {}
-                }
-                self.volume.inode(id).opens += 1;
-                Kind::File(OpenFile { inode: id, ..OpenFile::default() })
+            Place::Volume(_, path) if self.is_library(&path, flags) => {
+                return self.open_host_file(caller, path, flags);
             }
+            Place::Volume(start, path) => {
+                let inode = self.open_inode(caller, start, &path, flags, mode)?;
+                Kind::File(OpenFile { inode, ..OpenFile::default() })
+            }
+            Place::Host(path) => return self.open_host_file(caller, path, flags),
+            Place::Device(Device::Null) => Kind::Null,
+            Place::Device(Device::Random) => Kind::Random,
+            Place::Device(Device::Standard(descriptor)) => {
+                return self.duplicate(caller, descriptor, 0, flags);
+            }
+            Place::Device(Device::BootId) => text(format!("{:016x}\n", self.boot_id).into_bytes()),
+            Place::Device(Device::AuxiliaryVector) => {
+                text(self.process(caller.process).tracee.auxiliary_vector()?)
+            }
+            Place::Object(_) => return Err(Errno::ENOENT.into()),
         };
         Ok(self.open_object(caller, kind, flags))
+    }
+
+    fn open_inode(&mut self, caller: Caller, start: u64, path: &str, flags: i32, mode: u64) -> Return {
+        let has = |flag: i32| flags & flag == flag;
+        let id = match self.volume.find(start, path) {
+            Ok(_) if has(libc::O_CREAT | libc::O_EXCL) => Err(Errno::EEXIST),
+            Err(Errno::ENOENT) if has(libc::O_CREAT) => {
+                self.count(caller, NAME_CHANGE)?;
+                self.volume.create(self.volume.name(start, path)?, false, mode)
+            }
+            found => found,
+        }?;
+        match self.volume.is_directory(id) {
+            true if flags & libc::O_ACCMODE != libc::O_RDONLY => return Err(Errno::EISDIR.into()),
+            false if has(libc::O_DIRECTORY) => return Err(Errno::ENOTDIR.into()),
+            false if has(libc::O_TRUNC) => self.volume.truncate(id, 0),
+            _ => {}
+        }
+        self.volume.inode(id).opens += 1;
+        Ok(id)
     }
 
     pub(super) fn read_at(
@@ -109,6 +105,7 @@ impl Kernel {
         if bytes.is_empty() {
             return Ok(0);
         }
+        check_length(offset.saturating_add(bytes.len() as u64))?;
         if self.conditions.copies_on_write && self.volume.free() < BLOCK {
             return Err(Errno::ENOSPC.into());
         }
@@ -127,15 +124,22 @@ impl Kernel {
     }
 
     /// Maps a file for reading, as a copy that the process's own writes keep current.
-    pub(super) fn map(&mut self, caller: Caller, call: &Call, descriptor: u64, len: u64) -> Return {
-        let (id, contents) =
-            (self.file(caller, descriptor)?.inode, self.read_at(caller, descriptor, 0, len)?);
+    pub(super) fn map(&mut self, caller: Caller, call: &Call) -> Return {
+        let [_, len, protection, flags, descriptor, offset] = call.args();
+        let id = self.file(caller, descriptor)?.inode;
+        if flags as i32 & libc::MAP_SHARED != 0 && protection as i32 & libc::PROT_WRITE != 0 {
+            return Err(Outcome::Unsupported("a shared, writable mapping of a file".to_owned()));
+        }
+        if offset != 0 || flags as i32 & libc::MAP_FIXED != 0 || len > MAPPING_BYTES {
+            return Err(Outcome::Unsupported("this kind of mapping of a file on the volume".to_owned()));
+        }
+        let contents = self.read_at(caller, descriptor, 0, len)?;
         let mappings = &mut self.process(caller.process).mappings;
         let address = MAPPINGS + MAPPING_BYTES * mappings.len() as u64;
         mappings.push((id, address));
         let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED | libc::MAP_NORESERVE;
         let protection = libc::PROT_READ | libc::PROT_WRITE;
-        call.substitute(libc::SYS_mmap, [address, len, protection as u64, flags as u64, u64::MAX, 0]);
+        call.substitute(libc::SYS_mmap, [address, len, protection as u64, flags as u64, u64::MAX, 0])?;
         caller.copy_out(address, &contents).and(Ok(address))
     }
 
@@ -158,6 +162,7 @@ impl Kernel {
 
     pub(super) fn truncate(&mut self, caller: Caller, descriptor: u64, len: u64) -> Return {
         let id = self.writable_inode(caller, descriptor)?;
+        check_length(len)?;
         self.volume.truncate(id, len);
         Ok(0)
     }
@@ -170,6 +175,7 @@ impl Kernel {
         range: Range<u64>,
     ) -> Return {
         let id = self.writable_inode(caller, descriptor)?;
+        check_length(range.end)?;
         let len = self.volume.inode(id).bytes.len();
         if mode & libc::FALLOC_FL_PUNCH_HOLE != 0 {
             let zeros = vec![0; range.end.min(len).saturating_sub(range.start) as usize];
@@ -183,52 +189,52 @@ impl Kernel {
         Ok(0)
     }
 
-    /// Takes or releases a lock of the whole file, and never waits. `family` is an index into [`OpenFile::locks`].
-    pub(super) fn lock(&mut self, caller: Caller, descriptor: u64, family: usize, kind: i32) -> Return {
-        let file = self.file(caller, descriptor)?;
-        file.locks[family] = 0;
+    /// Takes or releases a lock of the whole file. `family` is an index into [`OpenFile::locks`].
+    pub(super) fn lock(&mut self, caller: Caller, descriptor: u64, family: usize, operation: i32) -> Return {
+        let id = self.resolve(caller, descriptor)?;
+        // The locks of other objects exclude nobody.
+        let Kind::File(file) = &mut self.object(id).kind else { return Ok(0) };
         let inode = file.inode;
-        if kind != libc::LOCK_UN {
-            let conflicts = |held: i32| held != 0 && (held | kind) & libc::LOCK_EX != 0;
-            let mut kinds = self.objects.values().map(|object| &object.kind);
-            if kinds.any(|kind| matches!(kind, Kind::File(other) if other.inode == inode && conflicts(other.locks[family]))) {
-                return Err(Errno::EAGAIN.into());
-            }
-            self.file(caller, descriptor)?.locks[family] = kind;
+        if std::mem::take(&mut file.locks[family]) != 0 {
+            self.wake(|wait| wait == Wait::Lock);
         }
+        let kind = operation & !libc::LOCK_NB;
+        if kind == libc::LOCK_UN {
+            return Ok(0);
+        }
+        let conflicts = |object: &Object| match &object.kind {
+            Kind::File(other) if other.inode == inode && other.locks[family] != 0 => {
+                (other.locks[family] | kind) & libc::LOCK_EX != 0
+            }
+            _ => false,
+        };
+        if self.objects.values().any(conflicts) {
+            return Err(if operation == kind { Outcome::Blocked(Wait::Lock) } else { Errno::EAGAIN.into() });
+        }
+        self.file(caller, descriptor)?.locks[family] = kind;
         Ok(0)
     }
 
-    /// Returns all entries of a directory at the first call, in a random order, as `linux_dirent64` records.
-    pub(super) fn list(&mut self, caller: Caller, descriptor: u64) -> Return<Vec<u8>> {
-        let file = self.file(caller, descriptor)?;
-        let (directory, mut records) = (file.inode, Vec::new());
-        if std::mem::replace(&mut file.offset, 1) == 0 {
-            for (name, id) in self.volume.entries(directory) {
-                let len = (20 + name.len()).next_multiple_of(8);
-                let header =
-                    [&id.to_le_bytes()[..], &[0; 8], &(len as u16).to_le_bytes(), &[libc::DT_UNKNOWN]];
-                let mut record = [&header.concat(), name.as_bytes()].concat();
-                record.resize(len, 0);
-                records.insert(self.rng.below(records.len() as u64 + 1) as usize, record);
-            }
-        }
-        Ok(records.concat())
-    }
-
-    pub(super) fn stat(&mut self, caller: Caller, at: At) -> Return<[u64; 18]> {
+    pub(super) fn stat(&mut self, caller: Caller, at: At, follows: bool) -> Return<[u64; 18]> {
         let mut stat = [0; 18];
-        match self.find(caller, at) {
-            // The descriptor is not a file.
-            Err(Outcome::Failed(Errno::EINVAL)) => stat[3] = libc::S_IFIFO.into(),
-            Err(outcome) => return Err(outcome),
-            Ok(id) => {
-                let (links, inode) = (self.volume.links(id), self.volume.inode(id));
+        match self.locate(caller, at, follows)? {
+            Place::Volume(start, path) => {
+                let id = self.volume.find(start, &path)?;
+                let links = self.volume.links(id);
+                let inode = self.volume.inode(id);
                 let mode =
                     inode.mode | u64::from(if inode.is_directory { libc::S_IFDIR } else { libc::S_IFREG });
                 let sectors = inode.blocks * (BLOCK / SECTOR);
                 stat[..9].copy_from_slice(&[1, id, links, mode, 0, 0, inode.bytes.len(), BLOCK, sectors]);
             }
+            Place::Host(path) => stat = host_files::describe(&path, &std::fs::symlink_metadata(&path)?),
+            Place::Device(_) => stat[3] = libc::S_IFCHR.into(),
+            Place::Object(id) => match &self.objects[&id].kind {
+                Kind::Host(host) => stat = host_files::describe(&host.path, &host.file.metadata()?),
+                Kind::Null | Kind::Random => stat[3] = libc::S_IFCHR.into(),
+                Kind::Socket(_) => stat[3] = libc::S_IFSOCK.into(),
+                _ => stat[3] = libc::S_IFIFO.into(),
+            },
         }
         Ok(stat)
     }
@@ -259,42 +265,8 @@ impl Kernel {
         self.volume.inode(id).mode = mode & 0o7777;
         Ok(0)
     }
+}
 
-    pub(super) fn make_directory(&mut self, caller: Caller, at: At, mode: u64) -> Return {
-        let name = self.name(caller, at)?;
-        self.volume.create(name, true, mode)?;
-        self.count(caller, NAME_CHANGE)
-    }
-
-    pub(super) fn unlink(&mut self, caller: Caller, at: At, is_directory: bool) -> Return {
-        let name = self.name(caller, at)?;
-        self.volume.check_removable(self.volume.get(&name).ok_or(Errno::ENOENT)?, is_directory)?;
-        self.change_names(caller, vec![(name, None)])
-    }
-
-    pub(super) fn link(&mut self, caller: Caller, from: At, to: At) -> Return {
-        let (id, name) = (self.find(caller, from)?, self.name(caller, to)?);
-        if self.volume.get(&name).is_some() {
-            return Err(Errno::EEXIST.into());
-        }
-        self.change_names(caller, vec![(name, Some(id))])
-    }
-
-    pub(super) fn rename(&mut self, caller: Caller, from: At, to: At, flags: u32) -> Return {
-        let (from, to) = (self.name(caller, from)?, self.name(caller, to)?);
-        let moved = self.volume.get(&from).ok_or(Errno::ENOENT)?;
-        let is_directory = self.volume.inode(moved).is_directory;
-        let left = match (flags, self.volume.get(&to)) {
-            (libc::RENAME_EXCHANGE, other) => Some(other.ok_or(Errno::ENOENT)?),
-            (_, None) => None,
-            (libc::RENAME_NOREPLACE, Some(_)) => return Err(Errno::EEXIST.into()),
-            (_, Some(same)) if same == moved => return Ok(0),
-            (_, Some(replaced)) => self.volume.check_removable(replaced, is_directory).and(Ok(None))?,
-        };
-        self.change_names(caller, vec![(from, left), (to, Some(moved))])
-    }
-
-    fn change_names(&mut self, caller: Caller, change: Vec<(Name, Option<u64>)>) -> Return {
-        self.count(caller, NAME_CHANGE).inspect(|_| self.volume.change(change))
-    }
+fn check_length(len: u64) -> Result<(), Errno> {
+    if len > FILE_BYTES_MAX { Err(Errno::EFBIG) } else { Ok(()) }
 }

@@ -4,32 +4,43 @@
 
 mod calls;
 mod descriptors;
+mod directories;
 mod disk;
 mod files;
+mod host_files;
+mod network;
+mod paths;
 mod polling;
+mod processes;
+mod signals;
 mod sockets;
+mod system;
 mod threads;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::path::PathBuf;
 use std::task::Waker;
 
 use cairn_core::rng::Rng;
 use cairn_sim::time::{Latency, MS, SECOND};
 use futures::channel::mpsc::UnboundedSender;
 use nix::errno::Errno;
+use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 pub use self::disk::FileOperation;
+use crate::host::{HostFiles, errno};
+use crate::memory::Memory;
 use crate::program::{Output, Program};
 use crate::tcp::{Connection, Segment};
-use crate::tracee::{Call, Memory, Tracee};
+use crate::tracee::{Call, Tracee};
 use crate::volume::Volume;
 
 /// The monotonic clock at the start of a run.
 const UPTIME: u64 = 100_000 * SECOND;
-/// The descriptors from 3 up to this number belong to the host. `cairn-guest` has the same limit in its filter.
-const FIRST_DESCRIPTOR: i32 = 64;
+const DESCRIPTORS_MAX: i32 = 65_536;
+const NAME_CHANGE: &[Trigger] = &[Trigger::Disk, Trigger::Name];
 
 /// The hardware and its faults, which may change at any time.
 #[derive(Clone, Debug)]
@@ -106,6 +117,8 @@ pub(crate) struct Packet {
 pub(crate) struct Kernel {
     pub(crate) conditions: Conditions,
     pub(crate) volume: Volume,
+    /// `None` unless programs see the host's files.
+    pub(crate) host: Option<HostFiles>,
     /// The threads that have no task yet.
     pub(crate) spawned: Vec<u64>,
     /// `None` while the power is off.
@@ -130,11 +143,18 @@ struct Process {
     program: Program,
     tracee: Tracee,
     output: UnboundedSender<Output>,
+    /// The root is the empty path.
+    working_directory: String,
+    /// The directory of the host in which the process may write a coverage profile.
+    profile_directory: Option<PathBuf>,
     descriptors: BTreeMap<i32, u64>,
+    closed_on_exec: BTreeSet<i32>,
     /// The inode and the address of each mapped file.
     mappings: Vec<(u64, u64)>,
-    handles_sigterm: bool,
-    has_sigterm: bool,
+    /// The signals whose handlers have the flag `SA_RESTART`.
+    restarting_signals: BTreeSet<i32>,
+    /// The signals whose handlers must run, each with its thread if it has one.
+    pending_signals: Vec<(Signal, Option<u64>)>,
     /// The number of operations that precede a kill.
     kill_after: Option<(Trigger, u64)>,
 }
@@ -163,6 +183,8 @@ enum Wait {
     Woken,
     Object(u64),
     AnyObject,
+    /// The release of any file lock.
+    Lock,
     Disk,
 }
 
@@ -179,12 +201,14 @@ struct Object {
 #[derive(Debug)]
 enum Kind {
     File(OpenFile),
-    /// One end of a pipe or a socket pair. Without a peer, a read ends after the buffered bytes.
+    Host(HostFile),
+    /// One end of a pipe, or of a socket pair if it has the mode `O_RDWR`. Without a peer, a read ends after the buffered bytes.
     Pipe {
         unread: VecDeque<u8>,
         peer: Option<u64>,
     },
     Output(fn(Vec<u8>) -> Output),
+    Null,
     Random,
     Counter(u64),
     /// An epoll instance, with the objects that may be ready.
@@ -198,14 +222,29 @@ struct OpenFile {
     offset: u64,
     /// `LOCK_SH`, `LOCK_EX` or 0. Locks from `flock` and from `fcntl` are independent.
     locks: [i32; 2],
+    /// The entries that a directory had when it was last read from its start.
+    listing: Vec<Vec<u8>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
+struct HostFile {
+    path: String,
+    file: std::fs::File,
+    is_profile: bool,
+}
+
+#[derive(Debug)]
 struct Socket {
-    port: u16,
+    /// The port is 0 until the socket is bound.
+    local: SocketAddrV4,
     remote: Option<SocketAddrV4>,
+    /// Whether a call of `connect` or `accept` has reported the connection.
+    is_announced: bool,
     connection: Connection,
-    backlog: VecDeque<u64>,
+    /// The connections that wait for `accept`, if the socket listens.
+    backlog: Option<VecDeque<u64>>,
+    /// The value of each option, by level and name.
+    options: BTreeMap<(i32, i32), Vec<u8>>,
 }
 
 /// The thread that makes a call.
@@ -228,6 +267,11 @@ impl Caller {
         self.memory.write_words(address, words)?;
         Ok(0)
     }
+
+    /// Fills in a time whose fraction counts `unit` nanoseconds, and returns 0.
+    fn fill_time(self, address: u64, time: u64, unit: u64) -> Return {
+        self.fill(address, &[time / SECOND, time % SECOND / unit])
+    }
 }
 
 /// How a call ends if it does not return a value.
@@ -235,7 +279,9 @@ impl Caller {
 enum Outcome {
     Failed(Errno),
     Blocked(Wait),
-    /// The host's kernel performs the call.
+    /// The call needs something that is not simulated, which ends the process.
+    Unsupported(String),
+    /// The host's kernel performs the call, which must affect only the process itself.
     Host,
     /// The thread no longer exists.
     Gone,
@@ -247,6 +293,12 @@ impl From<Errno> for Outcome {
     }
 }
 
+impl From<std::io::Error> for Outcome {
+    fn from(error: std::io::Error) -> Self {
+        Self::Failed(errno(&error))
+    }
+}
+
 type Return<T = u64> = Result<T, Outcome>;
 
 impl Kernel {
@@ -254,6 +306,7 @@ impl Kernel {
         Self {
             conditions,
             volume,
+            host: None,
             spawned: Vec::new(),
             network: None,
             now: 0,
@@ -309,9 +362,5 @@ impl Kernel {
 
     fn object(&mut self, id: u64) -> &mut Object {
         self.objects.get_mut(&id).expect("an object outlives its references")
-    }
-
-    fn random_bytes(&mut self, len: u64) -> Vec<u8> {
-        (0..len).map(|_| self.rng.next_u64() as u8).collect()
     }
 }

@@ -1,170 +1,188 @@
-//! TCP sockets over IPv4. A machine has one address, which also stands for its loopback addresses.
+//! The calls on TCP sockets over IPv4. A listener accepts connections to any address of its machine.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use cairn_sim::time::SECOND;
 use nix::errno::Errno;
 use nix::libc;
 
-use super::{Caller, Kernel, Kind, Packet, Return, Socket};
-use crate::tcp::{Connection, Data, Segment};
+use super::{Caller, Kernel, Kind, Outcome, Return, Socket, threads};
+use crate::tcp::Connection;
 
 const FIRST_EPHEMERAL_PORT: u16 = 32_768;
-const SEGMENT_BYTES: u64 = 256 << 10;
-const ADDRESS_BYTES: u32 = 16;
+/// The bits of a socket's type that are not flags.
+const TYPE_MASK: i32 = 0xf;
+
+/// The address of a buffer, and the address of its length.
+type Buffer = (u64, u64);
+
+impl Default for Socket {
+    fn default() -> Self {
+        Self {
+            local: SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0),
+            remote: None,
+            is_announced: false,
+            connection: Connection::default(),
+            backlog: None,
+            options: BTreeMap::new(),
+        }
+    }
+}
+
+impl Socket {
+    /// Returns the timeout in the option `SO_RCVTIMEO` or `SO_SNDTIMEO`.
+    pub(super) fn timeout(&self, option: i32) -> Option<u64> {
+        let [seconds, micros] = self.options.get(&(libc::SOL_SOCKET, option))?.as_chunks().0 else {
+            return None;
+        };
+        let nanos = u64::from_le_bytes(*micros).saturating_mul(1000);
+        threads::duration(u64::from_le_bytes(*seconds), nanos).ok().filter(|timeout| *timeout > 0)
+    }
+}
 
 impl Kernel {
-    fn socket(&mut self, id: u64) -> &mut Socket {
-        let Kind::Socket(socket) = &mut self.object(id).kind else {
-            panic!("only TCP sockets have this call")
-        };
-        socket
+    /// Other kinds of sockets fail, as on a kernel without them. Name look-ups therefore fail at once.
+    pub(super) fn open_socket(&mut self, caller: Caller, family: i32, kind: i32, protocol: i32) -> Return {
+        if family != libc::AF_INET {
+            return Err(Errno::EAFNOSUPPORT.into());
+        }
+        if kind & TYPE_MASK != libc::SOCK_STREAM || ![0, libc::IPPROTO_TCP].contains(&protocol) {
+            return Err(Errno::EPROTONOSUPPORT.into());
+        }
+        Ok(self.open_object(caller, Kind::Socket(Box::default()), kind & !TYPE_MASK | libc::O_RDWR))
     }
 
-    /// Changes a connection, sends its segments, and forgets it when it is over.
-    pub(super) fn with_connection<T>(&mut self, id: u64, change: impl FnOnce(&mut Connection) -> T) -> T {
-        let is_closed = self.object(id).descriptors == 0;
-        let Socket { port, remote, ref mut connection, .. } = *self.socket(id);
-        let result = change(connection);
-        if is_closed && connection.has_unread() {
-            connection.reset();
-        }
-        let is_over =
-            connection.error.is_some() || is_closed && (connection.is_flushed() || remote.is_none());
-        if connection.is_silenced {
-            connection.outbox.clear();
-        }
-        if let Some(remote) = remote {
-            std::mem::take(&mut connection.outbox)
-                .into_iter()
-                .for_each(|segment| self.transmit(port, remote, segment));
-            if is_over && self.connections.get(&(port, remote)) == Some(&id) {
-                self.connections.remove(&(port, remote));
-                self.notify(id);
+    fn resolve_socket(&self, caller: Caller, descriptor: u64) -> Return {
+        let id = self.resolve(caller, descriptor)?;
+        let object = &self.objects[&id];
+        match object.kind {
+            Kind::Socket(_) => Ok(id),
+            Kind::Pipe { .. } if object.flags & libc::O_ACCMODE == libc::O_RDWR => {
+                Err(Errno::EOPNOTSUPP.into())
             }
-        }
-        if is_over && is_closed {
-            self.objects.remove(&id);
-        }
-        result
-    }
-
-    fn transmit(&self, port: u16, to: SocketAddrV4, segment: Segment) {
-        if let Some(network) = &self.network {
-            let _ =
-                network.unbounded_send(Packet { from: SocketAddrV4::new(self.address, port), to, segment });
+            _ => Err(Errno::ENOTSOCK.into()),
         }
     }
 
-    pub(crate) fn receive(&mut self, Packet { from, to, segment }: Packet) {
-        let (port, now, window) = (to.port(), self.now, self.conditions.window);
-        let id = match (self.connections.get(&(port, from)), self.listeners.get(&port), &segment) {
-            (Some(id), ..) => *id,
-            (None, Some(&listener), Segment::Normal { data: Some((_, Data::Syn)), .. }) => {
-                let id = self.add_object(
-                    Kind::Socket(Box::new(Socket { port, remote: Some(from), ..Socket::default() })),
-                    0,
-                );
-                // The backlog holds the socket open.
-                self.object(id).descriptors = 1;
-                self.connections.insert((port, from), id);
-                self.socket(listener).backlog.push_back(id);
-                self.notify(listener);
-                id
-            }
-            (None, _, Segment::Normal { .. }) => return self.transmit(port, from, Segment::Reset),
-            (None, _, Segment::Reset) => return,
-        };
-        if self.with_connection(id, |connection| connection.receive(now, segment, window)) {
-            self.notify(id);
+    /// Gives a socket a port, unless it has one, and returns the port.
+    fn assign_port(&mut self, id: u64) -> u16 {
+        if self.socket(id).local.port() == 0 {
+            self.last_port = self.last_port.wrapping_add(1).max(FIRST_EPHEMERAL_PORT);
+            let port = self.last_port;
+            self.socket(id).local.set_port(port);
         }
-    }
-
-    /// Runs the timers of all connections.
-    pub(crate) fn tick(&mut self) {
-        let now = self.now;
-        for id in self.connections.values().copied().collect::<Vec<_>>() {
-            self.with_connection(id, |connection| connection.tick(now));
-        }
-    }
-
-    pub(crate) fn change_connections(&mut self, peer: Ipv4Addr, change: fn(&mut Connection)) {
-        for (_, id) in self.connections.clone().into_iter().filter(|((_, remote), _)| *remote.ip() == peer) {
-            self.with_connection(id, change);
-        }
-    }
-
-    pub(super) fn send(&mut self, id: u64, bytes: Vec<u8>) -> Result<u64, Errno> {
-        let (now, window, len) = (self.now, self.conditions.window, bytes.len() as u64);
-        let segment_bytes =
-            if self.rng.chance(1, 8) { 1 + len / 4 + self.rng.below(len) } else { SEGMENT_BYTES };
-        self.with_connection(id, |connection| {
-            connection.write(now, bytes.into(), window, segment_bytes as usize)
-        })
-    }
-
-    pub(super) fn close_socket(&mut self, id: u64) {
-        self.listeners.retain(|_, listener| *listener != id);
-        for waiting in std::mem::take(&mut self.socket(id).backlog) {
-            self.with_connection(waiting, Connection::reset);
-            self.release(waiting);
-        }
-        let now = self.now;
-        self.with_connection(id, |connection| connection.shut_down(now));
-    }
-
-    fn ephemeral_port(&mut self) -> u16 {
-        self.last_port = self.last_port.wrapping_add(1).max(FIRST_EPHEMERAL_PORT);
-        self.last_port
+        self.socket(id).local.port()
     }
 
     pub(super) fn bind(&mut self, caller: Caller, descriptor: u64, address: u64) -> Return {
-        self.socket(self.resolve(caller, descriptor)?).port = match read_address(caller, address)?.port() {
-            0 => self.ephemeral_port(),
-            port if self.listeners.contains_key(&port) => return Err(Errno::EADDRINUSE.into()),
-            port => port,
-        };
+        let id = self.resolve_socket(caller, descriptor)?;
+        let address = read_address(caller, address)?;
+        if self.socket(id).local.port() != 0 {
+            return Err(Errno::EINVAL.into());
+        }
+        if self.listeners.contains_key(&address.port()) {
+            return Err(Errno::EADDRINUSE.into());
+        }
+        self.socket(id).local = address;
+        self.assign_port(id);
         Ok(0)
     }
 
     pub(super) fn listen(&mut self, caller: Caller, descriptor: u64) -> Return {
-        let id = self.resolve(caller, descriptor)?;
-        let port = self.socket(id).port;
-        if *self.listeners.entry(port).or_insert(id) == id { Ok(0) } else { Err(Errno::EADDRINUSE.into()) }
+        let id = self.resolve_socket(caller, descriptor)?;
+        if self.socket(id).remote.is_some() {
+            return Err(Errno::EINVAL.into());
+        }
+        let port = self.assign_port(id);
+        if *self.listeners.entry(port).or_insert(id) != id {
+            return Err(Errno::EADDRINUSE.into());
+        }
+        self.socket(id).backlog.get_or_insert_default();
+        Ok(0)
     }
 
-    pub(super) fn accept(
-        &mut self,
-        caller: Caller,
-        descriptor: u64,
-        address: (u64, u64),
-        flags: i32,
-    ) -> Return {
-        let listener = self.resolve(caller, descriptor)?;
-        let waiting = self.socket(listener).backlog.pop_front().ok_or(Errno::EAGAIN);
-        let id = self.wait_if_blocking(listener, waiting)?;
+    pub(super) fn accept(&mut self, caller: Caller, descriptor: u64, address: Buffer, flags: i32) -> Return {
+        let listener = self.resolve_socket(caller, descriptor)?;
+        let Some(id) = self.socket(listener).backlog.as_mut().ok_or(Errno::EINVAL)?.pop_front() else {
+            return Err(self.wait_for(caller, listener, libc::SO_RCVTIMEO));
+        };
         let object = self.object(id);
-        (object.descriptors, object.flags) = (0, flags | libc::O_RDWR);
-        let descriptor = self.attach(caller, id);
-        self.socket_name(caller, descriptor, address, true).and(Ok(descriptor))
+        object.descriptors = 0;
+        object.flags |= flags & libc::O_NONBLOCK;
+        let descriptor = self.attach(caller.process, id, 0, flags);
+        if let Some(remote) = self.socket(id).remote.filter(|_| address.0 != 0) {
+            write_address(caller, address, remote)?;
+        }
+        Ok(descriptor)
     }
 
     pub(super) fn connect(&mut self, caller: Caller, descriptor: u64, address: u64) -> Return {
-        let (id, mut remote) = (self.resolve(caller, descriptor)?, read_address(caller, address)?);
-        assert!(self.object(id).flags & libc::O_NONBLOCK != 0, "a blocking connect is not simulated");
-        if remote.ip().is_loopback() {
-            remote.set_ip(self.address);
+        let id = self.resolve_socket(caller, descriptor)?;
+        let socket = self.socket(id);
+        if socket.is_announced || socket.backlog.is_some() {
+            return Err(Errno::EISCONN.into());
         }
-        let (port, now, socket) = (self.ephemeral_port(), self.now, self.socket(id));
-        (socket.port, socket.remote) = (port, Some(remote));
-        self.connections.insert((port, remote), id);
-        self.with_connection(id, |connection| connection.connect(now));
-        Err(Errno::EINPROGRESS.into())
+        let mut in_progress = Errno::EALREADY;
+        if socket.remote.is_none() {
+            self.start_connection(id, read_address(caller, address)?)?;
+            in_progress = Errno::EINPROGRESS;
+        }
+        let socket = self.socket(id);
+        if socket.connection.is_connecting() {
+            return match self.wait_for(caller, id, libc::SO_SNDTIMEO) {
+                Outcome::Failed(_) => Err(in_progress.into()),
+                blocked => Err(blocked),
+            };
+        }
+        if socket.connection.is_broken {
+            // The socket can be connected again.
+            socket.remote = None;
+            let connection = std::mem::take(&mut socket.connection);
+            return Err(connection.error.unwrap_or(Errno::ECONNABORTED).into());
+        }
+        socket.is_announced = true;
+        Ok(0)
     }
 
-    pub(super) fn shutdown(&mut self, caller: Caller, descriptor: u64) -> Return {
+    fn start_connection(&mut self, id: u64, mut remote: SocketAddrV4) -> Result<(), Errno> {
+        if remote.ip().is_unspecified() {
+            remote.set_ip(Ipv4Addr::LOCALHOST);
+        }
+        let port = self.assign_port(id);
+        if self.connections.contains_key(&(port, remote)) {
+            return Err(Errno::EADDRNOTAVAIL);
+        }
+        self.connections.insert((port, remote), id);
+        let source = if remote.ip().is_loopback() { Ipv4Addr::LOCALHOST } else { self.address };
         let now = self.now;
-        self.with_connection(self.resolve(caller, descriptor)?, |connection| connection.shut_down(now));
+        let socket = self.socket(id);
+        socket.local.set_ip(source);
+        socket.remote = Some(remote);
+        self.with_connection(id, |connection| connection.connect(now));
+        Ok(())
+    }
+
+    pub(super) fn shutdown(&mut self, caller: Caller, descriptor: u64, how: i32) -> Return {
+        let id = self.resolve_socket(caller, descriptor)?;
+        if !(libc::SHUT_RD..=libc::SHUT_RDWR).contains(&how) {
+            return Err(Errno::EINVAL.into());
+        }
+        let now = self.now;
+        let socket = self.socket(id);
+        if socket.backlog.is_some() {
+            if how != libc::SHUT_WR {
+                self.stop_listening(id);
+            }
+        } else if socket.remote.is_none() || socket.connection.is_finished() {
+            return Err(Errno::ENOTCONN.into());
+        } else {
+            socket.connection.is_deaf |= how != libc::SHUT_WR;
+            if how != libc::SHUT_RD {
+                self.with_connection(id, |connection| connection.shut_down(now));
+            }
+        }
+        self.notify(id);
         Ok(0)
     }
 
@@ -172,42 +190,78 @@ impl Kernel {
         &mut self,
         caller: Caller,
         descriptor: u64,
-        (buffer, len): (u64, u64),
+        buffer: Buffer,
         of_peer: bool,
     ) -> Return {
-        let Socket { port, remote, .. } = *self.socket(self.resolve(caller, descriptor)?);
-        let address =
-            if of_peer { remote.ok_or(Errno::ENOTCONN)? } else { SocketAddrV4::new(self.address, port) };
-        let family = (libc::AF_INET as u16).to_le_bytes();
-        caller.copy_out(
-            buffer,
-            &[&family[..], &address.port().to_be_bytes(), &address.ip().octets(), &[0; 8]].concat(),
-        )?;
-        caller.copy_out(len, &ADDRESS_BYTES.to_le_bytes()).and(Ok(0))
+        let socket = self.socket(self.resolve_socket(caller, descriptor)?);
+        let is_connected = !socket.connection.is_connecting() && !socket.connection.is_finished();
+        let address = if of_peer { socket.remote.filter(|_| is_connected) } else { Some(socket.local) };
+        write_address(caller, buffer, address.ok_or(Errno::ENOTCONN)?)
     }
 
-    /// Ignores all options but the idle time of keep-alives.
+    /// Stores an option. Only the timeouts and the idle time of keep-alives have an effect.
     pub(super) fn set_option(
         &mut self,
         caller: Caller,
         descriptor: u64,
         option: (i32, i32),
-        value: u64,
+        value: Vec<u8>,
     ) -> Return {
+        let socket = self.socket(self.resolve_socket(caller, descriptor)?);
         if option == (libc::SOL_TCP, libc::TCP_KEEPIDLE) {
-            let idle = caller.memory.int(value)? as u64 * SECOND;
-            self.socket(self.resolve(caller, descriptor)?).connection.keep_alive = Some(idle);
+            let seconds = u32::from_le_bytes(*value.first_chunk().ok_or(Errno::EINVAL)?);
+            socket.connection.keep_alive = Some(u64::from(seconds) * SECOND);
         }
+        socket.options.insert(option, value);
         Ok(0)
     }
 
-    pub(super) fn socket_error(&mut self, caller: Caller, descriptor: u64, value: u64) -> Return {
-        let error = self.socket(self.resolve(caller, descriptor)?).connection.error;
-        caller.copy_out(value, &error.map_or(0, |error| error as i32).to_le_bytes()).and(Ok(0))
+    pub(super) fn option(
+        &mut self,
+        caller: Caller,
+        descriptor: u64,
+        option: (i32, i32),
+        buffer: Buffer,
+    ) -> Return {
+        let socket = self.socket(self.resolve_socket(caller, descriptor)?);
+        let number = match option {
+            _ if socket.options.contains_key(&option) => {
+                return write_buffer(caller, buffer, &socket.options[&option]);
+            }
+            (libc::SOL_SOCKET, libc::SO_RCVTIMEO | libc::SO_SNDTIMEO) => {
+                return write_buffer(caller, buffer, &[0; 16]);
+            }
+            (libc::SOL_SOCKET, libc::SO_ERROR) => {
+                socket.connection.error.take().map_or(0, |error| error as i32)
+            }
+            (libc::SOL_SOCKET, libc::SO_TYPE) => libc::SOCK_STREAM,
+            (libc::SOL_SOCKET, libc::SO_DOMAIN) => libc::AF_INET,
+            (libc::SOL_SOCKET, libc::SO_PROTOCOL) => libc::IPPROTO_TCP,
+            (libc::SOL_SOCKET, libc::SO_KEEPALIVE | libc::SO_REUSEADDR)
+            | (libc::SOL_TCP, libc::TCP_NODELAY) => 0,
+            _ => return Err(Errno::ENOPROTOOPT.into()),
+        };
+        write_buffer(caller, buffer, &number.to_le_bytes())
     }
 }
 
 fn read_address(caller: Caller, address: u64) -> Return<SocketAddrV4> {
-    let [_, _, high, low, ip @ ..] = caller.memory.words::<1>(address)?[0].to_le_bytes();
+    let [family, _, high, low, ip @ ..] = caller.memory.words::<1>(address)?[0].to_le_bytes();
+    if i32::from(family) != libc::AF_INET {
+        return Err(Errno::EAFNOSUPPORT.into());
+    }
     Ok(SocketAddrV4::new(ip.into(), u16::from_be_bytes([high, low])))
+}
+
+fn write_address(caller: Caller, buffer: Buffer, address: SocketAddrV4) -> Return {
+    let family = (libc::AF_INET as u16).to_le_bytes();
+    let bytes = [&family[..], &address.port().to_be_bytes(), &address.ip().octets(), &[0; 8]].concat();
+    write_buffer(caller, buffer, &bytes)
+}
+
+/// Writes as much as fits, and then the full length.
+fn write_buffer(caller: Caller, (address, len): Buffer, bytes: &[u8]) -> Return {
+    let capacity = caller.memory.int(len)? as usize;
+    caller.copy_out(address, &bytes[..bytes.len().min(capacity)])?;
+    caller.copy_out(len, &(bytes.len() as u32).to_le_bytes()).and(Ok(0))
 }

@@ -1,55 +1,44 @@
-//! Starts, runs, blocks and ends threads and processes.
+//! Starts, runs, blocks and ends threads.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::task::{Poll, Waker};
 
-use cairn_core::rng::Rng;
 use cairn_sim::time::SECOND;
-use futures::channel::mpsc::UnboundedSender;
 use nix::errno::Errno;
 use nix::libc;
 use nix::unistd::Pid;
 
-use super::{Caller, Kernel, Kind, Outcome, Process, Return, Thread, Trigger, UPTIME, Wait};
-use crate::program::{Exit, Output, Program};
-use crate::tracee::{Call, Stop, Tracee};
-use crate::world;
+use super::{Caller, Kernel, Outcome, Return, Thread, UPTIME, Wait};
+use crate::program::Exit;
+use crate::tracee::{Call, Stop};
+use crate::{names, world};
 
 /// The limit of a timeout, which keeps the arithmetic from overflowing.
 const SECONDS_MAX: u64 = 1 << 32;
+/// The flags of `clone` that the threads of the C library and of Go have.
+const THREAD_FLAGS: i32 = libc::CLONE_VM
+    | libc::CLONE_FS
+    | libc::CLONE_FILES
+    | libc::CLONE_SIGHAND
+    | libc::CLONE_THREAD
+    | libc::CLONE_SYSVSEM
+    | libc::CLONE_SETTLS
+    | libc::CLONE_PARENT_SETTID
+    | libc::CLONE_CHILD_CLEARTID
+    | libc::CLONE_DETACHED;
+
+/// Lets the host create a thread, but no process.
+pub(super) fn clone(flags: i32) -> Return {
+    if flags & libc::CLONE_THREAD == 0 {
+        return Err(Outcome::Unsupported("starting a child process".to_owned()));
+    }
+    if flags & !THREAD_FLAGS != 0 {
+        return Err(Outcome::Unsupported(format!("a thread with the flags {flags:#x}")));
+    }
+    Err(Outcome::Host)
+}
 
 impl Kernel {
-    pub(crate) fn start_process(&mut self, program: Program, output: UnboundedSender<Output>) -> u64 {
-        let id = self.next_id();
-        self.load(id, program, output);
-        id
-    }
-
-    fn load(&mut self, id: u64, program: Program, output: UnboundedSender<Output>) {
-        let tracee = Tracee::launch(&program, Rng::new(self.rng.next_u64()));
-        self.add_thread(id, tracee.pid, 0);
-        let process = Process {
-            program,
-            tracee,
-            output,
-            descriptors: BTreeMap::new(),
-            mappings: Vec::new(),
-            handles_sigterm: false,
-            has_sigterm: false,
-            kill_after: None,
-        };
-        self.processes.insert(id, process);
-        // The simulation is the peer of the standard input, which therefore never ends.
-        let input = Kind::Pipe { unread: VecDeque::new(), peer: Some(0) };
-        for (descriptor, kind) in
-            (0..).zip([input, Kind::Output(Output::Stdout), Kind::Output(Output::Stderr)])
-        {
-            let object = self.add_object(kind, libc::O_RDWR);
-            self.attach_at(id, descriptor, object);
-        }
-    }
-
-    fn add_thread(&mut self, process: u64, host: Pid, exit_futex: u64) {
+    pub(super) fn add_thread(&mut self, process: u64, host: Pid, exit_futex: u64) {
         let (id, waker, wait) = (self.next_id(), Waker::noop().clone(), Wait::Nothing);
         let thread =
             Thread { process, host, waker, call: None, wait, deadline: None, preempted_until: 0, exit_futex };
@@ -57,65 +46,15 @@ impl Kernel {
         self.spawned.push(id);
     }
 
-    pub(crate) fn end_process(&mut self, id: u64, exit: Exit) {
-        if let Some(process) = self.unload(id) {
-            let _ = process.output.unbounded_send(Output::Exited(exit));
+    pub(super) fn exit_thread(&mut self, caller: Caller, code: i32) -> Return {
+        if self.threads.values().filter(|thread| thread.process == caller.process).count() == 1 {
+            return self.exit_group(caller, code);
         }
-    }
-
-    fn unload(&mut self, id: u64) -> Option<Process> {
-        let process = self.processes.remove(&id)?;
-        self.threads
-            .extract_if(.., |_, thread| thread.process == id)
-            .for_each(|(_, thread)| thread.waker.wake());
-        process.descriptors.values().for_each(|object| self.release(*object));
-        Some(process)
-    }
-
-    pub(super) fn exit(&mut self, caller: Caller, exit: Exit) -> Return {
-        self.end_process(caller.process, exit);
-        Err(Outcome::Gone)
-    }
-
-    /// Executes the process's own program again, whatever the path is.
-    pub(super) fn execve(&mut self, caller: Caller, args: u64, env: u64) -> Return {
-        let (args, env) = (caller.memory.strings(args)?.split_off(1), caller.memory.strings(env)?);
-        let env = env
-            .iter()
-            .filter_map(|text| text.split_once('='))
-            .map(|(name, value)| (name.into(), value.into()));
-        let old = self.unload(caller.process).expect("the caller exists");
-        let _ = old.output.unbounded_send(Output::Restarted);
-        self.load(caller.process, Program { args, env: env.collect(), ..old.program }, old.output);
-        self.process(caller.process).kill_after = old.kill_after;
-        Err(Outcome::Gone)
-    }
-
-    pub(crate) fn is_running(&self, process: u64) -> bool {
-        self.processes.contains_key(&process)
-    }
-
-    /// Sends SIGTERM. The next thread that blocks runs the handler.
-    pub(crate) fn terminate(&mut self, id: u64) {
-        match self.processes.get_mut(&id) {
-            Some(process) if process.handles_sigterm => process.has_sigterm = true,
-            _ => self.end_process(id, Exit::Terminated),
+        // Linux would report the end of this thread only after that of all others.
+        if self.threads[&caller.thread].host == self.processes[&caller.process].tracee.pid {
+            return Err(Outcome::Unsupported("a main thread that ends before its process".to_owned()));
         }
-        self.wake(|_| true);
-    }
-
-    pub(crate) fn kill_after(&mut self, id: u64, operations: Option<(Trigger, u64)>) {
-        self.processes.entry(id).and_modify(|process| process.kill_after = operations);
-    }
-
-    /// Counts an operation, or kills the caller before it.
-    pub(super) fn count(&mut self, caller: Caller, kinds: &[Trigger]) -> Return {
-        match self.process(caller.process).kill_after.as_mut().filter(|(kind, _)| kinds.contains(kind)) {
-            Some((_, 0)) => return self.exit(caller, Exit::Killed),
-            Some((_, left)) => *left -= 1,
-            None => {}
-        }
-        Ok(0)
+        Err(Outcome::Host)
     }
 
     /// Runs a thread until it blocks, is preempted or ends.
@@ -140,7 +79,7 @@ impl Kernel {
                     let address = self.threads.remove(&id).map_or(0, |thread| thread.exit_futex);
                     self.wake_futex(process, address, u64::MAX);
                 }
-                Stop::Crashed(signal) => self.end_process(process, Exit::Crashed(signal as i32)),
+                Stop::Failed(exit) => self.end_process(process, exit),
             }
         }
         Poll::Ready(())
@@ -156,35 +95,53 @@ impl Kernel {
     fn serve(&mut self, caller: Caller, call: Box<Call>) -> Poll<()> {
         let result = self.await_disk(caller, &call).and_then(|()| self.dispatch(caller, &call));
         if self.conditions.prints_calls {
-            let (number, args) = (call.number(), call.args());
+            let name = names::of_call(call.number());
+            let args = call.args();
             println!(
-                "{} {} thread {}: call {number} {:x?} = {result:x?}",
+                "{} {} thread {}: {name} {:x?} = {result:x?}",
                 self.now,
                 self.address,
                 caller.thread,
                 &args[..4]
             );
         }
-        match result {
-            Ok(value) => self.finish(caller, &call, value),
-            Err(Outcome::Failed(error)) => self.finish(caller, &call, -(error as i64) as u64),
-            Err(Outcome::Host | Outcome::Gone) => return Poll::Ready(()),
+        let result = match result {
+            Ok(value) => Some(value),
+            Err(Outcome::Failed(error)) => Some(failure(error)),
             Err(Outcome::Blocked(wait)) => {
-                if wait == Wait::Disk || !std::mem::take(&mut self.process(caller.process).has_sigterm) {
-                    let thread = self.thread(caller.thread);
-                    (thread.call, thread.wait) = (Some(call), wait);
-                    return Poll::Pending;
-                }
-                call.interrupt();
+                self.thread(caller.thread).wait = wait;
+                None
+            }
+            Err(Outcome::Unsupported(what)) => {
+                self.end_process(caller.process, Exit::Unsupported(what));
+                return Poll::Ready(());
+            }
+            Err(Outcome::Host | Outcome::Gone) => return Poll::Ready(()),
+        };
+        let is_interruptible = result.is_some() || self.thread(caller.thread).wait != Wait::Disk;
+        let signal = if is_interruptible { self.take_signal(caller) } else { None };
+        if let Some(signal) = signal {
+            call.raise(signal);
+        }
+        match (result, signal) {
+            (Some(value), _) => self.finish(caller, &call, value),
+            (None, Some(signal)) if self.interrupt(caller, &call, signal) => call.restart(),
+            (None, Some(_)) => self.finish(caller, &call, failure(Errno::EINTR)),
+            (None, None) => {
+                self.thread(caller.thread).call = Some(call);
+                return Poll::Pending;
             }
         }
         let thread = self.thread(caller.thread);
-        (thread.wait, thread.deadline) = (Wait::Nothing, None);
+        thread.wait = Wait::Nothing;
+        thread.deadline = None;
         Poll::Ready(())
     }
 
     fn finish(&mut self, caller: Caller, call: &Call, result: u64) {
         call.finish(result);
+        // The address of a mapping is random on a host that does not let the launcher fix it.
+        let result = if call.number() == libc::SYS_mmap { 0 } else { result };
         world::trace_call([self.now, caller.thread, call.number() as u64, result]);
         // Simulated time passes only while all threads wait, so a thread that spins must be preempted.
         if call.number() == libc::SYS_sched_yield || self.rng.chance(1, self.conditions.preempt_one_in) {
@@ -210,20 +167,13 @@ impl Kernel {
         }
     }
 
-    pub(super) fn clock(&self, id: i32) -> u64 {
-        let is_wall = [libc::CLOCK_REALTIME, libc::CLOCK_REALTIME_COARSE].contains(&id);
-        UPTIME + self.now + if is_wall { self.conditions.wall_offset } else { 0 }
-    }
-
     /// Reads an optional `timespec`, which is a time of `clock` or else a duration, and returns the duration.
     pub(super) fn timeout(&self, caller: Caller, address: u64, clock: Option<i32>) -> Return<Option<u64>> {
         if address == 0 {
             return Ok(None);
         }
         let [seconds, nanos] = caller.memory.words(address)?;
-        Ok(Some(
-            (seconds.min(SECONDS_MAX) * SECOND + nanos).saturating_sub(clock.map_or(0, |id| self.clock(id))),
-        ))
+        Ok(Some(duration(seconds, nanos)?.saturating_sub(clock.map_or(0, |id| self.clock(id)))))
     }
 
     pub(super) fn futex(
@@ -236,12 +186,18 @@ impl Kernel {
     ) -> Return {
         let is_wall = operation & libc::FUTEX_CLOCK_REALTIME != 0;
         let clock = match operation & libc::FUTEX_CMD_MASK {
-            libc::FUTEX_WAKE => return Ok(self.wake_futex(caller.process, address, value as u64)),
+            libc::FUTEX_WAKE | libc::FUTEX_WAKE_BITSET => {
+                return Ok(self.wake_futex(caller.process, address, value as u64));
+            }
+            // A waiter must expect to be woken early, so it need not move to the other futex.
+            libc::FUTEX_REQUEUE | libc::FUTEX_CMP_REQUEUE => {
+                return Ok(self.wake_futex(caller.process, address, u64::MAX));
+            }
             libc::FUTEX_WAIT => None,
             libc::FUTEX_WAIT_BITSET => {
                 Some(if is_wall { libc::CLOCK_REALTIME } else { libc::CLOCK_MONOTONIC })
             }
-            other => panic!("futex operation {other} is not simulated"),
+            other => return Err(Outcome::Unsupported(format!("the futex operation {other}"))),
         };
         let timeout = match self.thread(caller.thread).wait {
             Wait::Woken => return Ok(0),
@@ -264,4 +220,16 @@ impl Kernel {
         }
         count
     }
+}
+
+/// Returns the nanoseconds of a timeout.
+pub(super) fn duration(seconds: u64, nanos: u64) -> Result<u64, Errno> {
+    if (seconds as i64) < 0 || nanos >= SECOND {
+        return Err(Errno::EINVAL);
+    }
+    Ok(seconds.min(SECONDS_MAX) * SECOND + nanos)
+}
+
+fn failure(error: Errno) -> u64 {
+    -(error as i64) as u64
 }

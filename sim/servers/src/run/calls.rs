@@ -163,7 +163,9 @@ impl Run {
             }
         };
         self.journal.note(format_args!("m{machine}$ {:?}: {}", finished.exit, finished.text.trim()));
-        if matches!(finished.exit, Exit::Crashed(_)) || finished.text.contains("panicked") {
+        if matches!(finished.exit, Exit::Crashed(_) | Exit::Unsupported(_) | Exit::NotStarted(_))
+            || finished.text.contains("panicked")
+        {
             self.journal.fail("crash", format_args!("{program} {args}: {finished:?}"));
         }
         finished

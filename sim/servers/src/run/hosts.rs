@@ -359,6 +359,9 @@ impl Run {
             Exit::Crashed(signal) => {
                 self.journal.fail("crash", format_args!("m{host} got signal {signal}: {error}"))
             }
+            Exit::Unsupported(_) | Exit::NotStarted(_) => {
+                self.journal.fail("crash", format_args!("m{host} {exit}"))
+            }
             Exit::Killed if self.faults.has(host, Effect::Armed) || self.faults.has(host, Effect::Storm) => {
                 self.crash(host)
             }

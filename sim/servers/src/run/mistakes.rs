@@ -71,7 +71,7 @@ impl Run {
         process.kill();
         let start = Finished::collect(output).await;
         let reason = dry_run.text.lines().find_map(|line| line.strip_prefix("FAILED: "));
-        let is_predicted = match (start.exit, reason) {
+        let is_predicted = match (&start.exit, reason) {
             (Exit::Killed, None) => !must_fail,
             // A member without a state and without peers runs only to report that.
             (Exit::Killed, Some(reason)) => !must_fail && reason.contains("salvage"),

@@ -1,0 +1,134 @@
+//! The host's files as a machine sees them: a read-only layer below the volume.
+//!
+//! A directory of the host is copied to the volume, empty, when a path first leads through it. Every directory that a
+//! program uses is therefore on the volume, and new files need no special case.
+//!
+//! **Invariant:** this module only reads, and shows only regular files, directories and symbolic links.
+
+use std::collections::BTreeSet;
+use std::fs::{self, Metadata};
+use std::os::unix::fs::MetadataExt as _;
+
+use nix::errno::Errno;
+
+use crate::program::Program;
+use crate::volume::{ROOT, Volume};
+
+/// These directories describe the host, and change from run to run.
+const HIDDEN: [&str; 3] = ["proc", "sys", "dev"];
+const LINKS_MAX: usize = 40;
+
+#[derive(Debug)]
+pub(crate) struct HostFiles {
+    pub(crate) working_directory: String,
+    /// The entries of the host's `/tmp` that are visible.
+    temporary: BTreeSet<String>,
+}
+
+impl HostFiles {
+    pub(crate) fn new(working_directory: String) -> Self {
+        let mut files = Self { working_directory: working_directory.clone(), temporary: BTreeSet::new() };
+        files.reveal_paths_in(&working_directory);
+        files
+    }
+
+    /// Shows the entries of `/tmp` that a command names.
+    pub(crate) fn reveal(&mut self, program: &Program) {
+        self.reveal_paths_in(&program.path.to_string_lossy());
+        for text in program.args.iter().chain(program.env.iter().map(|(_, value)| value)) {
+            self.reveal_paths_in(text);
+        }
+    }
+
+    fn reveal_paths_in(&mut self, text: &str) {
+        for path in text.split([':', ',', '=']) {
+            if let Some(rest) = path.strip_prefix("/tmp/") {
+                self.temporary.extend(rest.split('/').next().map(str::to_owned));
+            }
+        }
+    }
+
+    /// Describes a visible file. The path is a result of [`HostFiles::resolve`].
+    pub(crate) fn metadata(&self, path: &str) -> Option<Metadata> {
+        let mut parts = path.split('/').filter(|part| !part.is_empty());
+        match (parts.next(), parts.next()) {
+            (Some(first), _) if HIDDEN.contains(&first) => return None,
+            (Some("tmp"), Some(name))
+                if self.working_directory != "/tmp" && !self.temporary.contains(name) =>
+            {
+                return None;
+            }
+            _ => {}
+        }
+        let metadata = fs::symlink_metadata(path).ok()?;
+        (metadata.is_file() || metadata.is_dir() || metadata.is_symlink()).then_some(metadata)
+    }
+
+    /// Returns the names and the modes of the visible entries of a directory.
+    pub(crate) fn entries(&self, directory: &str) -> Vec<(String, u32)> {
+        if !self.metadata(&format!("{directory}/")).is_some_and(|metadata| metadata.is_dir()) {
+            return Vec::new();
+        }
+        let entries = fs::read_dir(format!("{directory}/")).into_iter().flatten().flatten();
+        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+        let with_mode = |name: String| {
+            let metadata = self.metadata(&format!("{directory}/{name}"))?;
+            Some((name, metadata.mode()))
+        };
+        names.filter_map(with_mode).collect()
+    }
+
+    /// Removes the symbolic links and the inner dots from an absolute path, whose last component need not exist.
+    /// A link in that component is followed only with `follows`.
+    pub(crate) fn resolve(&self, volume: &mut Volume, path: &str, follows: bool) -> Result<String, Errno> {
+        let mut resolved = String::new();
+        // The next component is the last element.
+        let mut rest: Vec<String> = path.rsplit('/').map(str::to_owned).collect();
+        let mut links = 0;
+        while let Some(part) = rest.pop() {
+            if part == ".." {
+                resolved.truncate(resolved.rfind('/').unwrap_or(0));
+            }
+            if ["", ".", ".."].contains(&part.as_str()) {
+                if rest.is_empty() {
+                    resolved.push_str(if part.is_empty() { "/" } else { "/." });
+                }
+                continue;
+            }
+            let next = format!("{resolved}/{part}");
+            let is_directory = match (volume.find(ROOT, &next), self.metadata(&next)) {
+                (Ok(id), _) => volume.inode(id).is_directory,
+                (Err(_), Some(link)) if link.is_symlink() && (follows || !rest.is_empty()) => {
+                    links += 1;
+                    if links > LINKS_MAX {
+                        return Err(Errno::ELOOP);
+                    }
+                    let target = fs::read_link(&next).map_err(|error| errno(&error))?;
+                    if target.is_absolute() {
+                        resolved.clear();
+                    }
+                    rest.extend(target.to_string_lossy().rsplit('/').map(str::to_owned));
+                    continue;
+                }
+                (Err(_), Some(directory)) if directory.is_dir() => {
+                    volume.mirror_directory(&next)?;
+                    true
+                }
+                (Err(_), Some(_)) => false,
+                // The caller may create the last component, also with a trailing slash.
+                (Err(_), None) if rest.iter().all(String::is_empty) => true,
+                (Err(error), None) => return Err(error),
+            };
+            if !is_directory && !rest.is_empty() {
+                return Err(Errno::ENOTDIR);
+            }
+            resolved = next;
+        }
+        Ok(resolved)
+    }
+}
+
+/// Returns the number of an error of the host.
+pub(crate) fn errno(error: &std::io::Error) -> Errno {
+    error.raw_os_error().map_or(Errno::EIO, Errno::from_i32)
+}

@@ -45,6 +45,8 @@ listed! {
         /// The volumes need free space to overwrite data.
         CopyOnWrite,
         ScheduledBackups,
+        /// The members write a continuous archive to a bucket that has outages.
+        Archive,
         CorruptionChecks,
         /// Clients abandon leases, and watch them expire.
         Leases,
@@ -79,6 +81,7 @@ listed! {
         ClocksDiffer,
         PreviousRelease,
         Transition,
+        BucketDown,
     }
 }
 

@@ -174,6 +174,11 @@ excuses! {
         until: "the new cluster has started",
         basis: (REPAIRS, "Only the numbers of lost entries are known, so the findings cannot list their keys."),
     }
+    UnarchivedEntries {
+        waives: "the archive's points around a fault of a member, a membership change, a flood or the loss of the cluster",
+        until: "the archive has a later point",
+        basis: ("backup.md", "If no member still has all unarchived entries, a new timeline follows a gap"),
+    }
 
     // Faults that are left out.
     WipedQuorum {

@@ -125,6 +125,7 @@ impl Run {
         }
         self.start_proxies();
         self.start_load(revision);
+        self.start_archive_tasks();
         self.audit().await;
     }
 
@@ -178,6 +179,7 @@ impl Run {
                     self.machines[host].conditions(|now| now.wall_offset) != self.plan.conditions.wall_offset
                 }) > 0
             }
+            State::BucketDown => self.archive.as_ref().is_some_and(|archive| archive.is_down()),
             State::Transition => self.is_in_transition.get(),
             State::PreviousRelease => count(&|host| self.host(host).release == Release::Previous) > 0,
         };
@@ -303,6 +305,7 @@ impl Run {
             self.demand("delivery of all events", 0, async || self.check_recorded(revision)).await;
         }
         self.demand_expiry().await;
+        self.audit_archive().await;
         self.audit_upkeep().await;
         self.demand("record of all changes", 0, async || self.check_recording()).await;
         self.end_era().await;

@@ -125,6 +125,13 @@ impl Run {
                 flags += &format!(" --shadow-login-file={LOGIN_FILE}");
             }
         }
+        // Release 0.2.0 has no archive, and a clone in the lab must not get the URL of its original.
+        if let Some(archive) = &self.archive
+            && state.release == Release::Current
+            && host < HOSTS
+        {
+            flags += &archive.member_flags();
+        }
         flags + if state.forces_new_cluster { " --force-new-cluster" } else { "" }
     }
 
@@ -214,6 +221,7 @@ impl Run {
             volume.write(LOGIN_FILE, format!("{ROOT}:{ROOT}").as_bytes());
             volume.copy(&Volume::new(0), "/", "/etc");
             volume.write("/etc/hosts", b"127.0.0.1 localhost\n");
+            self.archive.iter().for_each(|archive| archive.install(volume));
         });
         *self.host(host) = Host::default();
         self.end_faults(|fault| fault.machine == host && !matches!(fault.effect, Effect::CutTo(_)));

@@ -4,6 +4,7 @@
 //! All tasks run on one thread, and hold no borrow while they wait.
 
 mod application;
+mod archive;
 mod audit;
 mod calls;
 mod comparison;
@@ -44,6 +45,7 @@ use futures::channel::oneshot;
 use futures::future::select;
 use madsim::task::{AbortHandle, JoinHandle};
 
+use self::archive::Archive;
 use self::dice::Dice;
 use self::faults::Faults;
 use self::hosts::Host;
@@ -81,6 +83,7 @@ struct Run {
     era: RefCell<Rc<Era>>,
     ledger: RefCell<Ledger>,
     backup: RefCell<Option<Backup>>,
+    archive: Option<Rc<Archive>>,
     /// Whether members of etcd may belong to the cluster.
     is_in_transition: Cell<bool>,
     tasks: RefCell<Vec<AbortHandle>>,
@@ -99,6 +102,8 @@ struct Era {
     changed_at: Cell<u64>,
     /// The number of floods in progress.
     floods: Cell<u64>,
+    /// When the last flood ended.
+    flooded_at: Cell<u64>,
     recording: RefCell<Recording>,
     leases: RefCell<AbandonedLeases>,
 }
@@ -110,6 +115,7 @@ pub fn run(seed: u64, programs: &Programs, verbosity: Verbosity) -> Report {
         let run = Rc::new(Run::new(seed, programs.clone(), verbosity, alive));
         select(failed, Box::pin(run.direct())).await;
         run.machines.iter().for_each(Machine::power_off);
+        run.archive.iter().for_each(|archive| archive.power_off());
         // madsim leaks the tasks that remain at its end, and they hold all volumes.
         run.tasks.take().iter().for_each(AbortHandle::abort);
         world::sleep(MS).await;
@@ -135,6 +141,7 @@ impl Era {
             lone_etcd_led_at: Cell::default(),
             changed_at: Cell::default(),
             floods: Cell::default(),
+            flooded_at: Cell::default(),
             recording: RefCell::default(),
             leases: RefCell::default(),
         }
@@ -169,6 +176,8 @@ impl Run {
         };
         let machines: Vec<Machine> = (0..=OFFICE).map(machine).collect();
         let era = Era::new(0, &machines[OFFICE], &programs);
+        let start_archive = || Rc::new(Archive::start(seed, &programs, plan.conditions.clone()));
+        let archive = plan.has(Setting::Archive).then(start_archive);
         Self {
             plan,
             programs,
@@ -180,6 +189,7 @@ impl Run {
             era: RefCell::new(Rc::new(era)),
             ledger: RefCell::default(),
             backup: RefCell::default(),
+            archive,
             is_in_transition: Cell::default(),
             tasks: RefCell::default(),
         }

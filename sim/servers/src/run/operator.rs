@@ -119,6 +119,7 @@ impl Run {
         }))
         .await;
         era.floods.update(|floods| floods - 1);
+        era.flooded_at.set(now());
     }
 
     /// Succeeds if the recorded changes cover every response so far, so that the checkers see the whole history.

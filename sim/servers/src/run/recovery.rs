@@ -133,6 +133,7 @@ impl Run {
         situation.members().into_iter().for_each(|host| self.crash(host));
         let remains = self.copy_remains();
         self.end_faults(|_| true);
+        self.close_archive_era().await;
         self.is_in_transition.set(false);
         *self.era.borrow_mut() =
             Rc::new(Era::new(self.era().number + 1, &self.machines[OFFICE], &self.programs));

@@ -15,7 +15,15 @@ pub fn put(key: &str, value: String, lease: i64) -> Action {
 
 /// Returns a read of the current revision.
 pub fn range(keys: Keys, serializable: bool) -> Action {
-    Action::Range { keys, revision: 0, limit: 0, serializable, count_only: false, keys_only: false }
+    Action::Range {
+        keys,
+        revision: 0,
+        limit: 0,
+        serializable,
+        count_only: false,
+        keys_only: false,
+        arrangement: Default::default(),
+    }
 }
 
 /// Returns a linearizable read of one key.
@@ -30,7 +38,7 @@ pub fn below(directory: &str) -> Keys {
 
 /// Returns the condition that a key's field equals `target`.
 pub fn equals(key: &str, target: Target) -> Compare {
-    Compare { key: key.to_owned(), relation: Relation::Equal, target }
+    Compare { key: key.to_owned(), range: None, relation: Relation::Equal, target }
 }
 
 /// Sends an operation on keys or on a lease. Any other action is refused.
@@ -89,7 +97,9 @@ fn request(action: &Action) -> Option<Request> {
                 prev_kv,
             })
         }
-        Action::Range { keys, revision, limit, serializable, count_only, keys_only } => {
+        Action::Range { keys, revision, limit, serializable, count_only, keys_only, arrangement }
+            if arrangement.is_plain() =>
+        {
             let (key, end) = bounds(keys);
             let (key, range_end) = (key.into(), end.into());
             Request::RequestRange(pb::RangeRequest {
@@ -140,12 +150,13 @@ fn condition(compare: Compare) -> pb::Compare {
         Target::Value(value) => (CompareTarget::Value, TargetUnion::Value(value.into())),
         Target::Lease(lease) => (CompareTarget::Lease, TargetUnion::Lease(lease)),
     };
+    let (key, end) = bounds(compare.range.unwrap_or(Keys::One(compare.key)));
     pb::Compare {
         result: result.into(),
         target: target.into(),
-        key: compare.key.into(),
+        key: key.into(),
+        range_end: end.into(),
         target_union: Some(value),
-        ..Default::default()
     }
 }
 

@@ -311,6 +311,7 @@ fn read_action(key: &str) -> Action {
         serializable: false,
         count_only: false,
         keys_only: false,
+        arrangement: Default::default(),
     }
 }
 
@@ -386,7 +387,12 @@ async fn swap(client: &Client, key: String, value: String) -> (Action, Known) {
         failure: vec![get()],
     };
     let action = Action::Txn {
-        compare: vec![Compare { key: key.clone(), relation: Relation::Equal, target: Target::Mod(at) }],
+        compare: vec![Compare {
+            key: key.clone(),
+            range: None,
+            relation: Relation::Equal,
+            target: Target::Mod(at),
+        }],
         success: vec![read_action(&key), put_action(&key, &value)],
         failure: vec![read_action(&key)],
     };

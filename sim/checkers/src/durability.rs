@@ -1,13 +1,13 @@
 //! Checks that acknowledged writes are never lost, rejected writes never take effect, and every value was
 //! written by a request.
 //!
-//! Each write has a unique value, so a change identifies its operation. A delete has no value, and is located
-//! by the revision in its response. The result is the revision at which each operation took effect, which
+//! Each write has a unique value, so a change identifies its operation. A delete and a put that keeps the value
+//! are located by the revision in their response. The result is the revision at which each operation took effect, which
 //! other checkers use.
 
 use std::collections::BTreeMap;
 
-use crate::history::{Action, Body, Kv, Operation, Outcome, Violation};
+use crate::history::{Action, Body, Change, Kv, Operation, Outcome, Violation};
 use crate::replay::Replay;
 
 /// The rule's name.
@@ -58,7 +58,25 @@ pub fn effects(ops: &[Operation], replay: &Replay) -> Result<Vec<Option<i64>>, V
             return Err(Violation::new(RULE, what, &[op.number, ops[other].number]));
         }
     }
+    for change in replay.changes().iter().filter(|change| repeats_value(change, replay)) {
+        let revision = change.revision;
+        let explains = |(op, effect): (&Operation, &Option<i64>)| {
+            matches!(op.outcome, Outcome::Unknown { .. })
+                && effect.is_none()
+                && op.action.keeps_value_of(&change.key)
+                && replay.evaluate(&op.action, revision - 1).1 == replay.between(revision - 1, revision)
+        };
+        if !claimed.contains_key(&revision) && !ops.iter().zip(&effects).any(explains) {
+            return Err(Violation::new(RULE, format!("written twice: no request explains {change:?}"), &[]));
+        }
+    }
     Ok(effects)
+}
+
+/// Returns whether a change writes the value that its key already had.
+fn repeats_value(change: &Change, replay: &Replay) -> bool {
+    let before = replay.at(&change.key, change.revision - 1);
+    before.is_some_and(|kv| Some(&kv.value) == change.value.as_ref())
 }
 
 /// Returns the revision of each operation whose value appears in a change.
@@ -73,6 +91,9 @@ fn by_value(ops: &[Operation], replay: &Replay) -> Result<Vec<Option<i64>>, Viol
     let mut effects: Vec<Option<i64>> = vec![None; ops.len()];
     for change in replay.changes() {
         let Some(value) = &change.value else { continue };
+        if repeats_value(change, replay) && ops.iter().any(|op| op.action.keeps_value_of(&change.key)) {
+            continue;
+        }
         let Some(at) = writers.get(value.as_str()).copied() else {
             return Err(Violation::new(RULE, format!("no request wrote {change:?}"), &[]));
         };
@@ -125,5 +146,35 @@ pub fn state(kvs: &[Kv], replay: &Replay) -> Result<(), Violation> {
             Err(Violation::new(RULE, what, &[]))
         }
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_value_needs_a_request_that_keeps_it() {
+        let change =
+            |revision| Change { revision, key: "a".to_owned(), value: Some("1".to_owned()), lease: 0 };
+        let replay = Replay::new(&[change(2), change(3)]).unwrap();
+        let op = |action, outcome| Operation {
+            number: 1,
+            client: 0,
+            member: 0,
+            boot: 0,
+            call: 0,
+            ret: 1,
+            action,
+            outcome,
+        };
+        let done = |revision| Outcome::Ok { revision, body: Body::Put { prev: None } };
+        let put = Action::Put { key: "a".to_owned(), value: "1".to_owned(), lease: 0, prev_kv: false };
+        let amend = Action::Amend { key: "a".to_owned(), value: None, lease: None, prev_kv: false };
+        let check = |outcome| effects(&[op(put.clone(), done(2)), op(amend.clone(), outcome)], &replay);
+        assert_eq!(check(done(3)), Ok(vec![Some(2), Some(3)]));
+        assert_eq!(check(Outcome::Unknown { why: String::new() }), Ok(vec![Some(2), None]));
+        assert!(check(Outcome::Refused { error: String::new() }).is_err());
+        assert!(effects(&[op(put, done(2))], &replay).is_err());
     }
 }

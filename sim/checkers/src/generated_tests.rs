@@ -26,7 +26,15 @@ fn planned() -> impl Strategy<Value = Planned> {
 }
 
 fn range(keys: Keys, serializable: bool) -> Action {
-    Action::Range { keys, revision: 0, limit: 0, serializable, count_only: false, keys_only: false }
+    Action::Range {
+        keys,
+        revision: 0,
+        limit: 0,
+        serializable,
+        count_only: false,
+        keys_only: false,
+        arrangement: Default::default(),
+    }
 }
 
 fn action(number: u64, plan: &Planned) -> Action {
@@ -42,6 +50,7 @@ fn action(number: u64, plan: &Planned) -> Action {
         7 => {
             let compare = crate::Compare {
                 key: format!("k{}", plan.key),
+                range: None,
                 relation: crate::history::Relation::Greater,
                 target: crate::history::Target::Version(1),
             };

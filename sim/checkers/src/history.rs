@@ -69,8 +69,60 @@ pub enum Target {
 #[allow(missing_docs)]
 pub struct Compare {
     pub key: String,
+    /// If set, each existing key of this range must meet the condition instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub range: Option<Keys>,
     pub relation: Relation,
     pub target: Target,
+}
+
+/// The field by which a range is sorted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs)]
+pub enum SortField {
+    #[default]
+    Key,
+    Version,
+    Create,
+    Mod,
+    Value,
+}
+
+/// The filters and the order of a range. A bound of 0 has no effect. Rows with equal fields stay in the order of their keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[allow(missing_docs)]
+pub struct Arrangement {
+    pub field: SortField,
+    pub descending: bool,
+    pub min_mod: i64,
+    pub max_mod: i64,
+    pub min_create: i64,
+    pub max_create: i64,
+}
+
+impl Arrangement {
+    /// Returns whether a range has all its keys, in their own order.
+    pub fn is_plain(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Filters and sorts rows that are in the order of their keys.
+    pub(crate) fn apply(&self, kvs: &mut Vec<Kv>) {
+        let is_within = |value, min, max| value >= min && (max == 0 || value <= max);
+        kvs.retain(|kv| is_within(kv.mod_revision, self.min_mod, self.max_mod));
+        kvs.retain(|kv| is_within(kv.create_revision, self.min_create, self.max_create));
+        kvs.sort_by(|one, other| {
+            let order = match self.field {
+                SortField::Key => one.key.cmp(&other.key),
+                SortField::Version => one.version.cmp(&other.version),
+                SortField::Create => one.create_revision.cmp(&other.create_revision),
+                SortField::Mod => one.mod_revision.cmp(&other.mod_revision),
+                SortField::Value => one.value.cmp(&other.value),
+            };
+            if self.descending { order.reverse() } else { order }
+        });
+    }
 }
 
 /// A comparison operator.
@@ -96,6 +148,14 @@ pub enum Action {
         #[serde(default)]
         prev_kv: bool,
     },
+    /// A put of an existing key. The key keeps its value or its lease where that field is `None`.
+    Amend {
+        key: String,
+        value: Option<String>,
+        lease: Option<i64>,
+        #[serde(default)]
+        prev_kv: bool,
+    },
     Delete {
         keys: Keys,
         #[serde(default)]
@@ -113,6 +173,8 @@ pub enum Action {
         count_only: bool,
         #[serde(default)]
         keys_only: bool,
+        #[serde(default, skip_serializing_if = "Arrangement::is_plain")]
+        arrangement: Arrangement,
     },
     Txn {
         compare: Vec<Compare>,
@@ -142,7 +204,7 @@ impl Action {
     /// Returns the values that the request may write.
     pub fn values(&self) -> Vec<&str> {
         match self {
-            Action::Put { value, .. } => vec![value],
+            Action::Put { value, .. } | Action::Amend { value: Some(value), .. } => vec![value],
             Action::Txn { success, failure, .. } => {
                 success.iter().chain(failure).flat_map(Action::values).collect()
             }
@@ -150,10 +212,21 @@ impl Action {
         }
     }
 
+    /// Returns whether the request may write a key's own value again.
+    pub(crate) fn keeps_value_of(&self, key: &str) -> bool {
+        match self {
+            Action::Amend { key: amended, value: None, .. } => amended == key,
+            Action::Txn { success, failure, .. } => {
+                success.iter().chain(failure).any(|action| action.keeps_value_of(key))
+            }
+            _ => false,
+        }
+    }
+
     /// Returns whether the request can change keys.
     pub fn writes(&self) -> bool {
         match self {
-            Action::Put { .. } | Action::Delete { .. } | Action::Revoke { .. } => true,
+            Action::Put { .. } | Action::Amend { .. } | Action::Delete { .. } | Action::Revoke { .. } => true,
             Action::Txn { success, failure, .. } => success.iter().chain(failure).any(Action::writes),
             _ => false,
         }
@@ -191,7 +264,7 @@ impl Body {
     /// Returns whether the body is of the kind that `action` has as its response.
     pub(crate) fn is_response_to(&self, action: &Action) -> bool {
         match action {
-            Action::Put { .. } => matches!(self, Body::Put { .. }),
+            Action::Put { .. } | Action::Amend { .. } => matches!(self, Body::Put { .. }),
             Action::Delete { .. } => matches!(self, Body::Delete { .. }),
             Action::Range { .. } => matches!(self, Body::Range { .. }),
             Action::Txn { .. } => matches!(self, Body::Txn { .. }),

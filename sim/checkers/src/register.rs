@@ -21,6 +21,8 @@ pub const RULE: &str = "linearizability of a key";
 pub enum Effect {
     /// Writes this value with this lease.
     Put(String, i64),
+    /// Writes an existing key, which keeps its value or its lease where that is `None`.
+    Amend(Option<String>, Option<i64>),
     /// Deletes the key. The flag says whether the key existed, if the response shows that.
     Delete(Option<bool>),
     /// Reads this version of the key.
@@ -89,6 +91,13 @@ fn effect(mut state: State, effect: &Effect) -> Option<State> {
             state.lease = *lease;
             Some(state)
         }
+        Effect::Amend(value, lease) => {
+            let before = state.value?;
+            state.value = Some(value.clone().unwrap_or(before));
+            state.version += 1;
+            state.lease = lease.unwrap_or(state.lease);
+            Some(state)
+        }
         Effect::Delete(existed) => match existed {
             Some(existed) if *existed != state.value.is_some() => None,
             _ => Some(gone(state)),
@@ -155,7 +164,7 @@ pub fn partition(ops: &[Operation]) -> BTreeMap<String, Vec<NumberedCall>> {
 /// Adds those of the `known` keys that an action reads or writes.
 fn find_touched<T>(action: &Action, known: &BTreeMap<String, T>, touched: &mut BTreeSet<String>) {
     match action {
-        Action::Put { key, .. } => {
+        Action::Put { key, .. } | Action::Amend { key, .. } => {
             touched.insert(key.clone());
         }
         Action::Delete { keys, .. } | Action::Range { keys, .. } => {
@@ -199,7 +208,7 @@ fn project(op: &Operation, key: &str) -> Vec<NumberedCall> {
     }
     // The history does not show lease expiry, so a lease may expire at any time after the write, or never.
     for effect in executions.iter().flatten() {
-        if let Effect::Put(_, lease) = effect
+        if let Effect::Put(_, lease) | Effect::Amend(_, Some(lease)) = effect
             && *lease != 0
         {
             let executions = vec![vec![Effect::Expire(*lease)]];
@@ -219,6 +228,9 @@ fn observed(action: &Action, body: &Body, key: &str) -> Execution {
         (Action::Put { key: written, value, lease, .. }, _) if written == key => {
             vec![Effect::Put(value.clone(), *lease)]
         }
+        (Action::Amend { key: written, value, lease, .. }, _) if written == key => {
+            vec![Effect::Amend(value.clone(), *lease)]
+        }
         (Action::Delete { keys, prev_kv }, Body::Delete { deleted, prev }) if keys.contains(key) => {
             let existed = match keys {
                 Keys::One(_) => Some(*deleted > 0),
@@ -226,8 +238,15 @@ fn observed(action: &Action, body: &Body, key: &str) -> Execution {
             };
             vec![Effect::Delete(existed)]
         }
-        (Action::Range { keys, revision, limit, count_only, keys_only, .. }, Body::Range { kvs, .. })
-            if keys.contains(key) && *revision == 0 && *limit == 0 && !count_only && !keys_only =>
+        (
+            Action::Range { keys, revision, limit, count_only, keys_only, arrangement, .. },
+            Body::Range { kvs, .. },
+        ) if keys.contains(key)
+            && *revision == 0
+            && *limit == 0
+            && !count_only
+            && !keys_only
+            && arrangement.is_plain() =>
         {
             vec![Effect::Read(kvs.iter().find(|kv| kv.key == key).cloned())]
         }
@@ -246,9 +265,30 @@ fn possible_effects(action: &Action, key: &str) -> Vec<Execution> {
             vec![vec![Effect::Put(value.clone(), *lease)]]
         }
         Action::Delete { keys, .. } if keys.contains(key) => vec![vec![Effect::Delete(None)]],
-        Action::Txn { success, failure, .. } => [success, failure]
-            .map(|branch| branch.iter().flat_map(|action| possible_effects(action, key)).flatten().collect())
-            .to_vec(),
-        _ => Vec::new(),
+        Action::Amend { key: written, value, lease, .. } if written == key => {
+            vec![vec![Effect::Amend(value.clone(), *lease)]]
+        }
+        Action::Txn { success, failure, .. } => {
+            [success, failure].into_iter().flat_map(|branch| possible_sequences(branch, key)).collect()
+        }
+        _ => vec![Vec::new()],
     }
+}
+
+/// Returns the possible effects on a key of a branch. Each nested transaction takes either of its own branches.
+fn possible_sequences(branch: &[Action], key: &str) -> Vec<Execution> {
+    let mut sequences = vec![Vec::new()];
+    for action in branch {
+        let mut longer = Vec::new();
+        for next in possible_effects(action, key) {
+            for sequence in &sequences {
+                let sequence = [&sequence[..], &next].concat();
+                if !longer.contains(&sequence) {
+                    longer.push(sequence);
+                }
+            }
+        }
+        sequences = longer;
+    }
+    sequences
 }

@@ -74,6 +74,20 @@ impl Replay {
         versions[seen.checked_sub(1)?].1.as_ref()
     }
 
+    /// Returns a key's state directly after one of [`Replay::changes`]. The same transaction may change the key again.
+    pub(crate) fn result_of(&self, change: &Change) -> Option<Kv> {
+        let mut kv = self.at(&change.key, change.revision - 1).cloned();
+        for other in
+            self.between(change.revision - 1, change.revision).iter().filter(|other| other.key == change.key)
+        {
+            kv = after(kv.as_ref(), other);
+            if std::ptr::eq(other, change) {
+                break;
+            }
+        }
+        kv
+    }
+
     /// Returns the keys of a set that exist at a revision, in order.
     pub fn range(&self, keys: &Keys, revision: i64) -> Vec<Kv> {
         match keys {
@@ -159,17 +173,24 @@ impl Scratch<'_> {
                 self.change(key, Some(value), *lease);
                 Body::Put { prev }
             }
+            Action::Amend { key, value, lease, prev_kv } => {
+                // The request must fail, and no successful put has this response.
+                let Some(prev) = self.find(key) else { return Body::Other };
+                self.change(key, Some(value.as_ref().unwrap_or(&prev.value)), lease.unwrap_or(prev.lease));
+                Body::Put { prev: prev_kv.then_some(prev) }
+            }
             Action::Delete { keys, prev_kv } => {
                 let gone = self.range(keys);
                 self.delete(&gone);
                 let deleted = gone.len() as i64;
                 Body::Delete { deleted, prev: if *prev_kv { gone } else { Vec::new() } }
             }
-            Action::Range { keys, revision, limit, count_only, keys_only, .. } => {
+            Action::Range { keys, revision, limit, count_only, keys_only, arrangement, .. } => {
                 let past = *revision > 0 && *revision <= self.revision;
                 let mut kvs = if past { self.replay.range(keys, *revision) } else { self.range(keys) };
                 let count = kvs.len() as i64;
-                let more = *limit > 0 && count > *limit && !count_only;
+                arrangement.apply(&mut kvs);
+                let more = *limit > 0 && kvs.len() as i64 > *limit && !count_only;
                 if more {
                     kvs.truncate(usize::try_from(*limit).unwrap_or(usize::MAX));
                 }
@@ -199,25 +220,30 @@ impl Scratch<'_> {
         }
     }
 
+    /// Every comparison sees the state before the action, also in a nested transaction.
     fn holds(&self, compare: &Compare) -> bool {
-        let found = self.find(&compare.key);
-        if found.is_none() && matches!(compare.target, Target::Value(_)) {
-            return false;
+        let keys = compare.range.clone().unwrap_or_else(|| Keys::One(compare.key.clone()));
+        let found = self.replay.range(&keys, self.revision);
+        if found.is_empty() {
+            return !matches!(compare.target, Target::Value(_)) && meets(&Kv::default(), compare);
         }
-        let kv = found.unwrap_or_default();
-        let order = match &compare.target {
-            Target::Version(version) => kv.version.cmp(version),
-            Target::Create(revision) => kv.create_revision.cmp(revision),
-            Target::Mod(revision) => kv.mod_revision.cmp(revision),
-            Target::Value(value) => kv.value.cmp(value),
-            Target::Lease(lease) => kv.lease.cmp(lease),
-        };
-        match compare.relation {
-            Relation::Equal => order.is_eq(),
-            Relation::Greater => order.is_gt(),
-            Relation::Less => order.is_lt(),
-            Relation::NotEqual => order.is_ne(),
-        }
+        found.iter().all(|kv| meets(kv, compare))
+    }
+}
+
+fn meets(kv: &Kv, compare: &Compare) -> bool {
+    let order = match &compare.target {
+        Target::Version(version) => kv.version.cmp(version),
+        Target::Create(revision) => kv.create_revision.cmp(revision),
+        Target::Mod(revision) => kv.mod_revision.cmp(revision),
+        Target::Value(value) => kv.value.cmp(value),
+        Target::Lease(lease) => kv.lease.cmp(lease),
+    };
+    match compare.relation {
+        Relation::Equal => order.is_eq(),
+        Relation::Greater => order.is_gt(),
+        Relation::Less => order.is_lt(),
+        Relation::NotEqual => order.is_ne(),
     }
 }
 
@@ -250,6 +276,7 @@ mod tests {
             serializable: false,
             count_only: false,
             keys_only: false,
+            arrangement: Default::default(),
         };
         let one = Action::Put { key: "b".to_owned(), value: "2".to_owned(), lease: 0, prev_kv: false };
         let delete = Action::Delete { keys: Keys::One("a".to_owned()), prev_kv: true };
@@ -259,6 +286,23 @@ mod tests {
         let Body::Range { kvs, count: 1, more: false } = &bodies[2] else { panic!("{bodies:?}") };
         assert_eq!((&kvs[0].key[..], kvs[0].create_revision), ("b", 3));
         assert_eq!(changes, [put(3, "b", "2"), Change { value: None, ..put(3, "a", "") }]);
+    }
+
+    #[test]
+    fn a_nested_comparison_sees_every_key_of_its_range_before_the_transaction() {
+        let replay = Replay::new(&[put(2, "a", "1"), put(3, "b", "2")]).unwrap();
+        let nested_result = |below| {
+            let range = Some(Keys::From("a".to_owned()));
+            let compare =
+                Compare { key: "a".to_owned(), range, relation: Relation::Less, target: Target::Mod(below) };
+            let nested = Action::Txn { compare: vec![compare], success: Vec::new(), failure: Vec::new() };
+            let amend = Action::Amend { key: "a".to_owned(), value: None, lease: Some(0), prev_kv: false };
+            let txn = Action::Txn { compare: Vec::new(), success: vec![amend, nested], failure: Vec::new() };
+            let (Body::Txn { bodies, .. }, changes) = replay.evaluate(&txn, 3) else { panic!("{txn:?}") };
+            assert_eq!(changes, [put(4, "a", "1")]);
+            matches!(bodies[1], Body::Txn { succeeded: true, .. })
+        };
+        assert!(nested_result(4) && !nested_result(3));
     }
 
     #[test]

@@ -39,7 +39,7 @@ pub fn check(ops: &[Operation], effects: &[Option<i64>], replay: &Replay) -> Res
 /// Returns whether an action's response must be linearizable and depends only on the keys.
 fn is_checked(action: &Action) -> bool {
     match action {
-        Action::Put { .. } | Action::Delete { .. } | Action::Revoke { .. } => true,
+        Action::Put { .. } | Action::Amend { .. } | Action::Delete { .. } | Action::Revoke { .. } => true,
         Action::Range { .. } | Action::Txn { .. } => !action.serializable(),
         _ => false,
     }
@@ -50,8 +50,16 @@ pub(crate) fn find_contradiction(action: &Action, body: &Body, state: i64, repla
     if matches!(action, Action::Revoke { .. }) {
         return None;
     }
-    if let (Action::Range { keys: Keys::One(key), revision, .. }, Body::Range { kvs, count, .. }) =
-        (action, body)
+    if let Action::Range {
+        keys: Keys::One(key),
+        revision,
+        count_only: false,
+        keys_only: false,
+        arrangement,
+        ..
+    } = action
+        && let Body::Range { kvs, count, more: false } = body
+        && arrangement.is_plain()
     {
         // A fast path for the common case, which does not build a response.
         let at = if *revision > 0 { *revision } else { state };
@@ -98,6 +106,7 @@ fn real_time(ops: &[Operation], effects: &[Option<i64>]) -> Result<(), Violation
 fn position(op: &Operation) -> Option<i64> {
     match op.action {
         Action::Put { .. }
+        | Action::Amend { .. }
         | Action::Delete { .. }
         | Action::Range { .. }
         | Action::Txn { .. }

@@ -241,7 +241,8 @@ impl Watcher {
         replay: &Replay,
         compacted: i64,
     ) -> Result<(), Violation> {
-        let now = replay.at(&wanted.key, wanted.revision);
+        let now = replay.result_of(wanted);
+        let now = now.as_ref();
         if let Some(now) = now
             && (now.create_revision, now.version) != (event.kv.create_revision, event.kv.version)
         {
@@ -250,7 +251,9 @@ impl Watcher {
         if now.is_some_and(|now| *now != event.kv) {
             return Err(violation("reliable", format!("expected {now:?}, received {event:?}")));
         }
-        let before = replay.at(&wanted.key, wanted.revision - 1);
+        // As in etcd, the previous pair is from before the whole transaction, and the creation of a key has none.
+        let is_creation = now.is_some_and(|now| now.version == 1);
+        let before = replay.at(&wanted.key, wanted.revision - 1).filter(|_| !is_creation);
         let is_valid = match (self.request.prev_kv, before) {
             (false, _) | (true, None) => event.prev.is_none(),
             // A compaction may have removed the previous version.

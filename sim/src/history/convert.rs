@@ -2,7 +2,7 @@
 //! are dropped.
 
 use bytes::Bytes;
-use cairn_checkers::history::{Relation, Target};
+use cairn_checkers::history::{Arrangement, Relation, SortField, Target};
 use cairn_checkers::{Action, Body, Compare, Keys, Kv, Outcome, watch};
 use cairn_core::api::{
     CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
@@ -44,12 +44,7 @@ fn kvs(all: &[KeyValue]) -> Vec<Kv> {
 /// Converts a request.
 pub fn action(request: &Request) -> Action {
     match request {
-        // The checkers know no other order, so only the model checks such a read.
-        Request::Range(request)
-            if request.sort_order == SortOrder::None && request.sort_target == SortTarget::Key =>
-        {
-            range(request)
-        }
+        Request::Range(request) => range(request),
         Request::Put(request) => put(request),
         Request::DeleteRange(request) => delete(request),
         Request::Txn(request) => txn(request),
@@ -64,12 +59,40 @@ pub fn action(request: &Request) -> Action {
 
 fn range(request: &RangeRequest) -> Action {
     let RangeRequest { revision, limit, serializable, count_only, keys_only, .. } = *request;
-    Action::Range { keys: keys(&request.range()), revision, limit, serializable, count_only, keys_only }
+    let arrangement = Arrangement {
+        field: match request.sort_target {
+            SortTarget::Key => SortField::Key,
+            SortTarget::Version => SortField::Version,
+            SortTarget::Create => SortField::Create,
+            SortTarget::Mod => SortField::Mod,
+            SortTarget::Value => SortField::Value,
+        },
+        descending: request.sort_order == SortOrder::Descend,
+        min_mod: request.min_mod_revision,
+        max_mod: request.max_mod_revision,
+        min_create: request.min_create_revision,
+        max_create: request.max_create_revision,
+    };
+    Action::Range {
+        keys: keys(&request.range()),
+        revision,
+        limit,
+        serializable,
+        count_only,
+        keys_only,
+        arrangement,
+    }
 }
 
 fn put(request: &PutRequest) -> Action {
-    let PutRequest { lease, prev_kv, .. } = *request;
-    Action::Put { key: text(&request.key), value: text(&request.value), lease, prev_kv }
+    let PutRequest { lease, prev_kv, ignore_value, ignore_lease, .. } = *request;
+    let key = text(&request.key);
+    let value = text(&request.value);
+    if ignore_value || ignore_lease {
+        let value = (!ignore_value).then_some(value);
+        return Action::Amend { key, value, lease: (!ignore_lease).then_some(lease), prev_kv };
+    }
+    Action::Put { key, value, lease, prev_kv }
 }
 
 fn delete(request: &DeleteRangeRequest) -> Action {
@@ -104,7 +127,9 @@ fn compare(compare: &cairn_core::api::Compare) -> Compare {
         CompareTarget::Value(value) => Target::Value(text(value)),
         CompareTarget::Lease(lease) => Target::Lease(*lease),
     };
-    Compare { key: text(&compare.key), relation, target }
+    let range = KeyRange::new(compare.key.clone(), compare.range_end.clone());
+    let range = (!compare.range_end.is_empty()).then(|| keys(&range));
+    Compare { key: text(&compare.key), range, relation, target }
 }
 
 /// Converts a reply.

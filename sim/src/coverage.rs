@@ -19,6 +19,14 @@ pub enum Point {
     MessageThrottled,
     MessageClogged,
     MessageCut,
+    /// This point and the next six count the stragglers that arrive. Renewals of leases are forwarded requests.
+    LateAfterRestart,
+    LateAfterElections,
+    LateProposal,
+    LateReadIndex,
+    LateReadIndexReply,
+    LateForward,
+    LateForwardReply,
     RelayStarted,
     SnapshotRelayed,
     /// Counts runs, not scenarios.
@@ -43,6 +51,9 @@ pub enum Point {
     DiskFull,
     TornTailCut,
     DamageFound,
+    DamagedInTransition,
+    DamagedInUpgrade,
+    ChangedWhileDamaged,
     LogRebuilt,
     DatabaseRepaired,
     MemberReplaced,
@@ -58,7 +69,7 @@ pub enum Point {
 
 impl Point {
     /// All variants, in order.
-    pub const ALL: [Self; 41] = [
+    pub const ALL: [Self; 51] = [
         Self::MessageLost,
         Self::MessageDuplicated,
         Self::MessageReordered,
@@ -66,6 +77,13 @@ impl Point {
         Self::MessageThrottled,
         Self::MessageClogged,
         Self::MessageCut,
+        Self::LateAfterRestart,
+        Self::LateAfterElections,
+        Self::LateProposal,
+        Self::LateReadIndex,
+        Self::LateReadIndexReply,
+        Self::LateForward,
+        Self::LateForwardReply,
         Self::RelayStarted,
         Self::SnapshotRelayed,
         Self::AvailabilityChecked,
@@ -89,6 +107,9 @@ impl Point {
         Self::DiskFull,
         Self::TornTailCut,
         Self::DamageFound,
+        Self::DamagedInTransition,
+        Self::DamagedInUpgrade,
+        Self::ChangedWhileDamaged,
         Self::LogRebuilt,
         Self::DatabaseRepaired,
         Self::MemberReplaced,
@@ -149,16 +170,6 @@ impl Activity {
         Self::CatchingUpWatcher,
         Self::Reading,
     ];
-}
-
-/// Returns why a fault can never hit an activity, or `None` if the combination must be reached.
-pub fn impossible(fault: Fault, activity: Activity) -> Option<&'static str> {
-    match (fault, activity) {
-        (fault, Activity::ChangingMembership | Activity::Learning) if fault.damages() => {
-            Some("damage waits until every member is a healthy voter, so that a good copy remains")
-        }
-        _ => None,
-    }
 }
 
 /// The coverage counters of one or more runs.
@@ -251,7 +262,7 @@ impl Coverage {
                 continue;
             }
             for activity in Activity::ALL {
-                if impossible(fault, activity).is_none() && !self.cells.contains_key(&(fault, activity)) {
+                if !self.cells.contains_key(&(fault, activity)) {
                     gaps.push(format!("{fault:?} while {activity:?}"));
                 }
             }
@@ -259,7 +270,7 @@ impl Coverage {
         gaps
     }
 
-    /// Returns a table with one row per fault and one column per activity. Impossible combinations show `-`.
+    /// Returns a table with one row per fault and one column per activity.
     pub fn table(&self) -> String {
         let mut text = String::from("coverage points:");
         for (at, point) in Point::ALL.into_iter().enumerate() {
@@ -283,12 +294,7 @@ impl Coverage {
             let injected = self.injected.get(&fault).copied().unwrap_or(0);
             let _ = write!(text, "\n  {:<20}{injected:>8}", format!("{fault:?}"));
             for activity in Activity::ALL {
-                match self.cells.get(&(fault, activity)) {
-                    None if impossible(fault, activity).is_some() => text.push_str("     -"),
-                    times => {
-                        let _ = write!(text, "{:>6}", times.copied().unwrap_or(0));
-                    }
-                }
+                let _ = write!(text, "{:>6}", self.cells.get(&(fault, activity)).copied().unwrap_or(0));
             }
         }
         text

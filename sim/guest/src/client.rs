@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::{self, Write as _};
 use std::os::fd::AsFd as _;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cairn_client::dial::Dialer;
@@ -18,19 +18,24 @@ use cairn_client::proto::v3lockpb::lock_client::LockClient;
 use cairn_client::proto::v3lockpb::{LockRequest, UnlockRequest};
 use cairn_client::tls::{Connector, TlsOptions};
 use cairn_client::{Pool, error, http1};
-use cairn_core::api::{AlarmKind, AlarmMember, PutRequest, Request, Response, ResponseBody};
+use cairn_core::api::{
+    AlarmKind, AlarmMember, PutRequest, RangeRequest, Request, Response, ResponseBody, SortOrder, SortTarget,
+};
 use cairn_core::types::MemberId;
 use cairn_guest::{Answer, Call, Operation, ROOT, Route};
 use tokio::io::AsyncReadExt as _;
 use tokio::time::Instant;
-use tonic::Status;
 use tonic::metadata::MetadataMap;
+use tonic::{Code, Status};
 use tower::util::Either;
 
 use crate::convert::{Namespace, header};
 use crate::go::GoClient;
 
 type Transport = Either<Pool, GoClient>;
+
+/// One range of the workloads in this many is sent as a `RangeStream`.
+const STREAM_ONE_IN: u64 = 3;
 
 pub(crate) async fn serve() -> Result<(), Box<dyn Error>> {
     let input = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
@@ -115,10 +120,19 @@ async fn perform(
         }),
         Operation::Watch(mut create) => {
             namespace.enter_range(&mut create.key, &mut create.range_end);
+            let fragments = Mutex::new(Vec::new());
+            let deliver = |mut response: pb::WatchResponse| {
+                let mut events = fragments.lock().expect("no task panics");
+                events.append(&mut response.events);
+                if !response.fragment {
+                    response.events = std::mem::take(&mut events);
+                    send(number, &namespace.watch(response));
+                }
+            };
             if let Either::Right(client) = transport {
-                return Err(client
-                    .watch(create.into(), |response| send(number, &namespace.watch(response)))
-                    .await);
+                // The model of Go's client resumes after the last event that it has seen, so it needs whole revisions.
+                create.fragment = false;
+                return Err(client.watch(create.into(), deliver).await);
             }
             let pool = pool_of(transport);
             let mut stream = pool.watch(create.into(), MetadataMap::new()).await?;
@@ -127,7 +141,7 @@ async fn perform(
                     pool.reset_login_after(&error::parse(&response.cancel_reason)).await;
                     return Err(Status::cancelled(response.cancel_reason));
                 }
-                send(number, &namespace.watch(response));
+                deliver(response);
             }
             return Err(Status::unavailable("the stream has ended"));
         }
@@ -160,13 +174,51 @@ async fn perform(
             });
         }
     };
-    let (head, body) = unary(transport, namespace, request).await?;
+    let (head, body) = unary(transport, number, namespace, request).await?;
     Ok(Answer::Unary(Box::new(Response { header: header(head), body })))
+}
+
+/// Reads a range as a stream, and joins the chunks. Returns `None` if the server does not stream such a range.
+async fn stream_range(pool: &Pool, range: &RangeRequest) -> Result<Option<pb::RangeResponse>, Status> {
+    let mut kv = KvClient::new(pool.clone()).max_decoding_message_size(usize::MAX);
+    let read = async {
+        let mut chunks = kv.range_stream(pb::RangeRequest::from(range.clone())).await?.into_inner();
+        let mut whole = pb::RangeResponse::default();
+        while let Some(chunk) = chunks.message().await? {
+            // Only the last chunk has the other fields.
+            let mut chunk = chunk.range_response.unwrap_or_default();
+            whole.kvs.append(&mut chunk.kvs);
+            whole = pb::RangeResponse { kvs: whole.kvs, ..chunk };
+        }
+        whole.header.map(|_| whole).ok_or_else(|| Status::unknown("the stream lacks its last chunk"))
+    };
+    match read.await {
+        Err(status) if status.code() == Code::Unimplemented => {
+            // Older releases lack the method, and have another message.
+            let refuses_options = status.message().contains("does not support");
+            assert!(!refuses_options || !has_streamed_options(range), "{status} in response to {range:?}");
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
+}
+
+/// Returns whether a range has no filter and no explicit order but that of its keys.
+fn has_streamed_options(range: &RangeRequest) -> bool {
+    let bounds = [
+        range.min_mod_revision,
+        range.max_mod_revision,
+        range.min_create_revision,
+        range.max_create_revision,
+    ];
+    let order = (range.sort_order, range.sort_target);
+    bounds == [0; 4] && matches!(order, (SortOrder::None, _) | (SortOrder::Ascend, SortTarget::Key))
 }
 
 /// The body is [`ResponseBody::Done`] if no checker reads it.
 async fn unary(
     transport: &Transport,
+    number: u64,
     namespace: Namespace<'_>,
     request: Request,
 ) -> Result<(Option<pb::ResponseHeader>, ResponseBody), Status> {
@@ -177,7 +229,16 @@ async fn unary(
     Ok(match request {
         Request::Range(mut range) => {
             namespace.enter_range(&mut range.key, &mut range.range_end);
-            let response = kv.range(pb::RangeRequest::from(range)).await?.into_inner();
+            // Only the workloads have a namespace. Go's client does not repeat a stream at another member.
+            let is_stream = !namespace.0.is_empty() && number.is_multiple_of(STREAM_ONE_IN);
+            let streamed = match transport {
+                Either::Left(pool) if is_stream => stream_range(pool, &range).await?,
+                _ => None,
+            };
+            let response = match streamed {
+                Some(response) => response,
+                None => kv.range(pb::RangeRequest::from(range)).await?.into_inner(),
+            };
             (response.header, ResponseBody::Range(namespace.range(response)))
         }
         Request::Put(mut put) => {
@@ -234,6 +295,7 @@ async fn unary(
                 maintenance.hash_kv(pb::HashKvRequest { revision }).await?.into_inner();
             (header, ResponseBody::HashKv { hash, compact_revision, hash_revision })
         }
+        Request::Hash => done(maintenance.hash(pb::HashRequest {}).await?.get_ref().header),
         Request::Status => done(maintenance.status(pb::StatusRequest {}).await?.get_ref().header),
         Request::Defragment => done(maintenance.defragment(pb::DefragmentRequest {}).await?.get_ref().header),
         Request::MoveLeader { target } => done(

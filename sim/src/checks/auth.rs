@@ -12,8 +12,8 @@ use cairn_core::error::Error;
 use cairn_core::types::{Index, KeyRange};
 
 use crate::history::{Op, Reply};
-use crate::model::Model;
 use crate::model::auth::{Requirement, State, read_requirements};
+use crate::model::{Model, requests};
 use crate::rule::Rule;
 
 /// Returns whether an error results from the state of users, roles and permissions.
@@ -44,7 +44,7 @@ pub(super) fn check_reply(
     }
     let known = op.known.log_index;
     let (first, last) = match &op.request {
-        Request::Txn(txn) if !cairn_core::mvcc::is_read_only(txn) => return Ok(()),
+        Request::Txn(txn) if !requests::is_read_only(txn) => return Ok(()),
         // The leader authorizes these requests, possibly more than once before the reply arrives.
         // In a transition, a follower does so too.
         Request::LeaseKeepAlive { .. } | Request::LeaseTimeToLive { .. } => {
@@ -77,7 +77,7 @@ pub(super) fn check_reply(
 fn is_linearizable(request: &Request) -> bool {
     match request {
         Request::Range(range) => !range.serializable,
-        Request::Txn(txn) => !cairn_core::mvcc::is_serializable(txn),
+        Request::Txn(txn) => !requests::is_serializable(txn),
         Request::MemberList { linearizable } => *linearizable,
         Request::Auth(_) => true,
         _ => false,

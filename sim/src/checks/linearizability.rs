@@ -7,14 +7,16 @@
 use std::collections::BTreeMap;
 
 use cairn_checkers::Violation;
-use cairn_core::api::{AuthOp, AuthRequest, RangeRequest, Request, ResponseBody, V2Request};
+use cairn_core::api::{
+    AuthOp, AuthRequest, RangeRequest, Request, RequestOp, Response, ResponseBody, TxnRequest, V2Request,
+};
 use cairn_core::command::CommandId;
 use cairn_core::error::Error;
 use cairn_core::v2;
 
 use super::auth::is_auth_error;
 use crate::history::{Op, Reply, is_unknown};
-use crate::model::Model;
+use crate::model::{Model, requests};
 use crate::rule::Rule;
 
 #[derive(Debug, Default)]
@@ -42,20 +44,11 @@ impl Linearizability {
 
     /// Checks that a reply follows from the committed log.
     pub(super) fn check_reply(&mut self, op: &Op, reply: &Reply, model: &Model) -> Result<(), Violation> {
+        check_validity(&op.request, reply)?;
         match &op.request {
             Request::Range(range) => self.check_range(op, range, reply, model),
-            Request::Txn(txn) if cairn_core::mvcc::is_read_only(txn) => {
-                let Ok(response) = reply else { return Ok(()) };
-                let revision = response.header.revision;
-                if !cairn_core::mvcc::is_serializable(txn) {
-                    check_recent(op, revision)?;
-                }
-                self.checked += 1;
-                if txn.compare.is_empty() {
-                    check_body(&response.body, &ResponseBody::Txn(model.read_txn(txn, revision)))?;
-                }
-                Ok(())
-            }
+            Request::Txn(txn) if requests::is_read_only(txn) => self.check_read_txn(op, txn, reply, model),
+            Request::LeaseTimeToLive { id, keys } => check_lease_keys(op, *id, *keys, reply, model),
             Request::Put(_)
             | Request::DeleteRange(_)
             | Request::Txn(_)
@@ -110,6 +103,53 @@ impl Linearizability {
         }
     }
 
+    fn check_read_txn(
+        &mut self,
+        op: &Op,
+        txn: &TxnRequest,
+        reply: &Reply,
+        model: &Model,
+    ) -> Result<(), Violation> {
+        let is_serializable = requests::is_serializable(txn);
+        // The revisions that the chosen branch reads, if the transaction runs at revision `at`.
+        let revisions = |at| {
+            let (_, ops) = model.choose(txn, at);
+            ops.iter()
+                .filter_map(|op| if let RequestOp::Range(range) = op { Some(range.revision) } else { None })
+        };
+        let oldest = if is_serializable { 1 } else { op.known.revision.max(1) };
+        let mut candidates = (oldest..=model.revision).rev();
+        match reply {
+            Ok(response) => {
+                let at = response.header.revision;
+                if !(oldest..=model.revision).contains(&at) {
+                    return fail(format!("revision {at} is not from {oldest} to {}", model.revision));
+                }
+                let compacted = 1..op.known.compact_revision;
+                if !is_serializable && revisions(at).any(|revision| compacted.contains(&revision)) {
+                    return fail(format!("read below the compact revision {}", compacted.end));
+                }
+                self.checked += 1;
+                match model.read_txn(txn, at) {
+                    Ok(expected) => check_body(&response.body, &ResponseBody::Txn(expected)),
+                    Err(expected) => fail(format!("the model expects {expected:?}")),
+                }
+            }
+            Err(Error::Compacted)
+                if !candidates
+                    .any(|at| revisions(at).any(|revision| (1..model.compact).contains(&revision))) =>
+            {
+                fail(format!("no revision is compacted: the compact revision is {}", model.compact))
+            }
+            Err(Error::FutureRevision)
+                if !candidates.any(|at| revisions(at).any(|revision| revision > at)) =>
+            {
+                fail(format!("no revision is in the future: {oldest} was already acknowledged"))
+            }
+            Err(_) => Ok(()),
+        }
+    }
+
     fn check_write(&mut self, op: &Op, reply: &Reply, model: &Model) -> Result<(), Violation> {
         let applied = match (reply, model.results.get(&op.id)) {
             (Err(error), _) if is_unknown(error) => return Ok(()),
@@ -149,6 +189,41 @@ impl Linearizability {
                 rule.fail(format!("the model expects {expected:?}"))
             }
         }
+    }
+}
+
+/// Checks that a request is refused as invalid only if it is, and that no invalid request succeeds.
+fn check_validity(request: &Request, reply: &Reply) -> Result<(), Violation> {
+    let expected = requests::check(request);
+    let is_right = match reply {
+        Ok(_) => expected.is_ok(),
+        Err(error) => !requests::INVALID.contains(error) || expected.as_ref() == Err(error),
+    };
+    if is_right { Ok(()) } else { fail(format!("the model's validation returns {expected:?}")) }
+}
+
+/// Checks that a lease had the returned keys at some time during the request.
+fn check_lease_keys(
+    op: &Op,
+    id: i64,
+    wants_keys: bool,
+    reply: &Reply,
+    model: &Model,
+) -> Result<(), Violation> {
+    let Ok(Response { body: ResponseBody::LeaseTimeToLive { ttl, keys, .. }, .. }) = reply else {
+        return Ok(());
+    };
+    let mut keys = keys.clone();
+    keys.sort();
+    let is_right = if wants_keys && *ttl >= 0 {
+        (op.known.revision..=model.revision).rev().any(|at| model.attached_at(id, at) == keys)
+    } else {
+        keys.is_empty()
+    };
+    if is_right {
+        Ok(())
+    } else {
+        fail(format!("the lease has not had these keys since revision {}", op.known.revision))
     }
 }
 

@@ -12,6 +12,7 @@ use crate::coverage::Point;
 use crate::history::Reply;
 use crate::model::Model;
 use crate::time::{MS, SECOND};
+use crate::workload::maintenance::Maintenance;
 use crate::workload::script::{Completion, Script, ScriptHistory};
 use crate::workload::v2::V2;
 use crate::workload::{auth, draw_script};
@@ -57,6 +58,9 @@ impl Clients {
             for (home, name) in auth::USERS.into_iter().enumerate().skip(1) {
                 add(auth::contender(name), Some(home));
             }
+        }
+        if options.maintenance {
+            add(Box::<Maintenance>::default(), None);
         }
         for client in 0..clients.len() {
             world.schedule(100 * MS, Event::ClientNext { client });

@@ -5,7 +5,7 @@ use cairn_checkers::watch::{Verdict, Watcher as WatchChecker};
 use cairn_core::api::{WatchCreateRequest, WatchResponse};
 use cairn_core::node::{Input, NodeEvent, Output};
 use cairn_core::rng::Rng;
-use cairn_core::types::{KeyRange, MemberId};
+use cairn_core::types::{self, Index, KeyRange, MemberId};
 
 use super::Requests;
 use crate::checks::auth::WatchPermission;
@@ -33,9 +33,42 @@ struct Watcher {
     /// `None` until the first stream is opened.
     checker: Option<WatchChecker>,
     permission: WatchPermission,
+    /// The events of the fragments whose last part has not arrived yet.
+    fragments: Vec<types::Event>,
 }
 
 impl Watcher {
+    /// Returns the complete response, unless more of its fragments follow.
+    fn assemble(&mut self, response: &WatchResponse) -> Result<Option<WatchResponse>, Violation> {
+        // The response to a progress request and the refusal of a watcher have no watcher's ID.
+        let has_id = !response.events.is_empty() || response.created && !response.canceled;
+        if has_id && response.watch_id != self.request.watch_id || response.fragment && !self.request.fragment
+        {
+            return Err(Rule::Assertion.violated(format!("the response does not fit {:?}", self.request)));
+        }
+        if response.events.is_empty() {
+            return Ok(Some(response.clone()));
+        }
+        self.fragments.extend_from_slice(&response.events);
+        if response.fragment {
+            return Ok(None);
+        }
+        Ok(Some(WatchResponse { events: std::mem::take(&mut self.fragments).into(), ..response.clone() }))
+    }
+
+    /// Checks a response of a member that has applied the log up to `applied`.
+    fn check(
+        &mut self,
+        response: &WatchResponse,
+        applied: Index,
+        model: &Model,
+    ) -> Result<Verdict, Violation> {
+        let Some(response) = self.assemble(response)? else { return Ok(Verdict::Continue) };
+        self.permission.check_response(&self.range(), &response, applied, model)?;
+        let checker = self.checker.as_mut().expect("a watcher with a stream has a checker");
+        checker.received(&convert::watch_response(&response), &model.replay, model.revision, model.compact)
+    }
+
     fn range(&self) -> KeyRange {
         KeyRange::new(self.request.key.clone(), self.request.range_end.clone())
     }
@@ -68,6 +101,7 @@ impl Watchers {
                 stream: 0,
                 checker: None,
                 permission: WatchPermission::default(),
+                fragments: Vec::new(),
             });
             world.schedule(SECOND, Event::WatchOpen { watcher });
             world.schedule(2 * SECOND, Event::WatchPoll { watcher });
@@ -109,6 +143,7 @@ impl Watchers {
         }
         self.last_stream += 1;
         watcher.stream = self.last_stream;
+        watcher.fragments.clear();
         let (stream, request) = (watcher.stream, watcher.request.clone());
         world.log(|| format!("{id:16x} stream {stream} opens: {request:?}"));
 
@@ -173,12 +208,8 @@ impl Watchers {
         let Some(process) = cluster.members.process(id) else { return };
         let Some(index) = process.calls.streams.get(&stream) else { return };
         let watcher = &mut self.watchers[*index];
-        let (range, existed) = (watcher.range(), watcher.permission.created_at.is_some());
-        let Some(checker) = &mut watcher.checker else { return };
-        let checked =
-            watcher.permission.check_response(&range, response, process.observed.applied_range.1, model);
-        let sent = convert::watch_response(response);
-        match checked.and_then(|()| checker.received(&sent, &model.replay, model.revision, model.compact)) {
+        let existed = watcher.permission.created_at.is_some();
+        match watcher.check(response, process.observed.applied_range.1, model) {
             Ok(Verdict::Continue) => {
                 let delay =
                     watcher.rng.below(if watcher.is_slow && world.faults_enabled { SECOND } else { MS });
@@ -190,7 +221,8 @@ impl Watchers {
                 reconnect(world, cluster, id, stream);
             }
             Err(mut violation) => {
-                violation.what += &format!("\n  stream {stream} of {id:x}: {response:?}\n  {checker:?}");
+                violation.what +=
+                    &format!("\n  stream {stream} of {id:x}: {response:?}\n  {:?}", watcher.checker);
                 world.fail(violation);
             }
         }

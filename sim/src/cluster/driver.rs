@@ -247,6 +247,10 @@ impl Cluster {
                 world.stats.expired_leases += 1;
                 self.note_activity(world, id, Activity::ExpiringLease);
             }
+            NodeEvent::BecameLeader { .. } => {
+                self.elections += 1;
+                self.release_stragglers(world);
+            }
             NodeEvent::BecameCandidate { .. } => self.note_activity(world, id, Activity::Campaigning),
             NodeEvent::TransitionFinished { members } => self.check_converted(world, members),
             NodeEvent::RelayStarted { .. } => world.coverage.hit(Point::RelayStarted),

@@ -26,7 +26,8 @@ use crate::checks::raft::LogMirror;
 use crate::checks::repair::BeforeRepair;
 use crate::checks::{ObservedProcess, state};
 use crate::coverage::Point;
-use crate::disk::{Engine, SimDisk, Store, WalDir};
+use crate::disk::{Directory, Engine, SimDisk, Store, WalDir};
+use crate::fault::Fault;
 use crate::model::Model;
 use crate::rule::Rule;
 use crate::time::{MS, SECOND};
@@ -81,11 +82,14 @@ impl Cluster {
             memory,
             durable,
             process: None,
+            starts: 0,
             paused: false,
             is_held_down: false,
             is_etcd: false,
             etcd_until: if in_transition { world.now + options.etcd_duration(id) } else { 0 },
+            is_in_transition: in_transition,
             has_stopped: false,
+            is_leaving: false,
             removed: false,
             damage: None,
             broken: false,
@@ -141,7 +145,9 @@ impl Cluster {
 
         let generation = disk.start_process();
         let database = || Store::readable(options.engine, &disk, &member.memory);
-        let (wal, found) = open_log(WalDir::new(disk.clone(), generation), options.wal(), database, true)?;
+        let is_in_transition = member.is_in_transition;
+        let (wal, found) =
+            open_log(WalDir::new(disk.clone(), generation), options.wal(), database, !is_in_transition)?;
         if let TailReport::Rebuilt { damage } = &found.tail {
             world.coverage.hit(Point::LogRebuilt);
             world.log(|| format!("{id:16x} rebuilds its log: {damage}"));
@@ -158,7 +164,8 @@ impl Cluster {
         let (store, damage) = open_store(member, options.engine, generation, metadata, &recovered)?;
         let files =
             Files::Log { directory: member.identity.directory, health: recovered.health(damage.as_ref()) };
-        let plan = decide(&Evidence::of(files)).map_err(|refusal| refusal.because("the log is refused"))?;
+        let plan = decide(&Evidence { is_in_transition, ..Evidence::of(files) })
+            .map_err(|refusal| refusal.because("the log is refused"))?;
         let is_lost = plan == Plan::Repair && matches!(damage, Some(Damage::Lost { .. }));
         let before_repair = is_lost.then(|| BeforeRepair::new(&recovered, member.applied_max));
         let mut config = options.config(id, self.founders.id(), boot, &member.name);
@@ -213,6 +220,7 @@ impl Cluster {
             BTreeSet::new()
         };
         member.paused = false;
+        member.starts += 1;
         let process = member.process.insert(Process {
             member: id,
             boot,
@@ -232,6 +240,7 @@ impl Cluster {
         });
         process.schedule(world, 1);
         self.announce_all(world, id);
+        self.release_stragglers(world);
         if let Err(violation) = checked {
             world.fail(violation);
         }
@@ -265,6 +274,7 @@ impl Cluster {
         let loses_power = world.fault_rng.below(100) < world.options.power_loss;
         let Some(member) = self.members.get_mut(&id) else { return };
         let Some(mut process) = member.process.take() else { return };
+        member.is_in_transition = member.is_in_transition && process.node.status().is_in_transition;
         world.stats.crashes += 1;
         world.log(|| format!("{id:16x} crashes{}", if loses_power { " and loses power" } else { "" }));
         world
@@ -379,19 +389,18 @@ fn check_exit(world: &mut World, member: &mut Member, error: &Fatal) {
     if !is_explained {
         return world.fail(Rule::UnexpectedStop.violated(format!("{id:x} stops without a cause: {message}")));
     }
-    // The next two conditions deliberately read the message, because it is all that an operator sees.
+    // This condition deliberately reads the message, because it is all that an operator sees.
     if !FILE_NAMES.iter().any(|name| message.contains(name)) {
         return world
             .fail(Rule::UnexpectedStop.violated(format!("{id:x} does not name what failed: {message}")));
     }
-    let is_repairable = member.is_suspect && message.contains("the state database");
-    let is_log_lost =
-        is_damaged && ["is damaged at offset", "rolled back"].iter().any(|text| message.contains(text));
-    if is_log_lost && world.options.members > 1 {
-        return world.fail(Rule::Repair.violated(format!("{id:x} does not repair its log: {message}")));
-    }
-    if !is_disk_full && !injected.io && !is_repairable || is_log_lost {
+    // A restart helps after an error of the disk, and it begins the repair of a database.
+    let has_lost_database = member
+        .damage
+        .is_some_and(|damage| damage.directory == Directory::Snap && damage.fault != Fault::Wipe);
+    let is_repairable = has_lost_database && !member.is_in_transition;
+    if !is_disk_full && !injected.io && !is_repairable {
         world.coverage.hit(Point::DamageFound);
-        member.broken = true;
+        member.give_up(world, message);
     }
 }

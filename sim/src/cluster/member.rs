@@ -12,7 +12,10 @@ use cairn_core::types::{Index, MemberId};
 use super::process::Process;
 use crate::checks::durability::DurableState;
 use crate::disk::{Directory, SimDisk};
+use crate::fault::Fault;
 use crate::random::pick;
+use crate::rule::Rule;
+use crate::world::World;
 use crate::world::runtime::Machine;
 
 #[derive(Debug)]
@@ -29,6 +32,8 @@ pub(crate) struct Member {
     pub(crate) durable: DurableState,
     /// `None` while the member is down.
     pub(crate) process: Option<Process>,
+    /// The number of processes that the member has had.
+    pub(crate) starts: u64,
     pub(crate) paused: bool,
     /// No process starts for the time being.
     pub(crate) is_held_down: bool,
@@ -36,8 +41,12 @@ pub(crate) struct Member {
     pub(crate) is_etcd: bool,
     /// A process that starts before this time simulates etcd.
     pub(crate) etcd_until: u64,
+    /// The durable record that the member has not seen the end of a transition.
+    pub(crate) is_in_transition: bool,
     /// The member has stopped serving, as after a difference from etcd. That lasts across restarts.
     pub(crate) has_stopped: bool,
+    /// The operator has requested the member's removal, which may take effect at any later time.
+    pub(crate) is_leaving: bool,
     /// The member has left the cluster and is never started again.
     pub(crate) removed: bool,
     /// Damage that the operator has not yet seen repaired.
@@ -60,12 +69,33 @@ pub(crate) struct Member {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Damage {
     pub(crate) at: u64,
+    pub(crate) fault: Fault,
     pub(crate) directory: Directory,
 }
 
 impl Member {
     pub(crate) fn is_healthy(&self) -> bool {
         self.damage.is_none() && !self.broken
+    }
+
+    /// Returns whether the guarantees let a member with peers give up on its damage.
+    pub(crate) fn may_need_replacement(&self) -> bool {
+        let may_leave_no_log = |damage: Damage| match damage.fault {
+            Fault::Wipe => true,
+            Fault::FileMissing | Fault::FileRenamedBack => damage.directory == Directory::Wal,
+            _ => false,
+        };
+        self.damage.is_some_and(|damage| self.is_in_transition || may_leave_no_log(damage))
+    }
+
+    /// Leaves the member to the operator, who replaces it. That is a violation unless the injected damage explains it.
+    pub(crate) fn give_up(&mut self, world: &mut World, reason: &str) {
+        self.broken = true;
+        if world.options.members > 1 && !self.may_need_replacement() {
+            world.fail(
+                Rule::Repair.violated(format!("{:x} does not repair {:?}: {reason}", self.id, self.damage)),
+            );
+        }
     }
 }
 

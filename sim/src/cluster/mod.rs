@@ -7,6 +7,7 @@
 //! - `driver` runs a node's event loop and performs its outputs.
 //! - `storage` simulates the log thread and the storage thread.
 //! - `transport` connects the processes to the network.
+//! - `stragglers` holds messages across restarts and elections.
 //! - `etcd` makes members simulate etcd.
 
 mod driver;
@@ -17,6 +18,7 @@ mod network;
 mod process;
 mod slowdowns;
 mod storage;
+mod stragglers;
 mod transport;
 mod tripwire;
 
@@ -29,6 +31,7 @@ pub(crate) use self::member::{Damage, Member, Members};
 pub(crate) use self::network::{LinkFault, Network};
 pub(crate) use self::process::Process;
 pub(crate) use self::slowdowns::{DiskSpeed, Slowdowns};
+pub(crate) use self::stragglers::Straggler;
 pub(crate) use self::tripwire::Tripwire;
 use crate::coverage::Activity;
 use crate::world::World;
@@ -44,6 +47,9 @@ pub struct Cluster {
     /// The last boot number. The numbers are unique, but like the server's they have no order.
     boots: u64,
     proposals: etcd::Proposals,
+    stragglers: stragglers::Stragglers,
+    /// The number of times that a member has become the leader.
+    elections: u64,
 }
 
 fn disk_rng(seed: u64, id: MemberId) -> Rng {
@@ -61,6 +67,8 @@ impl Cluster {
             founders,
             boots: 0,
             proposals: etcd::Proposals::default(),
+            stragglers: stragglers::Stragglers::default(),
+            elections: 0,
         }
     }
 

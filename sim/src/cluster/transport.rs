@@ -43,7 +43,7 @@ impl Cluster {
             world.coverage.hit(Point::MessageCut);
         } else if lost {
             world.coverage.hit(Point::MessageLost);
-        } else {
+        } else if !self.hold_straggler(world, from, to, &message) {
             self.network.send(world, (from, to), message);
         }
     }

@@ -426,7 +426,7 @@ pub fn read_requirements(request: &Request) -> Option<Vec<Requirement>> {
         Request::LeaseTimeToLive { .. } | Request::MemberList { .. } | Request::Status => {
             vec![Requirement::Authenticated]
         }
-        Request::HashKv { .. } => vec![Requirement::Root],
+        Request::HashKv { .. } | Request::Hash => vec![Requirement::Root],
         Request::Auth(request) => match request {
             AuthRequest::Status => Vec::new(),
             AuthRequest::UserGet { name } => vec![Requirement::User(name.clone())],

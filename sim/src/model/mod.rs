@@ -8,15 +8,17 @@
 //! member that first committed it are performed.
 
 pub mod auth;
+pub mod requests;
+mod txn;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cairn_checkers::{Change, Replay, Violation};
 use cairn_core::api::{
-    AlarmAction, AlarmKind, AlarmMember, AuthResponse, Compare, CompareResult, CompareTarget,
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
-    ResponseBody, ResponseOp, SortOrder, SortTarget, TxnRequest, TxnResponse, V2Response, V2Result,
+    AlarmAction, AlarmKind, AlarmMember, AuthResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseBody, SortOrder, SortTarget, V2Response,
+    V2Result,
 };
 use cairn_core::caller::Caller;
 use cairn_core::command::{Command, CommandId, Op};
@@ -112,6 +114,11 @@ impl Model {
     pub fn has_disk_alarm(&self) -> bool {
         let AlarmMember { member_id, alarm } = AlarmMember::FULL_DISKS;
         self.alarms.contains(&(member_id, alarm))
+    }
+
+    /// Returns whether a CORRUPT alarm is active.
+    pub fn has_corrupt_alarm(&self) -> bool {
+        self.alarms.iter().any(|(_, kind)| *kind == AlarmKind::Corrupt)
     }
 
     /// Returns the last applied index.
@@ -215,10 +222,15 @@ impl Model {
     fn command(&mut self, index: Index, op: &Op) -> Option<Result<ResponseBody, Error>> {
         let grows = match op {
             Op::Put(_) | Op::LeaseGrant { .. } => true,
-            Op::Txn(txn) => cairn_core::mvcc::txn_cost(txn) > 0,
+            Op::Txn(txn) => requests::puts(txn).count() > 0,
             Op::V2(op) => op.command.space_needed() > 0,
             _ => false,
         };
+        let uses_keys =
+            matches!(op, Op::Txn(_) | Op::DeleteRange(_) | Op::Compact { .. } | Op::LeaseRevoke { .. });
+        if (grows || uses_keys) && self.has_corrupt_alarm() {
+            return Some(Err(Error::Corrupt));
+        }
         if grows && self.no_space_since.is_some() {
             return Some(Err(Error::NoSpace));
         }
@@ -303,6 +315,9 @@ impl Model {
         if put.lease != 0 && !self.leases.contains_key(&put.lease) {
             return Err(Error::LeaseNotFound);
         }
+        if (put.ignore_value || put.ignore_lease) && self.latest(&put.key).is_none() {
+            return Err(Error::KeyNotFound);
+        }
         Ok(())
     }
 
@@ -314,17 +329,17 @@ impl Model {
             create_revision: before.as_ref().map_or(main, |kv| kv.create_revision),
             mod_revision: main,
             version: before.as_ref().map_or(1, |kv| kv.version + 1),
-            value: put.value.clone(),
-            lease: put.lease,
+            value: before.as_ref().filter(|_| put.ignore_value).map_or(&put.value, |kv| &kv.value).clone(),
+            lease: before.as_ref().filter(|_| put.ignore_lease).map_or(put.lease, |kv| kv.lease),
         };
         if let Some(old) = before.as_ref().filter(|kv| kv.lease != 0) {
             self.attached.entry(old.lease).or_default().remove(&put.key);
         }
-        if put.lease != 0 {
-            self.attached.entry(put.lease).or_default().insert(put.key.clone());
+        if kv.lease != 0 {
+            self.attached.entry(kv.lease).or_default().insert(put.key.clone());
         }
         self.keys.entry(put.key.clone()).or_default().push((main, Some(kv.clone())));
-        self.changed(main, &put.key, Some(text(&put.value)), put.lease);
+        self.changed(main, &put.key, Some(text(&kv.value)), kv.lease);
         self.sub += 1;
         PutResponse { prev_kv: before.filter(|_| put.prev_kv) }
     }
@@ -356,77 +371,6 @@ impl Model {
             deleted: gone.len() as i64,
             prev_kvs: if delete.prev_kv { gone } else { Vec::new() },
         }
-    }
-
-    fn holds(&self, compare: &Compare) -> bool {
-        let zero = KeyValue::default();
-        let kv = self.latest(&compare.key);
-        if kv.is_none() && matches!(compare.target, CompareTarget::Value(_)) {
-            return false;
-        }
-        let kv = kv.unwrap_or(&zero);
-        let order = match &compare.target {
-            CompareTarget::Version(version) => kv.version.cmp(version),
-            CompareTarget::Create(revision) => kv.create_revision.cmp(revision),
-            CompareTarget::Mod(revision) => kv.mod_revision.cmp(revision),
-            CompareTarget::Value(value) => kv.value.cmp(value),
-            CompareTarget::Lease(lease) => kv.lease.cmp(lease),
-        };
-        match compare.result {
-            CompareResult::Equal => order.is_eq(),
-            CompareResult::Greater => order.is_gt(),
-            CompareResult::Less => order.is_lt(),
-            CompareResult::NotEqual => order.is_ne(),
-        }
-    }
-
-    /// Applies a transaction. Nested transactions have no comparisons, so their puts can be validated in
-    /// advance.
-    fn txn(&mut self, txn: &TxnRequest) -> Result<TxnResponse, Error> {
-        let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
-        let ops = if succeeded { &txn.success } else { &txn.failure };
-        for op in ops {
-            match op {
-                RequestOp::Put(put) => self.check_put(put)?,
-                RequestOp::Txn(nested) => {
-                    assert!(nested.compare.is_empty(), "the workloads' nested transactions compare nothing");
-                    let puts = nested.success.iter();
-                    let mut puts =
-                        puts.filter_map(|op| if let RequestOp::Put(put) = op { Some(put) } else { None });
-                    puts.try_for_each(|put| self.check_put(put))?;
-                }
-                RequestOp::Range(_) | RequestOp::DeleteRange(_) => {}
-            }
-        }
-        let mut responses = Vec::new();
-        for op in ops {
-            responses.push(match op {
-                RequestOp::Put(put) => ResponseOp::Put(self.put(put)),
-                RequestOp::DeleteRange(delete) => ResponseOp::DeleteRange(self.delete(delete)),
-                RequestOp::Range(range) => ResponseOp::Range(self.range(range, i64::MAX)),
-                RequestOp::Txn(nested) => ResponseOp::Txn(self.txn(nested)?),
-            });
-        }
-        let revision = self.revision + i64::from(self.sub > 0);
-        for response in &mut responses {
-            if let ResponseOp::Txn(nested) = response {
-                nested.revision = revision;
-            }
-        }
-        Ok(TxnResponse { revision, succeeded, responses })
-    }
-
-    /// Returns the response to a read-only transaction at a revision.
-    pub fn read_txn(&self, txn: &TxnRequest, at: i64) -> TxnResponse {
-        let responses = txn
-            .success
-            .iter()
-            .map(|op| match op {
-                RequestOp::Range(range) => ResponseOp::Range(self.range(range, at)),
-                other => unreachable!("{other:?} is not a read"),
-            })
-            .collect();
-        TxnResponse { revision: at, succeeded: true, responses }
     }
 
     /// Returns the live keys of a range at a revision.

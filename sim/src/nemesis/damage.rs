@@ -1,19 +1,20 @@
 //! Damages durable data, but only when the correct outcome is known.
 //!
-//! Recovery requires a good copy of every committed entry. For that reason, at most one member is damaged at
-//! a time, all others are healthy voters, and no membership change is in progress. The damaged member must
-//! repair its database and its log. Only without any log may it refuse to start, so that the operator replaces it. A
-//! single-member cluster has no other copy, and must never return a wrong result.
+//! Recovery requires a good copy of every committed entry, and a quorum. For that reason, at most one member is damaged at
+//! a time, and every membership that may take effect keeps a majority without it. The damaged member must repair its
+//! database and its log. Only without any log or in a transition may it refuse to start, so that the operator replaces it.
+//! A single-member cluster has no other copy, and must never return a wrong result.
 //!
 //! After a power loss, the log's end record may be outdated or torn until the next start. Damage to the last batches
 //! then looks like an interrupted write. Each damage is first tried on a copy of the disk, and skipped if it is of that kind.
 
 use cairn_core::backend::mem::MemBackend;
-use cairn_core::node::open_log;
+use cairn_core::node::{Status, open_log};
 use cairn_core::types::{Index, MemberId};
 use cairn_core::wal::END_FILE;
 
 use crate::cluster::{Cluster, Damage, Member, Members};
+use crate::coverage::Point;
 use crate::disk::{Directory, Engine, Store, WalDir};
 use crate::fault::Fault;
 use crate::options::Options;
@@ -40,18 +41,30 @@ impl DamagePolicy {
             // A second damage would overwrite the record of the first.
             return all_healthy;
         }
-        let (size, statuses) = (members.current().count(), members.statuses());
-        let all_vote = statuses.values().all(|status| {
-            status.members.len() == size && status.members.iter().all(|member| !member.is_learner)
-        });
-        let is_listed = statuses.values().any(|status| status.members.iter().any(|member| member.id == id));
-        // The other members must durably know the current voters. Otherwise they may need the damaged
-        // member's vote.
-        let peers_know_voters = members
-            .current()
-            .all(|member| member.id == id || member.durable.commit() >= self.membership_index);
         let is_due = world.now >= self.last_replacement + world.options.damage_interval;
-        size >= 3 && all_healthy && all_vote && is_listed && peers_know_voters && is_due
+        // The repairs of a simulated member of etcd would be Cairn's.
+        all_healthy && is_due && !members[&id].is_etcd && self.keeps_majority_without(members, id)
+    }
+
+    /// Returns whether a majority remains without member `id`, and without the members that are damaged or leaving.
+    ///
+    /// A removed member may stop before the others learn that its removal is committed, so it still counts for the size
+    /// of the quorum. So does a learner that would be missed, because its promotion may be on its way.
+    pub(crate) fn keeps_majority_without(&self, members: &Members, id: MemberId) -> bool {
+        let statuses = members.statuses();
+        let is_current =
+            |status: &&Status| status.applied >= self.membership_index && !status.members.is_empty();
+        let Some(status) = statuses.values().find(is_current) else { return false };
+        let is_missed = |other: MemberId| {
+            other == id || members.get(&other).is_some_and(|member| member.is_leaving || !member.is_healthy())
+        };
+        let missed = status.members.iter().filter(|member| is_missed(member.id)).count();
+        let others = status.members.iter().filter(|member| !member.is_learner && !is_missed(member.id));
+        // The other voters must durably know the current voters. Otherwise they may need the missing votes.
+        let knows_voters =
+            |id| members.get(&id).is_some_and(|member| member.durable.commit() >= self.membership_index);
+        let is_listed = status.members.iter().any(|member| member.id == id);
+        is_listed && others.clone().all(|member| knows_voters(member.id)) && others.count() > missed
     }
 }
 
@@ -88,7 +101,12 @@ pub(crate) fn inject(world: &mut World, cluster: &mut Cluster, fault: Fault, id:
     };
     let Some(description) = description else { return false };
     world.log(|| format!("{id:16x} DAMAGE {description}"));
-    member.damage = Some(Damage { at: world.now, directory });
+    member.damage = Some(Damage { at: world.now, fault, directory });
+    world.coverage.add(Point::DamagedInTransition, u64::from(member.is_in_transition));
+    let mut processes = cluster.members.values().filter_map(|member| member.process.as_ref());
+    world
+        .coverage
+        .add(Point::DamagedInUpgrade, u64::from(processes.any(|process| process.features.is_empty())));
     true
 }
 

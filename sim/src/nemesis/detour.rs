@@ -52,7 +52,7 @@ enum Action {
 
 /// Performs a random action on a member.
 pub(super) fn act(targets: &mut Targets<'_>, number: u64, member: MemberId) {
-    let Targets { world, cluster, requests, .. } = targets;
+    let Targets { world, cluster, requests, damage_policy, .. } = targets;
     let (peers, changes) =
         (u64::from(world.options.members > 1), u64::from(world.options.membership_changes));
     let actions = [
@@ -82,7 +82,7 @@ pub(super) fn act(targets: &mut Targets<'_>, number: u64, member: MemberId) {
             None
         }
         Action::ChangeMembership => {
-            operator::change_once(world, cluster, requests);
+            operator::change_once(world, cluster, requests, *damage_policy);
             None
         }
     };

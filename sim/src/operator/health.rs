@@ -42,7 +42,7 @@ pub(super) fn inspect_damaged_members(world: &mut World, cluster: &mut Cluster) 
                 cluster.crash(world, id);
             }
             Health::Broken => {
-                member.broken = true;
+                member.give_up(world, "its log cannot be opened or completed");
                 cluster.crash(world, id);
             }
         }
@@ -58,15 +58,17 @@ pub(crate) fn diagnose(member: &Member, options: &Options) -> Health {
     copy.clear_faults();
     copy.limit_free_space(None);
     let database = || Store::readable(options.engine, &member.disk, &member.memory);
-    let open = || open_log(WalDir::new(copy.clone(), generation), options.wal(), database, true);
+    let open =
+        || open_log(WalDir::new(copy.clone(), generation), options.wal(), database, !member.is_in_transition);
     let Ok((_, found)) = crate::planted::without(open) else { return Health::Broken };
     if damage.directory == Directory::Snap {
         // The loss of the database can cost a log whose start is not known to be committed.
         let lacks_entries = found.promised.is_some();
         let is_intact = Store::diagnose(options.engine, &copy, found.metadata, &found.into()) == Damage::Gone;
         return match &member.process {
+            None if member.is_in_transition && !is_intact => Health::Broken,
             None => Health::Repairing,
-            // The operator never replaces a member for its database.
+            // The operator replaces a member for its database only in a transition.
             Some(_) if member.is_suspect => Health::Repairing,
             Some(_) if has_restarted && lacks_entries => Health::Repairing,
             Some(_) if has_restarted && is_intact => Health::Recovered,
@@ -74,6 +76,7 @@ pub(crate) fn diagnose(member: &Member, options: &Options) -> Health {
         };
     }
     match &member.process {
+        None if member.is_in_transition && !found.damaged.is_empty() => Health::Broken,
         // Only a restart shows whether the database needs entries that are missing from the front of the log.
         None => Health::Repairing,
         Some(_) if member.is_suspect => Health::Repairing,

@@ -3,10 +3,10 @@
 
 mod conversion;
 pub(crate) mod health;
-mod membership;
+pub(crate) mod membership;
 mod upgrade;
 
-use cairn_core::api::{AlarmAction, AlarmMember, AlarmRequest, Request};
+use cairn_core::api::{AlarmAction, AlarmKind, AlarmMember, AlarmRequest, Request};
 use cairn_core::backend::Batch;
 use cairn_core::node::{Input, Status};
 use cairn_core::wal::LogStart;
@@ -52,8 +52,8 @@ impl Operator {
             health::inspect_damaged_members(world, cluster);
             if world.options.members > 1 {
                 self.replace_broken_members(world, cluster, requests, &status);
-                disarm_alarms(world, cluster, requests, &status);
             }
+            disarm_alarms(world, cluster, requests, &status);
         }
         upgrade::advance(world, cluster, requests);
         conversion::advance(world, cluster, requests);
@@ -133,13 +133,13 @@ fn start_added_members(world: &mut World, cluster: &mut Cluster, model: &Model, 
 
 /// Disarms all alarms: sometimes while faults are injected, and afterwards unless the leader must do that.
 fn disarm_alarms(world: &mut World, cluster: &mut Cluster, requests: &mut Requests, status: &Status) {
-    let waits =
-        if world.faults_enabled { !world.fault_rng.chance(1, 8) } else { world.options.disarms_itself() };
-    if waits {
+    if world.faults_enabled && !world.fault_rng.chance(1, 8) {
         return;
     }
     for alarm in &status.alarms {
-        if *alarm == AlarmMember::FULL_DISKS && !world.faults_enabled {
+        let ends_itself = *alarm == AlarmMember::FULL_DISKS
+            || alarm.alarm == AlarmKind::NoSpace && world.options.disarms_itself();
+        if ends_itself && !world.faults_enabled {
             continue;
         }
         let request = AlarmRequest {

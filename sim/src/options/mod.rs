@@ -105,6 +105,8 @@ pub struct Options {
     /// The number of clients that exercise authentication. The first is the administrator. In a transition,
     /// contenders for the lock join them.
     pub auth_clients: usize,
+    /// A client raises alarms, takes snapshots and starts downgrades.
+    pub maintenance: bool,
     /// The number of watchers.
     pub watchers: usize,
     /// The number of distinct keys.
@@ -126,6 +128,8 @@ pub struct Options {
     pub loss: u64,
     /// The probability that a message is duplicated, per thousand.
     pub duplicate: u64,
+    /// The probability that a message or its copy is held across restarts and elections, per thousand.
+    pub stragglers: u64,
     /// The duration of a log job or a compaction batch.
     pub append: Latency,
     /// The duration of a storage job, a background read or a background job.
@@ -196,11 +200,10 @@ impl Options {
         let members = pick(rng, &[1, 1, 2, 3, 3, 3, 3, 5]);
         let latency = pick(rng, &[1, 2, 5, 20]) * MS;
         let calm = rng.chance(1, 12);
-        // A run has either damage or membership changes. Together they could destroy the last good copy of an
-        // entry.
         let damage = !calm && rng.chance(3, 5);
+        let membership_changes = members > 1 && rng.chance(if damage { 3 } else { 4 }, 6);
         let clocks = rng.chance(1, 4);
-        let faults = Weights::draw(rng, members, damage && members != 2, clocks);
+        let faults = Weights::draw(rng, members, damage && (members != 2 || membership_changes), clocks);
         let engine = match rng.below(4) {
             0 | 1 => Engine::Memory,
             2 => Engine::Tree { cache_bytes: 0 },
@@ -253,6 +256,7 @@ impl Options {
             },
             loss: if calm { 0 } else { sometimes(rng, 120) },
             duplicate: if calm { 0 } else { sometimes(rng, 200) },
+            stragglers: if calm { 0 } else { pick(&mut Rng::derive(seed, &[0x57a6]), &[0, 100, 500, 1000]) },
             append: Latency { min: MS / 20, max: disk, outliers: sometimes(rng, 20), outlier_max: 800 * MS },
             flush: Latency {
                 min: MS / 5,
@@ -281,7 +285,7 @@ impl Options {
             far_links: rng.chance(1, 4),
             // A short run fills only small queues.
             backlogs: !calm && limits.log_bytes_max <= 4 << 10 && Rng::derive(seed, &[0xbac1]).chance(2, 3),
-            membership_changes: members > 1 && !damage && rng.chance(2, 3),
+            membership_changes,
             change_interval: pick(&mut Rng::derive(seed, &[0xc4a9]), &[200 * MS, SECOND, 4 * SECOND]),
             segment_bytes: pick(rng, &[8 << 10, 64 << 10, 16 << 20]),
             compact_rows: pick(rng, &[2, 10, 100]),
@@ -300,11 +304,12 @@ impl Options {
             limits,
             upgrade: Rng::derive(seed, &[0x7570]).chance(1, 8),
             transition: false,
+            maintenance: Rng::derive(seed, &[0x3a17]).chance(1, 8),
             v2_clients: if Rng::derive(seed, &[0x7632]).chance(1, 4) { 3 } else { 0 },
             auth_clients: if Rng::derive(seed, &[0x6175]).chance(1, 4) { 4 } else { 0 },
         };
         let drawn = if drawn.limits.large_values { drawn.with_large_values() } else { drawn };
-        // A transition repairs no damage, and the model lacks its refusal of v2 writes.
+        // The model lacks a transition's refusal of v2 writes.
         let may_convert = drawn.membership_changes && !drawn.upgrade && drawn.v2_clients == 0;
         let drawn = Self { transition: may_convert && Rng::derive(seed, &[0xe7cd]).chance(1, 2), ..drawn };
         let rare = Rng::derive(seed, &[0x4a4e]).chance(2, 3);
@@ -393,6 +398,7 @@ impl Options {
             network: quick(2 * MS),
             loss: 0,
             duplicate: 0,
+            stragglers: 0,
             append: quick(MS),
             flush: quick(5 * MS),
             process: quick(MS / 5),
@@ -430,6 +436,7 @@ impl Options {
             limits: Limits::server_defaults(),
             upgrade: false,
             transition: false,
+            maintenance: false,
             v2_clients: 0,
             auth_clients: 0,
             ..Self::draw(seed, seconds)

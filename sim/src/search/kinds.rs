@@ -4,7 +4,10 @@
 use std::hash::{Hash as _, Hasher};
 use std::mem::discriminant;
 
+use cairn_core::decode;
+use cairn_core::identity::{Identity, Tip};
 use cairn_core::node::{Input, Output};
+use cairn_core::types::Term;
 
 /// Each enum has this many numbers. The numbers of the first family stand for facts that become true.
 pub(super) const FAMILY: usize = 128;
@@ -29,12 +32,15 @@ fn kind<T>(family: usize, value: &T) -> usize {
     family * FAMILY + variant.finish() as usize % FAMILY
 }
 
-/// Returns a number below 64. A message starts with its format and its variant. The first variant continues with Raft's
-/// type, which bincode has doubled.
-pub(super) fn of_message(message: &[u8]) -> usize {
-    usize::from(match *message {
-        [_, 0, raft, ..] => 63 - raft / 2 % 64,
-        [_, variant, ..] => variant % 64,
+/// Returns a number below 64. A message starts with its format, its stamp in format 2, and its variant. The first
+/// variant continues with Raft's type, which bincode has doubled.
+pub(crate) fn of_message(message: &[u8]) -> usize {
+    let Some((&format, rest)) = message.split_first() else { return 0 };
+    let stamp =
+        (format == 2).then(|| decode::from_slice::<(Identity, Tip, Term)>(rest).expect("the stamp is valid"));
+    usize::from(match rest[stamp.map_or(0, |(_, bytes)| bytes)..] {
+        [0, raft, ..] => 63 - raft / 2 % 64,
+        [variant, ..] => variant % 64,
         _ => 0,
     })
 }

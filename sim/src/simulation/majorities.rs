@@ -40,7 +40,7 @@ pub(super) fn run(sim: &mut Simulation) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Returns the voters, if all of them run and agree on the voters, and none has a change in its log that it has not applied.
+/// Returns the voters, if all of them are intact, run and agree on the voters, and none has a change in its log that it has not applied.
 fn agreed_voters(sim: &Simulation) -> Option<Vec<MemberId>> {
     let voters_of = |status: &Status| -> Vec<MemberId> {
         status.members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect()
@@ -53,7 +53,9 @@ fn agreed_voters(sim: &Simulation) -> Option<Vec<MemberId>> {
     );
     let agrees = |id: &MemberId| {
         statuses.get(id).zip(sim.cluster.members.process(*id)).is_some_and(|(status, process)| {
-            voters_of(status) == voters && process.observed.change_index <= status.applied
+            sim.cluster.members[id].is_healthy()
+                && voters_of(status) == voters
+                && process.observed.change_index <= status.applied
         })
     };
     voters.iter().all(agrees).then_some(voters)

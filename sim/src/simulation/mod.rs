@@ -18,7 +18,6 @@ use cairn_core::cluster::Cluster as Membership;
 use cairn_core::node::{Input, Shortage, bootstrap_batch};
 use cairn_core::types::MemberId;
 
-use self::recovery::Recovery;
 pub use self::report::Report;
 use crate::checks::{Checks, history};
 use crate::clients::{Clients, Requests, Watchers};
@@ -105,9 +104,7 @@ impl Simulation {
         self.observe(None);
         self.run_until(self.world.faults_end)?;
         nemesis::end_faults(&mut self.world, &mut self.cluster, &self.checks.model);
-        if recovery::run(self)? == Recovery::Impossible {
-            return Ok(());
-        }
+        recovery::run(self)?;
         let search = self.world.seed.is_multiple_of(SEARCH_ONE_IN);
         history::check(
             &self.requests.history,
@@ -203,6 +200,7 @@ impl Simulation {
             Event::Stop { member, boot } => cluster.stop_removed(world, member, boot),
 
             Event::Deliver { from, to, epoch, message } => cluster.deliver(world, from, to, epoch, message),
+            Event::Straggler(straggler) => cluster.deliver_straggler(world, *straggler),
             Event::Transmit { from, to } => cluster.network.transmit(world, (from, to)),
             Event::Snapshot { from, boot, to, header, view } => {
                 cluster.finish_snapshot(world, (from, boot), to, header, &view)
@@ -215,7 +213,7 @@ impl Simulation {
             Event::WatchOpen { watcher } => watchers.open(world, cluster, requests, &checks.model, watcher),
             Event::WatchPoll { watcher } => watchers.poll(world, cluster, watcher),
 
-            Event::ChangeMembership => operator::change_randomly(world, cluster, requests),
+            Event::ChangeMembership => operator::change_randomly(world, cluster, requests, damage_policy),
             Event::Reconcile => operator.reconcile(world, cluster, requests, &checks.model),
 
             Event::Fault(event) => {

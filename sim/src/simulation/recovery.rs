@@ -13,6 +13,7 @@ use crate::checks::convergence;
 use crate::checks::state::all_keys;
 use crate::cluster::{DiskSpeed, Member};
 use crate::fault::Weights;
+use crate::history::Op;
 use crate::model::auth::State;
 use crate::rule::Rule;
 use crate::time::{MS, SECOND, unix};
@@ -28,17 +29,12 @@ const CATCH_UP_TIMEOUT: u64 = 10 * SECOND;
 const FREE_BYTES_MAX: u64 = 256 << 10;
 /// One seed in this many runs each of the scripted scenarios.
 const SCENARIO_ONE_IN: u64 = 50;
-/// The phase after the convergence costs more than a typical route, so only one route in this many runs it.
-const FULL_RECOVERY_ONE_IN: u64 = 32;
+/// The scenarios after the convergence cost more than a typical route, so only one route in this many runs them.
+const SCENARIOS_ON_ROUTE_ONE_IN: u64 = 32;
+/// The time before the final checks. A route without scenarios waits only as long as it has to.
+const SETTLING_TIME: u64 = 25 * SECOND;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Recovery {
-    Complete,
-    /// The only copy of the data is damaged.
-    Impossible,
-}
-
-pub(super) fn run(sim: &mut Simulation) -> Result<Recovery, Violation> {
+pub(super) fn run(sim: &mut Simulation) -> Result<(), Violation> {
     if sim.cluster.members.current().any(|member| member.has_stopped) {
         majorities::run(sim)?;
         revive_stopped_members(sim);
@@ -46,7 +42,9 @@ pub(super) fn run(sim: &mut Simulation) -> Result<Recovery, Violation> {
     let deadline = sim.world.now + CONVERGENCE_TIMEOUT;
     if sim.world.options.members == 1 && !sim.cluster.members.values().all(Member::is_healthy) {
         // The member must still never return a wrong reply, and must name the damaged file when it stops.
-        return sim.run_until(deadline).map(|()| Recovery::Impossible);
+        sim.run_until(deadline)?;
+        sim.clients.abandon_pending(&mut sim.world);
+        return Ok(());
     }
     wait_for_conversion(sim, deadline)?;
     let members = sim.cluster.members.values();
@@ -55,23 +53,10 @@ pub(super) fn run(sim: &mut Simulation) -> Result<Recovery, Violation> {
     wait_for_leader(sim)?;
     wait_for_catch_up(sim, &healthy)?;
     wait_for_convergence(sim, deadline)?;
-    if !sim.world.options.detours.is_empty() && !sim.world.seed.is_multiple_of(FULL_RECOVERY_ONE_IN) {
-        sim.clients.abandon_pending(&mut sim.world);
-        return Ok(Recovery::Complete);
-    }
-    // Clusters of five are rare, and have more kinds of partial partitions.
-    for number in 0..if sim.world.options.members > 3 { 3 } else { 1 } {
-        liveness::run(sim, number)?;
-        wait_for_convergence(sim, sim.world.now + CONVERGENCE_TIMEOUT)?;
-    }
-    match sim.world.options.seed % SCENARIO_ONE_IN {
-        _ if !sim.world.options.scripted || sim.world.options.faults == Weights::none() => audits::run(sim)?,
-        12 => half_failures::slow_down_disks(sim)?,
-        37 => half_failures::restart_wiped_member(sim)?,
-        24 => renew_at_stalled_leader(sim)?,
-        49 => return_to_new_leader(sim)?,
-        40.. => costs::run(sim)?,
-        _ => audits::run(sim)?,
+    let is_short =
+        !sim.world.options.detours.is_empty() && !sim.world.seed.is_multiple_of(SCENARIOS_ON_ROUTE_ONE_IN);
+    if !is_short {
+        run_scenarios(sim)?;
     }
     if let Some(leader) = sim.cluster.members.leader().filter(|_| sim.world.options.disarms_itself()) {
         // The members must return the space of the history.
@@ -81,11 +66,43 @@ pub(super) fn run(sim: &mut Simulation) -> Result<Recovery, Violation> {
         );
     }
     // Leases expire, requests time out and watchers catch up.
-    sim.run_for(25 * SECOND)?;
-    wait_for_convergence(sim, sim.world.now + CONVERGENCE_TIMEOUT)?;
+    let settled = sim.world.now + SETTLING_TIME;
+    while sim.world.now < settled && !(is_short && is_settled(sim)) {
+        sim.run_for(500 * MS)?;
+    }
+    if !is_settled(sim) || !is_short {
+        wait_for_convergence(sim, sim.world.now + CONVERGENCE_TIMEOUT)?;
+    }
     check_nothing_pending(sim)?;
-    check_final_state(sim)?;
-    Ok(Recovery::Complete)
+    check_final_state(sim)
+}
+
+/// Returns whether the final checks need not wait. An automatic compaction could still fall between two hashes.
+fn is_settled(sim: &Simulation) -> bool {
+    let model = &sim.checks.model;
+    let may_compact = sim.world.options.limits.auto_compaction.is_some() && model.compact < model.revision;
+    let statuses = sim.cluster.members.statuses();
+    !may_compact
+        && convergence::find_obstacle(&statuses, sim.checks.raft.commit_index(), |_| true).is_none()
+        && check_nothing_pending(sim).is_ok()
+}
+
+/// Injects lasting faults into the recovered cluster, and checks what it must still do.
+fn run_scenarios(sim: &mut Simulation) -> Result<(), Violation> {
+    // Clusters of five are rare, and have more kinds of partial partitions.
+    for number in 0..if sim.world.options.members > 3 { 3 } else { 1 } {
+        liveness::run(sim, number)?;
+        wait_for_convergence(sim, sim.world.now + CONVERGENCE_TIMEOUT)?;
+    }
+    match sim.world.options.seed % SCENARIO_ONE_IN {
+        _ if !sim.world.options.scripted || sim.world.options.faults == Weights::none() => audits::run(sim),
+        12 => half_failures::slow_down_disks(sim),
+        37 => half_failures::restart_wiped_member(sim),
+        24 => renew_at_stalled_leader(sim),
+        49 => return_to_new_leader(sim),
+        40.. => costs::run(sim),
+        _ => audits::run(sim),
+    }
 }
 
 /// Lets the stopped members serve again after a restart. That stands for their replacement, which is impossible if all
@@ -211,15 +228,22 @@ fn renew_at_stalled_leader(sim: &mut Simulation) -> Result<(), Violation> {
     Ok(())
 }
 
+fn find_pending(sim: &Simulation) -> Option<&Op> {
+    let mut processes = sim.cluster.members.values().filter_map(|member| member.process.as_ref());
+    processes.find_map(|process| process.calls.pending.values().next())
+}
+
 /// Checks that every request has its reply, every TTL has expired, and every watcher has all of its events.
 fn check_nothing_pending(sim: &Simulation) -> Result<(), Violation> {
-    let mut processes = sim.cluster.members.values().filter_map(|member| member.process.as_ref());
-    if let Some(op) = processes.find_map(|process| process.calls.pending.values().next()) {
+    if let Some(op) = find_pending(sim) {
         return Rule::Liveness.fail(format!("{:x} never replied to {op:?}", op.id.origin));
     }
     let model = &sim.checks.model;
     if !model.leases.is_empty() {
         return Rule::Liveness.fail(format!("abandoned leases have not expired: {:?}", model.leases));
+    }
+    if model.has_corrupt_alarm() {
+        return Rule::Liveness.fail("the operator cannot disarm CORRUPT");
     }
     if model.has_disk_alarm() {
         return Rule::FullDisk.fail("the alarm of full disks outlasts its cause");
@@ -255,7 +279,10 @@ fn check_final_state(sim: &mut Simulation) -> Result<(), Violation> {
     let reads = [Request::HashKv { revision: 0 }, Request::Range(all_keys()), Request::V2(tree)];
     let sent: Vec<_> =
         ids.iter().map(|&id| (id, reads.clone().map(|read| sim.send_as_operator(id, read)))).collect();
-    sim.run_for(10 * SECOND)?;
+    let deadline = sim.world.now + 10 * SECOND;
+    while sim.world.now < deadline && find_pending(sim).is_some() {
+        sim.run_for(100 * MS)?;
+    }
 
     let model = &sim.checks.model;
     let expected = model.live(&all_keys().range(), model.revision);

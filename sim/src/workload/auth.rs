@@ -8,8 +8,8 @@
 use std::collections::VecDeque;
 
 use cairn_core::api::{
-    AuthOp, AuthRequest, AuthResponse, Permission, PermissionKind, PutRequest, RangeRequest, Request,
-    RequestOp, ResponseBody, Secret, TxnRequest,
+    AuthOp, AuthRequest, AuthResponse, Permission, PermissionKind, Request, RequestOp, ResponseBody, Secret,
+    TxnRequest,
 };
 use cairn_core::error::Error;
 use cairn_core::types::{Index, KeyRange};
@@ -191,43 +191,35 @@ impl User {
         if let Some(lock) = &mut self.lock {
             return lock.next(generator);
         }
-        match choose(generator.rng, &[8, 3, 6, 3, 5, 4, 1, 1, 1]) {
-            0 => register::put(generator),
-            1 => register::delete(generator),
+        match choose(generator.rng, &[8, 3, 6, 8, 4, 1, 1, 1]) {
+            0 => Request::Put(register::put(generator)),
+            1 => Request::DeleteRange(register::delete(generator)),
             2 => {
                 let serializable = generator.rng.chance(1, 3);
-                register::range(generator, serializable)
+                Request::Range(register::range(generator, serializable))
             }
-            3 => txn::txn(generator),
-            4 => nested(generator),
-            5 => match lease::request(generator) {
-                Request::LeaseTimeToLive { id, .. } => Request::LeaseTimeToLive { id, keys: true },
+            3 => Request::Txn(transaction(generator)),
+            4 => match lease::request(generator) {
                 Request::LeaseKeepAlive { id } if generator.rng.chance(1, 3) => Request::LeaseRevoke { id },
                 request => request,
             },
-            6 => auth_read(generator),
-            7 => Request::MemberList { linearizable: generator.rng.chance(1, 2) },
+            5 => auth_read(generator),
+            6 => Request::MemberList { linearizable: generator.rng.chance(1, 2) },
             // The user tries to escalate its privileges.
             _ => change(grant(self.name, ROOT)),
         }
     }
 }
 
-/// Returns a transaction that contains a nested transaction.
-fn nested(generator: &mut Generator<'_>) -> Request {
-    let (key, value) = (generator.key(), generator.value());
-    let op = if generator.rng.chance(1, 3) {
-        RequestOp::Range(RangeRequest { key, ..RangeRequest::default() })
-    } else {
-        RequestOp::Put(PutRequest {
-            key,
-            value,
-            prev_kv: generator.rng.chance(1, 3),
-            ..PutRequest::default()
-        })
+/// Returns a transaction. Many have one nested operation, so that the permission for that operation decides alone.
+fn transaction(generator: &mut Generator<'_>) -> TxnRequest {
+    let op = match generator.rng.below(8) {
+        0 | 1 => RequestOp::Range(register::range(generator, false)),
+        2..5 => RequestOp::Put(register::put(generator)),
+        _ => return txn::txn(generator),
     };
     let inner = TxnRequest { success: vec![op], ..TxnRequest::default() };
-    Request::Txn(TxnRequest { success: vec![RequestOp::Txn(inner)], ..TxnRequest::default() })
+    TxnRequest { success: vec![RequestOp::Txn(inner)], ..TxnRequest::default() }
 }
 
 impl Script for User {

@@ -17,7 +17,7 @@ pub fn request(generator: &mut Generator<'_>) -> Request {
     let id = pick(generator.rng, generator.leases);
     match generator.rng.below(12) {
         0 => Request::LeaseRevoke { id },
-        1 | 2 => Request::LeaseTimeToLive { id, keys: false },
+        1 | 2 => Request::LeaseTimeToLive { id, keys: generator.rng.chance(1, 2) },
         _ => Request::LeaseKeepAlive { id },
     }
 }

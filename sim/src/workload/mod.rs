@@ -6,10 +6,11 @@ pub mod auth;
 pub mod cas;
 pub mod compact;
 pub mod election;
+mod etcd;
 pub mod identity;
 pub mod lease;
 pub mod lock;
-
+pub mod maintenance;
 pub mod quota;
 pub mod register;
 pub mod script;
@@ -25,11 +26,12 @@ use cairn_core::types::MemberId;
 use self::append::Append;
 use self::cas::Cas;
 use self::election::Election;
+pub use self::etcd::avoid_differences_of_etcd;
 use self::lock::Lock;
 use self::quota::Quota;
 use self::script::{Completion, Script, ScriptHistory};
 use crate::options::Options;
-use crate::random::choose;
+use crate::random::{choose, pick};
 
 /// Generates random requests, based on what the clients know so far.
 #[derive(Debug)]
@@ -65,6 +67,11 @@ impl Generator<'_> {
         value.into()
     }
 
+    /// Returns a revision close to the newest one.
+    fn recent_revision(&mut self) -> i64 {
+        (self.revision + 1 - self.rng.below(20) as i64).max(1)
+    }
+
     /// Returns a random key and range end, which select one key, some keys or all keys.
     pub fn range(&mut self) -> (Bytes, Bytes) {
         let key = self.key();
@@ -97,30 +104,37 @@ impl Generator<'_> {
             mix.admin,
         ];
         match choose(self.rng, &weights) {
-            0 => register::put(self),
-            1 => txn::txn(self),
-            2 => register::delete(self),
-            3 => register::range(self, false),
-            4 => register::range(self, true),
-            5 => register::history(self),
+            0 => Request::Put(register::put(self)),
+            1 => Request::Txn(txn::txn(self)),
+            2 => Request::DeleteRange(register::delete(self)),
+            3 => Request::Range(register::range(self, false)),
+            4 => Request::Range(register::range(self, true)),
+            5 => {
+                let serializable = self.rng.chance(1, 3);
+                Request::Range(register::history(self, serializable))
+            }
             6 => lease::request(self),
             7 => compact::request(self),
-            8 => Request::HashKv { revision: if self.rng.chance(1, 3) { self.compact.max(0) } else { 0 } },
+            8 => {
+                let revisions = [0, 0, self.compact.max(0), self.recent_revision()];
+                Request::HashKv { revision: pick(self.rng, &revisions) }
+            }
             _ => self.admin(),
         }
     }
 
     fn admin(&mut self) -> Request {
-        match self.rng.below(6) {
+        match self.rng.below(8) {
             0 => Request::MoveLeader { target: self.member },
-            1 => Request::MemberList { linearizable: true },
+            1 => Request::MemberList { linearizable: self.rng.chance(2, 3) },
             2 => Request::Defragment,
             3 => Request::Status,
             4 => Request::LeaseLeases,
+            5 => Request::Hash,
             _ => Request::Alarm(AlarmRequest {
-                action: AlarmAction::Deactivate,
+                action: pick(self.rng, &[AlarmAction::Get, AlarmAction::Deactivate]),
                 member_id: self.member,
-                alarm: Some(AlarmKind::NoSpace),
+                alarm: pick(self.rng, &[None, Some(AlarmKind::NoSpace), Some(AlarmKind::NoSpace)]),
             }),
         }
     }

@@ -1,6 +1,7 @@
 //! Clients of the v2 store. Like Patroni, they refresh a key with a TTL, take it over when it expires, and
 //! wait for its changes. In between they send other random requests.
 
+use bytes::Bytes;
 use cairn_core::api::{Request, ResponseBody, V2Op, V2Request, V2Result};
 use cairn_core::v2::{Command, Expected, Path, Watch};
 
@@ -13,6 +14,8 @@ use crate::random::{choose, pick};
 pub struct V2 {
     /// The index in the client's last response.
     index: u64,
+    /// The value in the client's last change.
+    value: Bytes,
 }
 
 fn path(generator: &mut Generator<'_>) -> Path {
@@ -21,16 +24,24 @@ fn path(generator: &mut Generator<'_>) -> Path {
 }
 
 impl V2 {
-    fn change(&self, generator: &mut Generator<'_>) -> Command {
+    fn change(&mut self, generator: &mut Generator<'_>) -> Command {
         let (path, value) = (path(generator), generator.value());
         let ttl = generator.rng.chance(1, 2).then(|| 1 + generator.rng.below(4));
         let refresh = ttl.is_some() && generator.rng.chance(1, 4);
         let index = if generator.rng.chance(1, 2) { self.index } else { 0 };
-        let expected = Expected { value: "".into(), index };
+        let last_value = std::mem::replace(&mut self.value, value.clone());
+        let expected =
+            Expected { value: if generator.rng.chance(1, 4) { last_value } else { Bytes::new() }, index };
+        let dir = generator.rng.chance(1, 10);
         match choose(generator.rng, &[6, 4, 1, 3, 3, 2, 1]) {
-            0 => Command::Set { path, dir: false, value, ttl, refresh },
-            1 => Command::Create { path, dir: false, value, ttl },
-            2 => Command::CreateInOrder { path, dir: false, value, ttl: Some(ttl.unwrap_or(2)) },
+            0 => Command::Set { path, dir, value, ttl, refresh },
+            1 => Command::Create { path, dir, value, ttl },
+            2 => Command::CreateInOrder {
+                path,
+                dir,
+                value,
+                ttl: ttl.or(generator.rng.chance(7, 8).then_some(2)),
+            },
             3 => Command::Update { path, value, ttl, refresh },
             4 => Command::CompareAndSwap { path, expected, value, ttl, refresh },
             5 => Command::Delete {
@@ -46,12 +57,13 @@ impl V2 {
 impl Script for V2 {
     fn next(&mut self, generator: &mut Generator<'_>) -> Request {
         let now = generator.unix;
-        Request::V2(match choose(generator.rng, &[6, 4, 3, 1]) {
+        Request::V2(match choose(generator.rng, &[12, 8, 6, 2, 1]) {
             0 => V2Request::Change(V2Op { command: self.change(generator), now }),
             1 => {
                 let (recursive, quorum) = (generator.rng.chance(1, 2), generator.rng.chance(2, 3));
                 V2Request::Get { path: path(generator), recursive, quorum, now }
             }
+            4 => V2Request::Stats,
             kind => {
                 let since = (self.index + 1).saturating_sub(generator.rng.below(3)).max(1);
                 let watch = Watch { path: path(generator), recursive: generator.rng.chance(1, 2), since };

@@ -4,6 +4,7 @@
 use cairn_core::api::{WatchCreateRequest, WatchFilter};
 
 use super::Generator;
+use crate::random::sometimes;
 
 /// Returns a random watch request.
 pub fn create(generator: &mut Generator<'_>) -> WatchCreateRequest {
@@ -17,6 +18,7 @@ pub fn create(generator: &mut Generator<'_>) -> WatchCreateRequest {
     let filters = match generator.rng.below(8) {
         0 => vec![WatchFilter::NoPut],
         1 => vec![WatchFilter::NoDelete],
+        2 if generator.rng.chance(1, 4) => vec![WatchFilter::NoDelete, WatchFilter::NoPut],
         _ => Vec::new(),
     };
     WatchCreateRequest {
@@ -26,6 +28,7 @@ pub fn create(generator: &mut Generator<'_>) -> WatchCreateRequest {
         progress_notify: generator.rng.chance(1, 2),
         filters,
         prev_kv: generator.rng.chance(1, 2),
-        ..WatchCreateRequest::default()
+        watch_id: sometimes(generator.rng, 1000) as i64,
+        fragment: generator.rng.chance(1, 2),
     }
 }

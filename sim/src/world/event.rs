@@ -9,6 +9,7 @@ use cairn_core::mvcc::StoreView;
 use cairn_core::node::{Input, Job, ReadTask};
 use cairn_core::types::MemberId;
 
+use crate::cluster::Straggler;
 use crate::options::Detour;
 
 /// An entry of the event queue.
@@ -35,6 +36,8 @@ pub(crate) enum Event {
 
     /// A message arrives, unless its connection was reset since `epoch`.
     Deliver { from: MemberId, to: MemberId, epoch: u64, message: Bytes },
+    /// A message arrives that was held for a long time.
+    Straggler(Box<Straggler>),
     /// A throttled link has had enough time to transmit its next message.
     Transmit { from: MemberId, to: MemberId },
     /// A snapshot transfer finishes.

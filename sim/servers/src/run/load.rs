@@ -15,7 +15,7 @@ use cairn_sim::checks::history::check_scripts;
 use cairn_sim::history::{Reply, convert};
 use cairn_sim::time::{MS, SECOND};
 use cairn_sim::workload::script::{Completion, ScriptHistory};
-use cairn_sim::workload::{Generator, draw_script};
+use cairn_sim::workload::{Generator, avoid_differences_of_etcd, draw_script};
 
 use super::{Era, Run};
 use crate::judge::Excuse;
@@ -170,9 +170,8 @@ impl Run {
 
     /// Sends a request and records it. Returns its number, and the reply if the outcome is known.
     async fn operate(&self, era: &Era, client: u64, mut request: Request) -> (u64, Option<Reply>) {
-        if let Request::Range(range) = &mut request {
-            // etcd 3.7 omits the leases from such a response.
-            range.keys_only &= !self.is_in_transition.get();
+        if self.is_in_transition.get() {
+            avoid_differences_of_etcd(&mut request);
         }
         let ((mut route, host), call) = (self.draw_route(), now());
         // Go's client repeats requests for leases that may have taken effect, which a history cannot express.

@@ -46,7 +46,12 @@ impl Tree {
     pub(crate) fn build_release(&self, packages: &[&str]) -> Result<PathBuf, String> {
         let mut cargo = self.cargo("build", SIMULATIONS);
         cargo.arg("--release").args(packages.iter().map(|package| format!("--package={package}")));
-        self.build(cargo).map(|()| self.directory.join(SIMULATIONS).join("release"))
+        self.build(cargo).map(|()| self.programs(SIMULATIONS, "release"))
+    }
+
+    /// Returns the directory of the programs that a profile builds in the build directory `builds`.
+    pub(crate) fn programs(&self, builds: &str, profile: &str) -> PathBuf {
+        self.directory.join(builds).join(if profile == "dev" { "debug" } else { profile })
     }
 
     /// Returns a cargo command for the copy, with the build directory `builds`.

@@ -9,7 +9,9 @@ use serde_json::Value;
 
 use super::find::Mutant;
 use super::instrument::{SWITCH, instrument};
-use crate::tree::{self, Edited, SERVERS, SIMULATIONS, SIMULATOR, Tree};
+use crate::tree::{self, Edited, SIMULATIONS, Tree};
+
+const PROGRAMS: [&str; 5] = ["cairn-sim", "cairn-servers", "cairn-guest", "cairn", "cairnctl"];
 
 /// The number and byte range of each mutant, by instrumented file.
 type Places = BTreeMap<String, Vec<(usize, Range<usize>)>>;
@@ -18,9 +20,12 @@ type Places = BTreeMap<String, Vec<(usize, Range<usize>)>>;
 ///
 /// # Errors
 /// The copy does not compile.
-pub(crate) fn programs(root: &Path, mutants: &[Mutant]) -> Result<PathBuf, String> {
+pub(crate) fn programs(root: &Path, mutants: &[Mutant], profile: &str) -> Result<PathBuf, String> {
     let (copy, _) = write(root, &Vec::from_iter((1..).zip(mutants)))?;
-    copy.build_release(&[SIMULATOR, SERVERS].concat())
+    let mut cargo = copy.cargo("build", SIMULATIONS);
+    cargo.args(["--workspace", "--profile", profile]).args(PROGRAMS.map(|name| format!("--bin={name}")));
+    copy.build(cargo)?;
+    Ok(copy.programs(SIMULATIONS, profile))
 }
 
 /// Returns the first `count` mutants of `order` that compile together.
@@ -71,7 +76,7 @@ fn write(root: &Path, mutants: &[(usize, &Mutant)]) -> Result<(Tree, Places), St
 /// Checks the server in the copy, and returns the compiler's errors.
 fn compiler_errors(copy: &Tree) -> Result<Vec<Value>, String> {
     let mut cargo = copy.cargo("check", SIMULATIONS);
-    cargo.args(["--package=cairn-server", "--message-format=json"]).stderr(Stdio::inherit());
+    cargo.args(["--workspace", "--bin=cairn", "--message-format=json"]).stderr(Stdio::inherit());
     let output = cargo.output().map_err(|error| format!("cargo: {error}"))?;
     let lines = output.stdout.split(|byte| *byte == b'\n').flat_map(serde_json::from_slice::<Value>);
     Ok(lines.map(|line| line["message"].clone()).filter(|message| message["level"] == "error").collect())

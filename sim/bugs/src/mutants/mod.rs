@@ -63,6 +63,9 @@ struct Trial {
     /// Number of simulations that run at once. Each needs an idle core.
     #[arg(long, default_value = "2")]
     jobs: std::num::NonZero<usize>,
+    /// Cargo's profile. With dev, the build takes half the time, and each mutant gets fewer runs.
+    #[arg(long, default_value = "release")]
+    profile: String,
 }
 
 const DETECTED_PERCENT_MIN: usize = 85;
@@ -107,7 +110,7 @@ impl Trial {
         } else if !self.numbers.iter().all(|number| (1..=names.len()).contains(number)) {
             return Err(format!("the sample has the numbers 1 to {}", names.len()));
         }
-        build::programs(root(), &mutants).map(|programs| (mutants, programs))
+        build::programs(root(), &mutants, &self.profile).map(|programs| (mutants, programs))
     }
 }
 

@@ -114,6 +114,11 @@ impl Kernel {
         }
         let inode = self.find(caller, at).ok().filter(|inode| *inode != crate::volume::EMPTY)?;
         let is_directory = self.volume.inode(inode).is_directory;
-        Some(if operation == Sync && is_directory { SyncDirectory } else { operation })
+        match operation {
+            Sync if is_directory => Some(SyncDirectory),
+            // A close reports failed writes, which a directory cannot have.
+            Close if is_directory => None,
+            operation => Some(operation),
+        }
     }
 }

@@ -60,6 +60,7 @@ const USES: &[(&str, &[&str])] = &[
     ("sim/bugs", &[]),
     ("sim/checkers", &[]),
     ("sim/guest", &["client", "core", "launcher"]),
+    ("sim/lab", &["checkers", "core", "machine", "sim"]),
     ("sim/launcher", &[]),
     ("sim/machine", &["core", "launcher", "sim"]),
     ("sim/servers", &["checkers", "core", "guest", "harness", "machine", "sim"]),
@@ -258,8 +259,9 @@ fn packages_depend_in_one_direction() {
         }
     }
     for package in packages() {
-        let deterministic =
-            package.starts_with("core") || package.starts_with("sim") && package != "sim/guest";
+        // These packages have clients that run on the simulated machines.
+        let has_clients = ["sim/guest", "sim/lab"].contains(&package.as_str());
+        let deterministic = package.starts_with("core") || package.starts_with("sim") && !has_clients;
         for name in dependencies(&manifest(&package)) {
             let restricted =
                 RESTRICTED.iter().any(|(crate_, owner)| name == *crate_ && !package.starts_with(owner));
@@ -497,8 +499,9 @@ fn clients_reach_the_member_through_admission_only() {
 fn only_net_and_clients_use_protobuf_types() {
     for package in ["core", "server/src", "sim"] {
         let mut sources = sources(package);
-        // A test may be a client, and the simulation's guest is one.
-        sources.retain(|file, _| !file.ends_with("/tests.rs") && !file.starts_with("sim/guest/"));
+        // A test may be a client. The simulation's guest and the lab's examples are clients.
+        let is_client = |file: &str| file.starts_with("sim/guest/") || file.starts_with("sim/lab/examples/");
+        sources.retain(|file, _| !file.ends_with("/tests.rs") && !is_client(file));
         let found = places(&sources, &["prost::", "cairn_client::proto", "etcdserverpb::"]);
         assert_none("protobuf's types stay in net", &found);
     }

@@ -1,6 +1,7 @@
 //! Runs the commands in the README and the manual exactly as they are written.
 //!
 //! Each page is one script with its own directory and network namespace, in which all of 10.0.0.0/8 is local.
+//! The lab's page needs no namespace, because its servers are simulated, and it may have to download Go modules.
 //! Blocks marked `sh` run in order. A block marked `sh background` keeps running, as if in another terminal.
 //! Commands in `<!--sh ... -->` are hidden from readers; they set up what the page assumes, or wait.
 //! A block marked `text output` must equal the standard output of the commands directly above it.
@@ -21,9 +22,9 @@ mod pages;
 
 /// The timeout of a page, whose loops wait for servers without a limit.
 const SECONDS_MAX: &str = "120";
+const LAB_PAGE: &str = "docs/lab.md";
+const NETWORK: &str = "ip link set lo up\nip route add local 10.0.0.0/8 dev lo\n";
 const BEFORE: &str = r#"
-ip link set lo up
-ip route add local 10.0.0.0/8 dev lo
 export ETCDCTL_API=3
 background=()
 trap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT
@@ -79,9 +80,15 @@ fn run(page: &Path) -> usize {
     symlink(programs::cairn().unwrap(), bin.join("cairn")).unwrap();
     symlink(programs::cairnctl().unwrap(), bin.join("cairnctl")).unwrap();
     let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
-    let mut shell = programs::command("unshare");
-    shell.args(["--map-root-user", "--net", "--pid", "--fork", "--kill-child", "timeout", SECONDS_MAX]);
-    shell.args(["bash", "-exuo", "pipefail", "-c", &format!("{BEFORE}{script}{AFTER}")]);
+    let (mut shell, network) = if page.ends_with(LAB_PAGE) {
+        symlink(programs::lab().unwrap(), bin.join("cairn-lab")).unwrap();
+        (programs::command("env"), "")
+    } else {
+        let mut unshare = programs::command("unshare");
+        unshare.args(["--map-root-user", "--net", "--pid", "--fork", "--kill-child", "timeout", SECONDS_MAX]);
+        (unshare, NETWORK)
+    };
+    shell.args(["bash", "-exuo", "pipefail", "-c", &format!("{network}{BEFORE}{script}{AFTER}")]);
     let finished =
         programs::run(shell.env("PATH", path).env("CHECKOUT", root()).current_dir(&directory)).unwrap();
     let trace: Vec<&str> = finished.stderr.lines().collect();
@@ -92,8 +99,14 @@ fn run(page: &Path) -> usize {
 
 #[test]
 fn every_command_of_the_manual_works() {
-    let count = manual_pages().iter().filter(|page| run(page) > 0).count();
+    let count = manual_pages().iter().filter(|page| !page.ends_with(LAB_PAGE) && run(page) > 0).count();
     assert!(count >= 9, "only {count} pages have commands");
+}
+
+#[test]
+#[cfg(all(madsim, target_os = "linux", target_arch = "x86_64"))]
+fn every_command_of_the_lab_page_works() {
+    assert!(run(&root().join(LAB_PAGE)) >= 4);
 }
 
 #[test]

@@ -44,6 +44,9 @@ reported() {
 # The programs of a plain `cargo build` need shared libraries.
 is_dynamic() { [[ $(readelf -d "$binaries/cairn") = *NEEDED* ]]; }
 
+# The simulator exists only for amd64. A plain `cargo build --release` leaves it out.
+has_lab() { [ $arch = amd64 ] && [ -x "$binaries/cairn-lab" ]; }
+
 # Usage: install_program PROGRAM FILE. The server keeps its symbols, which name the functions in its profiles.
 install_program() {
     require "$1"

@@ -54,4 +54,18 @@ cargo_static() (
 )
 
 # Usage: compile_release ARCH
-compile_release() { cargo_static "$1" build --release -p cairn; }
+compile_release() {
+    cargo_static "$1" build --release -p cairn
+    [ "$1" != amd64 ] || compile_lab
+}
+
+# Compiles cairn-lab, and copies it next to the static programs for amd64. It has a build of its own, so that neither its flag
+# nor its dependencies' features reach the server. It cannot be static, because madsim finds the C library with dlsym.
+compile_lab() (
+    target=x86_64-unknown-linux-gnu
+    options=(--locked --release --target "$target" --target-dir "$static/lab")
+    is_native amd64 || options+=(--config "target.$target.linker='$(tool amd64 gcc)'")
+    cd "$repository"
+    RUSTFLAGS="--cfg madsim ${RUSTFLAGS:-}" cargo build "${options[@]}" -p cairn-lab
+    cp "$static/lab/$target/release/cairn-lab" "$(built amd64)/release"
+)

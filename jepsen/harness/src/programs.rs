@@ -53,6 +53,16 @@ pub fn guest() -> Result<PathBuf> {
     built(&DIRECTORY.clone()?, "cairn-guest")
 }
 
+/// Returns the workspace's `cairn-lab`, with a current `cairn` next to it.
+///
+/// # Errors
+/// The binary does not exist or cannot be built.
+pub fn lab() -> Result<PathBuf> {
+    static DIRECTORY: LazyLock<Result<PathBuf>> =
+        LazyLock::new(|| build(&["cairn", "cairnctl", "cairn-lab"]));
+    built(&DIRECTORY.clone()?, "cairn-lab")
+}
+
 /// Returns a symlink to `cairnctl` with another name, such as `etcdctl`, which makes it behave like that program.
 ///
 /// # Errors

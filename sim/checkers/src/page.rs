@@ -1,6 +1,7 @@
 //! Renders a run as a self-contained HTML page. The page shows each checker's verdict, and timelines of the
 //! clients and members with operations, faults, leaders and commit indexes. It highlights the operations of a
-//! violation. Charts show the availability and the latency over time.
+//! violation. Charts show the availability and the latency over time. A run of foreign programs has no operations;
+//! its page shows the lines that the programs have printed instead.
 //!
 //! The types here define the data that `page.html` reads.
 
@@ -33,6 +34,10 @@ pub enum Kind {
     Fault,
     /// Any other notable event.
     Note,
+    /// The process prints a line to its standard output. The value is 1 if the line is evidence of the violation.
+    Stdout,
+    /// The same for the standard error.
+    Stderr,
 }
 
 /// An event on a member's timeline.

@@ -1,0 +1,47 @@
+//! `cairn-lab` runs copies of a client program beside a cluster, on the simulated machines of `cairn-machine`.
+//!
+//! A [`fault::Plan`] is a seed with a list of faults. `run` turns a plan into a record, `trial` adds the user's check,
+//! `search` tries the plans of many seeds, [`shrink`] simplifies a failing plan, and `report` presents the result.
+//!
+//! **Invariant:** a run depends only on its plan, the options, the programs and the host's files. The number of jobs
+//! changes no result.
+
+#![cfg(all(madsim, target_os = "linux", target_arch = "x86_64"))]
+
+mod error;
+mod failure;
+pub mod fault;
+mod lab;
+mod options;
+mod progress;
+mod record;
+mod report;
+mod request;
+mod run;
+mod search;
+pub mod seconds;
+pub mod shrink;
+mod timeline;
+mod trial;
+
+use std::process::ExitCode;
+
+use clap::Parser as _;
+
+use self::lab::Lab;
+use self::options::Options;
+
+/// Runs the command line.
+pub fn main() -> ExitCode {
+    if let Some(code) = request::send_if_asked() {
+        return code;
+    }
+    match Lab::new(Options::parse()).and_then(|lab| search::test(&lab)) {
+        Ok(None) => ExitCode::SUCCESS,
+        Ok(Some(culprit)) => culprit.exit_code(),
+        Err(error) => {
+            eprintln!("cairn-lab: {error}");
+            failure::Culprit::Lab.exit_code()
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! What has happened in a run. Times count from the start of the copies; earlier events have the time 0.
+
+use cairn_machine::Exit;
+use cairn_machine::world::Trace;
+use serde_json::Value;
+
+use crate::failure::Failure;
+use crate::fault::{Fault, Host};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stream {
+    Stdout,
+    Stderr,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Event {
+    pub(crate) at: u64,
+    pub(crate) host: Host,
+    pub(crate) what: What,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum What {
+    Started,
+    /// A line without its end.
+    Printed(Stream, Vec<u8>),
+    Sigterm,
+    Ended(Exit),
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Record {
+    pub(crate) events: Vec<Event>,
+    /// The faults that have hit something.
+    pub(crate) faults: Vec<Fault>,
+    /// When the last copy ended, or the run failed.
+    pub(crate) ended_at: u64,
+    /// The contents of `store.json`, if the run has read the store.
+    pub(crate) store: Option<Value>,
+    pub(crate) failure: Option<Failure>,
+    pub(crate) trace: Trace,
+}
+
+impl Record {
+    /// Returns all that a machine's processes have written to some streams.
+    pub(crate) fn output(&self, host: Host, streams: &[Stream]) -> Vec<u8> {
+        let mut output = Vec::new();
+        for event in self.events.iter().filter(|event| event.host == host) {
+            if let What::Printed(stream, line) = &event.what
+                && streams.contains(stream)
+            {
+                output.extend(line);
+                output.push(b'\n');
+            }
+        }
+        output
+    }
+
+    /// Notes a failure, unless an earlier one has the same or a higher precedence.
+    pub(crate) fn fail(&mut self, failure: Failure) {
+        if self.failure.as_ref().is_none_or(|earlier| earlier.culprit() < failure.culprit()) {
+            self.failure = Some(failure);
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Each kind of fault has its documented effect on a program.
+
+use crate::user::{User, assert_has};
+
+/// Returns the command that runs `cairnctl` against one member.
+fn cairnctl_under(faults: &str, member: u8, arguments: &str) -> String {
+    let program = format!("cairnctl --endpoints 192.0.2.{member}:2379 --command-timeout 4s {arguments}");
+    format!("cairn-lab --copies 1 --put k=old --replay {faults} {program}")
+}
+
+#[test]
+fn a_killed_copy_starts_again_with_its_files() {
+    let user = User::new();
+    let script = "test -e mark && echo again && exit; : >mark; echo first; exec sleep 100";
+    user.run(0, &format!("cairn-lab --members 1 --copies 1 --replay kill-copy:1@1+2 sh -c '{script}'"));
+    assert_eq!(user.report("copy-1.out"), "first\nagain\n");
+    user.run(1, "test -e mark");
+}
+
+#[test]
+fn a_paused_copy_stands_still() {
+    let user = User::new();
+    user.run(0, "cairn-lab --members 1 --copies 1 --replay pause-copy:1@0.5+4 sleep 1");
+    assert_has(&user.report("timeline.html"), r#"["simulated time","4.5"#);
+}
+
+#[test]
+fn a_copy_without_packets_cannot_reach_the_cluster() {
+    for fault in ["partition-copy", "drop-replies"] {
+        let output = User::new().run(1, &cairnctl_under(&format!("{fault}:1@0+9"), 1, "get k"));
+        assert_has(&output, "deadline exceeded");
+    }
+}
+
+#[test]
+fn a_killed_or_paused_member_does_not_respond() {
+    for fault in ["kill-member", "pause-member"] {
+        let output =
+            User::new().run(1, &cairnctl_under(&format!("{fault}:2@0+9"), 2, "get k --consistency s"));
+        assert_has(&output, "deadline exceeded");
+    }
+}
+
+#[test]
+fn a_partitioned_member_serves_only_stale_reads() {
+    let user = User::new();
+    user.run(0, &cairnctl_under("partition-member:1@0+9", 1, "get k --consistency s"));
+    assert_eq!(user.report("copy-1.out"), "k\nold\n");
+    user.run(1, &cairnctl_under("partition-member:1@0+9", 1, "put k new"));
+}
+
+#[test]
+fn a_compaction_removes_the_history() {
+    let user = User::new();
+    let program = "--put k=1 --put k=2 cairnctl --endpoints {endpoints} get k --rev 2";
+    user.run(0, &format!("cairn-lab --members 1 --copies 1 --replay pause-copy:1@0+2 {program}"));
+    let command = format!("cairn-lab --members 1 --copies 1 --replay pause-copy:1@0+2,compact@1 {program}");
+    assert_has(&user.run(1, &command), "required revision has been compacted");
+}

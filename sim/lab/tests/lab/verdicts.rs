@@ -1,0 +1,110 @@
+//! The verdicts of the command, who gets the blame, and the replay.
+
+use crate::user::{User, assert_has};
+
+/// One member makes a run cheap.
+const LAB: &str = "cairn-lab --members 1";
+
+fn line<'a>(output: &'a str, label: &str) -> &'a str {
+    let found = output.lines().find_map(|line| line.strip_prefix(label));
+    found.unwrap_or_else(|| panic!("{label} is missing in:\n{output}")).trim()
+}
+
+#[test]
+fn the_check_sees_the_outputs_and_the_store() {
+    let user = User::new();
+    let script =
+        r#"echo "$LAB_COPY/$LAB_COPIES $WHO" >&2; exec "$0" --endpoints "$LAB_ENDPOINTS" put k{copy} v"#;
+    let check = r#"grep -q OK "$LAB_RUN/copy-2.out" && grep -q k2 "$LAB_RUN/store.json""#;
+    let options = format!("--copies 2 --seeds 3 --longest-fault 0.2 --env WHO=c{{copy}} --check '{check}'");
+    let program = format!("sh -c '{script}' $(command -v cairnctl)");
+    let output = user.run(0, &format!("{LAB} {options} --faults pause-copy {program}"));
+    assert_has(&output, "PASSED: 3 seeds");
+    assert_has(&output, "seed 3 passed");
+    assert_eq!(user.report("copy-2.err"), "2/2 c2\n");
+    assert_has(&user.report("store.json"), r#""value": "v""#);
+}
+
+#[test]
+fn a_failure_is_shrunk_and_replays_exactly_with_any_number_of_jobs() {
+    let user = User::new();
+    let program = "cairnctl --endpoints {endpoints} --command-timeout 2s put \"it's\" '$HOME'";
+    let search = |jobs: u8| {
+        let options =
+            format!("--copies 2 --jobs {jobs} --faults partition-copy,pause-member --shrink-runs 12");
+        user.run(1, &format!("{LAB} {options} {program}"))
+    };
+    let output = search(2);
+    assert_has(&output, "FAILED in seed");
+    let replay = line(&output, "Replay:");
+    let faults = replay.split(' ').skip_while(|word| *word != "--replay").nth(1).unwrap();
+    assert!(!faults.contains(','), "one fault is enough: {faults}");
+    let trace = line(&output, "Trace:");
+    assert_eq!(line(&user.run(1, replay), "Trace:"), trace);
+    assert_eq!(line(&user.run(1, "cd lab-report && ./replay"), "Trace:"), trace);
+    assert_eq!(line(&search(1), "Replay:"), replay);
+}
+
+#[test]
+fn a_failure_without_faults_is_reported_as_such_and_output_stays_text() {
+    let user = User::new();
+    let program = r#"sh -c 'printf "</script><b>\033[2J"; exit 7'"#;
+    let output = user.run(1, &format!("{LAB} {program}"));
+    assert_has(&output, "FAILED without any fault");
+    assert_has(&output, "exited with code 7");
+    assert_has(&output, ": </script><b> [2J");
+    assert_eq!(user.report("timeline.html").matches("</script>").count(), 1);
+    user.run(0, &format!("{LAB} --replay none --allow-exit 7 {program}"));
+}
+
+#[test]
+fn a_copy_must_end_unless_it_is_a_daemon() {
+    let user = User::new();
+    let lab = format!("{LAB} --copies 1 --timeout 2 --replay pause-copy:1@0.5+3");
+    // The timeout starts when the fault has healed.
+    user.run(0, &format!("{lab} sleep 5"));
+    assert_has(&user.run(1, &format!("{lab} sleep 7")), "copy 1 still runs after 2 s");
+    user.run(0, &format!("{lab} --run-for 1 sleep 1000"));
+    let output = user.run(1, &format!("{lab} --run-for 1 sh -c 'trap : TERM; while :; do read line; done'"));
+    assert_has(&output, "still runs 2 s after SIGTERM");
+}
+
+#[test]
+fn the_program_is_not_blamed_for_the_lab_or_the_check() {
+    let user = User::new();
+    let output = user.run(2, &format!("{LAB} sh -c '/bin/true; exit 1'"));
+    assert_has(&output, "NO VERDICT");
+    assert_has(&output, "child process");
+    assert_has(&user.run(2, &format!("{LAB} --check ./missing true")), "must exit with 0 or 1");
+    assert_has(&user.run(1, &format!("{LAB} --check 'echo wrong; exit 1' true")), "wrong");
+}
+
+#[test]
+fn the_program_is_not_blamed_for_the_cluster() {
+    let user = User::new();
+    // This server does not come back after a kill.
+    let server = r#"#!/bin/sh
+        test -e /started && echo "no second start" && exit 5
+        test "$1" = --version || : >/started
+        exec SERVER "$@""#;
+    user.run(0, &format!("echo '{server}' | sed \"s|SERVER|$(command -v cairn)|\" >server; chmod +x server"));
+    let program = "cairnctl --endpoints {endpoints} --command-timeout 1s get k";
+    let output = user.run(3, &format!("{LAB} --server ./server --replay kill-member:1@0+5 {program}"));
+    assert_has(&output, "the cluster failed in seed 1: member 1 exited with code 5");
+    assert_has(&output, "no second start");
+}
+
+#[test]
+fn bad_input_is_explained() {
+    let user = User::new();
+    for (arguments, message) in [
+        ("no-such-program", "is not on the PATH"),
+        ("./no-such-file", "is not an executable file"),
+        ("--server true true", "is not a server of Cairn or of etcd"),
+        ("--replay kill-copy:4@1+1 true", "copy 4, which this run does not have"),
+        ("--timeout soon true", "is not a number of seconds"),
+        ("--report /dev/null/report true", "/dev/null/report"),
+    ] {
+        assert_has(&user.run(2, &format!("cairn-lab {arguments}")), message);
+    }
+}

@@ -1,5 +1,5 @@
-//! Checks that acknowledged writes are never lost, rejected writes never take effect, and every value was
-//! written by a request.
+//! Checks that acknowledged writes are never lost, rejected writes never take effect, and every change has
+//! a cause.
 //!
 //! Each write has a unique value, so a change identifies its operation. A delete and a put that keeps the value
 //! are located by the revision in their response. The result is the revision at which each operation took effect, which
@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use crate::history::{Action, Body, Change, Kv, Operation, Outcome, Violation};
 use crate::replay::Replay;
+use crate::unclaimed::find_uncaused;
 
 /// The rule's name.
 pub const RULE: &str = "durability";
@@ -58,17 +59,8 @@ pub fn effects(ops: &[Operation], replay: &Replay) -> Result<Vec<Option<i64>>, V
             return Err(Violation::new(RULE, what, &[op.number, ops[other].number]));
         }
     }
-    for change in replay.changes().iter().filter(|change| repeats_value(change, replay)) {
-        let revision = change.revision;
-        let explains = |(op, effect): (&Operation, &Option<i64>)| {
-            matches!(op.outcome, Outcome::Unknown { .. })
-                && effect.is_none()
-                && op.action.keeps_value_of(&change.key)
-                && replay.evaluate(&op.action, revision - 1).1 == replay.between(revision - 1, revision)
-        };
-        if !claimed.contains_key(&revision) && !ops.iter().zip(&effects).any(explains) {
-            return Err(Violation::new(RULE, format!("written twice: no request explains {change:?}"), &[]));
-        }
+    if let Some(change) = find_uncaused(ops, &effects, replay) {
+        return Err(Violation::new(RULE, format!("no request or lease explains {change:?}"), &[]));
     }
     Ok(effects)
 }

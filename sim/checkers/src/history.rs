@@ -223,6 +223,17 @@ impl Action {
         }
     }
 
+    /// Returns whether the request has a delete for a key.
+    pub(crate) fn may_delete(&self, key: &str) -> bool {
+        match self {
+            Action::Delete { keys, .. } => keys.contains(key),
+            Action::Txn { success, failure, .. } => {
+                success.iter().chain(failure).any(|action| action.may_delete(key))
+            }
+            _ => false,
+        }
+    }
+
     /// Returns whether the request can change keys.
     pub fn writes(&self) -> bool {
         match self {
@@ -238,7 +249,10 @@ impl Action {
             Action::Range { serializable, .. } => *serializable,
             Action::Txn { success, failure, .. } => {
                 let mut actions = success.iter().chain(failure).peekable();
-                actions.peek().is_some() && actions.all(Action::serializable)
+                // A nested transaction goes through the log, like a write.
+                let is_serializable =
+                    |action: &Action| matches!(action, Action::Range { serializable: true, .. });
+                actions.peek().is_some() && actions.all(is_serializable)
             }
             _ => false,
         }
@@ -317,6 +331,14 @@ impl Operation {
         match self.outcome {
             Outcome::Ok { revision, .. } => Some(revision),
             _ => None,
+        }
+    }
+
+    /// Returns the revision of a response that proves that this revision existed.
+    pub(crate) fn position(&self) -> Option<i64> {
+        match self.action {
+            Action::Compact { .. } | Action::KeepAlive { .. } | Action::HashKv | Action::Other { .. } => None,
+            _ => self.revision(),
         }
     }
 }

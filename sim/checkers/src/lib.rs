@@ -39,6 +39,7 @@ mod scc;
 pub mod serializable;
 mod series;
 pub mod suite;
+mod unclaimed;
 pub mod verdict;
 pub mod watch;
 pub mod wgl;

@@ -104,23 +104,13 @@ fn deletions<'a>(
         let lease = replay.at(&change.key, change.revision - 1).map_or(0, |kv| kv.lease);
         if lease != 0
             && !requested.contains(&change.revision)
-            && !unknown.iter().any(|op| may_delete(&op.action, &change.key))
+            && !unknown.iter().any(|op| op.action.may_delete(&change.key))
             && let Some((_, witness)) = witnesses.range(change.revision..).next()
         {
             found.entry(lease).or_insert(*witness);
         }
     }
     found
-}
-
-fn may_delete(action: &Action, key: &str) -> bool {
-    match action {
-        Action::Delete { keys, .. } => keys.contains(key),
-        Action::Txn { success, failure, .. } => {
-            success.iter().chain(failure).any(|action| may_delete(action, key))
-        }
-        _ => false,
-    }
 }
 
 #[cfg(test)]

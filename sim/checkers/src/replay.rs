@@ -101,10 +101,13 @@ impl Replay {
     }
 
     /// Returns the response and the changes that an action produces if it runs directly after `revision`.
+    /// An action that must fail there has no changes and the response [`Body::Other`].
     pub fn evaluate(&self, action: &Action, revision: i64) -> (Body, Vec<Change>) {
         let mut scratch = Scratch { replay: self, revision, own: BTreeMap::new(), changes: Vec::new() };
-        let body = scratch.act(action);
-        (body, scratch.changes)
+        match scratch.act(action) {
+            Some(body) => (body, scratch.changes),
+            None => (Body::Other, Vec::new()),
+        }
     }
 }
 
@@ -166,16 +169,16 @@ impl Scratch<'_> {
         }
     }
 
-    fn act(&mut self, action: &Action) -> Body {
-        match action {
+    /// Returns `None` if the action fails.
+    fn act(&mut self, action: &Action) -> Option<Body> {
+        let body = match action {
             Action::Put { key, value, lease, prev_kv } => {
                 let prev = self.find(key).filter(|_| *prev_kv);
                 self.change(key, Some(value), *lease);
                 Body::Put { prev }
             }
             Action::Amend { key, value, lease, prev_kv } => {
-                // The request must fail, and no successful put has this response.
-                let Some(prev) = self.find(key) else { return Body::Other };
+                let prev = self.find(key)?;
                 self.change(key, Some(value.as_ref().unwrap_or(&prev.value)), lease.unwrap_or(prev.lease));
                 Body::Put { prev: prev_kv.then_some(prev) }
             }
@@ -186,8 +189,11 @@ impl Scratch<'_> {
                 Body::Delete { deleted, prev: if *prev_kv { gone } else { Vec::new() } }
             }
             Action::Range { keys, revision, limit, count_only, keys_only, arrangement, .. } => {
-                let past = *revision > 0 && *revision <= self.revision;
-                let mut kvs = if past { self.replay.range(keys, *revision) } else { self.range(keys) };
+                if *revision > self.revision {
+                    return None;
+                }
+                let mut kvs =
+                    if *revision > 0 { self.replay.range(keys, *revision) } else { self.range(keys) };
                 let count = kvs.len() as i64;
                 arrangement.apply(&mut kvs);
                 let more = *limit > 0 && kvs.len() as i64 > *limit && !count_only;
@@ -205,7 +211,8 @@ impl Scratch<'_> {
             Action::Txn { compare, success, failure } => {
                 let succeeded = compare.iter().all(|compare| self.holds(compare));
                 let branch = if succeeded { success } else { failure };
-                Body::Txn { succeeded, bodies: branch.iter().map(|action| self.act(action)).collect() }
+                let bodies = branch.iter().map(|action| self.act(action)).collect::<Option<_>>()?;
+                Body::Txn { succeeded, bodies }
             }
             Action::Revoke { id } => {
                 let attached: Vec<Kv> = self.range(&Keys::From(String::new()));
@@ -217,7 +224,8 @@ impl Scratch<'_> {
             Action::Grant { .. } | Action::KeepAlive { .. } | Action::HashKv | Action::Other { .. } => {
                 Body::Other
             }
-        }
+        };
+        Some(body)
     }
 
     /// Every comparison sees the state before the action, also in a nested transaction.
@@ -225,13 +233,19 @@ impl Scratch<'_> {
         let keys = compare.range.clone().unwrap_or_else(|| Keys::One(compare.key.clone()));
         let found = self.replay.range(&keys, self.revision);
         if found.is_empty() {
-            return !matches!(compare.target, Target::Value(_)) && meets(&Kv::default(), compare);
+            return meets(None, compare);
         }
-        found.iter().all(|kv| meets(kv, compare))
+        found.iter().all(|kv| meets(Some(kv), compare))
     }
 }
 
-fn meets(kv: &Kv, compare: &Compare) -> bool {
+/// Returns whether a key, which may be missing, meets a condition.
+pub(crate) fn meets(kv: Option<&Kv>, compare: &Compare) -> bool {
+    if kv.is_none() && matches!(compare.target, Target::Value(_)) {
+        return false;
+    }
+    let missing = Kv::default();
+    let kv = kv.unwrap_or(&missing);
     let order = match &compare.target {
         Target::Version(version) => kv.version.cmp(version),
         Target::Create(revision) => kv.create_revision.cmp(revision),

@@ -60,6 +60,7 @@ pub(crate) fn find_contradiction(action: &Action, body: &Body, state: i64, repla
     } = action
         && let Body::Range { kvs, count, more: false } = body
         && arrangement.is_plain()
+        && *revision <= state
     {
         // A fast path for the common case, which does not build a response.
         let at = if *revision > 0 { *revision } else { state };
@@ -76,16 +77,16 @@ pub(crate) fn find_contradiction(action: &Action, body: &Body, state: i64, repla
 fn real_time(ops: &[Operation], effects: &[Option<i64>]) -> Result<(), Violation> {
     let mut by_call: Vec<usize> = (0..ops.len()).collect();
     by_call.sort_by_key(|at| ops[*at].call);
-    let mut by_return: Vec<usize> = (0..ops.len()).filter(|at| position(&ops[*at]).is_some()).collect();
+    let mut by_return: Vec<usize> = (0..ops.len()).filter(|at| ops[*at].position().is_some()).collect();
     by_return.sort_by_key(|at| ops[*at].ret);
     let mut ended = by_return.into_iter().peekable();
     let mut newest = (0, None);
     for at in by_call {
         while let Some(before) = ended.next_if(|before| ops[*before].ret < ops[at].call) {
-            newest = newest.max((position(&ops[before]).unwrap_or(0), Some(before)));
+            newest = newest.max((ops[before].position().unwrap_or(0), Some(before)));
         }
         // A write needs a new revision. A read may share a revision.
-        let (revision, least) = match (effects[at], position(&ops[at])) {
+        let (revision, least) = match (effects[at], ops[at].position()) {
             (Some(effect), _) => (effect, newest.0 + 1),
             (None, Some(revision)) if is_checked(&ops[at].action) => (revision, newest.0),
             _ => continue,
@@ -100,18 +101,4 @@ fn real_time(ops: &[Operation], effects: &[Option<i64>]) -> Result<(), Violation
         }
     }
     Ok(())
-}
-
-/// Returns the revision of a response that proves that this revision existed.
-fn position(op: &Operation) -> Option<i64> {
-    match op.action {
-        Action::Put { .. }
-        | Action::Amend { .. }
-        | Action::Delete { .. }
-        | Action::Range { .. }
-        | Action::Txn { .. }
-        | Action::Revoke { .. }
-        | Action::Grant { .. } => op.revision(),
-        _ => None,
-    }
 }

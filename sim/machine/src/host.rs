@@ -86,18 +86,20 @@ impl HostFiles {
         let mut rest: Vec<String> = path.rsplit('/').map(str::to_owned).collect();
         let mut links = 0;
         while let Some(part) = rest.pop() {
-            if part == ".." {
-                resolved.truncate(resolved.rfind('/').unwrap_or(0));
+            let is_last = rest.iter().all(String::is_empty);
+            match part.as_str() {
+                // Some calls treat these endings specially.
+                "" | "." | ".." if is_last => resolved = format!("{resolved}/{part}"),
+                ".." => resolved.truncate(resolved.rfind('/').unwrap_or(0)),
+                _ => {}
             }
             if ["", ".", ".."].contains(&part.as_str()) {
-                if rest.is_empty() {
-                    resolved.push_str(if part.is_empty() { "/" } else { "/." });
-                }
                 continue;
             }
             let next = format!("{resolved}/{part}");
-            let is_directory = match (volume.find(ROOT, &next), self.metadata(&next)) {
-                (Ok(id), _) => volume.inode(id).is_directory,
+            match (volume.find(ROOT, &next), self.metadata(&next)) {
+                (Ok(id), _) if is_last || volume.is_directory(id) => {}
+                (Ok(_), _) => return Err(Errno::ENOTDIR),
                 (Err(_), Some(link)) if link.is_symlink() && (follows || !rest.is_empty()) => {
                     links += 1;
                     if links > LINKS_MAX {
@@ -110,17 +112,10 @@ impl HostFiles {
                     rest.extend(target.to_string_lossy().rsplit('/').map(str::to_owned));
                     continue;
                 }
-                (Err(_), Some(directory)) if directory.is_dir() => {
-                    volume.mirror_directory(&next)?;
-                    true
-                }
-                (Err(_), Some(_)) => false,
-                // The caller may create the last component, also with a trailing slash.
-                (Err(_), None) if rest.iter().all(String::is_empty) => true,
-                (Err(error), None) => return Err(error),
-            };
-            if !is_directory && !rest.is_empty() {
-                return Err(Errno::ENOTDIR);
+                (Err(_), Some(directory)) if directory.is_dir() => volume.mirror_directory(&next)?,
+                (Err(_), Some(_)) if !rest.is_empty() => return Err(Errno::ENOTDIR),
+                (Err(error), None) if !is_last => return Err(error),
+                (Err(_), _) => {}
             }
             resolved = next;
         }

@@ -212,6 +212,10 @@ impl Connection {
                 self.received += 1;
                 match data {
                     Data::Syn => {}
+                    Data::Bytes(bytes) if self.is_deaf && self.is_shut_down && !bytes.is_empty() => {
+                        self.reset();
+                        return true;
+                    }
                     Data::Bytes(bytes) => self.unread.extend(&bytes[..]),
                     Data::Fin => self.has_ended = true,
                 }

@@ -15,6 +15,7 @@ use nix::errno::Errno;
 pub(crate) const ROOT: u64 = 1;
 /// An empty file without a name.
 pub(crate) const EMPTY: u64 = 0;
+const NAME_BYTES_MAX: usize = 255;
 
 /// A directory's inode, and a name in it.
 pub(crate) type Name = (u64, String);
@@ -220,26 +221,43 @@ impl Volume {
     /// Returns the inode of a path, which may be relative to `directory`.
     pub(crate) fn find(&self, directory: u64, path: &str) -> Result<u64, Errno> {
         let start = if path.starts_with('/') { ROOT } else { directory };
-        path.split('/').try_fold(start, |id, part| match part {
+        let found = path.split('/').try_fold(start, |id, part| match part {
             "" => Ok(id),
-            _ if !self.inodes[&id].is_directory => Err(Errno::ENOTDIR),
+            _ if !self.is_directory(id) => Err(Errno::ENOTDIR),
             "." => Ok(id),
             ".." => Ok(self.name_of(id).map_or(ROOT, |name| name.0)),
-            _ => self.get(&(id, part.to_owned())).ok_or(Errno::ENOENT),
-        })
+            _ => self.look_up(&(id, part.to_owned()))?.ok_or(Errno::ENOENT),
+        })?;
+        if path.ends_with('/') && !self.is_directory(found) { Err(Errno::ENOTDIR) } else { Ok(found) }
     }
 
-    /// Splits a path into its directory, which must exist, and its last component.
-    pub(crate) fn name(&self, directory: u64, path: &str) -> Result<Name, Errno> {
+    /// Splits a path into its directory, which must exist, and its last component, which may be empty or dots.
+    pub(crate) fn split(&self, directory: u64, path: &str) -> Result<Name, Errno> {
         let path = path.trim_end_matches('/');
         let (parent, last) = path.split_at(path.rfind('/').map_or(0, |slash| slash + 1));
-        if ["", ".", ".."].contains(&last) {
-            return Err(Errno::EEXIST);
-        }
         Ok((self.find(directory, &format!("{parent}."))?, last.to_owned()))
     }
 
-    pub(crate) fn get(&self, name: &Name) -> Option<u64> {
+    fn name(&self, directory: u64, path: &str) -> Result<Name, Errno> {
+        let name = self.split(directory, path)?;
+        if is_ordinary(&name) { Ok(name) } else { Err(Errno::EEXIST) }
+    }
+
+    /// Returns a name's inode, or `None` if the name is free. A name that cannot be created is an error.
+    pub(crate) fn look_up(&self, name: &Name) -> Result<Option<u64>, Errno> {
+        match self.get(name) {
+            None if self.links(name.0) == 0 => Err(Errno::ENOENT),
+            None if name.1.len() > NAME_BYTES_MAX => Err(Errno::ENAMETOOLONG),
+            found => Ok(found),
+        }
+    }
+
+    /// Returns whether `directory` is `ancestor` or lies below it.
+    pub(crate) fn is_within(&self, directory: u64, ancestor: u64) -> bool {
+        directory == ancestor || self.name_of(directory).is_some_and(|name| self.is_within(name.0, ancestor))
+    }
+
+    fn get(&self, name: &Name) -> Option<u64> {
         self.names.get(name).copied()
     }
 
@@ -248,7 +266,7 @@ impl Volume {
     }
 
     pub(crate) fn links(&self, id: u64) -> u64 {
-        self.names.values().filter(|other| **other == id).count() as u64
+        if id == ROOT { 1 } else { self.names.values().filter(|other| **other == id).count() as u64 }
     }
 
     pub(crate) fn entries(&self, directory: u64) -> impl Iterator<Item = (&str, u64)> {
@@ -257,7 +275,7 @@ impl Volume {
     }
 
     pub(crate) fn create(&mut self, name: Name, is_directory: bool, mode: u64) -> Result<u64, Errno> {
-        if self.get(&name).is_some() {
+        if self.look_up(&name)?.is_some() {
             return Err(Errno::EEXIST);
         }
         let id = self.add(Inode { is_directory, mode: mode & 0o755, ..Inode::default() });
@@ -376,6 +394,11 @@ impl Volume {
             self.unsynced.iter_mut().for_each(|change| change.retain(|(name, _)| has_directory(name)));
         }
     }
+}
+
+/// Returns false for the root and for dots, which no call can create or remove.
+pub(crate) fn is_ordinary((_, name): &Name) -> bool {
+    !["", ".", ".."].contains(&name.as_str())
 }
 
 fn apply(change: &Change, names: &mut BTreeMap<Name, u64>) {

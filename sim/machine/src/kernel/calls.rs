@@ -8,6 +8,7 @@ use cairn_sim::time::{MS, SECOND};
 use nix::errno::Errno;
 use nix::libc::*;
 
+use super::paths::at_or_descriptor;
 use super::{Caller, Kernel, Kind, Outcome, Return, Wait, system, threads};
 use crate::names;
 use crate::tracee::Call;
@@ -56,6 +57,8 @@ impl Kernel {
             SYS_sysinfo => self.sysinfo(caller, a),
             // Computation takes no simulated time.
             SYS_getrusage => caller.fill(b, &[0; 18]),
+            // The process has no capabilities.
+            SYS_capget if b != 0 => caller.fill(b, &[0; 3]),
             SYS_getrandom => caller.copy_out(a, &self.random_bytes(b)),
 
             // Time.
@@ -120,7 +123,7 @@ impl Kernel {
             }
             SYS_getsockopt => self.option(caller, a, (b as i32, c as i32), (d, e)),
             SYS_recvfrom => {
-                let bytes = self.read(caller, a, c, d as i32)?;
+                let bytes = self.read(caller, self.any_socket(caller, a)?, c, d as i32)?;
                 // A stream has no sender's address.
                 if e != 0 {
                     caller.copy_out(f, &[0; 4])?;
@@ -129,13 +132,13 @@ impl Kernel {
             }
             SYS_recvmsg => {
                 let [name, _, parts, count, control] = memory.words(b)?;
-                let len = self.read_parts(caller, a, parts, count, c as i32)?;
+                let len = self.read_parts(caller, self.any_socket(caller, a)?, parts, count, c as i32)?;
                 caller.fill(b, &[name, 0, parts, count, control, 0, 0]).and(Ok(len))
             }
-            SYS_sendto => self.write(caller, a, memory.read(b, c)?, d as i32),
+            SYS_sendto => self.write(caller, self.any_socket(caller, a)?, memory.read(b, c)?, d as i32),
             SYS_sendmsg => {
                 let [_, _, parts, count] = memory.words(b)?;
-                self.write(caller, a, memory.gather(parts, count)?, c as i32)
+                self.write(caller, self.any_socket(caller, a)?, memory.gather(parts, count)?, c as i32)
             }
 
             // The contents of files.
@@ -157,7 +160,8 @@ impl Kernel {
             SYS_lstat => caller.fill(b, &self.stat(caller, (CWD, a), false)?),
             SYS_newfstatat if b == 0 => Err(Errno::EFAULT.into()),
             SYS_newfstatat => {
-                caller.fill(c, &self.stat(caller, (a, b), d as i32 & AT_SYMLINK_NOFOLLOW == 0)?)
+                let follows = d as i32 & AT_SYMLINK_NOFOLLOW == 0;
+                caller.fill(c, &self.stat(caller, at_or_descriptor(caller, (a, b), d), follows)?)
             }
             SYS_statfs => self.access(caller, (CWD, a), F_OK).and_then(|_| caller.fill(b, &self.statfs())),
             SYS_fstatfs => caller.fill(b, &self.statfs()),
@@ -213,7 +217,7 @@ impl Kernel {
             // Libraries fall back from these calls to older ones.
             SYS_clone3 | SYS_rseq | SYS_statx | SYS_copy_file_range | SYS_sendfile | SYS_splice
             | SYS_pidfd_open | SYS_close_range | SYS_openat2 | SYS_epoll_pwait2 | SYS_membarrier
-            | SYS_io_uring_setup => Err(Errno::ENOSYS.into()),
+            | SYS_io_uring_setup | SYS_pkey_alloc => Err(Errno::ENOSYS.into()),
             number => Err(Outcome::Unsupported(format!("the system call {}", names::of_call(number)))),
         }
     }

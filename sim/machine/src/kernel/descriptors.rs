@@ -6,7 +6,7 @@ use std::io::Write as _;
 use nix::errno::Errno;
 use nix::libc::{self, O_ACCMODE, O_CLOEXEC, O_NONBLOCK, O_RDONLY, O_RDWR, O_WRONLY};
 
-use super::{Caller, DESCRIPTORS_MAX, Kernel, Kind, Object, Outcome, Return, Trigger, Wait};
+use super::{Caller, DESCRIPTORS_MAX, Kernel, Kind, Object, OpenFile, Outcome, Return, Trigger, Wait};
 use crate::world;
 
 /// The flags that `F_SETFL` changes.
@@ -197,12 +197,16 @@ impl Kernel {
             }
             Kind::Host(file) => Ok(file.read(len)?),
             Kind::Pipe { unread, peer: Some(_) } if unread.is_empty() && len > 0 => Err(Errno::EAGAIN),
+            Kind::Pipe { unread, .. } if flags & libc::MSG_PEEK != 0 => {
+                Ok(unread.iter().take(len as usize).copied().collect())
+            }
             Kind::Pipe { unread, .. } => Ok(unread.drain(..unread.len().min(len as usize)).collect()),
-            Kind::Counter(0) => Err(Errno::EAGAIN),
             Kind::Counter(_) if len < 8 => Err(Errno::EINVAL),
+            Kind::Counter(0) => Err(Errno::EAGAIN),
             Kind::Counter(count) => Ok(std::mem::take(count).to_le_bytes().to_vec()),
             Kind::Null => Ok(Vec::new()),
             Kind::Random => Ok(self.random_bytes(len)),
+            Kind::Socket(_) if len == 0 => Ok(Vec::new()),
             Kind::Socket(socket) if socket.remote.is_none() => Err(Errno::ENOTCONN),
             Kind::Socket(_) => {
                 self.with_connection(id, |connection| connection.read(len, flags & libc::MSG_PEEK != 0))
@@ -242,11 +246,12 @@ impl Kernel {
         world::trace_bytes(&bytes);
         let object = self.object(id);
         match object.kind {
-            Kind::File(_) => {
-                let whence = if object.flags & libc::O_APPEND == 0 { libc::SEEK_CUR } else { libc::SEEK_END };
-                let offset = self.seek(caller, descriptor, 0, whence)?;
+            Kind::File(OpenFile { offset, .. }) => {
+                let offset = self.write_offset(caller, descriptor, offset)?;
                 let written = self.write_at(caller, descriptor, offset, &bytes)?;
-                self.file(caller, descriptor)?.offset += written;
+                if written > 0 {
+                    self.file(caller, descriptor)?.offset = offset + written;
+                }
                 return Ok(written);
             }
             Kind::Socket(_) => {
@@ -257,6 +262,7 @@ impl Kernel {
                 }
                 return Ok(result?);
             }
+            Kind::Pipe { .. } if bytes.is_empty() => {}
             Kind::Pipe { peer, .. } => {
                 self.change_pipe(peer.ok_or(Errno::EPIPE)?, |unread, _| unread.extend(bytes))
             }

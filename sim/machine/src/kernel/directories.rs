@@ -1,14 +1,15 @@
-//! The calls that list directories and change names.
+//! The calls that list directories and change names. They check for errors in the same order as Linux.
 
 use std::collections::BTreeMap;
 
+use cairn_core::rng::Rng;
 use nix::errno::Errno;
 use nix::libc;
 
 use super::host_files::inode_number;
 use super::paths::At;
 use super::{Caller, Kernel, NAME_CHANGE, Outcome, Return};
-use crate::volume::Name;
+use crate::volume::{Name, is_ordinary};
 
 /// The size of a `linux_dirent64` without its name.
 const RECORD_HEADER_BYTES: usize = 19;
@@ -47,8 +48,10 @@ impl Kernel {
             by_name.insert(name.to_owned(), (id, kind));
         }
         let mut entries = Vec::from_iter(by_name);
+        // One draw for any number of entries, so that an unrelated new file on the host does not change the run.
+        let mut order = Rng::new(self.rng.next_u64());
         for last in 1..entries.len() {
-            entries.swap(last, self.rng.below(last as u64 + 1) as usize);
+            entries.swap(last, order.below(last as u64 + 1) as usize);
         }
         let mut records = Vec::new();
         for (next_offset, (name, (id, kind))) in (1_u64..).zip(entries) {
@@ -64,20 +67,39 @@ impl Kernel {
     }
 
     pub(super) fn make_directory(&mut self, caller: Caller, at: At, mode: u64) -> Return {
-        let name = self.new_name(caller, at)?;
+        let (name, _) = self.new_name(caller, at)?;
         self.volume.create(name, true, mode)?;
         self.count(caller, NAME_CHANGE)
     }
 
     pub(super) fn unlink(&mut self, caller: Caller, at: At, is_directory: bool) -> Return {
-        let name = self.name(caller, at)?;
-        self.volume.check_removable(self.volume.get(&name).ok_or(Errno::ENOENT)?, is_directory)?;
+        let (name, has_slash) = self.name(caller, at)?;
+        if !is_ordinary(&name) {
+            let error = match name.1.as_str() {
+                _ if !is_directory => Errno::EISDIR,
+                "." => Errno::EINVAL,
+                ".." => Errno::ENOTEMPTY,
+                _ => Errno::EBUSY,
+            };
+            return Err(error.into());
+        }
+        let id = self.volume.look_up(&name)?.ok_or(Errno::ENOENT)?;
+        if has_slash && !self.volume.is_directory(id) {
+            return Err(Errno::ENOTDIR.into());
+        }
+        self.volume.check_removable(id, is_directory)?;
         self.change_names(caller, vec![(name, None)])
     }
 
     pub(super) fn link(&mut self, caller: Caller, from: At, to: At) -> Return {
         let id = self.find(caller, from)?;
-        let name = self.new_name(caller, to)?;
+        let (name, has_slash) = self.new_name(caller, to)?;
+        if has_slash {
+            return Err(Errno::ENOENT.into());
+        }
+        if self.volume.is_directory(id) {
+            return Err(Errno::EPERM.into());
+        }
         self.change_names(caller, vec![(name, Some(id))])
     }
 
@@ -85,17 +107,34 @@ impl Kernel {
         if ![0, libc::RENAME_EXCHANGE, libc::RENAME_NOREPLACE].contains(&flags) {
             return Err(Outcome::Unsupported(format!("renameat2 with the flags {flags}")));
         }
-        let from = self.name(caller, from)?;
-        let to = self.name(caller, to)?;
-        let moved = self.volume.get(&from).ok_or(Errno::ENOENT)?;
-        let is_directory = self.volume.is_directory(moved);
-        let left = match (flags, self.volume.get(&to)) {
-            (libc::RENAME_EXCHANGE, other) => Some(other.ok_or(Errno::ENOENT)?),
-            (_, None) => None,
-            (libc::RENAME_NOREPLACE, Some(_)) => return Err(Errno::EEXIST.into()),
-            (_, Some(same)) if same == moved => return Ok(0),
-            (_, Some(replaced)) => self.volume.check_removable(replaced, is_directory).and(Ok(None))?,
-        };
+        let exchanges = flags == libc::RENAME_EXCHANGE;
+        let keeps_target = flags == libc::RENAME_NOREPLACE;
+        let (from, from_has_slash) = self.name(caller, from)?;
+        let (to, to_has_slash) = self.name(caller, to)?;
+        let volume = &self.volume;
+        let fail_if = |holds: bool, error: Errno| if holds { Err(error) } else { Ok(()) };
+        fail_if(!is_ordinary(&from), Errno::EBUSY)?;
+        fail_if(!is_ordinary(&to), if keeps_target { Errno::EEXIST } else { Errno::EBUSY })?;
+        let moved = volume.look_up(&from)?.ok_or(Errno::ENOENT)?;
+        let target = volume.look_up(&to)?;
+        fail_if(keeps_target && target.is_some(), Errno::EEXIST)?;
+        // The inode that gets the old name, if any.
+        let left = if exchanges { Some(target.ok_or(Errno::ENOENT)?) } else { None };
+        fail_if(to_has_slash && !volume.is_directory(left.unwrap_or(moved)), Errno::ENOTDIR)?;
+        fail_if(from_has_slash && !volume.is_directory(moved), Errno::ENOTDIR)?;
+        fail_if(volume.is_within(to.0, moved), Errno::EINVAL)?;
+        if let Some(target) = target {
+            fail_if(
+                volume.is_within(from.0, target),
+                if exchanges { Errno::EINVAL } else { Errno::ENOTEMPTY },
+            )?;
+            if target == moved {
+                return Ok(0);
+            }
+            if !exchanges {
+                volume.check_removable(target, volume.is_directory(moved))?;
+            }
+        }
         self.change_names(caller, vec![(from, left), (to, Some(moved))])
     }
 

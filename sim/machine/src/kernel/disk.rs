@@ -5,6 +5,7 @@
 use nix::errno::Errno;
 use nix::libc::*;
 
+use super::paths::at_or_descriptor;
 use super::{Caller, Kernel, Outcome, Return, Wait};
 use crate::tracee::Call;
 
@@ -88,7 +89,7 @@ impl Kernel {
     fn classify(&mut self, caller: Caller, call: &Call) -> Option<FileOperation> {
         use FileOperation::{ChangeName, Close, Inspect, Read, Resize, Sync, SyncDirectory, Write};
 
-        let [a, b, c, _, e, _] = call.args();
+        let [a, b, c, d, e, _] = call.args();
         let cwd = AT_FDCWD as u64;
         let of_open = |flags: u64| if flags as i32 & O_CREAT == 0 { Inspect } else { ChangeName };
         let (operation, at) = match call.number() {
@@ -100,9 +101,8 @@ impl Kernel {
             SYS_close => (Close, (a, 0)),
             SYS_fstat | SYS_fstatfs | SYS_getdents64 | SYS_flock | SYS_fchmod => (Inspect, (a, 0)),
             SYS_stat | SYS_lstat | SYS_statfs | SYS_access | SYS_readlink | SYS_chmod => (Inspect, (cwd, a)),
-            SYS_newfstatat | SYS_fchmodat | SYS_faccessat | SYS_faccessat2 | SYS_readlinkat => {
-                (Inspect, (a, b))
-            }
+            SYS_newfstatat => (Inspect, at_or_descriptor(caller, (a, b), d)),
+            SYS_fchmodat | SYS_faccessat | SYS_faccessat2 | SYS_readlinkat => (Inspect, (a, b)),
             SYS_open => (of_open(b), (cwd, a)),
             SYS_openat => (of_open(c), (a, b)),
             SYS_creat | SYS_link | SYS_mkdir | SYS_unlink | SYS_rmdir | SYS_rename => (ChangeName, (cwd, a)),

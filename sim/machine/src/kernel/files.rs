@@ -41,7 +41,8 @@ impl Kernel {
             Place::Volume(_, path) if self.is_profile(caller, &path) => {
                 return self.open_profile(caller, path, flags);
             }
-            Place::Volume(_, path) if self.is_library(&path, flags) => {
+            // Every machine needs the shared libraries and their cache.
+            Place::Volume(_, path) if self.host.is_none() && only_reads(flags) && path.contains(".so.") => {
                 return self.open_host_file(caller, path, flags);
             }
             Place::Volume(start, path) => {
@@ -65,16 +66,20 @@ impl Kernel {
 
     fn open_inode(&mut self, caller: Caller, start: u64, path: &str, flags: i32, mode: u64) -> Return {
         let has = |flag: i32| flags & flag == flag;
+        if has(libc::O_CREAT) && path.ends_with('/') {
+            self.volume.split(start, path)?;
+            return Err(Errno::EISDIR.into());
+        }
         let id = match self.volume.find(start, path) {
             Ok(_) if has(libc::O_CREAT | libc::O_EXCL) => Err(Errno::EEXIST),
             Err(Errno::ENOENT) if has(libc::O_CREAT) => {
                 self.count(caller, NAME_CHANGE)?;
-                self.volume.create(self.volume.name(start, path)?, false, mode)
+                self.volume.create(self.volume.split(start, path)?, false, mode)
             }
             found => found,
         }?;
         match self.volume.is_directory(id) {
-            true if flags & libc::O_ACCMODE != libc::O_RDONLY => return Err(Errno::EISDIR.into()),
+            true if !only_reads(flags) => return Err(Errno::EISDIR.into()),
             false if has(libc::O_DIRECTORY) => return Err(Errno::ENOTDIR.into()),
             false if has(libc::O_TRUNC) => self.volume.truncate(id, 0),
             _ => {}
@@ -91,6 +96,7 @@ impl Kernel {
         len: u64,
     ) -> Return<Vec<u8>> {
         let id = self.file(caller, descriptor)?.inode;
+        self.resolve_unless(caller, descriptor, libc::O_WRONLY)?;
         let inode = self.volume.inode(id);
         if inode.is_directory {
             return Err(Errno::EISDIR.into());
@@ -100,12 +106,19 @@ impl Kernel {
         Ok(bytes)
     }
 
+    /// Returns where a write that asks for `offset` begins. Linux also appends for `pwrite`.
+    pub(super) fn write_offset(&mut self, caller: Caller, descriptor: u64, offset: u64) -> Return {
+        let id = self.file(caller, descriptor)?.inode;
+        let appends = self.objects[&self.resolve(caller, descriptor)?].flags & libc::O_APPEND != 0;
+        Ok(if appends { self.volume.inode(id).bytes.len() } else { offset })
+    }
+
     pub(super) fn write_at(&mut self, caller: Caller, descriptor: u64, offset: u64, bytes: &[u8]) -> Return {
+        let offset = self.write_offset(caller, descriptor, offset)?;
         let id = self.writable_inode(caller, descriptor)?;
         if bytes.is_empty() {
             return Ok(0);
         }
-        check_length(offset.saturating_add(bytes.len() as u64))?;
         if self.conditions.copies_on_write && self.volume.free() < BLOCK {
             return Err(Errno::ENOSPC.into());
         }
@@ -153,7 +166,10 @@ impl Kernel {
     }
 
     pub(super) fn sync(&mut self, caller: Caller, descriptor: u64) -> Return {
-        let id = self.file(caller, descriptor)?.inode;
+        let id = self.resolve(caller, descriptor)?;
+        let Kind::File(OpenFile { inode: id, .. }) = self.objects[&id].kind else {
+            return Err(Errno::EINVAL.into());
+        };
         let is_directory = self.volume.inode(id).is_directory;
         self.count(caller, if is_directory { NAME_CHANGE } else { &[Trigger::Disk] })?;
         self.volume.sync(id);
@@ -161,7 +177,8 @@ impl Kernel {
     }
 
     pub(super) fn truncate(&mut self, caller: Caller, descriptor: u64, len: u64) -> Return {
-        let id = self.writable_inode(caller, descriptor)?;
+        self.resolve(caller, descriptor)?;
+        let id = self.writable_inode(caller, descriptor).map_err(|_| Errno::EINVAL)?;
         check_length(len)?;
         self.volume.truncate(id, len);
         Ok(0)
@@ -174,6 +191,9 @@ impl Kernel {
         mode: i32,
         range: Range<u64>,
     ) -> Return {
+        if range.is_empty() {
+            return Err(Errno::EINVAL.into());
+        }
         let id = self.writable_inode(caller, descriptor)?;
         check_length(range.end)?;
         let len = self.volume.inode(id).bytes.len();
@@ -269,4 +289,9 @@ impl Kernel {
 
 fn check_length(len: u64) -> Result<(), Errno> {
     if len > FILE_BYTES_MAX { Err(Errno::EFBIG) } else { Ok(()) }
+}
+
+/// Returns whether a call of `open` with these flags can change nothing.
+fn only_reads(flags: i32) -> bool {
+    flags & (libc::O_ACCMODE | libc::O_CREAT | libc::O_TRUNC) == libc::O_RDONLY
 }

@@ -18,12 +18,6 @@ use crate::tracee::Call;
 const DEVICE: u64 = 2;
 
 impl Kernel {
-    /// Returns whether a path names a shared library or its cache, which every machine needs.
-    pub(super) fn is_library(&self, path: &str, flags: i32) -> bool {
-        let is_read = flags & (libc::O_ACCMODE | libc::O_CREAT | libc::O_TRUNC) == libc::O_RDONLY;
-        self.host.is_none() && is_read && path.contains(".so.")
-    }
-
     /// Returns whether a path names a coverage profile in the directory that the simulation gave to the process.
     pub(super) fn is_profile(&mut self, caller: Caller, path: &str) -> bool {
         let directory = self.process(caller.process).profile_directory.as_deref();

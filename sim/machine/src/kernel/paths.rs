@@ -6,9 +6,11 @@ use nix::errno::Errno;
 use nix::libc;
 
 use super::{Caller, Kernel, Kind, Outcome, Return};
-use crate::volume::{EMPTY, Name, ROOT};
+use crate::host::HostFiles;
+use crate::volume::{EMPTY, Name, ROOT, is_ordinary};
 
-/// A directory's descriptor, and the address of a path that may be relative to it. The address 0 is an empty path.
+/// A directory's descriptor, and the address of a path that may be relative to it. With the address 0, the descriptor
+/// itself is meant.
 pub(super) type At = (u64, u64);
 
 pub(super) const OWN_EXECUTABLE: &str = "/proc/self/exe";
@@ -36,6 +38,12 @@ pub(super) enum Device {
     AuxiliaryVector,
 }
 
+/// Returns the file of a call whose `flags` may permit an empty path.
+pub(super) fn at_or_descriptor(caller: Caller, (directory, path): At, flags: u64) -> At {
+    let is_empty = flags as i32 & libc::AT_EMPTY_PATH != 0 && caller.memory.read(path, 1) == Ok(vec![0]);
+    (directory, if is_empty { 0 } else { path })
+}
+
 impl Kernel {
     /// A symbolic link in the last component is followed only with `follows`.
     pub(super) fn locate(
@@ -46,6 +54,7 @@ impl Kernel {
     ) -> Return<Place> {
         let mut path = if address == 0 { String::new() } else { caller.memory.string(address)? };
         let device = match path.as_str() {
+            "" if address != 0 => return Err(Errno::ENOENT.into()),
             "/dev/null" => Some(Device::Null),
             "/dev/random" | "/dev/urandom" => Some(Device::Random),
             "/dev/stdin" => Some(Device::Standard(0)),
@@ -66,9 +75,6 @@ impl Kernel {
                 return Ok(Place::Host(self.process(caller.process).tracee.executable()));
             }
         } else if directory as i32 == libc::AT_FDCWD {
-            if path.is_empty() {
-                return Err(Errno::ENOENT.into());
-            }
             path = format!("{}/{path}", self.process(caller.process).working_directory);
         } else {
             let id = self.resolve(caller, directory)?;
@@ -80,7 +86,9 @@ impl Kernel {
             }
         }
         let Some(host) = &self.host else { return Ok(Place::Volume(start, path)) };
-        let path = format!("{}/{path}", self.volume.path_of(start)?);
+        // A file, or a directory that has been removed, leads to no file of the host.
+        let Ok(directory) = self.volume.path_of(start) else { return Ok(Place::Volume(start, path)) };
+        let path = format!("{directory}/{path}");
         let path = host.resolve(&mut self.volume, &path, follows)?;
         let is_on_host = self.volume.find(ROOT, &path).is_err() && host.metadata(&path).is_some();
         Ok(if is_on_host { Place::Host(path) } else { Place::Volume(ROOT, path) })
@@ -94,22 +102,26 @@ impl Kernel {
         }
     }
 
-    /// Returns a name that a call may remove or replace.
-    pub(super) fn name(&mut self, caller: Caller, at: At) -> Return<Name> {
+    /// Returns a name that a call may create, remove or replace, and whether a slash follows it.
+    pub(super) fn name(&mut self, caller: Caller, at: At) -> Return<(Name, bool)> {
         let Place::Volume(start, path) = self.locate(caller, at, false)? else {
             return Err(Errno::EROFS.into());
         };
-        if self.host.as_ref().is_some_and(|host| host.metadata(&path).is_some()) {
+        let name = self.volume.split(start, &path)?;
+        let is_on_host = |host: &HostFiles| path.starts_with('/') && host.metadata(&path).is_some();
+        if is_ordinary(&name) && self.host.as_ref().is_some_and(is_on_host) {
             return Err(Errno::EROFS.into());
         }
-        Ok(self.volume.name(start, &path)?)
+        Ok((name, path.ends_with('/')))
     }
 
-    /// Returns a name that does not exist yet.
-    pub(super) fn new_name(&mut self, caller: Caller, at: At) -> Return<Name> {
+    /// Like [`Kernel::name`], for a name that must not exist yet.
+    pub(super) fn new_name(&mut self, caller: Caller, at: At) -> Return<(Name, bool)> {
         match self.name(caller, at) {
             Err(Outcome::Failed(Errno::EROFS)) => Err(Errno::EEXIST.into()),
-            Ok(name) if self.volume.get(&name).is_some() => Err(Errno::EEXIST.into()),
+            Ok((name, _)) if !is_ordinary(&name) || self.volume.look_up(&name)?.is_some() => {
+                Err(Errno::EEXIST.into())
+            }
             other => other,
         }
     }

@@ -53,16 +53,20 @@ impl Kernel {
         Ok(self.open_object(caller, Kind::Socket(Box::default()), kind & !TYPE_MASK | libc::O_RDWR))
     }
 
-    fn resolve_socket(&self, caller: Caller, descriptor: u64) -> Return {
-        let id = self.resolve(caller, descriptor)?;
-        let object = &self.objects[&id];
+    /// Checks that a descriptor is a TCP socket or an end of a socket pair, and returns the descriptor.
+    pub(super) fn any_socket(&self, caller: Caller, descriptor: u64) -> Return {
+        let object = &self.objects[&self.resolve(caller, descriptor)?];
         match object.kind {
-            Kind::Socket(_) => Ok(id),
-            Kind::Pipe { .. } if object.flags & libc::O_ACCMODE == libc::O_RDWR => {
-                Err(Errno::EOPNOTSUPP.into())
-            }
+            Kind::Socket(_) => Ok(descriptor),
+            Kind::Pipe { .. } if object.flags & libc::O_ACCMODE == libc::O_RDWR => Ok(descriptor),
             _ => Err(Errno::ENOTSOCK.into()),
         }
+    }
+
+    /// Returns the object of a TCP socket.
+    fn resolve_socket(&self, caller: Caller, descriptor: u64) -> Return {
+        let id = self.resolve(caller, self.any_socket(caller, descriptor)?)?;
+        if let Kind::Socket(_) = self.objects[&id].kind { Ok(id) } else { Err(Errno::EOPNOTSUPP.into()) }
     }
 
     /// Gives a socket a port, unless it has one, and returns the port.
@@ -177,6 +181,7 @@ impl Kernel {
         } else if socket.remote.is_none() || socket.connection.is_finished() {
             return Err(Errno::ENOTCONN.into());
         } else {
+            socket.is_announced |= !socket.connection.is_connecting();
             socket.connection.is_deaf |= how != libc::SHUT_WR;
             if how != libc::SHUT_RD {
                 self.with_connection(id, |connection| connection.shut_down(now));

@@ -140,8 +140,9 @@ impl Kernel {
 
     fn finish(&mut self, caller: Caller, call: &Call, result: u64) {
         call.finish(result);
-        // The address of a mapping is random on a host that does not let the launcher fix it.
-        let result = if call.number() == libc::SYS_mmap { 0 } else { result };
+        // The address of a mapping is random on a host that does not let the launcher fix it, and the length of a listing
+        // changes with each new file on the host.
+        let result = if matches!(call.number(), libc::SYS_mmap | libc::SYS_getdents64) { 0 } else { result };
         world::trace_call([self.now, caller.thread, call.number() as u64, result]);
         // Simulated time passes only while all threads wait, so a thread that spins must be preempted.
         if call.number() == libc::SYS_sched_yield || self.rng.chance(1, self.conditions.preempt_one_in) {

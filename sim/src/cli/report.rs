@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn the_report_of_a_passing_run_lists_the_verdicts() {
-        let run = record(Options::draw(1, 2), "again".to_owned());
+        let run = record(Options::steady(1, 4, 50), "again".to_owned());
         assert_eq!(run.outcome.as_ref().err(), None);
         let directory = tempfile::tempdir().unwrap();
         let page = fs::read_to_string(run.write(directory.path()).unwrap()).unwrap();

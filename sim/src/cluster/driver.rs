@@ -95,7 +95,13 @@ impl Cluster {
         let repair = process.before_repair.filter(|_| !is_fatal(&outputs));
         let checked = stall::check_work(&world.options, id, work, inputs)
             .and_then(|()| repair.map_or(Ok(()), |before| before.check(id, node, &outputs)))
-            .and_then(|()| if had_stopped { stopped::check_outputs(id, &outputs) } else { Ok(()) })
+            .and_then(|()| {
+                if had_stopped {
+                    stopped::check_outputs(id, &process.calls.pending, &outputs)
+                } else {
+                    Ok(())
+                }
+            })
             .and_then(|()| checks.check_iteration(world, id, node, observed, &outputs));
         checked.map(|()| outputs).map_err(|violation| world.fail(violation)).ok()
     }

@@ -27,7 +27,6 @@ use crate::checks::repair::BeforeRepair;
 use crate::checks::{ObservedProcess, state};
 use crate::coverage::Point;
 use crate::disk::{Directory, Engine, SimDisk, Store, WalDir};
-use crate::fault::Fault;
 use crate::model::Model;
 use crate::rule::Rule;
 use crate::time::{MS, SECOND};
@@ -395,9 +394,8 @@ fn check_exit(world: &mut World, member: &mut Member, error: &Fatal) {
             .fail(Rule::UnexpectedStop.violated(format!("{id:x} does not name what failed: {message}")));
     }
     // A restart helps after an error of the disk, and it begins the repair of a database.
-    let has_lost_database = member
-        .damage
-        .is_some_and(|damage| damage.directory == Directory::Snap && damage.fault != Fault::Wipe);
+    let has_lost_database =
+        member.damage.is_some_and(|damage| damage.directory == Directory::Snap && !damage.leaves_no_log);
     let is_repairable = has_lost_database && !member.is_in_transition;
     if !is_disk_full && !injected.io && !is_repairable {
         world.coverage.hit(Point::DamageFound);

@@ -12,7 +12,6 @@ use cairn_core::types::{Index, MemberId};
 use super::process::Process;
 use crate::checks::durability::DurableState;
 use crate::disk::{Directory, SimDisk};
-use crate::fault::Fault;
 use crate::random::pick;
 use crate::rule::Rule;
 use crate::world::World;
@@ -69,8 +68,9 @@ pub(crate) struct Member {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Damage {
     pub(crate) at: u64,
-    pub(crate) fault: Fault,
     pub(crate) directory: Directory,
+    /// The damage has left no segment of the log.
+    pub(crate) leaves_no_log: bool,
 }
 
 impl Member {
@@ -80,12 +80,7 @@ impl Member {
 
     /// Returns whether the guarantees let a member with peers give up on its damage.
     pub(crate) fn may_need_replacement(&self) -> bool {
-        let may_leave_no_log = |damage: Damage| match damage.fault {
-            Fault::Wipe => true,
-            Fault::FileMissing | Fault::FileRenamedBack => damage.directory == Directory::Wal,
-            _ => false,
-        };
-        self.damage.is_some_and(|damage| self.is_in_transition || may_leave_no_log(damage))
+        self.damage.is_some_and(|damage| self.is_in_transition || damage.leaves_no_log)
     }
 
     /// Leaves the member to the operator, who replaces it. That is a violation unless the injected damage explains it.

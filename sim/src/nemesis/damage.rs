@@ -101,7 +101,8 @@ pub(crate) fn inject(world: &mut World, cluster: &mut Cluster, fault: Fault, id:
     };
     let Some(description) = description else { return false };
     world.log(|| format!("{id:16x} DAMAGE {description}"));
-    member.damage = Some(Damage { at: world.now, fault, directory });
+    let leaves_no_log = !member.disk.list(Directory::Wal).iter().any(|name| name.ends_with(".wal"));
+    member.damage = Some(Damage { at: world.now, directory, leaves_no_log });
     world.coverage.add(Point::DamagedInTransition, u64::from(member.is_in_transition));
     let mut processes = cluster.members.values().filter_map(|member| member.process.as_ref());
     world

@@ -6,6 +6,7 @@ use cairn_core::types::MemberId;
 
 use super::{Targets, late_proposals, links, move_leader};
 use crate::coverage::Activity;
+use crate::operator;
 use crate::random::pick;
 use crate::time::{MS, SECOND};
 use crate::world::FaultEvent;
@@ -28,6 +29,9 @@ const RARE: [Activity; 9] = [
     Activity::NoSpace,
 ];
 
+/// The activities to provoke in a run with membership changes, besides [`RARE`].
+const OF_MEMBERSHIP: [Activity; 3] = [Activity::ChangingMembership, Activity::Learning, Activity::Learning];
+
 /// Provokes a rare activity of a random member, and schedules the next provocation.
 pub(super) fn provoke(targets: &mut Targets<'_>, number: u64) {
     let Targets { world, cluster, .. } = targets;
@@ -41,7 +45,8 @@ pub(super) fn provoke(targets: &mut Targets<'_>, number: u64) {
 /// Provokes a rare activity. A run with damage waits until damage is allowed.
 pub(super) fn provoke_once(targets: &mut Targets<'_>, number: u64, member: MemberId) {
     let Targets { world, cluster, requests, damage_policy, .. } = targets;
-    let activity = cluster.tripwire.arm(world.now, pick(&mut world.fault_rng, &RARE));
+    let more = if world.options.membership_changes { &OF_MEMBERSHIP[..] } else { &[] };
+    let activity = cluster.tripwire.arm(world.now, pick(&mut world.fault_rng, &[&RARE, more].concat()));
     if !world.options.selection.includes_fault(number) {
         return;
     }
@@ -63,6 +68,9 @@ pub(super) fn provoke_once(targets: &mut Targets<'_>, number: u64, member: Membe
         }
         Activity::ExpiringLease => {
             requests.send_as_operator(world, cluster, member, Request::LeaseGrant { id: 0, ttl: 1 });
+        }
+        Activity::ChangingMembership | Activity::Learning => {
+            operator::change_once(world, cluster, requests, *damage_policy);
         }
         Activity::NoSpace => {
             cluster.members[&member].disk.limit_free_space(Some(0));

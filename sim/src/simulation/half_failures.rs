@@ -12,7 +12,6 @@ use cairn_core::wal::LogStart;
 use super::Simulation;
 use crate::cluster::{Damage, DiskSpeed};
 use crate::disk::Directory;
-use crate::fault::Fault;
 use crate::rule::Rule;
 use crate::time::{Latency, MS, SECOND};
 
@@ -72,7 +71,7 @@ pub(super) fn restart_wiped_member(sim: &mut Simulation) -> Result<(), Violation
     let name = format!("wiped {}", cluster.members[&wiped].name);
     cluster.create(world, &checks.model, wiped, name, &batch, start);
     if let Some(member) = cluster.members.get_mut(&wiped) {
-        member.damage = Some(Damage { at: world.now, fault: Fault::Wipe, directory: Directory::Wal });
+        member.damage = Some(Damage { at: world.now, directory: Directory::Wal, leaves_no_log: true });
         member.broken = true;
     }
     cluster.start(world, &checks.model, lagging);

@@ -14,6 +14,8 @@ pub mod maintenance;
 pub mod quota;
 pub mod register;
 pub mod script;
+#[cfg(test)]
+mod tests;
 pub mod txn;
 pub mod v2;
 pub mod watch;

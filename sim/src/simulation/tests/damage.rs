@@ -66,7 +66,7 @@ fn crash_and_damage_entries(sim: &mut Simulation, id: MemberId) -> bool {
             disk.advance_rng();
         }
     }
-    let damage = Damage { at: sim.world.now, fault: Fault::BitRot, directory: Directory::Wal };
+    let damage = Damage { at: sim.world.now, directory: Directory::Wal, leaves_no_log: false };
     sim.cluster.members.get_mut(&id).expect("the member exists").damage = Some(damage);
     true
 }

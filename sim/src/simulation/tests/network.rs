@@ -42,3 +42,21 @@ fn a_throttled_link_drops_a_crashed_senders_backlog_and_flushes_when_it_heals() 
         Ok(())
     });
 }
+
+#[test]
+fn a_straggler_reaches_a_restarted_member_only_during_the_faults() {
+    let arrives = |ends_faults: bool| {
+        simulate(Options { stragglers: 1000, ..Options::steady(1, 20, 10) }, |sim| {
+            sim.run_until(3 * SECOND)?;
+            let id = sim.cluster.members.ids()[0];
+            sim.cluster.crash(&mut sim.world, id);
+            sim.cluster.start(&mut sim.world, &sim.checks.model, id);
+            if ends_faults {
+                nemesis::end_faults(&mut sim.world, &mut sim.cluster, &sim.checks.model);
+            }
+            sim.run_for(5 * SECOND)?;
+            Ok(!sim.world.coverage.gaps().contains(&"LateAfterRestart".to_owned()))
+        })
+    };
+    assert!(arrives(false) && !arrives(true));
+}

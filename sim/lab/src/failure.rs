@@ -107,10 +107,10 @@ impl Failure {
     }
 
     /// Returns what to do if the behaviour is intended.
-    pub(crate) fn hint(&self) -> Option<String> {
+    pub(crate) fn hint(&self, had_faults: bool) -> Option<String> {
         match self {
-            Self::Exited { exit: Exit::Code(code), .. } => {
-                Some(format!("If the program may give up in this way, add --allow-exit {code}."))
+            Self::Exited { exit: Exit::Code(code), .. } if had_faults => {
+                Some(format!("If the program may give up under faults, add --allow-exit {code}."))
             }
             Self::Hangs { .. } => Some(
                 "If the program needs more time, raise --timeout. If it never ends, use --run-for."

@@ -73,7 +73,7 @@ pub(crate) struct Options {
     pub(crate) seeds: u32,
     /// The first seed
     #[arg(long, value_name = "N", default_value_t = 1, help_heading = "Search")]
-    pub(crate) seed: u32,
+    pub(crate) seed: u64,
     /// The kinds of faults, separated by commas [default: all]
     #[arg(long, value_name = "KINDS", value_delimiter = ',', help_heading = "Search")]
     pub(crate) faults: Vec<Kind>,

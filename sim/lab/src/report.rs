@@ -73,7 +73,7 @@ pub(crate) fn present(lab: &Lab, trial: &Trial) -> Result<(), Error> {
 fn headline(trial: &Trial, failure: &Failure) -> String {
     let seed = trial.plan.seed;
     match failure.culprit() {
-        Culprit::Program if trial.plan.faults.0.is_empty() => {
+        Culprit::Program if trial.record.faults.is_empty() => {
             format!("FAILED without any fault, in seed {seed}")
         }
         Culprit::Program => format!("FAILED in seed {seed}"),
@@ -91,7 +91,7 @@ fn explain(trial: &Trial, failure: &Failure) {
     if output.len() > LINES_MAX {
         say(&format!("  (The timeline has {} more.)", counted(output.len() - LINES_MAX, "line")));
     }
-    if let Some(hint) = failure.hint() {
+    if let Some(hint) = failure.hint(!trial.record.faults.is_empty()) {
         say(&hint);
     }
     let mut faults = trial.record.faults.clone();

@@ -27,7 +27,7 @@ pub(crate) fn test(lab: &Lab) -> Result<Option<Culprit>, Error> {
     report::prepare(lab)?;
     say(&report::title(lab));
     let trial = match &lab.options.replay {
-        Some(faults) => Trial::new(lab, Plan { seed: lab.options.seed.into(), faults: faults.clone() })?,
+        Some(faults) => Trial::new(lab, Plan { seed: lab.options.seed, faults: faults.clone() })?,
         None => search(lab)?,
     };
     report::present(lab, &trial)?;
@@ -74,7 +74,7 @@ fn try_seeds(lab: &Lab, limits: &Limits) -> Result<Trial, Error> {
     let injected = Mutex::new(BTreeMap::<Kind, usize>::new());
     let sample = Mutex::new(None);
     let failed = trial::first(lab.jobs, count, |position| {
-        let seed = u64::from(lab.options.seed) + position as u64;
+        let seed = lab.options.seed.wrapping_add(position as u64);
         let trial = match Trial::new(lab, limits.draw(seed)) {
             Ok(trial) if trial.record.failure.is_none() => trial,
             result => return Some(result),

@@ -1,4 +1,4 @@
-//! Deposits coins into one account with compare-and-swap. No coin may be lost or counted twice.
+//! Deposits coins into an account for each copy, with compare-and-swap. No coin may be lost or counted twice.
 //!
 //! After an error, the program blindly repeats the deposit, which the cluster may already have applied. With `--fixed`,
 //! each deposit writes a receipt in the same transaction, and a repetition looks for that receipt first.
@@ -16,7 +16,6 @@ use cairn_client::proto::etcdserverpb::{
 use cairn_client::proto::mvccpb::KeyValue;
 use tokio::time::{sleep, timeout};
 
-const BALANCE: &str = "balance";
 const DEPOSITS: u32 = 8;
 const TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -25,6 +24,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 async fn main() -> Result<(), Box<dyn Error>> {
     let is_fixed = std::env::args().any(|arg| arg == "--fixed");
     let copy = std::env::var("LAB_COPY")?;
+    let account = format!("accounts/{copy}");
     let urls = std::env::var("LAB_ENDPOINTS")?.split(',').map(str::to_owned).collect();
     let pool = Pool::new(Dialer::default(), urls);
     // The time keeps the receipts of a restarted copy apart from its earlier ones.
@@ -33,7 +33,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let receipt = is_fixed.then(|| format!("receipts/{copy}/{started}/{number}"));
         println!("begins deposit {number}");
         loop {
-            match timeout(TIMEOUT, deposit(KvClient::new(pool.clone()), receipt.as_deref())).await {
+            let attempt = deposit(KvClient::new(pool.clone()), &account, receipt.as_deref());
+            match timeout(TIMEOUT, attempt).await {
                 Ok(Ok(())) => break,
                 Ok(Err(error)) => eprintln!("retries after an error: {error}"),
                 Err(_) => eprintln!("retries after a timeout"),
@@ -47,23 +48,27 @@ async fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// Adds 1 to the balance, unless the receipt exists.
-async fn deposit(mut client: KvClient<Pool>, receipt: Option<&str>) -> Result<(), Box<dyn Error>> {
+async fn deposit(
+    mut client: KvClient<Pool>,
+    account: &str,
+    receipt: Option<&str>,
+) -> Result<(), Box<dyn Error>> {
     loop {
-        let account = read(&mut client, BALANCE).await?.unwrap_or_default();
+        let old = read(&mut client, account).await?.unwrap_or_default();
         // The order matters: an earlier attempt that arrives after this read changes the balance, and so fails the comparison.
         if let Some(receipt) = receipt
             && read(&mut client, receipt).await?.is_some()
         {
             return Ok(());
         }
-        let balance: u64 = if account.version == 0 { 0 } else { str::from_utf8(&account.value)?.parse()? };
+        let balance: u64 = if old.version == 0 { 0 } else { str::from_utf8(&old.value)?.parse()? };
         let is_unchanged = Compare {
-            key: BALANCE.into(),
+            key: account.to_owned().into(),
             target: CompareTarget::Mod.into(),
-            target_union: Some(TargetUnion::ModRevision(account.mod_revision)),
+            target_union: Some(TargetUnion::ModRevision(old.mod_revision)),
             ..Compare::default()
         };
-        let mut success = vec![put(BALANCE, (balance + 1).to_string())];
+        let mut success = vec![put(account, (balance + 1).to_string())];
         success.extend(receipt.map(|receipt| put(receipt, String::new())));
         let request = TxnRequest { compare: vec![is_unchanged], success, failure: Vec::new() };
         if client.txn(request).await?.into_inner().succeeded {

@@ -2,10 +2,10 @@
 
 use crate::user::{User, assert_has};
 
-/// Returns the command that runs `cairnctl` against one member.
-fn cairnctl_under(faults: &str, member: u8, arguments: &str) -> String {
-    let program = format!("cairnctl --endpoints 192.0.2.{member}:2379 --command-timeout 4s {arguments}");
-    format!("cairn-lab --copies 1 --put k=old --replay {faults} {program}")
+/// Returns the command that runs `cairnctl` against the first member.
+fn cairnctl_under(fault: &str, members: u8, arguments: &str) -> String {
+    let options = format!("--copies 1 --members {members} --put k=old --replay {fault}:1@0+9");
+    format!("cairn-lab {options} cairnctl --endpoints 192.0.2.1:2379 --command-timeout 4s {arguments}")
 }
 
 #[test]
@@ -25,18 +25,9 @@ fn a_paused_copy_stands_still() {
 }
 
 #[test]
-fn a_copy_without_packets_cannot_reach_the_cluster() {
-    for fault in ["partition-copy", "drop-replies"] {
-        let output = User::new().run(1, &cairnctl_under(&format!("{fault}:1@0+9"), 1, "get k"));
-        assert_has(&output, "deadline exceeded");
-    }
-}
-
-#[test]
-fn a_killed_or_paused_member_does_not_respond() {
-    for fault in ["kill-member", "pause-member"] {
-        let output =
-            User::new().run(1, &cairnctl_under(&format!("{fault}:2@0+9"), 2, "get k --consistency s"));
+fn a_copy_gets_no_response_through_a_broken_network_or_from_a_stopped_member() {
+    for fault in ["partition-copy", "drop-replies", "kill-member", "pause-member"] {
+        let output = User::new().run(1, &cairnctl_under(fault, 1, "get k --consistency s"));
         assert_has(&output, "deadline exceeded");
     }
 }
@@ -44,9 +35,9 @@ fn a_killed_or_paused_member_does_not_respond() {
 #[test]
 fn a_partitioned_member_serves_only_stale_reads() {
     let user = User::new();
-    user.run(0, &cairnctl_under("partition-member:1@0+9", 1, "get k --consistency s"));
+    user.run(0, &cairnctl_under("partition-member", 2, "get k --consistency s"));
     assert_eq!(user.report("copy-1.out"), "k\nold\n");
-    user.run(1, &cairnctl_under("partition-member:1@0+9", 1, "put k new"));
+    user.run(1, &cairnctl_under("partition-member", 2, "put k new"));
 }
 
 #[test]

@@ -31,7 +31,7 @@ fn a_failure_is_shrunk_and_replays_exactly_with_any_number_of_jobs() {
     let program = "cairnctl --endpoints {endpoints} --command-timeout 2s put \"it's\" '$HOME'";
     let search = |jobs: u8| {
         let options =
-            format!("--copies 2 --jobs {jobs} --faults partition-copy,pause-member --shrink-runs 12");
+            format!("--copies 2 --jobs {jobs} --faults partition-copy,pause-member --shrink-runs 9");
         user.run(1, &format!("{LAB} {options} {program}"))
     };
     let output = search(2);

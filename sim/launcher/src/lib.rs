@@ -14,11 +14,12 @@ use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 
 use nix::libc;
 use nix::sys::personality::{self, Persona};
 use nix::sys::ptrace;
-use nix::sys::signal::{Signal, raise};
+use nix::sys::signal::{SigSet, Signal, raise};
 use rustix::process::{
     Resource, Rlimit, TimeStampCounterReadability, getrlimit, set_time_stamp_counter_readability, setrlimit,
 };
@@ -27,6 +28,8 @@ use seccompiler::{
     TargetArch,
 };
 
+/// The limit of a program's stack. It also decides where Linux puts the program's mappings.
+pub const STACK_BYTES: u64 = 8 << 20;
 /// The first argument of a launcher.
 const REQUEST: &str = "--launch-simulated-process";
 /// The argument that ends the variables. It cannot be a variable's name.
@@ -85,6 +88,10 @@ fn launch(mut args: impl Iterator<Item = OsString>) -> Result<Infallible, Box<dy
     // Linux then sends SIGXCPU after each second of computation, by which the simulator detects an endless loop.
     setrlimit(Resource::Cpu, Rlimit { current: Some(1), ..getrlimit(Resource::Cpu) })?;
     setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })?;
+    let stack = getrlimit(Resource::Stack);
+    let stack_bytes = STACK_BYTES.min(stack.maximum.unwrap_or(u64::MAX));
+    setrlimit(Resource::Stack, Rlimit { current: Some(stack_bytes), ..stack })?;
+    reset_signals()?;
     let filter = filter()?;
     ptrace::traceme().map_err(|error| format!("ptrace is not available: {error}"))?;
     // The simulator sets its options during this stop. Without them, every filtered call would fail.
@@ -92,6 +99,17 @@ fn launch(mut args: impl Iterator<Item = OsString>) -> Result<Infallible, Box<dy
     set_time_stamp_counter_readability(TimeStampCounterReadability::RaiseSIGSEGV)?;
     seccompiler::apply_filter(&filter).map_err(|error| format!("seccomp is not available: {error}"))?;
     Err(command.exec().into())
+}
+
+/// Keeps the program from inheriting the signals that the simulator's caller ignores or blocks.
+fn reset_signals() -> Result<(), Box<dyn Error>> {
+    // Setting the default action would need `unsafe`, but `exec` sets it for each signal that has a handler.
+    for signal in Signal::iterator().map(|signal| signal as i32) {
+        if !signal_hook::consts::FORBIDDEN.contains(&signal) {
+            signal_hook::flag::register(signal, Arc::default())?;
+        }
+    }
+    Ok(SigSet::empty().thread_set_mask()?)
 }
 
 fn filter() -> Result<BpfProgram, Box<dyn Error>> {

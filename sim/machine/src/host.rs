@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 
@@ -21,13 +22,19 @@ const LINKS_MAX: usize = 40;
 #[derive(Debug)]
 pub(crate) struct HostFiles {
     pub(crate) working_directory: String,
+    /// The canonical paths of further hidden files.
+    pub(crate) hidden: BTreeSet<PathBuf>,
     /// The entries of the host's `/tmp` that are visible.
     temporary: BTreeSet<String>,
 }
 
 impl HostFiles {
     pub(crate) fn new(working_directory: String) -> Self {
-        let mut files = Self { working_directory: working_directory.clone(), temporary: BTreeSet::new() };
+        let mut files = Self {
+            working_directory: working_directory.clone(),
+            hidden: BTreeSet::new(),
+            temporary: BTreeSet::new(),
+        };
         files.reveal_paths_in(&working_directory);
         files
     }
@@ -58,6 +65,7 @@ impl HostFiles {
             {
                 return None;
             }
+            _ if self.hidden.contains(Path::new(path)) => return None,
             _ => {}
         }
         let metadata = fs::symlink_metadata(path).ok()?;

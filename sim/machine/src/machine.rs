@@ -2,7 +2,7 @@
 
 use std::future::poll_fn;
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_core::rng::Rng;
@@ -91,6 +91,19 @@ impl Machine {
     pub fn show_host_files(&self, working_directory: &Path) {
         let directory = working_directory.canonicalize().unwrap_or_else(|_| working_directory.to_owned());
         self.kernel().host = Some(HostFiles::new(directory.to_string_lossy().into_owned()));
+    }
+
+    /// Hides files that [`Machine::show_host_files`] has shown. The paths must be canonical.
+    pub fn hide_host_files(&self, paths: &[PathBuf]) {
+        if let Some(host) = &mut self.kernel().host {
+            host.hidden.extend(paths.iter().cloned());
+        }
+    }
+
+    /// Returns whether a program has asked for a UDP socket. That does not end its process, because libraries ask for one
+    /// during name look-ups, and can often do without it.
+    pub fn has_refused_udp(&self) -> bool {
+        self.kernel().has_refused_udp
     }
 
     /// Reads or changes the conditions.

@@ -184,6 +184,8 @@ impl Tracee {
                         Signal::SIGSYS if origin != libc::SI_TKILL => {
                             return Stop::Failed(Exit::Unsupported("a 32-bit system call".to_owned()));
                         }
+                        // The program has begun to ignore the signal while it was pending.
+                        _ if origin == libc::SI_TKILL && self.disposition(thread, signal).is_ignored => {}
                         _ if !self.disposition(thread, signal).is_caught => {
                             return Stop::Failed(Exit::by_signal(signal));
                         }

@@ -125,6 +125,8 @@ pub(crate) struct Kernel {
     pub(crate) network: Option<UnboundedSender<Packet>>,
     /// The time of the current event.
     pub(crate) now: u64,
+    /// Whether a program has asked for a UDP socket.
+    pub(crate) has_refused_udp: bool,
     address: Ipv4Addr,
     rng: Rng,
     boot_id: u64,
@@ -153,7 +155,7 @@ struct Process {
     mappings: Vec<(u64, u64)>,
     /// The signals whose handlers have the flag `SA_RESTART`.
     restarting_signals: BTreeSet<i32>,
-    /// The signals whose handlers must run, each with its thread if it has one.
+    /// The signals that no thread has taken yet, each with its thread if it has one.
     pending_signals: Vec<(Signal, Option<u64>)>,
     /// The number of operations that precede a kill.
     kill_after: Option<(Trigger, u64)>,
@@ -310,6 +312,7 @@ impl Kernel {
             spawned: Vec::new(),
             network: None,
             now: 0,
+            has_refused_udp: false,
             address,
             boot_id: rng.next_u64(),
             rng,

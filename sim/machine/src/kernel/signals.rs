@@ -17,12 +17,18 @@ impl Kernel {
     pub(crate) fn send_signal(&mut self, id: u64, thread: Option<u64>, signal: Signal) {
         let Some(process) = self.processes.get_mut(&id) else { return };
         let disposition = process.tracee.disposition(process.tracee.pid, signal);
-        if disposition.is_caught {
+        if disposition.is_ignored || (!disposition.is_caught && IGNORED_BY_DEFAULT.contains(&signal)) {
+            return;
+        }
+        // `abort` may block the signal to its own thread, and makes no call at which a pending signal could arrive.
+        let mut threads = self.threads.values().filter(|thread| thread.process == id);
+        let is_blocked = |host| process.tracee.disposition(host, signal).is_blocked;
+        if disposition.is_caught || (thread.is_none() && threads.all(|thread| is_blocked(thread.host))) {
             if !process.pending_signals.contains(&(signal, thread)) {
                 process.pending_signals.push((signal, thread));
             }
             self.wake(|_| true);
-        } else if !disposition.is_ignored && !IGNORED_BY_DEFAULT.contains(&signal) {
+        } else {
             self.end_process(id, Exit::by_signal(signal));
         }
     }

@@ -44,6 +44,9 @@ impl Socket {
 impl Kernel {
     /// Other kinds of sockets fail, as on a kernel without them. Name look-ups therefore fail at once.
     pub(super) fn open_socket(&mut self, caller: Caller, family: i32, kind: i32, protocol: i32) -> Return {
+        if [libc::AF_INET, libc::AF_INET6].contains(&family) && kind & TYPE_MASK == libc::SOCK_DGRAM {
+            self.has_refused_udp = true;
+        }
         if family != libc::AF_INET {
             return Err(Errno::EAFNOSUPPORT.into());
         }

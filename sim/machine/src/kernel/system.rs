@@ -1,11 +1,11 @@
 //! The calls that describe the machine. Their results never depend on the host.
 
+use cairn_launcher::STACK_BYTES;
 use cairn_sim::time::SECOND;
 use nix::libc;
 
 use super::{Caller, DESCRIPTORS_MAX, Kernel, Return};
 
-const STACK_BYTES: u64 = 8 << 20;
 const MEMORY_BYTES: u64 = 16 << 30;
 /// The most bytes that one call of `getrandom` returns.
 const RANDOM_BYTES_MAX: u64 = 32 << 20;

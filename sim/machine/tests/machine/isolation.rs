@@ -85,6 +85,13 @@ fn a_call_that_is_not_simulated_ends_the_process_with_its_name() {
 }
 
 #[test]
+fn a_blocked_sigterm_stays_pending() {
+    let finished = run(program(PROBE, &["block-sigterm"]), "/".as_ref());
+    assert_eq!(finished.text, "survived\n");
+    assert_eq!(finished.exit, Exit::Terminated);
+}
+
+#[test]
 fn the_interpreter_of_a_script_reads_the_script() {
     let root = tempfile::tempdir().unwrap();
     let script = format!("#!{PROBE} print\n");

@@ -7,9 +7,11 @@ mod sockets;
 use std::fmt::Debug;
 use std::io;
 use std::process::Command;
+use std::time::Duration;
 
 use cairn_core::rng::Rng;
 use nix::errno::Errno;
+use nix::sys::signal::{SigSet, Signal};
 use rustix::fs::inotify;
 
 pub(crate) fn main() {
@@ -22,11 +24,24 @@ pub(crate) fn main() {
         ["sockets", count] => seeds(count).for_each(sockets::run),
         ["host-files"] => host::use_files(),
         ["connect", address] => report("connect", std::net::TcpStream::connect(address).map(drop)),
+        ["block-sigterm"] => block_sigterm(),
         ["child"] => report("child", Command::new("/bin/true").status()),
         ["inotify"] => report("inotify", inotify::init(inotify::CreateFlags::empty()).map_err(Into::into)),
         ["print", path] => print!("{}", std::fs::read_to_string(path).expect("the file is readable")),
         _ => panic!("only the tests of cairn-machine start this program"),
     }
+}
+
+/// Blocks SIGTERM for longer than the tests wait before they send it.
+#[allow(clippy::disallowed_methods, reason = "the machine simulates the time of this program")]
+fn block_sigterm() {
+    let mut signals = SigSet::empty();
+    signals.add(Signal::SIGTERM);
+    signals.thread_block().expect("the set is valid");
+    std::thread::sleep(Duration::from_secs(40));
+    println!("survived");
+    signals.thread_unblock().expect("the set is valid");
+    std::thread::sleep(Duration::from_secs(1));
 }
 
 fn report<T: Debug>(operation: impl std::fmt::Display, result: io::Result<T>) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::mem::discriminant;
 use std::process::ExitCode;
+use std::slice;
 
 use cairn_machine::Exit;
 use nix::libc::SIGXCPU;
@@ -18,14 +19,23 @@ pub(crate) enum Culprit {
     Lab,
 }
 
+/// The event at which the timeout of a hang starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Since {
+    #[error("the start")]
+    Start,
+    #[error("the cluster had recovered from the last fault")]
+    Recovery,
+    #[error("SIGTERM")]
+    Sigterm,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Failure {
     #[error("{copy} {exit}")]
     Exited { copy: Host, exit: Exit },
-    #[error("{copy} still runs after {} s with a healthy cluster and no fault", seconds::short(*timeout))]
-    Hangs { copy: Host, timeout: u64 },
-    #[error("{copy} still runs {} s after SIGTERM", seconds::short(*timeout))]
-    IgnoresSigterm { copy: Host, timeout: u64 },
+    #[error("{} did not end within {} s after {since}", list(copies), seconds::short(*timeout))]
+    Hangs { copies: Vec<Host>, timeout: u64, since: Since },
     #[error("the check failed")]
     Check { output: String },
 
@@ -36,6 +46,12 @@ pub(crate) enum Failure {
 
     #[error("{who} {exit}")]
     NotSimulated { who: String, exit: Exit },
+    #[error("{copy} {exit}, perhaps because it needs UDP or a name server, which are not simulated")]
+    NeedsUdp { copy: Host, exit: Exit },
+    #[error("every copy has exited with an error, even without a fault")]
+    NeverSucceeds,
+    #[error("every copy has ended before the time of --run-for, even without a fault")]
+    EndsEarly,
     #[error("{host} has printed more than {mebibytes} MiB")]
     TooMuchOutput { host: Host, mebibytes: usize },
     #[error("the cluster has rejected the lab's request {path}: {reason}")]
@@ -57,11 +73,12 @@ impl Culprit {
 impl Failure {
     pub(crate) fn culprit(&self) -> Culprit {
         match self {
-            Self::Exited { .. } | Self::Hangs { .. } | Self::IgnoresSigterm { .. } | Self::Check { .. } => {
-                Culprit::Program
-            }
+            Self::Exited { .. } | Self::Hangs { .. } | Self::Check { .. } => Culprit::Program,
             Self::MemberExited { .. } | Self::NoService { .. } => Culprit::Cluster,
             Self::NotSimulated { .. }
+            | Self::NeedsUdp { .. }
+            | Self::NeverSucceeds
+            | Self::EndsEarly
             | Self::TooMuchOutput { .. }
             | Self::Rejected { .. }
             | Self::BrokenCheck { .. } => Culprit::Lab,
@@ -95,28 +112,42 @@ impl Failure {
         self.output().lines().map(str::trim).filter(|line| !line.is_empty()).collect()
     }
 
-    /// Returns the machine whose output explains the failure.
-    pub(crate) fn host(&self) -> Option<Host> {
+    /// Returns the machines whose output explains the failure.
+    pub(crate) fn hosts(&self) -> &[Host] {
         match self {
-            Self::Exited { copy, .. } | Self::Hangs { copy, .. } | Self::IgnoresSigterm { copy, .. } => {
-                Some(*copy)
-            }
-            Self::MemberExited { member, .. } | Self::NoService { member, .. } => Some(*member),
-            _ => None,
+            Self::Exited { copy, .. } | Self::NeedsUdp { copy, .. } => slice::from_ref(copy),
+            Self::Hangs { copies, .. } => copies,
+            Self::MemberExited { member, .. } | Self::NoService { member, .. } => slice::from_ref(member),
+            _ => &[],
         }
     }
 
-    /// Returns what to do if the behaviour is intended.
-    pub(crate) fn hint(&self, had_faults: bool) -> Option<String> {
+    /// Returns what the user can do about the failure, if it is no bug.
+    pub(crate) fn hints(&self, had_faults: bool) -> Vec<String> {
+        let mut hints = Vec::new();
+        let is_start_failure = matches!(self, Self::NeedsUdp { .. } | Self::NeverSucceeds | Self::EndsEarly);
+        if !had_faults && (is_start_failure || self.culprit() == Culprit::Program) {
+            hints.push(
+                "The program must take the cluster's URLs from LAB_ENDPOINTS, or from {endpoints} in an argument.".to_owned(),
+            );
+        }
         match self {
             Self::Exited { exit: Exit::Code(code), .. } if had_faults => {
-                Some(format!("If the program may give up under faults, add --allow-exit {code}."))
+                hints.push(format!("If the program may give up under faults, add --allow-exit {code}."));
             }
-            Self::Hangs { .. } => Some(
-                "If the program needs more time, raise --timeout. If it never ends, use --run-for."
-                    .to_owned(),
-            ),
-            _ => None,
+            Self::Hangs { since, .. } => {
+                hints.push("If the program needs more time, raise --timeout.".to_owned());
+                if *since == Since::Start {
+                    hints.push("If it never ends, use --run-for.".to_owned());
+                }
+            }
+            _ => {}
         }
+        hints
     }
+}
+
+/// Names machines in a sentence.
+pub(crate) fn list(hosts: &[Host]) -> String {
+    hosts.iter().map(Host::to_string).collect::<Vec<_>>().join(" and ")
 }

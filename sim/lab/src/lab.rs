@@ -1,22 +1,22 @@
 //! What all runs of one command share: the options, the programs that they name, and the command line of each machine.
 
+use std::fs::File;
+use std::io::Read as _;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use cairn_machine::Program;
 
 use crate::error::Error;
 use crate::fault::Host;
 use crate::options::Options;
+use crate::{report_directory, server};
 
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 /// The release's tarball has Cairn's server under etcd's name.
 const SERVER_NAMES: [&str; 2] = ["cairn", "etcd"];
-/// Earlier releases of etcd have their JSON gateway at another path.
-const ETCD_MINOR_MIN: u32 = 4;
 
 #[derive(Debug)]
 pub(crate) struct Lab {
@@ -26,13 +26,16 @@ pub(crate) struct Lab {
     /// The product and the release of the server.
     pub(crate) server_name: String,
     pub(crate) jobs: usize,
+    /// The files that a report can have.
+    pub(crate) report_files: Vec<PathBuf>,
     tool: PathBuf,
-    server: PathBuf,
+    /// The server without arguments.
+    server: Program,
     program: PathBuf,
 }
 
 impl Lab {
-    /// Finds the programs, and checks what the parser of the command line cannot.
+    /// Finds the programs, checks what the parser of the command line cannot, and prepares the report's directory.
     pub(crate) fn new(options: Options) -> Result<Self, Error> {
         let tool = std::env::current_exe().map_err(Error::at("/proc/self/exe"))?;
         let directory = std::env::current_dir().map_err(Error::at("."))?;
@@ -45,16 +48,21 @@ impl Lab {
                 found.ok_or_else(|| Error::NoServer(tool.clone()))?
             }
         };
-        let server_name = identify(&server)?;
+        let env = server_variables(&server);
+        let server = Program { launcher: tool.clone(), path: server, args: Vec::new(), env };
+        let server_name = server::identify(&server, &directory)?;
         let processors = || std::thread::available_parallelism().map_or(1, usize::from);
         let jobs = options.jobs.map_or_else(processors, usize::from);
-        let lab = Self { options, directory, server_name, jobs, tool, server, program };
+        let mut lab =
+            Self { options, directory, server_name, jobs, report_files: Vec::new(), tool, server, program };
         let faults = lab.options.replay.iter().flat_map(|faults| &faults.0);
         let unknown = faults.filter_map(|fault| fault.host).find(|host| !lab.hosts().contains(host));
-        match unknown {
-            Some(host) => Err(Error::NoSuchHost(host)),
-            None => Ok(lab),
+        if let Some(host) = unknown {
+            return Err(Error::NoSuchHost(host));
         }
+        // This comes last, so that a wrong command leaves the earlier report alone.
+        lab.report_files = report_directory::prepare(&lab.options.report)?;
+        Ok(lab)
     }
 
     pub(crate) fn copies(&self) -> Vec<Host> {
@@ -119,7 +127,7 @@ impl Lab {
             format!("--listen-peer-urls={}", peer_url(host)),
             format!("--initial-advertise-peer-urls={}", peer_url(host)),
         ];
-        Program { launcher: self.tool.clone(), path: self.server.clone(), args, env: Vec::new() }
+        Program { args, ..self.server.clone() }
     }
 }
 
@@ -151,6 +159,9 @@ fn find(name: &str) -> Result<PathBuf, Error> {
         let mut candidates = std::env::split_paths(&directories).map(|directory| directory.join(name));
         candidates.find(|path| is_executable(path)).ok_or_else(|| Error::NotOnPath(name.to_owned()))?
     };
+    if !path.metadata().map_err(Error::at(&path))?.is_file() {
+        return Err(Error::NotAFile(path));
+    }
     if !is_executable(&path) {
         return Err(Error::NotExecutable(path));
     }
@@ -161,22 +172,12 @@ fn is_executable(path: &Path) -> bool {
     path.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
 }
 
-/// Returns the product and the release that a server reports.
-fn identify(server: &Path) -> Result<String, Error> {
-    let mut command = Command::new(server);
-    command.arg("--version").env_clear().stdin(Stdio::null());
-    let output = command.output().map_err(Error::at(server))?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    let value = |label: &str| text.lines().find_map(|line| line.strip_prefix(label));
-    if let Some(release) = value("Cairn Version: ") {
-        return Ok(format!("Cairn {release}"));
-    }
-    let is_supported = |release: &&str| {
-        let minor = release.split('.').next().and_then(|minor| minor.parse::<u32>().ok());
-        minor.is_some_and(|minor| minor >= ETCD_MINOR_MIN)
-    };
-    match value("etcd Version: 3.").filter(is_supported) {
-        Some(release) => Ok(format!("etcd 3.{release}")),
-        None => Err(Error::UnknownServer(server.to_owned())),
+/// A script gets the user's `PATH` to find the real server. Another server gets none, so that its replays do not depend on it.
+fn server_variables(server: &Path) -> Vec<(String, String)> {
+    let mut start = [0; 2];
+    let is_read = File::open(server).and_then(|mut file| file.read_exact(&mut start)).is_ok();
+    match std::env::var("PATH") {
+        Ok(path) if is_read && start == *b"#!" => vec![("PATH".to_owned(), path)],
+        _ => Vec::new(),
     }
 }

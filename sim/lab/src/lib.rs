@@ -16,10 +16,12 @@ mod options;
 mod progress;
 mod record;
 mod report;
+mod report_directory;
 mod request;
 mod run;
 mod search;
 pub mod seconds;
+mod server;
 pub mod shrink;
 mod timeline;
 mod trial;
@@ -36,7 +38,14 @@ pub fn main() -> ExitCode {
     if let Some(code) = request::send_if_asked() {
         return code;
     }
-    match Lab::new(Options::parse()).and_then(|lab| search::test(&lab)) {
+    let options = Options::parse();
+    if let Some(option) = options.misplaced_option() {
+        eprintln!(
+            "cairn-lab: warning: {option} follows the program, so the program gets it. Put the lab's options first. \
+             If the option is the program's, put -- before the program."
+        );
+    }
+    match Lab::new(options).and_then(|lab| search::test(&lab)) {
         Ok(None) => ExitCode::SUCCESS,
         Ok(Some(culprit)) => culprit.exit_code(),
         Err(error) => {

@@ -3,11 +3,13 @@
 use std::path::PathBuf;
 
 use cairn_sim::time::SECOND;
-use clap::{Parser, value_parser};
+use clap::{CommandFactory as _, Parser, value_parser};
 
 use crate::fault::{Faults, Kind, Plan};
 use crate::seconds;
 
+pub(crate) const COPIES_MAX: u8 = 20;
+pub(crate) const MEMBERS_MAX: u8 = 7;
 const COPIES: u8 = 3;
 const MEMBERS: u8 = 3;
 const TIMEOUT: u64 = 60 * SECOND;
@@ -34,7 +36,7 @@ pub(crate) struct Options {
     pub(crate) command: Vec<String>,
 
     /// The number of copies of the program
-    #[arg(long, value_name = "N", default_value_t = COPIES, value_parser = value_parser!(u8).range(1..=20))]
+    #[arg(long, value_name = "N", default_value_t = COPIES, value_parser = value_parser!(u8).range(1..=i64::from(COPIES_MAX)))]
     #[arg(help_heading = "Program")]
     pub(crate) copies: u8,
     /// Gives the copies a variable; they inherit none
@@ -60,7 +62,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "PROGRAM", help_heading = "Cluster")]
     pub(crate) server: Option<String>,
     /// The number of members
-    #[arg(long, value_name = "N", default_value_t = MEMBERS, value_parser = value_parser!(u8).range(1..=7))]
+    #[arg(long, value_name = "N", default_value_t = MEMBERS, value_parser = value_parser!(u8).range(1..=i64::from(MEMBERS_MAX)))]
     #[arg(help_heading = "Cluster")]
     pub(crate) members: u8,
     /// Writes a key before the copies start
@@ -91,12 +93,28 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FAULTS", help_heading = "Search")]
     #[arg(conflicts_with_all = ["seeds", "faults", "longest_fault", "shrink_runs"])]
     pub(crate) replay: Option<Faults>,
-    /// The directory for the timeline, the outputs and the replay script
+    /// The directory for the timeline, the outputs and the replay script; a run replaces the earlier report
     #[arg(long, value_name = "DIRECTORY", default_value = REPORT, help_heading = "Search")]
     pub(crate) report: PathBuf,
 }
 
 impl Options {
+    /// Returns an argument of the program that is an option of the lab, unless `--` precedes the program.
+    pub(crate) fn misplaced_option(&self) -> Option<&str> {
+        if std::env::args_os().rev().nth(self.command.len()).is_some_and(|word| word == "--") {
+            return None;
+        }
+        let parser = Self::command();
+        let is_option = |name: &str| parser.get_arguments().any(|option| option.get_long() == Some(name));
+        let mut words = self.command.iter().filter_map(|word| word.split('=').next());
+        words.find(|word| word.strip_prefix("--").is_some_and(is_option))
+    }
+
+    /// Returns the program and its arguments, quoted for the shell.
+    pub(crate) fn quoted_command(&self) -> String {
+        self.command.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ")
+    }
+
     /// Returns the shell command that repeats a run. It has every option that affects a run.
     pub(crate) fn replay_command(&self, tool: &str, plan: &Plan) -> String {
         let mut words = vec![quote(tool)];
@@ -138,7 +156,7 @@ impl Options {
             add("report", &self.report.to_string_lossy());
         }
         words.push("--".to_owned());
-        words.extend(self.command.iter().map(|word| quote(word)));
+        words.push(self.quoted_command());
         words.join(" ")
     }
 }

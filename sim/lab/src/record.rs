@@ -25,6 +25,8 @@ pub(crate) enum What {
     Started,
     /// A line without its end.
     Printed(Stream, Vec<u8>),
+    /// The start of a line that a signal has cut off. A check must not take it for a whole line.
+    Unfinished(Stream, Vec<u8>),
     Sigterm,
     Ended(Exit),
 }
@@ -43,7 +45,7 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// Returns all that a machine's processes have written to some streams.
+    /// Returns the lines that a machine's processes have written to some streams.
     pub(crate) fn output(&self, host: Host, streams: &[Stream]) -> Vec<u8> {
         let mut output = Vec::new();
         for event in self.events.iter().filter(|event| event.host == host) {

@@ -5,16 +5,15 @@ use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 
 use crate::error::Error;
-use crate::failure::{Culprit, Failure};
+use crate::failure::{self, Culprit, Failure};
 use crate::fault::Host;
 use crate::lab::Lab;
 use crate::options::quote;
 use crate::record::{Record, Stream, What};
+use crate::report_directory::{SCRIPT, SCRIPT_HEADER, TIMELINE};
 use crate::trial::{self, Trial};
 use crate::{seconds, timeline};
 
-const TIMELINE: &str = "timeline.html";
-const SCRIPT: &str = "replay";
 /// The summary has this many of the check's first lines, and of the run's last events.
 const LINES_MAX: usize = 12;
 const LINE_CHARS_MAX: usize = 200;
@@ -32,21 +31,7 @@ pub(crate) fn title(lab: &Lab) -> String {
     let options = &lab.options;
     let copies = if options.copies == 1 { "1 copy".to_owned() } else { format!("{} copies", options.copies) };
     let members = counted(options.members.into(), "member");
-    format!("Testing {copies} of {} with {members} of {}.", options.command[0], lab.server_name)
-}
-
-/// Creates the report's directory, and removes the outputs of an earlier report, which may have had more machines.
-pub(crate) fn prepare(lab: &Lab) -> Result<(), Error> {
-    let directory = &lab.options.report;
-    fs::create_dir_all(directory).map_err(Error::at(directory))?;
-    for entry in fs::read_dir(directory).map_err(Error::at(directory))? {
-        let entry = entry.map_err(Error::at(directory))?;
-        let name = entry.file_name().to_string_lossy().replace(|c: char| c.is_ascii_digit(), "");
-        if ["copy-.out", "copy-.err", "member-.log", trial::STORE].contains(&name.as_str()) {
-            fs::remove_file(entry.path()).map_err(Error::at(entry.path()))?;
-        }
-    }
-    Ok(())
+    format!("Testing {copies} of {} with {members} of {}.", options.quoted_command(), lab.server_name)
 }
 
 pub(crate) fn present(lab: &Lab, trial: &Trial) -> Result<(), Error> {
@@ -61,6 +46,11 @@ pub(crate) fn present(lab: &Lab, trial: &Trial) -> Result<(), Error> {
         None => {
             say(&format!("Timeline of seed {seed}: {}", timeline.display()));
             return write_files(lab, trial, &replay);
+        }
+    }
+    if lab.options.replay.is_some() {
+        for fault in trial.plan.faults.0.iter().filter(|fault| !record.faults.contains(fault)) {
+            say(&format!("Not injected: {fault} came after the end, or had nothing to hit."));
         }
     }
     say(&format!("\nTimeline: {}", timeline.display()));
@@ -78,7 +68,7 @@ fn headline(trial: &Trial, failure: &Failure) -> String {
         }
         Culprit::Program => format!("FAILED in seed {seed}"),
         Culprit::Cluster => format!("NO VERDICT on the program, because the cluster failed in seed {seed}"),
-        Culprit::Lab => format!("NO VERDICT on the program, because the lab cannot finish seed {seed}"),
+        Culprit::Lab => format!("NO VERDICT on the program, because the lab cannot judge seed {seed}"),
     }
 }
 
@@ -91,7 +81,7 @@ fn explain(trial: &Trial, failure: &Failure) {
     if output.len() > LINES_MAX {
         say(&format!("  (The timeline has {} more.)", counted(output.len() - LINES_MAX, "line")));
     }
-    if let Some(hint) = failure.hint(!trial.record.faults.is_empty()) {
+    for hint in failure.hints(!trial.record.faults.is_empty()) {
         say(&hint);
     }
     let mut faults = trial.record.faults.clone();
@@ -117,7 +107,7 @@ fn evidence(record: &Record, failure: &Failure) -> (String, Vec<String>) {
     let lines = |is_wanted: &dyn Fn(Host, &str) -> bool| {
         let mut lines = Vec::new();
         for event in &record.events {
-            let What::Printed(_, bytes) = &event.what else { continue };
+            let (What::Printed(_, bytes) | What::Unfinished(_, bytes)) = &event.what else { continue };
             let text = String::from_utf8_lossy(bytes);
             if is_wanted(event.host, &text) {
                 lines.push(format!(
@@ -130,8 +120,10 @@ fn evidence(record: &Record, failure: &Failure) -> (String, Vec<String>) {
         }
         lines
     };
-    if let Some(failed) = failure.host() {
-        return (format!("Last output of {failed}"), lines(&|host, _| host == failed));
+    let failed = failure.hosts();
+    if !failed.is_empty() {
+        let heading = format!("Last output of {}", failure::list(failed));
+        return (heading, lines(&|host, _| failed.contains(&host)));
     }
     let quoted = failure.quoted_lines();
     let found = lines(&|host, text| matches!(host, Host::Copy(_)) && quoted.contains(text.trim()));
@@ -158,6 +150,11 @@ fn write_files(lab: &Lab, trial: &Trial, replay: &str) -> Result<(), Error> {
         let path = directory.join(name);
         fs::write(&path, contents).map_err(Error::at(&path))
     };
+    // The script comes first, because it marks the directory as a report.
+    let script = format!("{SCRIPT_HEADER}cd {} && exec {replay}\n", quote(&lab.directory.to_string_lossy()));
+    write(SCRIPT, script.as_bytes())?;
+    let path = directory.join(SCRIPT);
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).map_err(Error::at(&path))?;
     trial::write_results(lab, &trial.record, directory)?;
     for member in lab.members() {
         let log = trial.record.output(member, &[Stream::Stdout, Stream::Stderr]);
@@ -165,9 +162,5 @@ fn write_files(lab: &Lab, trial: &Trial, replay: &str) -> Result<(), Error> {
     }
     let headline = trial.record.failure.as_ref().map(|failure| headline(trial, failure));
     let headline = headline.unwrap_or_else(|| format!("Seed {}", trial.plan.seed));
-    write(TIMELINE, timeline::html(lab, &trial.record, &headline, replay).as_bytes())?;
-    let script = format!("#!/bin/sh\ncd {} && exec {replay}\n", quote(&lab.directory.to_string_lossy()));
-    write(SCRIPT, script.as_bytes())?;
-    let path = directory.join(SCRIPT);
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).map_err(Error::at(&path))
+    write(TIMELINE, timeline::html(lab, &trial.record, &headline, replay).as_bytes())
 }

@@ -23,9 +23,10 @@ const UNPOISONED: &str = "no holder of the lock panics";
 
 /// Tests the program, prints the result, and returns who has failed.
 pub(crate) fn test(lab: &Lab) -> Result<Option<Culprit>, Error> {
-    // The copies can list the working directory, so it must look the same in a run and in its replay.
-    report::prepare(lab)?;
     say(&report::title(lab));
+    if lab.options.check.is_none() {
+        say("There is no --check, so only crashes, exit codes and hangs can fail a run.");
+    }
     let trial = match &lab.options.replay {
         Some(faults) => Trial::new(lab, Plan { seed: lab.options.seed, faults: faults.clone() })?,
         None => search(lab)?,
@@ -39,7 +40,10 @@ fn search(lab: &Lab) -> Result<Trial, Error> {
     let progress = Progress::new("Without faults", 1);
     let calm = Trial::new(lab, Plan { seed: CALM_SEED, faults: Faults::default() })?;
     drop(progress);
-    if calm.record.failure.is_some() {
+    if let Some(failure) = &calm.record.failure {
+        if failure.culprit() != Culprit::Lab {
+            confirm(lab, &calm)?;
+        }
         return Ok(calm);
     }
     say(&format!(
@@ -109,7 +113,7 @@ fn simplify(lab: &Lab, original: &Trial, failure: &Failure) -> Trial {
     }
     say(&format!(
         "Seed {seed} fails with {}. Looking for fewer and shorter ones.",
-        counted(faults.0.len(), "fault")
+        counted(original.record.faults.len(), "fault")
     ));
     let progress = Progress::new("Shrinking", runs_max);
     let mut simplest = original.clone();

@@ -98,9 +98,12 @@ fn event_mark(event: &Event) -> Option<Mark> {
         (What::Sigterm, _) => Some(mark(Kind::Note, 0, "receives SIGTERM".to_owned())),
         (What::Ended(exit), _) => Some(mark(Kind::Down, 0, exit.to_string())),
         (What::Printed(stream, line), Host::Copy(_)) => {
-            let kind = if *stream == Stream::Stdout { Kind::Stdout } else { Kind::Stderr };
-            Some(mark(kind, 0, String::from_utf8_lossy(line).into_owned()))
+            Some(mark(line_kind(*stream), 0, String::from_utf8_lossy(line).into_owned()))
         }
+        (What::Unfinished(stream, line), Host::Copy(_)) => {
+            Some(mark(line_kind(*stream), 0, format!("{} [unfinished]", String::from_utf8_lossy(line))))
+        }
+        (What::Unfinished(..), Host::Member(_)) => None,
         (What::Printed(_, line), Host::Member(_)) => {
             let line = String::from_utf8_lossy(line);
             ROLES.iter().find_map(|(phrase, kind)| {
@@ -109,6 +112,13 @@ fn event_mark(event: &Event) -> Option<Mark> {
                 Some(mark(*kind, term, String::new()))
             })
         }
+    }
+}
+
+fn line_kind(stream: Stream) -> Kind {
+    match stream {
+        Stream::Stdout => Kind::Stdout,
+        Stream::Stderr => Kind::Stderr,
     }
 }
 

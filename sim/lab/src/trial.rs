@@ -12,9 +12,8 @@ use crate::failure::Failure;
 use crate::fault::Plan;
 use crate::lab::Lab;
 use crate::record::{Record, Stream};
+use crate::report_directory::STORE;
 use crate::run::run;
-
-pub(crate) const STORE: &str = "store.json";
 
 #[derive(Clone, Debug)]
 pub(crate) struct Trial {

@@ -35,6 +35,8 @@ impl<'a> Hosts<'a> {
         // The members see the files too, so that the server can be a script that adds flags.
         for machine in machines.values() {
             machine.show_host_files(&lab.directory);
+            // The report's files differ between a run and its replay.
+            machine.hide_host_files(&lab.report_files);
         }
         Self { lab, journal, machines, processes: BTreeMap::new(), down: BTreeSet::new() }
     }
@@ -49,6 +51,10 @@ impl<'a> Hosts<'a> {
     /// Returns whether a machine's program runs, or will run again.
     pub(super) fn is_in_use(&self, host: Host) -> bool {
         self.down.contains(&host) || self.processes.get(&host).is_some_and(Process::is_running)
+    }
+
+    pub(super) fn has_refused_udp(&self, host: Host) -> bool {
+        self.machines[&host].has_refused_udp()
     }
 
     /// Brings all machines into the state that the active faults cause together. Faults may overlap in any way.

@@ -32,6 +32,8 @@ pub(super) struct State {
     /// The simulation's time at the start of the copies.
     pub(super) origin: Option<u64>,
     pub(super) has_sent_sigterm: bool,
+    /// Whether a copy has exited with 0.
+    pub(super) has_succeeded: bool,
     allowed_codes: Vec<u8>,
     printed_bytes: BTreeMap<Host, usize>,
     /// The task that waits for the end.
@@ -67,7 +69,7 @@ impl Journal {
     pub(super) fn end(&self) -> impl Future<Output = ()> {
         poll_fn(|context| {
             self.with(|state| {
-                if state.unfinished.is_empty() || state.record.failure.is_some() {
+                if state.has_ended() {
                     return Poll::Ready(());
                 }
                 state.waker = Some(context.waker().clone());
@@ -92,9 +94,11 @@ impl Journal {
                 Output::Stderr(bytes) => self.add_output(host, Stream::Stderr, &mut stderr, &bytes),
                 Output::Restarted => {}
                 Output::Exited(exit) => {
+                    let is_cut_off = matches!(exit, Exit::Killed | Exit::Terminated);
+                    let last_line = if is_cut_off { What::Unfinished } else { What::Printed };
                     for (stream, line) in [(Stream::Stdout, stdout), (Stream::Stderr, stderr)] {
                         if !line.is_empty() {
-                            self.add(host, What::Printed(stream, line));
+                            self.add(host, last_line(stream, line));
                         }
                     }
                     return self.add_exit(host, exit);
@@ -129,6 +133,7 @@ impl Journal {
         }
         self.with(|state| {
             state.unfinished.remove(&host);
+            state.has_succeeded |= matches!((host, &exit), (Host::Copy(_), Exit::Code(0)));
             if let Some(failure) = state.judge(host, exit) {
                 state.record.fail(failure);
             }
@@ -138,6 +143,10 @@ impl Journal {
 }
 
 impl State {
+    pub(super) fn has_ended(&self) -> bool {
+        self.unfinished.is_empty() || self.record.failure.is_some()
+    }
+
     fn judge(&self, host: Host, exit: Exit) -> Option<Failure> {
         if let Some(failure) = Failure::of_simulator(&host.to_string(), &exit) {
             return Some(failure);

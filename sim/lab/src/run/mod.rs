@@ -15,11 +15,11 @@ use cairn_sim::time::{MS, SECOND};
 use futures::future::{Either, select};
 
 use self::hosts::Hosts;
-use self::journal::Journal;
+use self::journal::{Journal, State};
 use self::operator::Operator;
 use crate::error::Error;
-use crate::failure::{Culprit, Failure};
-use crate::fault::{Fault, Plan};
+use crate::failure::{Culprit, Failure, Since};
+use crate::fault::{Fault, Kind, Plan};
 use crate::lab::Lab;
 use crate::record::Record;
 
@@ -63,6 +63,9 @@ impl<'a> Run<'a> {
             let now = self.journal.now();
             self.journal.with(|state| state.record.ended_at = now);
             self.hosts.stop_copies();
+            if let Some(failure) = self.unfit_program() {
+                self.journal.fail(failure);
+            }
             if let Err(failure) = self.inspect().await {
                 self.journal.fail(failure);
             }
@@ -103,14 +106,38 @@ impl<'a> Run<'a> {
             self.wait_until(time).await?;
             self.hosts.terminate_copies();
         }
-        let timeout = self.lab.options.timeout;
+        let injected = self.journal.with(|state| state.record.faults.clone());
+        // TCP doubles its pauses during a partition, so a connection may stay silent for as long again.
+        let partitions =
+            injected.iter().filter(|fault| matches!(fault.kind, Kind::PartitionCopy | Kind::DropReplies));
+        let backoff = partitions.map(|fault| fault.duration).max().unwrap_or(0);
+        let timeout = self.lab.options.timeout + backoff;
         self.wait_until(self.journal.now() + timeout).await?;
-        let copy = self.journal.with(|state| state.unfinished.first().copied()).ok_or(Ended)?;
-        self.journal.fail(match stop_at {
-            Some(_) => Failure::IgnoresSigterm { copy, timeout },
-            None => Failure::Hangs { copy, timeout },
-        });
+        let copies = self.journal.with(|state| state.unfinished.iter().copied().collect());
+        let since = match stop_at {
+            Some(_) => Since::Sigterm,
+            None if injected.is_empty() => Since::Start,
+            None => Since::Recovery,
+        };
+        self.journal.fail(Failure::Hangs { copies, timeout, since });
         Ok(())
+    }
+
+    /// Returns the reason if a run without faults shows that the program does not work in the lab at all.
+    fn unfit_program(&self) -> Option<Failure> {
+        let run_for = self.lab.options.run_for;
+        self.journal.with(|state| match &state.record.failure {
+            _ if !state.record.faults.is_empty() => None,
+            Some(Failure::Exited { copy, exit }) if self.hosts.has_refused_udp(*copy) => {
+                Some(Failure::NeedsUdp { copy: *copy, exit: exit.clone() })
+            }
+            Some(_) => None,
+            // A daemon has worked until SIGTERM, whatever its exit code is.
+            None if state.has_sent_sigterm => None,
+            None if !state.has_succeeded => Some(Failure::NeverSucceeds),
+            None if run_for.is_some_and(|time| state.record.ended_at < time) => Some(Failure::EndsEarly),
+            None => None,
+        })
     }
 
     /// Starts and heals the faults at their times.
@@ -123,6 +150,7 @@ impl<'a> Run<'a> {
             self.wait_until(time).await?;
             for fault in faults.iter().filter(|fault| fault.at == time) {
                 match fault.host {
+                    Some(_) if fault.kind == Kind::PartitionMember && self.lab.options.members == 1 => {}
                     Some(host) if self.hosts.is_in_use(host) => {
                         self.journal.with(|state| state.record.faults.push(*fault));
                         active.push(*fault);
@@ -144,22 +172,28 @@ impl<'a> Run<'a> {
         let operator = self.operator.clone();
         let journal = self.journal.clone();
         madsim::task::spawn_local(async move {
-            operator.compact(|| journal.with(|state| state.record.faults.push(fault))).await;
+            let record = |state: &mut State| {
+                if !state.has_ended() {
+                    state.record.faults.push(fault);
+                }
+            };
+            operator.compact(|| journal.with(record)).await;
         });
     }
 
     /// Heals all faults, makes sure that the cluster is not the cause of a failure, and reads the store.
     async fn inspect(&mut self) -> Result<(), Failure> {
         let culprit = self.journal.with(|state| state.record.failure.as_ref().map(Failure::culprit));
-        let needs_store = culprit.is_none() && self.lab.options.check.is_some();
-        if !needs_store && culprit != Some(Culprit::Program) {
+        if culprit.is_some_and(|culprit| culprit != Culprit::Program) {
             return Ok(());
         }
         self.hosts.apply(&[]);
         self.operator.await_service().await?;
-        if needs_store {
-            let store = self.operator.read_store().await?;
-            self.journal.with(|state| state.record.store = Some(store));
+        match self.operator.read_store().await {
+            Ok(store) => self.journal.with(|state| state.record.store = Some(store)),
+            Err(failure) if culprit.is_none() && self.lab.options.check.is_some() => return Err(failure),
+            // No check will run, so the verdict does not need the store.
+            Err(_) => {}
         }
         Ok(())
     }

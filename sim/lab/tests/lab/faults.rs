@@ -18,6 +18,24 @@ fn a_killed_copy_starts_again_with_its_files() {
 }
 
 #[test]
+fn a_kill_does_not_complete_a_line() {
+    let user = User::new();
+    let script = r#"test -e mark || { : >mark; printf "ticket 1"; exec sleep 100; }; echo ticket 13"#;
+    user.run(0, &format!("cairn-lab --members 1 --copies 1 --replay kill-copy:1@1+0 sh -c '{script}'"));
+    assert_eq!(user.report("copy-1.out"), "ticket 13\n");
+    assert_has(&user.report("timeline.html"), "ticket 1 [unfinished]");
+}
+
+#[test]
+fn a_replay_names_the_faults_that_hit_nothing() {
+    let faults = "partition-member:1@0+1,pause-copy:1@0+0.1,kill-copy:1@9+1";
+    let output = User::new().run(0, &format!("cairn-lab --members 1 --copies 1 --replay {faults} sleep 0.5"));
+    assert_has(&output, "Not injected: partition-member:1@0+1");
+    assert_has(&output, "Not injected: kill-copy:1@9+1");
+    assert_eq!(output.matches("Not injected").count(), 2);
+}
+
+#[test]
 fn a_paused_copy_stands_still() {
     let user = User::new();
     user.run(0, "cairn-lab --members 1 --copies 1 --replay pause-copy:1@0.5+4 sleep 1");

@@ -54,7 +54,29 @@ fn a_failure_without_faults_is_reported_as_such_and_output_stays_text() {
     assert_has(&output, "exited with code 7");
     assert_has(&output, ": </script><b> [2J");
     assert_eq!(user.report("timeline.html").matches("</script>").count(), 1);
-    user.run(0, &format!("{LAB} --replay none --allow-exit 7 {program}"));
+    assert_has(&output, "LAB_ENDPOINTS");
+    assert!(!output.contains("--allow-exit"), "{output}");
+    assert_eq!(user.report("store.json"), "{}\n");
+}
+
+#[test]
+fn a_program_that_never_works_gets_no_verdict() {
+    let user = User::new();
+    let lab = format!("{LAB} --copies 1 --allow-exit 1");
+    assert_has(&user.run(2, &format!("{lab} false")), "every copy has exited with an error");
+    assert_has(&user.run(2, &format!("{lab} --run-for 5 true")), "before the time of --run-for");
+    user.run(0, &format!("{lab} --replay pause-copy:1@0+1 false"));
+}
+
+#[test]
+fn an_option_after_the_program_gets_a_warning() {
+    let user = User::new();
+    let lab = format!("{LAB} --copies 1 --replay none");
+    let output = user.run(0, &format!("{lab} true --check false"));
+    assert_has(&output, "Testing 1 copy of true --check false with");
+    assert_has(&output, "There is no --check");
+    assert_has(&output, "warning: --check follows the program");
+    assert!(!user.run(0, &format!("{lab} -- true --check false")).contains("warning"));
 }
 
 #[test]
@@ -63,10 +85,22 @@ fn a_copy_must_end_unless_it_is_a_daemon() {
     let lab = format!("{LAB} --copies 1 --timeout 2 --replay pause-copy:1@0.5+3");
     // The timeout starts when the fault has healed.
     user.run(0, &format!("{lab} sleep 5"));
-    assert_has(&user.run(1, &format!("{lab} sleep 7")), "copy 1 still runs after 2 s");
+    let output = user.run(1, &format!("{lab} sleep 7"));
+    assert_has(&output, "copy 1 did not end within 2 s after the cluster had recovered from the last fault");
+    assert!(!output.contains("--run-for"), "{output}");
     user.run(0, &format!("{lab} --run-for 1 sleep 1000"));
     let output = user.run(1, &format!("{lab} --run-for 1 sh -c 'trap : TERM; while :; do read line; done'"));
-    assert_has(&output, "still runs 2 s after SIGTERM");
+    assert_has(&output, "did not end within 2 s after SIGTERM");
+    let output = user.run(1, &format!("{LAB} --copies 2 --timeout 1 --replay none sleep 7"));
+    assert_has(&output, "copy 1 and copy 2 did not end within 1 s after the start");
+    assert_has(&output, "use --run-for");
+}
+
+#[test]
+fn the_backoff_of_tcp_is_no_hang() {
+    // The connection is attempted after 0, 1, 3, 7 and 15 seconds.
+    let options = "--copies 1 --timeout 2 --replay partition-copy:1@0+8";
+    User::new().run(0, &format!("{LAB} {options} bash -c ': </dev/tcp/192.0.2.1/2379'"));
 }
 
 #[test]
@@ -75,6 +109,8 @@ fn the_program_is_not_blamed_for_the_lab_or_the_check() {
     let output = user.run(2, &format!("{LAB} sh -c '/bin/true; exit 1'"));
     assert_has(&output, "NO VERDICT");
     assert_has(&output, "child process");
+    let output = user.run(2, &format!("{LAB} --copies 1 bash -c ': >/dev/udp/192.0.2.1/53'"));
+    assert_has(&output, "needs UDP");
     assert_has(&user.run(2, &format!("{LAB} --check ./missing true")), "must exit with 0 or 1");
     assert_has(&user.run(1, &format!("{LAB} --check 'echo wrong; exit 1' true")), "wrong");
 }
@@ -85,9 +121,9 @@ fn the_program_is_not_blamed_for_the_cluster() {
     // This server does not come back after a kill.
     let server = r#"#!/bin/sh
         test -e /started && echo "no second start" && exit 5
-        test "$1" = --version || : >/started
-        exec SERVER "$@""#;
-    user.run(0, &format!("echo '{server}' | sed \"s|SERVER|$(command -v cairn)|\" >server; chmod +x server"));
+        : >/started
+        exec cairn "$@""#;
+    user.run(0, &format!("echo '{server}' >server; chmod +x server"));
     let program = "cairnctl --endpoints {endpoints} --command-timeout 1s get k";
     let output = user.run(3, &format!("{LAB} --server ./server --replay kill-member:1@0+5 {program}"));
     assert_has(&output, "the cluster failed in seed 1: member 1 exited with code 5");
@@ -99,7 +135,9 @@ fn bad_input_is_explained() {
     let user = User::new();
     for (arguments, message) in [
         ("no-such-program", "is not on the PATH"),
-        ("./no-such-file", "is not an executable file"),
+        ("./no-such-file", "No such file"),
+        ("/etc/passwd", "lacks the permission to execute"),
+        ("/etc", "is a directory"),
         ("--server true true", "is not a server of Cairn or of etcd"),
         ("--replay kill-copy:4@1+1 true", "copy 4, which this run does not have"),
         ("--timeout soon true", "is not a number of seconds"),

@@ -50,6 +50,11 @@ excuses! {
         until: "the links form separate groups again",
         basis: (GUARANTEES, "A member that needs two relays to reach the leader does not serve."),
     }
+    PendingKill {
+        waives: "service at a member that a kill or a failed file operation may stop at any time",
+        until: "the fault has ended",
+        basis: (GUARANTEES, "| A minority of the members fails or is cut off | The cluster continues"),
+    }
     SlowLink {
         waives: "service over a throttled link",
         until: "the audit has ended the throttling",
@@ -118,7 +123,7 @@ excuses! {
         basis: (GUARANTEES, "| A write or sync of the log fails | The member exits. |"),
     }
     NoSpaceToStart {
-        waives: "the first start, a repair or an offline tool on a volume without space",
+        waives: "the first start, a repair, a defragmentation or an offline tool on a volume without space",
         until: "the volume has space",
         basis: ("damage.md", "Its disk needs room for a second copy of the database."),
     }
@@ -154,6 +159,11 @@ excuses! {
         until: "the operator has tried a salvage, and then a restore",
         basis: ("refusals.md", "Use another member, or run `cairnctl salvage`."),
     }
+    UnappliedByEtcd {
+        waives: "a takeover after etcd was killed, if the dry run reports a request that only etcd can apply",
+        until: "etcd has started once more, and has stopped in good order",
+        basis: ("internals/releases.md", "refuses unapplied entries that only etcd can apply exactly."),
+    }
     MissingVoters {
         waives: "the keys that were acknowledged after the survivors were last known to have synced everything",
         until: "the new cluster has started",
@@ -165,7 +175,7 @@ excuses! {
         basis: ("snapshots.md", "The database of a running or killed member may lack the last ten seconds of writes."),
     }
     DamagedBlocks {
-        waives: "30 keys for each damaged block of the database, and the v2 store",
+        waives: "30 keys or their values for each damaged block of the database, and the v2 store",
         until: "the new cluster has started",
         basis: ("damage.md", "creates a member of a new cluster from the readable part of a data directory"),
     }
@@ -175,7 +185,7 @@ excuses! {
         basis: (REPAIRS, "Only the numbers of lost entries are known, so the findings cannot list their keys."),
     }
     UnarchivedEntries {
-        waives: "the archive's points around a fault of a member, a membership change, a flood or the loss of the cluster",
+        waives: "the archive's points before its first base, and around a fault of a member, a membership change, a flood or the loss of the cluster",
         until: "the archive has a later point",
         basis: ("backup.md", "If no member still has all unarchived entries, a new timeline follows a gap"),
     }
@@ -192,8 +202,13 @@ excuses! {
         basis: (GUARANTEES, "A disk that loses both the last synced batches of the log and"),
     }
     OtherProgram {
-        waives: "damage, power losses, full and failing disks, and the rules for locks and alarms",
+        waives: "damage, power losses, full and failing disks, and the exit after SIGTERM",
         until: "the member runs this release",
+        basis: OTHER_PROGRAM,
+    }
+    OtherOrigin {
+        waives: "the rules for locks, the grace period of leases, and that the alarm of full disks ends by itself",
+        until: "the end of a run that began with another program",
         basis: OTHER_PROGRAM,
     }
 

@@ -39,6 +39,8 @@ pub(crate) struct Expected {
     /// At most `losses_max` of these keys may be missing.
     pub(crate) endangered: Keys,
     pub(crate) losses_max: u64,
+    /// The uncertain keys that a tool has named. They may have any value, and count as missing.
+    pub(crate) doubtful: Keys,
     /// Why keys that the source had synced may be missing.
     pub(crate) excuse: Option<Excuse>,
 }
@@ -58,10 +60,10 @@ impl Source {
             exactly(&self.flushed, Some(Excuse::UnflushedKeys))
         } else if way == Recovery::Salvage && database_blocks > 0 {
             Expected {
-                certain: Keys::new(),
                 endangered: self.synced.iter().filter(|key| !key.starts_with('/')).cloned().collect(),
                 losses_max: database_blocks * BLOCK_KEYS_MAX,
                 excuse: Some(Excuse::DamagedBlocks),
+                ..Expected::default()
             }
         } else {
             exactly(&self.synced, None)
@@ -72,7 +74,8 @@ impl Source {
 impl Expected {
     /// Checks the bound on the endangered keys. The ledger checks the certain ones.
     pub(crate) fn check_losses(&self, found: &Keys) -> Result<(), String> {
-        let lost = self.endangered.difference(found).count() as u64;
+        let is_lost = |key: &&String| !found.contains(*key) || self.doubtful.contains(*key);
+        let lost = self.endangered.iter().filter(is_lost).count() as u64;
         if lost > self.losses_max {
             return Err(format!("{lost} keys are lost, and the damage explains {}", self.losses_max));
         }

@@ -1,7 +1,7 @@
 //! The verdicts that only whole servers need. `cairn_sim::judge` computes the promised service for both simulations.
 //!
 //! **Invariant:** only the injected faults, the operator's actions and the state of the machines can excuse a failure. A
-//! message of the product can add a demand, but never removes one. Every exception is an [`Excuse`].
+//! message of the product can add a demand, but removes none besides [`Excuse::UnappliedByEtcd`].
 
 mod excuses;
 pub(crate) mod exits;

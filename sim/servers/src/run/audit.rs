@@ -65,6 +65,8 @@ impl Run {
             return false;
         };
         self.journal.note(format_args!("audit: {promise:?} from {situation:?}"));
+        let is_armed = |fault: &Active| matches!(fault.effect, Effect::Armed | Effect::Storm);
+        self.journal.excuses(self.faults.active().iter().any(is_armed), Excuse::PendingKill);
         let start = now();
         match found.promise() {
             None => self.journal.report().audits.eased += 1,

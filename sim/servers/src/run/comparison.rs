@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use super::damage::DATABASE;
 use super::gateway::GUEST;
 use super::{HOME, LAB, OFFICE, Run};
+use crate::judge::Excuse;
 use crate::plan::{Release, Setting};
 
 const ETCD: usize = 0;
@@ -171,6 +172,7 @@ impl Run {
             if !is_ambiguous && !error.contains("only etcd can apply it") {
                 return Err(error);
             }
+            self.journal.excuse(Excuse::UnappliedByEtcd);
             self.start_as(Release::Etcd).await;
             self.write_at_random(ETCD, 0).await?;
             expected = self.dump(ETCD).await?;

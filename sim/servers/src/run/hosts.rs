@@ -41,6 +41,8 @@ pub(super) struct Host {
     /// Whether the service manager starts the server.
     pub(super) is_enabled: bool,
     pub(super) process: Option<Process>,
+    /// Whether the operator has sent SIGTERM to that process.
+    pub(super) is_stopping: bool,
     pub(super) started_at: u64,
     pub(super) restart_at: u64,
     /// When the member last served an audit.
@@ -170,18 +172,19 @@ impl Run {
         self.host(host).is_enabled = false;
         let Some(process) = self.process(host) else { return };
         let start = now();
+        self.host(host).is_stopping = true;
         process.terminate();
         while process.is_running() {
             sleep(POLL_INTERVAL).await;
             let waited = now() - start;
-            let is_frozen = self.faults.had(host, &[Effect::Paused, Effect::StuckDisk], start);
+            let was_frozen = |since| self.faults.had(host, &[Effect::Paused, Effect::StuckDisk], since);
             if !process.is_running() {
                 break;
             } else if waited > KILL_TIMEOUT && self.host(host).release != Release::Current {
                 self.journal.excuse(Excuse::OtherProgram);
-            } else if waited > KILL_TIMEOUT && is_frozen {
+            } else if waited > KILL_TIMEOUT && was_frozen(now()) {
                 self.journal.excuse(Excuse::FrozenAtStop);
-            } else if waited > STOP_TIMEOUT {
+            } else if waited > STOP_TIMEOUT && !was_frozen(now() - STOP_TIMEOUT) {
                 self.journal
                     .fail("shutdown", format_args!("m{host} runs {} s after SIGTERM", waited / SECOND));
             } else {
@@ -283,6 +286,7 @@ impl Run {
         self.era().leases.borrow_mut().end_outage(now());
         let mut state = self.host(host);
         state.process = Some(process);
+        state.is_stopping = false;
         state.started_at = now();
         state.failures_at_start = self.failures(host);
         output
@@ -323,7 +327,7 @@ impl Run {
             } else if line.contains("this member has stopped serving") {
                 self.journal.fail("equality with etcd", format_args!("m{machine}: {line}"));
             } else if line.contains("the database is damaged")
-                && self.host(machine).harmed_at == 0
+                && self.host(machine).harm == Harm::None
                 && !self.had_failure(machine)
             {
                 self.journal.fail("damage without a cause", format_args!("m{machine}: {line}"));
@@ -357,8 +361,10 @@ impl Run {
 
     fn handle_exit(&self, host: usize, release: Release, exit: Exit, error: String) {
         self.journal.note(format_args!("m{host} ends: {exit:?} {error}"));
-        // Other releases keep no grace period.
-        if self.plan.origin == Release::Current && (0..HOSTS).all(|host| self.process(host).is_none()) {
+        // Other programs keep no grace period.
+        if (0..HOSTS).all(|host| self.process(host).is_none())
+            && !self.journal.excuses(self.plan.origin != Release::Current, Excuse::OtherOrigin)
+        {
             self.era().leases.borrow_mut().begin_outage(now());
         }
         let mut delay = self.dice.below(500 * MS);
@@ -372,6 +378,9 @@ impl Run {
             }
             Exit::Killed if self.faults.has(host, Effect::Armed) || self.faults.has(host, Effect::Storm) => {
                 self.crash(host)
+            }
+            Exit::Terminated if !self.host(host).is_stopping => {
+                self.journal.fail("needless exit", format_args!("m{host} sent SIGTERM to itself: {error}"));
             }
             Exit::Killed | Exit::Terminated => {}
             Exit::Code(code) => {

@@ -31,9 +31,14 @@ impl Ledger {
         self.confirmed = keys.into_iter().map(|key| (key, 0)).collect();
     }
 
-    /// Accepts any value for the keys that a tool has named as doubtful.
-    pub(super) fn distrust(&mut self, is_doubtful: impl Fn(&str) -> bool) {
-        self.sent.iter_mut().filter(|(key, _)| is_doubtful(key)).for_each(|(_, value)| value.clear());
+    /// Returns the keys that a text names.
+    pub(super) fn named_in(&self, text: &str) -> BTreeSet<String> {
+        self.sent.keys().filter(|key| text.contains(*key)).cloned().collect()
+    }
+
+    /// Accepts any value for these keys from now on.
+    pub(super) fn distrust(&mut self, keys: &BTreeSet<String>) {
+        self.sent.iter_mut().filter(|(key, _)| keys.contains(*key)).for_each(|(_, value)| value.clear());
     }
 
     fn draft(&mut self, prefix: &str, padding: u64) -> (String, String) {
@@ -98,16 +103,17 @@ impl Run {
     /// Checks all keys and values at a member, and returns the revision.
     pub(super) async fn verify_ledger(&self, host: usize) -> Result<i64, String> {
         let expected = self.ledger.borrow().confirmed_before(now());
-        let (revision, found) = self.read_ledger(host, &expected).await?;
+        let (revision, found) = self.read_ledger(host, &expected, &BTreeSet::new()).await?;
         found.into_iter().for_each(|key| self.ledger.borrow_mut().confirm(key));
         Ok(revision)
     }
 
-    /// Checks that a server has the expected keys, and no wrong value. Returns its revision and its keys.
+    /// Checks that a server has the expected keys, and no wrong value besides the doubtful ones. Returns its revision and its keys.
     pub(super) async fn read_ledger(
         &self,
         host: usize,
         expected: &BTreeSet<String>,
+        doubtful: &BTreeSet<String>,
     ) -> Result<(i64, Vec<String>), String> {
         let response = self.ask(host, range(false)).await?;
         let ResponseBody::Range(range) = response.body else { unreachable!("the request is a range") };
@@ -130,7 +136,7 @@ impl Run {
             self.journal
                 .fail(RULE, format_args!("m{host} lacks {} acknowledged keys, such as {key}", lost.len()));
         }
-        for (key, value) in &found {
+        for (key, value) in found.iter().filter(|(key, _)| !doubtful.contains(*key)) {
             if self.ledger.borrow().sent.get(key).is_none_or(|sent| sent != value && !sent.is_empty()) {
                 self.journal.fail(RULE, format_args!("m{host} has {key} = {value:?}, which nobody wrote"));
             }

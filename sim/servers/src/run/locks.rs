@@ -27,7 +27,7 @@ const WAIT_MAX: u64 = TTL_SECONDS.unsigned_abs() * SECOND;
 
 impl Run {
     pub(super) fn start_contenders(self: &Rc<Self>) {
-        if self.journal.excuses(self.plan.origin != Release::Current, Excuse::OtherProgram) {
+        if self.journal.excuses(self.plan.origin != Release::Current, Excuse::OtherOrigin) {
             return;
         }
         for _ in 0..CONTENDERS {

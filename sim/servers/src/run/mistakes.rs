@@ -4,6 +4,7 @@
 
 use cairn_machine::world::sleep;
 use cairn_machine::{Exit, Finished};
+use cairn_sim::judge::{Harm, Standing};
 use cairn_sim::time::SECOND;
 
 use super::damage::DATABASE;
@@ -39,6 +40,8 @@ impl Run {
 
     async fn try_mistake(&self, host: usize, mistake: u64) {
         let (machine, source) = (&self.machines[LAB], self.machines[host].volume(|volume| volume.clone()));
+        let state = self.host(host).clone();
+        let lacks_files = mistake <= 1 || state.harm != Harm::None;
         self.reset_host(LAB);
         self.found(LAB, &[LAB]);
         machine.volume(|volume| {
@@ -74,9 +77,9 @@ impl Run {
         let is_predicted = match (&start.exit, reason) {
             (Exit::Killed, None) => !must_fail,
             // A member without a state and without peers runs only to report that.
-            (Exit::Killed, Some(reason)) => !must_fail && reason.contains("salvage"),
+            (Exit::Killed, Some(reason)) => !must_fail && lacks_files && reason.contains("salvage"),
             // The copy may have the member's removal in its log.
-            (Exit::Code(0), None) => start.text.contains("removed"),
+            (Exit::Code(0), None) => state.standing == Standing::Removing && start.text.contains("removed"),
             (Exit::Code(_), Some(reason)) => must_fail || start.text.replace('\\', "").contains(reason),
             (Exit::Code(_), None) => must_fail && dry_run.exit != Exit::Code(0),
             _ => false,

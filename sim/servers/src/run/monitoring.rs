@@ -9,6 +9,7 @@ use futures::future::{Either, select};
 use super::Run;
 use super::audit::REPAIR_PAUSE;
 use super::damage::DATABASE;
+use crate::judge::Excuse;
 use crate::plan::{BACKUP_SECONDS, Setting};
 
 const WRITES: u64 = 12;
@@ -63,7 +64,11 @@ impl Run {
                 self.journal.fail("cost", format_args!("the backups needed {syncs:?}"));
             }
         }
-        let _ = self.defragment(host).await;
+        let defragment = async || match self.defragment(host).await {
+            Err(_) if self.journal.excuses(self.is_short_of_space(host), Excuse::NoSpaceToStart) => Ok(()),
+            result => result,
+        };
+        self.demand("defragmentation", 0, defragment).await;
         self.demand("write", REPAIR_PAUSE, async || self.write_with_space(&hosts).await).await;
         let check = async || self.write_with_space(&hosts).await.and(self.check_metrics(host).await);
         self.demand("plausible metrics", 0, check).await;

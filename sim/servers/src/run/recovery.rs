@@ -49,7 +49,12 @@ struct Survivors {
 
 impl Remains {
     fn is_intact(&self) -> bool {
-        self.state.harm == Harm::None && self.state.standing == Standing::Voter && self.state.served_at > 0
+        self.state.harm == Harm::None && self.has_voted()
+    }
+
+    /// Returns whether the member has served as a voter.
+    fn has_voted(&self) -> bool {
+        self.state.standing == Standing::Voter && self.state.served_at > 0
     }
 
     /// Returns where the member's files are copied to.
@@ -106,12 +111,17 @@ impl Run {
 
     /// A tool may refuse only the remains that it reads, and only if one of them is no intact voter.
     fn judge_refusal(&self, way: Recovery, survivors: &Survivors, error: &str) {
-        let used = match way {
-            Recovery::Restore => &[][..],
-            Recovery::Recover => &survivors.members,
-            _ => &survivors.members[..1],
+        let first = &survivors.members[0];
+        let is_unfit = match way {
+            Recovery::Restore => false,
+            Recovery::Recover => !survivors.members.iter().all(Remains::is_intact),
+            // A salvage needs no particular block, unless that block has the users.
+            Recovery::Salvage if !self.plan.has(Setting::Auth) && first.state.harm <= Harm::Repairable => {
+                !first.has_voted()
+            }
+            _ => !first.is_intact(),
         };
-        if !self.journal.excuses(!used.iter().all(Remains::is_intact), Excuse::UnfitRemains) {
+        if !self.journal.excuses(is_unfit, Excuse::UnfitRemains) {
             self.journal.fail("recovery", format_args!("{way:?}: {error}"));
         }
     }
@@ -183,7 +193,7 @@ impl Run {
         match self.create_from_copies(way, LAB, &survivors).await {
             Ok(expected) => {
                 self.start_unsupervised(LAB, &self.server_flags(LAB));
-                let read = async || self.read_ledger(LAB, &expected.certain).await;
+                let read = async || self.read_ledger(LAB, &expected.certain, &expected.doubtful).await;
                 let (_, found) = self.demand("read after a drill", 0, read).await;
                 self.judge_losses(&expected, &Keys::from_iter(found));
             }
@@ -222,6 +232,7 @@ impl Run {
             }
             expected = self.create_from_copies(way, host, survivors).await?;
             self.ledger.borrow_mut().expect(expected.certain.clone());
+            self.ledger.borrow_mut().distrust(&expected.doubtful);
             self.host(host).forces_new_cluster = is_forced;
         }
         hosts.iter().for_each(|host| self.host(*host).is_enabled = true);
@@ -323,9 +334,7 @@ impl Run {
                     expected.certain.extend(unnamed.cloned());
                 }
                 if first.source.damage != Damage::default() {
-                    self.ledger
-                        .borrow_mut()
-                        .distrust(|key| findings.contains(key) && !expected.certain.contains(key));
+                    expected.doubtful = &self.ledger.borrow().named_in(&findings) - &expected.certain;
                 }
             }
             Recovery::CopyDirectory => {

@@ -83,7 +83,7 @@ impl Run {
         } else if self.lacks_space(&self.situation()) {
             Some(Excuse::NoSpace)
         } else {
-            (may_have_filled && self.plan.origin != Release::Current).then_some(Excuse::OtherProgram)
+            (may_have_filled && self.plan.origin != Release::Current).then_some(Excuse::OtherOrigin)
         }
     }
 

@@ -13,6 +13,7 @@ use serde_json::Value;
 use super::bucket::Bucket;
 use super::{Archive, Point, all_keys};
 use crate::judge::Excuse;
+use crate::judge::losses::Keys;
 use crate::run::{LAB, Run};
 
 const RULE: &str = "archive";
@@ -180,7 +181,7 @@ impl Run {
         self.restore_point(archive, last, &timeline, periods).await?;
         // The ledger also has the keys of the v2 API.
         let acknowledged = self.ledger.borrow().confirmed_before(last.read_at);
-        self.read_ledger(LAB, &acknowledged).await?;
+        self.read_ledger(LAB, &acknowledged, &Keys::new()).await?;
         self.prepare_lab();
         self.run_backup(archive, "verify", &format!("--cluster={:x}", last.cluster)).await.map(drop)
     }

@@ -73,7 +73,8 @@ impl Volume {
 
     /// Returns the free bytes.
     pub fn free(&self) -> u64 {
-        let live = self.inodes.iter().filter(|(id, inode)| inode.opens > 0 || self.name_of(**id).is_some());
+        let named: BTreeSet<&u64> = self.names.values().collect();
+        let live = self.inodes.iter().filter(|(id, inode)| inode.opens > 0 || named.contains(id));
         self.capacity.saturating_sub(self.occupied + BLOCK * live.map(|(_, inode)| inode.blocks).sum::<u64>())
     }
 

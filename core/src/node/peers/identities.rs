@@ -19,7 +19,7 @@ use crate::node::peer_message::{PeerMessage, Stamp};
 use crate::node::replica::Replica;
 use crate::node::{Config, Damage};
 use crate::time::Time;
-use crate::types::{Index, MemberId, Term};
+use crate::types::{Index, Member, MemberId, Term};
 use crate::wal::LogStart;
 
 /// A peer counts as foreign for this many election timeouts after the last evidence.
@@ -222,10 +222,11 @@ impl Identities {
         if replica.is_leader() {
             // A member that has applied an entry of this term has applied any earlier name.
             let is_unnamed = |id| id == replica.id() || self.unnamed.get(&id) == Some(&replica.term);
-            // A member that was added and has never served may never start.
-            let mut started =
-                replica.state.cluster().members().filter(|member| !member.client_urls.is_empty());
-            let is_due = own.is_none() && started.all(|member| is_unnamed(member.id));
+            // A member that was added and has never served may never start, and begins with a snapshot. A founder
+            // has its name from the start, and may still apply the first cluster version, which names the history.
+            let may_name = |member: &&Member| !member.name.is_empty() || !member.client_urls.is_empty();
+            let mut asked = replica.state.cluster().members().filter(may_name);
+            let is_due = own.is_none() && asked.all(|member| is_unnamed(member.id));
             return is_due.then(|| Change::Name(HistoryId::draw(replica.id(), replica.config.boot)));
         }
         own.xor(self.history_of_leader(replica)?).filter(|_| is_published).map(Change::Name)

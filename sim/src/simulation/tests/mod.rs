@@ -3,6 +3,7 @@
 mod damage;
 mod network;
 mod replace;
+mod upgrade;
 mod workloads;
 
 use super::*;

@@ -34,6 +34,7 @@ pub mod disk;
 pub mod fault;
 pub mod history;
 pub mod judge;
+mod kinds;
 pub mod migration;
 pub mod model;
 pub mod nemesis;

@@ -9,7 +9,9 @@
 //! - `transport` connects the processes to the network.
 //! - `stragglers` holds messages across restarts and elections.
 //! - `etcd` makes members simulate etcd.
+//! - `damage_policy` decides which member the cluster can spare.
 
+mod damage_policy;
 mod driver;
 mod etcd;
 mod lifecycle;
@@ -26,6 +28,7 @@ use cairn_core::cluster::Cluster as Membership;
 use cairn_core::rng::Rng;
 use cairn_core::types::MemberId;
 
+pub(crate) use self::damage_policy::DamagePolicy;
 pub(crate) use self::driver::ToClient;
 pub(crate) use self::member::{Damage, Member, Members};
 pub(crate) use self::network::{LinkFault, Network};

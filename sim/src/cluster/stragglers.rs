@@ -16,8 +16,8 @@ use cairn_core::types::MemberId;
 
 use super::Cluster;
 use crate::coverage::Point;
+use crate::kinds;
 use crate::random::{log_uniform, pick};
-use crate::search::kinds;
 use crate::time::{MS, SECOND};
 use crate::world::{Event, World};
 

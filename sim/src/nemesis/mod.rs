@@ -22,9 +22,8 @@ use cairn_core::node::Shortage;
 use cairn_core::rng::Rng;
 use cairn_core::types::MemberId;
 
-pub(crate) use self::damage::DamagePolicy;
 use crate::clients::Requests;
-use crate::cluster::{Cluster, DiskSpeed, LinkFault, Slowdowns};
+use crate::cluster::{Cluster, DamagePolicy, DiskSpeed, LinkFault, Slowdowns};
 use crate::coverage::Activity;
 use crate::disk::Engine;
 use crate::fault::Fault;

@@ -6,9 +6,8 @@ use cairn_core::types::MemberId;
 
 use super::newest_status;
 use crate::clients::Requests;
-use crate::cluster::{Cluster, DiskSpeed, Member};
+use crate::cluster::{Cluster, DamagePolicy, DiskSpeed, Member};
 use crate::coverage::{Activity, Point};
-use crate::nemesis::DamagePolicy;
 use crate::random::pick;
 use crate::time::{MS, SECOND};
 use crate::world::{Event, FaultEvent, World};

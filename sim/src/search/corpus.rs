@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use cairn_core::rng::Rng;
 
-use super::kinds::{FAMILY, KINDS};
 use super::state::{Moment, bits};
+use crate::kinds::{FAMILY, KINDS};
 use crate::options::{Detour, Route};
 
 const FACTS: usize = u128::BITS as usize;

@@ -4,7 +4,6 @@
 //! sequence of routes depends only on the first seed.
 
 mod corpus;
-pub(crate) mod kinds;
 mod state;
 
 use std::fmt;

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use cairn_core::node::{Role, Summary, WORK_KINDS};
 use cairn_core::types::MemberId;
 
-use super::kinds::{self, KINDS};
 use crate::cluster::{Cluster, Member};
 use crate::coverage::Activity;
+use crate::kinds::{self, KINDS};
 use crate::time::SECOND;
 use crate::world::{Event, World};
 

@@ -10,8 +10,8 @@ use cairn_core::node::{Input, Output};
 use cairn_core::types::Term;
 
 /// Each enum has this many numbers. The numbers of the first family stand for facts that become true.
-pub(super) const FAMILY: usize = 128;
-pub(super) const KINDS: usize = 8 * FAMILY;
+pub(crate) const FAMILY: usize = 128;
+pub(crate) const KINDS: usize = 8 * FAMILY;
 
 /// Reads the number that a discriminant hashes.
 struct Variant(u8);

@@ -38,9 +38,8 @@ type Transport = Either<Pool, GoClient>;
 const STREAM_ONE_IN: u64 = 3;
 
 pub(crate) async fn serve() -> Result<(), Box<dyn Error>> {
-    let input = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    input.set_nonblocking(true)?;
-    let mut input = tokio::net::UnixStream::from_std(input)?;
+    let mut input =
+        tokio::net::unix::pipe::Receiver::from_owned_fd(io::stdin().as_fd().try_clone_to_owned()?)?;
     let dialer =
         Dialer::from(Connector::open(&TlsOptions { skip_verification: true, ..TlsOptions::default() })?);
     let (mut buffer, mut transports) = (Vec::with_capacity(1 << 16), BTreeMap::new());

@@ -34,7 +34,6 @@ pub(crate) use self::member::{Damage, Member, Members};
 pub(crate) use self::network::{LinkFault, Network};
 pub(crate) use self::process::Process;
 pub(crate) use self::slowdowns::{DiskSpeed, Slowdowns};
-pub(crate) use self::stragglers::Straggler;
 pub(crate) use self::tripwire::Tripwire;
 use crate::coverage::Activity;
 use crate::world::World;

@@ -19,31 +19,13 @@ use crate::coverage::Point;
 use crate::kinds;
 use crate::random::{log_uniform, pick};
 use crate::time::{MS, SECOND};
-use crate::world::{Event, World};
+use crate::world::{Age, Event, Straggler, World};
 
 /// A link holds this many messages of each kind, so that heartbeats do not displace the rare kinds.
 const HELD_MAX: usize = 4;
 
 /// The held messages, by sender, receiver and kind.
 pub(super) type Stragglers = BTreeMap<(MemberId, MemberId, usize), Vec<Straggler>>;
-
-/// A message on its way.
-#[derive(Debug)]
-pub(crate) struct Straggler {
-    from: MemberId,
-    to: MemberId,
-    message: Bytes,
-    sent: Age,
-    /// The message is held until both counts have reached these.
-    due: Age,
-}
-
-/// The number of starts of a receiver and of elections in the cluster.
-#[derive(Clone, Copy, Debug)]
-struct Age {
-    starts: u64,
-    elections: u64,
-}
 
 impl Cluster {
     fn age(&self, id: MemberId) -> Age {

@@ -9,7 +9,6 @@ use cairn_core::mvcc::StoreView;
 use cairn_core::node::{Input, Job, ReadTask};
 use cairn_core::types::MemberId;
 
-use crate::cluster::Straggler;
 use crate::options::Detour;
 
 /// An entry of the event queue.
@@ -111,4 +110,22 @@ impl From<FaultEvent> for Event {
     fn from(event: FaultEvent) -> Self {
         Self::Fault(event)
     }
+}
+
+/// A message that a link holds across restarts and elections.
+#[derive(Debug)]
+pub(crate) struct Straggler {
+    pub(crate) from: MemberId,
+    pub(crate) to: MemberId,
+    pub(crate) message: Bytes,
+    pub(crate) sent: Age,
+    /// The message is held until both counts have reached these.
+    pub(crate) due: Age,
+}
+
+/// The number of starts of a receiver and of elections in the cluster.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Age {
+    pub(crate) starts: u64,
+    pub(crate) elections: u64,
 }

@@ -26,6 +26,7 @@ use cairn_checkers::lease::Leases;
 use cairn_checkers::page::Kind;
 use cairn_core::api::{AlarmAction, AlarmKind, AlarmMember, Request};
 use cairn_core::command::{Command, Op as CommandOp};
+use cairn_core::error::Error;
 use cairn_core::node::{AuthUpdate, Input, Node, NodeEvent, Output, Progress, Role};
 use cairn_core::types::{Index, MemberId, Term};
 use cairn_core::wal::{Append, EntryKind, LogEntry, LogStart};
@@ -34,7 +35,7 @@ use self::linearizability::Linearizability;
 use self::raft::{LogMirror, RaftChecks};
 use self::state::AppliedStates;
 use crate::history::{Op, Reply};
-use crate::model::Model;
+use crate::model::{Applied, Model};
 use crate::options::Options;
 use crate::rule::Rule;
 use crate::time::SECOND;
@@ -259,7 +260,9 @@ impl Checks {
         let Some(Command { id, op, .. }) = self.model.apply(entry)? else { return Ok(()) };
         let is_internal = id.seq >= INTERNAL_ID;
         self.linearizability.check_committed(id)?;
-        if !self.model.results.get(&id).is_some_and(|applied| applied.is_denied) {
+        // A command that a permission or the CORRUPT alarm refuses leaves its lease alone.
+        let is_refused = |applied: &Applied| applied.is_denied || applied.result == Some(Err(Error::Corrupt));
+        if !self.model.results.get(&id).is_some_and(is_refused) {
             lease::check_committed(
                 &mut self.leases,
                 world.now,

@@ -39,7 +39,7 @@ pub(crate) struct Expected {
     /// At most `losses_max` of these keys may be missing.
     pub(crate) endangered: Keys,
     pub(crate) losses_max: u64,
-    /// The uncertain keys that a tool has named. They may have any value, and count as missing.
+    /// The uncertain keys that a tool has named. With a wrong value, they count as missing.
     pub(crate) doubtful: Keys,
     /// Why keys that the source had synced may be missing.
     pub(crate) excuse: Option<Excuse>,
@@ -74,8 +74,7 @@ impl Source {
 impl Expected {
     /// Checks the bound on the endangered keys. The ledger checks the certain ones.
     pub(crate) fn check_losses(&self, found: &Keys) -> Result<(), String> {
-        let is_lost = |key: &&String| !found.contains(*key) || self.doubtful.contains(*key);
-        let lost = self.endangered.iter().filter(is_lost).count() as u64;
+        let lost = self.endangered.difference(found).count() as u64;
         if lost > self.losses_max {
             return Err(format!("{lost} keys are lost, and the damage explains {}", self.losses_max));
         }

@@ -19,6 +19,8 @@ pub(super) struct Ledger {
     sent: BTreeMap<String, String>,
     /// When each key was first acknowledged or read.
     confirmed: BTreeMap<String, u64>,
+    /// The keys to which a salvage of this cluster may have given a wrong value.
+    doubtful: BTreeSet<String>,
 }
 
 impl Ledger {
@@ -36,9 +38,9 @@ impl Ledger {
         self.sent.keys().filter(|key| text.contains(*key)).cloned().collect()
     }
 
-    /// Accepts any value for these keys from now on.
+    /// Treats these keys as missing, if they have a wrong value.
     pub(super) fn distrust(&mut self, keys: &BTreeSet<String>) {
-        self.sent.iter_mut().filter(|(key, _)| keys.contains(*key)).for_each(|(_, value)| value.clear());
+        self.doubtful.extend(keys.iter().cloned());
     }
 
     fn draft(&mut self, prefix: &str, padding: u64) -> (String, String) {
@@ -108,7 +110,8 @@ impl Run {
         Ok(revision)
     }
 
-    /// Checks that a server has the expected keys, and no wrong value besides the doubtful ones. Returns its revision and its keys.
+    /// Checks that a server has the expected keys, and no wrong value besides the doubtful ones. Returns its revision, and its
+    /// keys with correct values.
     pub(super) async fn read_ledger(
         &self,
         host: usize,
@@ -136,11 +139,14 @@ impl Run {
             self.journal
                 .fail(RULE, format_args!("m{host} lacks {} acknowledged keys, such as {key}", lost.len()));
         }
-        for (key, value) in found.iter().filter(|(key, _)| !doubtful.contains(*key)) {
-            if self.ledger.borrow().sent.get(key).is_none_or(|sent| sent != value && !sent.is_empty()) {
+        let ledger = self.ledger.borrow();
+        found.retain(|key, value| {
+            let is_correct = ledger.sent.get(key) == Some(value);
+            if !is_correct && !doubtful.contains(key) && !ledger.doubtful.contains(key) {
                 self.journal.fail(RULE, format_args!("m{host} has {key} = {value:?}, which nobody wrote"));
             }
-        }
+            is_correct
+        });
         Ok((response.header.revision, found.into_keys().collect()))
     }
 }

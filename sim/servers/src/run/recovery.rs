@@ -115,7 +115,7 @@ impl Run {
         let is_unfit = match way {
             Recovery::Restore => false,
             Recovery::Recover => !survivors.members.iter().all(Remains::is_intact),
-            // A salvage needs no particular block, unless that block has the users.
+            // A salvage needs no particular block, unless it must keep the users.
             Recovery::Salvage if !self.plan.has(Setting::Auth) && first.state.harm <= Harm::Repairable => {
                 !first.has_voted()
             }
@@ -323,7 +323,13 @@ impl Run {
             }
             Recovery::Salvage => {
                 let command = format!("salvage {} {identity}", self.directory_flags("from-", &home));
-                let findings = self.run_tool(host, &command).await?;
+                let findings = match self.run_tool(host, &command).await {
+                    // The operator knows that the cluster has no users.
+                    Err(error) if error.contains("--discard-auth") && !self.plan.has(Setting::Auth) => {
+                        self.run_tool(host, &format!("{command} --discard-auth")).await?
+                    }
+                    findings => findings?,
+                };
                 let is_loss = |line: &&str| line.starts_with("lost:") || line.starts_with("doubtful:");
                 if findings
                     .lines()

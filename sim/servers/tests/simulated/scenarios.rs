@@ -254,7 +254,10 @@ fn a_new_member_joins_the_intact_peer_and_not_the_wiped_one() {
             let server = hosts[wiped].serve(&flags(wiped, 3, "new"));
             sleep(5 * SECOND).await;
             let refused = hosts[2].serve(&flags(2, 3, "existing"));
-            assert!(hosts[2].has_key().await.is_err() && !refused.is_running());
+            assert!(hosts[2].has_key().await.is_err());
+            // The server closes its connections just before it exits.
+            sleep(SECOND).await;
+            assert!(!refused.is_running());
 
             hosts[intact].serve(&flags(intact, 2, "new"));
             sleep(5 * SECOND).await;

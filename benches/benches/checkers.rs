@@ -38,6 +38,7 @@ fn history(operations: u64) -> (Vec<Operation>, Replay) {
                 serializable: false,
                 count_only: false,
                 keys_only: false,
+                arrangement: Default::default(),
             },
             false => Action::Put { key, value: format!("value{number}"), lease: 0, prev_kv: false },
         };

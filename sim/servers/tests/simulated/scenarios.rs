@@ -291,3 +291,27 @@ fn a_member_whose_restore_was_forgotten_gets_the_data() {
         }
     });
 }
+
+#[test]
+fn an_exit_on_a_full_volume_that_copies_on_write_names_the_lack_of_space() {
+    // With the right amount of space, a flush stores its nodes and then cannot overwrite the database's head.
+    let has_failed_in_head = |free_blocks: u64| {
+        simulate(1, async move |[host]| {
+            let (server, log) = host.machine.spawn(host.server("--data-dir=/data"));
+            host.put().await;
+            host.machine.conditions(|conditions| conditions.copies_on_write = true);
+            host.machine.volume(|volume| volume.occupied = volume.free() - 4096 * free_blocks);
+            sleep(12 * SECOND).await;
+            server.kill();
+            let log = Finished::collect(log).await.text;
+            let error = log.lines().find(|line| line.contains(r#""level":"fatal""#));
+            assert!(error.is_none_or(|error| error.contains("o space left")), "{error:?}");
+
+            host.machine.volume(|volume| volume.occupied = 0);
+            host.serve("--data-dir=/data");
+            assert_eq!(host.has_key().await, Ok(true));
+            error.is_some_and(|error| error.contains("while writing its head"))
+        })
+    };
+    assert!((0..16).any(has_failed_in_head));
+}

@@ -8,8 +8,10 @@
 //! After a power loss, the log's end record may be outdated or torn until the next start. Damage to the last batches
 //! then looks like an interrupted write. Each damage is first tried on a copy of the disk, and skipped if it is of that kind.
 
+use std::sync::Arc;
+
 use cairn_core::backend::mem::MemBackend;
-use cairn_core::node::open_log;
+use cairn_core::node::{Recovered, check_continuity, open_log};
 use cairn_core::types::MemberId;
 use cairn_core::wal::END_FILE;
 
@@ -72,24 +74,30 @@ pub(crate) fn inject(world: &mut World, cluster: &mut Cluster, fault: Fault, id:
 fn try_on_copy(member: &Member, fault: Fault, directory: Directory, options: &Options) -> bool {
     let copy = member.disk.duplicate();
     copy.end_process();
-    let is_detectable = || {
+    let reopen = || {
         let generation = copy.start_process();
         copy.clear_faults();
         copy.limit_free_space(None);
         let database = || Store::readable(options.engine, &member.disk, &member.memory);
         let open = || open_log(WalDir::new(copy.clone(), generation), options.wal(), database, true);
         // An injected bug must not influence which damage is allowed.
-        match crate::planted::without(open) {
-            Ok((_, found)) => { member.durable }.check_recovered(member.id, &found, true).is_ok(),
-            Err(_) => options.members == 1,
-        }
+        crate::planted::without(open).map(|(_, found)| found)
     };
     // A full disk keeps a member from replacing a lost record.
     let lacks_record = member.disk.errors().full
         && member.disk.bytes(Directory::Wal, END_FILE).is_some_and(|record| record.is_empty());
     let is_record_exact = !lacks_record && member.disk.power_losses() == member.power_losses_at_start;
-    let is_usable = copy.damage(fault, directory).is_some()
-        && (directory == Directory::Snap || is_record_exact || is_detectable());
+    let is_suitable = || {
+        let Ok(found) = reopen() else { return is_record_exact || options.members == 1 };
+        let is_detectable =
+            is_record_exact || { member.durable }.check_recovered(member.id, &found, true).is_ok();
+        // A log that loses its start needs a repair of the database, which only the production database has.
+        let can_repair = options.engine != Engine::Memory
+            || check_continuity(Arc::new(member.memory.clone()), &Recovered::from(found)).is_ok();
+        is_detectable && can_repair
+    };
+    let is_usable =
+        copy.damage(fault, directory).is_some() && (directory == Directory::Snap || is_suitable());
     if !is_usable {
         member.disk.advance_rng();
     }

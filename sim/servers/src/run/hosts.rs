@@ -424,6 +424,8 @@ impl Run {
 
 /// Returns whether a log line advises more space on the member's own volume.
 fn advises_larger_volume(line: &str) -> bool {
-    line.contains("failed to save incoming") && line.contains("delete the damaged file")
-        || line.contains(r#""advice":"#) && line.contains("the volume must grow")
+    let is_snapshot = line.contains("failed to save incoming");
+    let is_reserve = line.contains(r#""advice":"#) && line.contains("the volume must grow");
+    is_reserve
+        || (is_snapshot && (line.contains("delete the damaged file") || line.contains("enlarge the volume")))
 }

@@ -26,7 +26,7 @@ pub(crate) enum Corruption {
     SwappedTimes,
     /// A write without a response begins later.
     LateCall,
-    /// The client is told that a write has no effect.
+    /// The response says that a write has no effect.
     FalseRefusal,
     /// A transaction takes its branch although it has the opposite comparison.
     WrongBranch,

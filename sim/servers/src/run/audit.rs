@@ -161,7 +161,10 @@ impl Run {
         rest.effects.extend(behind.iter().map(|host| (*host, Effect::Down)));
         let has_failed_voter =
             situation.is_partitioned() || !voters.iter().all(|host| situation.is_sound(*host));
-        if !self.journal.excuses(has_failed_voter && rest.promise().is_none(), Excuse::FullStandIn) {
+        // If all remaining voters have used up their reserves, none is behind the others, and reads must continue.
+        let is_ahead = |host: &usize| rest.is_sound(*host);
+        let needs_stand_in = has_failed_voter && rest.promise().is_none() && voters.iter().any(is_ahead);
+        if !self.journal.excuses(needs_stand_in, Excuse::FullStandIn) {
             let seconds = self.bound() / SECOND;
             self.journal
                 .fail("liveness", format_args!("no service at any member within {seconds} s: {error}"));

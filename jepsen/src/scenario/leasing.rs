@@ -74,6 +74,8 @@ struct Shared {
     numbers: Arc<AtomicU64>,
     /// While this is set, clients only read.
     read_only: Arc<AtomicBool>,
+    /// Makes each client stop after its current operation.
+    is_over: Arc<AtomicBool>,
     /// Keeps a write through etcd's proxy from overlapping with other requests through that proxy.
     etcd_proxy_turns: Arc<tokio::sync::RwLock<()>>,
 }
@@ -120,12 +122,10 @@ impl Leasing {
             history: Arc::default(),
             numbers: Arc::default(),
             read_only: Arc::default(),
+            is_over: Arc::default(),
             etcd_proxy_turns: Arc::default(),
         };
-        let mut clients = JoinSet::new();
-        let outcome = self.faults(binary, &cluster, &shared, &mut clients).await;
-        clients.abort_all();
-        while clients.join_next().await.is_some() {}
+        let outcome = self.faults(binary, &cluster, &shared).await;
         let mut figures = outcome.map_err(|error| control::with_logs(&cluster, error))?;
         let history = std::mem::take(&mut *shared.history.lock().expect("no holder of this lock can panic"));
         let unknown = history.iter().filter(|op| matches!(op.outcome, Known::Unknown { .. })).count();
@@ -147,13 +147,7 @@ impl Leasing {
         Ok(figures)
     }
 
-    async fn faults(
-        &self,
-        binary: &Binary,
-        cluster: &Cluster,
-        shared: &Shared,
-        clients: &mut JoinSet<()>,
-    ) -> Result<Figures> {
+    async fn faults(&self, binary: &Binary, cluster: &Cluster, shared: &Shared) -> Result<Figures> {
         let mut figures = Figures::default();
         let member = cluster.client(0);
         for key in 0..self.keys {
@@ -169,6 +163,7 @@ impl Leasing {
             wait_until_serving(proxy).await?;
         }
         shared.use_only(&[&ours, &theirs]);
+        let mut clients = JoinSet::new();
         for client in 0..self.clients {
             let (scenario, shared) = (self.clone(), shared.clone());
             clients.spawn(async move { scenario.work(&shared, client).await });
@@ -211,6 +206,11 @@ impl Leasing {
         // No other proxy is left to own the keys.
         self.wait_until_owned(shared, &ours, &member).await?;
         shared.progress(self.operations / 10, "the first proxy owns all keys").await?;
+        // An aborted write would be missing from the history, although a read may have returned its value.
+        shared.is_over.store(true, Relaxed);
+        while let Some(ended) = clients.join_next().await {
+            ended.map_err(|error| Error::new(format!("a client has failed: {error}")))?;
+        }
         if binary.cairn {
             let page = http::get_async(&format!("{}/proxy/metrics", ours.url), REQUEST_TIMEOUT).await?;
             let hits = page.lines().find_map(|line| line.strip_prefix("etcd_grpc_proxy_cache_hits_total "));
@@ -246,7 +246,7 @@ impl Leasing {
 
     async fn work(&self, shared: &Shared, client: u32) {
         let mut rng = Rng::new(self.seed ^ (u64::from(client) << 32));
-        loop {
+        while !shared.is_over.load(Relaxed) {
             let proxy = {
                 let proxies = shared.proxies.read().expect("no holder of this lock can panic");
                 proxies[rng.below(proxies.len() as u64) as usize].clone()

@@ -268,7 +268,7 @@ pub const LOST_LOG_ADVICE: &str = "if other voting members are intact, remove th
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WalError {
     /// A disk operation failed.
-    #[error("write-ahead log: cannot {op} {file}: {text}; check the disk and its free space, then restart")]
+    #[error("write-ahead log: cannot {op} {file}: {text}; {}", io_advice(.kind))]
     Io {
         /// The file, or `.` for the directory.
         file: String,
@@ -330,6 +330,15 @@ pub enum WalError {
         /// The earlier failure.
         cause: String,
     },
+}
+
+fn io_advice(kind: &io::ErrorKind) -> String {
+    match kind {
+        io::ErrorKind::NotFound => format!(
+            "a file of the log was deleted, so restart the member; if it does not start: {LOST_LOG_ADVICE}"
+        ),
+        _ => "check the disk and its free space, then restart".to_owned(),
+    }
 }
 
 fn entry_text(entry: &Option<EntryId>) -> String {

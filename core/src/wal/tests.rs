@@ -230,6 +230,16 @@ fn release_after_a_replaced_tail_keeps_the_right_start() {
 }
 
 #[test]
+fn the_error_for_a_deleted_segment_does_not_blame_the_free_space() {
+    let disk = MemDisk::new();
+    let appends = [entries(1, 1..=3, 2000), entries(1, 4..=6, 2000), entries(1, 7..=9, 2000)];
+    let mut wal = write(&disk, options(6144), &appends);
+    disk.remove(&segment_names(&disk).unwrap()[0]).unwrap();
+    let message = wal.release(Index(6)).unwrap_err().to_string();
+    assert!(message.contains(LOST_LOG_ADVICE) && !message.contains("free space"), "{message}");
+}
+
+#[test]
 fn a_failed_sync_poisons_the_log_and_is_not_trusted_after_a_restart() {
     let disk = MemDisk::new();
     let appends = [entries(1, 1..=3, 10), entries(1, 4..=4, 2000)];

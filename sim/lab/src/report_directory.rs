@@ -25,7 +25,10 @@ pub(crate) fn prepare(directory: &Path) -> Result<Vec<PathBuf>, Error> {
     }
     let directory = directory.canonicalize().map_err(Error::at(directory))?;
     let paths: Vec<PathBuf> = names().iter().map(|name| directory.join(name)).collect();
-    // The script stays, so that the directory is still recognised after an interrupted run.
+    // The script's header stays, so that the directory is still recognised after an interrupted run.
+    if !script.is_empty() {
+        fs::write(directory.join(SCRIPT), SCRIPT_HEADER).map_err(Error::at(&directory))?;
+    }
     for path in paths.iter().filter(|path| path.exists() && !path.ends_with(SCRIPT)) {
         fs::remove_file(path).map_err(Error::at(path))?;
     }

@@ -10,7 +10,7 @@ mod operator;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 
-use cairn_machine::world;
+use cairn_machine::{Exit, world};
 use cairn_sim::time::{MS, SECOND};
 use futures::future::{Either, select};
 
@@ -63,7 +63,7 @@ impl<'a> Run<'a> {
             let now = self.journal.now();
             self.journal.with(|state| state.record.ended_at = now);
             self.hosts.stop_copies();
-            if let Some(failure) = self.unfit_program() {
+            if let Some(failure) = self.unfit_program().filter(|_| faults.is_empty()) {
                 self.journal.fail(failure);
             }
             if let Err(failure) = self.inspect().await {
@@ -127,8 +127,9 @@ impl<'a> Run<'a> {
     fn unfit_program(&self) -> Option<Failure> {
         let run_for = self.lab.options.run_for;
         self.journal.with(|state| match &state.record.failure {
-            _ if !state.record.faults.is_empty() => None,
-            Some(Failure::Exited { copy, exit }) if self.hosts.has_refused_udp(*copy) => {
+            Some(Failure::Exited { copy, exit: exit @ Exit::Code(_) })
+                if self.hosts.has_refused_udp(*copy) =>
+            {
                 Some(Failure::NeedsUdp { copy: *copy, exit: exit.clone() })
             }
             Some(_) => None,

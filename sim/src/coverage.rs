@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use crate::fault::Fault;
+use crate::judge::Excuse;
 
 /// An effect of a fault, or of the background unreliability of the network and the disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -178,6 +179,7 @@ pub struct Coverage {
     points: BTreeMap<Point, u64>,
     cells: BTreeMap<(Fault, Activity), u64>,
     injected: BTreeMap<Fault, u64>,
+    excuses: BTreeMap<Excuse, u64>,
 }
 
 impl Coverage {
@@ -191,6 +193,11 @@ impl Coverage {
         if times > 0 {
             *self.points.entry(point).or_default() += times;
         }
+    }
+
+    /// Counts a case in which the run demands less.
+    pub fn excuse(&mut self, excuse: Excuse) {
+        *self.excuses.entry(excuse).or_default() += 1;
     }
 
     /// Counts a fault, and each activity of the member that it hit.
@@ -212,6 +219,9 @@ impl Coverage {
         for (fault, times) in &other.injected {
             *self.injected.entry(*fault).or_default() += times;
         }
+        for (excuse, times) in &other.excuses {
+            *self.excuses.entry(*excuse).or_default() += times;
+        }
     }
 
     /// Returns the counters as one line, for [`Coverage::decode`].
@@ -225,6 +235,9 @@ impl Coverage {
             for activity in Activity::ALL {
                 let _ = write!(text, "{} ", self.cells.get(&(fault, activity)).copied().unwrap_or(0));
             }
+        }
+        for excuse in Excuse::ALL {
+            let _ = write!(text, "{} ", self.excuses.get(excuse).copied().unwrap_or(0));
         }
         text
     }
@@ -249,6 +262,8 @@ impl Coverage {
                 }
             }
         }
+        let excuses = Excuse::ALL.iter().map(|excuse| (*excuse, next()));
+        coverage.excuses.extend(excuses.filter(|(_, times)| *times > 0));
         coverage
     }
 
@@ -270,7 +285,7 @@ impl Coverage {
         gaps
     }
 
-    /// Returns a table with one row per fault and one column per activity.
+    /// Returns a table with one row per fault and one column per activity, and the excuses that were used.
     pub fn table(&self) -> String {
         let mut text = String::from("coverage points:");
         for (at, point) in Point::ALL.into_iter().enumerate() {
@@ -297,6 +312,10 @@ impl Coverage {
                 let _ = write!(text, "{:>6}", self.cells.get(&(fault, activity)).copied().unwrap_or(0));
             }
         }
+        text.push_str("\n\nexcuses (see `cargo servers excuses`):");
+        for (excuse, times) in &self.excuses {
+            let _ = write!(text, "\n  {:<20}{times:>8}", format!("{excuse:?}"));
+        }
         text
     }
 }
@@ -315,11 +334,13 @@ mod tests {
         coverage.add(Point::DiskFull, 3);
         coverage.count_fault(Fault::Crash, &[Activity::Leading, Activity::Appending]);
         coverage.count_fault(Fault::Crash, &[]);
+        coverage.excuse(Excuse::EndRecord);
         let mut read = Coverage::decode(&coverage.encode());
         assert_eq!(read, coverage);
         read.merge(&coverage);
         assert_eq!(read.points[&Point::DiskFull], 6);
         assert_eq!(read.injected[&Fault::Crash], 4);
+        assert_eq!(read.excuses[&Excuse::EndRecord], 2);
         let gaps = read.gaps();
         assert!(!gaps.contains(&"DiskFull".to_owned()) && gaps.contains(&"NameLost".to_owned()));
         assert!(!gaps.contains(&"Crash while Leading".to_owned()));

@@ -32,13 +32,22 @@ fn kind<T>(family: usize, value: &T) -> usize {
     family * FAMILY + variant.finish() as usize % FAMILY
 }
 
-/// Returns a number below 64. A message starts with its format, its stamp in format 2, and its variant. The first
-/// variant continues with Raft's type, which bincode has doubled.
-pub(crate) fn of_message(message: &[u8]) -> usize {
-    let Some((&format, rest)) = message.split_first() else { return 0 };
+/// Returns a message from its variant on. A message starts with its format, and in format 2 with its stamp.
+fn body(message: &[u8]) -> &[u8] {
+    let Some((&format, rest)) = message.split_first() else { return message };
     let stamp =
         (format == 2).then(|| decode::from_slice::<(Identity, Tip, Term)>(rest).expect("the stamp is valid"));
-    usize::from(match rest[stamp.map_or(0, |(_, bytes)| bytes)..] {
+    &rest[stamp.map_or(0, |(_, bytes)| bytes)..]
+}
+
+/// Returns whether a message is one of Raft's, which have the first variant.
+pub(crate) fn is_raft(message: &[u8]) -> bool {
+    body(message).first() == Some(&0)
+}
+
+/// Returns a number below 64. The first variant continues with Raft's type, which bincode has doubled.
+pub(crate) fn of_message(message: &[u8]) -> usize {
+    usize::from(match *body(message) {
         [0, raft, ..] => 63 - raft / 2 % 64,
         [variant, ..] => variant % 64,
         _ => 0,

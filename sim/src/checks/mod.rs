@@ -14,12 +14,13 @@ mod linearizability;
 pub mod raft;
 pub(crate) mod repair;
 mod snapshot;
+mod space;
 pub(crate) mod stall;
 pub(crate) mod state;
 pub(crate) mod stopped;
 mod v2;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use cairn_checkers::Violation;
 use cairn_checkers::lease::Leases;
@@ -33,8 +34,11 @@ use cairn_core::wal::{Append, EntryKind, LogEntry, LogStart};
 
 use self::linearizability::Linearizability;
 use self::raft::{LogMirror, RaftChecks};
+use self::space::{Contacts, Space};
 use self::state::AppliedStates;
 use crate::history::{Op, Reply};
+use crate::judge::Excuse;
+use crate::kinds;
 use crate::model::{Applied, Model};
 use crate::options::Options;
 use crate::rule::Rule;
@@ -68,6 +72,7 @@ pub(crate) struct ObservedProcess {
     compared_at: Option<Index>,
     /// The lease of each pending renewal that reached the node in time, by request ID.
     pub(crate) timely_renewals: BTreeMap<u64, i64>,
+    contacts: Contacts,
 }
 
 impl ObservedProcess {
@@ -106,10 +111,7 @@ pub struct Checks {
     pub(crate) leases: Leases,
     linearizability: Linearizability,
     applied_states: AppliedStates,
-    /// The members whose disk has ever been reported as full.
-    full_disks: BTreeSet<MemberId>,
-    /// The most voters that each member has missed as a leader, since just before the first full disk.
-    silent_voters: BTreeMap<MemberId, usize>,
+    pub(crate) space: Space,
     /// The log index of the last membership change, or 0.
     pub(crate) membership_index: Index,
 }
@@ -127,8 +129,7 @@ impl Checks {
             leases: Leases::new(options.drift),
             linearizability: Linearizability::default(),
             applied_states: AppliedStates::default(),
-            full_disks: BTreeSet::new(),
-            silent_voters: BTreeMap::new(),
+            space: Space::default(),
             membership_index: Index::ZERO,
         }
     }
@@ -138,18 +139,14 @@ impl Checks {
         self.linearizability.checked
     }
 
-    pub(crate) fn note_silent_voters(&mut self, leader: MemberId, count: usize) {
-        let most = self.silent_voters.entry(leader).or_default();
-        *most = if self.full_disks.is_empty() { count } else { count.max(*most) };
-    }
-
-    pub(crate) fn note_full_disk(&mut self, id: MemberId) {
-        self.full_disks.insert(id);
-    }
-
     /// Observes an input just before the node handles it.
     pub(crate) fn note_input(&self, now: u64, observed: &mut ObservedProcess, input: &Input) {
         observed.snapshots.count += usize::from(matches!(input, Input::SnapshotReceived { .. }));
+        if let Input::Peer { from, message } = input
+            && kinds::is_raft(message)
+        {
+            observed.contacts.note_message(*from);
+        }
         if let Input::Request { id, request: Request::LeaseKeepAlive { id: lease }, .. } = *input
             && self.leases.is_guaranteed(now, lease)
         {
@@ -169,6 +166,11 @@ impl Checks {
     ) -> Result<(), Violation> {
         if !is_fatal(outputs) {
             let progress = node.progress();
+            // The node counts ticks of a clock that may drift, so half of its timeout must suffice. After a step of
+            // that clock, any voter may seem silent.
+            let may_step = self.leases.stepped > 0 && world.faults_enabled;
+            let silence = if may_step { 0 } else { world.options.election_timeout() / 2 };
+            self.space.observe(world.now, silence, node, &mut observed.contacts);
             for output in outputs {
                 self.check_output(world.now, id, &progress, observed, output)?;
             }
@@ -272,10 +274,16 @@ impl Checks {
             )?;
         }
         match op {
-            CommandOp::Alarm { action: AlarmAction::Activate, alarm: AlarmKind::NoSpace, .. }
+            CommandOp::Alarm { action: AlarmAction::Activate, alarm: AlarmKind::NoSpace, member_id }
                 if is_internal =>
             {
-                self.check_full_disks(&world.options, id.origin)?
+                if member_id == AlarmMember::FULL_DISKS.member_id {
+                    self.space.check_alarm(id.origin, &mut world.coverage)?;
+                } else if world.options.has_small_quota() {
+                    world.coverage.excuse(Excuse::AlarmOfQuota);
+                } else {
+                    return Rule::FullDisk.fail(format!("{member_id:x} raises NOSPACE far below its quota"));
+                }
             }
             CommandOp::Alarm { action: AlarmAction::Deactivate, member_id, alarm }
                 if is_internal
@@ -293,21 +301,6 @@ impl Checks {
         world.trace.step(Tag::Commit, &[entry.index.0, entry.term.0]);
         world.log(|| format!("{:16} committed {}.{} {id:?} {op:?}", "", entry.term, entry.index));
         Ok(())
-    }
-
-    /// Checks that full disks raise the NOSPACE alarm only if no quorum responds and has space. The check is skipped if
-    /// the quota may have raised the alarm, and after a membership change, because the voters at that time
-    /// are not known here.
-    fn check_full_disks(&self, options: &Options, leader: MemberId) -> Result<(), Violation> {
-        let (full, members) = (self.full_disks.len(), options.members);
-        let silent = self.silent_voters.get(&leader).copied().unwrap_or(0);
-        if options.has_small_quota()
-            || self.membership_index > Index::ZERO
-            || full > 0 && members.saturating_sub(full + silent) <= members / 2
-        {
-            return Ok(());
-        }
-        Rule::FullDisk.fail(format!("{full} of {members} members made the whole cluster read-only"))
     }
 
     /// Checks a reply from the process that `observed` describes.

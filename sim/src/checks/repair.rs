@@ -2,6 +2,7 @@
 //! state that it has shown to clients.
 
 use cairn_checkers::Violation;
+use cairn_core::api::{Response, ResponseBody};
 use cairn_core::node::{Node, Output, Recovered, Role};
 use cairn_core::types::{Index, MemberId};
 use cairn_core::wal::{HardState, LogStart};
@@ -40,8 +41,9 @@ impl BeforeRepair {
         for output in outputs {
             match output {
                 // A member without peers reports its alarm, which is not part of any state.
+                Output::Reply { result: Ok(Response { body: ResponseBody::Alarm { .. }, .. }), .. } => {}
                 Output::Reply { result: Ok(_), .. } | Output::Watch { .. }
-                    if progress.applied < self.applied && node.status().alarms.is_empty() =>
+                    if progress.applied < self.applied =>
                 {
                     return fail("serves");
                 }

@@ -4,7 +4,7 @@
 use cairn_core::api::{ResponseBody, WatchBatch};
 use cairn_core::error::Error;
 use cairn_core::mvcc::Compaction;
-use cairn_core::node::{Input, Job, NodeEvent, Output, ReadTask};
+use cairn_core::node::{Input, Job, NodeEvent, Output, ReadTask, Role};
 use cairn_core::types::MemberId;
 use cairn_core::work;
 
@@ -248,6 +248,13 @@ impl Cluster {
             NodeEvent::SnapshotInstalled { .. } => {
                 world.stats.snapshots += 1;
                 world.coverage.hit(Point::SnapshotInstalled);
+                if self
+                    .members
+                    .process(id)
+                    .is_some_and(|process| process.node.progress().role == Role::Learner)
+                {
+                    self.note_activity(world, id, Activity::Learning);
+                }
             }
             NodeEvent::LeaseExpired { .. } => {
                 world.stats.expired_leases += 1;
@@ -316,10 +323,11 @@ impl Cluster {
         boot: u64,
         task: &ReadTask,
     ) -> Option<Reply> {
+        let is_damaged = self.members.get(&id)?.damage.is_some();
         let process = self.members.process_of_boot(id, boot)?;
         process.calls.background_reads -= 1;
         match task.run() {
-            Err(_) if process.node.is_read_only() => Some(Err(Error::Corrupt)),
+            Err(_) if is_damaged && process.node.is_read_only() => Some(Err(Error::Corrupt)),
             result => result.map_err(|fatal| self.exit(world, id, &fatal)).ok(),
         }
     }

@@ -27,6 +27,7 @@ use crate::checks::repair::BeforeRepair;
 use crate::checks::{ObservedProcess, state};
 use crate::coverage::Point;
 use crate::disk::{Directory, Engine, SimDisk, Store, WalDir};
+use crate::judge::Excuse;
 use crate::model::Model;
 use crate::rule::Rule;
 use crate::time::{MS, SECOND};
@@ -95,7 +96,6 @@ impl Cluster {
             is_suspect: false,
             identity: Identity::default(),
             applied_max: Index::ZERO,
-            power_losses_at_start: 0,
             old_image: None,
         };
         self.members.insert(id, member);
@@ -155,7 +155,7 @@ impl Cluster {
             world.fail(violation);
             return Ok(());
         }
-        member.power_losses_at_start = disk.power_losses();
+        disk.note_log_opened();
         let metadata = found.metadata;
         let promised = found.promised;
         let is_torn = matches!(found.tail, TailReport::Torn { .. });
@@ -191,16 +191,20 @@ impl Cluster {
             .trace
             .record(|recorded| recorded.mark(now, id.0, Kind::Up, boot, format!("follower, boot {boot}")));
 
+        let is_damaged = member.damage.is_some();
         let start = || -> Result<_, Fatal> {
             let flushed = mvcc::Store::open(store.backend())?;
             let node = Node::start(config, recovered, store.backend(), clock.local(now))?;
             let checked = match state::check_flushed(model, id, &flushed.view(), node.progress().applied) {
-                Err(_) if node.is_read_only() => Ok(()),
+                Err(_) if is_damaged && node.is_read_only() => Ok(()),
                 checked => checked?,
             };
             Ok((node, checked))
         };
         let (node, checked) = start().inspect_err(|_| member.is_suspect |= store.is_damaged())?;
+        if node.is_read_only() && !is_damaged {
+            world.fail(Rule::Repair.violated(format!("{id:x} serves only reads, without any damage")));
+        }
         let status = node.status();
         if node.is_repairing() {
             // The node has no Raft log yet. The recovered log starts after the last damaged entry that is
@@ -397,7 +401,9 @@ fn check_exit(world: &mut World, member: &mut Member, error: &Fatal) {
     let has_lost_database =
         member.damage.is_some_and(|damage| damage.directory == Directory::Snap && !damage.leaves_no_log);
     let is_repairable = has_lost_database && !member.is_in_transition;
-    if !is_disk_full && !injected.io && !is_repairable {
+    if is_disk_full || injected.io {
+        world.coverage.excuse(Excuse::FailedOperation);
+    } else if !is_repairable {
         world.coverage.hit(Point::DamageFound);
         member.give_up(world, message);
     }

@@ -12,6 +12,7 @@ use cairn_core::types::{Index, MemberId};
 use super::process::Process;
 use crate::checks::durability::DurableState;
 use crate::disk::{Directory, SimDisk};
+use crate::judge::Excuse;
 use crate::random::pick;
 use crate::rule::Rule;
 use crate::world::World;
@@ -58,8 +59,6 @@ pub(crate) struct Member {
     pub(crate) identity: Identity,
     /// The highest index that any process of the member has applied.
     pub(crate) applied_max: Index,
-    /// The number of power losses before the log was last opened.
-    pub(crate) power_losses_at_start: u64,
     /// The time of an earlier start and a copy of the disk at that time, for a rollback.
     pub(crate) old_image: Option<(u64, SimDisk)>,
 }
@@ -86,7 +85,11 @@ impl Member {
     /// Leaves the member to the operator, who replaces it. That is a violation unless the injected damage explains it.
     pub(crate) fn give_up(&mut self, world: &mut World, reason: &str) {
         self.broken = true;
-        if world.options.members > 1 && !self.may_need_replacement() {
+        if world.options.members == 1 {
+            world.coverage.excuse(Excuse::DamagedAlone);
+        } else if self.may_need_replacement() {
+            world.coverage.excuse(Excuse::BeyondRepair);
+        } else {
             world.fail(
                 Rule::Repair.violated(format!("{:x} does not repair {:?}: {reason}", self.id, self.damage)),
             );

@@ -72,9 +72,11 @@ impl SimDisk {
         true
     }
 
-    /// Makes all sectors readable again.
-    pub(crate) fn remap_sectors(&self) {
-        self.state().files.values_mut().for_each(|file| file.make_readable());
+    /// Makes all sectors readable again, and exposes the end record to power losses again.
+    pub(crate) fn end_damage(&self) {
+        let mut state = self.state();
+        state.files.values_mut().for_each(|file| file.make_readable());
+        state.keeps_end_record = false;
     }
 
     /// Deletes all files.

@@ -15,6 +15,7 @@ use cairn_core::rng::Rng;
 use cairn_core::wal::END_FILE;
 
 use super::bytes::FileBytes;
+use super::end_record::{Batch, Record};
 use crate::coverage::{Coverage, Point};
 
 /// A subdirectory of the data directory.
@@ -53,6 +54,11 @@ pub(super) struct State {
     power_losses: u64,
     /// Whether the log is damaged, so that a power loss must not take the end record as well.
     pub(super) keeps_end_record: bool,
+    pub(super) record: Record,
+    /// The log's last synced batch, that batch at the last sync of the end record, and the writes since the last sync.
+    pub(super) last_batch: Batch,
+    pub(super) recorded_batch: Batch,
+    unsynced: Option<Batch>,
     pub(super) rng: Rng,
     /// The number of modifications that succeed before the process dies, or `None` for no limit.
     changes_left: Option<u64>,
@@ -108,6 +114,12 @@ impl State {
 
     pub(super) fn list(&self, directory: Directory) -> Vec<String> {
         self.directories[directory as usize].now.keys().cloned().collect()
+    }
+
+    /// Returns a file's name, if it is a segment of the log.
+    fn segment(&self, id: u64) -> Option<String> {
+        let mut names = self.directories[Directory::Wal as usize].now.iter();
+        names.find(|(name, file)| **file == id && name.ends_with(".wal")).map(|(name, _)| name.clone())
     }
 
     fn file(&mut self, id: u64) -> &mut FileBytes {
@@ -181,6 +193,10 @@ impl SimDisk {
             garble: None,
             power_losses: 0,
             keeps_end_record: false,
+            record: Record::Exact,
+            last_batch: Batch::default(),
+            recorded_batch: Batch::default(),
+            unsynced: None,
             errors: Errors::default(),
             coverage: Coverage::default(),
         })))
@@ -210,6 +226,7 @@ impl SimDisk {
         state.changes_left = None;
         state.reads_to_misdirect = 0;
         state.syncs_to_fail = 0;
+        state.unsynced = None;
         let State { directories, files, .. } = &mut *state;
         let named = |id: &u64| {
             directories.iter().any(|names| {
@@ -235,10 +252,12 @@ impl SimDisk {
     pub fn power_off(&self) {
         let mut state = self.state();
         state.power_losses += 1;
-        let record = state.id(Directory::Wal, END_FILE).ok().filter(|_| state.keeps_end_record);
-        if let Some(record) = record.and_then(|id| state.files.get_mut(&id)) {
+        let record_id = state.id(Directory::Wal, END_FILE).ok();
+        let kept = record_id.filter(|_| state.keeps_end_record);
+        if let Some(record) = kept.and_then(|id| state.files.get_mut(&id)) {
             record.persist();
         }
+        let (written, mut is_garbled) = (state.record_bytes(), false);
         let State { directories, files, rng, garble, coverage, .. } = &mut *state;
         for names in &mut *directories {
             let mut durable = std::mem::take(&mut names.durable);
@@ -254,11 +273,14 @@ impl SimDisk {
         }
         let live: BTreeSet<u64> = directories.iter().flat_map(|names| names.now.values().copied()).collect();
         files.retain(|id, _| live.contains(id));
-        for file in files.values_mut() {
+        for (id, file) in files {
             let (lost, garbled) = file.power_off(rng, *garble);
             coverage.add(Point::WriteNotSynced, lost);
             coverage.add(Point::SectorGarbled, garbled);
+            is_garbled |= garbled > 0 && Some(*id) == record_id;
         }
+        let record = Record::after_power_loss(written, state.record_bytes().filter(|_| !is_garbled));
+        state.record = state.record.max(record);
     }
 
     /// Returns the number of power losses so far.
@@ -434,6 +456,10 @@ impl Handle {
         let allowed = state.change(self.generation);
         // The write during which the process dies still reaches the page cache.
         state.file(self.id).write(offset, data);
+        if let Some(segment) = state.segment(self.id) {
+            let batch = state.unsynced.get_or_insert(Batch { segment, bytes: offset..offset });
+            batch.bytes.end = batch.bytes.end.max(offset + data.len() as u64);
+        }
         allowed
     }
 
@@ -457,6 +483,13 @@ impl Handle {
             return Err(io::Error::other("input/output error: the sync failed"));
         }
         state.file(self.id).sync();
+        if state.id(Directory::Wal, END_FILE).is_ok_and(|id| id == self.id) {
+            state.recorded_batch = state.last_batch.clone();
+        } else if state.segment(self.id).is_some()
+            && let Some(batch) = state.unsynced.take()
+        {
+            state.last_batch = batch;
+        }
         Ok(())
     }
 }

@@ -7,7 +7,9 @@ mod blocks;
 mod bytes;
 mod damage;
 mod device;
+mod end_record;
 mod files;
+mod last_batch;
 mod store;
 
 use std::io::ErrorKind;

@@ -1,7 +1,9 @@
 //! Computes what `docs/guarantees.md` promises, from the faults and the operator's actions alone.
 
+mod excuses;
 mod leases;
 
+pub use self::excuses::{Excuse, Row};
 pub use self::leases::{AbandonedLeases, GRACE};
 use crate::time::SECOND;
 

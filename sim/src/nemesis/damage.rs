@@ -6,20 +6,16 @@
 //! A single-member cluster has no other copy, and must never return a wrong result.
 //!
 //! After a power loss, the log's end record may be outdated or torn until the next start. Damage to the last batches
-//! then looks like an interrupted write. Each damage is first tried on a copy of the disk, and skipped if it is of that kind.
-
-use std::sync::Arc;
+//! then looks like an interrupted write. Each damage is first tried on a copy of the disk, and skipped if it changes them.
 
 use cairn_core::backend::mem::MemBackend;
-use cairn_core::node::{Recovered, check_continuity, open_log};
 use cairn_core::types::MemberId;
-use cairn_core::wal::END_FILE;
 
 use crate::cluster::{Cluster, Damage, Member};
 use crate::coverage::Point;
-use crate::disk::{Directory, Engine, Store, WalDir};
+use crate::disk::{Directory, Engine};
 use crate::fault::Fault;
-use crate::options::Options;
+use crate::judge::Excuse;
 use crate::world::World;
 
 /// The number of attempts to find damage that a member can detect.
@@ -29,7 +25,7 @@ const TRIALS: usize = 4;
 /// damaged.
 pub(crate) fn inject(world: &mut World, cluster: &mut Cluster, fault: Fault, id: MemberId) -> bool {
     let has_database = world.options.engine != Engine::Memory;
-    let directory = if has_database && (world.fault_rng.chance(1, 2) || fault == Fault::Rollback) {
+    let directory = if has_database && (world.fault_rng.chance(1, 3) || fault == Fault::Rollback) {
         Directory::Snap
     } else {
         Directory::Wal
@@ -51,7 +47,7 @@ pub(crate) fn inject(world: &mut World, cluster: &mut Cluster, fault: Fault, id:
             }
             _ => None,
         },
-        _ if (0..TRIALS).any(|_| try_on_copy(member, fault, directory, &world.options)) => {
+        _ if (0..TRIALS).any(|_| try_on_copy(world, member, fault, directory)) => {
             member.disk.damage(fault, directory)
         }
         _ => None,
@@ -69,35 +65,16 @@ pub(crate) fn inject(world: &mut World, cluster: &mut Cluster, fault: Fault, id:
 }
 
 /// Damages a copy of the member's disk, which makes the same random choices as the original would. Returns
-/// whether a restart can detect the damage. If it cannot, advances the original's generator for the next
+/// whether the guarantees cover the damage. If they do not, advances the original's generator for the next
 /// attempt.
-fn try_on_copy(member: &Member, fault: Fault, directory: Directory, options: &Options) -> bool {
+fn try_on_copy(world: &mut World, member: &Member, fault: Fault, directory: Directory) -> bool {
     let copy = member.disk.duplicate();
-    copy.end_process();
-    let reopen = || {
-        let generation = copy.start_process();
-        copy.clear_faults();
-        copy.limit_free_space(None);
-        let database = || Store::readable(options.engine, &member.disk, &member.memory);
-        let open = || open_log(WalDir::new(copy.clone(), generation), options.wal(), database, true);
-        // An injected bug must not influence which damage is allowed.
-        crate::planted::without(open).map(|(_, found)| found)
-    };
-    // A full disk keeps a member from replacing a lost record.
-    let lacks_record = member.disk.errors().full
-        && member.disk.bytes(Directory::Wal, END_FILE).is_some_and(|record| record.is_empty());
-    let is_record_exact = !lacks_record && member.disk.power_losses() == member.power_losses_at_start;
-    let is_suitable = || {
-        let Ok(found) = reopen() else { return is_record_exact || options.members == 1 };
-        let is_detectable =
-            is_record_exact || { member.durable }.check_recovered(member.id, &found, true).is_ok();
-        // A log that loses its start needs a repair of the database, which only the production database has.
-        let can_repair = options.engine != Engine::Memory
-            || check_continuity(Arc::new(member.memory.clone()), &Recovered::from(found)).is_ok();
-        is_detectable && can_repair
-    };
-    let is_usable =
-        copy.damage(fault, directory).is_some() && (directory == Directory::Snap || is_suitable());
+    let is_damaged = copy.damage(fault, directory).is_some();
+    let is_excluded = is_damaged && member.disk.loses_batch_and_record(&copy);
+    if is_excluded {
+        world.coverage.excuse(Excuse::EndRecord);
+    }
+    let is_usable = is_damaged && !is_excluded;
     if !is_usable {
         member.disk.advance_rng();
     }

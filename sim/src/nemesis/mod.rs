@@ -27,6 +27,7 @@ use crate::cluster::{Cluster, DamagePolicy, DiskSpeed, LinkFault, Slowdowns};
 use crate::coverage::Activity;
 use crate::disk::Engine;
 use crate::fault::Fault;
+use crate::judge::Excuse;
 use crate::model::Model;
 use crate::time::{MS, SECOND};
 use crate::world::{Event, FaultEvent, Tag, World};
@@ -158,10 +159,11 @@ fn inject_targeted(targets: &mut Targets<'_>, number: u64, member: MemberId) {
 /// now.
 fn start_fault(targets: &mut Targets<'_>, number: u64, fault: Fault, member: MemberId) {
     let Targets { world, cluster, damage_policy, .. } = targets;
-    if !world.options.selection.includes_fault(number)
-        || fault.damages() && !damage_policy.allows(world, &cluster.members, member)
-    {
+    if !world.options.selection.includes_fault(number) {
         return;
+    }
+    if fault.damages() && !damage_policy.allows(world, &cluster.members, member) {
+        return world.coverage.excuse(Excuse::SecondDamage);
     }
     let duration_max = world.options.outage * if world.fault_rng.chance(1, 6) { 4 } else { 1 };
     let duration = 10 * MS + world.fault_rng.below(duration_max);

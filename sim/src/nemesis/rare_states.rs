@@ -6,6 +6,7 @@ use cairn_core::types::MemberId;
 
 use super::{Targets, late_proposals, links, move_leader};
 use crate::coverage::Activity;
+use crate::judge::Excuse;
 use crate::operator;
 use crate::random::pick;
 use crate::time::{MS, SECOND};
@@ -56,7 +57,7 @@ pub(super) fn provoke_once(targets: &mut Targets<'_>, number: u64, member: Membe
         return world.trace.record(|recorded| recorded.fault_numbers.push(number));
     }
     if world.options.damage && !damage_policy.allows(world, &cluster.members, member) {
-        return;
+        return world.coverage.excuse(Excuse::SecondDamage);
     }
     world.trace.record(|recorded| recorded.fault_numbers.push(number));
     match activity {
@@ -68,6 +69,10 @@ pub(super) fn provoke_once(targets: &mut Targets<'_>, number: u64, member: Membe
         }
         Activity::ExpiringLease => {
             requests.send_as_operator(world, cluster, member, Request::LeaseGrant { id: 0, ttl: 1 });
+        }
+        Activity::Learning if cluster.members.current().count() <= world.options.members => {
+            let request = operator::add_request(4, world.next_id(), true);
+            operator::membership::request_change(world, cluster, requests, request);
         }
         Activity::ChangingMembership | Activity::Learning => {
             operator::change_once(world, cluster, requests, *damage_policy);

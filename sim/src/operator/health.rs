@@ -1,4 +1,7 @@
 //! Decides whether a damaged member has recovered, needs more time, or must be replaced.
+//!
+//! The operator asks the product, as with `cairnctl verify`. No answer can excuse a failure: a recovered member gets all checks
+//! again, a broken one needs a fault that explains it, and the recovery phase bounds the time of all other answers.
 
 use cairn_core::node::{Damage, open_log};
 
@@ -33,7 +36,7 @@ pub(super) fn inspect_damaged_members(world: &mut World, cluster: &mut Cluster) 
         match diagnose(member, &world.options) {
             Health::Recovered => {
                 // An unreadable sector in a spare file would otherwise damage the member again, beside another member.
-                member.disk.remap_sectors();
+                member.disk.end_damage();
                 member.damage = None;
             }
             Health::Repairing => {}

@@ -126,7 +126,7 @@ fn remove_leader_of_two(
 }
 
 /// Sends a membership change to a random running member.
-pub(super) fn request_change(
+pub(crate) fn request_change(
     world: &mut World,
     cluster: &mut Cluster,
     requests: &mut Requests,

@@ -124,7 +124,8 @@ fn start_added_members(world: &mut World, cluster: &mut Cluster, model: &Model, 
         {
             let name = format!("joined{}", cluster.members.len());
             cluster.create(world, model, member.id, name, &Batch::default(), LogStart::default());
-            if member.is_learner {
+            // Damage waits for the learner's snapshot, because the voters do not know the learner durably yet.
+            if member.is_learner && !world.options.damage {
                 cluster.note_activity(world, member.id, Activity::Learning);
             }
         }

@@ -205,8 +205,9 @@ impl Options {
         let clocks = rng.chance(1, 4);
         let faults = Weights::draw(rng, members, damage && (members != 2 || membership_changes), clocks);
         let engine = match rng.below(4) {
-            0 | 1 => Engine::Memory,
-            2 => Engine::Tree { cache_bytes: 0 },
+            // Damage to a log can make a repair of the database necessary, which only the production engine has.
+            0 | 1 if !damage => Engine::Memory,
+            0 | 2 => Engine::Tree { cache_bytes: 0 },
             _ => Engine::Tree { cache_bytes: 1 << 20 },
         };
         let mix = Mix {

@@ -12,7 +12,7 @@ use cairn_core::types::{Index, MemberId};
 use super::{Simulation, liveness};
 use crate::cluster::DiskSpeed;
 use crate::coverage::Point;
-use crate::judge::{AbandonedLeases, Effect, GRACE, HOSTS, Situation, Standing, service_bound};
+use crate::judge::{AbandonedLeases, Effect, Excuse, GRACE, HOSTS, Situation, Standing, service_bound};
 use crate::nemesis::links;
 use crate::operator::add_request;
 use crate::random::pick;
@@ -42,6 +42,7 @@ pub(super) fn run(sim: &mut Simulation) -> Result<(), Violation> {
     let Some((_, voters)) = liveness::settle(sim)?.filter(|(_, voters)| voters.len() <= HOSTS) else {
         return Ok(());
     };
+    sim.checks.space.begin_audits();
     let mut situation = Situation::default();
     situation.standings[..voters.len()].fill(Standing::Voter);
     let (rng, partition) = (Rng::derive(sim.world.seed, &[0xa0d1]), sim.world.next_id());
@@ -53,7 +54,9 @@ pub(super) fn run(sim: &mut Simulation) -> Result<(), Violation> {
             audit.demand_promise()?;
         }
     }
-    if audit.sim.world.options.limits.strict_reconfig {
+    if !audit.has_same_members() {
+        audit.sim.world.coverage.excuse(Excuse::OtherVoters);
+    } else if audit.sim.world.options.limits.strict_reconfig {
         audit.change_membership()?;
     }
     audit.situation.effects.clear();
@@ -211,7 +214,10 @@ impl Audit<'_> {
 
     fn demand_promise(&mut self) -> Result<(), Violation> {
         let hold = POLL_INTERVAL + self.rng.below(3 * self.sim.world.options.election_timeout());
-        let Some(promise) = self.situation.promise() else { return self.pass(hold) };
+        let Some(promise) = self.situation.promise() else {
+            self.sim.world.coverage.excuse(Excuse::NoQuorum);
+            return self.pass(hold);
+        };
         self.sim.world.coverage.hit(Point::Audited);
         let sound = self.sound_hosts();
         self.demand_write(&sound)?;

@@ -6,6 +6,7 @@ use cairn_core::types::{MemberId, Term};
 
 use super::{Simulation, liveness};
 use crate::cluster::DiskSpeed;
+use crate::judge::Excuse;
 use crate::random::sometimes;
 use crate::rule::Rule;
 use crate::time::{Latency, MS, SECOND};
@@ -37,6 +38,8 @@ pub(super) fn run(sim: &mut Simulation) -> Result<(), Violation> {
         let result = check(sim, leader, &voters);
         if sim.checks.membership_index == membership {
             result?;
+        } else {
+            sim.world.coverage.excuse(Excuse::OtherVoters);
         }
     }
     sim.world.options = usual;

@@ -10,6 +10,7 @@ use cairn_core::types::MemberId;
 use cairn_core::wal::LogStart;
 
 use super::Simulation;
+use super::liveness::excuse_unsettled;
 use crate::cluster::{Damage, DiskSpeed};
 use crate::disk::Directory;
 use crate::rule::Rule;
@@ -85,7 +86,7 @@ pub(super) fn restart_wiped_member(sim: &mut Simulation) -> Result<(), Violation
 fn settle(sim: &mut Simulation) -> Result<Option<(MemberId, Vec<MemberId>)>, Violation> {
     sim.run_for(10 * SECOND)?;
     let members = &sim.cluster.members;
-    let Some(leader) = members.leader() else { return Ok(None) };
+    let Some(leader) = members.leader() else { return excuse_unsettled(sim).map(|()| None) };
     let listed = members.statuses().remove(&leader).map_or(Vec::new(), |status| status.members);
     let is_settled = listed.len() >= 3
         && listed.iter().all(|member| {
@@ -94,5 +95,5 @@ fn settle(sim: &mut Simulation) -> Result<Option<(MemberId, Vec<MemberId>)>, Vio
             is_current(member.id) && members[&member.id].is_healthy() && !member.is_learner
         });
     let followers = listed.iter().map(|member| member.id).filter(|id| *id != leader);
-    Ok(is_settled.then(|| (leader, followers.collect())))
+    if is_settled { Ok(Some((leader, followers.collect()))) } else { excuse_unsettled(sim).map(|()| None) }
 }

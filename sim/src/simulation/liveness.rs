@@ -14,6 +14,7 @@ use cairn_core::types::{MemberId, Term};
 use super::{Simulation, availability};
 use crate::coverage::Point;
 use crate::fault::Weights;
+use crate::judge::Excuse;
 use crate::nemesis::half_failures::{self, Stage};
 use crate::rule::Rule;
 use crate::time::{MS, SECOND};
@@ -99,6 +100,9 @@ pub(super) fn run(sim: &mut Simulation, number: u64) -> Result<(), Violation> {
             sim.cluster.redial(&mut sim.world);
         }
     }
+    if sim.checks.membership_index != membership {
+        sim.world.coverage.excuse(Excuse::OtherVoters);
+    }
     if is_checked {
         sim.world.coverage.hit(scenario);
         sim.world.coverage.add(Point::AvailabilityChecked, u64::from(number == 0));
@@ -121,6 +125,7 @@ pub(super) fn run(sim: &mut Simulation, number: u64) -> Result<(), Violation> {
 pub(super) fn settle(sim: &mut Simulation) -> Result<Option<(MemberId, Vec<MemberId>)>, Violation> {
     let options = &sim.world.options;
     if options.members < 3 || options.faults == Weights::none() || !availability::is_promised(options) {
+        sim.world.coverage.excuse(Excuse::NoRelay);
         return Ok(None);
     }
     sim.run_for(REPORT_LIFETIME.saturating_sub(sim.world.now.saturating_sub(sim.world.faults_end)))?;
@@ -128,7 +133,23 @@ pub(super) fn settle(sim: &mut Simulation) -> Result<Option<(MemberId, Vec<Membe
     while stable_voters(sim).is_none() && sim.world.now < deadline {
         sim.run_for(100 * MS)?;
     }
-    Ok(stable_voters(sim))
+    let settled = stable_voters(sim);
+    if settled.is_none() {
+        excuse_unsettled(sim)?;
+    }
+    Ok(settled)
+}
+
+/// Only the operator's membership changes can keep a recovered cluster from having three settled voters.
+pub(super) fn excuse_unsettled(sim: &mut Simulation) -> Result<(), Violation> {
+    if sim.world.options.members < 3 {
+        sim.world.coverage.excuse(Excuse::NoRelay);
+    } else if sim.world.stats.membership_changes > 0 {
+        sim.world.coverage.excuse(Excuse::OtherVoters);
+    } else {
+        return Rule::Liveness.fail("the members do not settle after the faults have ended");
+    }
+    Ok(())
 }
 
 /// Returns the leader and the voters, if there are at least three and all members run undamaged and can relay.

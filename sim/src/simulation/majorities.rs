@@ -11,6 +11,7 @@ use cairn_core::types::MemberId;
 
 use super::Simulation;
 use crate::coverage::Point;
+use crate::judge::Excuse;
 use crate::nemesis::links;
 use crate::rule::Rule;
 use crate::time::{MS, SECOND};
@@ -24,6 +25,7 @@ pub(super) fn run(sim: &mut Simulation) -> Result<(), Violation> {
     let rng = &mut Rng::derive(sim.world.seed, &[0x3a70]);
     for _ in 0..ROUNDS {
         let Some(mut majority) = agreed_voters(sim) else {
+            sim.world.coverage.excuse(Excuse::OtherVoters);
             sim.run_for(2 * sim.world.options.election_timeout())?;
             continue;
         };
@@ -67,8 +69,16 @@ fn check_progress(sim: &mut Simulation, majority: &[MemberId]) -> Result<(), Vio
     let (timeout, voters) = (sim.world.options.election_timeout(), sim.checks.membership_index);
     let (start, bound) = (sim.world.now, ELECTION_TIMEOUTS * timeout + CATCH_UP_TIMEOUT);
     let (mut attempts, mut next_attempt) = (Vec::new(), start);
-    // The promise is about these voters, and a change that the operator has requested may still arrive.
-    while !serving.is_empty() && sim.checks.membership_index == voters && !is_beyond_logs(sim, &serving) {
+    while !serving.is_empty() {
+        // The promise is about these voters, and a change that the operator has requested may still arrive.
+        let excuses = [
+            (sim.checks.membership_index != voters, Excuse::OtherVoters),
+            (is_beyond_logs(sim, &serving), Excuse::StoppedLeader),
+        ];
+        if let Some((_, excuse)) = excuses.into_iter().find(|(applies, _)| *applies) {
+            sim.world.coverage.excuse(excuse);
+            break;
+        }
         if sim.world.now >= start + bound {
             let problem = format!("no write at {serving:x?} has succeeded for {} ms", bound / MS);
             return Rule::Availability.fail(format!("{problem}, although {majority:x?} are connected"));
@@ -95,11 +105,10 @@ fn check_progress(sim: &mut Simulation, majority: &[MemberId]) -> Result<(), Vio
 /// dropped those entries before its stop, or received a snapshot itself.
 fn is_beyond_logs(sim: &Simulation, serving: &[MemberId]) -> bool {
     let statuses = sim.cluster.members.statuses();
-    statuses.values().filter(|status| status.role == Role::Leader && status.stop_reason.is_some()).any(
-        |leader| {
-            let is_behind =
-                |status: &Status| status.leader == leader.member_id && status.committed + 1 < leader.first;
-            serving.iter().all(|id| statuses.get(id).is_some_and(is_behind))
-        },
-    )
+    let has_stopped = |status: &Status| sim.cluster.members[&status.member_id].has_stopped;
+    statuses.values().filter(|status| status.role == Role::Leader && has_stopped(status)).any(|leader| {
+        let is_behind =
+            |status: &Status| status.leader == leader.member_id && status.committed + 1 < leader.first;
+        serving.iter().all(|id| statuses.get(id).is_some_and(is_behind))
+    })
 }

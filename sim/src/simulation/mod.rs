@@ -184,7 +184,7 @@ impl Simulation {
                         | Input::DatabaseSpace { has_reserve: false }
                         | Input::LogSpace { shortage: Shortage::Log }
                 ) {
-                    checks.note_full_disk(member);
+                    checks.space.note_full_disk(member);
                     cluster.note_activity(world, member, Activity::NoSpace);
                 }
                 cluster.feed(world, member, boot, input);
@@ -244,7 +244,6 @@ impl Simulation {
         }
         if let Some(process) = self.cluster.members.process(id) {
             self.watchers.note_snapshots(process, &outputs);
-            self.checks.note_silent_voters(id, process.node.silent_voters());
         }
         for output in outputs {
             let Self { world, cluster, checks, watchers, .. } = self;

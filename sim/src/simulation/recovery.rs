@@ -14,6 +14,7 @@ use crate::checks::state::all_keys;
 use crate::cluster::{DiskSpeed, Member};
 use crate::fault::Weights;
 use crate::history::Op;
+use crate::judge::Excuse;
 use crate::model::auth::State;
 use crate::rule::Rule;
 use crate::time::{MS, SECOND, unix};
@@ -40,11 +41,16 @@ pub(super) fn run(sim: &mut Simulation) -> Result<(), Violation> {
         revive_stopped_members(sim);
     }
     let deadline = sim.world.now + CONVERGENCE_TIMEOUT;
-    if sim.world.options.members == 1 && !sim.cluster.members.values().all(Member::is_healthy) {
-        // The member must still never return a wrong reply, and must name the damaged file when it stops.
-        sim.run_until(deadline)?;
-        sim.clients.abandon_pending(&mut sim.world);
-        return Ok(());
+    let is_damaged_alone = |sim: &Simulation| {
+        sim.world.options.members == 1 && !sim.cluster.members.values().all(Member::is_healthy)
+    };
+    while is_damaged_alone(sim) {
+        if sim.world.now >= deadline {
+            sim.world.coverage.excuse(Excuse::DamagedOnlyMember);
+            sim.clients.abandon_pending(&mut sim.world);
+            return check_damaged_member_replies(sim);
+        }
+        sim.run_for(100 * MS)?;
     }
     wait_for_conversion(sim, deadline)?;
     let members = sim.cluster.members.values();
@@ -75,6 +81,21 @@ pub(super) fn run(sim: &mut Simulation) -> Result<(), Violation> {
     }
     check_nothing_pending(sim)?;
     check_final_state(sim)
+}
+
+/// Reads all keys from a damaged member without peers, if it runs. The usual checks compare the reply with the model.
+fn check_damaged_member_replies(sim: &mut Simulation) -> Result<(), Violation> {
+    for id in sim.cluster.members.running() {
+        let starts = sim.cluster.members[&id].starts;
+        let number = sim.send_as_operator(id, Request::Range(all_keys()));
+        sim.run_for(10 * SECOND)?;
+        let member = &sim.cluster.members[&id];
+        let is_same_process = member.process.is_some() && member.starts == starts;
+        if is_same_process && sim.requests.take_operator_reply(number).is_none() {
+            return Rule::Liveness.fail(format!("{id:x} is damaged, and neither replies nor exits"));
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether the final checks need not wait. An automatic compaction could still fall between two hashes.
@@ -171,14 +192,24 @@ fn wait_for_catch_up(sim: &mut Simulation, healthy: &BTreeSet<MemberId>) -> Resu
     }
 }
 
+/// Returns what a member still suffers from. All damage thus ends within a bound, whatever the product reports.
+fn find_harm(member: &Member) -> Option<String> {
+    match &member.process {
+        _ if !member.is_healthy() => Some(format!("{:x} still has {:?}", member.id, member.damage)),
+        None => Some(format!("{:x} does not run", member.id)),
+        Some(_) => None,
+    }
+}
+
+/// Waits until all members run, are intact, and have applied the whole log.
 fn wait_for_convergence(sim: &mut Simulation, deadline: u64) -> Result<(), Violation> {
     loop {
         sim.run_for(100 * MS)?;
-        match convergence::find_obstacle(
-            &sim.cluster.members.statuses(),
-            sim.checks.raft.commit_index(),
-            |_| true,
-        ) {
+        let members = &sim.cluster.members;
+        let obstacle = members.current().find_map(find_harm).or_else(|| {
+            convergence::find_obstacle(&members.statuses(), sim.checks.raft.commit_index(), |_| true)
+        });
+        match obstacle {
             None => return Ok(()),
             Some(obstacle) if sim.world.now >= deadline => return Rule::Liveness.fail(obstacle),
             Some(_) => {}

@@ -96,11 +96,6 @@ impl Node {
         self.peers.supports(&self.replica, peer, capability)
     }
 
-    /// Returns the number of voters that this leader has not heard from for an election timeout.
-    pub fn silent_voters(&self) -> usize {
-        self.leadership.silence.count(self.replica.config.election_ticks)
-    }
-
     /// Returns whether an automatic defragmentation is in progress on this member.
     pub fn is_auto_defragmenting(&self) -> bool {
         self.upkeep.auto_defrag.is_running()

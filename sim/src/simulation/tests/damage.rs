@@ -84,7 +84,12 @@ fn a_log_is_not_cut_while_a_full_disk_prevents_its_end_record() {
             sim.cluster.start(&mut sim.world, &sim.checks.model, id);
             assert_eq!(disk.bytes(Directory::Wal, END_FILE), Some(Vec::new()));
 
-            assert!(may_damage(sim, id) && !inject(sim, Fault::FileTruncated, id));
+            let segments = disk.list(Directory::Wal).into_iter().filter(|name| name.ends_with(".wal"));
+            let last = segments.max().unwrap();
+            let before = disk.bytes(Directory::Wal, &last);
+            assert!(may_damage(sim, id));
+            inject(sim, Fault::FileTruncated, id);
+            assert_eq!(disk.bytes(Directory::Wal, &last), before);
             sim.run()
         });
     }

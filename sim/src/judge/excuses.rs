@@ -1,28 +1,33 @@
-//! The table of all cases in which a run demands less, or leaves a fault out.
+//! The table of all cases in which a run of either simulation demands less, or leaves a fault out.
 
 /// Defines the enum and its table. A row says what is not demanded, when that ends, and where the manual allows it.
 macro_rules! excuses {
     ($($name:ident { waives: $waives:literal, until: $until:literal, basis: $basis:expr, })*) => {
         /// A reason to demand less.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub(crate) enum Excuse { $($name,)* }
+        pub enum Excuse { $(#[doc = concat!("Waives ", $waives, ".")] $name,)* }
 
         impl Excuse {
-            pub(crate) const ALL: &[Self] = &[$(Self::$name,)*];
+            /// All rows, in order.
+            pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            pub(crate) fn row(self) -> Row {
+            /// Returns the excuse's row.
+            pub fn row(self) -> Row {
                 match self { $(Self::$name => Row { waives: $waives, until: $until, basis: $basis },)* }
             }
         }
     };
 }
 
+/// A row of the table.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Row {
-    pub(crate) waives: &'static str,
-    pub(crate) until: &'static str,
+pub struct Row {
+    /// What a run does not demand.
+    pub waives: &'static str,
+    /// When the demand returns.
+    pub until: &'static str,
     /// A page below `docs`, and its words.
-    pub(crate) basis: (&'static str, &'static str),
+    pub basis: (&'static str, &'static str),
 }
 
 const GUARANTEES: &str = "guarantees.md";
@@ -84,6 +89,31 @@ excuses! {
         waives: "writes under a small quota, if they are refused for a lack of space",
         until: "the operator has compacted and disarmed the alarm, within the audit",
         basis: ("alarms.md", "when you or `--auto-defrag` disarm it"),
+    }
+    AlarmOfQuota {
+        waives: "full disks as the cause of NOSPACE, under a small quota",
+        until: "the next alarm",
+        basis: ("alarms.md", "The bytes in use have reached a member's `--quota-backend-bytes`"),
+    }
+    FormerlyFull {
+        waives: "in the core's simulation, that the disks behind an alarm are still full, and that a stepped clock counts silent voters correctly",
+        until: "the faults have ended, and the audits begin",
+        basis: ("alarms.md", "No quorum of running members has free disk space."),
+    }
+    NoRelay {
+        waives: "a scenario of the core with fewer than three voters, or without faults, pre-vote or short round trips",
+        until: "the final checks",
+        basis: (GUARANTEES, "All three members must run release 0.2.0 or later, and the promise needs `--pre-vote`"),
+    }
+    OtherVoters {
+        waives: "the rest of a scenario of the core, once a membership change of the operator takes effect",
+        until: "the next scenario, or the final checks",
+        basis: (GUARANTEES, "While a majority of the voters is healthy and connected through at most one relay"),
+    }
+    StoppedLeader {
+        waives: "service while a member that has stopped serving leads, and its log lacks the entries that the others need",
+        until: "the cut-off minority is back",
+        basis: ("internals/beside-etcd.md", "a member that is further behind must wait for another leader."),
     }
     EarlyRequest {
         waives: "the success of an application's request",
@@ -147,6 +177,11 @@ excuses! {
         until: "the operator has replaced or recovered the member",
         basis: (GUARANTEES, "otherwise it exits and names the file and `cairnctl salvage`."),
     }
+    DamagedOnlyMember {
+        waives: "writes and the final state of a cluster of one damaged member, which must still reply, and never wrongly",
+        until: "the member has opened its files intact, which the core's simulation awaits for 90 s",
+        basis: (GUARANTEES, "Without peers, it raises an alarm and serves only reads of intact data."),
+    }
     FrozenAtStop {
         waives: "the exit after SIGTERM",
         until: "the process is neither paused nor blocked by its disk",
@@ -195,6 +230,11 @@ excuses! {
         waives: "a wipe that no peer could recognise, and requests to a wiped founder",
         until: "all members have joined, and no other member is wiped",
         basis: WIPED_QUORUM,
+    }
+    SecondDamage {
+        waives: "damage beside other damage, or damage that leaves no intact majority, in the core's simulation",
+        until: "the damaged member is repaired or replaced",
+        basis: MAJORITY,
     }
     EndRecord {
         waives: "the loss of both a log's batches and their record",
@@ -253,7 +293,7 @@ mod tests {
 
     #[test]
     fn the_manual_has_the_sentence_behind_each_excuse() {
-        let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
+        let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
         for excuse in Excuse::ALL {
             let (page, sentence) = excuse.row().basis;
             let text = std::fs::read_to_string(manual.join(page)).unwrap();

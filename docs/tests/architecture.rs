@@ -95,12 +95,12 @@ const NOT_DETERMINISTIC: [&str; 21] = [
     "HashSet",
 ];
 
-/// Returns the directories of the workspace's members.
+/// Returns the directories of the workspace's members, except the one that shares the core's sources.
 fn packages() -> Vec<String> {
     let manifest = manifest(".");
     let (_, list) = manifest.split_once("members = [").expect("the workspace lists its members");
     let (list, _) = list.split_once(']').expect("the list ends");
-    list.split('"').skip(1).step_by(2).map(str::to_owned).collect()
+    list.split('"').skip(1).step_by(2).filter(|name| *name != "core/tests").map(str::to_owned).collect()
 }
 
 /// Returns the text of all Rust files in a directory, keyed by their path from the root.

@@ -109,12 +109,15 @@ impl State {
     }
 }
 
+/// Appends zeros up to a length. Without optimisation, `resize` would write one byte at a time.
+fn grow(bytes: &mut Vec<u8>, len: usize) {
+    bytes.append(&mut vec![0; len.saturating_sub(bytes.len())]);
+}
+
 impl Data {
     fn write(&mut self, offset: u64, bytes: &[u8]) {
         let end = offset as usize + bytes.len();
-        if self.cached.len() < end {
-            self.cached.resize(end, 0);
-        }
+        grow(&mut self.cached, end);
         self.cached[offset as usize..end].copy_from_slice(bytes);
         let sectors = offset / SECTOR..(end as u64).div_ceil(SECTOR);
         self.unreadable.retain(|sector| !sectors.contains(sector));
@@ -128,9 +131,7 @@ impl Data {
         if start >= end {
             return;
         }
-        if self.durable.len() < end {
-            self.durable.resize(end, 0);
-        }
+        grow(&mut self.durable, end);
         self.durable[start..end].copy_from_slice(&self.cached[start..end]);
     }
 
@@ -333,7 +334,9 @@ impl DiskFile for MemFile {
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut state = self.disk.state();
         state.change()?;
-        state.data(self.id).cached.resize(len as usize, 0);
+        let cached = &mut state.data(self.id).cached;
+        cached.truncate(len as usize);
+        grow(cached, len as usize);
         Ok(())
     }
 

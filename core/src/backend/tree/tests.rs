@@ -82,9 +82,9 @@ fn a_flipped_byte_is_never_served() {
     let image = disk.bytes(NAME).unwrap();
     let (mut detected, mut harmless) = (0, 0);
     for at in (0..image.len()).step_by(61) {
-        let mut damaged = image.clone();
-        damaged[at] ^= 1 << (at % 8);
-        match open(&disk_with(&damaged)).and_then(|backend| read_all(&*backend.view()?)) {
+        let damaged = disk.duplicate();
+        damaged.damage(NAME, |bytes| bytes[at] ^= 1 << (at % 8));
+        match open(&damaged).and_then(|backend| read_all(&*backend.view()?)) {
             Ok(rows) => {
                 assert!(rows == last, "the flip at {at} changed what is read");
                 harmless += 1;

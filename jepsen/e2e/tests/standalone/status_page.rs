@@ -2,6 +2,7 @@
 
 use cairn_e2e::ctl::ctl;
 use cairn_e2e::servers::Side;
+use cairn_e2e::wait::wait_until;
 use serde_json::{Value, json};
 
 use crate::json::send_json;
@@ -46,10 +47,9 @@ fn the_api_reports_members_and_keys_to_permitted_users() {
         assert!(member["report"]["dbSize"].as_u64().unwrap() > 0, "{member}");
     }
     cluster.members[2].kill();
-    let begun = std::time::Instant::now();
-    while up(&request(&url, "/ui/api/status", "", None)).iter().filter(|up| **up).count() != 2 {
-        assert!(begun.elapsed().as_secs() < 10, "a dead member must be shown as such");
-    }
+    wait_until("the page shows the dead member", || {
+        up(&request(&url, "/ui/api/status", "", None)).iter().filter(|up| **up).count() == 2
+    });
 
     for line in [
         "user add root:r",

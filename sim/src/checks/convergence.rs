@@ -15,6 +15,9 @@ pub fn find_obstacle(
     let leaders: Vec<MemberId> = leaders.map(|status| status.member_id).collect();
     let [leader] = leaders[..] else { return Some(format!("the leaders are {leaders:x?}")) };
     for status in statuses.values().filter(|status| among(status.member_id)) {
+        if status.removed_members.contains(&status.member_id) {
+            return Some(format!("{:x} is removed, and still runs", status.member_id));
+        }
         if status.leader != leader {
             return Some(format!("{:x} follows {:x}", status.member_id, status.leader));
         }

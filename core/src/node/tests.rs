@@ -25,7 +25,6 @@ use crate::wal::{HardState, LogEntry, LogStart, Metadata};
 mod amnesia;
 mod auth;
 mod auto_defrag;
-mod blocks;
 mod credentials;
 mod damage;
 mod disk;

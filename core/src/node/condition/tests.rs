@@ -1,5 +1,7 @@
 //! Checks the table of duties, which has a row per mode, against a table with a row per duty.
 
+use std::collections::BTreeMap;
+
 use super::*;
 
 /// A restriction of a duty, and the modes that cause it.
@@ -72,10 +74,15 @@ const RULES: &[Rule] = &[
 
 #[test]
 fn every_legal_condition_has_the_duties_of_its_modes() {
+    let mut rules_of: BTreeMap<&str, u64> = BTreeMap::new();
+    for (row, (_, modes)) in RULES.iter().enumerate() {
+        modes.split(' ').for_each(|mode| *rules_of.entry(mode).or_default() |= 1 << row);
+    }
     for condition in all_conditions().into_iter().filter(|condition| condition.is_legal()) {
-        for (row, (is_restricted, modes)) in RULES.iter().enumerate() {
-            let has_cause = condition.names().any(|name| modes.split(' ').any(|mode| mode == name));
-            assert_eq!(is_restricted(condition.duties()), has_cause, "rule {row} in {condition:?}");
+        let causes = condition.names().fold(0, |rules, name| rules | rules_of[name]);
+        let duties = condition.duties();
+        for (row, (is_restricted, _)) in RULES.iter().enumerate() {
+            assert_eq!(is_restricted(duties), causes >> row & 1 == 1, "rule {row} in {condition:?}");
         }
     }
 }

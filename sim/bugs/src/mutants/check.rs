@@ -51,7 +51,7 @@ pub(crate) struct Attempt {
 }
 
 impl Simulation {
-    /// Simulated machines pass only files with this extension to the host.
+    /// Simulated machines pass only files with this extension to the host, and only in the directory of `LLVM_PROFILE_FILE`.
     fn reached_file(&self, seed: usize) -> PathBuf {
         self.program.with_extension(format!("{seed}.profraw"))
     }
@@ -60,6 +60,7 @@ impl Simulation {
     pub(crate) fn run(&self, seed: usize, number: usize, limit: Duration) -> (Outcome, Duration) {
         let (mut command, start) = (Command::new(&self.program), Instant::now());
         command.args(&self.args).arg(seed.to_string()).env("CAIRN_MUTANT", number.to_string());
+        command.env("LLVM_PROFILE_FILE", self.reached_file(seed));
         command.env("CAIRN_REACHED", self.reached_file(seed)).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.spawn().expect("the program was just built");
         let (output, (sender, failures)) = (child.stdout.take().expect("stdout is piped"), mpsc::channel());

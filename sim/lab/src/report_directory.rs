@@ -27,7 +27,9 @@ pub(crate) fn prepare(directory: &Path) -> Result<Vec<PathBuf>, Error> {
     let paths: Vec<PathBuf> = names().iter().map(|name| directory.join(name)).collect();
     // The script's header stays, so that the directory is still recognised after an interrupted run.
     if !script.is_empty() {
-        fs::write(directory.join(SCRIPT), SCRIPT_HEADER).map_err(Error::at(&directory))?;
+        let stub =
+            format!("{SCRIPT_HEADER}echo 'The last run was interrupted, and has no report.' >&2\nexit 2\n");
+        fs::write(directory.join(SCRIPT), stub).map_err(Error::at(&directory))?;
     }
     for path in paths.iter().filter(|path| path.exists() && !path.ends_with(SCRIPT)) {
         fs::remove_file(path).map_err(Error::at(path))?;

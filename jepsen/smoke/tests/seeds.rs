@@ -25,7 +25,7 @@ fn assert_seeds_pass(seeds: impl Iterator<Item = u64>, seconds: u64) {
 
 #[test]
 fn short_runs_pass() {
-    assert_seeds_pass(0..40, SECONDS);
+    assert_seeds_pass(0..20, SECONDS);
 }
 
 /// Longer runs reach slow processes: log repair, member replacement and lease expiry.

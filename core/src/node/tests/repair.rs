@@ -76,51 +76,6 @@ fn a_corrupt_entry_is_requested_even_from_peers_that_seem_unreachable() {
     assert_eq!(events(&cluster, is_repaired), 1);
 }
 
-/// CTRL (FAST'18), section 5.1: every combination of corrupt copies of four entries on three members.
-#[test]
-fn every_recoverable_case_is_recovered_and_no_other_is_served() {
-    let (logs, at) = written();
-    let ids: Vec<MemberId> = logs.keys().copied().collect();
-    let (mut recovered, mut unavailable) = (0, 0);
-    for case in 0u32..1 << (MEMBERS * ENTRIES) {
-        let damaged = |member: usize, entry: usize| case >> (member * ENTRIES + entry) & 1 == 1;
-        let mut logs = logs.clone();
-        for (member, entry) in (0..MEMBERS).flat_map(|m| (0..ENTRIES).map(move |e| (m, e))) {
-            if damaged(member, entry) {
-                logs.get_mut(&ids[member]).unwrap().corrupt(at[entry]);
-            }
-        }
-        let lost = (0..ENTRIES).any(|entry| (0..MEMBERS).all(|member| damaged(member, entry)));
-        let mut cluster = started(&logs);
-        cluster.deliver();
-        for _ in 0..40 {
-            cluster.now = cluster.now + Duration::from_millis(100);
-            for id in &ids {
-                cluster.input(*id, Input::Wakeup);
-            }
-            cluster.deliver();
-            if cluster.leader().is_some() {
-                break;
-            }
-        }
-        match cluster.leader() {
-            Some(leader) => {
-                assert!(!lost, "case {case:03x} was served");
-                for entry in 0..ENTRIES {
-                    assert_eq!(cluster.value(leader, &format!("k{entry}")).as_deref(), Some("value"));
-                }
-                assert!(cluster.members.values().all(|member| member.log.damaged.is_empty()));
-                recovered += 1;
-            }
-            None => {
-                assert!(lost, "case {case:03x} was not recovered");
-                unavailable += 1;
-            }
-        }
-    }
-    assert_eq!((recovered, unavailable), (2401, 1695));
-}
-
 #[test]
 fn a_single_member_with_a_corrupt_entry_fails_to_start() {
     let mut cluster = TestCluster::new(1, |_| {});

@@ -1,14 +1,12 @@
 //! Every kind of damage that a device causes, at every block of every file of a small member with a real log and a real
-//! database. These tests start thousands of members, so they use the optimised library.
-
-#![allow(clippy::unwrap_used, reason = "the whole crate is a test")]
+//! database.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::api::{PutRequest, RangeRequest, Request, ResponseBody};
+use cairn_core::api::{RangeRequest, Request, ResponseBody};
 use cairn_core::backend::Backend;
 use cairn_core::backend::tree::{TreeBackend, TreeOptions};
 use cairn_core::disk::{BLOCK, Disk, MemDisk};
@@ -17,6 +15,8 @@ use cairn_core::rng::Rng;
 use cairn_core::testing::{Driver, TestCluster, bootstrap};
 use cairn_core::types::MemberId;
 use cairn_core::wal::{Append, LogEntry, Metadata, Wal, WalOptions};
+
+use crate::put;
 
 const OPTIONS: WalOptions = WalOptions { segment_bytes: 8 * BLOCK, block_bytes: BLOCK, fsync: true };
 const DATABASE: &str = "db";
@@ -44,11 +44,6 @@ const DAMAGE: [(Kind, u64); 8] = [
     (Kind::Torn, 1),
     (Kind::Cut, 1),
 ];
-
-fn put(key: &str, value: &str) -> Request {
-    let (key, value) = (key.to_owned().into(), value.to_owned().into());
-    Request::Put(PutRequest { key, value, ..PutRequest::default() })
-}
 
 fn value(number: usize) -> String {
     format!("{number:03}").repeat(if number % 8 == 7 { 3000 } else { 20 })

@@ -43,7 +43,9 @@ impl Kernel {
     }
 
     pub(super) fn open_profile(&mut self, caller: Caller, path: String, flags: i32) -> Return {
-        let file = File::options().read(true).write(true).create(true).truncate(false).open(&path)?;
+        let appends = flags & libc::O_APPEND != 0;
+        let mut options = File::options();
+        let file = options.read(true).write(true).append(appends).create(true).truncate(false).open(&path)?;
         Ok(self.open_object(caller, Kind::Host(HostFile { path, file, is_profile: true }), flags))
     }
 

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use axum::routing::get;
 use cairn_core::node::Status;
 use cairn_core::node::condition::Limit;
+use cairn_core::types::MemberId;
 use cairn_diagnosis::{Cluster, diagnose};
 use cairn_net::admission::Policy;
 use cairn_net::http_response::private_json;
@@ -21,7 +22,8 @@ use tokio::sync::{Mutex, watch};
 
 use super::latency;
 use super::report::report;
-use crate::driver::{Peers, peer_calls};
+use crate::driver::Peers;
+use crate::driver::peer_calls::{self, ReportError};
 use crate::log::hex;
 use crate::metrics::Metrics;
 
@@ -64,18 +66,26 @@ impl ClusterView {
         text
     }
 
+    async fn fetch_report(&self, id: MemberId) -> Result<Value, ReportError> {
+        if id == self.status.borrow().member_id {
+            return Ok(report(&self.metrics));
+        }
+        match self.peers.etcd_for(id) {
+            Some(etcd) => {
+                Err(ReportError { responded: etcd.is_connected(id), why: "it runs etcd".to_owned() })
+            }
+            None => peer_calls::peer_report(self.peers.transport(), id, PEER_TIMEOUT).await,
+        }
+    }
+
     async fn collect(&self) -> Value {
+        let asked = self.status.borrow().members.clone();
+        let reports = join_all(asked.iter().map(|member| self.fetch_report(member.id))).await;
+        // The status is read again, because the leader and the members' URLs may change while a silent peer times out.
         let status = self.status.borrow().clone();
         let own = status.member_id;
-        let members = status.members.iter().map(|member| async move {
-            let fetched = match self.peers.etcd_for(member.id) {
-                _ if member.id == own => Ok(report(&self.metrics)),
-                Some(etcd) => Err(peer_calls::ReportError {
-                    responded: etcd.is_connected(member.id),
-                    why: "it runs etcd".to_owned(),
-                }),
-                None => peer_calls::peer_report(self.peers.transport(), member.id, PEER_TIMEOUT).await,
-            };
+        let members = asked.iter().zip(reports).map(|(asked, fetched)| {
+            let member = status.members.iter().find(|member| member.id == asked.id).unwrap_or(asked);
             let (up, why, report) = match fetched {
                 Ok(report) => (true, String::new(), report),
                 Err(absent) => (absent.responded, absent.why, Value::Null),
@@ -86,9 +96,9 @@ impl ClusterView {
                 "up": up, "why": why, "report": report,
             })
         });
-        let mut members = join_all(members).await;
+        let mut members: Vec<Value> = members.collect();
         // A member without a state is in no membership, and has no vote.
-        if status.members.iter().all(|member| member.id != own) {
+        if asked.iter().all(|member| member.id != own) {
             members.push(json!({
                 "id": hex(own), "name": "", "learner": true, "clientURLs": [], "peerURLs": [],
                 "up": true, "why": "", "report": report(&self.metrics),

@@ -5,6 +5,7 @@
 //! - [`compare`] runs a table of loads on etcd and on Cairn and checks the ratios. [`testbed::Testbed`] starts the
 //!   servers for it.
 //! - [`steady`] is a load with the shape of Kubernetes' requests, with a soak test and a test of a large database.
+//! - [`cold`] measures requests that miss all caches, on disks with slow reads.
 //! - [`scenario`] has the stress scenarios, such as a greedy client or a million keys.
 //! - [`world`] is the in-memory cluster for the Criterion benchmarks in `benches/`.
 //!
@@ -16,6 +17,7 @@
 //! error with its message.
 
 pub mod access;
+pub mod cold;
 pub mod compare;
 pub mod connection;
 pub mod drive;

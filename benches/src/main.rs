@@ -7,6 +7,7 @@ use std::process::ExitCode;
 
 // The generator allocates often, and the system allocator would take a seventh of its CPU time.
 use cairn_allocator as _;
+use cairn_benches::cold::Cold;
 use cairn_benches::compare::{CompareOptions, compare};
 use cairn_benches::error::BenchError;
 use cairn_benches::load;
@@ -135,6 +136,8 @@ enum Scenario {
     Soak(Soak),
     /// Scenario: the steady load on a large database; measures start, memory, backup and a new member.
     Scale(Scale),
+    /// Scenario: gets and updates that miss all caches, on disks with slow reads; requires root.
+    Cold(Cold),
     /// Scenario: restores random points of an archive after leader kills and an outage; requires weed.
     ArchivePoints(ArchivePoints),
     /// Scenario: the steady load with and without an archive; requires weed.
@@ -219,6 +222,7 @@ async fn run_scenario(scenario: Scenario) -> Result<u64, BenchError> {
         Scenario::ArchivePoints(scenario) => scenario.run(&binary).await?,
         Scenario::ArchiveCost(scenario) => scenario.run(&binary).await?,
         Scenario::ArchiveRestore(scenario) => scenario.run(&binary).await?,
+        Scenario::Cold(scenario) => scenario.run(&binary).await?,
         Scenario::Scale(scenario) => scenario.run(&binary).await?,
     };
     println!("{figures}PASSED");

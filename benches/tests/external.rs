@@ -1,9 +1,10 @@
-//! Tests that need `etcd` 3.5 or older on the `PATH`, `strace`, `weed`, or root with writable cgroups and loop devices.
+//! Tests that need `etcd` 3.5 or older on the `PATH`, `strace`, `weed`, or root with writable cgroups, FUSE and loop devices.
 
 mod support;
 
 use std::time::{Duration, Instant};
 
+use cairn_benches::cold::Cold;
 use cairn_benches::compare::Disk;
 use cairn_benches::scenario::{LatencyBound, Lists};
 use cairn_benches::steady::ArchivePoints;
@@ -77,4 +78,20 @@ async fn archived_points_restore_after_leader_kills_and_an_outage() {
     let scenario: ArchivePoints =
         parse("--points 6 --keys 100 --rate 50 --compaction-interval 3 --loss-max 600");
     println!("{}", scenario.run(&Binary::under_test().unwrap()).await.unwrap());
+}
+
+/// Times are not checked, because the machine is shared.
+#[tokio::test(flavor = "multi_thread")]
+async fn cold_requests_reach_the_device_and_leave_no_files() {
+    let _machine = MACHINE.lock().await;
+    let directory = tempfile::tempdir().unwrap();
+    let scenario = Cold {
+        dir: Some(directory.path().to_owned()),
+        ..parse("--members 1 --rounds 1 --clients 4 --keys 5000 --duration 0.5")
+    };
+    let figures = scenario.run(&Binary::under_test().unwrap()).await.unwrap();
+    let reads = figures.all().iter().filter(|(name, _)| name.ends_with("reads per request"));
+    let reads = reads.map(|(_, value)| value.split_whitespace().next().unwrap().parse::<f64>().unwrap());
+    assert_eq!(reads.filter(|reads| *reads > 0.5).count(), 5, "{figures}");
+    assert_eq!(directory.path().read_dir().unwrap().count(), 0);
 }

@@ -34,8 +34,13 @@ impl Disk {
     /// # Errors
     /// The process lacks privileges, a program or a free loop device.
     pub async fn create(parent: &Path, backing: &Path) -> Result<Self, BenchError> {
+        Self::start(include_str!("disk.sh"), &[parent, backing]).await
+    }
+
+    /// Starts a script that prints its mount point, and then one line for each line of its input.
+    pub(crate) async fn start(script: &str, arguments: &[&Path]) -> Result<Self, BenchError> {
         let mut command = programs::command("sh");
-        command.args(["-c", include_str!("disk.sh"), "disk"]).args([parent, backing]);
+        command.args(["-c", script, "disk"]).args(arguments);
         command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut shell = command.spawn().map_err(BenchError::io("starting a shell"))?;
         let output = ChildStdout::from_std(shell.stdout.take().expect("the output is piped"));
@@ -50,9 +55,7 @@ impl Disk {
     /// # Errors
     /// `fsfreeze` fails.
     pub async fn freeze(&mut self, time: Duration) -> Result<(), BenchError> {
-        let input = self.shell.stdin.as_mut().expect("the input is piped");
-        writeln!(input, "{}", time.as_secs_f64()).map_err(BenchError::io("writing to a shell"))?;
-        self.reply("cannot freeze the file system").await.map(drop)
+        self.request(&time.as_secs_f64().to_string(), "cannot freeze the file system").await.map(drop)
     }
 
     /// Syncs the file system, and returns the bytes that the device has received so far.
@@ -64,6 +67,13 @@ impl Disk {
         // Mounting writes too, so zero means that the kernel does not count.
         let bytes = disk_bytes(&self.path).filter(|bytes| *bytes > 0);
         bytes.ok_or_else(|| BenchError::Failed("the loop device has no statistics in /sys".to_owned()))
+    }
+
+    /// Sends a line to the script, and returns its reply.
+    pub(crate) async fn request(&mut self, line: &str, failure: &str) -> Result<String, BenchError> {
+        let input = self.shell.stdin.as_mut().expect("the input is piped");
+        writeln!(input, "{line}").map_err(BenchError::io("writing to a shell"))?;
+        self.reply(failure).await
     }
 
     async fn reply(&mut self, failure: &str) -> Result<String, BenchError> {

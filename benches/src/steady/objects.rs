@@ -66,7 +66,7 @@ impl Class {
         str::from_utf8(key.strip_prefix(self.prefix().as_bytes())?).ok()?.parse().ok()
     }
 
-    fn key(self, number: usize) -> Bytes {
+    pub(crate) fn key(self, number: usize) -> Bytes {
         format!("{}{number:010}", self.prefix()).into()
     }
 
@@ -140,27 +140,25 @@ impl Objects {
 
 /// Counts the updates that were late or failed, while a run is in progress.
 #[derive(Debug, Default)]
-pub(super) struct Misses {
+pub(crate) struct Misses {
     pub(super) late: AtomicU64,
     pub(super) failed: AtomicU64,
 }
 
 /// A client that updates random objects as Kubernetes' API server does.
 #[derive(Debug)]
-pub(super) struct Updater {
-    pub(super) member: UnaryClient,
-    pub(super) objects: Arc<Objects>,
-    pub(super) rng: Rng,
-    pub(super) misses: Arc<Misses>,
+pub(crate) struct Updater {
+    pub(crate) member: UnaryClient,
+    pub(crate) objects: Arc<Objects>,
+    pub(crate) rng: Rng,
+    pub(crate) misses: Arc<Misses>,
 }
 
-impl Worker for Updater {
+impl Updater {
     /// Replaces an object if it has the cached revision. After a conflict, the update is repeated with the revision
     /// that the transaction has read instead.
-    async fn operate(&mut self, operation: u64) -> Result<(), Status> {
-        let class = if operation % 7 == 6 { Class::Large } else { Class::Small };
+    pub(crate) async fn update(&mut self, class: Class, number: usize) -> Result<(), Status> {
         let known = self.objects.of(class);
-        let number = self.rng.below(known.revisions.len() as u64) as usize;
         let (key, cached) = (class.key(number), &known.revisions[number]);
         loop {
             let unchanged = Compare {
@@ -191,6 +189,14 @@ impl Worker for Updater {
             cached.fetch_max(current.mod_revision, Ordering::Relaxed);
         }
     }
+}
+
+impl Worker for Updater {
+    async fn operate(&mut self, operation: u64) -> Result<(), Status> {
+        let class = if operation % 7 == 6 { Class::Large } else { Class::Small };
+        let number = self.rng.below(self.objects.of(class).revisions.len() as u64) as usize;
+        self.update(class, number).await
+    }
 
     fn observe(&self, latency: Option<Duration>) {
         let count = match latency {
@@ -204,9 +210,9 @@ impl Worker for Updater {
 
 /// A client that reads random small objects with linearizable gets.
 #[derive(Debug)]
-pub(super) struct Reader {
-    pub(super) member: UnaryClient,
-    pub(super) keys: usize,
+pub(crate) struct Reader {
+    pub(crate) member: UnaryClient,
+    pub(crate) keys: usize,
 }
 
 impl Worker for Reader {

@@ -20,7 +20,7 @@ const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// A prefix watcher on all objects of one kind.
 #[derive(Debug)]
-pub(super) struct Watcher {
+pub(crate) struct Watcher {
     class: Class,
     /// The number of updates before the watcher was created.
     missed: u64,
@@ -40,7 +40,7 @@ struct Seen {
 
 impl Watcher {
     /// Creates a watcher and waits for its confirmation. No update may be in flight.
-    pub(super) async fn open(
+    pub(crate) async fn open(
         member: &UnaryClient,
         class: Class,
         objects: &Objects,
@@ -65,7 +65,7 @@ impl Watcher {
     }
 
     /// Waits for the events of all successful updates.
-    pub(super) async fn catch_up(&mut self, objects: &Objects) -> Result<(), BenchError> {
+    pub(crate) async fn catch_up(&mut self, objects: &Objects) -> Result<(), BenchError> {
         let known = objects.of(self.class);
         let events = known.updates.load(Ordering::Relaxed) - self.missed;
         let revision = if events == 0 { 0 } else { known.updated.load(Ordering::Relaxed) };

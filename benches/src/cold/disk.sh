@@ -1,0 +1,25 @@
+# Mounts ext4 on a loop device over a FUSE file until the standard input ends. See disk.rs.
+# $1 is the directory for the image and the mount point.
+set -eu
+trap '' HUP INT PIPE TERM
+directory=$(mktemp -d "$(realpath "$1")/cairn-disk-XXXXXX")
+image=$directory/image point=$directory/mount
+# The kernel frees the loop device when the file system has no user left.
+trap 'set +e; umount --lazy --no-canonicalize "$point" "$image" 2>/dev/null; rm -f "$image"; rmdir "$point" "$directory"' EXIT
+mkdir "$point"
+truncate -s 32G "$image"
+mkfs.ext4 -q -E lazy_journal_init=1 "$image" >&2
+echo "$point"
+# The benchmark now covers the image with the FUSE file.
+read -r _
+mount -t ext4 -o loop,noatime,noinit_itable "$image" "$point"
+device=$(findmnt --noheadings --output SOURCE "$point")
+# Without direct I/O, the device would cache the image and read one block at a time.
+losetup --direct-io=on "$device"
+echo "/sys/block/${device#/dev/}/stat"
+while read -r file; do
+    # Only clean pages can be evicted.
+    sync "$point/$file"
+    dd if="$point/$file" iflag=nocache count=0 status=none
+    echo evicted
+done

@@ -222,10 +222,8 @@ impl Identities {
         if replica.is_leader() {
             // A member that has applied an entry of this term has applied any earlier name.
             let is_unnamed = |id| id == replica.id() || self.unnamed.get(&id) == Some(&replica.term);
-            // A member that was added and has never served may never start, and begins with a snapshot. A founder
-            // has its name from the start, and may still apply the first cluster version, which names the history.
-            let may_name = |member: &&Member| !member.name.is_empty() || !member.client_urls.is_empty();
-            let mut asked = replica.state.cluster().members().filter(may_name);
+            // A founder may still apply the first cluster version, which names the history.
+            let mut asked = replica.state.cluster().members().filter(|member| may_have_log(member));
             let is_due = own.is_none() && asked.all(|member| is_unnamed(member.id));
             return is_due.then(|| Change::Name(HistoryId::draw(replica.id(), replica.config.boot)));
         }
@@ -239,7 +237,13 @@ impl Identities {
     /// Only a peer can use the binding. An older release would miss it, and nothing repeats it.
     fn missing_binding(&self, replica: &Replica) -> Option<Change> {
         let cluster = replica.state.cluster();
+        // Without an identity, each process proposes another one. A silent peer may run an older release, and would then
+        // take a later binding for the first.
+        let is_known = |member: &Member| {
+            member.id == replica.id() || !may_have_log(member) || self.stamping.contains_key(&member.id)
+        };
         let is_due = replica.state.lineage().directory(replica.id()).is_none()
+            && (self.directory.is_some() || cluster.members().all(is_known))
             && cluster.member(replica.id()).is_some()
             && cluster.members().any(|member| self.stamping.contains_key(&member.id))
             && !cluster.members().any(|member| self.is_older(member.id));
@@ -252,6 +256,12 @@ impl Identities {
         (leader == replica.leader && stamp.tip.applied().term == replica.term)
             .then_some(stamp.identity.history)
     }
+}
+
+/// A member that was added and has never served may never start, and begins with a snapshot. A founder has its name
+/// from the start.
+fn may_have_log(member: &Member) -> bool {
+    !member.name.is_empty() || !member.client_urls.is_empty()
 }
 
 fn drawn(config: &Config) -> DirectoryId {

@@ -1,6 +1,7 @@
 //! Members that start with an empty data directory.
 
 use super::*;
+use crate::capability::Capability;
 use crate::node::BOOTSTRAP_TERM;
 
 /// Starts a member without data, as a founder (`--initial-cluster-state=new`) or as a member that joins.
@@ -220,4 +221,17 @@ fn the_only_voter_stops_for_a_stranger_of_its_history_unless_an_older_release_ma
         cluster.input(leader, Input::StrangerRefused { peer: MemberId(7), history, is_stranded: true });
         assert_eq!(is_refused(&cluster, leader), !runs_older_release);
     }
+}
+
+/// An older release would miss the binding. After its snapshot, the member would bind again and pass for wiped.
+#[test]
+fn an_upgraded_directory_is_bound_only_when_the_releases_of_all_peers_are_known() {
+    let (mut cluster, _, upgraded) = TestCluster::settled(3, |_| {});
+    cluster.restart(upgraded);
+    for peer in cluster.others(upgraded) {
+        assert_eq!(cluster.member(upgraded).node.status().identity.directory, None);
+        cluster.input(upgraded, Input::PeerCapabilities { peer, capabilities: Capability::all() });
+        cluster.run(Duration::from_secs(3));
+    }
+    assert!(cluster.member(upgraded).node.status().identity.directory.is_some());
 }

@@ -162,7 +162,7 @@ groups:
           summary: "The disk of {{ $labels.instance }} is full within four hours."
           description: "cairnctl doctor shows whether the database or another file grows (docs/troubleshooting.md#a-disk-is-full)."
       - alert: CairnDiskHangs
-        expr: max without (mode) (cairn_server_mode{mode=~"log_hangs|apply_hangs|read_hangs|loop_blocked"}) == 1
+        expr: max without (mode) (cairn_server_mode{mode=~"log_hangs|apply_hangs|read_hangs|fetch_hangs|loop_blocked"}) == 1
         for: 1m
         labels:
           severity: critical

@@ -17,7 +17,7 @@ pub fn reason(mode: &str) -> &'static str {
         "log_under_repair" => "the member's log is damaged and not repaired yet",
         "disk_full" | "disk_exhausted" => "the member has no space left on device",
         "log_hangs" => "a write to the member's log hangs",
-        "read_hangs" => "a read of the member's database hangs",
+        "read_hangs" | "fetch_hangs" => "a read of the member's database hangs",
         "apply_hangs" => "the member cannot apply entries",
         "loop_blocked" => "the member's event loop is blocked; the database's disk may hang",
         "behind" | "far_behind" => "the member has fallen behind the other members",

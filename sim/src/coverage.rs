@@ -49,6 +49,8 @@ pub enum Point {
     SyncFailed,
     ReadFailed,
     ReadMisdirected,
+    ColdRead,
+    Prefetched,
     DiskFull,
     TornTailCut,
     DamageFound,
@@ -70,7 +72,7 @@ pub enum Point {
 
 impl Point {
     /// All variants, in order.
-    pub const ALL: [Self; 51] = [
+    pub const ALL: [Self; 53] = [
         Self::MessageLost,
         Self::MessageDuplicated,
         Self::MessageReordered,
@@ -105,6 +107,8 @@ impl Point {
         Self::SyncFailed,
         Self::ReadFailed,
         Self::ReadMisdirected,
+        Self::ColdRead,
+        Self::Prefetched,
         Self::DiskFull,
         Self::TornTailCut,
         Self::DamageFound,

@@ -17,6 +17,7 @@ use crate::error::Fatal;
 
 pub(crate) mod arena;
 pub mod mem;
+pub mod no_wait;
 pub mod overlay;
 pub(crate) mod small_bytes;
 pub mod tree;

@@ -90,6 +90,14 @@ pub trait DiskFile: Send + Sync + Debug {
     /// The bytes cannot be read.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize>;
 
+    /// Like [`DiskFile::read_at`], but returns `None` if the read may have to wait for the device.
+    ///
+    /// # Errors
+    /// As [`DiskFile::read_at`].
+    fn read_cached_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<Option<usize>> {
+        self.read_at(offset, buf).map(Some)
+    }
+
     /// Writes all of `buf` at `offset`. A gap after the old end of the file is filled with zeros.
     ///
     /// # Errors

@@ -25,23 +25,27 @@ pub struct StoreCounts {
 
 /// The counters that readers update.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ReadCounts(Arc<[AtomicU64; 2]>);
+pub(super) struct ReadCounts {
+    totals: Arc<[AtomicU64; 2]>,
+    /// This reader repeats or anticipates the work of another, and counts nothing.
+    pub(super) is_muted: bool,
+}
 
 impl ReadCounts {
     pub(super) fn range(&self) {
-        self.0[0].fetch_add(1, Relaxed);
+        self.totals[0].fetch_add(u64::from(!self.is_muted), Relaxed);
     }
 
     /// Counts a transaction, unless it has at most one operation.
     pub(super) fn txn(&self, operations: usize) {
-        self.0[1].fetch_add(u64::from(operations > 1), Relaxed);
+        self.totals[1].fetch_add(u64::from(operations > 1 && !self.is_muted), Relaxed);
     }
 
     pub(super) fn ranges(&self) -> u64 {
-        self.0[0].load(Relaxed)
+        self.totals[0].load(Relaxed)
     }
 
     pub(super) fn txns(&self) -> u64 {
-        self.0[1].load(Relaxed)
+        self.totals[1].load(Relaxed)
     }
 }

@@ -6,6 +6,7 @@
 //! - `check`: request validation before a proposal.
 //! - `txn`: transactions.
 //! - `large`: detection of commands that visit very many rows.
+//! - `prefetch`: the reads of a command, ahead of applying it.
 //! - `select`: row selection and value reads for a range.
 //! - `key_count`: the number of keys that a page does not return.
 //! - `slices`: responses too large to hold in memory.
@@ -31,6 +32,7 @@ mod key_count;
 mod large;
 mod logged_puts;
 mod meta;
+mod prefetch;
 mod readable;
 mod recent_counts;
 mod record;

@@ -11,6 +11,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use super::record::IndexRow;
 use super::slices::{Bounded, ByteBudget};
 use super::store::{Outcome, Store, WriteSet};
 use super::view::{RangeOutcome, StoreView};
@@ -22,12 +23,16 @@ use crate::error::{Error, Fatal};
 use crate::types::{KeyRange, KeyValue, LeaseId};
 
 /// A transaction whose branches are chosen.
-struct Plan<'a> {
+pub(super) struct Plan<'a> {
     succeeded: bool,
-    steps: Vec<Step<'a>>,
+    pub(super) steps: Vec<Step<'a>>,
+    compared: Option<ComparedKey<'a>>,
 }
 
-enum Step<'a> {
+/// The last key that a compare has found, with its index row. Most transactions then put that key.
+type ComparedKey<'a> = (&'a [u8], IndexRow);
+
+pub(super) enum Step<'a> {
     Range(&'a RangeRequest),
     Put(&'a PutRequest),
     DeleteRange(&'a DeleteRangeRequest),
@@ -35,6 +40,11 @@ enum Step<'a> {
 }
 
 impl Plan<'_> {
+    /// Returns a key's index row from before the transaction, if a compare has read that row.
+    pub(super) fn row_of(&self, key: &[u8]) -> Option<IndexRow> {
+        self.compared.filter(|(compared, _)| *compared == key).map(|(_, row)| row)
+    }
+
     fn operations(&self) -> usize {
         let operations = |step: &Step<'_>| if let Step::Txn(plan) = step { plan.operations() } else { 1 };
         self.steps.iter().map(operations).sum()
@@ -65,13 +75,21 @@ fn compare_key(compare: &Compare, kv: &KeyValue) -> bool {
 impl StoreView {
     /// Returns whether every key in the compare's range satisfies it. An empty range counts as one missing
     /// key, whose numbers are 0 and whose value fails every comparison.
-    fn evaluate(&self, compare: &Compare) -> Result<bool, Fatal> {
+    fn evaluate<'a>(
+        &self,
+        compare: &'a Compare,
+        compared: &mut Option<ComparedKey<'a>>,
+    ) -> Result<bool, Fatal> {
         let by_value = matches!(compare.target, CompareTarget::Value(_));
         let range = KeyRange::new(compare.key.clone(), compare.range_end.clone());
         let (mut any, mut all) = (false, true);
         self.counts.range();
-        self.visit(&range, i64::MAX, None, |_, version| {
+        self.visit(&range, i64::MAX, None, |key, version| {
             any = true;
+            if *key == compare.key {
+                let row = IndexRow { latest: version.at, meta: version.meta, value_len: version.value_len };
+                *compared = Some((&compare.key, row));
+            }
             let kv = KeyValue {
                 key: Bytes::new(),
                 create_revision: version.meta.create_revision,
@@ -86,10 +104,10 @@ impl StoreView {
         Ok(if any { all } else { !by_value && compare_key(compare, &KeyValue::default()) })
     }
 
-    fn plan<'a>(&self, request: &'a TxnRequest) -> Result<Plan<'a>, Fatal> {
-        let mut succeeded = true;
+    pub(super) fn plan<'a>(&self, request: &'a TxnRequest) -> Result<Plan<'a>, Fatal> {
+        let (mut succeeded, mut compared) = (true, None);
         for compare in &request.compare {
-            if !self.evaluate(compare)? {
+            if !self.evaluate(compare, &mut compared)? {
                 succeeded = false;
                 break;
             }
@@ -104,7 +122,7 @@ impl StoreView {
                 RequestOp::Txn(request) => Step::Txn(self.plan(request)?),
             });
         }
-        Ok(Plan { succeeded, steps })
+        Ok(Plan { succeeded, steps, compared })
     }
 
     /// Validates the puts in order. `deleted` collects the preceding deletions, because `ignore_value` and
@@ -247,7 +265,10 @@ impl Store {
             responses.push(match step {
                 Step::Range(request) => ResponseOp::Range(self.view().planned_range(request)?),
                 Step::Put(request) => {
-                    let row = self.index(&request.key)?;
+                    let row = match plan.row_of(&request.key) {
+                        Some(row) if writing.changes.is_empty() => Some(row),
+                        _ => self.index(&request.key)?,
+                    };
                     ResponseOp::Put(self.write_put(request, row, writing)?)
                 }
                 Step::DeleteRange(request) => {

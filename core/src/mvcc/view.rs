@@ -149,6 +149,12 @@ impl StoreView {
         &self.rows
     }
 
+    /// Returns a view whose reads the metrics leave out.
+    pub(crate) fn uncounted(mut self) -> Self {
+        self.counts.is_muted = true;
+        self
+    }
+
     /// Checks that `revision` is readable. 0 or less means the current revision.
     pub(super) fn check_revision(&self, revision: i64) -> Result<(), Error> {
         if revision > self.revision {

@@ -4,9 +4,12 @@
 //! A command that visits many rows ([`LargeCommand`](crate::state::LargeCommand)) runs on another thread. Until it finishes, no other
 //! entry is applied and nothing is flushed.
 //!
+//! An entry whose rows are not in memory waits for its prefetch. Meanwhile the following entries start theirs, so that
+//! the disk serves them in parallel.
+//!
 //! Invariant: entries are applied in log order, each exactly once.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
@@ -15,8 +18,12 @@ use super::replica::Replica;
 use super::{AppliedOps, Config};
 use crate::command::CommandId;
 use crate::time::Time;
+use crate::types::Index;
 use crate::wal::{EntryKind, LogEntry};
 use crate::work;
+
+/// Only this many entries at the head of the queue are prefetched, so that their blocks stay in memory.
+const PREFETCHED_MAX: usize = 128;
 
 /// The data about a command that this member needs once the command is applied.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +53,12 @@ pub(crate) struct ApplyQueue {
     /// The command running on another thread, with its branch number.
     offloaded: Option<(u64, Origin)>,
     branches: u64,
+    /// The entries whose prefetch is running.
+    prefetching: BTreeSet<Index>,
+    /// The last entry that was considered for a prefetch ahead of its turn.
+    looked_ahead: Index,
+    /// The last entry that was put back at its turn.
+    postponed: Index,
     /// The value of the work counter at which the current slice ends.
     slice_end: u64,
     counts: AppliedOps,
@@ -98,7 +111,41 @@ impl ApplyQueue {
     /// in a crash, it could need the removed member's vote.
     pub(crate) fn is_ready(&self, replica: &Replica, appends: &Appends) -> bool {
         let Some(next) = self.waiting.front().filter(|_| self.offloaded.is_none()) else { return false };
+        if self.prefetching.contains(&next.index) {
+            return false;
+        }
         replica.may_apply() && (next.kind == EntryKind::Normal || appends.is_change_durable())
+    }
+
+    /// Returns whether an entry may be put back. That happens only once, so that a small cache cannot stop the queue.
+    pub(crate) fn may_postpone(&self, index: Index) -> bool {
+        index != self.postponed
+    }
+
+    /// Puts back the entry that was just taken.
+    pub(crate) fn postpone(&mut self, entry: LogEntry) {
+        self.postponed = entry.index;
+        self.waiting_bytes += entry.data.len();
+        self.waiting.push_front(entry);
+    }
+
+    /// While a prefetch runs, returns each of the entries behind the head once, as far as this slice allows.
+    pub(crate) fn look_ahead(&mut self) -> Option<LogEntry> {
+        if self.prefetching.is_empty() || work::done() >= self.slice_end {
+            return None;
+        }
+        let position = self.waiting.partition_point(|entry| entry.index <= self.looked_ahead).max(1);
+        let entry = self.waiting.get(position).filter(|_| position < PREFETCHED_MAX)?;
+        self.looked_ahead = entry.index;
+        Some(entry.clone())
+    }
+
+    pub(crate) fn start_prefetch(&mut self, index: Index) {
+        self.prefetching.insert(index);
+    }
+
+    pub(crate) fn finish_prefetch(&mut self, index: Index) {
+        self.prefetching.remove(&index);
     }
 
     /// Stops the queue for a command that runs on another thread, and returns the number of its branch.

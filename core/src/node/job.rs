@@ -1,5 +1,5 @@
 //! Expensive work that runs on another thread, to keep the event loop free for heartbeats and votes. Jobs
-//! apply large commands, read large revisions for watchers, serve large forwarded reads, hash compacted
+//! apply large commands, prefetch rows, read history for watchers, serve large forwarded reads, hash compacted
 //! history and free large structures.
 //!
 //! A job owns all its inputs and never touches the node. Its result returns as
@@ -10,11 +10,14 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::ReadTask;
+use super::prefetch::Prefetch;
 use crate::api::Response;
 use crate::backend::overlay::RetiredRows;
+use crate::command::Op;
 use crate::error::{Error, Fatal};
 use crate::mvcc::{CompactedHash, StoreView};
 use crate::state::{LargeCommand, LargeCommandDone};
+use crate::types::Index;
 use crate::watch::{Window, WindowTask};
 
 /// A self-contained piece of work that any thread can run.
@@ -25,9 +28,11 @@ pub struct Job(pub(super) Work);
 pub(crate) enum Work {
     /// Applies a command that visits many rows.
     Apply { number: u64, command: Box<LargeCommand> },
+    /// Reads the rows that the entry at `index` will read.
+    Prefetch { index: Index, prefetch: Prefetch, op: Box<Op> },
     /// Reads history for watchers that are catching up.
     History { task: Box<WindowTask>, view: StoreView },
-    /// Runs a large read that another member forwarded.
+    /// Runs a large or cold read that another member forwarded.
     Read { id: u64, task: Box<ReadTask> },
     /// Hashes the history between the compact revision `previous` and the view's compact revision.
     Hash { previous: i64, view: StoreView },
@@ -44,6 +49,7 @@ pub struct JobDone(Arc<Mutex<Option<Done>>>);
 #[derive(Debug)]
 pub(crate) enum Done {
     Applied { number: u64, done: Box<LargeCommandDone> },
+    Prefetched { index: Index },
     History { window: Box<Window> },
     Hash { hash: CompactedHash },
     Read { id: u64, result: Box<Result<Response, Error>> },
@@ -69,6 +75,16 @@ impl Job {
         matches!(self.0, Work::Hash { .. })
     }
 
+    /// Returns whether the job only waits for the disk. Many such jobs may run at once.
+    pub fn is_prefetch(&self) -> bool {
+        matches!(self.0, Work::Prefetch { .. })
+    }
+
+    /// Returns whether the job is a cold read that another member has forwarded.
+    pub fn is_cold_read(&self) -> bool {
+        matches!(&self.0, Work::Read { task, .. } if task.is_cold())
+    }
+
     /// Runs the job. The driver must pass the result, if any, to the node.
     ///
     /// # Errors
@@ -76,6 +92,10 @@ impl Job {
     pub fn run(self) -> Result<Option<JobDone>, Fatal> {
         let done = match self.0 {
             Work::Apply { number, command } => Done::Applied { number, done: Box::new(command.run()?) },
+            Work::Prefetch { index, prefetch, op } => {
+                prefetch.run(&op)?;
+                Done::Prefetched { index }
+            }
             Work::History { task, view } => Done::History { window: Box::new(task.run(&view)?) },
             Work::Read { id, task } => Done::Read { id, result: Box::new(task.run()?) },
             Work::Hash { previous, view } => Done::Hash { hash: view.hash_compacted(previous)? },

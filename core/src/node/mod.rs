@@ -11,7 +11,7 @@
 //! - `older_peers`: how a wiped member is recognized without identities.
 //! - `leadership`: the members' health and progress, and early elections and handovers.
 //! - `requests`, `proposals`, `reads`, `leases`, `v2`: the requests of clients, from their arrival to their reply.
-//! - `appends`, `apply_queue`: entries on their way to the disk and to [`crate::state`].
+//! - `appends`, `apply_queue`, `prefetch`: entries on their way to the disk and to [`crate::state`].
 //! - `snapshots`, `repair`: a member that is far behind or damaged.
 //! - `upkeep`: flushes, compactions, defragmentations and disk space.
 //! - `feed`: applied entries on their way to the continuous archive.
@@ -45,6 +45,7 @@ mod outbox;
 mod output;
 mod peer_message;
 mod peers;
+mod prefetch;
 mod proposals;
 mod publish;
 mod raft_log;

@@ -25,6 +25,7 @@ use crate::wal::{HardState, LogEntry, LogStart, Metadata};
 mod amnesia;
 mod auth;
 mod auto_defrag;
+mod cold;
 mod credentials;
 mod damage;
 mod disk;

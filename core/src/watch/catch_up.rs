@@ -235,11 +235,11 @@ impl Window {
     }
 }
 
-/// A large revision to read on another thread, with the groups whose watchers wait for it.
+/// A window or a large revision to read on another thread, with the groups whose watchers wait for it.
 #[derive(Debug)]
 pub struct WindowTask {
     from: i64,
-    bytes_max: usize,
+    options: WatchOptions,
     /// The window that was already read, if only some groups' batches are missing.
     window: Option<Window>,
     /// By group and position: the group's interest, and whether any watcher wants fragments.
@@ -248,7 +248,7 @@ pub struct WindowTask {
 
 impl WindowTask {
     pub(super) fn new(from: i64, window: Option<Window>, options: &WatchOptions) -> Self {
-        Self { from, bytes_max: options.fragment_bytes_max, window, groups: BTreeMap::new() }
+        Self { from, options: options.clone(), window, groups: BTreeMap::new() }
     }
 
     pub(super) fn add(&mut self, group: u64, next: i64, interest: &Interest, fragment: bool) {
@@ -260,13 +260,17 @@ impl WindowTask {
         self.groups.len()
     }
 
-    /// Reads the revision and builds the events of all groups.
+    /// Reads the history and builds the events of all groups.
     ///
     /// # Errors
     /// The store could not be read.
     pub fn run(self, store: &dyn HistoryReader) -> Result<Window, Fatal> {
-        let Self { from, bytes_max, window, groups } = self;
-        let window = window.filter(|window| window.covers(from, store));
+        let Self { from, options, window, groups } = self;
+        let bytes_max = options.fragment_bytes_max;
+        let window = match window.filter(|window| window.covers(from, store)) {
+            None => Window::read(from, &options, store)?,
+            window => window,
+        };
         let mut window = match window {
             Some(window) => window,
             None => {

@@ -310,7 +310,7 @@ impl WatchHub {
             streams_left -= 1;
             let state = self.streams.get_mut(&stream).expect("a closed stream does not wait");
             state.waiting = false;
-            if !state.unsynced.is_empty() {
+            if !state.unsynced.is_empty() && !state.parked {
                 self.catch_up(stream, store)?;
                 streams_left = 0;
             }

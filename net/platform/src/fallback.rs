@@ -34,6 +34,14 @@ pub fn punch_hole(_file: &File, _offset: u64, _len: u64) -> io::Result<()> {
     Err(ErrorKind::Unsupported.into())
 }
 
+/// Does not tell whether a page is cached.
+///
+/// # Errors
+/// Always.
+pub fn read_cached(_file: &File, _offset: u64, _buf: &mut [u8]) -> io::Result<usize> {
+    Err(ErrorKind::Unsupported.into())
+}
+
 /// Leaves the pages to the next sync.
 pub fn start_writing(_file: &File, _offset: u64) {}
 
@@ -94,6 +102,7 @@ mod tests {
         std::fs::write(&file, [7; 8192]).unwrap();
         assert_eq!(allocate_ahead(file.as_file(), 1 << 20).unwrap_err().kind(), ErrorKind::Unsupported);
         assert_eq!(punch_hole(file.as_file(), 0, 4096).unwrap_err().kind(), ErrorKind::Unsupported);
+        assert_eq!(read_cached(file.as_file(), 0, &mut [0]).unwrap_err().kind(), ErrorKind::Unsupported);
         start_writing(file.as_file(), 0);
         assert_eq!(std::fs::read(&file).unwrap(), [7; 8192]);
     }

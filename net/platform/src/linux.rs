@@ -1,13 +1,14 @@
 //! The calls on Linux.
 
 use std::fs::{File, TryLockError};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, IoSliceMut};
 use std::num::NonZeroU64;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
+use rustix::io::{ReadWriteFlags, preadv2};
 use rustix::process::Rlimit;
 use socket2::SockRef;
 
@@ -28,6 +29,14 @@ pub fn allocate_ahead(file: &File, len: u64) -> io::Result<()> {
 /// The file system cannot do that.
 pub fn punch_hole(file: &File, offset: u64, len: u64) -> io::Result<()> {
     Ok(fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, len)?)
+}
+
+/// Reads from the page cache, without waiting for the device.
+///
+/// # Errors
+/// [`ErrorKind::WouldBlock`] if the first page is not cached; another error if the file system cannot tell.
+pub fn read_cached(file: &File, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
+    Ok(preadv2(file, &mut [IoSliceMut::new(buf)], offset, ReadWriteFlags::NOWAIT)?)
 }
 
 /// Starts to write the pages from `offset` on. Linux keeps them cached, because they are still dirty.

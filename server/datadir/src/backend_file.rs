@@ -19,7 +19,7 @@ use cairn_core::disk::DiskFile;
 use cairn_core::error::{Fatal, FatalKind};
 
 use crate::data_dir::private_file;
-use crate::open_reads::OPEN_READS;
+use crate::page_cache::PageCache;
 use crate::reserve::quota_as_full;
 
 /// A file's I/O status, shared between the file and the storage thread.
@@ -72,6 +72,7 @@ pub fn options(fsync: bool) -> TreeOptions {
 pub struct BackendFile {
     file: Arc<File>,
     state: FileState,
+    cache: PageCache,
     /// For a copy: the bytes written since the last sync.
     ahead: Option<AtomicU64>,
 }
@@ -84,7 +85,7 @@ impl BackendFile {
     pub fn open(path: &Path) -> io::Result<(Self, FileState)> {
         let state = FileState::default();
         let file = Arc::new(private_file(path)?);
-        Ok((Self { file, state: state.clone(), ahead: None }, state))
+        Ok((Self { file, state: state.clone(), cache: PageCache::default(), ahead: None }, state))
     }
 
     /// Opens an existing file for reading. While the file is open, a running member does not overwrite the blocks of
@@ -96,7 +97,12 @@ impl BackendFile {
         let file = File::open(path)?;
         // Without the lock, an overwritten block is still detected by its checksum.
         let _ = file.try_lock_shared();
-        Ok(Self { file: Arc::new(file), state: FileState::default(), ahead: None })
+        Ok(Self {
+            file: Arc::new(file),
+            state: FileState::default(),
+            cache: PageCache::default(),
+            ahead: None,
+        })
     }
 
     /// Creates or truncates the file for a copy of a database. The copy is synced as it grows, so that it
@@ -139,7 +145,11 @@ impl DiskFile for BackendFile {
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         cairn_background::pause();
-        OPEN_READS.track(|| self.file.read_at(buf, offset))
+        self.cache.read(&self.file, offset, buf)
+    }
+
+    fn read_cached_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<Option<usize>> {
+        self.cache.read_cached(&self.file, offset, buf)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

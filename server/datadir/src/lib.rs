@@ -36,6 +36,7 @@ mod member_files;
 pub mod miniature;
 mod new_member;
 pub mod open_reads;
+mod page_cache;
 pub mod peer_urls;
 pub mod position;
 mod read_only;

@@ -3,10 +3,27 @@
 //! Reads are counted by generation, which needs no clock. A new generation starts only when the one before the current one
 //! has finished, so two counters suffice.
 
+use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// The reads of this process.
 pub static OPEN_READS: OpenReads = OpenReads::new();
+/// Those of them for which a request, a command or a watcher waits.
+pub static OPEN_FETCHES: OpenReads = OpenReads::new();
+
+thread_local! {
+    static IS_FETCHING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Counts all further reads of this thread in [`OPEN_FETCHES`] too.
+pub fn mark_thread_as_fetching() {
+    IS_FETCHING.set(true);
+}
+
+/// Runs and counts a read.
+pub(crate) fn track<T>(read: impl FnOnce() -> T) -> T {
+    OPEN_READS.track(|| if IS_FETCHING.get() { OPEN_FETCHES.track(read) } else { read() })
+}
 
 /// Counts unfinished reads.
 #[derive(Debug)]
@@ -29,7 +46,11 @@ impl OpenReads {
         self.generation.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn track<T>(&self, read: impl FnOnce() -> T) -> T {
+    pub(crate) fn in_progress(&self) -> usize {
+        self.open.iter().map(|count| count.load(Ordering::Relaxed)).sum()
+    }
+
+    fn track<T>(&self, read: impl FnOnce() -> T) -> T {
         let count = self.count(self.generation.load(Ordering::Relaxed));
         count.fetch_add(1, Ordering::Relaxed);
         let result = read();

@@ -48,8 +48,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cairn_client::tls::TlsOptions;
+use cairn_core::backend::tree::TreeOptions;
 use cairn_core::node::AutoCompaction;
 use cairn_datadir::data_dir::DataDir;
+use cairn_datadir::{backend_file, miniature};
 use cairn_net::auth::JwtOptions;
 use cairn_net::fair::Rates;
 use cairn_net::trace::TraceOptions;
@@ -228,6 +230,8 @@ pub struct Config {
     pub client_rates: Rates,
     /// The memory budget for large responses that clients have not read yet.
     pub response_bytes_max: usize,
+    /// The size of the database's cache.
+    pub backend_cache_bytes: usize,
     pub enable_grpc_gateway: bool,
     pub enable_ui: bool,
     pub ui_writable: bool,
@@ -276,6 +280,12 @@ impl Config {
     /// Returns the data directory's layout.
     pub(crate) fn dir(&self) -> DataDir {
         DataDir::new(&self.data_dir, self.wal_dir.as_deref())
+    }
+
+    /// Returns the settings of the member's database.
+    pub(crate) fn tree_options(&self) -> TreeOptions {
+        let cache_bytes = miniature::in_memory(self.backend_cache_bytes);
+        TreeOptions { cache_bytes, ..backend_file::options(!self.unsafe_no_fsync) }
     }
 
     /// Returns whether the process runs as the HTTP proxy. The data directory's contents override `--proxy`.

@@ -180,6 +180,7 @@ pub static FLAGS: &[Flag] = &[
     flag("Member", "backend-batch-limit", "0", Int, "3.4", NoOp("the backend commits in large batches, off the request path"), "Maximum operations before the backend commits; 0 means 10000."),
     flag("Member", "max-txn-ops", "128", Uint, "3.4", Works, "Maximum number of operations in a transaction."),
     flag("Member", "max-request-bytes", "1572864", Uint, "3.4", Works, "Maximum size of a client request in bytes; values above 62914560 are lowered to that."),
+    flag("Member", "backend-cache-bytes", "33554432", Uint, "cairn", Works, "Memory for recently read blocks of the database, besides the kernel's page cache; from 1 MiB to 64 GiB."),
     flag("Member", "response-buffer-bytes", "67108864", Uint, "cairn", Works, "Memory for large responses that clients have not read yet; further large reads wait."),
     flag("Member", "client-requests-per-second-per-user", "0", Uint, "cairn", Works, "Maximum requests per second from one user; 0 means no limit."),
     flag("Member", "client-requests-per-second-per-address", "0", Uint, "cairn", Works, "Maximum requests per second from one address; 0 means no limit."),

@@ -5,11 +5,12 @@
 //! `Node::poll`, and dispatches the outputs to the [`Workers`]: the WAL thread, the storage thread, the read
 //! pool and the peer transport.
 //!
-//! The loop makes no decisions and blocks only to read the database.
+//! The loop makes no decisions.
 //! The core's simulation has its own implementation of the same steps.
 
 mod dispatch;
 mod fairness;
+mod fetch_pool;
 mod inbox;
 #[cfg(test)]
 mod inbox_tests;
@@ -40,7 +41,7 @@ use cairn_core::node::condition::Pace;
 use cairn_core::node::{Input, Node, NodeEvent, Status, WakeupReason};
 use cairn_core::time::Time;
 use cairn_core::types::MemberId;
-use cairn_datadir::open_reads::OPEN_READS;
+use cairn_datadir::open_reads::{OPEN_FETCHES, OPEN_READS};
 use cairn_net::auth::Authenticator;
 
 use cairn_net::fair::{Counts, InFlight, Source};
@@ -164,7 +165,7 @@ pub(crate) struct Workers {
 struct Waiter {
     reply: Responder,
     in_frames: bool,
-    /// The connection that a large response is charged to.
+    /// The connection that a cold read or a large response is charged to.
     source: Option<Source>,
     times: RequestTimes,
     /// The client and the keys; `None` if the request is not counted.
@@ -252,8 +253,8 @@ impl Driver {
                 self.next_id += 1;
                 let times = RequestTimes::new(self.started, submitted_at, batch, &request);
                 let writes = matches!(request, Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_));
-                let source =
-                    in_flight.source().filter(|_| in_frames || matches!(request, Request::V2(_))).cloned();
+                let may_read = matches!(request, Request::Range(_) | Request::Txn(_) | Request::V2(_));
+                let source = in_flight.source().filter(|_| may_read).cloned();
                 let ticket = reply
                     .attribution()
                     .map(|attribution| self.ticket(attribution, &caller, in_flight.source(), &request));
@@ -348,7 +349,7 @@ impl Driver {
         {
             self.node.record_blocked_loop();
         }
-        self.node.set_read_generation(OPEN_READS.advance());
+        self.node.set_read_generations(OPEN_READS.advance(), OPEN_FETCHES.advance());
         let status = self.node.status();
         self.streams.observe(status.revision);
         self.metrics.watch_lag().set(self.streams.longest_lag(now).as_secs());

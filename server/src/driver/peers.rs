@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Instant;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use cairn_core::backend::tree::TreeBackend;
+use cairn_core::backend::tree::{TreeBackend, TreeOptions};
 use cairn_core::backend::{Backend, Batch, Table};
 use cairn_core::capability::Capability;
 use cairn_core::error::{Fatal, FatalKind};
@@ -227,6 +227,8 @@ impl From<&Status> for Roster {
 pub(crate) struct Receiver {
     pub(crate) events: Inbox,
     pub(crate) dir: DataDir,
+    /// The settings of a received database.
+    pub(crate) options: TreeOptions,
     pub(crate) incoming: Arc<Mutex<Transfers>>,
     pub(crate) ids: Metadata,
     pub(crate) roster: Arc<RwLock<Roster>>,
@@ -287,6 +289,7 @@ impl Receiver {
         Ok(Box::new(Sink {
             number,
             owner: Some(self.ids),
+            options: self.options,
             started: Instant::now(),
             metrics,
             complete: false,
@@ -436,6 +439,7 @@ struct Sink {
     header: Bytes,
     events: Inbox,
     dir: DataDir,
+    options: TreeOptions,
     incoming: Arc<Mutex<Transfers>>,
 }
 
@@ -506,7 +510,7 @@ impl SnapshotSink for Sink {
         }
         let path = self.dir.backend_with_suffix("incoming");
         let synced = Instant::now();
-        let (backend, file) = reopen_durable(&path, true)?;
+        let (backend, file) = reopen_durable(&path, self.options)?;
         self.metrics.snapshot_saved(self.started.elapsed(), synced.elapsed());
         transfers.complete = Some(ReceivedSnapshot { backend, file });
         drop(transfers);
@@ -559,6 +563,7 @@ mod tests {
         let lock = dir.open().unwrap();
         let member_id = membership(2).members().find(|member| member.name == "m1").unwrap().id;
         let receiver = Receiver {
+            options: backend_file::options(true),
             events: Inbox::new(),
             dir,
             incoming: Arc::default(),

@@ -1,4 +1,6 @@
-//! Runs large reads on a thread pool over immutable views, so that they never block the node.
+//! Runs large and cold reads on thread pools over immutable views, so that they never block the node.
+//!
+//! Large reads use the CPU, and share a few threads. Cold reads wait for the disk, and get a thread each.
 //!
 //! A response that can be sent in frames reserves its memory from a [`Budget`] until the client has read it.
 //! A response that is too large, or does not fit into the remaining budget, is read in slices while it is
@@ -8,13 +10,14 @@
 
 use std::sync::{Arc, Weak};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairn_core::api::{Header, RangeResponse, Response, ResponseBody, V2Result};
 use cairn_core::error::{Error, Fatal};
 use cairn_core::mvcc::{Bounded, Planned};
 use cairn_core::node::{Input, Job, ReadTask};
 use cairn_core::v2::KeyNode;
+use cairn_datadir::open_reads::mark_thread_as_fetching;
 use cairn_net::budget::{Budget, Claim, UNCLAIMED_BYTES_MAX};
 use cairn_net::fair::Source;
 use cairn_net::fair::thresholds::READ_PAUSE_AFTER;
@@ -22,11 +25,14 @@ use cairn_net::reply::{DeferredReply, LargeReply, Reply, ReplySender};
 use cairn_net::row_frames::{self as rows, Lists, RowSlices, SharedRows, Slice};
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 
+use super::fetch_pool::FetchPool;
 use super::{Event, Inbox, Stopped};
 use crate::metrics::Metrics;
 
 /// The maximum number of queued reads. Further reads are rejected with "too many requests".
 const QUEUE_MAX: usize = 1024;
+/// The same limit for cold reads, each of which is small.
+const COLD_QUEUE_MAX: usize = 50_000;
 /// A larger response is read in slices.
 const WHOLE_BYTES_MAX: usize = 8 << 20;
 /// The memory per byte of a response that is not sent in frames: the response and its encoding.
@@ -38,7 +44,7 @@ pub(super) struct ReadJob {
     task: ReadTask,
     /// Whether a large range may be sent in frames.
     in_frames: bool,
-    /// The connection that the frames are charged to.
+    /// The connection that the read and its frames are charged to.
     source: Option<Source>,
     /// The reserved memory and the reply channel, if the read had to wait for memory.
     granted: Option<(Claim, ReplySender)>,
@@ -51,6 +57,11 @@ pub(crate) struct ReadPool(Arc<Shared>);
 struct Shared {
     jobs: Sender<ReadJob>,
     slices: Sender<RowSlices>,
+    cold_reads: FetchPool,
+    /// Commands have their own pool, because every write and every linearizable read waits for them.
+    prefetches: FetchPool,
+    /// The longest time that a cold read waits for a thread.
+    request_timeout: Duration,
     events: Inbox,
     budget: Budget,
     lists: Lists,
@@ -81,6 +92,7 @@ impl ReadJob {
 
 /// Runs reads until the pool is dropped or the node stops.
 fn run_reads(queue: Receiver<ReadJob>, shared: &Weak<Shared>, metrics: &Metrics) {
+    mark_thread_as_fetching();
     for job in queue {
         let Some(pool) = shared.upgrade().map(ReadPool) else { return };
         let _open = metrics.view_opened();
@@ -94,6 +106,7 @@ fn run_reads(queue: Receiver<ReadJob>, shared: &Weak<Shared>, metrics: &Metrics)
 
 /// Reads slices until the pool is dropped or the node stops.
 fn run_slices(queue: Receiver<RowSlices>, shared: &Weak<Shared>, metrics: &Metrics) {
+    mark_thread_as_fetching();
     for rows in queue {
         let Some(pool) = shared.upgrade().map(ReadPool) else { return };
         let _open = metrics.view_opened();
@@ -114,6 +127,7 @@ impl ReadPool {
     /// `budget`.
     pub(crate) fn start_threads(
         threads: usize,
+        request_timeout: Duration,
         budget: Budget,
         events: &Inbox,
         metrics: &Arc<Metrics>,
@@ -123,7 +137,17 @@ impl ReadPool {
         let (slices, slice_queue) = unbounded::<RowSlices>();
         metrics.track_response_budget(budget.clone());
         let (events, lists) = (events.clone(), Lists::default());
-        let pool = Self(Arc::new(Shared { jobs, slices, events, budget, lists }));
+        let (cold_reads, prefetches) = (FetchPool::start("fetch")?, FetchPool::start("prefetch")?);
+        let pool = Self(Arc::new(Shared {
+            jobs,
+            slices,
+            cold_reads,
+            prefetches,
+            request_timeout,
+            events,
+            budget,
+            lists,
+        }));
         for number in 0..threads {
             let (jobs, shared, count) = (queue.clone(), Arc::downgrade(&pool.0), metrics.clone());
             let name = format!("read-{number}");
@@ -137,14 +161,20 @@ impl ReadPool {
         Ok(pool)
     }
 
-    /// Runs a job of the node on a new thread. It must not queue behind reads, because the node applies
+    /// Runs a job of the node on a thread of its own. It must not queue behind reads, because the node applies
     /// nothing until the job is done.
     pub(super) fn run_job(&self, job: Job) {
         let events = self.0.events.clone();
+        let pool = if job.is_prefetch() {
+            Some(&self.0.prefetches)
+        } else {
+            job.is_cold_read().then_some(&self.0.cold_reads)
+        };
         let run = move || {
             let done = if job.is_background() {
                 cairn_background::run(READ_PAUSE_AFTER, || job.run())
             } else {
+                mark_thread_as_fetching();
                 job.run()
             };
             let event = match done {
@@ -154,7 +184,9 @@ impl ReadPool {
             // A send error means that the node has stopped.
             let _ = event.map(|event| events.send(event));
         };
-        if let Err(error) = thread::Builder::new().name("job".to_owned()).spawn(run) {
+        if let Some(pool) = pool {
+            pool.run(None, run);
+        } else if let Err(error) = thread::Builder::new().name("job".to_owned()).spawn(run) {
             let fatal = Fatal::io("cannot start a thread for a large command", &error);
             let _ = self.0.events.send_without_running(Event::Fatal(fatal));
         }
@@ -162,7 +194,39 @@ impl ReadPool {
 
     /// Queues a read. Returns false if the queue is full.
     pub(super) fn start(&self, job: ReadJob) -> bool {
-        self.0.jobs.try_send(job).is_ok()
+        if !job.task.is_cold() {
+            return self.0.jobs.try_send(job).is_ok();
+        }
+        let has_room = self.0.cold_reads.queued() < COLD_QUEUE_MAX;
+        if has_room {
+            let (shared, source) = (Arc::downgrade(&self.0), job.source.clone());
+            let deadline = Instant::now() + self.0.request_timeout;
+            self.0.cold_reads.run(source.as_ref(), move || {
+                if let Some(pool) = shared.upgrade().map(ReadPool) {
+                    pool.run_cold(job, deadline);
+                }
+            });
+        }
+        has_room
+    }
+
+    /// Runs a cold read, or passes it to the read threads if it proves to be large.
+    fn run_cold(&self, job: ReadJob, deadline: Instant) {
+        mark_thread_as_fetching();
+        let id = job.id;
+        // An overloaded disk must not spend its time on reads whose clients have given up.
+        let result =
+            if Instant::now() < deadline { job.task.run_cold() } else { Ok(Some(Err(Error::Timeout))) };
+        let event = match result {
+            Ok(Some(result)) => Event::ReadDone { id, result: result.map(whole_reply) },
+            Ok(None) => match self.0.jobs.try_send(job) {
+                Ok(()) => return,
+                Err(_) => Event::ReadDone { id, result: Err(Error::TooManyRequests) },
+            },
+            Err(fatal) => Event::ReadFailed { id: Some(id), fatal },
+        };
+        // A send error means that the node has stopped.
+        let _ = self.0.events.send(event);
     }
 
     fn run(&self, job: ReadJob) -> Result<Result<(), Stopped>, Fatal> {

@@ -16,7 +16,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use cairn_core::backend::overlay::Flush;
-use cairn_core::backend::tree::TreeBackend;
+use cairn_core::backend::tree::{TreeBackend, TreeOptions};
 use cairn_core::backend::{Backend, Table};
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::{Compaction, compact_rows};
@@ -60,7 +60,7 @@ pub(crate) struct Transfers {
 pub(crate) struct Storage {
     pub(crate) backend: Arc<TreeBackend>,
     pub(crate) file: FileState,
-    pub(crate) fsync: bool,
+    pub(crate) options: TreeOptions,
     pub(crate) dir: DataDir,
     pub(crate) reserve: Reserve,
     pub(crate) incoming: Arc<Mutex<Transfers>>,
@@ -296,14 +296,14 @@ impl Worker {
             Ok(copy) => copy,
             Err(error) => return (Err(error.to_string()), None),
         };
-        let (backend, fsync) = (self.storage.backend.clone(), self.storage.fsync);
+        let (backend, options) = (self.storage.backend.clone(), self.storage.options);
         let (done, ended) = bounded::<()>(0);
         let copy = move || {
             // Dropping this sender wakes the `select!` below, however the copy ends.
             let _done = done;
             drop(backend.copy_to(file, backend_file::options(false))?);
             // The copy is durable before `swap` gives it the database's name.
-            reopen_durable(path, fsync)
+            reopen_durable(path, options)
         };
         let mut too_much = false;
         thread::scope(|scope| {
@@ -379,11 +379,11 @@ impl Storage {
 }
 
 /// Syncs a file that was written without syncs, and reopens it for normal use.
-pub(super) fn reopen_durable(path: &Path, fsync: bool) -> Result<(TreeBackend, FileState), Fatal> {
+pub(super) fn reopen_durable(path: &Path, options: TreeOptions) -> Result<(TreeBackend, FileState), Fatal> {
     let failed = |error: std::io::Error| Fatal::io(path.display(), &error);
     data_dir::private_file(path).and_then(|file| file.sync_all()).map_err(failed)?;
     let (file, state) = BackendFile::open(path).map_err(failed)?;
-    Ok((TreeBackend::open(file, backend_file::options(fsync))?, state))
+    Ok((TreeBackend::open(file, options)?, state))
 }
 
 #[cfg(test)]
@@ -473,7 +473,7 @@ mod tests {
         let storage = Storage {
             backend: backend.clone(),
             file: file_state(state),
-            fsync: false,
+            options: backend_file::options(false),
             dir: layout.clone(),
             reserve: Reserve::for_volume(&layout, 0),
             incoming: incoming.clone(),

@@ -104,7 +104,7 @@ impl LoadedNode {
             meter: context.meter.clone(),
             log,
             storage,
-            reads: ReadPool::start_threads(2, budget.clone(), inbox, metrics)?,
+            reads: ReadPool::start_threads(2, config.request_timeout(), budget.clone(), inbox, metrics)?,
             peers,
             slowness: SlownessMonitor::new(metrics.clone(), config),
             notices: notice_sender,

@@ -40,6 +40,7 @@ impl Network {
         let receiver = Arc::new(Receiver {
             events: inbox.clone(),
             dir: dir.clone(),
+            options: config.tree_options(),
             incoming: incoming.clone(),
             ids,
             roster: roster.clone(),

@@ -44,7 +44,7 @@ impl StorageThreads {
         let storage = Storage {
             backend,
             file: backend_file,
-            fsync: !config.unsafe_no_fsync,
+            options: config.tree_options(),
             dir: dir.clone(),
             reserve,
             incoming,

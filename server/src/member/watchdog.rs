@@ -47,7 +47,7 @@ pub(super) async fn run(status: watch::Sender<Status>, peers: Arc<Peers>, electi
     }
 }
 
-/// Returns whether the loops of a quorum of the other voters run.
+/// Returns whether the loops of a quorum of the other voters run, and their reads finish.
 async fn others_run(status: &Status, peers: &Peers, timeout: Duration) -> bool {
     let voters: Vec<_> =
         status.members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
@@ -58,12 +58,14 @@ async fn others_run(status: &Status, peers: &Peers, timeout: Duration) -> bool {
             reports.push(peer_calls::peer_report(peers.transport(), voter, timeout));
         }
     }
-    let blocked = Value::from(Pace::LoopBlocked.name());
+    let blocked = [Pace::LoopBlocked, Pace::FetchHangs].map(|pace| Value::from(pace.name()));
     while missing > 0
         && let Some(report) = reports.next().await
     {
         let runs = match report {
-            Ok(report) => report["modes"].as_array().is_none_or(|modes| !modes.contains(&blocked)),
+            Ok(report) => report["modes"]
+                .as_array()
+                .is_none_or(|modes| !modes.iter().any(|mode| blocked.contains(mode))),
             Err(error) => error.responded,
         };
         missing -= usize::from(runs);

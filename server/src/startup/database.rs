@@ -6,7 +6,7 @@ use cairn_core::backend::tree::TreeBackend;
 use cairn_core::error::Fatal;
 use cairn_core::node::Damage;
 use cairn_core::wal::WalOptions;
-use cairn_datadir::backend_file::{self, BackendFile};
+use cairn_datadir::backend_file::BackendFile;
 use cairn_datadir::data_dir::{self, DataDir};
 use cairn_datadir::restart::{Database, Files, Options, open_files};
 use cairn_datadir::start::Findings;
@@ -62,7 +62,7 @@ pub(super) fn open(config: &Config, dir: &DataDir) -> Result<Database, Fatal> {
         // and must not disappear in another crash.
         data_dir::sync_dir(&dir.snap()).map_err(|error| Fatal::io(dir.snap().display(), &error))?;
     }
-    let backend = TreeBackend::open(file, backend_file::options(!config.unsafe_no_fsync))
+    let backend = TreeBackend::open(file, config.tree_options())
         .map_err(|fatal| fatal.context(format!("cannot open backend {}", path.display())))?;
     if let Some(damage) = backend.damaged_head() {
         tracing::warn!(path = %path.display(), error = damage, "a head block of the backend is lost; the lost block may have recorded the last commit");

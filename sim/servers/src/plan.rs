@@ -295,6 +295,7 @@ impl Plan {
             garble: rng.chance(1, 2).then_some(BLOCK),
             window: pick(rng, &[128 << 10, 2 << 20]),
             copies_on_write: settings.contains(&Setting::CopyOnWrite),
+            cache_misses: pick(&mut Rng::derive(seed, &[0xc01d]), &[None, Some(0), Some(30), Some(100)]),
             ..Conditions::default()
         };
         let workload = Options::draw(seed, 0);

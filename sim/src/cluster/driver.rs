@@ -172,6 +172,7 @@ impl Cluster {
             Output::StartRead { id: request } => match process.node.take_read(request) {
                 Some(task) => {
                     process.calls.background_reads += 1;
+                    world.coverage.add(Point::ColdRead, u64::from(task.is_cold()));
                     if let Some(op) = process.calls.pending.get_mut(&request) {
                         op.authorized_at = Some(process.observed.applied_range);
                     }
@@ -183,7 +184,9 @@ impl Cluster {
             },
             Output::StartJob { id: job } => match process.node.take_job(job) {
                 Some(job) => {
-                    let delay = self.slowdowns.disk_delay(world, id, world.options.flush);
+                    world.coverage.add(Point::Prefetched, u64::from(job.is_prefetch()));
+                    let latency = if job.is_prefetch() { world.options.append } else { world.options.flush };
+                    let delay = self.slowdowns.disk_delay(world, id, latency);
                     world.schedule(delay, Event::JobDone { member: id, boot, job: Box::new(job) });
                 }
                 None => world.fail(missing("job")),
@@ -326,7 +329,7 @@ impl Cluster {
         let is_damaged = self.members.get(&id)?.damage.is_some();
         let process = self.members.process_of_boot(id, boot)?;
         process.calls.background_reads -= 1;
-        match task.run() {
+        match task.run_cold().transpose().unwrap_or_else(|| task.run()) {
             Err(_) if is_damaged && process.node.is_read_only() => Some(Err(Error::Corrupt)),
             result => result.map_err(|fatal| self.exit(world, id, &fatal)).ok(),
         }

@@ -4,6 +4,7 @@
 //! failed. A process that starts finds everything that it had reported as durable.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use cairn_checkers::page::Kind;
 use cairn_core::backend::Batch;
@@ -26,7 +27,7 @@ use crate::checks::raft::LogMirror;
 use crate::checks::repair::BeforeRepair;
 use crate::checks::{ObservedProcess, state};
 use crate::coverage::Point;
-use crate::disk::{Directory, Engine, SimDisk, Store, WalDir};
+use crate::disk::{Cold, Directory, Engine, SimDisk, Store, WalDir};
 use crate::judge::Excuse;
 use crate::model::Model;
 use crate::rule::Rule;
@@ -52,6 +53,7 @@ impl Cluster {
         let options = &world.options;
         let disk = SimDisk::new(disk_rng(world.seed, id));
         disk.allow_garbling(options.garble.then_some(options.block_bytes()));
+        disk.set_cache_misses(options.cache_misses);
         let powered = disk.clone();
         let machine = world.runtime.create_machine(&name, Box::new(move || powered.power_off()));
         let metadata = Metadata { cluster_id: self.founders.id(), member_id: id };
@@ -194,7 +196,8 @@ impl Cluster {
         let is_damaged = member.damage.is_some();
         let start = || -> Result<_, Fatal> {
             let flushed = mvcc::Store::open(store.backend())?;
-            let node = Node::start(config, recovered, store.backend(), clock.local(now))?;
+            let backend = Arc::new(Cold { inner: store.backend(), disk: member.disk.clone() });
+            let node = Node::start(config, recovered, backend, clock.local(now))?;
             let checked = match state::check_flushed(model, id, &flushed.view(), node.progress().applied) {
                 Err(_) if is_damaged && node.is_read_only() => Ok(()),
                 checked => checked?,

@@ -64,6 +64,8 @@ pub(super) struct State {
     changes_left: Option<u64>,
     syncs_to_fail: u64,
     reads_to_misdirect: u64,
+    /// The percentage of reads that miss the page cache.
+    misses: u64,
     capacity: Option<u64>,
     /// The size of the unit that a power loss may garble.
     garble: Option<u64>,
@@ -189,6 +191,7 @@ impl SimDisk {
             changes_left: None,
             syncs_to_fail: 0,
             reads_to_misdirect: 0,
+            misses: 0,
             capacity: None,
             garble: None,
             power_losses: 0,
@@ -200,6 +203,16 @@ impl SimDisk {
             errors: Errors::default(),
             coverage: Coverage::default(),
         })))
+    }
+
+    pub(crate) fn set_cache_misses(&self, percent: u64) {
+        self.state().misses = percent;
+    }
+
+    /// Draws whether the next read finds its pages in memory. Even a page that was just read may be gone.
+    pub(super) fn is_cached(&self) -> bool {
+        let State { misses, rng, .. } = &mut *self.state();
+        *misses == 0 || !rng.chance(*misses, 100)
     }
 
     pub(crate) fn replace_rng(&self, rng: Rng) {
@@ -419,6 +432,10 @@ impl Handle {
     }
 
     /// Reads up to the end of the file, and returns the number of bytes.
+    pub(super) fn is_cached(&self) -> bool {
+        self.disk.is_cached()
+    }
+
     pub(super) fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<usize> {
         let mut state = self.disk.state();
         state.check_alive(self.generation)?;

@@ -65,6 +65,10 @@ impl DiskFile for OpenFile {
         self.0.read(offset, buf)
     }
 
+    fn read_cached_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<Option<usize>> {
+        self.0.is_cached().then(|| self.read_at(offset, buf)).transpose()
+    }
+
     fn write_all_at(&self, offset: u64, buf: &[u8]) -> io::Result<()> {
         self.0.write(offset, buf)
     }

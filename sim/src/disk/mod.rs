@@ -5,6 +5,7 @@
 
 mod blocks;
 mod bytes;
+mod cold;
 mod damage;
 mod device;
 mod end_record;
@@ -22,6 +23,7 @@ use cairn_core::types::Index;
 use cairn_core::wal::{Append, Damaged, LogEntry, Wal, WalError};
 
 pub use self::bytes::FileBytes;
+pub(crate) use cold::Cold;
 pub use device::{Directory, Errors, SimDisk};
 pub use files::{OpenFile, WalDir};
 pub use store::{DB, Engine, ReceivedSnapshot, Store};

@@ -130,10 +130,12 @@ pub struct Options {
     pub duplicate: u64,
     /// The probability that a message or its copy is held across restarts and elections, per thousand.
     pub stragglers: u64,
-    /// The duration of a log job or a compaction batch.
+    /// The duration of a log job, a compaction batch or a prefetch.
     pub append: Latency,
     /// The duration of a storage job, a background read or a background job.
     pub flush: Latency,
+    /// The percentage of the database's reads that miss the page cache.
+    pub cache_misses: u64,
     /// The duration of a snapshot transfer.
     pub transfer: Latency,
     /// The time until an event loop notices an input.
@@ -265,6 +267,7 @@ impl Options {
                 outliers: sometimes(rng, 100),
                 outlier_max: 3 * SECOND,
             },
+            cache_misses: pick(&mut Rng::derive(seed, &[0xc01d]), &[0, 5, 30, 100]),
             transfer: Latency {
                 min: MS,
                 max: 100 * MS,
@@ -402,6 +405,7 @@ impl Options {
             stragglers: 0,
             append: quick(MS),
             flush: quick(5 * MS),
+            cache_misses: 0,
             process: quick(MS / 5),
             feedback: quick(MS / 5),
             fault_interval: u64::MAX / 4,

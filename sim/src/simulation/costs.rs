@@ -1,4 +1,4 @@
-//! Checks what requests cost in a recovered cluster whose latencies are constant, and what they must not wait for.
+//! Checks what requests cost in a recovered cluster with constant latencies and warm caches, and what they must not wait for.
 
 use cairn_checkers::Violation;
 use cairn_core::api::{DeleteRangeRequest, RangeRequest, Request};
@@ -24,6 +24,8 @@ pub(super) fn run(sim: &mut Simulation) -> Result<(), Violation> {
     (options.network, options.append, options.flush) = (constant(HOP), constant(SYNC), constant(SYNC));
     (options.process, options.feedback, options.far_links, options.limits.unit) =
         (constant(1), constant(1), false, 0);
+    // A request that needs a block from the disk must wait for that disk.
+    set_cache_misses(sim, 0);
     // The costs must not depend on how much the processes have written.
     for _ in 0..sometimes(&mut sim.world.fault_rng, 40) {
         if let Some(leader) = sim.cluster.members.leader() {
@@ -42,8 +44,14 @@ pub(super) fn run(sim: &mut Simulation) -> Result<(), Violation> {
             sim.world.coverage.excuse(Excuse::OtherVoters);
         }
     }
+    set_cache_misses(sim, usual.cache_misses);
     sim.world.options = usual;
     Ok(())
+}
+
+fn set_cache_misses(sim: &mut Simulation, percent: u64) {
+    sim.world.options.cache_misses = percent;
+    sim.cluster.members.values().for_each(|member| member.disk.set_cache_misses(percent));
 }
 
 /// Returns a write that changes nothing.

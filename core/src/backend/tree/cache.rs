@@ -3,7 +3,8 @@
 //! Each block maps to one of many small sets. A set has its own lock and evicts its least frequently used
 //! entry. Branches stay longer than leaves, because every read passes through some of them and they make up
 //! only a hundredth of a tree. A leaf is admitted only on its second recent read, so random reads and scans
-//! of a large tree do not evict hot entries.
+//! of a large tree do not evict hot entries. Each set also keeps the last small leaf that it has not admitted, because a
+//! command reads its leaves twice: in its prefetch, and when it is applied.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -11,6 +12,8 @@ use super::node::{BLOCK, Node};
 
 /// The capacity of a set, in blocks.
 const SET_BLOCKS: usize = 16;
+/// The largest leaf that a set keeps without admitting it.
+const LAST_BLOCKS_MAX: usize = 3;
 /// The cap on a node's use count.
 const LEAF_USES_MAX: u8 = 3;
 const BRANCH_USES_MAX: u8 = 15;
@@ -31,6 +34,8 @@ struct Set {
     /// A ring of leaves that were read but not admitted. `oldest` is the next slot to overwrite.
     seen: [u32; SET_BLOCKS],
     oldest: usize,
+    /// The last of those leaves, with its block.
+    last: Option<(u32, Node)>,
 }
 
 #[derive(Debug)]
@@ -92,18 +97,29 @@ impl Cache {
         inspect: impl FnOnce(&Node) -> T,
     ) -> Result<T, impl FnOnce(&Node) -> T> {
         let Some(mut set) = self.set(block) else { return Err(inspect) };
-        let Some(at) = set.find(block) else { return Err(inspect) };
+        let Some(at) = set.find(block) else {
+            return match &set.last {
+                Some((last, node)) if *last == block => Ok(inspect(node)),
+                _ => Err(inspect),
+            };
+        };
         let entry = &mut set.entries[at];
         entry.uses = (entry.uses + 1).min(uses_max(&entry.node));
         Ok(inspect(&entry.node))
     }
 
-    /// Admits a node that was just read, if it seems worth caching.
-    pub(super) fn insert(&self, block: u32, node: &Node) {
-        let Some(mut set) = self.set(block) else { return };
+    /// Admits a node that was just read, if it seems worth caching. Returns a node whose buffer may be reusable.
+    pub(super) fn insert(&self, block: u32, node: Node) -> Option<Node> {
+        let Some(mut set) = self.set(block) else { return Some(node) };
         let size = node.blocks();
-        if size > SET_BLOCKS / 2 || set.find(block).is_some() || node.level() == 0 && !set.has_seen(block) {
-            return;
+        if size > SET_BLOCKS / 2 || set.find(block).is_some() {
+            return Some(node);
+        }
+        if node.level() == 0 && !set.has_seen(block) {
+            if size > LAST_BLOCKS_MAX {
+                return Some(node);
+            }
+            return set.last.replace((block, node)).map(|(_, replaced)| replaced);
         }
         while set.size + size > SET_BLOCKS {
             set.evict_one();
@@ -112,12 +128,14 @@ impl Cache {
         let at = set.entries.len();
         set.blocks[at] = block;
         let uses = if node.level() == 0 { 1 } else { BRANCH_USES_MAX / 2 };
-        set.entries.push(Entry { uses, node: node.clone() });
+        set.entries.push(Entry { uses, node });
+        None
     }
 
     /// Drops the entry for a block that is about to be reused.
     pub(super) fn remove(&self, block: u32) {
         let Some(mut set) = self.set(block) else { return };
+        set.last.take_if(|(last, _)| *last == block);
         if let Some(at) = set.find(block) {
             set.remove(at);
         }

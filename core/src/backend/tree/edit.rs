@@ -370,7 +370,7 @@ impl<'a> Edit<'a> {
         encoder.children(children);
         let sum = encoder.sum();
         if let Ok(node) = Node::check(Bytes::copy_from_slice(node), sum) {
-            self.pages.cache.insert(block, &node);
+            self.pages.cache.insert(block, node);
         }
         Ok(Pointer { block, blocks, sum })
     }

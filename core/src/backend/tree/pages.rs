@@ -11,6 +11,7 @@ use bytes::BytesMut;
 
 use super::cache::Cache;
 use super::node::{BLOCK, Damage, Node, Pointer};
+use crate::backend::no_wait;
 use crate::disk::DiskFile;
 
 /// The number of blocks at the start of the file that the two heads occupy.
@@ -34,7 +35,7 @@ pub(super) struct Pages {
 pub(super) fn read_exact(file: &dyn DiskFile, offset: u64, out: &mut [u8]) -> io::Result<()> {
     let mut at = 0;
     while at < out.len() {
-        match file.read_at(offset + at as u64, &mut out[at..]) {
+        match no_wait::read_at(file, offset + at as u64, &mut out[at..]) {
             Ok(0) => {
                 let end = offset + at as u64;
                 let text =
@@ -81,15 +82,15 @@ impl Pages {
         if at.block < HEAD_BLOCKS || at.blocks == 0 || too_large {
             return Err(invalid(at.block, "the block pointer is out of bounds"));
         }
-        let spare = self.spare(at).and_then(|mut spare| spare.pop());
+        let spare = self.spare(at.blocks as usize).and_then(|mut spare| spare.pop());
         let mut blocks = spare.unwrap_or_else(|| BytesMut::zeroed(at.blocks as usize * BLOCK));
         read_exact(&*self.file, u64::from(at.block) * BLOCK as u64, &mut blocks)?;
         Ok(blocks)
     }
 
-    /// Locks the unused buffers that have the size of this node.
-    fn spare(&self, at: Pointer) -> Option<MutexGuard<'_, Vec<BytesMut>>> {
-        self.spare.get(at.blocks as usize - 1).map(super::lock)
+    /// Locks the unused buffers of this size.
+    fn spare(&self, blocks: usize) -> Option<MutexGuard<'_, Vec<BytesMut>>> {
+        self.spare.get(blocks - 1).map(super::lock)
     }
 
     /// Reads and verifies a node, without the cache.
@@ -114,7 +115,9 @@ impl Pages {
 
     #[cold]
     fn record(&self, error: &io::Error) {
-        self.damage.get_or_init(|| io::Error::new(error.kind(), error.to_string()));
+        if !no_wait::has_missed() {
+            self.damage.get_or_init(|| io::Error::new(error.kind(), error.to_string()));
+        }
     }
 
     /// Calls `inspect` with the node at `at`.
@@ -125,9 +128,8 @@ impl Pages {
         };
         let node = self.read(at)?;
         let seen = inspect(&node);
-        self.cache.insert(at.block, &node);
-        if let Some(blocks) = node.into_blocks()
-            && let Some(mut spare) = self.spare(at).filter(|spare| spare.len() < SPARE_MAX)
+        if let Some(blocks) = self.cache.insert(at.block, node).and_then(Node::into_blocks)
+            && let Some(mut spare) = self.spare(blocks.len() / BLOCK).filter(|spare| spare.len() < SPARE_MAX)
         {
             spare.push(blocks);
         }

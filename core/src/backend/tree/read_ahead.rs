@@ -39,7 +39,7 @@ impl ReadAhead {
         self.missed = BLOCKS_MAX.min(self.missed + 1);
         match self.buffered(at).map(|blocks| Node::check(Bytes::copy_from_slice(blocks), at.sum)) {
             Some(Ok(node)) => {
-                pages.cache.insert(at.block, &node);
+                pages.cache.insert(at.block, node.clone());
                 Ok(node)
             }
             // Reading the node separately reports a failure with its exact offset.

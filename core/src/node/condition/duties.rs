@@ -108,6 +108,7 @@ impl Condition {
         const NO: bool = false;
         const STOPPED: &[Limit] = &[Stopped, Learner, Shadow];
         let (log_hung, apply_hung) = (Hung(Stall::LogHangs), Hung(Stall::ApplyHangs));
+        let fetch_hung = Hung(Stall::FetchHangs);
         let Self { database, log, disk, pace, contact, standing, changeover, step } = self;
 
         //                                     serve               vote       campaign   source   propose expire compact flush defragment ahead health      refer
@@ -138,6 +139,7 @@ impl Condition {
             Pace::LogHangs              => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  log_hung,   Movable),
             Pace::ApplyHangs            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  apply_hung, Movable),
             Pace::ReadHangs             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Slow,       Movable),
+            Pace::FetchHangs            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  fetch_hung, Everything),
             Pace::LoopBlocked           => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  apply_hung, Everything),
         };
         // These modes also cover each other mode in which a member falls behind, such as a long snapshot.

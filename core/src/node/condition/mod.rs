@@ -98,6 +98,8 @@ modes! {
         ApplyHangs = "apply_hangs",
         /// A read of the database has not finished for an election timeout, outside the event loop.
         ReadHangs = "read_hangs",
+        /// A request, a command or a watcher waits for such a read.
+        FetchHangs = "fetch_hangs",
         /// The event loop has not run for an election timeout. Only a driver can report this mode.
         LoopBlocked = "loop_blocked",
     }
@@ -278,4 +280,7 @@ pub enum Stall {
     /// No committed entry has been applied for a request timeout, or for an election timeout after a quorum of the others.
     #[error("committed entries are not being applied; the database's disk may hang")]
     ApplyHangs,
+    /// A read of the database has not finished for an election timeout, and a client waits for it.
+    #[error("a read of the database has not finished for an election timeout; the disk may hang")]
+    FetchHangs,
 }

@@ -42,32 +42,35 @@ const RULES: &[Rule] = &[
          installing_snapshot recording_snapshot listening_for_peers syncing_log replaying_log",
     ),
     (|it| it.health == Health::Absent, "database_lost log_under_repair"),
-    (|it| it.health > Health::Slow, "database_lost log_under_repair log_hangs apply_hangs loop_blocked"),
+    (
+        |it| it.health > Health::Slow,
+        "database_lost log_under_repair log_hangs apply_hangs fetch_hangs loop_blocked",
+    ),
     (
         |it| it.health >= Health::Slow,
-        "database_lost log_under_repair log_hangs apply_hangs loop_blocked read_hangs apply_lags",
+        "database_lost log_under_repair log_hangs apply_hangs fetch_hangs loop_blocked read_hangs apply_lags",
     ),
     (
         |it| it.health != Health::Healthy,
-        "database_lost log_under_repair log_hangs apply_hangs loop_blocked read_hangs apply_lags disk_on_reserve disk_full disk_exhausted",
+        "database_lost log_under_repair log_hangs apply_hangs fetch_hangs loop_blocked read_hangs apply_lags disk_on_reserve disk_full disk_exhausted",
     ),
-    (|it| it.refer == Refer::Everything, "loop_blocked database_lost database_catching_up"),
+    (|it| it.refer == Refer::Everything, "fetch_hangs loop_blocked database_lost database_catching_up"),
     (
         |it| it.refer >= Refer::Renewals,
-        "loop_blocked cut_off leaving removed removed_learner database_lost database_catching_up",
+        "fetch_hangs loop_blocked cut_off leaving removed removed_learner database_lost database_catching_up",
     ),
     (
         |it| it.refer >= Refer::Reads,
-        "loop_blocked cut_off leaving removed removed_learner far_behind database_lost database_catching_up log_under_repair",
+        "fetch_hangs loop_blocked cut_off leaving removed removed_learner far_behind database_lost database_catching_up log_under_repair",
     ),
     (
         |it| it.refer >= Refer::Writes,
-        "loop_blocked cut_off leaving removed removed_learner far_behind database_lost database_catching_up log_under_repair \
+        "fetch_hangs loop_blocked cut_off leaving removed removed_learner far_behind database_lost database_catching_up log_under_repair \
          disk_exhausted",
     ),
     (
         |it| it.refer != Refer::Nothing,
-        "loop_blocked cut_off leaving removed removed_learner far_behind database_lost database_catching_up log_under_repair \
+        "fetch_hangs loop_blocked cut_off leaving removed removed_learner far_behind database_lost database_catching_up log_under_repair \
          disk_exhausted disk_full log_hangs apply_hangs read_hangs behind no_quorum",
     ),
 ];

@@ -38,6 +38,8 @@ pub(crate) struct Comparison {
     advanced: (Index, usize),
     /// The member counts as behind until this tick, so that a fault that comes and goes does not make it flap.
     behind_until: usize,
+    /// For how long a fetch has counted as hung.
+    hung_ticks: usize,
     others_serve: bool,
     others_are_fit: bool,
 }
@@ -57,11 +59,17 @@ impl Comparison {
         peers: &Peers,
         condition: Condition,
     ) -> Option<Referral> {
+        // Members whose disks hang together need time to report that to each other.
+        let hangs_alone = self.others_serve && self.hung_ticks > REPORT_TICKS + 1;
+        let condition = match condition.pace {
+            Pace::FetchHangs if !hangs_alone => Condition { pace: Pace::ReadHangs, ..condition },
+            _ => condition,
+        };
         let referral = condition.referral()?;
         match referral.refer {
             // The member would refuse every request anyway.
             _ if condition.duties().serve.has(Limit::Repair) => (!peers.is_alone()).then_some(referral),
-            // The member is cut off or removed, so no report reaches it.
+            // The member hangs alone, or it is cut off or removed, so that no report reaches it.
             Refer::Renewals | Refer::Everything => Some(referral),
             _ if self.contact == Contact::NoQuorum => Some(Referral::NO_QUORUM),
             // The whole cluster lacks space, and the client must learn that.
@@ -91,6 +99,7 @@ impl Comparison {
     /// Runs once per tick. `is_working` says that a worker thread is applying a large command.
     pub(crate) fn tick(&mut self, replica: &Replica, peers: &Peers, pace: Pace, is_working: bool) {
         self.ticks += 1;
+        self.hung_ticks = if pace == Pace::FetchHangs { self.hung_ticks + 1 } else { 0 };
         if self.contact == Contact::CutOff {
             // The links heal one by one, and the member must not take its clients back in between.
             self.reports.values_mut().for_each(|(at, _)| *at = self.ticks);
@@ -120,7 +129,8 @@ impl Comparison {
             (_, lag) => lag,
         };
         self.contact = self.measure_isolation(replica, peers, &others, quorum).unwrap_or(lag);
-        let hangs_alone = matches!(pace, Pace::LogHangs | Pace::ReadHangs) && self.others_are_fit;
+        let hangs_alone =
+            matches!(pace, Pace::LogHangs | Pace::ReadHangs | Pace::FetchHangs) && self.others_are_fit;
         if hangs_alone || !matches!(self.contact, Contact::InStep | Contact::NoQuorum) {
             self.record_setback(replica);
         }

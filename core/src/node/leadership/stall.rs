@@ -26,9 +26,9 @@ const SLOW_APPENDS_MIN: u32 = 5;
 pub(crate) struct Stalls {
     log_wait: Wait,
     apply_wait: Wait,
-    read_wait: Wait,
-    /// The driver's last generation of reads, and whether that generation was reported twice.
-    reads: (u64, bool),
+    reads: ReadWait,
+    /// The reads for which a request, a command or a watcher waits.
+    fetches: ReadWait,
     /// How long the current sample of `log_latency` has been pending.
     sample_wait: Wait,
     log_latency: Latency,
@@ -69,8 +69,9 @@ impl Stalls {
         }
     }
 
-    pub(crate) fn record_reads(&mut self, generation: u64) {
-        self.reads = (generation, generation == self.reads.0);
+    pub(crate) fn record_reads(&mut self, reads: u64, fetches: u64) {
+        self.reads.record(reads);
+        self.fetches.record(fetches);
     }
 
     /// Runs once per tick.
@@ -80,15 +81,17 @@ impl Stalls {
         let sample = self.log_latency.pending.map(|(seq, _)| seq);
         self.sample_wait.tick(sample.unwrap_or(0), sample.map_or(0, |_| u64::MAX));
         self.apply_wait.tick(replica.applied().0, applicable.0);
-        let (generation, is_unfinished) = self.reads;
-        self.read_wait.tick(generation, generation + u64::from(is_unfinished));
+        self.reads.tick();
+        self.fetches.tick();
     }
 
     pub(crate) fn pace(&self, config: &Config) -> Pace {
-        if self.log_wait.ticks as usize >= config.election_ticks {
+        if self.fetches.wait.ticks as usize >= config.election_ticks {
+            Pace::FetchHangs
+        } else if self.log_wait.ticks as usize >= config.election_ticks {
             Pace::LogHangs
         } else if (self.apply_wait.ticks as usize) < config.election_ticks {
-            if self.read_wait.ticks as usize >= config.election_ticks {
+            if self.reads.wait.ticks as usize >= config.election_ticks {
                 Pace::ReadHangs
             } else {
                 Pace::Steady
@@ -103,7 +106,7 @@ impl Stalls {
 
     /// Returns whether an append or a read has waited for half the time after which it counts as hung.
     pub(crate) fn is_disk_waiting(&self, config: &Config) -> bool {
-        2 * self.log_wait.ticks.max(self.read_wait.ticks) as usize >= config.election_ticks
+        2 * self.log_wait.ticks.max(self.reads.wait.ticks) as usize >= config.election_ticks
     }
 
     /// Returns why this member should hand its leadership to a healthy voter, if it should.
@@ -127,6 +130,7 @@ impl Stalls {
                 Some(Stall::LogHangs)
             }
             Pace::ApplyHangs => Some(Stall::ApplyHangs),
+            Pace::FetchHangs => Some(Stall::FetchHangs),
             // Renewals at every member wait for the leader's state.
             Pace::Lagging if contact == Contact::FarBehind => Some(Stall::ApplyHangs),
             Pace::Steady | Pace::Lagging | Pace::LogHangs | Pace::ReadHangs | Pace::LoopBlocked => {
@@ -159,6 +163,26 @@ impl Wait {
         self.ticks = if position == self.position { self.ticks } else { 0 };
         self.ticks = if waits { self.ticks.saturating_add(1) } else { 0 };
         self.position = position;
+    }
+}
+
+/// How long the oldest of some reads has been unfinished.
+#[derive(Debug, Default)]
+struct ReadWait {
+    /// The driver's last generation of the reads, and whether that generation was reported twice.
+    generation: u64,
+    is_unfinished: bool,
+    wait: Wait,
+}
+
+impl ReadWait {
+    fn record(&mut self, generation: u64) {
+        self.is_unfinished = generation == self.generation;
+        self.generation = generation;
+    }
+
+    fn tick(&mut self) {
+        self.wait.tick(self.generation, self.generation + u64::from(self.is_unfinished));
     }
 }
 

@@ -1,25 +1,77 @@
-//! The reads that are small enough to run on the node's thread.
+//! The reads that are small enough to run on the node's thread, if their blocks are in memory.
 
-use crate::api::{AlarmAction, AlarmMember, AuthRequest, AuthResponse, RangeRequest, Request, ResponseBody};
+use crate::api::{
+    AlarmAction, AlarmMember, AuthRequest, AuthResponse, CompareTarget, RangeRequest, Request, RequestOp,
+    ResponseBody, TxnRequest,
+};
+use crate::backend::no_wait;
 use crate::error::{Error, Fatal};
-use crate::mvcc::RangeOutcome;
+use crate::mvcc::{Bounded, RangeOutcome, StoreView, has_ranges};
 use crate::node::replica::Replica;
 use crate::node::v2;
 
-/// Runs a read inline. Returns `None` if it needs another thread.
-pub(crate) fn try_read(
-    replica: &Replica,
-    request: &Request,
-) -> Result<Option<Result<ResponseBody, Error>>, Fatal> {
-    let rows_max = Some(replica.config.inline_rows_max);
-    Ok(Some(match request {
-        Request::Range(range) if is_later_page(range, replica.config.inline_rows_max) => return Ok(None),
-        Request::Range(range) => match replica.state.store().view().range(range, rows_max)? {
-            Ok(RangeOutcome::TooLarge) => return Ok(None),
-            Ok(RangeOutcome::Done(response)) => Ok(ResponseBody::Range(response)),
-            Err(error) => Err(error),
+/// The limits of a small transaction: the number of its compares and ranges, and the size of its keys and values.
+const TXN_STEPS_MAX: usize = 16;
+const TXN_BYTES_MAX: usize = 64 << 10;
+
+/// The result of a read, or `None` if the read is too large.
+type Small = Option<Result<ResponseBody, Error>>;
+
+/// The outcome of an attempt to read on the node's thread.
+pub(crate) enum Attempt {
+    Done(Result<ResponseBody, Error>),
+    /// The read visits many rows.
+    Large,
+    /// The read needs a block that is not in memory.
+    Cold,
+}
+
+/// Runs a read inline, unless it needs another thread.
+pub(crate) fn try_read(replica: &Replica, request: &Request) -> Result<Attempt, Fatal> {
+    // This read needs more of the state than a view has.
+    if let Request::Migrate(_) = request {
+        return Ok(Attempt::Done(Ok(ResponseBody::Migration(replica.state.migration_status()?))));
+    }
+    Ok(match no_wait::attempt(|| read_small(replica, request))? {
+        Some(Some(result)) => Attempt::Done(result),
+        Some(None) => Attempt::Large,
+        None => Attempt::Cold,
+    })
+}
+
+/// Runs a small range or transaction.
+pub(super) fn read_keys(view: &StoreView, request: &Request, rows_max: usize) -> Result<Small, Fatal> {
+    Ok(match request {
+        Request::Range(range) if !is_later_page(range, rows_max) => {
+            match view.range(range, Some(rows_max))? {
+                Ok(RangeOutcome::TooLarge) => None,
+                Ok(RangeOutcome::Done(response)) => Some(Ok(ResponseBody::Range(response))),
+                Err(error) => Some(Err(error)),
+            }
+        }
+        Request::Txn(txn) if is_small(txn, rows_max) => match view.txn_within(txn, TXN_BYTES_MAX)? {
+            Ok(Bounded::TooLarge(_)) => None,
+            Ok(Bounded::Complete(response)) => Some(Ok(ResponseBody::Txn(response))),
+            Err(error) => Some(Err(error)),
         },
-        Request::Txn(_) | Request::Hash | Request::HashKv { .. } => return Ok(None),
+        _ => None,
+    })
+}
+
+/// Returns whether a transaction has only a few steps, each on one current key. A compared value may be large.
+fn is_small(txn: &TxnRequest, rows_max: usize) -> bool {
+    txn.compare.len() + txn.success.len().max(txn.failure.len()) <= TXN_STEPS_MAX.min(rows_max)
+        && txn.compare.iter().all(|compare| !matches!(compare.target, CompareTarget::Value(_)))
+        && txn.success.iter().chain(&txn.failure).all(|op| matches!(op, RequestOp::Range(_)))
+        && !has_ranges(txn)
+}
+
+fn read_small(replica: &Replica, request: &Request) -> Result<Small, Fatal> {
+    Ok(Some(match request {
+        Request::Range(_) | Request::Txn(_) => {
+            return read_keys(&replica.state.store().view(), request, replica.config.inline_rows_max);
+        }
+        Request::Hash | Request::HashKv { .. } => return Ok(None),
         Request::V2(get) => return Ok(v2::try_get(replica, get)?.map(Ok)),
         Request::MemberList { .. } => Ok(ResponseBody::Members { members: replica.state.members() }),
         Request::Alarm(alarm) => {
@@ -32,7 +84,6 @@ pub(crate) fn try_read(
         }
         Request::Downgrade { version, .. } => replica.state.check_downgrade(version),
         Request::Auth(auth) => read_auth(replica, auth),
-        Request::Migrate(_) => Ok(ResponseBody::Migration(replica.state.migration_status()?)),
         Request::LeaseTimeToLive { id: lease, keys } => {
             let Some(result) = lease_time_to_live(replica, *lease, *keys)? else { return Ok(None) };
             result
@@ -49,11 +100,7 @@ fn is_later_page(range: &RangeRequest, rows_max: usize) -> bool {
 }
 
 /// Serves a time-to-live request inline. Returns `None` if it needs another thread.
-fn lease_time_to_live(
-    replica: &Replica,
-    lease: i64,
-    keys: bool,
-) -> Result<Option<Result<ResponseBody, Error>>, Fatal> {
+fn lease_time_to_live(replica: &Replica, lease: i64, keys: bool) -> Result<Small, Fatal> {
     if !replica.is_leader() {
         return Ok(Some(Err(Error::LeaderChanged)));
     }

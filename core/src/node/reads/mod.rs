@@ -2,7 +2,7 @@
 //!
 //! Reads that arrive during a round share the next round. The leader creates a unique context for each
 //! attempt, and a follower asks the leader with Cairn's own message instead of through the crate (etcd
-//! #20418). A read runs once its round's index is applied. A read of many rows runs on another thread, on an
+//! #20418). A read runs once its round's index is applied. A large or cold read runs on another thread, on an
 //! immutable view. A leader that is the only voter is its own quorum, and needs no round while it has applied
 //! every committed entry.
 //!
@@ -11,7 +11,7 @@
 mod inline;
 mod task;
 
-pub(crate) use inline::try_read;
+pub(crate) use inline::{Attempt, try_read};
 pub use task::ReadTask;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -27,6 +27,8 @@ use crate::types::{Index, MemberId};
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of follower requests that a leader queues.
 const REMOTE_MAX: usize = 1024;
+/// The maximum number of held reads that start in one tick.
+const RELEASED_MAX: usize = 2000;
 
 #[derive(Debug)]
 struct Round {
@@ -46,6 +48,8 @@ pub(crate) struct Reads {
     /// Earlier rounds that still await their response, oldest first.
     overdue: VecDeque<Round>,
     confirmed: BTreeMap<Index, Vec<u64>>,
+    /// The cold reads that wait for a hung disk, oldest first.
+    held: VecDeque<u64>,
 }
 
 impl Reads {
@@ -121,6 +125,17 @@ impl Reads {
     pub(crate) fn take_applied(&mut self, applied: Index) -> Option<Vec<u64>> {
         let entry = self.confirmed.first_entry()?;
         (*entry.key() <= applied).then(|| entry.remove())
+    }
+
+    /// Keeps a pending cold read until the disk responds, and forgets those that have timed out.
+    pub(crate) fn hold(&mut self, id: u64, requests: &Requests) {
+        while self.held.pop_front_if(|id| requests.get(*id).is_none()).is_some() {}
+        self.held.push_back(id);
+    }
+
+    /// Returns the held reads that start in this tick.
+    pub(crate) fn release(&mut self) -> Vec<u64> {
+        self.held.drain(..self.held.len().min(RELEASED_MAX)).collect()
     }
 
     /// Lets another round start, and abandons the rounds that are older than a request's timeout.

@@ -1,5 +1,6 @@
 //! A read that runs on another thread.
 
+use super::inline::read_keys;
 use crate::api::{Header, RangeRequest, Request, Response, ResponseBody};
 use crate::error::{Error, Fatal};
 use crate::mvcc::{Bounded, CompactedHash, HashKv, RangeOutcome, StoreView};
@@ -21,6 +22,8 @@ pub struct ReadTask {
     ttl: (i64, i64),
     /// Set if the request is for the hash from before the last compaction.
     compacted: Option<CompactedHash>,
+    /// For a cold read: the number of rows up to which the read is small.
+    cold_rows_max: Option<usize>,
 }
 
 impl ReadTask {
@@ -30,7 +33,36 @@ impl ReadTask {
             _ => None,
         };
         let (committed, view) = (replica.consensus.committed(), replica.state.store().view());
-        Self { header: replica.header(), committed, request, view, ttl: ttl.unwrap_or_default(), compacted }
+        Self {
+            header: replica.header(),
+            committed,
+            request,
+            view,
+            ttl: ttl.unwrap_or_default(),
+            compacted,
+            cold_rows_max: None,
+        }
+    }
+
+    /// Creates the task for a read that the node has begun, counted, and abandoned at a block that is not in memory.
+    pub(crate) fn cold(replica: &Replica, request: Request) -> Self {
+        let task = Self::new(replica, request, None);
+        Self { view: task.view.uncounted(), cold_rows_max: Some(replica.config.inline_rows_max), ..task }
+    }
+
+    /// Returns whether the read waits for the disk, and is small as far as the node knows.
+    pub fn is_cold(&self) -> bool {
+        self.cold_rows_max.is_some()
+    }
+
+    /// Runs a cold range or transaction. Returns `None` for another read, and for a read that proves to be large.
+    ///
+    /// # Errors
+    /// The backend could not be read; the process must stop.
+    pub fn run_cold(&self) -> Result<Option<Result<Response, Error>>, Fatal> {
+        let Some(rows_max) = self.cold_rows_max else { return Ok(None) };
+        let result = read_keys(&self.view, &self.request, rows_max)?;
+        Ok(result.map(|result| result.map(|body| Response { header: self.header, body })))
     }
 
     /// Returns the request and the view if this is a range read.

@@ -135,9 +135,9 @@ fn a_log_that_hangs_again_and_again_does_not_make_a_member_flap() {
 #[test]
 fn a_member_refers_while_a_read_of_its_database_hangs() {
     let (mut cluster, leader, follower) = cluster(3);
-    cluster.member(follower).node.set_read_generation(1);
+    cluster.member(follower).node.set_read_generations(1, 1);
     assert_eq!(observe(&mut cluster, leader, 20, 1), BTreeMap::new());
-    cluster.member(follower).node.set_read_generation(1);
+    cluster.member(follower).node.set_read_generations(1, 2);
     let seen = observe(&mut cluster, leader, 20, 1);
     assert_eq!(seen[&follower][0], Referral { refer: Refer::Movable, mode: "read_hangs" });
 }

@@ -12,11 +12,13 @@ use crate::mvcc::StoreView;
 use crate::node::apply_queue::Origin;
 use crate::node::condition::Limit;
 use crate::node::job::Work;
+use crate::node::prefetch::Prefetch;
 use crate::node::requests::Wait;
 use crate::node::{AuthUpdate, Feed, Node, NodeEvent, Output, apply_counts, transition};
 use crate::record::Anchor;
 use crate::state::{Applied, Changes, Effect, LargeCommandDone, Step};
 use crate::time::Time;
+use crate::types::Index;
 use crate::v2::UnixNanos;
 use crate::wal::{LogEntry, LogStart};
 use crate::work;
@@ -50,11 +52,29 @@ impl Node {
     pub(super) fn apply_entries(&mut self, entries: impl IntoIterator<Item = LogEntry>) {
         self.apply_queue.push(entries);
         let before = self.replica.applied();
+        if let Err(fatal) = self.apply_slice().and_then(|()| self.prefetch_waiting()) {
+            return self.fail(fatal);
+        }
+        // Entries that wait for the disk resume when the flush, append or prefetch completes.
+        self.drain.has_leftover |= self.apply_queue.is_ready(&self.replica, &self.appends);
+        if self.replica.applied() > before {
+            self.record_applied();
+        }
+    }
+
+    fn apply_slice(&mut self) -> Result<(), Fatal> {
         while let Some(entry) = self.apply_queue.pop(&self.replica, &self.appends) {
             let work_before = work::done();
-            if let Err(fatal) = self.apply_entry(&entry) {
-                return self.fail(fatal);
+            let command = decode(&entry)?;
+            // An entry that was prefetched ahead of its turn is checked again, because it may take another branch.
+            if let Some(command) = &command
+                && self.apply_queue.may_postpone(entry.index)
+                && self.prefetch(entry.index, &command.op)?
+            {
+                self.apply_queue.postpone(entry);
+                break;
             }
+            self.apply_entry(&entry, command)?;
             if let Some(feed) = &mut self.upkeep.feed {
                 feed.begin_entry(entry.data.clone());
                 if !self.apply_queue.is_offloaded() {
@@ -63,11 +83,25 @@ impl Node {
             }
             self.apply_queue.record_cost(entry.data, work::done() - work_before, self.replica.now);
         }
-        // Entries that wait for the disk resume when the flush or append completes.
-        self.drain.has_leftover |= self.apply_queue.is_ready(&self.replica, &self.appends);
-        if self.replica.applied() > before {
-            self.record_applied();
+        Ok(())
+    }
+
+    fn prefetch_waiting(&mut self) -> Result<(), Fatal> {
+        while let Some(entry) = self.apply_queue.look_ahead() {
+            // An entry that cannot be decoded stops the member at its turn.
+            if let Ok(Some(command)) = decode(&entry) {
+                self.prefetch(entry.index, &command.op)?;
+            }
         }
+        Ok(())
+    }
+
+    /// Starts a prefetch if the command needs one, and returns whether it does.
+    fn prefetch(&mut self, index: Index, op: &Op) -> Result<bool, Fatal> {
+        let Some(prefetch) = Prefetch::needed_by(op, &self.replica, &self.watch)? else { return Ok(false) };
+        self.apply_queue.start_prefetch(index);
+        self.outbox.start_job(Work::Prefetch { index, prefetch, op: Box::new(op.clone()) });
+        Ok(true)
     }
 
     fn record_applied(&mut self) {
@@ -80,25 +114,15 @@ impl Node {
     }
 
     /// Applies an entry, or hands it to another thread if it is large.
-    fn apply_entry(&mut self, entry: &LogEntry) -> Result<(), Fatal> {
+    fn apply_entry(&mut self, entry: &LogEntry, command: Option<Command>) -> Result<(), Fatal> {
         assert_eq!(entry.index, self.replica.applied().next(), "entries are applied in order, each once");
         assert!(!self.snapshots.is_installing(), "nothing is applied while the backends are swapped");
         let at = LogStart { index: entry.index, term: entry.term };
-        // Empty entries are a leader's first entry, or the `raft` crate's replacement for a configuration
-        // change that it refused.
-        work::add(20 + entry.data.len() / 512);
         self.upkeep.flusher.record_entry(entry.data.len());
-        if entry.data.is_empty() {
+        let Some(command) = command else {
             self.replica.state.apply_empty(at);
             return Ok(());
-        }
-        let command = Command::decode(&entry.data).map_err(|what| {
-            Fatal::corrupt(format!(
-                "log entry {} cannot be applied: {what}; the member's log may be damaged or written by a \
-                 newer version",
-                entry.index
-            ))
-        })?;
+        };
         let id = transition::local_id(&self.replica, command.id);
         if transition::exceeds_learners(&self.replica, &command) {
             self.replica.state.apply_empty(at);
@@ -294,4 +318,20 @@ impl Node {
             self.event(NodeEvent::LogCompacted { index: self.replica.consensus.log().first() });
         }
     }
+}
+
+/// Returns an entry's command. A leader's first entry has none, nor has the `raft` crate's replacement for a
+/// configuration change that it refused.
+fn decode(entry: &LogEntry) -> Result<Option<Command>, Fatal> {
+    work::add(20 + entry.data.len() / 512);
+    if entry.data.is_empty() {
+        return Ok(None);
+    }
+    Command::decode(&entry.data).map(Some).map_err(|what| {
+        Fatal::corrupt(format!(
+            "log entry {} cannot be applied: {what}; the member's log may be damaged or written by a \
+             newer version",
+            entry.index
+        ))
+    })
 }

@@ -187,9 +187,9 @@ impl Node {
         // applies no alarm, so even a member with a full disk leads better.
         if let Some(reason) =
             self.leadership.stalls.reason_to_resign(&self.replica, self.leadership.comparison.contact())
-            && (reason == Stall::LogHangs
-                || !self.upkeep.space.has_full_disk(&self.replica, self.replica.id()))
-            && let needed = if reason == Stall::LogHangs { Fitness::Full } else { Fitness::Healthy }
+            && let disk_hangs = matches!(reason, Stall::LogHangs | Stall::FetchHangs)
+            && (disk_hangs || !self.upkeep.space.has_full_disk(&self.replica, self.replica.id()))
+            && let needed = if disk_hangs { Fitness::Full } else { Fitness::Healthy }
             && let Some(target) = self.survey().successor_from(needed)
         {
             self.leadership.stalls.record_transfer(&self.replica);

@@ -248,6 +248,7 @@ impl Node {
                     self.fail(fatal);
                 }
             }
+            Some(Done::Prefetched { index }) => self.apply_queue.finish_prefetch(index),
             Some(Done::History { window }) => self.watch.handle_window(*window),
             Some(Done::Read { id, result }) => self.reply(id, *result),
             Some(Done::Hash { hash }) => self.handle_compacted_hash(hash),

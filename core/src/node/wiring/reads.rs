@@ -6,9 +6,10 @@ use crate::command::Op;
 use crate::error::Error;
 use crate::feature::Feature;
 use crate::mvcc::CompactedHash;
+use crate::node::condition::Pace;
 use crate::node::job::Work;
 use crate::node::peer_message::{PeerMessage, ProposalKind, ReadContext};
-use crate::node::reads::try_read;
+use crate::node::reads::{Attempt, try_read};
 use crate::node::requests::{Pending, Wait};
 use crate::node::v2::{self, Poll};
 use crate::node::{Node, NodeEvent, Output, ReadTask};
@@ -75,7 +76,7 @@ impl Node {
         }
     }
 
-    /// Runs a read now: inline if it is small, and otherwise on another thread.
+    /// Runs a read now: inline if it is small and in memory, and otherwise on another thread.
     pub(super) fn run_read(&mut self, id: u64, caller: &Caller, request: Request) {
         if matches!(request, Request::Auth(AuthRequest::Change(_))) && self.replica.state.uses(Feature::Auth)
         {
@@ -92,13 +93,41 @@ impl Node {
             return self.renew_lease(id, lease);
         }
         match try_read(&self.replica, &request) {
-            Ok(Some(Ok(body))) => self.respond(id, body),
-            Ok(Some(Err(error))) => self.reply(id, Err(error)),
-            Ok(None) => {
+            Ok(Attempt::Done(Ok(body))) => self.respond(id, body),
+            Ok(Attempt::Done(Err(error))) => self.reply(id, Err(error)),
+            Ok(Attempt::Cold) if self.is_fetch_hung() => self.hold_read(id, caller.clone(), request),
+            Ok(Attempt::Cold) => {
+                self.outbox.start_read(id, ReadTask::cold(&self.replica, request));
+            }
+            Ok(Attempt::Large) => {
                 let compacted = self.upkeep.hashing.cached_for(caller, &request);
                 self.outbox.start_read(id, ReadTask::new(&self.replica, request, compacted));
             }
             Err(fatal) => self.fail_read(id, fatal),
+        }
+    }
+
+    fn is_fetch_hung(&self) -> bool {
+        self.leadership.stalls.pace(&self.replica.config) == Pace::FetchHangs
+    }
+
+    /// Lets a read wait without a view. Each view would keep the overlay of its time in memory until the hang ends.
+    fn hold_read(&mut self, id: u64, caller: Caller, request: Request) {
+        let (deadline, leader) =
+            (self.replica.now + self.replica.config.request_timeout(), self.replica.leader);
+        self.requests.insert(id, Pending { caller, request, wait: Wait::Disk, deadline, leader });
+        self.reads.hold(id, &self.requests);
+    }
+
+    /// Runs once per tick.
+    pub(super) fn run_held_reads(&mut self) {
+        if self.is_fetch_hung() {
+            return;
+        }
+        for id in self.reads.release() {
+            if let Some(pending) = self.requests.remove(id) {
+                self.run_read(id, &pending.caller, pending.request);
+            }
         }
     }
 

@@ -41,8 +41,9 @@ impl Node {
     }
 
     /// Records a number that stays the same only while a read of the database, on any thread, remains unfinished.
-    pub fn set_read_generation(&mut self, generation: u64) {
-        self.leadership.stalls.record_reads(generation);
+    /// `fetches` is such a number for the reads of this node's read tasks and foreground jobs.
+    pub fn set_read_generations(&mut self, reads: u64, fetches: u64) {
+        self.leadership.stalls.record_reads(reads, fetches);
     }
 
     /// Records that the driver has referred requests while this node was blocked.

@@ -1,8 +1,8 @@
 //! Catch-up of unsynced watchers, which read the history in shared windows.
 //!
 //! One call reads at most one window and serves a bounded number of the watchers positioned in it. A revision
-//! with too many changes for a window, such as a mass deletion, is read on another thread. The hub then emits
-//! a [`WindowTask`] and parks the streams that need it.
+//! with too many changes for a window, such as a mass deletion, is read on another thread, and so is history
+//! that is not in memory. The hub then emits a [`WindowTask`] and parks the streams that need it.
 //!
 //! Invariant: a parked stream resumes when the task finishes.
 
@@ -10,6 +10,7 @@ use super::super::HistoryReader;
 use super::super::catch_up::{Window, WindowTask};
 use super::WatchHub;
 use crate::api::WatchResponse;
+use crate::backend::no_wait;
 use crate::error::Fatal;
 
 /// The maximum number of groups that one task builds events for.
@@ -21,12 +22,12 @@ enum Advance {
     Built(usize),
     /// The watcher's stream has no credit.
     NoRoom,
-    /// The watcher has too many events to build on the event loop.
+    /// The watcher has too many events to build on the event loop, or their previous values are not in memory.
     Large,
 }
 
 impl WatchHub {
-    /// Takes the task that reads a large revision on another thread. Pass its result to
+    /// Takes the task that reads history on another thread. Pass its result to
     /// [`WatchHub::handle_window`].
     pub fn take_task(&mut self) -> Option<WindowTask> {
         self.task.take()
@@ -52,6 +53,8 @@ impl WatchHub {
                 state.parked = false;
             }
         }
+        // The first stream has had its task, so the others go ahead of it for the next one.
+        parked.iter().skip(1).for_each(|stream| self.refresh(*stream));
         let from = window.from();
         if window.covers(from, store) {
             self.discard_window();
@@ -81,7 +84,7 @@ impl WatchHub {
         state.highest_next = !state.highest_next;
         if !self.window.as_ref().is_some_and(|window| window.covers(from, store)) {
             self.discard_window();
-            self.window = Window::read(from, &self.options, store)?;
+            self.window = no_wait::attempt(|| Window::read(from, &self.options, store))?.flatten();
         }
         match self.window.take() {
             Some(window) => self.serve(&[stream], from, window, store),
@@ -143,7 +146,7 @@ impl WatchHub {
         Ok(())
     }
 
-    /// Parks a stream until the large revision that it needs has been read. Only one such read runs at a
+    /// Parks a stream until the history that it needs has been read. Only one such read runs at a
     /// time.
     fn offload_read(&mut self, stream: u64, from: i64, window: Option<Window>) {
         if self.reading {
@@ -193,7 +196,8 @@ impl WatchHub {
         if window.is_large(&self.options) && !window.has_batch(serial, next, watcher.fragment) {
             return Ok(Advance::Large);
         }
-        let (batch, built) = window.batch(serial, interest, next, bytes_max, store)?;
+        let attempt = no_wait::attempt(|| window.batch(serial, interest, next, bytes_max, store))?;
+        let Some((batch, built)) = attempt else { return Ok(Advance::Large) };
         let synced = batch.next > store.revision();
         (watcher.next, watcher.synced) = (batch.next, synced);
         let (group, subgroup) = (watcher.group, watcher.subgroup(stream));

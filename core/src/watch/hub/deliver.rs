@@ -13,7 +13,7 @@ use super::super::stream::Part;
 use super::super::{Change, HistoryReader, JOINED_BYTES_MAX, event_size};
 use super::WatchHub;
 use crate::error::Fatal;
-use crate::types::Event;
+use crate::types::{Event, EventKind};
 
 /// Pending events are delivered when they reach this size.
 const PENDING_BYTES_MAX: usize = 64 << 10;
@@ -71,6 +71,20 @@ impl WatchHub {
             self.refresh(stream);
         }
         Ok(())
+    }
+
+    /// Returns whether [`WatchHub::notify`] would read the previous value for such a change.
+    pub(crate) fn needs_previous(&self, key: &[u8], kind: EventKind) -> bool {
+        let mut is_needed = false;
+        if self.needs_any_previous() {
+            self.groups.matching(key, kind, |group| is_needed |= self.groups.interest(group).prev_kv);
+        }
+        is_needed
+    }
+
+    /// Returns whether it may do so for any change.
+    pub(crate) fn needs_any_previous(&self) -> bool {
+        self.groups.any_wants_prev_kv()
     }
 
     /// Sends the pending events to the synced watchers. Watchers without credit become unsynced.

@@ -63,7 +63,7 @@ impl Sickness {
             Self::Sync            => ("has syncs that hang", &["log_hangs"]),
             Self::SyncBacklog     => ("has syncs that hang, and receives 3 MB", &["log_hangs"]),
             Self::FlushHangs      => ("has a database whose syncs hang", &["apply_lags", "apply_hangs"]),
-            Self::ReadsHang       => ("has disk reads that hang", &["loop_blocked"]),
+            Self::ReadsHang       => ("has disk reads that hang", &["fetch_hangs", "loop_blocked"]),
             Self::ScrubHangs      => ("has disk reads that hang, and its keys in memory", &["read_hangs"]),
             Self::Repair          => ("loses its database, and has a slow link", &["database_lost", "log_under_repair", "unlisted"]),
             Self::RepairHangs     => ("hangs at the end of a repair", &["database_catching_up", "replaying_log"]),

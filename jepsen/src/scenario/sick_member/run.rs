@@ -144,6 +144,10 @@ impl<'a> Run<'a> {
             missing.push("receiving_snapshot");
         }
         missing.retain(|mode| !self.seen.contains(*mode));
+        // FUSE does not tell which pages are cached, so the speed of the last reads selects one of the two modes.
+        if self.case.sickness == ReadsHang && missing.len() == 1 {
+            missing.clear();
+        }
         Ok(Verdict { requests, summary, onsets: self.onsets, back, has_exited, modes: self.seen, missing })
     }
 

@@ -123,7 +123,9 @@ fn of_pace(pace: Pace, name: &str) -> Option<Finding> {
         }
         Pace::LogHangs => "No write to the log has finished for an election timeout.",
         Pace::ApplyHangs => "No committed entry has been applied for a request timeout.",
-        Pace::ReadHangs => "A read of the database has not finished for an election timeout.",
+        Pace::ReadHangs | Pace::FetchHangs => {
+            "A read of the database has not finished for an election timeout."
+        }
         Pace::LoopBlocked => "The event loop has not run for an election timeout, usually because of a read.",
     };
     let finding = Finding::new(Kind::DiskHangs, Critical, format!("The disk of {name} hangs"))

@@ -10,6 +10,8 @@ use super::super::{ClusterState, Config, ConfigError, Notice, urls};
 use crate::log::LogLevel;
 
 const ELECTION_MS_MAX: u64 = 50_000;
+const CACHE_BYTES_MIN: u64 = 1 << 20;
+const CACHE_BYTES_MAX: u64 = 64 << 30;
 const QUOTA_DEFAULT: u64 = 2 * 1024 * 1024 * 1024;
 const QUOTA_RECOMMENDED_MAX: u64 = 8 * 1024 * 1024 * 1024;
 /// The largest request that fits into one peer message with its framing. A larger entry could never be
@@ -37,6 +39,17 @@ pub(super) fn intervals(values: &Values) -> Result<(u64, u64), ConfigError> {
         return Err(values.error("election-timeout", text));
     }
     Ok((heartbeat, election))
+}
+
+pub(super) fn backend_cache_bytes(values: &Values) -> Result<usize, ConfigError> {
+    let name = "backend-cache-bytes";
+    let bytes = values.uint(name);
+    if !(CACHE_BYTES_MIN..=CACHE_BYTES_MAX).contains(&bytes) {
+        let text =
+            format!("--{name} must be between {CACHE_BYTES_MIN} and {CACHE_BYTES_MAX} (set to {bytes})");
+        return Err(values.error(name, text));
+    }
+    Ok(usize::try_from(bytes).unwrap_or(usize::MAX))
 }
 
 pub(super) fn quota(values: &Values, notices: &mut Vec<Notice>) -> Option<u64> {

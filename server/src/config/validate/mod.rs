@@ -123,6 +123,7 @@ pub(super) fn build(
         },
         response_bytes_max: usize::try_from(limits::at_least_one(values, "response-buffer-bytes")?)
             .unwrap_or(usize::MAX),
+        backend_cache_bytes: limits::backend_cache_bytes(values)?,
         enable_grpc_gateway: values.bool("enable-grpc-gateway"),
         enable_ui: values.bool("enable-ui"),
         ui_writable: ui_writable(values)?,

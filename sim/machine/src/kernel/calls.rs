@@ -146,6 +146,7 @@ impl Kernel {
             SYS_openat => self.open(caller, (a, b), c as i32, d),
             SYS_creat => self.open(caller, (CWD, a), O_CREAT | O_WRONLY | O_TRUNC, b),
             SYS_pread64 => caller.copy_out(b, &self.read_at(caller, a, d, c)?),
+            SYS_preadv2 if f as i32 == RWF_NOWAIT => self.read_cached(caller, a, (b, c), d),
             SYS_pwrite64 => self.write_at(caller, a, d, &memory.read(b, c)?),
             SYS_mmap => self.map(caller, call),
             SYS_lseek => self.seek(caller, a, b as i64, c as i32),

@@ -71,6 +71,28 @@ impl Kernel {
         Ok(())
     }
 
+    /// Serves a read that must not wait. While reads hang or are about to fail, no page is cached, so that the fault
+    /// reaches the program.
+    pub(super) fn read_cached(
+        &mut self,
+        caller: Caller,
+        descriptor: u64,
+        (parts, count): (u64, u64),
+        offset: u64,
+    ) -> Return {
+        let misses = self.conditions.cache_misses.ok_or(Errno::EOPNOTSUPP)?;
+        let has_fault = self.conditions.hanging.contains(&FileOperation::Read)
+            || matches!(self.conditions.failing, Some((FileOperation::Read, _)));
+        if has_fault || self.rng.chance(misses, 100) {
+            return Err(Errno::EAGAIN.into());
+        }
+        let parts = caller.memory.parts(parts, count)?;
+        let bytes =
+            self.read_at(caller, descriptor, offset, parts.iter().map(|part| part.len as u64).sum())?;
+        caller.memory.scatter(&parts, &bytes)?;
+        Ok(bytes.len() as u64)
+    }
+
     fn fail(&mut self, caller: Caller, operation: FileOperation, descriptor: u64) -> Return<()> {
         self.conditions.failing = None;
         self.conditions.failures += 1;

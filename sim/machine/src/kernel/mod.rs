@@ -55,6 +55,8 @@ pub struct Conditions {
     pub sync: Latency,
     /// The duration of any other file operation, if it takes time.
     pub access: Option<Latency>,
+    /// The percentage of reads that miss the page cache, or `None` if the file system does not tell.
+    pub cache_misses: Option<u64>,
     /// The operations that do not finish.
     pub hanging: Vec<FileOperation>,
     /// An operation that fails once with EIO, after this many successes.
@@ -82,6 +84,7 @@ impl Default for Conditions {
             preemption: up_to(MS / 10),
             sync: up_to(MS),
             access: None,
+            cache_misses: Some(0),
             hanging: Vec::new(),
             failing: None,
             failures: 0,

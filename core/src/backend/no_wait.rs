@@ -1,0 +1,68 @@
+//! Reads that fail instead of waiting for the disk, so that the event loop can pass them to another thread.
+//!
+//! The mode belongs to the calling thread, so the same views and the same code serve both kinds of reads.
+//!
+//! **Invariant:** a miss changes when and where a read runs, but never its result.
+
+use std::cell::Cell;
+use std::io;
+
+use crate::disk::DiskFile;
+use crate::error::Fatal;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Waiting,
+    Attempting,
+    Missed,
+}
+
+thread_local! {
+    static MODE: Cell<Mode> = const { Cell::new(Mode::Waiting) };
+}
+
+/// Runs `read`, and returns `None` if it needs a block that is not in memory. `read` must be safe to abandon at any error.
+pub(crate) fn attempt<T>(read: impl FnOnce() -> Result<T, Fatal>) -> Result<Option<T>, Fatal> {
+    let _restore = Restore(MODE.replace(Mode::Attempting));
+    match read() {
+        Err(_) if has_missed() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Returns whether this thread's attempt has missed. Its errors then say nothing about the file.
+pub(super) fn has_missed() -> bool {
+    MODE.get() == Mode::Missed
+}
+
+/// Reads from a file in this thread's mode.
+pub(super) fn read_at(file: &dyn DiskFile, offset: u64, out: &mut [u8]) -> io::Result<usize> {
+    if MODE.get() != Mode::Waiting
+        && let Some(len) = file.read_cached_at(offset, out)?
+    {
+        return Ok(len);
+    }
+    permit_wait()?;
+    file.read_at(offset, out)
+}
+
+/// A backend calls this before it waits for its disk.
+///
+/// # Errors
+/// The thread must not wait. The backend must return that error.
+pub fn permit_wait() -> io::Result<()> {
+    if MODE.get() == Mode::Waiting {
+        return Ok(());
+    }
+    MODE.set(Mode::Missed);
+    Err(io::ErrorKind::WouldBlock.into())
+}
+
+/// Ends an attempt, also in a panic, after which a simulator uses the thread for its next run.
+struct Restore(Mode);
+
+impl Drop for Restore {
+    fn drop(&mut self) {
+        MODE.set(self.0);
+    }
+}

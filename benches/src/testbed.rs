@@ -116,10 +116,9 @@ impl Testbed {
         }
     }
 
-    /// Kills all members, starts them again through `wrapper`, and waits until each member accepts a write.
-    pub(crate) async fn restart_all(&mut self, wrapper: &[String]) -> Result<(), BenchError> {
+    /// Kills all members, starts them again, and waits until each member accepts a write.
+    pub(crate) async fn restart_all(&mut self) -> Result<(), BenchError> {
         self.cluster.kill_all();
-        self.cluster.members.iter_mut().for_each(|member| member.wrapper = wrapper.to_vec());
         self.cluster.spawn_all()?;
         for index in 0..self.cluster.members.len() {
             self.wait_until_serving(index, true).await?;

@@ -1,4 +1,4 @@
-//! Tests that need `etcd` 3.5 or older on the `PATH`, `strace`, `weed`, or root with writable cgroups, FUSE and loop devices.
+//! Tests that need `etcd` 3.5 or older on the `PATH`, `weed`, or root with writable cgroups, FUSE and loop devices.
 
 mod support;
 

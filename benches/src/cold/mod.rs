@@ -1,9 +1,8 @@
 //! `cairn-bench cold`: measures gets and updates whose values are in no cache, on disks with slow reads.
 //!
-//! `round` runs the loads on a new cluster, `disk` is a member's disk, and `fuse` delays its reads.
+//! `round` runs the loads on a new cluster, and `disk` counts the reads of its disks.
 
 mod disk;
-mod fuse;
 mod round;
 
 use std::num::NonZero;
@@ -59,7 +58,7 @@ impl Cold {
     pub async fn run(&self, binary: &Binary) -> Result<Figures, BenchError> {
         let mut rounds = Vec::new();
         for _ in 0..self.rounds.get() {
-            rounds.push(Round::start(self, binary).await?.measure().await?);
+            rounds.push(self.round(binary).await?);
         }
         let mut figures = Figures::default();
         for (index, (name, _)) in rounds[0].iter().enumerate() {
@@ -68,5 +67,10 @@ impl Cold {
         }
         figures.add("bounds on the ratios", "NOT CHECKED");
         Ok(figures)
+    }
+
+    /// Runs one round, and returns its named figures.
+    pub(crate) async fn round(&self, binary: &Binary) -> Result<Vec<(String, f64)>, BenchError> {
+        Round::start(self, binary).await?.measure().await
     }
 }

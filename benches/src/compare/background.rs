@@ -1,5 +1,5 @@
 //! Measures background activity during a run: the CPU time of all processes except this process and its
-//! servers, and the bytes written to the disk.
+//! servers.
 //!
 //! When a process exits, its CPU time is added to the parent that waits for it. Summing each process's own
 //! time and its children's time therefore includes short-lived processes. Kernel threads are excluded because
@@ -7,8 +7,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cairn_harness::usage::TICKS;
@@ -17,8 +15,6 @@ use cairn_harness::usage::TICKS;
 pub(super) const SHARE_MAX: f64 = 0.15;
 /// The pid of `kthreadd`, the parent of all other kernel threads.
 const KTHREADD: u32 = 2;
-/// The size of a sector in `/sys`, which is independent of the device's sector size.
-const SECTOR: u64 = 512;
 
 /// A reading of the CPU time of all other processes.
 #[derive(Debug)]
@@ -91,18 +87,6 @@ fn others(processes: &BTreeMap<u32, Process>, own: u32) -> u64 {
     processes.iter().filter(|(pid, _)| !excluded(**pid)).map(|(_, process)| process.ticks).sum()
 }
 
-/// Returns the bytes that all processes have written to the block device of `path`, or `None` if `path` is
-/// not on a block device.
-pub(super) fn disk_bytes(path: &Path) -> Option<u64> {
-    let device = fs::metadata(path).ok()?.dev();
-    // Split the device number as glibc's `major` and `minor` do.
-    let major = ((device >> 8) & 0xfff) | ((device >> 32) & !0xfff);
-    let minor = (device & 0xff) | ((device >> 12) & 0xffff_ff00);
-    let stat = fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?;
-    let sectors: u64 = stat.split_whitespace().nth(6)?.parse().ok()?;
-    Some(sectors * SECTOR)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -124,10 +108,5 @@ mod tests {
         // Each process has three ticks in addition to its user time.
         assert_eq!(others(&processes, 50), 10 + 640 + 2 * 3);
         assert_eq!(others(&processes, 99), 10 + 80 + 160 + 320 + 640 + 5 * 3);
-    }
-
-    #[test]
-    fn a_path_without_a_block_device_has_no_byte_count() {
-        assert_eq!(disk_bytes(Path::new("/proc")), None);
     }
 }

@@ -6,9 +6,10 @@ use cairn_client::proto::etcdserverpb::PutRequest;
 use cairn_core::rng::Rng;
 use tonic::Status;
 
-use super::disk::{Disk, start_on_disks};
+use super::disk::start_on_disks;
 use super::loads::{Sample, Target, check_measurements};
 use crate::connection::{Access, Connections};
+use crate::disk::Disk;
 use crate::drive::{Plan, Worker, drive};
 use crate::error::BenchError;
 use crate::maintenance::database_bytes;

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::{CompareOptions, background};
+use super::CompareOptions;
+use crate::disk::disk_bytes;
 use crate::drive::Measurements;
 use crate::error::BenchError;
 use crate::load;
@@ -104,7 +105,7 @@ impl Target<'_> {
         tokio::time::sleep(IDLE_TIME).await;
         let sync = tokio::process::Command::new("sync").arg("-f").arg(self.parent).status().await;
         sync.ok().filter(std::process::ExitStatus::success)?;
-        background::disk_bytes(self.parent)
+        disk_bytes(self.parent)
     }
 
     /// Runs a short put load, so that the measurement excludes first-use costs of connections and files.

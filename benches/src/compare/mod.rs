@@ -36,8 +36,8 @@ use crate::options::{minutes, seconds};
 /// A run that takes longer is considered hung. Loading ten million keys takes minutes.
 const RUN_TIMEOUT: Duration = Duration::from_secs(1_800);
 
+pub use crate::disk::Disk;
 pub use crate::machine::Machine;
-pub use disk::Disk;
 pub use outcome::Outcome;
 pub use rows::{Bound, Figure, ROWS, Row};
 
@@ -75,7 +75,7 @@ pub struct CompareOptions {
     /// Also run `ten-million` and `scale`, once. With --steady, also run its variants and the rows of a busy host.
     #[arg(long)]
     pub long: bool,
-    /// Run the rows of the steady load and of slow disks instead of the others. Two of them need root.
+    /// Run the rows of the steady load and of slow disks instead of the others. Four of them need root.
     #[arg(long, conflicts_with = "rows")]
     pub steady: bool,
     /// Seconds between the compactions of the steady load, which runs for three such intervals.

@@ -119,6 +119,7 @@ const SLOW_SYNC_FIGURES: &[Figure] = &[
     at_most("linearizable get p99, ms", 0.25, 0.02),
     free("list in pages of 500 afterwards, ms"),
     zero("failed requests"),
+    free("mean log sync, ms"),
 ];
 
 /// The rows that `--steady` selects.
@@ -426,7 +427,7 @@ pub const ROWS: [Row; 39] = [
     Row {
         name: "steady-2ms",
         work: "the load of `steady` with each sync delayed by 2 ms",
-        figures: &[at_least("updates/s with p99 under 100 ms", 3.0, 5.0)],
+        figures: &[at_least("updates/s with p99 under 100 ms", 3.0, 5.0), free("mean log sync, ms")],
         long: false,
         measure: |target| Box::pin(slow_syncs::rate(target, 2)),
     },

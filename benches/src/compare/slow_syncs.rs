@@ -1,33 +1,33 @@
-//! The rows in which `strace` delays the return of each sync, in any language's runtime.
+//! The rows in which each flush of the members' disks is delayed.
 //!
-//! `strace` selects calls by name. It delays `pwritev2`, which can sync with `RWF_DSYNC`, but not a plain write to a file
-//! that was opened with `O_DSYNC`.
+//! A device runs one flush at a time. The log and the database therefore have a disk each, so that a sync costs one delay.
 //!
 //! Invariant: a run fails if its median update is faster than one sync, because the server has then escaped the delay.
 
-use cairn_harness::{Member, programs};
+use std::time::Duration;
+
+use cairn_harness::{Member, http};
 
 use super::loads::{Sample, Target, columns};
 use crate::error::BenchError;
 use crate::report::Report;
 use crate::security::Security;
+use crate::slow_disk::SlowDisk;
 use crate::steady::{INTERVALS, RATE, Run, SteadyLoad, highest_rate, list};
 use crate::testbed::Testbed;
 
-const SYNCS: &str = "fsync,fdatasync,pwritev2";
+const MEMBERS: usize = 3;
 const UPDATE_RATE: f64 = 500.0;
 const GET_RATE: f64 = 100.0;
 
 /// Measures the latency of updates and of gets beside them, and then one list.
 pub(super) async fn latency(target: Target<'_>, delay_ms: u64) -> Result<Sample, BenchError> {
     let (keys, interval) = (target.options.keys as usize / 10, target.options.compaction_interval);
-    let (tracer, mut testbed) = (tracer(delay_ms)?, target.start(3).await?);
-    let mut load = SteadyLoad::create(&testbed, keys, interval).await?;
+    let cluster = SlowCluster::start(target).await?;
+    let mut load = SteadyLoad::create(&cluster.testbed, keys, interval).await?;
     load.build_history(UPDATE_RATE).await?;
-    testbed.restart_all(&tracer).await?;
-    let mut load = load.reopen(&testbed).await?;
-    // The first updates compete with the deferred work of the restart.
-    load.run(UPDATE_RATE, interval / 10).await?;
+    cluster.testbed.settle().await?;
+    let before = cluster.delay_syncs(delay_ms)?;
 
     let gets = load.gets(GET_RATE, INTERVALS * interval);
     let (run, gets) = tokio::join!(load.run(UPDATE_RATE, INTERVALS * interval), gets);
@@ -38,50 +38,82 @@ pub(super) async fn latency(target: Target<'_>, delay_ms: u64) -> Result<Sample,
         gets.latency.value_at_quantile(0.99) as f64 / 1e3,
         list(&load.member(), keys, 0).await?.as_secs_f64() * 1e3,
         (report.failures() + gets.errors.values().sum::<u64>()) as f64,
+        cluster.sync_ms_since(before)?,
     ];
     Ok(Sample { values, loads: vec![("update", columns(&report))] })
 }
 
 /// Searches for the highest rate.
 pub(super) async fn rate(target: Target<'_>, delay_ms: u64) -> Result<Sample, BenchError> {
-    let (tracer, options) = (tracer(delay_ms)?, target.options);
-    let traced = |member: &mut Member| member.wrapper.clone_from(&tracer);
-    let testbed = Testbed::start_with(target.binary, target.parent, 3, Security::Open, traced).await?;
+    let options = target.options;
+    let cluster = SlowCluster::start(target).await?;
     let mut load =
-        SteadyLoad::create(&testbed, options.keys as usize / 10, options.compaction_interval).await?;
+        SteadyLoad::create(&cluster.testbed, options.keys as usize / 10, options.compaction_interval).await?;
+    let before = cluster.delay_syncs(delay_ms)?;
     // The first updates compete with the deferred work of writing the keys, and would end the search too early.
     check_delay(load.run(RATE, options.duration).await?, delay_ms)?;
-    Ok(vec![highest_rate(&mut load, options.duration).await?].into())
+    let sync_ms = cluster.sync_ms_since(before)?;
+    let rate = highest_rate(&mut load, options.duration).await?;
+    Ok(vec![rate, sync_ms].into())
 }
 
-/// Returns the command that runs a server with delayed syncs.
-///
-/// `-D` keeps the server the direct child, and `--seccomp-bpf` lets other system calls run at full speed. That filter
-/// takes effect for a thread only after its first traced call, so the calls with which threads start are traced too.
-fn tracer(delay_ms: u64) -> Result<Vec<String>, BenchError> {
-    // The tracers detach from their parents. As descendants of this process, they do not count as a disturbance.
-    rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
-        .map_err(|error| BenchError::io("adopting the tracers")(error.into()))?;
-    let words: [&str; 9] = [
-        &programs::find("strace")?.display().to_string(),
-        "-D",
-        "--follow-forks",
-        "--seccomp-bpf",
-        "--output=/dev/null",
-        "--quiet=all",
-        "--signal=none",
-        &format!("--trace={SYNCS},set_robust_list,sigaltstack"),
-        &format!("--inject={SYNCS}:delay_exit={}", delay_ms * 1_000),
-    ];
-    Ok(words.map(str::to_owned).into())
+struct SlowCluster {
+    /// The members are dropped before their disks.
+    testbed: Testbed,
+    disks: Vec<SlowDisk>,
+}
+
+/// The totals of all members' log syncs, by their own metrics.
+#[derive(Default)]
+struct Syncs {
+    count: f64,
+    seconds: f64,
+}
+
+impl SlowCluster {
+    async fn start(target: Target<'_>) -> Result<Self, BenchError> {
+        let mut disks = Vec::new();
+        for _ in 0..2 * MEMBERS {
+            disks.push(SlowDisk::create(target.parent).await?);
+        }
+        let mut unused = disks.chunks(2);
+        let place = |member: &mut Member| {
+            let pair = unused.next().expect("each member has two disks");
+            member.data_dir = pair[0].data_dir();
+            member.flags.push(format!("--wal-dir={}", pair[1].data_dir().display()));
+            // A member that outlived a killed benchmark would keep its loop devices.
+            member.wrapper = ["setpriv", "--pdeathsig", "KILL"].map(str::to_owned).into();
+        };
+        let testbed =
+            Testbed::start_with(target.binary, target.parent, MEMBERS, Security::Open, place).await?;
+        Ok(Self { testbed, disks })
+    }
+
+    /// Starts the delay, and returns the syncs before it.
+    fn delay_syncs(&self, delay_ms: u64) -> Result<Syncs, BenchError> {
+        self.disks.iter().for_each(|disk| disk.image.delay_syncs(Duration::from_millis(delay_ms)));
+        self.syncs()
+    }
+
+    fn sync_ms_since(&self, before: Syncs) -> Result<f64, BenchError> {
+        let after = self.syncs()?;
+        Ok((after.seconds - before.seconds) * 1e3 / (after.count - before.count))
+    }
+
+    fn syncs(&self) -> Result<Syncs, BenchError> {
+        let mut syncs = Syncs::default();
+        for url in self.testbed.cluster.client_urls() {
+            syncs.count += http::metric(&url, "etcd_disk_wal_fsync_duration_seconds_count")?;
+            syncs.seconds += http::metric(&url, "etcd_disk_wal_fsync_duration_seconds_sum")?;
+        }
+        Ok(syncs)
+    }
 }
 
 fn check_delay(run: Run, delay_ms: u64) -> Result<Report, BenchError> {
     let p50 = run.report.latency_us.p50;
     if p50 < delay_ms * 1_000 {
-        return Err(BenchError::Failed(format!(
-            "the median update took {p50} us, so it waited for none of {SYNCS}"
-        )));
+        return Err(BenchError::Failed(format!("the median update took {p50} us, so it waited for no sync")));
     }
     Ok(run.report)
 }

@@ -11,9 +11,10 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::disk::{Disk, start_on_disks};
+use super::disk::start_on_disks;
 use super::loads::{Sample, Target};
 use crate::connection::READY;
+use crate::disk::Disk;
 use crate::error::BenchError;
 use crate::steady::{RATE, SteadyLoad};
 

@@ -160,7 +160,7 @@ impl ArchivePoints {
             .members
             .iter_mut()
             .for_each(|member| member.flags.retain(|flag| !flag.starts_with("--archive")));
-        testbed.restart_all(&[]).await?;
+        testbed.restart_all().await?;
         recording.follow(&testbed.cluster.client(0)).await?;
         Ok(recording)
     }

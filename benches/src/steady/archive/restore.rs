@@ -46,7 +46,7 @@ impl ArchiveRestore {
             Testbed::start_with(&binary.path, &std::env::temp_dir(), 1, Security::Open, quick).await?;
         let load = SteadyLoad::create(&testbed, self.keys, COMPACTION_INTERVAL).await?;
         testbed.cluster.members[0].flags.extend(archive.server_flags());
-        testbed.restart_all(&[]).await?;
+        testbed.restart_all().await?;
         let mut load = load.reopen(&testbed).await?;
         let first = load.revision().await?;
         archive.wait_for(first)?;

@@ -1,4 +1,4 @@
-# Mounts ext4 on a loop device over a FUSE file until the standard input ends. See disk.rs.
+# Mounts ext4 on a loop device over a FUSE file until the standard input ends. See mod.rs.
 # $1 is the directory for the image and the mount point.
 set -eu
 trap '' HUP INT PIPE TERM
@@ -8,7 +8,8 @@ image=$directory/image point=$directory/mount
 trap 'set +e; umount --lazy --no-canonicalize "$point" "$image" 2>/dev/null; rm -f "$image"; rmdir "$point" "$directory"' EXIT
 mkdir "$point"
 truncate -s 32G "$image"
-mkfs.ext4 -q -E lazy_journal_init=1 "$image" >&2
+# With a journal, a sync that changes metadata would flush the device twice.
+mkfs.ext4 -q -O ^has_journal "$image" >&2
 echo "$point"
 # The benchmark now covers the image with the FUSE file.
 read -r _

@@ -1,0 +1,39 @@
+//! A disk with slow reads or syncs: ext4 with its page cache, on a loop device over a [`SlowFile`].
+//!
+//! Invariant: only other processes access the file system. A thread of this process that waited for the device
+//! could never exit after a kill.
+
+mod fuse;
+
+use std::path::{Path, PathBuf};
+
+use self::fuse::SlowFile;
+use crate::disk::Disk;
+use crate::error::BenchError;
+
+/// A disk of one member. Dropping it removes it, so drop the member first.
+pub(crate) struct SlowDisk {
+    disk: Disk,
+    pub(crate) image: SlowFile,
+    /// The path of the device's statistics.
+    pub(crate) counters: PathBuf,
+}
+
+impl SlowDisk {
+    /// Mounts a disk below `parent`. It has no delay yet.
+    pub(crate) async fn create(parent: &Path) -> Result<Self, BenchError> {
+        let mut disk = Disk::start(include_str!("disk.sh"), &[parent]).await?;
+        let image = SlowFile::cover(&disk.path.with_file_name("image"))?;
+        let counters = disk.request("mount", "cannot mount a loop device with direct I/O").await?.into();
+        Ok(Self { disk, image, counters })
+    }
+
+    pub(crate) fn data_dir(&self) -> PathBuf {
+        self.disk.path.join("data")
+    }
+
+    /// Removes the database from the page cache.
+    pub(crate) async fn evict(&mut self) -> Result<(), BenchError> {
+        self.disk.request("data/member/snap/db", "cannot evict the database").await.map(drop)
+    }
+}

@@ -3,7 +3,7 @@
 //! Without these options, clients connect in plain text and anonymously. With `--user`, the generator logs in
 //! once before a load and sends the token with each request.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use cairn_client::proto::etcdserverpb::AuthenticateRequest;
 use cairn_client::proto::etcdserverpb::auth_client::AuthClient;
@@ -56,5 +56,10 @@ impl AccessOptions {
         let token = HeaderValue::from_str(&token);
         access.token = Some(token.map_err(|error| BenchError::Failed(format!("invalid token: {error}")))?);
         Ok(access)
+    }
+
+    /// Returns the CA, the certificate and the key, if all are given.
+    pub(crate) fn tls_files(&self) -> Option<[&Path; 3]> {
+        Some([self.cacert.as_deref()?, self.cert.as_deref()?, self.key.as_deref()?])
     }
 }

@@ -4,6 +4,7 @@
 //!   [`drive`] schedules the operations of [`drive::Worker`]s in a closed or an open loop.
 //! - [`compare`] runs a table of loads on etcd and on Cairn and checks the ratios. [`testbed::Testbed`] starts the
 //!   servers for it.
+//! - [`table`] compares Cairn with several etcd releases under kube-apiserver and etcd's own benchmark tool.
 //! - [`steady`] is a load with the shape of Kubernetes' requests, with a soak test and a test of a large database.
 //! - [`cold`] measures requests that miss all caches, on disks with slow reads.
 //! - [`scenario`] has the stress scenarios, such as a greedy client or a million keys.
@@ -38,6 +39,7 @@ pub mod session;
 pub mod size;
 mod slow_disk;
 pub mod steady;
+pub mod table;
 pub mod testbed;
 pub mod unary;
 pub mod watch;

@@ -78,7 +78,7 @@ fn first_line(command: &mut Command) -> String {
 }
 
 /// Returns the rest of the line that starts with `words` in a binary's `--version` output.
-fn version((binary, words): (&Path, &str)) -> String {
+pub(crate) fn version((binary, words): (&Path, &str)) -> String {
     let text = output(Command::new(binary).arg("--version")).unwrap_or_default();
     text.lines().find_map(|line| line.strip_prefix(words)).map_or_else(unknown, str::to_owned)
 }

@@ -14,6 +14,7 @@ use cairn_benches::load;
 use cairn_benches::options::{Consistency, HttpCall, Kind, LoadOptions};
 use cairn_benches::scenario::{Big, HalfOpen, Lists, Overload, Stalls};
 use cairn_benches::steady::{ArchiveCost, ArchivePoints, ArchiveRestore, Scale, Soak, SteadyOptions};
+use cairn_benches::table::{TableOptions, table};
 use cairn_harness::Binary;
 use clap::{Parser, Subcommand};
 
@@ -115,6 +116,9 @@ enum Command {
         #[command(flatten)]
         options: CompareOptions,
     },
+    /// Compares the server that `CAIRN_BIN` names with the best of several etcd releases, under others' clients; exits
+    /// with 2 if a required bound is violated or a run fails.
+    Table(TableOptions),
     #[command(flatten)]
     Scenario(Scenario),
 }
@@ -163,6 +167,7 @@ async fn main() -> ExitCode {
         Command::Http { load, call } => (Kind::Http(call), load),
         Command::Steady(options) => return finish(run_steady(&options).await),
         Command::Compare { options } => return finish(run_comparison(&options).await),
+        Command::Table(options) => return finish(run_table(&options).await),
         Command::Scenario(scenario) => return finish(run_scenario(scenario).await),
     };
     finish(run_load(kind, &load).await)
@@ -207,6 +212,13 @@ async fn run_comparison(options: &CompareOptions) -> Result<u64, BenchError> {
     }
     // A quick run only shows that all rows work, so its figures are not checked.
     Ok(if options.quick { outcome.failed_runs() } else { outcome.failures() } as u64)
+}
+
+async fn run_table(options: &TableOptions) -> Result<u64, BenchError> {
+    let cairn = Binary::under_test()?;
+    let outcome = table(options, &cairn, |run| eprint!("{run}")).await?;
+    print!("{}", outcome.table());
+    Ok(outcome.failures() as u64)
 }
 
 async fn run_scenario(scenario: Scenario) -> Result<u64, BenchError> {

@@ -38,6 +38,8 @@ pub enum Security {
     OpenWithV2,
     /// TLS with client certificates.
     Certificates,
+    /// The same between the members too.
+    ClientAndPeerCertificates,
     /// Plain text with a user that may access the load's keys.
     Users,
 }

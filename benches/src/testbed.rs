@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use cairn_client::proto::etcdserverpb::kv_client::KvClient;
 use cairn_client::proto::etcdserverpb::{PutRequest, RangeRequest};
+use cairn_harness::usage::Usage;
 use cairn_harness::{Cluster, Deadline, Member, Ports, TIMEOUT};
 
 use crate::access::AccessOptions;
@@ -57,13 +58,20 @@ impl Testbed {
     ) -> Result<Self, BenchError> {
         let mut cluster = Cluster::new_in(parent, binary, &Ports::for_members(size), &[QUOTA])?;
         let (flags, access) = match security {
-            Security::Certificates => security::create_certificates(cluster.directory())?,
+            Security::Certificates | Security::ClientAndPeerCertificates => {
+                security::create_certificates(cluster.directory())?
+            }
             Security::OpenWithV2 => (vec!["--enable-v2".to_owned()], AccessOptions::default()),
             Security::Open | Security::Users => Default::default(),
         };
         for member in &mut cluster.members {
-            member.client_tls = security == Security::Certificates;
-            member.flags.extend_from_slice(&flags);
+            if security == Security::ClientAndPeerCertificates {
+                let [ca, cert, key] = access.tls_files().expect("the certificates were created");
+                member.use_mutual_tls(ca, cert, key);
+            } else {
+                member.client_tls = security == Security::Certificates;
+                member.flags.extend_from_slice(&flags);
+            }
             configure(member);
         }
         cluster.spawn_all()?;
@@ -96,6 +104,11 @@ impl Testbed {
         self.cluster.members[index].spawn()?;
         self.wait_until_serving(index, false).await?;
         Ok(started.elapsed())
+    }
+
+    /// Returns the sum of the members' resource usage.
+    pub(crate) fn usage(&self) -> Result<Usage, BenchError> {
+        self.cluster.members.iter().try_fold(Usage::default(), |sum, member| Ok(sum + member.usage()?))
     }
 
     /// Waits until all members have finished their deferred work, such as a flush or a compaction.

@@ -140,7 +140,7 @@ pub(super) fn check_report(report: Report) -> Result<Report, BenchError> {
 }
 
 /// Like [`check_report`], for a load without a report.
-pub(super) fn check_measurements(measured: Measurements) -> Result<Measurements, BenchError> {
+pub(crate) fn check_measurements(measured: Measurements) -> Result<Measurements, BenchError> {
     match measured.errors.first_key_value() {
         None => Ok(measured),
         Some((text, count)) => Err(BenchError::Failed(format!("{count} operations failed: {text}"))),

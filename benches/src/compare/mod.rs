@@ -38,7 +38,10 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 pub use crate::disk::Disk;
 pub use crate::machine::Machine;
+pub(crate) use background::{BackgroundCpu, SHARE_MAX};
+pub(crate) use loads::check_measurements;
 pub use outcome::Outcome;
+pub(crate) use outcome::{number, spread};
 pub use rows::{Bound, Figure, ROWS, Row};
 
 /// The flags of `compare`.

@@ -316,7 +316,7 @@ impl Outcome {
     }
 }
 
-fn spread(numbers: &[f64]) -> String {
+pub(crate) fn spread(numbers: &[f64]) -> String {
     let least = numbers.iter().copied().min_by(f64::total_cmp);
     match least.zip(numbers.iter().copied().max_by(f64::total_cmp)) {
         Some((least, most)) => format!("({}-{})", number(least), number(most)),
@@ -325,7 +325,7 @@ fn spread(numbers: &[f64]) -> String {
 }
 
 /// Formats a number with at least three digits.
-fn number(number: f64) -> String {
+pub(crate) fn number(number: f64) -> String {
     match number {
         number if number < 10.0 => format!("{number:.2}"),
         number if number < 100.0 => format!("{number:.1}"),

@@ -21,6 +21,8 @@ pub enum Bound {
     AtLeast(f64),
     /// Cairn's value is below this limit.
     Below(f64),
+    /// Cairn's value is above this limit.
+    Above(f64),
     /// Cairn's count is zero in every round. etcd's count is shown beside it.
     Zero,
     /// The figure is informational.
@@ -39,6 +41,7 @@ impl Bound {
             Self::AtMost(ratio) => cairn <= etcd * ratio,
             Self::AtLeast(ratio) => cairn >= etcd * ratio,
             Self::Below(limit) => cairn < limit,
+            Self::Above(limit) => cairn > limit,
             Self::Zero => cairn == 0.0,
             Self::Free => true,
         }
@@ -51,6 +54,7 @@ impl std::fmt::Display for Bound {
             Self::AtMost(ratio) => write!(f, "<= {ratio:.3}x"),
             Self::AtLeast(ratio) => write!(f, ">= {ratio:.2}x"),
             Self::Below(limit) => write!(f, "< {limit:.2}"),
+            Self::Above(limit) => write!(f, "> {limit:.2}"),
             Self::Zero => f.write_str("none"),
             Self::Free => Ok(()),
         }

@@ -55,15 +55,36 @@ impl Scale {
     /// # Errors
     /// The disk is too small, or a step or an update fails. The message includes the figures up to then.
     pub async fn run(&self, binary: &Binary) -> Result<Figures, BenchError> {
-        let parent = self.dir.clone().unwrap_or_else(std::env::temp_dir);
-        check_space(&parent, self.gigabytes * SPACE_FACTOR)?;
-        let unlimited = |member: &mut Member| member.flags.push("--quota-backend-bytes=-1".to_owned());
-        let mut testbed = Testbed::start_with(&binary.path, &parent, 1, Security::Open, unlimited).await?;
+        let mut testbed = self.start(binary).await?;
         let mut figures = Figures::default();
         match self.measure(&mut testbed, &mut figures).await {
             Ok(()) => Ok(figures),
             Err(error) => Err(BenchError::Failed(format!("{error}\n{figures}"))),
         }
+    }
+
+    /// Returns the load's p99 in milliseconds, without and during the join of a new member.
+    ///
+    /// # Errors
+    /// The disk is too small, or a step or an update fails.
+    pub async fn join_latencies(&self, binary: &Binary) -> Result<[f64; 2], BenchError> {
+        let mut testbed = self.start(binary).await?;
+        let mut figures = Figures::default();
+        let objects = self.fill(&testbed, &mut figures).await?;
+        let mut load = SteadyLoad::open(describe(&testbed), objects.into(), self.compaction_interval).await?;
+        load.build_history(RATE).await?;
+        let without = load.run(self.rate, self.duration).await?;
+        add_run(&mut figures, "load", &without)?;
+        let ((), _, with) = load.run_during(self.rate, add_member(&mut testbed.cluster)).await?;
+        add_run(&mut figures, "new member", &with)?;
+        Ok([without, with].map(|run| run.report.latency_us.p99 as f64 / 1e3))
+    }
+
+    async fn start(&self, binary: &Binary) -> Result<Testbed, BenchError> {
+        let parent = self.dir.clone().unwrap_or_else(std::env::temp_dir);
+        check_space(&parent, self.gigabytes * SPACE_FACTOR)?;
+        let unlimited = |member: &mut Member| member.flags.push("--quota-backend-bytes=-1".to_owned());
+        Testbed::start_with(&binary.path, &parent, 1, Security::Open, unlimited).await
     }
 
     async fn measure(&self, testbed: &mut Testbed, figures: &mut Figures) -> Result<(), BenchError> {

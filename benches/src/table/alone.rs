@@ -1,0 +1,51 @@
+//! The rows that put bounds on the scenarios `cold` and `scale`.
+
+use clap::{Args, Command};
+
+use super::figure::Figure;
+use super::options::TableOptions;
+use super::server::Server;
+use crate::cold::Cold;
+use crate::compare::Bound;
+use crate::error::BenchError;
+use crate::steady::{INTERVALS, Scale};
+
+pub(super) async fn cold(options: &TableOptions, server: &Server) -> Result<Vec<Figure>, BenchError> {
+    let scenario = Cold { keys: options.cold_keys, dir: Some(options.dir.clone()), ..defaults() };
+    let mut figures = Vec::new();
+    for (name, value) in scenario.round(&server.binary).await? {
+        let figure = Figure::new(&name, value);
+        figures.push(match name.as_str() {
+            "gets: RATIO of the rates" | "updates: RATIO of the rates" => {
+                figure.bounded(Bound::Above, 16.0, 50.0)
+            }
+            "renewals, p99: RATIO" | "cached gets, p99: RATIO" => figure.bounded(Bound::Below, 2.0, 1.2),
+            _ => figure,
+        });
+    }
+    let bounded = figures.iter().filter(|figure| figure.must != Bound::Free);
+    assert_eq!(bounded.count(), 4, "a renamed figure must keep its bound");
+    Ok(figures)
+}
+
+pub(super) async fn join(options: &TableOptions, server: &Server) -> Result<Vec<Figure>, BenchError> {
+    let scenario = Scale {
+        gigabytes: options.gigabytes,
+        duration: INTERVALS * options.compaction_interval,
+        compaction_interval: options.compaction_interval,
+        dir: Some(options.dir.clone()),
+        ..defaults()
+    };
+    let [without, with] = scenario.join_latencies(&server.binary).await?;
+    Ok(vec![
+        Figure::new("p99 without the join, ms", without),
+        Figure::new("p99 during the join, ms", with),
+        Figure::new("p99: RATIO", with / without).bounded(Bound::Below, 2.0, 1.2),
+    ])
+}
+
+fn defaults<T: Args>() -> T {
+    let command = T::augment_args(Command::new("scenario"));
+    let matches = command.get_matches_from(["scenario"]);
+    T::from_arg_matches(&matches).expect("a scenario has no required flag")
+}

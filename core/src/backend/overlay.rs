@@ -102,7 +102,12 @@ impl OverlayView {
     /// Returns the newest change to a row in any layer.
     fn change(&self, table: Table, key: &[u8]) -> Option<&Option<SmallBytes>> {
         let layers = [Some(&self.active), self.frozen.as_ref(), self.recent.as_ref()];
-        layers.into_iter().flatten().find_map(|layer| layer[table as usize].get(key))
+        let mut maps = layers.into_iter().flatten().map(|layer| &layer[table as usize]);
+        // The maps' own key type has the faster comparison.
+        match SmallBytes::inline(key) {
+            Some(key) => maps.find_map(|map| map.get(&key)),
+            None => maps.find_map(|map| map.get(key)),
+        }
     }
 
     /// Returns the rows of a range in ascending key order.

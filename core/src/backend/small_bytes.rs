@@ -40,7 +40,7 @@ impl SmallBytes {
         }
     }
 
-    fn inline(source: &[u8]) -> Option<Self> {
+    pub(super) fn inline(source: &[u8]) -> Option<Self> {
         let mut bytes = [0; INLINE_BYTES_MAX];
         bytes.get_mut(..source.len())?.copy_from_slice(source);
         Some(Self::Inline { len: source.len() as u8, bytes })
@@ -81,16 +81,20 @@ impl PartialOrd for SmallBytes {
 }
 
 impl Ord for SmallBytes {
-    /// Two revisions always differ in their first 16 bytes, which can be compared as one integer without
-    /// calling `memcmp`.
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        match (self.first_chunk(), other.first_chunk()) {
-            (Some(left), Some(right)) if left != right => {
-                u128::from_be_bytes(*left).cmp(&u128::from_be_bytes(*right))
-            }
-            _ => (**self).cmp(other),
+        compare(self, other)
+    }
+}
+
+/// Compares two keys. Most revisions differ in their first 8 bytes, which compare as one integer without a call of `memcmp`.
+#[inline]
+pub(super) fn compare(left: &[u8], right: &[u8]) -> Ordering {
+    match (left.first_chunk(), right.first_chunk()) {
+        (Some(left), Some(right)) if left != right => {
+            u64::from_be_bytes(*left).cmp(&u64::from_be_bytes(*right))
         }
+        _ => left.cmp(right),
     }
 }
 

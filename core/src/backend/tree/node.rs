@@ -23,6 +23,8 @@ use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 
+use crate::backend::small_bytes::compare;
+
 /// The file's unit of writing and allocation.
 pub(super) const BLOCK: usize = 4096;
 const HEADER_BYTES: usize = 8;
@@ -100,6 +102,7 @@ pub(super) fn row_len(key: &[u8], value: &[u8]) -> usize {
     head + key.len() + value.len()
 }
 
+#[inline]
 fn row(item: &[u8]) -> (&[u8], &[u8]) {
     match u16_at(item, 0) {
         LARGE_KEY => item[6..].split_at(u32_at(item, 2) as usize),
@@ -218,6 +221,7 @@ impl Node {
     }
 
     /// Returns the bytes of an item.
+    #[inline]
     pub(super) fn item(&self, at: usize) -> &[u8] {
         &self.0[self.start(at)..self.start(at + 1)]
     }
@@ -256,7 +260,7 @@ impl Node {
         let (mut low, mut high) = (from, self.len());
         while low < high {
             let middle = low.midpoint(high);
-            match self.key(middle).cmp(key) {
+            match compare(self.key(middle), key) {
                 Ordering::Less => low = middle + 1,
                 Ordering::Equal => return (middle, true),
                 Ordering::Greater => high = middle,

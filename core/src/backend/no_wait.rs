@@ -2,13 +2,18 @@
 //!
 //! The mode belongs to the calling thread, so the same views and the same code serve both kinds of reads.
 //!
+//! Linux starts to load a block that an attempt has missed. A thread that needs many scattered blocks therefore attempts
+//! several of them before it waits for the first, and the disk reads them in parallel.
+//!
 //! **Invariant:** a miss changes when and where a read runs, but never its result.
 
 use std::cell::Cell;
 use std::io;
 
 use crate::disk::DiskFile;
-use crate::error::Fatal;
+
+/// The number of blocks that one thread requests ahead. A device's queue must keep room for other readers.
+pub(crate) const OVERLAP_MAX: usize = 32;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
@@ -22,12 +27,17 @@ thread_local! {
 }
 
 /// Runs `read`, and returns `None` if it needs a block that is not in memory. `read` must be safe to abandon at any error.
-pub(crate) fn attempt<T>(read: impl FnOnce() -> Result<T, Fatal>) -> Result<Option<T>, Fatal> {
+pub(crate) fn attempt<T, E>(read: impl FnOnce() -> Result<T, E>) -> Result<Option<T>, E> {
     let _restore = Restore(MODE.replace(Mode::Attempting));
     match read() {
         Err(_) if has_missed() => Ok(None),
         result => result.map(Some),
     }
+}
+
+/// Returns whether this thread is outside an attempt.
+pub(crate) fn may_wait() -> bool {
+    MODE.get() == Mode::Waiting
 }
 
 /// Returns whether this thread's attempt has missed. Its errors then say nothing about the file.

@@ -18,7 +18,7 @@ use super::record::{RecordRef, corrupt, to_u32};
 use super::view::{RowBudget, StoreView, Version, missing_put};
 use crate::api::{RangeRequest, RangeResponse, SortOrder, SortTarget};
 use crate::backend::arena::CopyArena;
-use crate::backend::{Table, View};
+use crate::backend::{Table, View, no_wait};
 use crate::error::{Error, Fatal};
 use crate::types::{KeyRange, KeyValue, LeaseId, Revision};
 use crate::work;
@@ -400,7 +400,7 @@ impl Selected<'_> {
     }
 }
 
-/// Reads the missing values of `rows` in revision order.
+/// Reads the missing values of `rows` in revision order. Scattered values that are not in memory follow in groups.
 fn read_values(
     view: &StoreView,
     rows: &[Row],
@@ -418,6 +418,7 @@ fn read_values(
     });
     let mut flow = ControlFlow::Continue(());
     let mut rest = &wanted[..];
+    let mut missed = Vec::new();
     while flow.is_continue()
         && let Some(((at, position), next)) = rest.split_first()
     {
@@ -428,8 +429,20 @@ fn read_values(
                 Ok(flow)
             })?;
         } else {
-            flow = rows[*position].look_up(view, |value| take(*position, value))?;
+            let mut look_up = || rows[*position].look_up(view, |value| take(*position, value));
+            let found = if no_wait::may_wait() { no_wait::attempt(look_up)? } else { Some(look_up()?) };
+            match found {
+                Some(found) => flow = found,
+                None => missed.push(*position),
+            }
             rest = next;
+        }
+        if missed.len() == no_wait::OVERLAP_MAX || rest.is_empty() {
+            while flow.is_continue()
+                && let Some(position) = missed.pop()
+            {
+                flow = rows[position].look_up(view, |value| take(position, value))?;
+            }
         }
     }
     Ok(())

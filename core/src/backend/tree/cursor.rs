@@ -3,7 +3,7 @@
 use std::io;
 use std::ops::Bound;
 
-use super::node::Node;
+use super::node::{Node, Pointer};
 use super::pages::{Pages, check_level, invalid};
 use super::read_ahead::ReadAhead;
 
@@ -14,15 +14,22 @@ pub(super) fn with_leaf<T>(
     key: &[u8],
     inspect: impl FnOnce(&Node) -> T,
 ) -> io::Result<T> {
+    let Some(at) = find_leaf(pages, root, key)? else { return Ok(inspect(root)) };
+    pages.with(at, |node| check_level(at, node.level(), 0).map(|()| inspect(node)))?
+}
+
+/// Returns the pointer to the leaf that would contain `key`, or `None` if the root is that leaf.
+#[inline]
+pub(super) fn find_leaf(pages: &Pages, root: &Node, key: &[u8]) -> io::Result<Option<Pointer>> {
     if root.level() == 0 {
-        return Ok(inspect(root));
+        return Ok(None);
     }
     let child = |branch: &Node| branch.pointer(branch.child_of(key));
     let mut at = child(root);
     for level in (1..root.level()).rev() {
         at = pages.with(at, |node| check_level(at, node.level(), level).map(|()| child(node)))??;
     }
-    pages.with(at, |node| check_level(at, node.level(), 0).map(|()| inspect(node)))?
+    Ok(Some(at))
 }
 
 /// A position in a tree.

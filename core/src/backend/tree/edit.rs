@@ -9,13 +9,13 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::TreeOptions;
 use super::node::{
     BLOCK, Child, Encoder, KEY_HEAD_BYTES, Node, Pointer, Split, node_blocks, row_len, separator,
 };
 use super::pages::{Pages, check_level, invalid};
 use super::space::{Extent, Space};
-use crate::backend::Table;
+use super::{TreeOptions, cursor};
+use crate::backend::{Table, no_wait};
 
 /// A new row, or a deletion if the value is `None`.
 pub(super) type Change = (Table, Bytes, Option<Bytes>);
@@ -41,6 +41,10 @@ pub(super) struct Edit<'a> {
     out_first: u32,
     /// The bytes written since the last sync.
     unsynced: usize,
+    /// The old root of the table that is being changed.
+    root: Option<Pointer>,
+    /// The number of that table's changes whose leaves were requested from the disk.
+    requested: usize,
 }
 
 /// Consecutive rows of a leaf that is about to be written.
@@ -174,7 +178,17 @@ impl<'c> Run<'c> {
 
 impl<'a> Edit<'a> {
     pub(super) fn new(pages: &'a Pages, space: &'a mut Space, options: TreeOptions) -> Self {
-        Self { pages, space, options, freed: Vec::new(), out: Vec::new(), out_first: 0, unsynced: 0 }
+        Self {
+            pages,
+            space,
+            options,
+            freed: Vec::new(),
+            out: Vec::new(),
+            out_first: 0,
+            unsynced: 0,
+            root: None,
+            requested: 0,
+        }
     }
 
     /// Applies a table's changes, sorted by key, to its tree and returns the new root.
@@ -186,6 +200,8 @@ impl<'a> Edit<'a> {
     ) -> io::Result<Option<Pointer>> {
         let mut run = Run::new(changes);
         let mut level = 0;
+        self.root = root;
+        self.requested = 0;
         match root {
             None => run.merge(None, 0..changes.len()),
             Some(root) => {
@@ -218,7 +234,13 @@ impl<'a> Edit<'a> {
         dense: bool,
     ) -> io::Result<u8> {
         (self.options.pause)();
-        let node = self.pages.read_for_update(child.at)?;
+        let node = match no_wait::attempt(|| self.pages.read_for_update(child.at))? {
+            Some(node) => node,
+            None => {
+                self.request_leaves(run.changes, changes.start)?;
+                self.pages.read_for_update(child.at)?
+            }
+        };
         self.freed.push((child.at.block, child.at.blocks));
         let level = node.level();
         check_level(child.at, level, expected.unwrap_or(level))?;
@@ -233,6 +255,21 @@ impl<'a> Edit<'a> {
             run.children.extend(children);
         }
         Ok(level)
+    }
+
+    /// Lets the disk start on the leaves of the changes from `first` on. A flush or a compaction would otherwise wait for
+    /// thousands of scattered leaves one after another, and writes would in the end wait for the flush.
+    fn request_leaves(&mut self, changes: &[Change], first: usize) -> io::Result<()> {
+        let Some(root) = self.root else { return Ok(()) };
+        let root = self.pages.node(root)?;
+        let end = changes.len().min(first + no_wait::OVERLAP_MAX);
+        for (_, key, _) in changes[..end].iter().skip(first.max(self.requested)) {
+            if let Some(leaf) = cursor::find_leaf(self.pages, &root, key)? {
+                no_wait::attempt(|| self.pages.read_for_update(leaf))?;
+            }
+        }
+        self.requested = end;
+        Ok(())
     }
 
     /// Applies changes to a branch's children and returns the new children.

@@ -12,6 +12,7 @@ use crate::disk::MemFile;
 use crate::rng::Rng;
 
 mod lost_head;
+mod overlap;
 
 type Rows = BTreeMap<(Table, Bytes), Bytes>;
 

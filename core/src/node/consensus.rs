@@ -32,6 +32,10 @@ use crate::wal::{Append, EntryKind, HardState, LogEntry, LogStart};
 
 /// Appends to a peer are no longer merged once their entries reach this size.
 const JOIN_BYTES_MAX: usize = 1 << 20;
+/// A member is far behind if its unsent entries exceed this fraction of the log's limit.
+const BACKLOG_FRACTION: usize = 8;
+/// Such a member gets this fraction of the window of appends.
+const WINDOW_FRACTION: usize = 16;
 
 /// Committed entries, in order.
 pub(crate) type CommittedEntries = Map<IntoIter<Entry>, fn(Entry) -> LogEntry>;
@@ -58,6 +62,7 @@ pub(crate) struct Ready {
 pub(crate) struct Consensus {
     raw: RawNode<RaftLog>,
     seed: u64,
+    backlog_bytes_max: usize,
     /// The term and the index of the last acknowledgement.
     acknowledged: (Term, Index),
     /// The index of the last committed entry or snapshot that the crate has returned. It returns only durable entries.
@@ -89,6 +94,7 @@ impl Consensus {
         let mut consensus = Self {
             raw,
             seed: config.seed,
+            backlog_bytes_max: config.log_bytes_max / BACKLOG_FRACTION,
             acknowledged: (Term::ZERO, Index::ZERO),
             returned: applied,
             ahead: Index::ZERO,
@@ -343,6 +349,8 @@ impl Consensus {
         let waited =
             (message.is_vote_request() && raft.state != StateRole::Leader).then_some(raft.election_elapsed);
         let Some(message) = message.into_raft() else { return };
+        // The window comes first, because the step fills it.
+        self.adjust_window(&message);
         let (committed, queued) = (self.committed(), self.raw.raft.msgs.len());
         let _ = self.change(|raw| raw.step(message));
         if let Some(waited) = waited.filter(|_| self.raw.raft.vote == 0) {
@@ -351,6 +359,22 @@ impl Consensus {
             self.raw.raft.election_elapsed = waited;
         }
         self.drop_repeated_acknowledgement(committed, queued);
+    }
+
+    /// Limits the appends in flight to a member that is far behind. The crate counts messages instead of bytes, and after
+    /// a snapshot or an outage each message is full. One step would then encode 256 MiB, and overflow the peer's queue.
+    fn adjust_window(&mut self, message: &Message) {
+        let raft = &mut self.raw.raft;
+        let Some(progress) = raft.prs().get(message.from) else { return };
+        let is_far_behind = || raft.store().exceeds_from(Index(progress.next_idx), self.backlog_bytes_max);
+        let appends = match message.get_msg_type() {
+            MessageType::MsgAppendResponse if is_far_behind() => raft.max_inflight.div_ceil(WINDOW_FRACTION),
+            MessageType::MsgAppendResponse => raft.max_inflight,
+            // The crate frees one slot to notice lost appends. That would not reopen a window that has just shrunk.
+            MessageType::MsgHeartbeatResponse if progress.ins.full() => progress.ins.count(),
+            _ => return,
+        };
+        raft.adjust_max_inflight_msgs(message.from, appends);
     }
 
     /// Drops the response to an append that only advanced the commit index, if it repeats the last acknowledgement.

@@ -144,6 +144,12 @@ impl RaftLog {
         self.at(index)
     }
 
+    /// Returns whether the entries from `first` on have more than `bytes`.
+    pub(crate) fn exceeds_from(&self, first: Index, bytes: usize) -> bool {
+        let mut entries = first.max(self.first()).through(self.last()).filter_map(|index| self.at(index));
+        entries.try_fold(bytes, |left, entry| left.checked_sub(entry.size())).is_none()
+    }
+
     fn at(&self, index: Index) -> Option<&LogEntry> {
         self.entries.get(usize::try_from(index.checked_since(self.start.index + 1)?).ok()?)
     }

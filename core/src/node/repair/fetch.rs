@@ -15,6 +15,8 @@ use crate::wal::{Damaged, EntryId, LogEntry};
 
 /// The interval at which an unavailable entry is reported to the operator.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// The first report waits for this many more replies, because a peer's offer of its state may have been lost.
+const REPEATED_REPLIES_MIN: usize = 8;
 
 /// What a repair asks of the node.
 #[derive(Debug)]
@@ -126,7 +128,7 @@ impl Repair {
             self.due = now;
         } else if let Some(&index) = self.missing.keys().next().filter(|_| has_source) {
             actions.extend(self.request_state(index, now));
-        } else if self.take_report(now) {
+        } else if self.empty_replies >= peers.ids().len() + REPEATED_REPLIES_MIN && self.take_report(now) {
             actions.extend(
                 self.missing().next().cloned().map(NodeEvent::LogEntryUnavailable).map(Action::Report),
             );

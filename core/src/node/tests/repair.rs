@@ -196,6 +196,9 @@ fn a_corrupt_entry_is_kept_until_a_quorum_confirms_its_absence() {
     let mut cluster = started(&logs);
     let gone = *logs.keys().find(|id| **id != alone).unwrap();
     cluster.members.remove(&gone);
+    cluster.run(Duration::from_millis(600));
+    let early = events(&cluster, |event| matches!(event, NodeEvent::LogEntryUnavailable(_)));
+    assert_eq!(early, 0, "the first replies may follow lost offers");
     cluster.run(Duration::from_secs(12));
     assert_eq!(cluster.leader(), None, "the damaged member must not vote");
     assert!(events(&cluster, |event| matches!(event, NodeEvent::LogEntryUnavailable(_))) >= 1);

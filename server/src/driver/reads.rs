@@ -35,6 +35,9 @@ const QUEUE_MAX: usize = 1024;
 const COLD_QUEUE_MAX: usize = 50_000;
 /// A larger response is read in slices.
 const WHOLE_BYTES_MAX: usize = 8 << 20;
+/// The same limit while no other response holds memory. Slices can be shared, but they take up to twice the CPU time,
+/// because few values of one slice are neighbours in the history.
+const LONE_WHOLE_BYTES_MAX: usize = 16 << 20;
 /// The memory per byte of a response that is not sent in frames: the response and its encoding.
 const BODY_COPIES: usize = 2;
 
@@ -236,7 +239,8 @@ impl ReadPool {
         if let Some(rows) = self.0.lists.find(range, view)? {
             return Ok(self.start_slices(job, rows));
         }
-        let (selected, measured) = match view.plan_range(range, WHOLE_BYTES_MAX, rows::row_bytes)? {
+        let bytes_max = if self.0.budget.is_unused() { LONE_WHOLE_BYTES_MAX } else { WHOLE_BYTES_MAX };
+        let (selected, measured) = match view.plan_range(range, bytes_max, rows::row_bytes)? {
             Err(error) => {
                 return Ok(self.respond(job.id, job.granted.map(|(_, sender)| sender), Err(error)));
             }

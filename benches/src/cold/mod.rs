@@ -33,7 +33,7 @@ pub struct Cold {
     /// Number of keys of 3 KB. A load ends early when it has used a quarter of them.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1_000..))]
     pub keys: u64,
-    /// Seconds of each of a round's six loads.
+    /// Seconds of each of a round's seven loads.
     #[arg(long, value_parser = seconds, default_value = "5")]
     pub duration: Duration,
     /// Delay of each read in milliseconds.

@@ -39,6 +39,8 @@ const STRIDE: u64 = 0x9e37_79b9_7f4a_7c15;
 enum Operation {
     Get,
     Update,
+    /// A get of one cached key, before which the client waits as long as a read of the disk takes.
+    CachedGet(Duration),
 }
 
 /// A filled cluster on slow disks.
@@ -117,12 +119,20 @@ impl<'a> Round<'a> {
         let alone = first.run_during(duration, idle).await?;
         let gets = self.load("gets beside the probes", Operation::Get, self.options.clients.get());
         let beside = second.run_during(duration, gets).await?;
+        // The control shows how much of the delay comes from sharing the CPU with that many clients.
+        let cached = Operation::CachedGet(Duration::from_millis(self.options.read_ms));
+        let gets = self.load("cached gets of the control", cached, self.options.clients.get());
+        let control = Probes::open(&url).await?.run_during(duration, gets).await?;
         for (index, name) in ["renewals", "cached gets"].into_iter().enumerate() {
             for (label, quantile) in [("median", 0.5), ("p99", 0.99)] {
-                let [alone, beside] =
-                    [&alone, &beside].map(|run| run[index].latency.value_at_quantile(quantile) as f64 / 1e3);
-                let figures =
-                    [("ms alone", alone), ("ms beside cold gets", beside), ("RATIO", beside / alone)];
+                let [alone, beside, control] = [&alone, &beside, &control]
+                    .map(|run| run[index].latency.value_at_quantile(quantile) as f64 / 1e3);
+                let figures = [
+                    ("ms alone", alone),
+                    ("ms beside cold gets", beside),
+                    ("RATIO", beside / alone),
+                    ("ms in the control", control),
+                ];
                 self.add(&format!("{name}, {label}"), figures);
             }
         }
@@ -174,7 +184,9 @@ impl<'a> Round<'a> {
         let rate = measured.done() as f64 / (measured.elapsed + responded.elapsed()).as_secs_f64();
         let (count, time) = reads(&self.disks)?;
         let (count, time) = ((count - count_before) as f64, time - time_before);
-        self.sent += measured.done();
+        if !matches!(operation, Operation::CachedGet(_)) {
+            self.sent += measured.done();
+        }
         self.add(
             name,
             [
@@ -186,7 +198,7 @@ impl<'a> Round<'a> {
         Ok(rate)
     }
 
-    fn add(&mut self, name: &str, figures: [(&str, f64); 3]) {
+    fn add<const N: usize>(&mut self, name: &str, figures: [(&str, f64); N]) {
         self.figures.extend(figures.map(|(unit, value)| (format!("{name}: {unit}"), value)));
     }
 }
@@ -203,10 +215,15 @@ struct ColdClient {
 impl Worker for ColdClient {
     async fn operate(&mut self, request: u64) -> Result<(), Status> {
         let fraction = (self.first + request).wrapping_mul(STRIDE);
-        let number = ((u128::from(fraction) * u128::from(self.keys)) >> 64) as usize;
-        if let Operation::Update = self.operation {
-            return self.updater.update(Class::Large, number).await;
-        }
+        let scattered = ((u128::from(fraction) * u128::from(self.keys)) >> 64) as usize;
+        let number = match self.operation {
+            Operation::Get => scattered,
+            Operation::Update => return self.updater.update(Class::Large, scattered).await,
+            Operation::CachedGet(pause) => {
+                tokio::time::sleep(pause).await;
+                0
+            }
+        };
         let get = RangeRequest { key: Class::Large.key(number), ..RangeRequest::default() };
         match range_rows::count(&self.updater.member.call(RANGE, &get).await?) {
             Some(1) => Ok(()),

@@ -243,7 +243,8 @@ impl<M: Machine> Shared<M> {
     }
 
     /// Runs the loop until no event is pending. With a `budget`, hands the loop over when that time is used
-    /// up.
+    /// up. `cairn-bench table` finds the loop's share of a profile by this function.
+    #[inline(never)]
     fn run(&self, budget: Option<Duration>, may_block: bool) {
         let started = Instant::now();
         loop {

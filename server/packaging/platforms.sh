@@ -39,6 +39,21 @@ require_toolchain() {
         "$(tool "$1" gcc)" -E - >/dev/null
 }
 
+# Prints the path of llvm-profdata: the one in LLVM_PROFDATA, rustup's or Debian's.
+profdata() {
+    local rustup llvm
+    rustup=$("${RUSTC:-rustc}" --print target-libdir)/../bin/llvm-profdata
+    llvm=$("${RUSTC:-rustc}" -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
+    command -v "${LLVM_PROFDATA:-$rustup}" || command -v "llvm-profdata-$llvm"
+}
+
+require_training_tools() {
+    local program
+    for program in "$(profdata || echo "llvm-profdata of the compiler's release")" etcdctl openssl; do
+        command -v "$program" >/dev/null || fail "the server's training needs $program: see docs/installation.md"
+    done
+}
+
 # Usage: cargo_static ARCH COMMAND [ARGUMENT...]. Runs cargo with static linking.
 cargo_static() (
     target=$(machine "$1")-unknown-linux-gnu
@@ -55,7 +70,12 @@ cargo_static() (
 
 # Usage: compile_release ARCH
 compile_release() {
+    local server=
+    # The training runs the server, and its profile fits only that architecture. It comes first, because it may lack a tool.
+    if is_native "$1" && [ "${CAIRN_TRAINING:-on}" != off ]; then server=$("$repository/server/packaging/build-server"); fi
     cargo_static "$1" build --release -p cairn
+    # `install` replaces the file, which is a hard link to cargo's own copy.
+    [ -z "$server" ] || install "$server" "$(built "$1")/release/cairn"
     [ "$1" != amd64 ] || compile_lab
 }
 

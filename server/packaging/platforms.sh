@@ -39,19 +39,23 @@ require_toolchain() {
         "$(tool "$1" gcc)" -E - >/dev/null
 }
 
-# Prints the path of llvm-profdata: the one in LLVM_PROFDATA, rustup's or Debian's.
+llvm_release() { sed -n 's/.*LLVM version:\? \([0-9]*\).*/\1/p'; }
+
+# Prints the name of llvm-profdata: the one in LLVM_PROFDATA, rustup's or Debian's.
 profdata() {
-    local rustup llvm
-    rustup=$("${RUSTC:-rustc}" --print target-libdir)/../bin/llvm-profdata
-    llvm=$("${RUSTC:-rustc}" -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
-    command -v "${LLVM_PROFDATA:-$rustup}" || command -v "llvm-profdata-$llvm"
+    local program
+    program=$("${RUSTC:-rustc}" --print target-libdir)/../bin/llvm-profdata
+    [ -x "$program" ] || program=llvm-profdata-$("${RUSTC:-rustc}" -vV | llvm_release)
+    echo "${LLVM_PROFDATA:-$program}"
 }
 
 require_training_tools() {
     local program
-    for program in "$(profdata || echo "llvm-profdata of the compiler's release")" etcdctl openssl; do
+    for program in "$(profdata)" etcdctl openssl; do
         command -v "$program" >/dev/null || fail "the server's training needs $program: see docs/installation.md"
     done
+    [ "$("$(profdata)" --version | llvm_release)" = "$("${RUSTC:-rustc}" -vV | llvm_release)" ] ||
+        fail "$(profdata) is not of the LLVM release that rustc -vV prints"
 }
 
 # Usage: cargo_static ARCH COMMAND [ARGUMENT...]. Runs cargo with static linking.
@@ -71,8 +75,12 @@ cargo_static() (
 # Usage: compile_release ARCH
 compile_release() {
     local server=
-    # The training runs the server, and its profile fits only that architecture. It comes first, because it may lack a tool.
-    if is_native "$1" && [ "${CAIRN_TRAINING:-on}" != off ]; then server=$("$repository/server/packaging/build-server"); fi
+    # The training runs the server, and its profile fits only that architecture.
+    if is_native "$1" && [ "${CAIRN_TRAINING:-on}" != off ] && (require_training_tools); then
+        server=$("$repository/server/packaging/build-server")
+    else
+        echo "warning: the server for $1 gets no training, and will use more CPU time" >&2
+    fi
     cargo_static "$1" build --release -p cairn
     # `install` replaces the file, which is a hard link to cargo's own copy.
     [ -z "$server" ] || install "$server" "$(built "$1")/release/cairn"

@@ -34,7 +34,7 @@ impl PageCache {
     /// Reads from the file, and waits for the device if necessary.
     pub(crate) fn read(&self, file: &File, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         let started = self.is_opaque.load(Relaxed).then(Instant::now);
-        let result = open_reads::track(|| file.read_at(buf, offset));
+        let result = open_reads::track_wait(|| file.read_at(buf, offset));
         if let Some(started) = started {
             self.record(started.elapsed());
         }
@@ -50,7 +50,8 @@ impl PageCache {
         if OPEN_READS.in_progress() >= OPEN_READS_MAX {
             return Ok(None);
         }
-        match cairn_platform::read_cached(file, offset, buf) {
+        // This call can hang too, on the file's metadata or on a full queue.
+        match open_reads::track(|| cairn_platform::read_cached(file, offset, buf)) {
             // Linux 5.9 and 5.10 may report a miss as the end of the file.
             Ok(0) => {}
             Ok(len) => return Ok(Some(len)),
@@ -59,7 +60,7 @@ impl PageCache {
                 self.is_opaque.store(true, Relaxed);
             }
             // If the cause is damage, the read that waits reports it.
-            Err(_) => {}
+            Err(_) => open_reads::record_miss(),
         }
         Ok(None)
     }

@@ -41,7 +41,7 @@ use cairn_core::node::condition::Pace;
 use cairn_core::node::{Input, Node, NodeEvent, Status, WakeupReason};
 use cairn_core::time::Time;
 use cairn_core::types::MemberId;
-use cairn_datadir::open_reads::{OPEN_FETCHES, OPEN_READS};
+use cairn_datadir::open_reads::{OPEN_FETCHES, OPEN_READS, hand_over_misses};
 use cairn_net::auth::Authenticator;
 
 use cairn_net::fair::{Counts, InFlight, Source};
@@ -461,6 +461,7 @@ impl Machine for Driver {
             self.dispatch(next);
             output = self.node.poll();
         }
+        hand_over_misses();
         if std::mem::take(&mut self.has_sent) {
             self.workers.peers.transport().flush();
         }

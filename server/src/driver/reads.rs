@@ -250,6 +250,14 @@ impl ReadPool {
             }
             Ok(Planned::Selected(selected, measured)) => (selected, measured),
         };
+        // Another list may have started during the selection.
+        if let Some(measured) = measured
+            && measured.bytes > WHOLE_BYTES_MAX
+            && !self.0.budget.is_unused()
+        {
+            let rows = self.0.lists.add(range, view, measured);
+            return Ok(self.start_slices(job, rows));
+        }
         let header = job.task.header();
         let bytes = || (0..selected.len()).map(|row| rows::row_bytes(&selected.row(row))).sum::<usize>();
         if selected.len() < rows::ROWS_MIN && bytes() <= UNCLAIMED_BYTES_MAX {

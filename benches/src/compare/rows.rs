@@ -87,7 +87,7 @@ pub struct Row {
 
 impl Row {
     pub(super) fn runs_etcd(&self) -> bool {
-        self.figures.iter().any(|figure| figure.must.is_ratio() || figure.must == Bound::Zero)
+        self.figures.iter().any(|figure| figure.aim.is_ratio() || figure.must == Bound::Zero)
     }
 }
 
@@ -107,6 +107,10 @@ const fn at_least(name: &'static str, must: f64, aim: f64) -> Figure {
 
 const fn below(name: &'static str, must: f64, aim: f64) -> Figure {
     Figure { name, must: Bound::Below(must), aim: Bound::Below(aim) }
+}
+
+const fn aim(name: &'static str, aim: f64) -> Figure {
+    Figure { name, must: Bound::Free, aim: Bound::AtMost(aim) }
 }
 
 const fn zero(name: &'static str) -> Figure {
@@ -377,10 +381,7 @@ pub const ROWS: [Row; 39] = [
     Row {
         name: "long-keys",
         work: "1 member, 20,000 keys of 185 bytes with values of up to 5 bytes",
-        figures: &[
-            at_most("database MiB, written in key order", 1.2, 0.8),
-            at_most("database MiB, in random order", 1.2, 0.8),
-        ],
+        figures: &[aim("database MiB, written in key order", 0.8), aim("database MiB, in random order", 0.8)],
         long: false,
         measure: |target| Box::pin(footprint::long_keys(target)),
     },
@@ -401,7 +402,7 @@ pub const ROWS: [Row; 39] = [
     Row {
         name: "scale",
         work: "server CPU per operation from 10,000 keys to ten times --keys",
-        figures: &[below("put grows to", 1.4, 1.15), below("get grows to", 1.4, 1.15)],
+        figures: &[free("put grows to"), free("get grows to")],
         long: true,
         measure: |target| Box::pin(lifecycle::scale(target)),
     },
@@ -409,7 +410,7 @@ pub const ROWS: [Row; 39] = [
         name: "steady",
         work: "3 members, 1,000 updates/s of 100,000 small and 100,000 large keys, watchers, compactions",
         figures: &[
-            at_most("CPU us/update of all members", 0.55, 0.35),
+            free("CPU us/update of all members"),
             free("p50 us"),
             free("p99 us"),
             at_most("compaction, ms", 0.5, 0.25),

@@ -42,7 +42,7 @@ pub struct Cold {
     /// Do not read the index before each load. Many clients warm it sooner than one, which inflates the ratios.
     #[arg(long)]
     pub cold_index: bool,
-    /// Parent of the disks' images and the logs [default: the temporary directory].
+    /// Parent of the disks' mount points and the logs [default: the temporary directory].
     #[arg(long)]
     pub dir: Option<PathBuf>,
     /// Additional flags for the servers.

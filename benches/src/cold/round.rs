@@ -63,7 +63,7 @@ impl<'a> Round<'a> {
         let (parent, size) = (options.dir.clone().unwrap_or_else(std::env::temp_dir), options.members.get());
         let mut disks = Vec::new();
         for _ in 0..size {
-            disks.push(SlowDisk::create(&parent).await?);
+            disks.push(SlowDisk::create_in_memory(&parent).await?);
         }
         let mut unused = disks.iter();
         let place = |member: &mut Member| {
@@ -88,8 +88,10 @@ impl<'a> Round<'a> {
 
     /// Runs the loads, and returns the named figures.
     pub(super) async fn measure(mut self) -> Result<Vec<(String, f64)>, BenchError> {
-        self.compare_rates("gets", Operation::Get).await?;
-        self.compare_latencies().await?;
+        let one = self.compare_rates("gets", Operation::Get).await?;
+        let many = self.compare_latencies().await?;
+        // A server must not protect the probes by starving the cold gets.
+        self.add("gets beside the probes", [("RATIO of the rates", many / one)]);
         for index in 0..self.disks.len() {
             self.watchers.push(Watcher::open(&self.members.of(index), Class::Large, &self.objects).await?);
         }
@@ -98,17 +100,19 @@ impl<'a> Round<'a> {
         Ok(self.figures)
     }
 
-    async fn compare_rates(&mut self, name: &str, operation: Operation) -> Result<(), BenchError> {
+    /// Returns the rate of one client.
+    async fn compare_rates(&mut self, name: &str, operation: Operation) -> Result<f64, BenchError> {
         let clients = self.options.clients.get();
         self.cool().await?;
         let one = self.load(&format!("{name}, one client"), operation, 1).await?;
         self.cool().await?;
         let many = self.load(&format!("{name}, {clients} clients"), operation, clients).await?;
         self.figures.push((format!("{name}: RATIO of the rates"), many / one));
-        Ok(())
+        Ok(one)
     }
 
-    async fn compare_latencies(&mut self) -> Result<(), BenchError> {
+    /// Returns the rate of the cold gets beside the probes.
+    async fn compare_latencies(&mut self) -> Result<f64, BenchError> {
         let (url, duration) = (self.testbed.cluster.client_url(self.leader), self.options.duration);
         let (first, second) = (Probes::open(&url).await?, Probes::open(&url).await?);
         self.cool().await?;
@@ -116,13 +120,13 @@ impl<'a> Round<'a> {
             tokio::time::sleep(duration).await;
             Ok(())
         };
-        let alone = first.run_during(duration, idle).await?;
+        let (alone, ()) = first.run_during(duration, idle).await?;
         let gets = self.load("gets beside the probes", Operation::Get, self.options.clients.get());
-        let beside = second.run_during(duration, gets).await?;
+        let (beside, rate) = second.run_during(duration, gets).await?;
         // The control shows how much of the delay comes from sharing the CPU with that many clients.
         let cached = Operation::CachedGet(Duration::from_millis(self.options.read_ms));
         let gets = self.load("cached gets of the control", cached, self.options.clients.get());
-        let control = Probes::open(&url).await?.run_during(duration, gets).await?;
+        let (control, _) = Probes::open(&url).await?.run_during(duration, gets).await?;
         for (index, name) in ["renewals", "cached gets"].into_iter().enumerate() {
             for (label, quantile) in [("median", 0.5), ("p99", 0.99)] {
                 let [alone, beside, control] = [&alone, &beside, &control]
@@ -136,7 +140,7 @@ impl<'a> Round<'a> {
                 self.add(&format!("{name}, {label}"), figures);
             }
         }
-        Ok(())
+        Ok(rate)
     }
 
     /// Evicts the databases and reads their indexes back, so that a request needs as many reads in every load.
@@ -259,7 +263,7 @@ impl Probes {
         self,
         duration: Duration,
         work: impl Future<Output = Result<T, BenchError>>,
-    ) -> Result<[Measurements; 2], BenchError> {
+    ) -> Result<([Measurements; 2], T), BenchError> {
         let plan = Plan { total: None, duration: Some(duration), rate: Some(PROBE_RATE) };
         let (runtime, (work_state, running)) = (self.connection.runtime(0), watch::channel(()));
         let (worked, renewals, gets) = tokio::join!(
@@ -270,8 +274,8 @@ impl Probes {
             drive_until(self.renewers, |_| runtime, plan, work_state.closed()),
             drive_until(self.readers, |_| runtime, plan, work_state.closed()),
         );
-        worked?;
-        Ok([check("renewals", renewals)?, check("cached gets", gets)?])
+        let result = worked?;
+        Ok(([check("renewals", renewals)?, check("cached gets", gets)?], result))
     }
 }
 

@@ -1,11 +1,13 @@
 # Mounts ext4 on a loop device over a FUSE file until the standard input ends. See mod.rs.
-# $1 is the directory for the image and the mount point.
+# $1 is the directory for the image and the mount point. If $2 is `memory`, the image is on tmpfs.
 set -eu
 trap '' HUP INT PIPE TERM
 directory=$(mktemp -d "$(realpath "$1")/cairn-disk-XXXXXX")
 image=$directory/image point=$directory/mount
 # The kernel frees the loop device when the file system has no user left.
-trap 'set +e; umount --lazy --no-canonicalize "$point" "$image" 2>/dev/null; rm -f "$image"; rmdir "$point" "$directory"' EXIT
+trap 'set +e; umount --lazy --no-canonicalize "$point" "$image" 2>/dev/null; rm -f "$image"; rmdir "$point"
+    umount --lazy "$directory" 2>/dev/null; rmdir "$directory"' EXIT
+[ "$2" != memory ] || mount -t tmpfs cairn-bench "$directory"
 mkdir "$point"
 truncate -s 32G "$image"
 # With a journal, a sync that changes metadata would flush the device twice.

@@ -22,7 +22,17 @@ pub(crate) struct SlowDisk {
 impl SlowDisk {
     /// Mounts a disk below `parent`. It has no delay yet.
     pub(crate) async fn create(parent: &Path) -> Result<Self, BenchError> {
-        let mut disk = Disk::start(include_str!("disk.sh"), &[parent]).await?;
+        Self::mount(parent, "disk").await
+    }
+
+    /// Like [`Self::create`], with the contents in memory. Otherwise a read of an evicted part of the image takes longer than
+    /// its delay, and holds up all other reads.
+    pub(crate) async fn create_in_memory(parent: &Path) -> Result<Self, BenchError> {
+        Self::mount(parent, "memory").await
+    }
+
+    async fn mount(parent: &Path, medium: &str) -> Result<Self, BenchError> {
+        let mut disk = Disk::start(include_str!("disk.sh"), &[parent, Path::new(medium)]).await?;
         let image = SlowFile::cover(&disk.path.with_file_name("image"))?;
         let counters = disk.request("mount", "cannot mount a loop device with direct I/O").await?.into();
         Ok(Self { disk, image, counters })

@@ -16,15 +16,13 @@ pub(super) async fn cold(options: &TableOptions, server: &Server) -> Result<Vec<
     for (name, value) in scenario.round(&server.binary).await? {
         let figure = Figure::new(&name, value);
         figures.push(match name.as_str() {
-            "gets: RATIO of the rates" | "updates: RATIO of the rates" => {
-                figure.bounded(Bound::Above, 16.0, 50.0)
-            }
+            name if name.ends_with("RATIO of the rates") => figure.bounded(Bound::Above, 16.0, 50.0),
             "renewals, p99: RATIO" | "cached gets, p99: RATIO" => figure.bounded(Bound::Below, 2.0, 1.2),
             _ => figure,
         });
     }
     let bounded = figures.iter().filter(|figure| figure.must != Bound::Free);
-    assert_eq!(bounded.count(), 4, "a renamed figure must keep its bound");
+    assert_eq!(bounded.count(), 5, "a renamed figure must keep its bound");
     Ok(figures)
 }
 

@@ -336,6 +336,13 @@ impl Consensus {
         (leads_alone && self.has_committed_in_term()).then(|| self.committed())
     }
 
+    /// Returns whether this member leads, knows the commit index, and is a quorum together with `peer`.
+    pub(crate) fn leads_quorum_with(&self, peer: MemberId) -> bool {
+        let raft = &self.raw.raft;
+        let pair = [raft.id, peer.0].into_iter().collect();
+        raft.state == StateRole::Leader && self.has_committed_in_term() && raft.prs().has_quorum(&pair)
+    }
+
     /// Handles a peer's message. Stale messages and messages from unknown members are dropped.
     pub(crate) fn step(&mut self, message: RaftMessage) {
         if let Some(last) = message.hinted_commit()

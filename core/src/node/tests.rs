@@ -55,6 +55,7 @@ mod transition;
 mod translated;
 mod upkeep;
 mod voters;
+mod witnesses;
 
 impl TestCluster {
     /// Returns a cluster that has committed a write and is old enough for membership changes, its leader and a

@@ -123,7 +123,7 @@ pub(super) struct ThrottledStream<S> {
     others: (u64, Option<Instant>),
     /// Whether input remained at the end of the last turn.
     busy: bool,
-    /// When `busy` last changed. Tracked only while the connection is due to move to another thread.
+    /// Since when the connection has been due to move to another thread.
     since: Option<Instant>,
     /// Whether the connection is on the busy thread.
     moved: bool,
@@ -145,17 +145,19 @@ impl<S> ThrottledStream<S> {
     }
 
     /// Records whether the connection is busy, and moves it to the matching thread once that state has
-    /// persisted.
+    /// persisted. A cold connection counts as busy, because its responses come in bursts.
     fn set_busy(&mut self, busy: bool) {
-        if self.busy != busy {
-            (self.busy, self.since) = (busy, None);
+        self.busy = busy;
+        let needs_busy_thread = busy || self.source.is_cold();
+        if needs_busy_thread == self.moved {
+            self.since = None;
+            return;
         }
-        if busy != self.moved {
-            let limit = if busy { BUSY_MIN } else { NOT_BUSY_MIN };
-            if self.since.get_or_insert_with(Instant::now).elapsed() >= limit {
-                (self.moved, self.since) = (busy, None);
-                connection_threads::move_to(if busy { Kind::Busy } else { Kind::Ordinary });
-            }
+        let (limit, kind) =
+            if needs_busy_thread { (BUSY_MIN, Kind::Busy) } else { (NOT_BUSY_MIN, Kind::Ordinary) };
+        if self.since.get_or_insert_with(Instant::now).elapsed() >= limit {
+            (self.moved, self.since) = (needs_busy_thread, None);
+            connection_threads::move_to(kind);
         }
     }
 
@@ -230,9 +232,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for ThrottledStream<S> {
             return Poll::Pending;
         }
         if !this.busy {
-            if this.moved {
-                this.set_busy(false);
-            }
+            this.set_busy(false);
             let before = buf.filled().len();
             let read = Pin::new(&mut this.stream).poll_read(cx, buf);
             count_read(buf.filled().len() - before);

@@ -2,7 +2,7 @@
 
 use cairn_core::api::ResponseBody;
 use cairn_core::error::Error;
-use cairn_core::node::Output;
+use cairn_core::node::{Output, ReadTask};
 use cairn_net::reply::Reply;
 
 use super::reads::ReadJob;
@@ -34,16 +34,14 @@ impl Driver {
             }
             Output::StartRead { id } => {
                 let batch = self.batch();
-                let waiter = self.waiters.get_mut(&id);
-                let source = waiter.as_ref().and_then(|waiter| waiter.source.clone());
-                let in_frames = waiter.is_some_and(|waiter| {
+                if let Some(waiter) = self.waiters.get_mut(&id) {
                     waiter.times.start_read(batch);
-                    waiter.in_frames
-                });
-                if let Some(task) = self.node.take_read(id)
-                    && !self.workers.reads.start(ReadJob::new(id, task, in_frames, source))
-                {
-                    self.respond(id, Err(Error::TooManyRequests));
+                    waiter.fetcher = None;
+                }
+                match self.node.take_read(id) {
+                    Some(task) if task.is_cold() => self.start_cold_read(id, task),
+                    Some(task) => self.start_large_read(id, task),
+                    None => {}
                 }
             }
             Output::StartJob { id } => {
@@ -78,6 +76,13 @@ impl Driver {
                 self.notify(Notice::Node(event));
             }
             Output::Fatal(fatal) => self.fail(fatal),
+        }
+    }
+
+    pub(super) fn start_large_read(&mut self, id: u64, task: ReadTask) {
+        let Some(waiter) = self.waiters.get(&id) else { return };
+        if !self.workers.reads.start(ReadJob::new(id, task, waiter.in_frames, waiter.source.clone())) {
+            self.respond(id, Err(Error::TooManyRequests));
         }
     }
 

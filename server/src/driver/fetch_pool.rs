@@ -2,6 +2,8 @@
 //!
 //! The pool has one thread at rest. A thread that takes a task starts another thread if none is idle, so the event loop
 //! never starts one. Connections take turns, so one client's backlog delays only that client.
+//!
+//! The event loop wakes only one thread for a batch of tasks, and each thread wakes the next one.
 
 use std::io;
 use std::net::IpAddr;
@@ -14,7 +16,9 @@ use cairn_net::fair::Source;
 use super::round_robin::RoundRobin;
 
 /// The number of reads that may wait for the disk together.
-const THREADS_MAX: usize = 128;
+pub(super) const THREADS_MAX: usize = 128;
+/// Reservations leave the other threads to tasks that overtake them.
+const RESERVABLE_MAX: usize = 96;
 /// A surplus thread exits after this time without a task.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(10);
 
@@ -23,7 +27,15 @@ type Task = Box<dyn FnOnce() + Send>;
 /// The threads exit when the pool is dropped.
 pub(super) struct FetchPool(Arc<Shared>);
 
+/// Announces a task that should not wait for a thread.
+#[derive(Debug)]
+pub(super) struct Reservation {
+    _counted: Arc<()>,
+}
+
 struct Shared {
+    /// Has one more reference than there are reservations.
+    reservations: Arc<()>,
     name: &'static str,
     state: Mutex<State>,
     wake: Condvar,
@@ -40,20 +52,32 @@ struct State {
 impl FetchPool {
     pub(super) fn start(name: &'static str) -> io::Result<Self> {
         let state = Mutex::new(State { threads: 1, ..State::default() });
-        let shared = Arc::new(Shared { name, state, wake: Condvar::new() });
+        let shared = Arc::new(Shared { reservations: Arc::default(), name, state, wake: Condvar::new() });
         shared.spawn()?;
         Ok(Self(shared))
     }
 
-    /// Returns the number of tasks that wait for a thread. The caller bounds that number.
-    pub(super) fn queued(&self) -> usize {
-        self.0.lock().tasks.len()
+    /// Returns the number of tasks that run or wait for a thread. The caller bounds that number.
+    pub(super) fn unfinished(&self) -> usize {
+        let state = self.0.lock();
+        state.busy + state.tasks.len()
+    }
+
+    /// Returns a reservation if threads remain after all current and announced tasks.
+    pub(super) fn reserve(&self) -> Option<Reservation> {
+        let needed = self.unfinished() + Arc::strong_count(&self.0.reservations);
+        (needed <= RESERVABLE_MAX).then(|| Reservation { _counted: self.0.reservations.clone() })
     }
 
     pub(super) fn run(&self, source: Option<&Source>, task: impl FnOnce() + Send + 'static) {
         let (address, connection) = (source.and_then(Source::address), source.map_or(0, Source::number));
-        self.0.lock().tasks.push(address, connection, Box::new(task));
-        self.0.wake.notify_one();
+        let mut state = self.0.lock();
+        state.tasks.push(address, connection, Box::new(task));
+        let needs_wakeup = state.tasks.len() == 1;
+        drop(state);
+        if needs_wakeup {
+            self.0.wake.notify_one();
+        }
     }
 }
 
@@ -96,6 +120,11 @@ impl Shared {
                 state.busy += 1;
                 let needs_thread = state.busy == state.threads && state.threads < THREADS_MAX;
                 state.threads += usize::from(needs_thread);
+                let needs_wakeup = !state.tasks.is_empty();
+                drop(state);
+                if needs_wakeup {
+                    self.wake.notify_one();
+                }
                 return Some((task, needs_thread));
             }
             if state.is_closed || state.threads > state.busy + 1 {
@@ -109,6 +138,15 @@ impl Shared {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_idle_pool_grants_no_more_reservations_than_it_has_threads() {
+        let pool = FetchPool::start("fetch").unwrap();
+        for _ in 0..2 {
+            let granted: Vec<_> = (0..2 * THREADS_MAX).filter_map(|_| pool.reserve()).collect();
+            assert_eq!(granted.len(), RESERVABLE_MAX);
+        }
+    }
 
     #[test]
     fn tasks_overlap_up_to_the_limit_and_the_others_follow() {
@@ -126,7 +164,8 @@ mod tests {
             |count| (0..count).for_each(|_| started.recv_timeout(Duration::from_secs(60)).unwrap());
         await_starts(THREADS_MAX);
         assert_eq!(pool.0.lock().threads, THREADS_MAX);
-        assert_eq!(pool.queued(), 5);
+        assert_eq!(pool.unfinished(), THREADS_MAX + 5);
+        assert!(pool.reserve().is_none());
         drop(release);
         await_starts(5);
     }

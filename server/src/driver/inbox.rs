@@ -181,11 +181,14 @@ impl<M: Machine> Inbox<M> {
 
     /// Like [`Inbox::send`], but leaves the event to the start of the next batch if the machine allows that.
     pub(crate) fn send_lazily(&self, event: M::Event) -> Result<(), Stopped> {
-        if let Some(deferred) = &mut *lock(&self.0.deferred) {
-            deferred.push(event);
-            return Ok(());
-        }
-        self.send(event)
+        self.defer(event).map_or(Ok(()), |event| self.send(event))
+    }
+
+    /// Leaves an event to the start of the next batch. Returns the event if the machine does not allow that.
+    pub(crate) fn defer(&self, event: M::Event) -> Option<M::Event> {
+        let Some(deferred) = &mut *lock(&self.0.deferred) else { return Some(event) };
+        deferred.push(event);
+        None
     }
 
     /// Runs `work`, which must not block, and then handles the events that it sent as one batch. If another

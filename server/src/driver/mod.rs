@@ -8,6 +8,7 @@
 //! The loop makes no decisions.
 //! The core's simulation has its own implementation of the same steps.
 
+mod cold_read;
 mod dispatch;
 mod fairness;
 mod fetch_pool;
@@ -16,6 +17,7 @@ mod inbox;
 mod inbox_tests;
 #[cfg(test)]
 mod interleavings;
+mod pacer;
 #[cfg(test)]
 mod panic_tests;
 pub(crate) mod peer_calls;
@@ -44,16 +46,20 @@ use cairn_core::types::MemberId;
 use cairn_datadir::open_reads::{OPEN_FETCHES, OPEN_READS, hand_over_misses};
 use cairn_net::auth::Authenticator;
 
+use cairn_net::fair::thresholds::ACTIVE_FOR;
 use cairn_net::fair::{Counts, InFlight, Source};
 use cairn_net::handle::{Call, Outcome, Responder};
 use cairn_net::meter::{self, Attribution, Meter};
 use cairn_net::reply::{LargeReply, Reply};
+use cairn_net::stages::Stages;
 use cairn_usage::{Ticket, Tickets};
 use crossbeam_channel::Sender;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::metrics::Metrics;
+use cold_read::ColdOutcome;
 use fairness::Client;
+use fetch_pool::Reservation;
 pub(crate) use inbox::Stopped;
 use inbox::{Machine, QueueKey};
 pub(crate) use peers::{Peers, Receiver, Roster};
@@ -87,6 +93,8 @@ pub(crate) enum Event {
         id: u64,
         result: Result<Reply, Error>,
     },
+    /// A cold read has left its thread.
+    ColdRead(Box<ColdOutcome>),
     /// A read for a client has failed. `id` is its request, unless the reader ends the response itself.
     ReadFailed {
         id: Option<u64>,
@@ -162,11 +170,14 @@ pub(crate) struct Workers {
 }
 
 /// A request that is waiting for its response.
-struct Waiter {
+#[derive(Debug)]
+pub(crate) struct Waiter {
     reply: Responder,
     in_frames: bool,
     /// The connection that a cold read or a large response is charged to.
     source: Option<Source>,
+    /// Held by a read that skips its attempt, until it starts.
+    fetcher: Option<Reservation>,
     times: RequestTimes,
     /// The client and the keys; `None` if the request is not counted.
     ticket: Option<Ticket>,
@@ -193,6 +204,8 @@ pub(crate) struct Driver {
     timeline: Timeline,
     metrics: Arc<Metrics>,
     held_back: Arc<Counts>,
+    /// Until when cold connections are paced, because another connection has sent a request.
+    others_active_until: Time,
     status_at: Time,
     status_due: bool,
     /// Whether the current batch has queued messages for peers.
@@ -217,6 +230,7 @@ impl Driver {
             held_back: metrics.held_back().clone(),
             timeline: Timeline::new(metrics.clone()),
             metrics,
+            others_active_until: Time(0),
             status_at: Time(0),
             status_due: true,
             has_sent: false,
@@ -231,10 +245,7 @@ impl Driver {
     /// Returns the times of the current batch, which starts at the first call.
     fn batch(&mut self) -> BatchTimes {
         let started = self.started;
-        *self.batch.get_or_insert_with(|| {
-            let now = Time(timeline::nanos(started.elapsed()));
-            BatchTimes { started_at: now, finished_at: now }
-        })
+        *self.batch.get_or_insert_with(|| BatchTimes::now(started))
     }
 
     /// Reports the delay of a heartbeat tick that is due.
@@ -255,6 +266,15 @@ impl Driver {
                 let writes = matches!(request, Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_));
                 let may_read = matches!(request, Request::Range(_) | Request::Txn(_) | Request::V2(_));
                 let source = in_flight.source().filter(|_| may_read).cloned();
+                let is_cold = in_flight.source().map(Source::is_cold);
+                if is_cold == Some(false) {
+                    self.others_active_until = batch.started_at + ACTIVE_FOR;
+                }
+                let fetcher = match request {
+                    Request::Range(_) if is_cold == Some(true) => self.workers.reads.reserve_fetcher(),
+                    _ => None,
+                };
+                let expects_miss = fetcher.is_some();
                 let ticket = reply
                     .attribution()
                     .map(|attribution| self.ticket(attribution, &caller, in_flight.source(), &request));
@@ -262,12 +282,13 @@ impl Driver {
                     reply,
                     source,
                     in_frames,
+                    fetcher,
                     times,
                     ticket,
                     _in_flight: writes.then_some(in_flight),
                 };
                 self.waiters.insert(self.next_id, waiter);
-                Input::Request { id: self.next_id, caller, request, timeout }
+                Input::Request { id: self.next_id, caller, request, timeout, expects_miss }
             }
             Call::WatchOpen { stream, out, source } => {
                 self.streams.open(stream, out, source);
@@ -327,6 +348,11 @@ impl Driver {
             self.workers.meter.count(ticket, &result, took);
         }
         let is_awaited = reply.send(Outcome { result, stages });
+        self.retire(ticket, stages, is_awaited);
+    }
+
+    /// Logs a completed request if it was slow, and keeps its ticket for another request.
+    fn retire(&mut self, ticket: Option<Ticket>, stages: Stages, is_awaited: bool) {
         self.workers.slowness.request(ticket.as_ref(), &stages, is_awaited);
         if let Some(ticket) = ticket {
             self.tickets.give_back(ticket);
@@ -426,6 +452,7 @@ impl Machine for Driver {
                 self.node.handle(now, input);
             }
             Event::Call(call) => self.accept_call(batch, call),
+            Event::ColdRead(outcome) => self.finish_cold_read(*outcome),
             Event::ReadDone { id, result } => self.respond(id, result),
             Event::ReadFailed { id, .. } if self.node.is_read_only() => {
                 id.into_iter().for_each(|id| self.respond(id, Err(Error::Corrupt)));

@@ -25,7 +25,8 @@ use cairn_net::reply::{DeferredReply, LargeReply, Reply, ReplySender};
 use cairn_net::row_frames::{self as rows, Lists, RowSlices, SharedRows, Slice};
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 
-use super::fetch_pool::FetchPool;
+use super::fetch_pool::{self, FetchPool, Reservation};
+use super::pacer::Pacer;
 use super::{Event, Inbox, Stopped};
 use crate::metrics::Metrics;
 
@@ -61,6 +62,7 @@ struct Shared {
     jobs: Sender<ReadJob>,
     slices: Sender<RowSlices>,
     cold_reads: FetchPool,
+    pacer: Pacer,
     /// Commands have their own pool, because every write and every linearizable read waits for them.
     prefetches: FetchPool,
     /// The longest time that a cold read waits for a thread.
@@ -70,7 +72,7 @@ struct Shared {
     lists: Lists,
 }
 
-fn whole_reply(response: Response) -> Reply {
+pub(super) fn whole_reply(response: Response) -> Reply {
     Reply { response, view: None, large: None }
 }
 
@@ -145,6 +147,7 @@ impl ReadPool {
             jobs,
             slices,
             cold_reads,
+            pacer: Pacer::start(metrics.held_back().clone())?,
             prefetches,
             request_timeout,
             events,
@@ -195,41 +198,31 @@ impl ReadPool {
         }
     }
 
-    /// Queues a read. Returns false if the queue is full.
+    /// Queues a large read. Returns false if the queue is full.
     pub(super) fn start(&self, job: ReadJob) -> bool {
-        if !job.task.is_cold() {
-            return self.0.jobs.try_send(job).is_ok();
-        }
-        let has_room = self.0.cold_reads.queued() < COLD_QUEUE_MAX;
-        if has_room {
-            let (shared, source) = (Arc::downgrade(&self.0), job.source.clone());
-            let deadline = Instant::now() + self.0.request_timeout;
-            self.0.cold_reads.run(source.as_ref(), move || {
-                if let Some(pool) = shared.upgrade().map(ReadPool) {
-                    pool.run_cold(job, deadline);
-                }
-            });
-        }
-        has_room
+        self.0.jobs.try_send(job).is_ok()
     }
 
-    /// Runs a cold read, or passes it to the read threads if it proves to be large.
-    fn run_cold(&self, job: ReadJob, deadline: Instant) {
-        mark_thread_as_fetching();
-        let id = job.id;
-        // An overloaded disk must not spend its time on reads whose clients have given up.
-        let result =
-            if Instant::now() < deadline { job.task.run_cold() } else { Ok(Some(Err(Error::Timeout))) };
-        let event = match result {
-            Ok(Some(result)) => Event::ReadDone { id, result: result.map(whole_reply) },
-            Ok(None) => match self.0.jobs.try_send(job) {
-                Ok(()) => return,
-                Err(_) => Event::ReadDone { id, result: Err(Error::TooManyRequests) },
-            },
-            Err(fatal) => Event::ReadFailed { id: Some(id), fatal },
-        };
-        // A send error means that the node has stopped.
-        let _ = self.0.events.send(event);
+    /// Returns whether a cold read may be queued.
+    pub(super) fn has_room_for_fetch(&self) -> bool {
+        self.0.cold_reads.unfinished() < fetch_pool::THREADS_MAX + COLD_QUEUE_MAX
+    }
+
+    pub(super) fn reserve_fetcher(&self) -> Option<Reservation> {
+        self.0.cold_reads.reserve()
+    }
+
+    pub(super) fn pacer(&self) -> Pacer {
+        self.0.pacer.clone()
+    }
+
+    /// Queues a cold read, which is told the latest time at which it may start.
+    pub(super) fn fetch(&self, source: Option<&Source>, read: impl FnOnce(Instant, &Inbox) + Send + 'static) {
+        let (deadline, events) = (Instant::now() + self.0.request_timeout, self.0.events.clone());
+        self.0.cold_reads.run(source, move || {
+            mark_thread_as_fetching();
+            read(deadline, &events);
+        });
     }
 
     fn run(&self, job: ReadJob) -> Result<Result<(), Stopped>, Fatal> {

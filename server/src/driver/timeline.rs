@@ -31,6 +31,14 @@ pub(super) struct BatchTimes {
     pub(super) finished_at: Time,
 }
 
+impl BatchTimes {
+    /// Returns the times of a batch that starts now, for a driver that has run since `started`.
+    pub(super) fn now(started: Instant) -> Self {
+        let now = Time(nanos(started.elapsed()));
+        Self { started_at: now, finished_at: now }
+    }
+}
+
 /// The timestamps of one request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RequestTimes {
@@ -50,6 +58,17 @@ impl RequestTimes {
     /// Records that the read was handed to the read pool.
     pub(super) fn start_read(&mut self, batch: BatchTimes) {
         self.read_started = Some(batch.started_at.max(self.accepted));
+    }
+
+    /// Returns the stages of a read that completes in `batch`.
+    pub(super) fn read_stages(self, batch: BatchTimes) -> Stages {
+        let confirmed = self.read_started.unwrap_or(batch.started_at).max(self.accepted);
+        Stages {
+            queue: micros(self.accepted, self.arrived),
+            quorum: micros(confirmed, self.accepted),
+            read: micros(batch.finished_at, confirmed),
+            ..Stages::default()
+        }
     }
 }
 
@@ -96,17 +115,14 @@ impl Timeline {
 
     /// Computes the stages of a request that completes in the current batch.
     pub(super) fn complete(&mut self, times: RequestTimes, batch: BatchTimes) -> Stages {
-        let RequestTimes { arrived, accepted, writes, read_started } = times;
-        let mut stages = Stages { queue: micros(accepted, arrived), ..Stages::default() };
-        self.counts.count(Stage::Queue, stages.queue);
+        let RequestTimes { arrived, accepted, writes, .. } = times;
         if !writes {
-            let confirmed = read_started.unwrap_or(batch.started_at).max(accepted);
-            stages.quorum = micros(confirmed, accepted);
-            stages.read = micros(batch.finished_at, confirmed);
-            self.counts.count(Stage::Raft, stages.quorum);
-            self.counts.count(Stage::Read, stages.read);
+            let stages = times.read_stages(batch);
+            self.count_read(stages);
             return stages;
         }
+        let mut stages = Stages { queue: micros(accepted, arrived), ..Stages::default() };
+        self.counts.count(Stage::Queue, stages.queue);
         // A leader appends a command in the batch that accepts it. A follower appends it when the leader
         // replicates it.
         let logged = self.appends.iter().find(|append| append.submitted >= accepted);
@@ -125,6 +141,12 @@ impl Timeline {
         self.counts.count(Stage::Fsync, stages.fsync);
         self.counts.count(Stage::Apply, stages.apply);
         stages
+    }
+
+    pub(super) fn count_read(&mut self, stages: Stages) {
+        self.counts.count(Stage::Queue, stages.queue);
+        self.counts.count(Stage::Raft, stages.quorum);
+        self.counts.count(Stage::Read, stages.read);
     }
 
     /// Ends the batch and forgets the appends up to the `applied` index.

@@ -6,6 +6,9 @@
 //! immutable view. A leader that is the only voter is its own quorum, and needs no round while it has applied
 //! every committed entry.
 //!
+//! If a follower and its leader are a quorum, the follower's request replaces the round. The follower sent it after its
+//! reads had arrived, and before it had voted in any later term. So no later leader existed when the reads arrived.
+//!
 //! A round without a response stays open while the next one starts, because its response may be slow instead of lost.
 
 mod inline;
@@ -14,7 +17,7 @@ mod task;
 pub(crate) use inline::{Attempt, try_read};
 pub use task::ReadTask;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::peer_message::{PeerMessage, ReadContext};
@@ -48,6 +51,10 @@ pub(crate) struct Reads {
     /// Earlier rounds that still await their response, oldest first.
     overdue: VecDeque<Round>,
     confirmed: BTreeMap<Index, Vec<u64>>,
+    /// The boot of each follower for which this leader has completed a round. Any other boot may have lost a vote with its disk.
+    witnesses: BTreeMap<MemberId, u64>,
+    /// The pending gets that need no attempt on the node's thread.
+    pub(crate) expected_misses: BTreeSet<u64>,
     /// The cold reads that wait for a hung disk, oldest first.
     held: VecDeque<u64>,
 }
@@ -67,6 +74,19 @@ impl Reads {
         if replica.is_leader() && self.remote.len() < REMOTE_MAX {
             self.remote.push((from, context));
         }
+    }
+
+    /// Returns the replies to the followers whose requests need no round.
+    pub(crate) fn confirm_witnessed(&mut self, replica: &Replica) -> Vec<(MemberId, PeerMessage)> {
+        // A member of etcd has no boot, and passes on the requests of others.
+        let is_witness = |(from, context): &mut (MemberId, ReadContext)| {
+            !replica.state.is_in_transition()
+                && self.witnesses.get(from) == Some(&context.boot)
+                && replica.consensus.leads_quorum_with(*from)
+        };
+        let index = replica.consensus.committed();
+        let witnessed = self.remote.extract_if(.., is_witness);
+        witnessed.map(|(to, context)| (to, PeerMessage::ReadIndexReply { context, index })).collect()
     }
 
     /// Starts a round if reads are waiting and no round is in progress. Returns the context to confirm.
@@ -117,6 +137,7 @@ impl Reads {
             // These rounds only repeated the answered one. On a slow link, they would be repeated forever.
             (self.overdue, self.round) = Default::default();
         }
+        self.witnesses.extend(remote.iter().map(|(from, context)| (*from, context.boot)));
         let reply = |(to, context)| (to, PeerMessage::ReadIndexReply { context, index });
         remote.into_iter().map(reply).collect()
     }
@@ -152,6 +173,7 @@ impl Reads {
         let rounds = self.overdue.drain(..).chain(self.round.take());
         self.local.splice(0..0, rounds.flat_map(|round| round.local));
         self.remote.clear();
+        self.witnesses.clear();
     }
 
     /// Returns the time at which the current round is repeated.

@@ -44,10 +44,15 @@ impl ReadTask {
         }
     }
 
+    /// Creates the task for a get that is expected to wait for the disk.
+    pub(crate) fn unattempted(replica: &Replica, request: Request) -> Self {
+        Self { cold_rows_max: Some(replica.config.inline_rows_max), ..Self::new(replica, request, None) }
+    }
+
     /// Creates the task for a read that the node has begun, counted, and abandoned at a block that is not in memory.
     pub(crate) fn cold(replica: &Replica, request: Request) -> Self {
-        let task = Self::new(replica, request, None);
-        Self { view: task.view.uncounted(), cold_rows_max: Some(replica.config.inline_rows_max), ..task }
+        let task = Self::unattempted(replica, request);
+        Self { view: task.view.uncounted(), ..task }
     }
 
     /// Returns whether the read waits for the disk, and is small as far as the node knows.

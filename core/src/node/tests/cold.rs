@@ -260,6 +260,27 @@ fn while_a_fetch_hangs_a_cold_get_waits_without_a_task_until_its_timeout() {
 }
 
 #[test]
+fn an_expected_miss_is_attempted_only_while_a_fetch_hangs() {
+    let (mut cluster, member, _) = cold_cluster(1);
+    let start = |cluster: &mut TestCluster, id| {
+        let (now, caller, request) = (cluster.now, Caller::Anonymous, get("z"));
+        let node = &mut cluster.member(member).node;
+        node.handle(now, Input::Request { id, caller, request, timeout: None, expects_miss: true });
+        assert!(node.reads.expected_misses.is_empty());
+        node.poll()
+    };
+    let ranges = cluster.member(member).node.status().store_counts.ranges;
+    assert_eq!(start(&mut cluster, 1000), Some(Output::StartRead { id: 1000 }));
+    let node = &mut cluster.member(member).node;
+    let result = node.take_read(1000).unwrap().run_cold().unwrap().unwrap();
+    assert_eq!(node.status().store_counts.ranges, ranges + 1);
+
+    hang(&mut cluster, member);
+    cluster.run(Duration::from_secs(2));
+    assert_eq!(start(&mut cluster, 1001), Some(Output::Reply { id: 1001, result }));
+}
+
+#[test]
 fn a_leader_whose_fetch_hangs_resigns_and_refers_everything() {
     let (mut cluster, leader, _) = cold_cluster(3);
     hang(&mut cluster, leader);

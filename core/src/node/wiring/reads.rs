@@ -33,6 +33,9 @@ impl Node {
 
     /// Asks for a read index if reads are waiting and no round is in progress.
     pub(super) fn start_read_round(&mut self) {
+        for (to, reply) in self.reads.confirm_witnessed(&self.replica) {
+            self.send(to, &reply);
+        }
         let Some(context) = self.reads.start_round(&self.replica) else { return };
         if self.replica.is_leader() {
             self.replica.consensus.read_index(context);
@@ -91,6 +94,10 @@ impl Node {
         }
         if let Request::LeaseKeepAlive { id: lease } = request {
             return self.renew_lease(id, lease);
+        }
+        // While the disk hangs, only an attempt can serve a cached key.
+        if self.reads.expected_misses.remove(&id) && !self.is_fetch_hung() {
+            return self.outbox.start_read(id, ReadTask::unattempted(&self.replica, request));
         }
         match try_read(&self.replica, &request) {
             Ok(Attempt::Done(Ok(body))) => self.respond(id, body),

@@ -85,7 +85,7 @@ pub(crate) struct Submission {
 /// A message from a service to the member's driver.
 #[derive(Debug)]
 pub enum Call {
-    /// A request. The driver responds exactly once, or drops the responder when it stops.
+    /// A request. The driver responds exactly once, or drops the responder when it stops. A cold read may outlive the driver.
     Request {
         /// The caller whose permissions apply.
         caller: Caller,

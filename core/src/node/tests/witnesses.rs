@@ -21,7 +21,7 @@ fn only_the_first_read_of_each_boot_needs_a_round() {
 }
 
 #[test]
-fn a_deposed_leader_confirms_no_read_of_a_member_in_its_minority() {
+fn a_leader_without_a_quorum_confirms_no_read_of_its_last_peer() {
     let (five, first_leader, voter) = TestCluster::settled(5, |_| {});
     let (mut three, second_leader, _) = TestCluster::settled(3, |_| {});
     let learner = three.add_learner(second_leader);

@@ -34,7 +34,7 @@ thread_local! {
 pub(crate) enum Kind {
     /// Connections that are idle most of the time.
     Ordinary,
-    /// Connections that always have work.
+    /// Connections that always have work, or whose reads often wait for the disk.
     Busy,
 }
 

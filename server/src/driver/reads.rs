@@ -216,7 +216,7 @@ impl ReadPool {
         self.0.pacer.clone()
     }
 
-    /// Queues a cold read, which is told the latest time at which it may start.
+    /// Queues a cold read. `read` receives the deadline for its start.
     pub(super) fn fetch(&self, source: Option<&Source>, read: impl FnOnce(Instant, &Inbox) + Send + 'static) {
         let (deadline, events) = (Instant::now() + self.0.request_timeout, self.0.events.clone());
         self.0.cold_reads.run(source, move || {

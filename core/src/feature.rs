@@ -2,7 +2,7 @@
 //! members.
 //!
 //! Invariant: a feature's data is neither written nor sent before its first use, which requires the support
-//! of every member.
+//! of every member, with the exception in [`Feature::needs_only_quorum`].
 
 use std::collections::BTreeSet;
 
@@ -54,6 +54,12 @@ impl Feature {
             Self::Converted => "converted",
             Self::UnnamedTypes => "unnamed-types",
         }
+    }
+
+    /// Returns whether a quorum may begin to use the feature while other members are silent. That holds for the features
+    /// that only release 0.1.0 lacks. A silent member that does run 0.1.0 exits when it returns, and needs an upgrade.
+    pub fn needs_only_quorum(self) -> bool {
+        matches!(self, Self::Auth | Self::V2 | Self::Migration)
     }
 
     /// Returns the feature with this name, if this version knows it.

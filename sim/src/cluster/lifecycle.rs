@@ -91,6 +91,8 @@ impl Cluster {
             etcd_until: if in_transition { world.now + options.etcd_duration(id) } else { 0 },
             is_in_transition: in_transition,
             has_stopped: false,
+            was_overlooked: false,
+            is_upgraded_early: false,
             is_leaving: false,
             removed: false,
             damage: None,
@@ -108,7 +110,8 @@ impl Cluster {
     /// each founder starts as an old version without features. Members that join later run the new version.
     pub(crate) fn supported_features(&self, world: &World, id: MemberId) -> BTreeSet<Feature> {
         let starts_old = world.options.upgrade && self.founders.member(id).is_some();
-        if starts_old && world.now < world.options.upgrade_time(id) {
+        let is_upgraded_early = self.members.get(&id).is_some_and(|member| member.is_upgraded_early);
+        if starts_old && !is_upgraded_early && world.now < world.options.upgrade_time(id) {
             BTreeSet::new()
         } else {
             Feature::ALL.into()
@@ -388,6 +391,10 @@ fn open_store(
 fn check_exit(world: &mut World, member: &mut Member, error: &Fatal) {
     let (id, message) = (member.id, &error.message);
     world.log(|| format!("{id:16x} STOPS {message}"));
+    if error.kind == FatalKind::Unsupported && member.was_overlooked && !member.is_upgraded_early {
+        member.is_upgraded_early = true;
+        return;
+    }
     let (injected, is_damaged) = (member.disk.errors(), member.damage.is_some());
     // The error must match its cause: a full disk does not explain an I/O error.
     let is_disk_full = error.kind == FatalKind::Full;

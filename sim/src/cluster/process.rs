@@ -78,6 +78,8 @@ pub(super) struct Peers {
     pub(super) next_reset: u64,
     /// The boot of each peer whose capabilities the node was last given.
     pub(super) announced: BTreeMap<MemberId, u64>,
+    /// The peers whose features the node was given.
+    pub(super) with_features: BTreeSet<MemberId>,
     /// The member through which snapshots go to each peer that has a relay.
     pub(super) relays: BTreeMap<MemberId, MemberId>,
     /// The number of outgoing snapshot transfers.

@@ -2,8 +2,9 @@
 //! downgrade in progress forbids any first use.
 //!
 //! A feature's command is proposed only if the feature is already in use, or if every member has announced
-//! support for it. Applying the first such command enables the feature permanently. Afterwards, a release
-//! without the feature can neither read the log nor open the database.
+//! support for it. For the oldest features, a quorum suffices if the other members are silent. Applying the first such
+//! command enables the feature permanently. Afterwards, a release without the feature can neither read the log nor
+//! open the database.
 
 use std::collections::BTreeSet;
 
@@ -80,7 +81,13 @@ impl Peers {
                 feature.name()
             )));
         }
-        let missing = replica.state.cluster().members().filter(|member| !supports(&member.id));
+        let voters = replica.voters();
+        let has_quorum = voters.iter().filter(|id| supports(id)).count() > voters.len() / 2;
+        // A connected peer is about to announce its features.
+        let is_silent = |id| !self.features.contains_key(&id) && !self.is_connected(replica, id);
+        let is_exempt = |id| feature.needs_only_quorum() && has_quorum && is_silent(id);
+        let members = replica.state.cluster().members();
+        let missing = members.filter(|member| !supports(&member.id) && !is_exempt(member.id));
         let missing: Vec<String> =
             missing.map(|member| format!("{:x} ({})", member.id, member.name)).collect();
         if missing.is_empty() {

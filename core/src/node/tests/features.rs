@@ -21,12 +21,13 @@ fn format_of_last_entry(cluster: &TestCluster, id: MemberId) -> u8 {
 }
 
 #[test]
-fn a_feature_is_used_only_when_every_member_has_announced_it() {
+fn a_feature_is_used_only_when_every_connected_member_has_announced_it() {
     let mut cluster = TestCluster::new(3, |_| {});
     cluster.run(Duration::from_secs(3));
     let leader = cluster.leader().unwrap();
     let others = cluster.others(leader);
     announce(&mut cluster, leader, others[0], &[Feature::V2]);
+    cluster.input(leader, Input::PeerConnected { peer: others[1] });
     let refused = cluster.call(leader, enable()).unwrap_err();
     let name = cluster.membership.member(others[1]).unwrap().name.clone();
     assert_eq!(refused.code(), crate::error::Code::FailedPrecondition);
@@ -52,6 +53,24 @@ fn a_feature_is_used_only_when_every_member_has_announced_it() {
     cluster.run(Duration::from_secs(3));
     let leader = cluster.leader().unwrap();
     assert_eq!(cluster.call(leader, enable()), Ok(ResponseBody::Done));
+}
+
+#[test]
+fn a_quorum_enables_only_an_old_feature_and_not_beside_a_member_that_is_known_to_lack_it() {
+    for (feature, is_known, succeeds) in
+        [(Feature::Auth, false, true), (Feature::Auth, true, false), (Feature::RevisionBump, false, false)]
+    {
+        let (mut cluster, leader, _) = TestCluster::settled(3, |_| {});
+        let others = cluster.others(leader);
+        announce(&mut cluster, leader, others[0], &Feature::ALL);
+        if is_known {
+            announce(&mut cluster, leader, others[1], &[]);
+        }
+        cluster.members.remove(&others[1]);
+        cluster.input(leader, Input::PeerUnreachable { peer: others[1] });
+        let result = cluster.call(leader, Request::EnableFeature(feature));
+        assert_eq!(result.is_ok(), succeeds, "{feature:?}: {result:?}");
+    }
 }
 
 #[test]

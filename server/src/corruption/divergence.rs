@@ -4,10 +4,13 @@
 //! files do not reveal. Such members may have no revision in common, so monotonic counters are compared by
 //! log index before the hashes are. A difference in keys or users raises the CORRUPT alarm; a difference in
 //! leases or members is logged.
+//!
+//! A hash reads the whole database and cannot be cancelled. The comparison therefore waits for each hash, and does not
+//! repeat hashes that take long.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairn_core::node::Status;
 use cairn_core::node::condition::Limit;
@@ -27,6 +30,8 @@ const ROUNDS: u32 = 9;
 /// The round from which a difference is reported although some peers have not been compared.
 const REPORT_FROM_ROUND: u32 = 3;
 const REPORT_RETRY: Duration = Duration::from_millis(100);
+/// The time for a peer's hash, which suffices for 100 GB at 30 MB/s.
+const HASH_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// How a peer's data relates to this member's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +46,7 @@ impl Checks {
     pub(super) async fn check_divergence(self, handle: Handle) {
         let mut status = self.status.clone();
         let mut compared = BTreeMap::new();
+        let mut hashing = Duration::ZERO;
         for round in 0..ROUNDS {
             sleep(FIRST_PAUSE * (1 << round)).await;
             let serving = status.wait_for(|status| {
@@ -54,7 +60,7 @@ impl Checks {
             let mut own = None;
             for id in &peers {
                 if !compared.contains_key(id)
-                    && let Some(comparison) = self.compare_peer(&handle, *id, &mut own).await
+                    && let Some(comparison) = self.compare_peer(&handle, *id, &mut own, &mut hashing).await
                 {
                     compared.insert(*id, comparison);
                 }
@@ -82,12 +88,13 @@ impl Checks {
     }
 
     /// Returns `None` if the peer cannot be compared at the moment. `own` caches this member's hash for the
-    /// next peer.
+    /// next peer. `hashing` is the time that all hashes have taken.
     async fn compare_peer(
         &self,
         handle: &Handle,
         id: MemberId,
         own: &mut Option<Hash>,
+        hashing: &mut Duration,
     ) -> Option<Comparison> {
         let (before, peer, after) = timeout(self.timeout, self.enclose_report(id)).await.ok()??;
         let report = |what: &str| {
@@ -128,11 +135,15 @@ impl Checks {
         if before.revision == 1 {
             return Some(Comparison::Same);
         }
+        let started = Instant::now();
         let own = match *own {
             Some(own) => own,
+            None if *hashing > self.timeout => return None,
             None => *own.insert(own_hash(handle, before.revision).await.ok()?),
         };
-        let theirs = peer_hash(self.peers.transport(), id, own.hash_revision, self.timeout).await.ok()?;
+        let theirs = peer_hash(self.peers.transport(), id, own.hash_revision, HASH_TIMEOUT).await;
+        *hashing += started.elapsed();
+        let theirs = theirs.ok()?;
         if theirs.compact_revision != own.compact_revision {
             return None;
         }

@@ -60,6 +60,8 @@ pub(crate) struct ReadPool(Arc<Shared>);
 
 struct Shared {
     jobs: Sender<ReadJob>,
+    /// A hash can take minutes, so it must not occupy a thread that lists need.
+    hashes: Sender<ReadJob>,
     slices: Sender<RowSlices>,
     cold_reads: FetchPool,
     pacer: Pacer,
@@ -138,6 +140,7 @@ impl ReadPool {
         metrics: &Arc<Metrics>,
     ) -> std::io::Result<Self> {
         let (jobs, queue) = bounded::<ReadJob>(QUEUE_MAX);
+        let (hashes, hash_queue) = bounded::<ReadJob>(QUEUE_MAX);
         // Each response queues at most one slice at a time, and the budget bounds the number of responses.
         let (slices, slice_queue) = unbounded::<RowSlices>();
         metrics.track_response_budget(budget.clone());
@@ -145,6 +148,7 @@ impl ReadPool {
         let (cold_reads, prefetches) = (FetchPool::start("fetch")?, FetchPool::start("prefetch")?);
         let pool = Self(Arc::new(Shared {
             jobs,
+            hashes,
             slices,
             cold_reads,
             pacer: Pacer::start(metrics.held_back().clone())?,
@@ -155,9 +159,11 @@ impl ReadPool {
             lists,
         }));
         for number in 0..threads {
-            let (jobs, shared, count) = (queue.clone(), Arc::downgrade(&pool.0), metrics.clone());
-            let name = format!("read-{number}");
-            thread::Builder::new().name(name).spawn(move || run_reads(jobs, &shared, &count))?;
+            for (kind, queue) in [("read", &queue), ("hash", &hash_queue)] {
+                let (jobs, shared, count) = (queue.clone(), Arc::downgrade(&pool.0), metrics.clone());
+                let name = format!("{kind}-{number}");
+                thread::Builder::new().name(name).spawn(move || run_reads(jobs, &shared, &count))?;
+            }
             let (jobs, shared, count) = (slice_queue.clone(), Arc::downgrade(&pool.0), metrics.clone());
             // These threads keep the normal priority. Otherwise a client would wait for every slice on a busy
             // machine.
@@ -200,7 +206,8 @@ impl ReadPool {
 
     /// Queues a large read. Returns false if the queue is full.
     pub(super) fn start(&self, job: ReadJob) -> bool {
-        self.0.jobs.try_send(job).is_ok()
+        let queue = if job.task.is_hash() { &self.0.hashes } else { &self.0.jobs };
+        queue.try_send(job).is_ok()
     }
 
     /// Returns whether a cold read may be queued.

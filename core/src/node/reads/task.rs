@@ -55,6 +55,11 @@ impl ReadTask {
         Self { view: task.view.uncounted(), ..task }
     }
 
+    /// Returns whether the read computes a hash, for which it may read the whole database.
+    pub fn is_hash(&self) -> bool {
+        matches!(self.request, Request::Hash | Request::HashKv { .. })
+    }
+
     /// Returns whether the read waits for the disk, and is small as far as the node knows.
     pub fn is_cold(&self) -> bool {
         self.cold_rows_max.is_some()

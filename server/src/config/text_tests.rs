@@ -81,7 +81,7 @@ fn a_blank_item_does_not_stop_the_start_or_allow_every_name() {
 #[test]
 fn the_names_of_rotation_limits_have_any_case() {
     let (config, _) = from_flags(
-        r#"--enable-log-rotation --log-outputs=a --log-rotation-config-json={"MaxSize":5,"maxage":null,"Compress":true}"#,
+        r#"--enable-log-rotation --log-outputs=a --log-rotation-config-json={"MaxSize":5,"maxage":null,"maxBackups":-1,"Compress":true}"#,
     );
     let rotation = config.log.rotation.unwrap();
     assert_eq!((rotation.size_bytes_max, rotation.compress), (5 << 20, true));

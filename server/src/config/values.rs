@@ -245,7 +245,7 @@ pub(super) fn typo_hint(value: &str) -> Option<String> {
     };
     if has_comment("//") || has_comment("#") {
         Some("the value contains a comment; env files keep everything after '=': put comments on lines of their own".to_owned())
-    } else if value.contains('"') || value.contains('\'') {
+    } else if value.contains(['"', '\'']) && !value.starts_with('{') {
         Some("the value contains quotes; they are part of the value here: remove them".to_owned())
     } else if value.ends_with('\r') {
         Some("the value ends with a carriage return: save the env file with Unix line ends".to_owned())

@@ -168,7 +168,7 @@ fn a_revert_names_the_keys_that_it_cannot_write_and_reverts_the_others() {
 }
 
 #[test]
-fn choosing_one_of_several_clusters_does_not_allow_foreign_endpoints() {
+fn a_revert_into_another_cluster_needs_a_flag() {
     let (source, archive) = start(1, &[]);
     ctl(&source.client_url(0), "put a 1");
     archive.wait_for(2).unwrap();
@@ -184,14 +184,11 @@ fn choosing_one_of_several_clusters_does_not_allow_foreign_endpoints() {
     assert!(revert(&[&selection]).success());
 
     fs::create_dir(archive.path("archive/1234")).unwrap();
-    assert!(revert(&[&selection, "--yes"]).stderr.contains("pass --target-cluster"));
+    assert!(revert(&[&selection]).stderr.contains(&format!("go to cluster {running}")));
     assert!(revert(&[&selection, "--yes", "--target-cluster=1234"]).stderr.contains("not to 1234"));
     assert_eq!(ctl(&url, "get a"), "");
     assert!(revert(&[&selection, "--yes", "--target-cluster", running]).success());
     assert_eq!(ctl(&url, "get a"), "a\n1\n");
-
-    fs::create_dir(archive.path(&format!("archive/{running}"))).unwrap();
-    assert!(revert(&[&selection]).success());
 }
 
 #[test]

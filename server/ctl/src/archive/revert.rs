@@ -9,8 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cairn_archive::format::show_mark;
-use cairn_archive::{Bucket as _, Replay, Target};
-use cairn_bucket::Store;
+use cairn_archive::{Replay, Target};
 use cairn_client::Pool;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
@@ -89,7 +88,7 @@ pub(crate) async fn revert(client: &Client, args: &RevertArgs) -> Outcome {
 
     let (store, catalog) = args.source.open(&args.words.text(0)).await?;
     let point = catalog.locate(&store, target).await?;
-    check_cluster(args, &store, start.cluster_id, point.period.timeline.cluster).await?;
+    check_cluster(args, start.cluster_id, point.period.timeline.cluster)?;
     let view = Replay::to(&store, &Scratch::new(temporary::directory()), &point).await?.state.view();
     let revert = Revert { client, args, pool, view };
     let differences = revert.compare(range, start.revision).await?;
@@ -115,7 +114,7 @@ pub(crate) async fn revert(client: &Client, args: &RevertArgs) -> Outcome {
 }
 
 /// Refuses endpoints that the operator may have named by mistake.
-async fn check_cluster(args: &RevertArgs, store: &Store, running: ClusterId, archived: ClusterId) -> Outcome {
+fn check_cluster(args: &RevertArgs, running: ClusterId, archived: ClusterId) -> Outcome {
     let refusal =
         |advice| CtlError::new(EXIT_ERROR, format!("the endpoints belong to cluster {running:x}{advice}"));
     match args.target_cluster {
@@ -125,14 +124,8 @@ async fn check_cluster(args: &RevertArgs, store: &Store, running: ClusterId, arc
         None => {}
     }
     if args.source.cluster.is_some() {
-        let names = store.directories("").await?;
-        let clusters: Vec<_> = names.iter().filter_map(|name| parse::member_id(name).ok()).collect();
-        // Among several clusters, the flag only selects one, and the endpoints must belong to the archive, as after a
-        // restore. With a single cluster, the flag has no other purpose than to allow the copy.
-        if clusters.contains(&running) || clusters == [archived] {
-            eprintln!("note: the keys of cluster {archived:x} go to cluster {running:x}");
-            return Ok(());
-        }
+        eprintln!("note: the keys of cluster {archived:x} go to cluster {running:x}");
+        return Ok(());
     }
     Err(refusal(format!(
         "; to copy the keys of cluster {archived:x} into it, pass --target-cluster {running:x}"

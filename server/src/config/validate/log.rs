@@ -70,9 +70,10 @@ fn rotation(
     };
     let number = |key: &str| match get(key) {
         None => Ok(0),
+        // etcd starts with a negative number too.
+        Some(value) if value.as_i64().is_some_and(i64::is_negative) => Ok(0),
         Some(value) => value.as_u64().ok_or_else(|| {
-            values
-                .error(name, format!("invalid log rotation config: {key} must be a number and not negative"))
+            values.error(name, format!("invalid log rotation config: {key} must be a whole number"))
         }),
     };
     let (maxsize, maxage, maxbackups) = (number("maxsize")?, number("maxage")?, number("maxbackups")?);

@@ -5,7 +5,8 @@
 
 /// The response header or trailer that names the member's mode.
 pub const HEADER: &str = "cairn-referral";
-/// The request header with which a client says that it would try another endpoint.
+/// The request header with which a client says that it would try another endpoint. On a watch, it also requests a
+/// progress notification before a referral.
 pub const ALTERNATIVE_HEADER: &str = "cairn-has-alternative";
 /// etcd's Go client takes exactly this message to mean that a write was never sent, and repeats the write.
 pub const NOT_SENT: &str = "there is no connection available";

@@ -178,6 +178,8 @@ pub struct MemberStatus {
     pub has_older_peers: bool,
     /// The cluster version, e.g. `3.7.0`; empty until it is decided.
     pub cluster_version: String,
+    /// The revision of the last compaction.
+    pub compact_revision: i64,
     /// The active NOSPACE and CORRUPT alarms.
     pub alarms: Vec<cairn_core::api::AlarmMember>,
     /// The members of the cluster.
@@ -196,7 +198,7 @@ impl MemberStatus {
         self.condition.duties().serve.has(limit)
     }
 
-    /// Returns the error with which health checks fail, if the member refers requests for a fault of its own.
+    /// Returns the reason if the member refers requests for a fault of its own.
     pub fn referral_error(&self) -> Option<Error> {
         self.referral.filter(|referral| referral.is_own_fault()).map(Referral::error)
     }

@@ -19,6 +19,7 @@ mod coalesce;
 mod grpc;
 mod headers;
 mod http1;
+mod referrals;
 mod running;
 mod slots;
 #[cfg(test)]
@@ -36,7 +37,6 @@ use std::time::Duration;
 
 use cairn_client::prefixed;
 use cairn_client::tls::{Accepted, Acceptor, PeerCertificate, plain_text};
-use cairn_core::referral;
 use futures::stream::{FuturesUnordered, StreamExt};
 use http::{Request, Response, StatusCode, Version, header};
 use hyper::body::Incoming;
@@ -49,10 +49,10 @@ use tonic::transport::server::TcpConnectInfo;
 use tower::ServiceExt;
 
 use self::body::{Content, OutBody};
-use crate::admission::Reaction;
+use crate::admission::Delivery;
 use crate::budget::Budget;
 use crate::connection_threads::ConnectionThreads;
-use crate::fair::Counts;
+use crate::fair::{Counts, Source};
 use crate::http2::{authority, pings, small_frames};
 use crate::routes::{Encrypted, Grpc, HttpRouter};
 use crate::services::{Direct, Method};
@@ -420,11 +420,12 @@ impl Serve {
                 let method = serve.direct.as_ref().and(Direct::method(&request)).filter(|_| is_grpc);
                 executor.run_next_inline(method.is_some() || is_grpc && Direct::renews_leases(&request));
                 let busy = slot.clone().map(|slot| http1::start_request(slot, request.uri().path()));
-                let is_refusable = Reaction::needs_transport_error(request.uri().path(), request.headers());
+                let delivery = Delivery::of(request.uri().path(), request.headers());
                 async move {
-                    let response = serve.respond(request, is_grpc, method, info, certificate).await;
-                    if is_refusable && response.headers().contains_key(referral::HEADER) {
-                        return Err(h2::Error::from(h2::Reason::REFUSED_STREAM));
+                    let mut response = serve.respond(request, is_grpc, method, info, certificate).await;
+                    referrals::deliver(&mut response, delivery)?;
+                    if !is_http2 {
+                        referrals::announce_close(&mut response);
                     }
                     if let (Some(busy), StatusCode::SWITCHING_PROTOCOLS) = (&busy, response.status()) {
                         busy.upgrade();
@@ -432,7 +433,9 @@ impl Serve {
                     // A finished response does not keep its slot for a client that does not read it; a stream does.
                     let busy =
                         busy.filter(|_| !serve.options.slots.closes_idle() || response.body().is_stream());
-                    Ok(response.map(|content| OutBody::new(content, &serve.options.budget, is_watch, busy)))
+                    Ok::<_, h2::Error>(
+                        response.map(|content| OutBody::new(content, &serve.options.budget, is_watch, busy)),
+                    )
                 }
             })
         };
@@ -441,12 +444,18 @@ impl Serve {
         let mut calls = calls::Calls::new(executor, self.direct.clone(), source.clone());
         let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
         let mut connection = std::pin::pin!(connection);
+        let drains_from = tokio::time::Instant::now() + Source::DRAIN_AFTER;
+        let must_reconnect = async {
+            source.draining().await;
+            // Boxed, to keep the connection's task small.
+            Box::pin(tokio::time::sleep_until(drains_from)).await;
+        };
         let must_drain = async {
             tokio::select! {
                 biased;
                 _ = draining.next() => {}
                 // An HTTP/1.1 response announces the end of its connection itself.
-                () = source.draining(), if is_http2 => {}
+                () = must_reconnect, if is_http2 => {}
             }
         };
         let ended = tokio::select! {

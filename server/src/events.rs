@@ -229,7 +229,7 @@ pub(crate) fn log(event: &NodeEvent, member_id: MemberId, cluster_id: u64) {
             revision,
             "the migration has ended; the cluster now serves clients"
         ),
-        NodeEvent::ProposalFailed | NodeEvent::ReadIndexFailed => {}
+        NodeEvent::PeerPublished | NodeEvent::ProposalFailed | NodeEvent::ReadIndexFailed => {}
         NodeEvent::LeaseExpired { id } => tracing::debug!("lease-id" = format!("{id:x}"), "lease expired"),
     }
 }

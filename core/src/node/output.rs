@@ -181,6 +181,8 @@ pub enum NodeEvent {
         name: String,
         client_urls: Vec<String>,
     },
+    /// Another member's attributes are in the replicated state.
+    PeerPublished,
     ClusterVersionSet {
         version: String,
     },

@@ -102,7 +102,7 @@ impl ClientHandle {
                     None => Either::Right(reply),
                 });
             }
-            (Err(referred), _) => (referred.referral.error(), referred.error().boxed()),
+            (Err(referred), _) => (referred.error.clone(), referred.error().boxed()),
             (Ok(_), Err(error)) => (error.clone(), std::future::ready(error).boxed()),
         };
         if let Some(entry) = audit {
@@ -144,7 +144,7 @@ impl ClientHandle {
     }
 
     /// Returns the user at the time of admission.
-    pub(crate) fn user(&self) -> Option<&Arc<User>> {
+    pub fn user(&self) -> Option<&Arc<User>> {
         meter::user(self.v2_user.as_ref().unwrap_or(&self.caller))
     }
 

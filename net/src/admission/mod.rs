@@ -18,7 +18,7 @@ mod referral;
 mod watch_stream;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use cairn_core::caller::Caller;
@@ -28,11 +28,12 @@ use tokio::sync::watch;
 pub use self::client::ClientHandle;
 pub(crate) use self::note::{CallNote, NotedResponse};
 pub use self::policy::Policy;
-pub(crate) use self::referral::Reaction;
+pub(crate) use self::referral::{Delivery, FORWARDED_FOR, Reaction};
 pub(crate) use self::watch_stream::{WatchControl, WatchStream};
 use crate::audit::Audit;
 use crate::auth::{Authenticator, Credentials};
 use crate::fair::RateLimits;
+use crate::fair::retries::Retries;
 use crate::handle::{Handle, MemberStatus};
 
 /// Admits the clients of a member. Clones share their state.
@@ -45,6 +46,8 @@ struct Shared {
     limits: Option<RateLimits>,
     audit: Option<Arc<dyn Audit>>,
     promoters: promotion::Promoters,
+    /// The calls whose clients were asked to reconnect.
+    reconnecting: Mutex<Retries>,
 }
 
 impl std::fmt::Debug for Admission {
@@ -61,7 +64,8 @@ impl Admission {
         limits: Option<RateLimits>,
         audit: Option<Arc<dyn Audit>>,
     ) -> Self {
-        Self(Arc::new(Shared { handle, auth, limits, audit, promoters: Default::default() }))
+        let reconnecting = Mutex::new(Retries::new(Instant::now()));
+        Self(Arc::new(Shared { handle, auth, limits, audit, promoters: Default::default(), reconnecting }))
     }
 
     /// Admits a request for `method`.

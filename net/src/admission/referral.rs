@@ -1,15 +1,18 @@
 //! Sends clients to the other members while this member's published status has a [`Referral`].
 //!
-//! The node decides which requests are referred. This module decides how, by what it knows about the client, and needs no
-//! event loop for that.
+//! The node decides which requests it cannot serve. This module decides what their clients get, and needs no event loop
+//! for that.
 //!
-//! Invariant: a request that changes state is referred only before it is submitted.
+//! Invariants:
+//! - A wait never becomes an error. A client that is not known to repeat its call waits as on etcd, and is only asked to
+//!   reconnect. It is referred only where a member of etcd would have exited.
+//! - A request that changes state is referred only before it is submitted.
 
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use cairn_core::error::Error;
-use cairn_core::node::condition::{Need, Referral};
+use cairn_core::node::condition::{Limit, Need, Referral};
 use cairn_core::referral::ALTERNATIVE_HEADER;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either, select};
@@ -19,20 +22,22 @@ use http::{HeaderMap, HeaderName};
 use super::{Admission, ClientHandle};
 use crate::fair::Source;
 use crate::fair::retries::Attempt;
-use crate::timeout;
+use crate::handle::MemberStatus;
+use crate::{panics, timeout};
 
 /// The metadata that etcd's Go client sends with each call.
 static API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 static ALTERNATIVE: HeaderName = HeaderName::from_static(ALTERNATIVE_HEADER);
-/// The start of jetcd's user agent.
-const JAVA_AGENT: &str = "grpc-java";
+/// The header with which an HTTP proxy names its client.
+pub(crate) const FORWARDED_FOR: &str = "x-forwarded-for";
 /// The methods that etcd's Go client neither repeats nor reopens.
 const UNREPEATED: [&str; 2] = ["/etcdserverpb.KV/RangeStream", "/v3electionpb.Election/Observe"];
 /// The streams that etcd's Go client reopens.
 const REOPENED: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
-/// The wait before the referral of a call that has no other member. The 100 attempts of etcd's Go client then outlast a
-/// request timeout, so the client rides out the same faults as if its call had waited.
-const DELAY: Duration = Duration::from_millis(500);
+/// The wait before the referral of a call that keeps returning. Its client reconnects meanwhile.
+const DELAY: Duration = Source::DRAIN_AFTER.saturating_add(Duration::from_millis(50));
+/// How many new connections such a call tries before it stays. A load balancer may choose this member again.
+const RECONNECTS_MAX: u32 = 5;
 /// A call with less time left could not return to a member that can serve it.
 const RETRY_TIME: Duration = Duration::from_millis(100);
 
@@ -42,75 +47,43 @@ pub(crate) enum Reaction {
     /// The client may pass the error to its application.
     #[default]
     Unknown,
-    /// The client's gRPC library repeats a refused call once, at its next endpoint.
-    RetriesOnce,
     /// The client repeats the call at its endpoints in turn.
     Retries(Attempt),
     /// The client tries another endpoint.
     Moves,
+    /// The client is a proxy that tries another endpoint, but does not resume a response that has begun.
+    Forwards,
 }
 
 impl Reaction {
     /// Recognizes the client of a call.
     pub(crate) fn of(path: &str, headers: &HeaderMap) -> Self {
         if headers.get(&ALTERNATIVE).is_some_and(|value| value == "true") {
-            Self::Moves
+            let is_forwarded = headers.contains_key(FORWARDED_FOR) || UNREPEATED.contains(&path);
+            if is_forwarded { Self::Forwards } else { Self::Moves }
         } else if headers.contains_key(&API_VERSION) && !UNREPEATED.contains(&path) {
             let deadline = timeout::of(headers).map(|timeout| Instant::now() + timeout);
             Self::Retries(Attempt { deadline, is_stream: REOPENED.contains(&path) })
-        } else if user_agent(headers).starts_with(JAVA_AGENT) {
-            Self::RetriesOnce
         } else {
             Self::Unknown
         }
     }
 
-    /// Returns whether only a transport error moves this call. Its referral then refuses the HTTP/2 stream, or closes the
-    /// HTTP/1.1 connection.
-    pub(crate) fn needs_transport_error(path: &str, headers: &HeaderMap) -> bool {
-        let agent = user_agent(headers);
-        let needs_error = if agent.starts_with("grpc-go/") {
-            // gRPC opens a refused stream once more, at its next endpoint. etcd's client would log in first, and with two
-            // endpoints that login would always get the healthy one.
-            (REOPENED.contains(&path) || UNREPEATED.contains(&path)) && headers.contains_key(&API_VERSION)
-        } else {
-            // jetcd repeats no write itself. python-etcd and Patroni 3 stay at any member that responds.
-            agent.starts_with(JAVA_AGENT)
-                || agent.starts_with("Patroni/")
-                || (agent.starts_with("python-urllib3/") && path.starts_with("/v2/"))
-        };
-        // A proxy needs the response, to know that a write was not executed.
-        needs_error && !headers.contains_key(&ALTERNATIVE) && !headers.contains_key("x-forwarded-for")
-    }
-
     /// Records the arrival of a call, and returns whether a referral may still lead that call to another member.
     pub(crate) fn may_move(self, fingerprint: impl FnOnce() -> u32) -> bool {
         match (self, Source::current()) {
-            (Self::Moves, _) => true,
+            (Self::Moves | Self::Forwards, _) => true,
             (Self::Retries(attempt), Some(source)) => {
                 !source.retries().record(Instant::now(), fingerprint(), attempt)
             }
-            (Self::Retries(_), None) | (Self::Unknown | Self::RetriesOnce, _) => false,
+            (Self::Retries(_), None) | (Self::Unknown, _) => false,
         }
-    }
-
-    /// Returns how long a call waits before it is referred, or `None` if the member serves the call.
-    fn decide(self, referral: Referral, need: Need, fingerprint: impl FnOnce() -> u32) -> Option<Duration> {
-        if !referral.covers(need) {
-            return (referral.offers(need) && !self.stays(referral, fingerprint)).then_some(Duration::ZERO);
-        }
-        if need == Need::Probe || self.may_move(fingerprint) {
-            return Some(Duration::ZERO);
-        }
-        // The client's only endpoint may be a load balancer, which chooses a member for each connection.
-        Source::drain_current();
-        Some(if matches!(self, Self::Retries(_)) { DELAY } else { Duration::ZERO })
     }
 
     /// Returns whether a member that may still serve a call keeps that call.
     fn stays(self, referral: Referral, fingerprint: impl FnOnce() -> u32) -> bool {
         let (Self::Retries(attempt), Some(source)) = (self, Source::current()) else {
-            return self != Self::Moves;
+            return !matches!(self, Self::Moves | Self::Forwards);
         };
         let now = Instant::now();
         let is_kept = if referral.is_own_fault() {
@@ -119,12 +92,45 @@ impl Reaction {
             // Without a quorum a kept call times out, so a wrong guess must not spread to other calls.
             source.retries().record(now, fingerprint(), attempt)
         };
-        is_kept || attempt.deadline.is_some_and(|deadline| deadline < now + RETRY_TIME)
+        is_kept || attempt.ends_before(now + RETRY_TIME)
     }
 }
 
-fn user_agent(headers: &HeaderMap) -> &str {
-    headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default()
+/// The form in which a client gets a referral.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Delivery {
+    /// A response whose message names the reason.
+    Reason,
+    /// A response with the message after which etcd's Go client repeats the call.
+    NotSent,
+    /// A refused HTTP/2 stream, or a closed HTTP/1.1 connection.
+    TransportError,
+}
+
+impl Delivery {
+    /// Returns the form that moves the client of a call.
+    pub(crate) fn of(path: &str, headers: &HeaderMap) -> Self {
+        let agent = headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
+        let is_go = agent.starts_with("grpc-go/");
+        let needs_error = if is_go {
+            // gRPC opens a refused stream once more, at its next endpoint. etcd's client would log in first, and with two
+            // endpoints that login would always get the healthy one.
+            (REOPENED.contains(&path) || UNREPEATED.contains(&path)) && headers.contains_key(&API_VERSION)
+        } else {
+            // jetcd repeats no write itself. python-etcd and Patroni 3 stay at any member that responds.
+            agent.starts_with("grpc-java")
+                || agent.starts_with("Patroni/")
+                || (agent.starts_with("python-urllib3/") && path.starts_with("/v2/"))
+        };
+        // A proxy needs the response, to know that a write was not executed.
+        if needs_error && !headers.contains_key(&ALTERNATIVE) && !headers.contains_key(FORWARDED_FOR) {
+            Self::TransportError
+        } else if is_go || headers.contains_key(&API_VERSION) {
+            Self::NotSent
+        } else {
+            Self::Reason
+        }
+    }
 }
 
 /// A call that the member has accepted, and may have to refer later.
@@ -137,19 +143,60 @@ pub(super) struct Accepted {
 }
 
 impl Accepted {
+    /// Returns how long the call waits before it is referred, or `None` if the call stays.
+    fn decide(&self, referral: Referral, fingerprint: impl FnOnce() -> u32) -> Option<Duration> {
+        if !referral.covers(self.need) {
+            let moves = referral.offers(self.need) && !self.reaction.stays(referral, fingerprint);
+            return moves.then_some(Duration::ZERO);
+        }
+        match self.reaction {
+            Reaction::Moves | Reaction::Forwards => Some(Duration::ZERO),
+            Reaction::Retries(attempt) => self.decide_retry(attempt, fingerprint()),
+            Reaction::Unknown => {
+                // The client's only endpoint may be a load balancer, which chooses a member for each connection.
+                Source::drain_current();
+                referral.stops_etcd.then_some(Duration::ZERO)
+            }
+        }
+    }
+
+    /// Like [`Self::decide`], for a call of etcd's Go client that the member cannot serve. The call tries the client's
+    /// other endpoints, then a few new connections, and then stays.
+    fn decide_retry(&self, attempt: Attempt, fingerprint: u32) -> Option<Duration> {
+        let now = Instant::now();
+        let is_repairing = self.admission.with_status(|status| status.is_limited(Limit::Repair));
+        let mut reconnecting = panics::lock(&self.admission.0.reconnecting);
+        if !reconnecting.contains(now, fingerprint, attempt) && self.reaction.may_move(|| fingerprint) {
+            return Some(Duration::ZERO);
+        }
+        Source::drain_current();
+        // Such calls of different clients look the same, so each connection counts them anew. With this delay, the
+        // client's 100 attempts outlast a short fault.
+        if attempt.is_stream || fingerprint == 0 && attempt.deadline.is_none() {
+            return Some(2 * DELAY);
+        }
+        let reconnects = reconnecting.count(now, fingerprint, attempt);
+        // A member under repair would refuse the call at once, so the call waits in its client instead.
+        let stays =
+            reconnects > RECONNECTS_MAX && !is_repairing || attempt.ends_before(now + DELAY + RETRY_TIME);
+        // A probe that stays could pass.
+        (!stays || self.need == Need::Probe).then_some(DELAY)
+    }
+
     /// Awaits the result of `work`, which must be safe to repeat, unless the member refers the call first.
     pub(super) async fn run<T>(self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         // The box keeps the future of every request small, and is allocated only if the work has to wait.
         let is_short = matches!(self.reaction, Reaction::Retries(Attempt { is_stream: false, .. }));
-        let referred = async move { Box::pin(self.referred(is_short)).await };
+        let referred = async move { Box::pin(self.referred(is_short, |_| true)).await };
         match select(pin!(work), pin!(referred)).await {
             Either::Left((result, _)) => result,
             Either::Right((error, _)) => Err(error),
         }
     }
 
-    /// With `is_short`, the call is a single read that its client repeats at once.
-    async fn referred(mut self, is_short: bool) -> Error {
+    /// With `is_short`, the call is a single read that its client repeats at once. `can_resume` says whether the client
+    /// could continue the call at another member.
+    async fn referred(mut self, is_short: bool, can_resume: impl Fn(&MemberStatus) -> bool) -> Error {
         let mut status = self.admission.status();
         loop {
             let changed = status
@@ -162,7 +209,8 @@ impl Accepted {
             // A member that still serves finishes its long calls. A client may be unable to log in and reopen a watch.
             if let Some(referral) = referral
                 && (is_short || referral.covers(self.need) || !referral.is_own_fault())
-                && self.reaction.decide(referral, self.need, || 0).is_some()
+                && (referral.stops_etcd || self.admission.with_status(&can_resume))
+                && self.decide(referral, || 0).is_some()
             {
                 // A client that only holds streams returns too slowly to be recognized behind a load balancer.
                 if matches!(self.reaction, Reaction::Retries(Attempt { is_stream: true, .. })) {
@@ -174,9 +222,9 @@ impl Accepted {
     }
 }
 
-/// A call that the member refers.
+/// A call that the member refers or refuses.
 pub(super) struct Referred {
-    pub(super) referral: Referral,
+    pub(super) error: Error,
     delay: Duration,
 }
 
@@ -186,7 +234,7 @@ impl Referred {
         if !self.delay.is_zero() {
             Box::pin(tokio::time::sleep(self.delay)).await;
         }
-        self.referral.error()
+        self.error
     }
 }
 
@@ -196,15 +244,33 @@ impl ClientHandle {
         Self { reaction, ..self.clone() }
     }
 
+    /// Returns this handle for the rest of a call whose response has begun.
+    pub(crate) fn after_headers(&self) -> Self {
+        match self.reaction {
+            Reaction::Forwards => self.with_reaction(Reaction::Unknown),
+            _ => self.clone(),
+        }
+    }
+
+    /// Returns what the client does after a referral.
+    pub(crate) fn reaction(&self) -> Reaction {
+        self.reaction
+    }
+
     /// Decides about a call that has just arrived.
     pub(super) fn accept(&self, need: Need, fingerprint: impl FnOnce() -> u32) -> Result<Accepted, Referred> {
         let referral = self.with_status(|status| status.referral);
-        if let Some(referral) = referral
-            && let Some(delay) = self.reaction.decide(referral, need, fingerprint)
-        {
-            return Err(Referred { referral, delay });
+        let accepted =
+            Accepted { admission: self.admission.clone(), reaction: self.reaction, need, referral };
+        let Some(referral) = referral else { return Ok(accepted) };
+        if let Some(delay) = accepted.decide(referral, fingerprint) {
+            return Err(Referred { error: referral.error(), delay });
         }
-        Ok(Accepted { admission: self.admission.clone(), reaction: self.reaction, need, referral })
+        // The node would refer this write again.
+        if need == Need::Write && self.with_status(|status| status.is_limited(Limit::NoWrites)) {
+            return Err(Referred { error: Error::NoSpace, delay: Duration::ZERO });
+        }
+        Ok(accepted)
     }
 
     /// Runs `work`, which must be safe to repeat, unless the member refers the call before or meanwhile.
@@ -222,33 +288,38 @@ impl ClientHandle {
     /// Completes with its error when a call that waits for an event must go to another member.
     pub(crate) fn referred(&self) -> BoxFuture<'static, Error> {
         match self.accept(Need::Read, || 0) {
-            Ok(accepted) => accepted.referred(false).boxed(),
+            Ok(accepted) => accepted.referred(false, |_| true).boxed(),
             Err(referred) => referred.error().boxed(),
         }
     }
 
-    /// Returns the error of a member that refers every client's calls with this need.
+    /// Returns the error of a member that cannot serve calls with this need, unless the client waits instead.
     pub(crate) fn referral_for(&self, need: Need) -> Option<Error> {
         self.with_status(|status| status.referral)
             .filter(|referral| referral.covers(need))
+            .filter(|referral| referral.stops_etcd || self.reaction != Reaction::Unknown)
             .map(Referral::error)
     }
 
     /// Accepts a watch stream, and returns a future like [`Self::referred`]. A client that may have no other member gets
-    /// the time to read this member's history first.
+    /// the time to read this member's history first. An open stream stays unless `can_resume` holds.
     ///
     /// # Errors
     /// The stream is referred before it opens.
-    pub(crate) async fn accept_watch(&self) -> Result<BoxFuture<'static, Error>, Error> {
-        let referred = match self.accept(Need::Read, || 0) {
-            Ok(accepted) => return Ok(accepted.referred(false).boxed()),
-            Err(referred) => referred,
-        };
-        let may_move = referred.delay.is_zero() && self.reaction != Reaction::Unknown;
-        if may_move || referred.referral.covers(Need::LocalRead) {
-            return Err(referred.error().await);
+    pub(crate) async fn accept_watch(
+        &self,
+        can_resume: impl Fn(&MemberStatus) -> bool + Send + 'static,
+    ) -> Result<BoxFuture<'static, Error>, Error> {
+        match self.accept(Need::Read, || 0) {
+            Ok(accepted) => {
+                let open = Accepted { reaction: self.after_headers().reaction, ..accepted };
+                Ok(open.referred(false, can_resume).boxed())
+            }
+            Err(referred) if referred.delay.is_zero() || self.referral_for(Need::LocalRead).is_some() => {
+                Err(referred.error().await)
+            }
+            Err(referred) => Ok(referred.error().boxed()),
         }
-        Ok(Referred { delay: DELAY, ..referred }.error().boxed())
     }
 }
 
@@ -270,7 +341,11 @@ mod tests {
             let mut headers = HeaderMap::new();
             headers.insert(USER_AGENT, agent.parse().unwrap());
             headers.insert(other, "1".parse().unwrap());
-            assert_eq!(Reaction::needs_transport_error(path, &headers), expected, "{agent} at {path}");
+            assert_eq!(
+                Delivery::of(path, &headers) == Delivery::TransportError,
+                expected,
+                "{agent} at {path}"
+            );
         }
     }
 }

@@ -29,12 +29,21 @@ pub(crate) struct Attempt {
     pub(crate) is_stream: bool,
 }
 
-/// The recently referred calls of a connection.
+impl Attempt {
+    pub(crate) fn ends_before(self, time: Instant) -> bool {
+        self.deadline.is_some_and(|deadline| deadline < time)
+    }
+}
+
+/// A call's fingerprint, whether it is a stream, and the interval of its deadline.
+type Key = (u32, bool, Option<u128>);
+
+/// The recently referred calls of a connection, or of all connections.
 #[derive(Debug)]
 pub(crate) struct Retries {
     started: Instant,
     /// The arrivals of each fingerprint and deadline.
-    calls: HashMap<(u32, bool, Option<u128>), Arrivals>,
+    calls: HashMap<Key, Arrivals>,
     kept_at: Option<Instant>,
 }
 
@@ -52,19 +61,22 @@ impl Retries {
 
     /// Records the arrival of a call, and returns whether that call keeps returning.
     pub(crate) fn record(&mut self, now: Instant, fingerprint: u32, attempt: Attempt) -> bool {
-        let Attempt { deadline, is_stream } = attempt;
-        let is_untimed = deadline.is_none() && !is_stream;
-        self.calls.retain(|_, arrivals| now <= arrivals.expires);
-        let key =
-            (fingerprint, is_stream, deadline.map(|at| (at - self.started).as_millis() / DEADLINE_MILLIS));
-        if self.calls.len() >= CALLS_MAX && !self.calls.contains_key(&key) {
-            return false;
-        }
-        let arrivals = self.calls.entry(key).or_insert(Arrivals { count: 0, first: now, expires: now });
-        arrivals.count = arrivals.count.saturating_add(1);
-        arrivals.expires = now + if is_untimed { UNTIMED_PAUSE_MAX } else { PAUSE_MAX };
-        let returns_min = if is_untimed { UNTIMED_RETURNS_MIN } else { RETURNS_MIN };
-        arrivals.count >= returns_min && now - arrivals.first >= RETURNS_FOR
+        let (pause_max, returns_min) = match attempt {
+            Attempt { deadline: None, is_stream: false } => (UNTIMED_PAUSE_MAX, UNTIMED_RETURNS_MIN),
+            _ => (PAUSE_MAX, RETURNS_MIN),
+        };
+        let arrivals = self.arrive(now, self.key(fingerprint, attempt), pause_max);
+        arrivals.is_some_and(|it| it.count >= returns_min && now - it.first >= RETURNS_FOR)
+    }
+
+    /// Records the arrival of a call, and returns the number of its arrivals; 0 if there is no room for the call.
+    pub(crate) fn count(&mut self, now: Instant, fingerprint: u32, attempt: Attempt) -> u32 {
+        self.arrive(now, self.key(fingerprint, attempt), PAUSE_MAX).map_or(0, |arrivals| arrivals.count)
+    }
+
+    /// Returns whether a call has arrived recently.
+    pub(crate) fn contains(&self, now: Instant, fingerprint: u32, attempt: Attempt) -> bool {
+        self.calls.get(&self.key(fingerprint, attempt)).is_some_and(|arrivals| now <= arrivals.expires)
     }
 
     /// Like [`Self::record`], but one returning call also decides for the connection's next calls.
@@ -73,6 +85,22 @@ impl Retries {
             self.kept_at.is_some_and(|at| now - at < KEPT_FOR) || self.record(now, fingerprint, attempt);
         self.kept_at = is_kept.then_some(now);
         is_kept
+    }
+
+    fn key(&self, fingerprint: u32, attempt: Attempt) -> Key {
+        let interval = attempt.deadline.map(|at| (at - self.started).as_millis() / DEADLINE_MILLIS);
+        (fingerprint, attempt.is_stream, interval)
+    }
+
+    fn arrive(&mut self, now: Instant, key: Key, pause_max: Duration) -> Option<&Arrivals> {
+        self.calls.retain(|_, arrivals| now <= arrivals.expires);
+        if self.calls.len() >= CALLS_MAX && !self.calls.contains_key(&key) {
+            return None;
+        }
+        let arrivals = self.calls.entry(key).or_insert(Arrivals { count: 0, first: now, expires: now });
+        arrivals.count = arrivals.count.saturating_add(1);
+        arrivals.expires = now + pause_max;
+        Some(arrivals)
     }
 }
 

@@ -58,6 +58,9 @@ struct Connection {
 }
 
 impl Source {
+    /// An HTTP/2 client is asked to leave a connection only at this age, so that it does not reconnect for each request.
+    pub(crate) const DRAIN_AFTER: Duration = Duration::from_millis(200);
+
     /// Registers a new connection from `address`.
     pub fn new(address: Option<IpAddr>) -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(1);
@@ -178,7 +181,11 @@ impl Source {
 
     /// Completes after [`Self::drain_current`]. Only the task in [`Self::serve`] is woken for that.
     pub(crate) fn draining(&self) -> impl Future<Output = ()> {
-        poll_fn(|_| if self.0.draining.load(Ordering::SeqCst) { Poll::Ready(()) } else { Poll::Pending })
+        poll_fn(|_| if self.is_draining() { Poll::Ready(()) } else { Poll::Pending })
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.0.draining.load(Ordering::SeqCst)
     }
 
     /// Returns the recently referred calls.

@@ -1,7 +1,9 @@
 //! The health probes `/health`, `/livez` and `/readyz`.
 //!
 //! `/health` and the read checks perform a real read, so "healthy" means that a client's request would
-//! succeed. To add a check, add a row to `READYZ` or `LIVEZ`; its route and its metrics follow from the row.
+//! succeed. As in etcd, a probe waits for a fault to end, so the caller's timeout decides which faults count.
+//!
+//! To add a check, add a row to `READYZ` or `LIVEZ`; its route and its metrics follow from the row.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +14,9 @@ use axum::routing::{MethodRouter, any};
 use cairn_core::api::AlarmKind;
 use cairn_core::error::Error;
 use cairn_core::node::condition::{Health, Limit, Need};
-use http::{Method, StatusCode};
+use cairn_core::referral::ALTERNATIVE_HEADER;
+use http::{HeaderMap, Method, StatusCode};
+use tokio::time::{Instant, timeout_at};
 
 use crate::admission::{Admission, Policy};
 use crate::handle::MemberStatus;
@@ -112,8 +116,16 @@ async fn health(State(probes): State<Arc<Probes>>, method: Method, pairs: Pairs)
 async fn all_checks(
     State((probes, probe)): State<(Arc<Probes>, Probe)>,
     method: Method,
+    headers: HeaderMap,
     pairs: Pairs,
 ) -> Response {
+    // Cairn's gateway chooses among several members, and does not want to wait for one.
+    if headers.contains_key(ALTERNATIVE_HEADER)
+        && probe.name == READYZ.name
+        && let Some(error) = probes.admission.with_status(MemberStatus::referral_error)
+    {
+        return plain_text(StatusCode::SERVICE_UNAVAILABLE, &error.to_string());
+    }
     let is_excluded = |name| query_values(&pairs, "exclude").any(|excluded| excluded == name);
     let checks: Vec<Check> = probe.checks.iter().filter(|(name, _)| !is_excluded(*name)).copied().collect();
     probes.run(probe.name, &checks, &method, &pairs).await
@@ -150,7 +162,8 @@ impl Probes {
             tracing::warn!("serving /health false; no leader");
             return Err("RAFT NO LEADER".to_owned());
         }
-        self.read(serializable).await.map_err(|error| {
+        let result = if serializable { self.read_locally().await } else { self.read_unless(referral).await };
+        result.map_err(|error| {
             tracing::warn!(error, "serving /health false; Range fails");
             format!("RANGE ERROR:{error}")
         })
@@ -168,11 +181,11 @@ impl Probes {
                 // A restart does not help, and the cluster needs this member's vote.
                 (Some(_), _) if kind == LIVEZ.name => Ok(()),
                 (Some(error), _) => Err(error.to_string()),
-                (None, Test::SerializableRead) if let Some(error) = self.blocked(kind) => {
+                (None, Test::SerializableRead) if let Some(error) = self.repair_error(kind) => {
                     Err(error.to_string())
                 }
-                (None, Test::SerializableRead) => self.read(true).await,
-                (None, Test::LinearizableRead) => self.read_if_healthy().await,
+                (None, Test::SerializableRead) => self.read_locally().await,
+                (None, Test::LinearizableRead) => self.read_unless(unreadiness).await,
                 (None, Test::Status(fails, reason)) if fails(&self.admission.status().borrow()) => {
                     Err(reason.to_owned())
                 }
@@ -200,41 +213,64 @@ impl Probes {
         plain_text(StatusCode::OK, &(lines + "ok"))
     }
 
-    /// Returns the error of a member that cannot even read its own state. Only `/livez` waits for such a member, because
-    /// its failure causes a restart.
-    fn blocked(&self, kind: &str) -> Option<Error> {
+    /// Returns the error of a member whose database is under repair. `/livez` ignores it, because a failure causes a restart.
+    fn repair_error(&self, kind: &str) -> Option<Error> {
         let referral = self.admission.with_status(|status| status.referral)?;
-        (kind != LIVEZ.name && referral.covers(Need::LocalRead)).then(|| referral.error())
+        (kind != LIVEZ.name && referral.stops_etcd && referral.covers(Need::LocalRead))
+            .then(|| referral.error())
     }
 
-    /// Fails at once if the member cannot take part in Raft. A read would only time out, without naming the reason.
-    async fn read_if_healthy(&self) -> Result<(), String> {
-        let duties = self.admission.status().borrow().condition.duties();
-        match duties.health {
-            Health::Hung(stall) => Err(stall.to_string()),
-            Health::Absent if duties.serve.has(Limit::Repair) => Err(Error::Repairing.to_string()),
-            Health::Absent => Err("the member's log is damaged and not repaired yet".to_owned()),
-            Health::Healthy | Health::Cramped | Health::Slow => self.read(false).await,
+    async fn read_locally(&self) -> Result<(), String> {
+        self.read(true, Instant::now() + self.timeout).await
+    }
+
+    /// Waits until `fault` names no reason, and then performs a linearizable read. A fault that lasts is the error.
+    async fn read_unless(&self, fault: fn(&MemberStatus) -> Option<String>) -> Result<(), String> {
+        let deadline = Instant::now() + self.timeout;
+        let mut status = self.admission.status();
+        // Before the switch, a migration target is live but not ready.
+        if status.borrow().is_limited(Limit::Migration) {
+            return Err(Error::Migrating.to_string());
         }
+        let is_decided = |status: &MemberStatus| fault(status).is_none() || stops_etcd(status);
+        // However the wait ends, the current status decides.
+        drop(timeout_at(deadline, status.wait_for(is_decided)).await);
+        if let Some(reason) = self.admission.with_status(fault) {
+            return Err(reason);
+        }
+        self.read(false, deadline).await
     }
 
     /// Reads one key, which need not exist. The read bypasses permission checks, so it works with
     /// authentication on.
-    async fn read(&self, serializable: bool) -> Result<(), String> {
-        // Before the switch, a migration target is live but not ready. Liveness probes use the serializable
-        // read.
-        if !serializable && self.admission.status().borrow().is_limited(Limit::Migration) {
-            return Err(Error::Migrating.to_string());
-        }
-        if !serializable && let Some(error) = self.admission.with_status(MemberStatus::referral_error) {
-            return Err(error.to_string());
-        }
-        match tokio::time::timeout(self.timeout, self.admission.probe(serializable, self.timeout)).await {
+    async fn read(&self, serializable: bool, deadline: Instant) -> Result<(), String> {
+        match timeout_at(deadline, self.admission.probe(serializable, self.timeout)).await {
             // A restart would only begin the repair again. A read can show a stop before the status does.
             Ok(Err(Error::Repairing | Error::Diverged(_))) if serializable => Ok(()),
             Ok(result) => result.map_err(|error| error.to_string()),
             Err(_) => Err("context deadline exceeded".to_owned()),
         }
+    }
+}
+
+/// Returns whether a member of etcd would have exited, so that its probes would fail at once.
+fn stops_etcd(status: &MemberStatus) -> bool {
+    status.condition.duties().health == Health::Absent || status.referral.is_some_and(|it| it.stops_etcd)
+}
+
+/// Returns the reason why other members serve better than this one.
+fn referral(status: &MemberStatus) -> Option<String> {
+    let referral = status.referral.filter(|referral| referral.covers(Need::Probe))?;
+    Some(referral.error().to_string())
+}
+
+/// Like [`referral`], but also names a fault that keeps the member from taking part in Raft.
+fn unreadiness(status: &MemberStatus) -> Option<String> {
+    match status.condition.duties().health {
+        Health::Hung(stall) => Some(stall.to_string()),
+        Health::Absent if status.is_limited(Limit::Repair) => Some(Error::Repairing.to_string()),
+        Health::Absent => Some("the member's log is damaged and not repaired yet".to_owned()),
+        Health::Healthy | Health::Cramped | Health::Slow => referral(status),
     }
 }
 

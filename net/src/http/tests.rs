@@ -26,7 +26,7 @@ use crate::reply::Reply;
 use crate::routes::Port;
 
 /// Returns a fake member whose linearizable reads fail unless `quorum` is true.
-fn handle(quorum: bool, status: MemberStatus) -> Handle {
+fn handle(quorum: bool, status: watch::Receiver<MemberStatus>) -> Handle {
     let submit = move |call| {
         let Call::Request { request: Request::Range(range), reply, .. } = call else { panic!("{call:?}") };
         let response =
@@ -39,7 +39,7 @@ fn handle(quorum: bool, status: MemberStatus) -> Handle {
         let _ = reply.send(reply_of.into());
         Ok(())
     };
-    Handle::new(Arc::new(submit), watch::channel(status).1)
+    Handle::new(Arc::new(submit), status)
 }
 
 fn router_of(state: ClientHttp) -> Router {
@@ -52,7 +52,7 @@ fn routes(quorum: bool, status: MemberStatus, cors: &str, whitelist: &[&str]) ->
 
 fn state(quorum: bool, status: MemberStatus, cors: &str, whitelist: &[&str]) -> ClientHttp {
     let auth = Arc::new(Authenticator::new(AuthOptions::default()));
-    let admission = Admission::new(handle(quorum, status), auth, None, None);
+    let admission = Admission::new(handle(quorum, watch::channel(status).1), auth, None, None);
     ClientHttp {
         admission: admission.clone(),
         metrics: Arc::new(|| Box::pin(async { "m 1\n".to_owned() })),
@@ -324,5 +324,21 @@ async fn a_member_that_is_stalled_or_repairs_its_log_is_live_but_not_ready() {
         assert_eq!(status, 503);
         assert!(body.contains(&format!("[-]linearizable_read failed: {reason}")), "{body}");
         assert_eq!(get(&router, "/livez").await.0, 200);
+    }
+}
+
+#[tokio::test]
+async fn a_probe_waits_for_the_end_of_a_stall() {
+    let condition = Condition { pace: Pace::LogHangs, ..Condition::default() };
+    for path in ["/readyz", "/health"] {
+        let status =
+            watch::Sender::new(MemberStatus { condition, referral: condition.referral(), ..with_leader() });
+        let auth = Arc::new(Authenticator::new(AuthOptions::default()));
+        let admission = Admission::new(handle(true, status.subscribe()), auth, None, None);
+        let router = router_of(ClientHttp { admission, ..state(true, with_leader(), "*", &[]) });
+        let mut probe = std::pin::pin!(get(&router, path));
+        assert!(futures::poll!(&mut probe).is_pending());
+        status.send_replace(with_leader());
+        assert_eq!(probe.await.0, 200);
     }
 }

@@ -91,7 +91,7 @@ impl Election for ElectionService {
         let member = self.0.for_request(&request);
         let (metadata, _, request) = request.into_parts();
         let (changes, out) = mpsc::channel(CHANGES_QUEUED);
-        let observed = member.clone();
+        let observed = member.with_handle(member.handle.after_headers());
         tokio::spawn(Source::inherited(async move {
             let error = tokio::select! {
                 Err(error) = observe(&observed, &request.name, &changes) => error,

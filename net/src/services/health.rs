@@ -21,8 +21,13 @@ pub(super) struct HealthService(pub(super) watch::Receiver<bool>, pub(super) wat
 
 impl HealthService {
     fn is_serving(&self) -> bool {
-        *self.0.borrow() && self.1.borrow().referral_error().is_none()
+        *self.0.borrow() && would_run(&self.1.borrow())
     }
+}
+
+/// Returns whether a member of etcd would run in this state. Such a member reports `SERVING` even without a quorum.
+fn would_run(status: &MemberStatus) -> bool {
+    !status.referral.is_some_and(|referral| referral.stops_etcd)
 }
 
 fn response(serving: bool) -> HealthCheckResponse {
@@ -72,7 +77,7 @@ impl Health for HealthService {
         let mut last = None;
         let responses = WatchStream::new(self.1.clone())
             .take_while(|status| ready(status.stop_reason.is_none()))
-            .map(|status| status.referral_error().is_none())
+            .map(|status| would_run(&status))
             .take_until(Box::pin(stopping))
             .chain(futures::stream::iter([false]))
             .filter(move |serving| ready(last.replace(*serving) != Some(*serving)))

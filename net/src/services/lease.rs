@@ -73,6 +73,7 @@ impl Lease for LeaseService {
             Source::drain_current();
             return Err(convert::read_status(error));
         }
+        let member = member.with_handle(member.handle.after_headers());
         let (metadata, _, requests) = request.into_parts();
         Ok(member.streaming(&metadata, renewals(member.clone(), requests)))
     }

@@ -7,6 +7,7 @@
 //! The stream ends when the client disconnects, or with an error.
 
 mod responses;
+mod resume_points;
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,10 +18,10 @@ use cairn_client::proto::etcdserverpb::watch_request::RequestUnion;
 use cairn_client::proto::etcdserverpb::watch_server::{Watch, WatchServer};
 use cairn_client::proto::etcdserverpb::{WatchRequest, WatchResponse};
 use cairn_core::error::Error;
-use cairn_core::node::condition::Need;
 use futures::FutureExt;
 use futures::future::{BoxFuture, select};
 use responses::{ReaderEvent, Responses};
+use resume_points::ResumePoints;
 use tokio::sync::mpsc;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
@@ -29,7 +30,7 @@ use tonic::{Code, Response, Status, Streaming};
 use tower::Service;
 
 use super::{Member, Outgoing, guard};
-use crate::admission::{WatchControl, WatchStream};
+use crate::admission::{Reaction, WatchControl, WatchStream};
 use crate::convert;
 use crate::fair::Source;
 
@@ -63,22 +64,27 @@ impl Watch for WatchService {
     ) -> Result<Response<Self::WatchStream>, Status> {
         let member = self.0.for_request(&request);
         let (metadata, _, requests) = request.into_parts();
-        let referred = member.handle.accept_watch().await.map_err(convert::read_status)?;
+        let reaction = member.handle.reaction();
+        let points = ResumePoints::new(matches!(reaction, Reaction::Retries(_)));
+        let checked_points = points.clone();
+        let accepted =
+            member.handle.accept_watch(move |status| checked_points.survive(status.compact_revision));
+        let referred = accepted.await.map_err(convert::read_status)?;
         let watcher = WatchStream::open(&member.handle).map_err(convert::status)?;
         let (to_body, reader_events) = mpsc::channel(1);
         let (resume, resumed) = mpsc::channel(1);
         let target = watcher.control();
-        let referred = match member.handle.referral_for(Need::Read) {
-            // The client reopens such a stream again and again, and its application would see each notification.
-            Some(_) => referred,
-            None => report_progress(referred, watcher.control()).boxed(),
+        let referred = match reaction {
+            Reaction::Moves => report_progress(referred, watcher.control()).boxed(),
+            _ => referred,
         };
         let end = select(member.stream_end(&metadata).boxed(), referred)
             .map(|first| first.factor_first().0)
             .boxed();
+        let body = Responses::new(member.clone(), watcher, points.clone(), reader_events, resume, end);
         tokio::spawn(Source::inherited(async move {
             tokio::select! {
-                result = forward(requests, &target, &to_body, resumed) => {
+                result = forward(requests, &target, &points, &to_body, resumed) => {
                     if let Err(status) = result {
                         // Sending fails only if the client has disconnected.
                         let _ = to_body.send(ReaderEvent::Failed(status)).await;
@@ -87,15 +93,14 @@ impl Watch for WatchService {
                 () = to_body.closed() => {}
             }
         }));
-        let body = Responses::new(member.clone(), watcher, reader_events, resume, end);
         let mut response: Response<Self::WatchStream> = Response::new(Box::pin(futures::stream::empty()));
         response.extensions_mut().insert(ResponseBodySlot(Arc::new(Mutex::new(Some(body)))));
         Ok(response)
     }
 }
 
-/// Delays a referral for a last progress notification. The client would otherwise resume a quiet watcher from its last event,
-/// which may have been compacted since.
+/// Delays a referral for the progress notification that Cairn's own client requests. That client would otherwise resume a
+/// quiet watcher from its last event, which may have been compacted since.
 async fn report_progress(referred: impl Future<Output = Error>, stream: WatchControl) -> Error {
     let error = referred.await;
     if stream.request_progress().is_ok() {
@@ -143,9 +148,12 @@ impl Service<http::Request<Body>> for WatchServerWrapper {
 }
 
 /// Submits one request. As in etcd, an empty request is ignored.
-fn submit(target: &WatchControl, request: WatchRequest) -> Result<(), Error> {
+fn submit(target: &WatchControl, points: &ResumePoints, request: WatchRequest) -> Result<(), Error> {
     match request.request_union {
-        Some(RequestUnion::CreateRequest(create)) => target.create(convert::watch_create_request(create)),
+        Some(RequestUnion::CreateRequest(create)) => {
+            points.record_request(create.start_revision);
+            target.create(convert::watch_create_request(create))
+        }
         Some(RequestUnion::CancelRequest(cancel)) => target.cancel(cancel.watch_id),
         Some(RequestUnion::ProgressRequest(_)) => target.request_progress(),
         None => Ok(()),
@@ -156,13 +164,14 @@ fn submit(target: &WatchControl, request: WatchRequest) -> Result<(), Error> {
 async fn forward(
     mut requests: Streaming<WatchRequest>,
     target: &WatchControl,
+    points: &ResumePoints,
     to_body: &mpsc::Sender<ReaderEvent>,
     mut resumed: mpsc::Receiver<()>,
 ) -> Result<(), Status> {
     let mut unread = 0;
     loop {
         match requests.message().await {
-            Ok(Some(request)) => submit(target, request).map_err(convert::status)?,
+            Ok(Some(request)) => submit(target, points, request).map_err(convert::status)?,
             Ok(None) => return Ok(()),
             Err(status) if status.code() == Code::Cancelled => {
                 return Err(convert::status(Error::WatchCanceled));

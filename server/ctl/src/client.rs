@@ -55,14 +55,14 @@ impl Client {
         }
     }
 
-    /// Returns a clone, and a future that completes with the reason when a member refers a request of that clone.
-    pub(crate) fn until_referral(&self) -> (Self, impl Future<Output = Option<String>>) {
-        let (referrals, mut receiver) = watch::channel(BTreeMap::<String, String>::new());
-        let referred = async move {
-            receiver.changed().await.ok()?;
-            receiver.borrow().values().next().map(|mode| referral::describe(mode))
-        };
-        (Self { referrals, ..self.clone() }, referred)
+    /// Returns a clone that records its referrals separately.
+    pub(crate) fn with_own_referrals(&self) -> Self {
+        Self { referrals: watch::Sender::default(), ..self.clone() }
+    }
+
+    /// Returns the reason of a member that has referred a request.
+    pub(crate) fn referral_reason(&self) -> Option<String> {
+        self.referrals.borrow().values().next().map(|mode| referral::describe(mode))
     }
 
     /// Validates the flags once, in the order in which etcdctl reports their errors.

@@ -325,20 +325,23 @@ async fn health(client: &Client, endpoints: Vec<String>) -> Outcome {
 /// shows that the endpoint works.
 async fn check(client: &Client, endpoint: String) -> Health {
     let (start, deadline) = (Instant::now(), client.deadline());
-    let (client, referred) = client.until_referral();
+    let client = client.with_own_referrals();
     let read = async {
         let pool = client.connect_to(std::slice::from_ref(&endpoint), Some(deadline)).await?;
-        let request = pb::RangeRequest { key: "health".into(), ..Default::default() };
+        let mut request =
+            tonic::Request::new(pb::RangeRequest { key: "health".into(), ..Default::default() });
+        // A sick member then names its fault, and the pool asks again until the deadline.
+        cairn_client::referral::declare_alternative(request.metadata_mut().as_mut(), true);
         match timeout_at(deadline, KvClient::new(pool.clone()).range(request)).await {
             Ok(Err(status)) if status.code() != tonic::Code::PermissionDenied => Err(CtlError::from(status)),
             Ok(_) => Ok(pool),
             Err(_) => Err(CtlError::deadline()),
         }
     };
-    let read = tokio::select! {
-        read = read => read,
-        Some(reason) = referred => Err(CtlError::new(EXIT_ERROR, reason)),
-    };
+    let read = read.await.map_err(|error| match client.referral_reason() {
+        Some(reason) => CtlError::new(EXIT_ERROR, reason),
+        None => error,
+    });
     let took = match &read {
         Err(error) if error.code == EXIT_BAD_CONNECTION && Compat::V3_4.applies() => String::new(),
         _ => format_duration(start.elapsed()),

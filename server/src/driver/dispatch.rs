@@ -2,7 +2,7 @@
 
 use cairn_core::api::ResponseBody;
 use cairn_core::error::Error;
-use cairn_core::node::{Output, ReadTask};
+use cairn_core::node::{NodeEvent, Output, ReadTask};
 use cairn_net::reply::Reply;
 
 use super::reads::ReadJob;
@@ -72,6 +72,11 @@ impl Driver {
             Output::SetRelay { to, via } => self.workers.peers.transport().set_relay(to, via),
             Output::Auth(update) => self.workers.auth.update(update),
             Output::Event(event) => {
+                if may_change_responses(&event) {
+                    // The services get the change before any later reply can reveal it to a client.
+                    self.publish_status(self.now());
+                    (self.workers.publish)(&self.workers.status.borrow());
+                }
                 self.status_due = true;
                 self.notify(Notice::Node(event));
             }
@@ -94,4 +99,15 @@ impl Driver {
     fn to_storage(&self, job: StorageJob) {
         let _ = self.workers.storage.send(job);
     }
+}
+
+/// Returns whether an event may change what the services read from the status. The exceptions can occur once per request.
+fn may_change_responses(event: &NodeEvent) -> bool {
+    !matches!(
+        event,
+        NodeEvent::ProposalFailed
+            | NodeEvent::ReadIndexSlow
+            | NodeEvent::ReadIndexFailed
+            | NodeEvent::LeaseExpired { .. }
+    )
 }

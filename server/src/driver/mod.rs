@@ -165,6 +165,8 @@ pub(crate) struct Workers {
     pub(crate) slowness: SlownessMonitor,
     pub(crate) notices: mpsc::Sender<Notice>,
     pub(crate) status: watch::Sender<Status>,
+    /// Passes a status to the services at once. Otherwise a task forwards it from `status`.
+    pub(crate) publish: Box<dyn Fn(&Status) + Send>,
     pub(crate) auth: Arc<Authenticator>,
     pub(crate) meter: Arc<Meter>,
 }

@@ -91,12 +91,13 @@ impl Member {
             StorageThreads::start(&context, initial_state, reserve, network.incoming.clone())
                 .map_err(thread_error)?;
         let status = node.status();
+        let publisher = Publisher::new(&status.borrow(), &network);
         let watchdog = node.watchdog(config, network.peers.clone());
-        let (notices, node_thread) =
-            node.run(&context, log, jobs, network.peers.clone(), auth.clone()).map_err(thread_error)?;
+        let (notices, node_thread) = node
+            .run(&context, log, jobs, network.peers.clone(), auth.clone(), publisher.clone())
+            .map_err(thread_error)?;
         threads.push(node_thread);
 
-        let publisher = Publisher::new(&status.borrow(), &network);
         let Services { client_services, serving, exporter } =
             Services::build(&context, &network, &status, &publisher, auth)?;
         let peers = network.peers.clone();

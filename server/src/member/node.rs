@@ -17,6 +17,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::Context;
 use super::peers::Network;
+use super::status::Publisher;
 use crate::config::Config;
 use crate::corruption::Checks;
 use crate::driver::{self, Driver, Notice, Peers, ReadPool, SlownessMonitor, StorageJob, WalSender, Workers};
@@ -96,6 +97,7 @@ impl LoadedNode {
         storage: Sender<StorageJob>,
         peers: Arc<Peers>,
         auth: Arc<Authenticator>,
+        publisher: Publisher,
     ) -> io::Result<(mpsc::Receiver<Notice>, thread::JoinHandle<()>)> {
         let Context { config, metrics, inbox, budget, .. } = context;
         let (notice_sender, notices) = mpsc::channel(driver::NOTICES_MAX);
@@ -109,6 +111,7 @@ impl LoadedNode {
             slowness: SlownessMonitor::new(metrics.clone(), config),
             notices: notice_sender,
             status: self.status,
+            publish: Box::new(move |status| publisher.publish(status)),
         };
         let thread = inbox.start("node", Driver::new(self.node, self.started, workers, metrics.clone()))?;
         Ok((notices, thread))

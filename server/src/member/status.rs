@@ -44,19 +44,24 @@ impl Publisher {
 
     /// Forwards each status of the node until the node stops.
     pub(super) async fn follow(self, mut status: watch::Receiver<Status>, metrics: Arc<Metrics>) {
+        let mut logged = None;
         while status.changed().await.is_ok() {
-            let status = {
-                // The borrow keeps this status current, so it cannot replace a newer one that a scrape has stored.
-                let current = status.borrow_and_update();
-                metrics.observe(&current);
-                current.clone()
-            };
-            self.publish(&status);
+            // The borrow keeps this status current, so it cannot replace a newer one from a scrape or from the driver.
+            let current = status.borrow_and_update();
+            metrics.observe(&current);
+            self.publish(&current);
+            let reason = self.member.borrow().referral_error();
+            // The log may block, and the driver waits for the borrow.
+            drop(current);
+            if reason != logged {
+                log_referral(reason.as_ref());
+                logged = reason;
+            }
         }
     }
 
     /// Publishes a status to the services, and gives the transport the membership and this member's peer URLs.
-    fn publish(&self, status: &Status) {
+    pub(super) fn publish(&self, status: &Status) {
         if let Some(own) = status.members.iter().find(|member| member.id == status.member_id) {
             self.peers.transport().set_own_urls(own.peer_urls.clone());
         }
@@ -71,21 +76,19 @@ impl Publisher {
             is_in_transition: status.is_in_transition,
             has_older_peers: status.has_older_peers,
             cluster_version: status.cluster_version.clone().unwrap_or_default(),
+            compact_revision: status.compact_revision,
             alarms: status.alarms.clone(),
             members: status.members.clone(),
             removed_members: status.removed_members.clone(),
-            leader_since: self.member.borrow().leader_since,
+            leader_since: None,
             phase: Phase::Running,
         };
-        let before = self.member.borrow().referral_error();
-        log_referral(before, next.referral_error());
         self.member.send_if_modified(|current| {
             if next.leader.is_none() || current.phase == Phase::Stopping {
                 next.phase = current.phase;
             }
-            if current.leader != next.leader {
-                next.leader_since = Some(SystemTime::now());
-            }
+            let is_same_leader = current.leader == next.leader;
+            next.leader_since = if is_same_leader { current.leader_since } else { Some(SystemTime::now()) };
             let changed = *current != next;
             *current = next;
             changed
@@ -94,9 +97,8 @@ impl Publisher {
     }
 }
 
-fn log_referral(before: Option<Error>, current: Option<Error>) {
-    match current {
-        _ if current == before => {}
+fn log_referral(reason: Option<&Error>) {
+    match reason {
         Some(reason) => tracing::warn!(%reason, "referring clients to the other members"),
         None => tracing::info!("stopped referring clients to the other members"),
     }

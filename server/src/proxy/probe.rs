@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use cairn_client::dial::Dialer;
 use cairn_client::http1::{Request, send_once};
+use cairn_client::referral::declare_alternative;
+use http::HeaderMap;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -35,7 +37,10 @@ impl Probe {
         if let Some((_, is_unready)) = last.filter(|(until, _)| *until > Instant::now()) {
             return is_unready;
         }
-        let request = Request::new("GET", &self.url);
+        // Without the declaration, the member would wait for its fault to end.
+        let mut headers = HeaderMap::new();
+        declare_alternative(&mut headers, true);
+        let request = Request::new("GET", &self.url).headers(headers);
         let (is_unready, lifetime) = match timeout(TIMEOUT, send_once(dialer, &request)).await {
             Ok(Ok(reply)) => (reply.status() == 503, RESULT_LIFETIME),
             Ok(Err(_)) => (false, REJECTION_PAUSE),

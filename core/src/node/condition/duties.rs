@@ -83,7 +83,7 @@ pub enum Source {
 }
 
 /// Whether a member can vote and persist, from the best answer to the worst. A leader counts itself for a membership
-/// change only if it is `Healthy`. `/readyz` fails at once for the last two answers.
+/// change only if it is `Healthy`. `/readyz` does not pass with the last two answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Health {
     /// The member keeps up, and has space.

@@ -264,7 +264,8 @@ impl Condition {
             Self { contact, ..ordinary },
         ];
         let cause = modes.into_iter().find(|mode| mode.duties().refer != Refer::Nothing)?;
-        cause.names().next().map(|mode| Referral { refer, mode })
+        let stops_etcd = cause.pace == ordinary.pace && cause.contact == ordinary.contact;
+        cause.names().next().map(|mode| Referral { refer, mode, stops_etcd })
     }
 }
 

@@ -1,10 +1,12 @@
 //! The requests that a member refers to the other members, instead of refusing them or keeping them waiting.
 
+use super::Contact;
 use crate::api::{AlarmAction, AuthRequest, Request, V2Request};
 use crate::error::Error;
 use crate::mvcc;
 
-/// Which requests a member refers. Each answer includes the earlier ones.
+/// Which requests a member cannot serve for the moment, and therefore refers if their client can move.
+/// Each answer includes the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Refer {
     /// The member refers no request.
@@ -28,23 +30,27 @@ pub struct Referral {
     pub refer: Refer,
     /// The name of the mode that is the cause.
     pub mode: &'static str,
+    /// Whether a member of etcd exits in this mode: its disk is full or damaged, or it has been removed. No client waits
+    /// for such a member of etcd, so the referral applies to all clients.
+    pub stops_etcd: bool,
 }
 
 impl Referral {
     /// The decision of a member whose peers seem to be down. A firewall that rejects connections looks the same.
-    pub const NO_QUORUM: Self = Self { refer: Refer::Movable, mode: "no_quorum" };
+    pub const NO_QUORUM: Self = Self { refer: Refer::Movable, mode: "no_quorum", stops_etcd: false };
     /// The decision of a learner about the calls that etcd's error for learners does not move in time.
-    pub const LEARNER: Self = Self { refer: Refer::Movable, mode: "learner" };
+    pub const LEARNER: Self = Self { refer: Refer::Movable, mode: "learner", stops_etcd: false };
 
     /// Returns whether the member takes the fault to be its own, rather than the cluster's.
     pub fn is_own_fault(self) -> bool {
         self != Self::NO_QUORUM
     }
 
-    /// Returns whether the member refers such a request of every client.
+    /// Returns whether the member cannot serve such a request.
     pub fn covers(self, need: Need) -> bool {
         match need {
-            Need::Probe => self.is_own_fault(),
+            // A member that is only behind serves, so the probe's own read decides.
+            Need::Probe => self.is_own_fault() && Some(self.mode) != Contact::Behind.name(),
             Need::Write => self.refer >= Refer::Writes,
             Need::Read | Need::Membership => self.refer >= Refer::Reads,
             Need::Renewal => self.refer >= Refer::Renewals,
@@ -55,10 +61,10 @@ impl Referral {
     /// Returns whether the member refers such a request of a client that has another endpoint.
     pub fn offers(self, need: Need) -> bool {
         match need {
-            Need::Probe | Need::Write | Need::Read | Need::Membership => true,
+            Need::Write | Need::Read | Need::Membership => true,
             // A client pauses before it renews again, so a member that reaches the leader keeps the renewals.
             Need::Renewal => !self.is_own_fault(),
-            Need::LocalRead => false,
+            Need::Probe | Need::LocalRead => false,
         }
     }
 

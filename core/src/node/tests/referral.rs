@@ -41,7 +41,8 @@ fn assert_refer(
 ) {
     let healthy = cluster.ids().into_iter().find(|id| !sick.contains(id)).unwrap();
     assert!(observe(cluster, healthy, 25, bytes).keys().all(|id| sick.contains(id)));
-    let expected = sick.iter().map(|id| (*id, vec![Referral { refer, mode }; 30])).collect();
+    let expected =
+        sick.iter().map(|id| (*id, vec![Referral { refer, mode, stops_etcd: false }; 30])).collect();
     assert_eq!(observe(cluster, healthy, 30, 1), expected);
     cluster.faults = Default::default();
     sick.iter().for_each(|id| cluster.resume(*id));
@@ -74,7 +75,7 @@ fn a_follower_that_is_cut_off_with_its_leader_refers() {
 }
 
 #[test]
-fn a_member_with_a_hung_log_refers_every_client_only_if_it_cannot_serve() {
+fn a_member_with_a_hung_log_gives_up_reads_only_if_it_cannot_serve() {
     let (mut cluster, leader, follower) = cluster(3);
     cluster.stall(follower, Task::Append);
     assert_refer(&mut cluster, &[follower], 1, Refer::Movable, "log_hangs");
@@ -139,7 +140,7 @@ fn a_member_refers_while_a_read_of_its_database_hangs() {
     assert_eq!(observe(&mut cluster, leader, 20, 1), BTreeMap::new());
     cluster.member(follower).node.set_read_generations(1, 2);
     let seen = observe(&mut cluster, leader, 20, 1);
-    assert_eq!(seen[&follower][0], Referral { refer: Refer::Movable, mode: "read_hangs" });
+    assert_eq!(seen[&follower][0], Referral { refer: Refer::Movable, mode: "read_hangs", stops_etcd: false });
 }
 
 #[test]

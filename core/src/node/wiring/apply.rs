@@ -229,6 +229,8 @@ impl Node {
                     self.publish.handle_applied(&self.replica, duties, member, &name, &client_urls)
                 {
                     self.event(event);
+                } else if member != self.replica.id() {
+                    self.event(NodeEvent::PeerPublished);
                 }
             }
             Effect::ClusterVersionSet { version } => {

@@ -27,6 +27,7 @@ mod offline;
 mod permissions;
 mod process;
 mod proxy;
+mod published_status;
 mod referrals;
 mod released;
 mod remedies;

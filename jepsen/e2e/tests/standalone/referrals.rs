@@ -1,4 +1,4 @@
-//! What a member that is cut off does with the requests that it has already accepted.
+//! What a member that is cut off does with the requests of clients that cannot move.
 
 use std::io::{Read as _, Write as _};
 
@@ -14,7 +14,7 @@ fn signal_peers(cluster: &mut Cluster, signal: Signal) {
 }
 
 #[test]
-fn a_v2_poll_without_an_index_outlasts_a_cut() {
+fn v2_polls_outlast_a_cut() {
     let mut cluster = Side::Cairn.start(3, &["--enable-v2"]);
     let url = cluster.client_url(0);
     let mut poll = dial(&url);
@@ -25,14 +25,22 @@ fn a_v2_poll_without_an_index_outlasts_a_cut() {
 
     signal_peers(&mut cluster, Signal::STOP);
     let put = Request::new("PUT", &format!("{url}/v2/keys/k?value=new"));
-    let read = Request::new("GET", &format!("{url}/v2/keys/k?wait=true&waitIndex=1000"));
     wait_until("the member is cut off", || {
         http::metric(&url, r#"cairn_server_mode{mode="cut_off"}"#).is_ok_and(|value| value == 1.0)
     });
-    assert!(http::send(&read).unwrap().header("cairn-referral").is_some());
+    // A new request waits too, and its client is asked to reconnect afterwards.
+    let mut late_poll = dial(&url);
+    late_poll.write_all(b"GET /v2/keys/k?wait=true&waitIndex=1 HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
+    late_poll.read_exact(&mut status).unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
     signal_peers(&mut cluster, Signal::CONT);
     wait_until("the member accepts a write", || http::send(&put).is_ok_and(|it| it.text().contains("new")));
 
-    let response = std::io::read_to_string(poll).unwrap();
-    assert!(response.contains(r#""value":"new""#), "{response}");
+    for poll in [poll, late_poll] {
+        let response = std::io::read_to_string(poll).unwrap();
+        assert!(
+            response.contains(r#""value":"new""#) && response.contains("Connection: close"),
+            "{response}"
+        );
+    }
 }

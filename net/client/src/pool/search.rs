@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::error::Error;
+use cairn_core::node::condition::Disk;
 use cairn_core::referral::{ALTERNATIVE_HEADER, NOT_SENT};
 use http::HeaderMap;
 use tokio::time::{Instant, sleep};
@@ -63,7 +64,10 @@ impl Search {
     /// Pauses after a referral. Returns that referral instead if the request has waited long enough.
     pub(super) async fn pause(&mut self) -> Result<(), Status> {
         let Some(status) = self.referral.take() else { return Ok(()) };
-        if self.waiting_since.get_or_insert_with(Instant::now).elapsed() >= self.referral_timeout {
+        let waited = self.waiting_since.get_or_insert_with(Instant::now).elapsed();
+        // An exhausted disk needs an operator, so the reason is more useful than a wait.
+        let is_final = self.endpoints.len() == 1 && referral::mode(&status) == Disk::Exhausted.name();
+        if is_final || waited >= self.referral_timeout {
             return Err(status);
         }
         sleep(referral::PAUSE).await;

@@ -6,6 +6,7 @@ use cairn_core::referral::ALTERNATIVE_HEADER;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use tonic::Code;
 
+use crate::admission::FORWARDED_FOR;
 use crate::http_response::Failure;
 
 /// The prefix of the headers that become metadata.
@@ -27,8 +28,10 @@ pub(super) fn of_request(headers: &HeaderMap) -> Result<(HeaderMap, Option<Durat
             metadata.append(name, value.clone());
         }
     }
-    if let Some(value) = headers.get(ALTERNATIVE_HEADER) {
-        metadata.insert(ALTERNATIVE_HEADER, value.clone());
+    for name in [ALTERNATIVE_HEADER, FORWARDED_FOR] {
+        if let Some(value) = headers.get(name) {
+            metadata.insert(name, value.clone());
+        }
     }
     let authorization = headers.get(header::AUTHORIZATION).or(metadata.get(header::AUTHORIZATION));
     if let Some(token) = authorization.and_then(token) {

@@ -242,7 +242,9 @@ impl V2Call {
         (self.observer)(KeysEvent::PollBegan);
         let is_resumable = watch.since != 0;
         let watch = Watch { since, ..watch };
-        let poll = Poll { state: self.clone(), watch, stream, is_resumable, ended: false, _permit };
+        let mut state = self.clone();
+        state.client = self.client.after_headers();
+        let poll = Poll { state, watch, stream, is_resumable, ended: false, _permit };
         let events = stream::unfold((poll, first), |(mut poll, first)| async move {
             let event = match first {
                 Some(event) => event,

@@ -8,6 +8,7 @@ use el::election_client::ElectionClient;
 use lk::lock_client::LockClient;
 use tonic::Code;
 
+use super::referrals::from_go;
 use super::*;
 
 fn lock(lease: i64) -> lk::LockRequest {
@@ -74,7 +75,7 @@ async fn start_waiter(served: &Served) -> Waiter {
     served.member.put("l/4d", "");
     let watchers = served.member.state.lock().unwrap().watchers.len();
     let mut client = LockClient::new(served.channel.clone());
-    let waiter = tokio::spawn(async move { client.lock(lock(78)).await });
+    let waiter = tokio::spawn(async move { client.lock(from_go(lock(78))).await });
     served.member.until(|state| state.watchers.len() > watchers).await;
     waiter
 }
@@ -98,9 +99,9 @@ async fn a_repeated_call_takes_over_the_place_and_the_cleanup() {
 }
 
 fn refer(served: &Served, refer: Option<Refer>) {
-    served
-        .status
-        .send_modify(|status| status.referral = refer.map(|refer| Referral { refer, mode: "cut_off" }));
+    served.status.send_modify(|status| {
+        status.referral = refer.map(|refer| Referral { refer, mode: "cut_off", stops_etcd: false })
+    });
 }
 
 #[track_caller]
@@ -152,6 +153,18 @@ async fn a_cleanup_spares_a_lock_that_an_older_peer_may_have_granted() {
 }
 
 #[tokio::test]
+async fn the_waiter_of_another_client_outlasts_a_fault() {
+    let served = with_leases().await;
+    served.member.put("l/4d", "");
+    let mut client = LockClient::new(served.channel.clone());
+    let waiter = tokio::spawn(async move { client.lock(lock(78)).await });
+    served.member.until(|state| !state.watchers.is_empty()).await;
+    refer(&served, Some(Refer::Everything));
+    served.member.delete("l/4d");
+    assert_eq!(waiter.await.unwrap().unwrap().get_ref().key, "l/4e");
+}
+
+#[tokio::test]
 async fn a_cleanup_is_not_referred() {
     let served = with_leases().await;
     let waiter = start_waiter(&served).await;
@@ -167,18 +180,14 @@ async fn every_method_is_referred_so_that_a_client_repeats_it() {
     let mut elections = ElectionClient::new(served.channel.clone());
     let name = el::LeaderRequest { name: "e".into() };
     let leader = elections.campaign(campaign(77, "v")).await.unwrap().into_inner().leader;
-    let mut changes = elections.observe(name.clone()).await.unwrap().into_inner();
-    changes.message().await.unwrap();
     refer(&served, Some(Refer::Reads));
-    assert_referred(changes.message().await);
-    assert_referred(locks.lock(lock(77)).await);
-    assert_referred(locks.unlock(lk::UnlockRequest { key: "e/4d".into() }).await);
-    assert_referred(elections.campaign(campaign(78, "v")).await);
-    assert_referred(elections.leader(name).await);
-    assert_referred(
-        elections.proclaim(el::ProclaimRequest { leader: leader.clone(), value: "w".into() }).await,
-    );
-    assert_referred(elections.resign(el::ResignRequest { leader }).await);
+    assert_referred(locks.lock(from_go(lock(77))).await);
+    assert_referred(locks.unlock(from_go(lk::UnlockRequest { key: "e/4d".into() })).await);
+    assert_referred(elections.campaign(from_go(campaign(78, "v"))).await);
+    assert_referred(elections.leader(from_go(name)).await);
+    let proclaim = el::ProclaimRequest { leader: leader.clone(), value: "w".into() };
+    assert_referred(elections.proclaim(from_go(proclaim)).await);
+    assert_referred(elections.resign(from_go(el::ResignRequest { leader })).await);
     assert_eq!(served.member.state.lock().unwrap().revision, 2);
 }
 

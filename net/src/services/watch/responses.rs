@@ -30,6 +30,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::super::{Member, WatchResponses};
+use super::resume_points::ResumePoints;
 use crate::admission::WatchStream;
 use crate::convert;
 use crate::framing::{PREFIX_BYTES, put_prefix};
@@ -54,6 +55,7 @@ pub(super) enum ReaderEvent {
 pub(super) struct Responses {
     member: Member,
     watcher: WatchStream,
+    points: ResumePoints,
     reader_events: mpsc::Receiver<ReaderEvent>,
     resume: mpsc::Sender<()>,
     /// Completes when the stream must end, with the reason.
@@ -133,6 +135,7 @@ impl Responses {
     pub(super) fn new(
         member: Member,
         watcher: WatchStream,
+        points: ResumePoints,
         reader_events: mpsc::Receiver<ReaderEvent>,
         resume: mpsc::Sender<()>,
         end: BoxFuture<'static, Error>,
@@ -140,6 +143,7 @@ impl Responses {
         Self {
             member,
             watcher,
+            points,
             reader_events,
             resume,
             end,
@@ -208,6 +212,8 @@ impl Responses {
             self.member.info.reports.log.watched(kind_of(&encoded.batch.response), start.elapsed());
             if at < encoded.batch.watch_ids.len() {
                 self.partial = Some((encoded, at));
+            } else {
+                self.points.record_response(&encoded.batch);
             }
         }
         if !frame.is_empty() {

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 
 use crate::counts::{Counts, Order};
-use crate::name::Subject;
+use crate::name::{Kind, Subject};
 
 /// The rows that a trimmed summary keeps for each order besides the load.
 const ROWS_PER_ORDER: usize = 3;
@@ -100,6 +100,17 @@ impl Summary {
         self.seconds = self.seconds.max(other.seconds);
         self.total.add(&other.total);
         self.rows.extend(other.rows);
+        self.join_rows();
+    }
+
+    /// Replaces each subject for which `label` returns a text with that text.
+    pub fn conceal(&mut self, dimension: Dimension, label: impl Fn(Subject<'_>) -> Option<&'static str>) {
+        for row in &mut self.rows {
+            let name = if dimension == Dimension::Clients { &mut row.partner.leader } else { &mut row.name };
+            if let Some(text) = label(Subject::decode(name)) {
+                *name = Subject::new(Kind::Label, text.as_bytes()).encode();
+            }
+        }
         self.join_rows();
     }
 

@@ -276,13 +276,20 @@ fn protected_v2_keys_need_the_root_of_v3() {
     let cluster = Side::Cairn.start(1, &["--enable-v2", "--bcrypt-cost=4"]);
     let url = cluster.client_url(0);
     let put = |path: &str, body: &str| assert!(send_json(&url, "PUT", path, "root:pw", body).status < 300);
+    put("/v2/keys/_secret/name?value=1", "");
+    put("/v2/keys/hidden-later?value=1", "");
+    let keys = top(&url, "keys");
+    assert_eq!(row(&keys, "(hidden v2 keys)")["writes"], 1);
+    assert_eq!(row(&keys, "(v2) /hidden-later")["writes"], 1);
     put("/v2/auth/users/root", r#"{"user":"root","password":"pw"}"#);
     put("/v2/auth/enable", "");
+    let writes = || row(&top(&url, "prefixes"), "(protected v2 keys)")["writes"].as_u64().unwrap();
+    let before = writes();
     put("/v2/keys/hidden?value=1", "");
-    assert_eq!(row(&top(&url, "prefixes"), "(protected v2 keys)")["writes"], 1);
+    assert_eq!(writes(), before + 1);
     for view in ["prefixes", "clients", "keys", "space"] {
         let text = top(&url, view).to_string();
-        assert!(!text.contains("hidden") && !text.contains("v2:root"), "{text}");
+        assert!(!["hidden", "secret", "root"].iter().any(|name| text.contains(name)), "{text}");
     }
     enable_auth(&url);
     put("/v2/keys/shown?value=1", "");

@@ -110,6 +110,7 @@ pub(crate) struct Metrics {
     shadow: ShadowMetrics,
     trend: TrendMetrics,
     tracer: OnceLock<Tracer>,
+    ignored_variables: OnceLock<Vec<String>>,
 }
 
 impl Metrics {
@@ -149,6 +150,7 @@ impl Metrics {
             shadow: ShadowMetrics::default(),
             trend: TrendMetrics::default(),
             tracer: OnceLock::new(),
+            ignored_variables: OnceLock::new(),
         }
     }
 
@@ -156,6 +158,15 @@ impl Metrics {
     #[cfg(test)]
     pub(crate) fn for_tests() -> Self {
         Self::new("3.7.1", false, &FeatureGates::default())
+    }
+
+    /// Exports the names of the variables that the start has ignored.
+    pub(crate) fn set_ignored_variables(&self, names: &[String]) {
+        self.ignored_variables.get_or_init(|| names.to_vec());
+    }
+
+    pub(crate) fn ignored_variables(&self) -> &[String] {
+        self.ignored_variables.get().map_or(&[], Vec::as_slice)
     }
 
     /// Exports the usage of the memory budget for large responses.
@@ -414,6 +425,8 @@ impl Metrics {
             let help = "Whether a feature is enabled.";
             page.sample("etcd_server_feature_enabled", Kind::Gauge, help, &labels, u8::from(*on));
         }
+        let help = "The number of unusable environment variables that the start has ignored.";
+        page.sample("cairn_server_ignored_variables", Kind::Gauge, help, &[], self.ignored_variables().len());
         let mut counter = |name, help: &str, counter| page.counter(name, help, &[], counter);
         let help = "The number of leader changes seen.";
         counter("etcd_server_leader_changes_seen_total", help, &self.leader_changes);

@@ -75,6 +75,7 @@ kinds! {
     RequestsRefused "troubleshooting.md#clients",
     MemberBehind "troubleshooting.md#symptoms",
     FrequentElections "troubleshooting.md#symptoms",
+    VariableIgnored "configuration.md",
     ArchiveFailing "troubleshooting.md#a-backup-is-stale",
     ArchiveBehind "troubleshooting.md#a-backup-is-stale",
     ArchiveGap "troubleshooting.md#a-backup-is-stale",

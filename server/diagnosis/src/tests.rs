@@ -100,6 +100,7 @@ fn incidents() -> Vec<(&'static str, Value)> {
         ("slow_reads!b overloaded!b requests_refused!b", json!({ "b": { "recent": { "read": 1, "queue": 1, "refusalRate": 9 } } })),
         ("archive_failing!!a archive_behind!!", json!({ "a": { "archive": { "lag": 61, "verified": NOW, "failure": "denied" } } })),
         ("archive_gap! archive_unverified!", json!({ "a": { "archive": { "gap": NOW, "verified": NOW - 200_000 } } })),
+        ("variable_ignored!a", json!({ "a": { "ignoredVariables": ["ETCD_BACKUP_DIR"] } })),
         ("backup_failed!a backup_missing!", json!({ "a": { "backup": { "failing": true, "overdue": true } } })),
         ("backup_missing!", json!({ "a": { "backup": { "newest": "backup-20270101T105959Z.db", "due": NOW - 3600 } } })),
         ("backup_command_failed!a", json!({ "a": { "backup": { "commandFailing": true } } })),

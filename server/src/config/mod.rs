@@ -2,7 +2,8 @@
 //!
 //! [`load`] is the entry point. The environment and the file reader are passed in, and the default host is
 //! looked up only when a listener is on 0.0.0.0. `load` never prints or exits: it returns the output and the
-//! exit code. `retired` tolerates the leftovers of old templates, and `misread` the mistakes of earlier releases.
+//! exit code. `retired` tolerates the leftovers of old templates, `own_variables` the variables of other programs, and
+//! `misread` the mistakes of earlier releases.
 //!
 //! To add a flag, add a row to [`table::FLAGS`] and a field to [`Config`], and fill the field in
 //! `validate::build`. A test then explains how to regenerate `docs/configuration.md`.
@@ -21,6 +22,7 @@ mod help;
 mod initial_cluster;
 mod login;
 mod misread;
+mod own_variables;
 mod retired;
 mod schedule;
 mod services;
@@ -274,6 +276,8 @@ pub struct Config {
     pub client_tls: Tls,
     pub peer_tls: Tls,
     pub log: LogConfig,
+    /// The variables of Cairn's own settings that are ignored because they are unusable.
+    pub ignored_variables: Vec<String>,
 }
 
 impl Config {
@@ -370,7 +374,9 @@ fn load_with(
         path => path,
     };
     let built = match path {
-        "" => from_flags_and_variables(&values, env, default_host),
+        "" => {
+            own_variables::tolerate(&values, env, |env| from_flags_and_variables(&values, env, default_host))
+        }
         path => from_file(path, read_file, default_host),
     };
     match built {
@@ -403,6 +409,7 @@ fn from_flags_and_variables(
         env::apply(&mut values, &env, &mut notices)?;
         values.apply_statuses(&mut notices)?;
         let config = validate::build(&values, default_host, &mut notices)?;
+        own_variables::check_backup_directory(flags, &values)?;
         misread::check_variables(&values, &config, &mut notices)?;
         Ok((config, notices))
     })

@@ -176,6 +176,7 @@ impl<'a> Context<'a> {
     fn new(config: &'a Config, dir: &'a DataDir, security: &'a Security) -> Self {
         let metrics = Arc::new(Metrics::new(API_VERSION, config.metrics_extensive, &config.gates));
         metrics.track_certificates(security.clone());
+        metrics.set_ignored_variables(&config.ignored_variables);
         Self {
             config,
             dir,

@@ -11,6 +11,11 @@ use crate::{Process, Result, free_port, loopback_url, programs};
 const IDENTITIES: &str = r#"{"identities": [{"name": "test", "actions": ["Admin", "Read", "Write", "List"],
     "credentials": [{"accessKey": "test", "secretKey": "test-secret"}]}]}"#;
 
+/// Runs a program with the current directory as its `/tmp`, where SeaweedFS puts sockets that no flag moves. The mount could
+/// hide the program, so the script opens it first.
+const WITH_PRIVATE_TMP: &str =
+    r#"exec 3<"$0" && mount --bind . /tmp && cd /tmp && exec /proc/self/fd/3 "$@""#;
+
 /// A running server with one bucket. Dropping it kills the server and deletes its files.
 #[derive(Debug)]
 pub struct S3Server {
@@ -36,7 +41,9 @@ impl S3Server {
             "[default]\naws_access_key_id = test\naws_secret_access_key = test-secret\n",
         )?;
         fs::write(directory.path().join("s3.json"), IDENTITIES)?;
-        let mut command = programs::command(programs::find("weed")?);
+        let mut command = programs::command("unshare");
+        command.args(["--map-root-user", "--mount", "sh", "-c", WITH_PRIVATE_TMP]);
+        command.arg(programs::find("weed")?).env_remove("TMPDIR");
         command.current_dir(&directory).args([
             "-logtostderr",
             "server",

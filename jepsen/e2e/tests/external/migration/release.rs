@@ -30,6 +30,11 @@ impl Release {
         Self::at(Side::Etcd.binary().parent().unwrap())
     }
 
+    /// Returns the release in `CAIRN_ETCD_DIR`, if that variable is set.
+    pub(super) fn current() -> Option<Self> {
+        std::env::var_os("CAIRN_ETCD_DIR").map(|directory| Self::at(Path::new(&directory)))
+    }
+
     fn minor_and_patch(&self) -> (u32, u32) {
         let mut numbers = self.version.split('.').skip(1).map(|number| number.parse().unwrap());
         (numbers.next().unwrap(), numbers.next().unwrap())

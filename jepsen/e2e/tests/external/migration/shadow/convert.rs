@@ -1,5 +1,6 @@
 //! `cairnctl convert` on three hosts that keep their URLs.
 
+use std::io::Write as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -155,73 +156,80 @@ fn a_waiting_replacement_logs_in_once() {
 
 #[test]
 fn a_cluster_is_converted_returned_and_finished() {
-    for release in Release::all() {
-        let mut site = Site::start(&release.server);
-        let (cairn, url) = (Side::Cairn.binary(), site.cluster.client_url(0));
-        Client::new(url.clone()).must(pb::LeaseGrantRequest { id: 7, ttl: 3600 });
-        ctl(&url, "put key value --lease=7");
-        enable_auth(&url);
-        site.user = format!("--user={ROOT}");
-        if !release.has_strict_permissions() {
-            assert!(site.ctl("convert plan").unwrap_err().contains("checks fewer permissions"));
-            site.ctl("auth disable").unwrap();
-            site.user.clear();
-        }
-        let plan = eventually("there is a plan", || site.ctl("convert plan").ok());
-        assert!((0..3).any(|index| plan.contains(&site.replacement(index))), "{plan}");
+    Release::all().iter().for_each(convert_return_and_finish);
+}
 
-        let mistyped =
-            "convert replace 1 --name new --peer-urls http://127.0.0.1:1 --client-url http://127.0.0.1:2";
-        assert!(site.ctl(mistyped).unwrap_err().contains("has no member 1"));
-
-        site.replace(0, &cairn);
-        let (previous, next) = (site.replacement(0), site.replacement(1));
-        let recalled =
-            format!("{} --{}", next.split_once(" --").unwrap().0, previous.split_once(" --").unwrap().1);
-        assert!(site.ctl(&recalled).unwrap_err().contains("would only lose a voter"));
-        assert!(site.ctl("convert finish").unwrap_err().contains("every member must run Cairn"));
-        assert!(site.run_with_interruption().contains("The conversion is not finished"));
-        let plan = run(&mut site.command("convert plan"));
-        let way_back = format!("convert run --to etcd --endpoints={}", site.cluster.client_urls().join(","));
-        assert!(plan.stderr.contains(&way_back), "{}", plan.text());
-        // A script that runs the last line must not get the way back.
-        let plan = plan.into_result().unwrap();
-        assert!(plan.lines().last().unwrap().contains("convert finish"), "{plan}");
-        // etcd gets its snapshot from Cairn.
-        site.replace(1, &release.server);
-        let hashes = |site: &Site| {
-            let hash = |url| Client::new(url).must(pb::HashKvRequest { revision: 0 }).hash;
-            site.cluster
-                .client_urls()
-                .into_iter()
-                .map(hash)
-                .collect::<std::collections::BTreeSet<u32>>()
-                .len()
-        };
-        assert_eq!(hashes(&site), 1);
-        let output = site.complete(site.spawn_run("--finish"));
-        assert!(
-            output.matches("Verified member").count() == 2 && output.contains("The conversion is finished."),
-            "{output}"
-        );
-        for url in site.cluster.client_urls() {
-            let status = try_ctl(&url, "convert status").unwrap_err();
-            assert!(status.contains("the conversion is finished"), "{status}");
-        }
-        assert_eq!(site.ctl("convert finish").unwrap().trim(), "The conversion is finished.");
-        assert!(site.ctl(&site.replacement(0)).unwrap_err().contains("not being converted"));
-
-        site.cluster.kill_all();
-        site.cluster.start_all().unwrap();
-        let (ports, client) = (Ports::free(), Client::new(url.clone()));
-        let _ = client.call(pb::MemberAddRequest { peer_ur_ls: vec![ports.peer_url()], is_learner: false });
-        site.cluster.add_member(ports);
-        site.cluster.members[3].initial_cluster = initial_cluster(&site.cluster.members);
-        site.cluster.members[3].start().unwrap();
-        wait_until("the members agree", || hashes(&site) == 1);
-        assert_eq!(client.must(pb::LeaseTimeToLiveRequest { id: 7, keys: true }).keys, ["key"]);
-        assert!(http::get(&format!("{url}/shadow")).is_err());
+#[test]
+fn a_cluster_of_the_current_etcd_is_converted_returned_and_finished() {
+    const SKIPPED: &str = "SKIPPED: the conversion from etcd 3.7, because CAIRN_ETCD_DIR is not set";
+    match Release::current() {
+        Some(release) => convert_return_and_finish(&release),
+        // The test runner would hide the output of `eprintln!`.
+        None => writeln!(std::io::stderr(), "{SKIPPED}").unwrap(),
     }
+}
+
+fn convert_return_and_finish(release: &Release) {
+    let mut site = Site::start(&release.server);
+    let (cairn, url) = (Side::Cairn.binary(), site.cluster.client_url(0));
+    Client::new(url.clone()).must(pb::LeaseGrantRequest { id: 7, ttl: 3600 });
+    ctl(&url, "put key value --lease=7");
+    enable_auth(&url);
+    site.user = format!("--user={ROOT}");
+    if !release.has_strict_permissions() {
+        assert!(site.ctl("convert plan").unwrap_err().contains("checks fewer permissions"));
+        site.ctl("auth disable").unwrap();
+        site.user.clear();
+    }
+    let plan = eventually("there is a plan", || site.ctl("convert plan").ok());
+    assert!((0..3).any(|index| plan.contains(&site.replacement(index))), "{plan}");
+
+    let mistyped =
+        "convert replace 1 --name new --peer-urls http://127.0.0.1:1 --client-url http://127.0.0.1:2";
+    assert!(site.ctl(mistyped).unwrap_err().contains("has no member 1"));
+
+    site.replace(0, &cairn);
+    let (previous, next) = (site.replacement(0), site.replacement(1));
+    let recalled =
+        format!("{} --{}", next.split_once(" --").unwrap().0, previous.split_once(" --").unwrap().1);
+    assert!(site.ctl(&recalled).unwrap_err().contains("would only lose a voter"));
+    assert!(site.ctl("convert finish").unwrap_err().contains("every member must run Cairn"));
+    assert!(site.run_with_interruption().contains("The conversion is not finished"));
+    let plan = run(&mut site.command("convert plan"));
+    let way_back = format!("convert run --to etcd --endpoints={}", site.cluster.client_urls().join(","));
+    assert!(plan.stderr.contains(&way_back), "{}", plan.text());
+    // A script that runs the last line must not get the way back.
+    let plan = plan.into_result().unwrap();
+    assert!(plan.lines().last().unwrap().contains("convert finish"), "{plan}");
+    // etcd gets its snapshot from Cairn.
+    site.replace(1, &release.server);
+    let hashes = |site: &Site| {
+        let hash = |url| Client::new(url).must(pb::HashKvRequest { revision: 0 }).hash;
+        site.cluster.client_urls().into_iter().map(hash).collect::<std::collections::BTreeSet<u32>>().len()
+    };
+    assert_eq!(hashes(&site), 1);
+    let output = site.complete(site.spawn_run("--finish"));
+    assert!(
+        output.matches("Verified member").count() == 2 && output.contains("The conversion is finished."),
+        "{output}"
+    );
+    for url in site.cluster.client_urls() {
+        let status = try_ctl(&url, "convert status").unwrap_err();
+        assert!(status.contains("the conversion is finished"), "{status}");
+    }
+    assert_eq!(site.ctl("convert finish").unwrap().trim(), "The conversion is finished.");
+    assert!(site.ctl(&site.replacement(0)).unwrap_err().contains("not being converted"));
+
+    site.cluster.kill_all();
+    site.cluster.start_all().unwrap();
+    let (ports, client) = (Ports::free(), Client::new(url.clone()));
+    let _ = client.call(pb::MemberAddRequest { peer_ur_ls: vec![ports.peer_url()], is_learner: false });
+    site.cluster.add_member(ports);
+    site.cluster.members[3].initial_cluster = initial_cluster(&site.cluster.members);
+    site.cluster.members[3].start().unwrap();
+    wait_until("the members agree", || hashes(&site) == 1);
+    assert_eq!(client.must(pb::LeaseTimeToLiveRequest { id: 7, keys: true }).keys, ["key"]);
+    assert!(http::get(&format!("{url}/shadow")).is_err());
 }
 
 #[test]

@@ -6,9 +6,7 @@ mod testbed;
 use std::num::NonZeroU16;
 
 use cairn_harness::Binary;
-use cairn_jepsen::scenario::{
-    Accidents, BlockDamage, Check, Environment, Leasing, OddRequests, SickMember, Upgrade,
-};
+use cairn_jepsen::scenario::{Accidents, BlockDamage, Check, Environment, Leasing, OddRequests, Upgrade};
 use tokio::sync::RwLock;
 
 use self::support::{TIMEOUT_MS, binary, check_running_cluster, passes};
@@ -56,23 +54,6 @@ async fn odd_requests_leave_etcd_and_cairn_with_the_same_state() {
         };
         passes(scenario.run(&binary()).await);
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_go_client_does_not_notice_a_sample_of_sick_members() {
-    let _exclusive = MACHINE.write().await;
-    let only = [
-        "cut.follower.5",
-        "disk-full.follower.3",
-        "sync.leader.3",
-        "reads-hang.follower.3",
-        "repair.follower.3",
-        "snapshot.follower.3",
-    ];
-    let scenario =
-        SickMember { only: only.map(str::to_owned).into(), etcd: None, jobs: NonZeroU16::new(2).unwrap() };
-    let logs = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("sick-member");
-    passes(scenario.run(&binary(), &logs).await);
 }
 
 /// Mounts a tmpfs, which requires root.

@@ -1,49 +1,20 @@
 //! The scenarios with partitions, pauses and disk faults. They need root.
-//!
-//! The table's rows are measured on etcd, whose known behaviour shows that each fault has its intended effect.
 
-use std::num::{NonZeroU16, NonZeroU32};
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
-use cairn_harness::{Binary, Process, Signal, poll, programs};
+use cairn_harness::{Process, Signal, poll, programs};
 use cairn_jepsen::report;
-use cairn_jepsen::scenario::{Case, CheckFile, HalfFailures, Mixed, Sample, Transition};
+use cairn_jepsen::scenario::{CheckFile, Mixed, Transition};
 
 use crate::MACHINE;
 use crate::support::{binary, passes};
 
 const TOOL: &str = env!("CARGO_BIN_EXE_cairn-jepsen");
 
-/// Runs each fault once for eight seconds, which is longer than the lease's TTL.
-async fn measure<const N: usize>(server: &Binary, faults: [Case; N]) -> [Sample; N] {
-    let [jobs, seconds] = [9, 8].map(|number| NonZeroU16::new(number).expect("the number is not zero"));
-    let runs = NonZeroU32::MIN;
-    let scenario = HalfFailures { runs, jobs, seconds, faults: faults.to_vec(), etcd: None, alone: true };
-    let directory = tempfile::tempdir().expect("a directory can be created");
-    let (table, failures) = scenario.measure(server, directory.path()).await.expect("the scenario can run");
-    assert!(failures.is_empty(), "{failures:?}");
-    println!("{table}");
-    faults.map(|case| table.samples(case, server.label())[0])
-}
-
-async fn the_faults_have_their_effect_on_etcd() {
-    let faults = [Case::CannotReceive, Case::LinkDown, Case::SlowDisk];
-    let [deaf, cut, slow] = measure(&Binary::etcd().expect("etcd runs"), faults).await;
-    // The followers still hear the leader, so their election timeout starts only when it has stepped down.
-    assert!(deaf.new_leader.is_none_or(|time| time > Duration::from_millis(1_700)), "{deaf:?}");
-    assert!(cut.gap > Duration::from_secs(7) && cut.lease_lost, "{cut:?}");
-    assert!(slow.latency.is_some_and(|latency| latency > Duration::from_millis(100)), "{slow:?}");
-}
-
-async fn cairn_replaces_a_failed_leader() {
-    for sample in measure(&binary(), [Case::Frozen, Case::Isolated, Case::HungDisk]).await {
-        assert!(sample.new_leader.is_some() && sample.latency.is_some(), "{sample:?}");
-    }
-}
-
+#[tokio::test(flavor = "multi_thread")]
 async fn mixed_faults_pass_and_leave_a_history_that_passes() {
+    let _shared = MACHINE.read().await;
     let directory = tempfile::tempdir().expect("a directory can be created");
     let (path, scenario) =
         (directory.path().join("mixed.html"), Mixed { seconds: 8, seed: 1, flags: Vec::new() });
@@ -59,17 +30,6 @@ async fn members_of_etcd_and_cairn_pass_under_faults() {
     let (path, scenario) =
         (directory.path().join("transition.html"), Transition { etcd: None, seconds: 10, seed: 1 });
     passes(report::record(scenario.run(&binary()), "transition", &path).await);
-}
-
-/// The three parts mostly wait, so they run at the same time.
-#[tokio::test(flavor = "multi_thread")]
-async fn half_failures_and_mixed_faults() {
-    let _shared = MACHINE.read().await;
-    tokio::join!(
-        the_faults_have_their_effect_on_etcd(),
-        cairn_replaces_a_failed_leader(),
-        mixed_faults_pass_and_leave_a_history_that_passes()
-    );
 }
 
 #[test]

@@ -13,8 +13,6 @@ mod jwt;
 mod large_ranges;
 mod metrics;
 mod migration;
-mod networks;
-mod packages;
 mod pings;
 mod power_loss;
 mod proxy;

@@ -3,15 +3,13 @@
 #![allow(clippy::unwrap_used, reason = "the whole crate is a test")]
 
 #[cfg(all(madsim, target_os = "linux", target_arch = "x86_64"))]
-mod faults;
-#[cfg(all(madsim, target_os = "linux", target_arch = "x86_64"))]
 mod plans;
+#[cfg(all(madsim, target_os = "linux", target_arch = "x86_64"))]
+mod runs;
 #[cfg(all(madsim, target_os = "linux", target_arch = "x86_64"))]
 mod surroundings;
 #[cfg(all(madsim, target_os = "linux", target_arch = "x86_64"))]
 mod user;
-#[cfg(all(madsim, target_os = "linux", target_arch = "x86_64"))]
-mod verdicts;
 
 #[cfg(not(all(madsim, target_os = "linux", target_arch = "x86_64")))]
 #[test]

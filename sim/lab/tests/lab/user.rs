@@ -5,6 +5,9 @@ use std::fs;
 use cairn_harness::programs;
 use tempfile::TempDir;
 
+/// One member makes a run cheap.
+pub(crate) const LAB: &str = "cairn-lab --members 1";
+
 pub(crate) struct User(TempDir);
 
 impl User {

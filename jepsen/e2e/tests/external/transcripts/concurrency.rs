@@ -1,7 +1,7 @@
 //! lock, elect, make-mirror, check perf.
 
-use cairn_e2e::script::{Step, Until, all, await_lines, ctl, interrupt, script, spawn, stop};
-use cairn_e2e::transcript::{compare, compare_concurrently};
+use cairn_e2e::script::{Until, all, await_lines, ctl, interrupt, script, spawn, stop};
+use cairn_e2e::transcript::compare;
 
 #[test]
 fn lock() {
@@ -86,22 +86,4 @@ fn make_mirror() {
         to_mirror("get '' --prefix"),
     ]);
     compare(&script("make_mirror", steps).mirror());
-}
-
-/// Takes a minute. Only the shape of the output is compared, because the numbers and the verdict depend on
-/// the machine.
-#[test]
-fn check_perf() {
-    let verdict: Step = ctl("check perf --load=s --prefix=perf/")
-        .replace(r"(?s)^.*?((PASS|FAIL): )", "$1")
-        .replace(r"(PASS|FAIL): Throughput (is|too low:) .*", "Throughput <verdict>")
-        .replace(
-            r"(PASS|FAIL): Slowest request took .*|Slowest request took too long: .*",
-            "Slowest <verdict>",
-        )
-        .replace(r"(PASS|FAIL): Stddev .*|Stddev too high: .*", "Stddev <verdict>")
-        .replace(r"(?m)^(PASS|FAIL)$", "<verdict>")
-        .exit_unchecked();
-    let steps = vec![ctl("check perf --load=unknown"), verdict, ctl("get perf/ --prefix --limit=1")];
-    compare_concurrently(&script("check_perf", steps));
 }

@@ -23,7 +23,7 @@ const PROXIED: [&str; 7] =
     ["kv::", "txn::", "lease::", "watch::", "concurrency::", "auth::", "maintenance::"];
 /// The exceptions. etcd's proxy has its own limit for large values, `etcdctl` panics behind it on an empty
 /// range, and the remaining tests do not use proxies.
-const NOT_PROXIED: [&str; 4] = ["put_too_large", "watch_errors", "check_perf", "cairnctl"];
+const NOT_PROXIED: [&str; 3] = ["put_too_large", "watch_errors", "cairnctl"];
 
 /// Runs the scripts again through each server's gRPC proxy.
 #[test]

@@ -9,15 +9,6 @@ fn cairnctl_under(fault: &str, members: u8, arguments: &str) -> String {
 }
 
 #[test]
-fn a_killed_copy_starts_again_with_its_files() {
-    let user = User::new();
-    let script = "test -e mark && echo again && exit; : >mark; echo first; exec sleep 100";
-    user.run(0, &format!("cairn-lab --members 1 --copies 1 --replay kill-copy:1@1+2 sh -c '{script}'"));
-    assert_eq!(user.report("copy-1.out"), "first\nagain\n");
-    user.run(1, "test -e mark");
-}
-
-#[test]
 fn a_kill_does_not_complete_a_line() {
     let user = User::new();
     let script = r#"test -e mark || { : >mark; printf "ticket 1"; exec sleep 100; }; echo ticket 13"#;

@@ -1,12 +1,12 @@
 //! The stress scenarios with small sizes.
 //!
-//! A shared machine makes latencies and rates unreliable, so `.ci/full` checks their bounds. `cairn-bench` has the
-//! full sizes and the bounds as its defaults.
+//! A shared machine makes latencies and rates unreliable, so `.ci/full latencies` checks their bounds.
+//! `cairn-bench` has the full sizes and the bounds as its defaults.
 
 use cairn_benches::scenario::{Big, HalfOpen, LatencyBound, Overload, Stalls};
 use cairn_harness::Binary;
 
-use crate::support::MACHINE;
+use crate::checks::MACHINE;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_range_returns_every_key_and_causes_no_election() {

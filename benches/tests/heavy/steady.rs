@@ -8,7 +8,8 @@ use cairn_benches::steady::{Scale, Soak, SteadyOptions};
 use cairn_harness::Binary;
 use cairn_harness::programs::cairn;
 
-use crate::support::{MACHINE, compare_cairn, parse, start};
+use crate::checks::{MACHINE, compare_cairn, parse};
+use crate::support::start;
 
 /// With twenty keys, many updates conflict and must be repeated.
 #[tokio::test(flavor = "multi_thread")]

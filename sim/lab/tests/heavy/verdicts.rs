@@ -1,28 +1,10 @@
 //! The verdicts of the command, who gets the blame, and the replay.
 
-use crate::user::{User, assert_has};
-
-/// One member makes a run cheap.
-const LAB: &str = "cairn-lab --members 1";
+use crate::user::{LAB, User, assert_has};
 
 fn line<'a>(output: &'a str, label: &str) -> &'a str {
     let found = output.lines().find_map(|line| line.strip_prefix(label));
     found.unwrap_or_else(|| panic!("{label} is missing in:\n{output}")).trim()
-}
-
-#[test]
-fn the_check_sees_the_outputs_and_the_store() {
-    let user = User::new();
-    let script =
-        r#"echo "$LAB_COPY/$LAB_COPIES $WHO" >&2; exec "$0" --endpoints "$LAB_ENDPOINTS" put k{copy} v"#;
-    let check = r#"grep -q OK "$LAB_RUN/copy-2.out" && grep -q k2 "$LAB_RUN/store.json""#;
-    let options = format!("--copies 2 --seeds 3 --longest-fault 0.2 --env WHO=c{{copy}} --check '{check}'");
-    let program = format!("sh -c '{script}' $(command -v cairnctl)");
-    let output = user.run(0, &format!("{LAB} {options} --faults pause-copy {program}"));
-    assert_has(&output, "PASSED: 3 seeds");
-    assert_has(&output, "seed 3 passed");
-    assert_eq!(user.report("copy-2.err"), "2/2 c2\n");
-    assert_has(&user.report("store.json"), r#""value": "v""#);
 }
 
 #[test]
@@ -46,37 +28,12 @@ fn a_failure_is_shrunk_and_replays_exactly_with_any_number_of_jobs() {
 }
 
 #[test]
-fn a_failure_without_faults_is_reported_as_such_and_output_stays_text() {
-    let user = User::new();
-    let program = r#"sh -c 'printf "</script><b>\033[2J"; exit 7'"#;
-    let output = user.run(1, &format!("{LAB} {program}"));
-    assert_has(&output, "FAILED without any fault");
-    assert_has(&output, "exited with code 7");
-    assert_has(&output, ": </script><b> [2J");
-    assert_eq!(user.report("timeline.html").matches("</script>").count(), 1);
-    assert_has(&output, "LAB_ENDPOINTS");
-    assert!(!output.contains("--allow-exit"), "{output}");
-    assert_eq!(user.report("store.json"), "{}\n");
-}
-
-#[test]
 fn a_program_that_never_works_gets_no_verdict() {
     let user = User::new();
     let lab = format!("{LAB} --copies 1 --allow-exit 1");
     assert_has(&user.run(2, &format!("{lab} false")), "every copy has exited with an error");
     assert_has(&user.run(2, &format!("{lab} --run-for 5 true")), "before the time of --run-for");
     user.run(0, &format!("{lab} --replay pause-copy:1@0+1 false"));
-}
-
-#[test]
-fn an_option_after_the_program_gets_a_warning() {
-    let user = User::new();
-    let lab = format!("{LAB} --copies 1 --replay none");
-    let output = user.run(0, &format!("{lab} true --check false"));
-    assert_has(&output, "Testing 1 copy of true --check false with");
-    assert_has(&output, "There is no --check");
-    assert_has(&output, "warning: --check follows the program");
-    assert!(!user.run(0, &format!("{lab} -- true --check false")).contains("warning"));
 }
 
 #[test]
@@ -128,21 +85,4 @@ fn the_program_is_not_blamed_for_the_cluster() {
     let output = user.run(3, &format!("{LAB} --server ./server --replay kill-member:1@0+5 {program}"));
     assert_has(&output, "the cluster failed in seed 1: member 1 exited with code 5");
     assert_has(&output, "no second start");
-}
-
-#[test]
-fn bad_input_is_explained() {
-    let user = User::new();
-    for (arguments, message) in [
-        ("no-such-program", "is not on the PATH"),
-        ("./no-such-file", "No such file"),
-        ("/etc/passwd", "lacks the permission to execute"),
-        ("/etc", "is a directory"),
-        ("--server true true", "is not a server of Cairn or of etcd"),
-        ("--replay kill-copy:4@1+1 true", "copy 4, which this run does not have"),
-        ("--timeout soon true", "is not a number of seconds"),
-        ("--report /dev/null/report true", "/dev/null/report"),
-    ] {
-        assert_has(&user.run(2, &format!("cairn-lab {arguments}")), message);
-    }
 }

@@ -1,7 +1,5 @@
 //! Tests that need `etcd` 3.5 or older on the `PATH`, `weed`, or root with writable cgroups, FUSE and loop devices.
 
-mod support;
-
 use std::time::{Duration, Instant};
 
 use cairn_benches::cold::Cold;
@@ -11,7 +9,7 @@ use cairn_benches::steady::ArchivePoints;
 use cairn_harness::Binary;
 use cairn_harness::programs::etcd;
 
-use self::support::{MACHINE, check_http_loads, check_loads_with_credentials, compare_cairn, parse};
+use crate::checks::{MACHINE, check_http_loads, check_loads_with_credentials, compare_cairn, parse};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn loads_run_over_http1_on_etcd() {

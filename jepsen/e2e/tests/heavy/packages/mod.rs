@@ -18,7 +18,7 @@ fn run_script(script: &str, needed: &[&str]) {
     std::os::unix::fs::symlink(Side::Cairn.binary(), bin.join("cairn")).unwrap();
     std::os::unix::fs::symlink(Tool::Cairnctl.binary(), bin.join("cairnctl")).unwrap();
     let file = directory.path().join("script.sh");
-    fs::write(&file, format!("{}\n{script}", include_str!("../scripts/common.sh"))).unwrap();
+    fs::write(&file, format!("{}\n{script}", include_str!("../../external/scripts/common.sh"))).unwrap();
     let mut command = programs::command("unshare");
     command.args(["--mount-proc", "--net", "--pid", "--fork", "--kill-child", "bash"]).arg(file);
     command.env("BIN", bin).env("REPOSITORY", Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."));

@@ -1,12 +1,6 @@
 //! Runs the example in Python, on Cairn and on etcd. `.ci/lab` runs all examples with many seeds.
 
-#![cfg(all(madsim, target_os = "linux", target_arch = "x86_64"))]
-#![allow(clippy::unwrap_used, reason = "the whole crate is a test")]
-
-use self::user::{User, assert_has};
-
-#[path = "lab/user.rs"]
-mod user;
+use crate::user::{User, assert_has};
 
 #[test]
 fn a_watch_in_python_misses_compacted_events_until_it_is_fixed() {

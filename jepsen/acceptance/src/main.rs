@@ -128,7 +128,7 @@ const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "kubernetes",
         about: "a Kubernetes control plane through leader loss, backup and restore",
-        short: false,
+        short: true,
         run: kubernetes::operate,
     },
     Scenario {

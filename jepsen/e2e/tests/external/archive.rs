@@ -1,6 +1,7 @@
 //! The continuous archive on a real S3 server, in a directory of another user, and across an upgrade.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use cairn_e2e::ctl::{Tool, ctl, output, restore_command, run};
@@ -65,7 +66,14 @@ fn an_upgraded_cluster_continues_the_archive_of_an_earlier_release() {
     let mut releases: Vec<_> = std::env::split_paths(&paths).collect();
     releases.retain(|server| run(Command::new(server).arg("--help")).text().contains("--archive-url"));
     assert!(!releases.is_empty(), "no listed release has the archive");
+    let version = |server: &Path| {
+        let printed = output(Command::new(server).arg("--version"));
+        printed.lines().find(|line| line.starts_with("Cairn Version")).unwrap().to_owned()
+    };
     for old in releases {
+        // A new version number causes a base, but the builds that follow a release may still have its number.
+        let is_same = version(&old) == version(&Side::Cairn.binary());
+        let interval = is_same.then(|| "--archive-base-interval=2s".to_owned());
         let archive = Archive::new(None).unwrap();
         let flags = archive.server_flags();
         let mut cluster =
@@ -75,11 +83,16 @@ fn an_upgraded_cluster_continues_the_archive_of_an_earlier_release() {
             ctl(&cluster.client_url(at), "put a before");
             cluster.members[at].terminate().unwrap();
             cluster.members[at].binary = Side::Cairn.binary();
+            cluster.members[at].flags.extend(interval.clone());
             cluster.members[at].start().unwrap();
             ctl(&cluster.client_url(at), "put a after");
         }
         archive.wait_for(7).unwrap();
         wait_until("the replay is compared with a base of this release", || {
+            if is_same {
+                // Only new entries make a base older.
+                ctl(&cluster.client_url(0), "put b later");
+            }
             !output(archive.command("verify").arg("--all")).contains("with the replay: 0")
         });
         assert_eq!(output(&mut archive.command("list")).lines().count(), 1);

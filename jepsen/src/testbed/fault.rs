@@ -49,6 +49,7 @@ impl Fault {
                     Loss::Packets => "packets",
                     Loss::Data => "data",
                     Loss::Connections => "connections",
+                    Loss::Dials => "incoming connections",
                     Loss::Bandwidth => "fast link",
                 };
                 (!senders.is_empty()).then(|| format!("no {lost} from {}", senders.join(" ")))

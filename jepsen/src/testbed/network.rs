@@ -20,6 +20,8 @@ pub enum Loss {
     Data,
     /// Every connection. The router responds with a reset, as a host does at a closed port.
     Connections,
+    /// Every connection that the sender opens to the peer port, as behind a firewall. The receiver's own connections work.
+    Dials,
     /// The bandwidth above 300 kB/s, which the slow links to one member share.
     Bandwidth,
 }
@@ -52,6 +54,7 @@ impl Network {
         std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").map_err(|error| {
             Error::new(format!("cannot enable forwarding in a network namespace: {error}"))
         })?;
+        programs::output(programs::command("ip").args(["link", "set", "lo", "up"]))?;
         let network = Self { interfaces: 0, shaped: 0, rules: String::new() };
         network.apply()?;
         Ok(network)
@@ -89,6 +92,7 @@ impl Network {
             Loss::Packets => "drop",
             Loss::Data => "jump drop_data",
             Loss::Connections => "meta l4proto tcp reject with tcp reset",
+            Loss::Dials => "tcp dport 2380 drop",
             Loss::Bandwidth => {
                 self.add_slow_queues()?;
                 "meta priority set 1:1"

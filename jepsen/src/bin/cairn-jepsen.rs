@@ -13,8 +13,8 @@ use cairn_harness::{Binary, Error, Result};
 use cairn_jepsen::report;
 use cairn_jepsen::scenario::{
     Accidents, BitFlips, BlockDamage, CheckFile, ConvertRun, CorruptLog, CountEvents, Environment, ForceNew,
-    GrowShrink, HalfFailures, KillLeader, KillSingle, Leasing, Mixed, OddRequests, Running, SickMember,
-    Transition, Upgrade, Verdicts, Watchers, WipedDisk,
+    GrowShrink, HalfFailures, KillLeader, KillSingle, Leasing, Mixed, OddRequests, Parity, Running,
+    SickMember, Transition, Upgrade, Verdicts, Watchers, WipedDisk,
 };
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -62,6 +62,8 @@ enum Command {
     Watchers(Watchers),
     /// Test a full disk, corrupt files and a data directory that is in use
     Environment(Environment),
+    /// Check that no real client fares worse than on the last release or on etcd (needs root; see .ci/parity)
+    Parity(Parity),
     /// Compare Cairn and etcd under pauses, partitions, and slow and hung disks (needs root)
     HalfFailures(HalfFailures),
     /// Check that etcd's Go client does not notice one sick member, in each of its modes (needs root and Go)
@@ -162,6 +164,7 @@ async fn run(command: Command, report: &Path) -> Result<Figures> {
         Command::Upgrade(scenario) => scenario.run(&binary).await,
         Command::Watchers(scenario) => scenario.run(&binary, &std::env::current_exe()?).await,
         Command::Environment(scenario) => scenario.run(&binary).await,
+        Command::Parity(scenario) => scenario.run(&binary, &report.with_extension("runs")).await,
         Command::HalfFailures(scenario) => scenario.run(&binary, &report.with_extension("runs")).await,
         Command::SickMember(scenario) => scenario.run(&binary, &report.with_extension("runs")).await,
         Command::Mixed(scenario) => scenario.run(&binary).await,

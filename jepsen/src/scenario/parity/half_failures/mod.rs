@@ -3,7 +3,7 @@
 //! Each run has a new cluster and mostly waits, so many runs proceed in parallel. The runs of Cairn and etcd
 //! alternate, so that both servers see the same host.
 
-mod case;
+pub(super) mod case;
 mod run;
 mod table;
 

@@ -1,16 +1,11 @@
-//! Builds and runs the Go program in `client`, and reads what it has seen.
+//! Runs the Go program in `clients/go/sick`, and reads what it has seen.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use cairn_harness::{Error, Process, Result, Signal, TIMEOUT, programs};
 use serde_json::Value;
 
-const SOURCES: [(&str, &str); 3] = [
-    ("go.mod", include_str!("client/go.mod")),
-    ("go.sum", include_str!("client/go.sum")),
-    ("main.go", include_str!("client/main.go")),
-];
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One call of the client, with all of the client's own retries.
@@ -39,17 +34,6 @@ pub(super) struct Summary {
 pub(super) struct Application(Process);
 
 impl Application {
-    /// Builds the program in `directory`, and returns its path.
-    pub(super) fn build(directory: &Path) -> Result<PathBuf> {
-        for (name, text) in SOURCES {
-            std::fs::write(directory.join(name), text)?;
-        }
-        let mut go = programs::command(programs::find("go")?);
-        go.args(["build", "-buildvcs=false", "-ldflags=-s", "-o", "client"]).current_dir(directory);
-        programs::output(&mut go)?;
-        Ok(directory.join("client"))
-    }
-
     pub(super) fn start(program: &Path, directory: &Path, endpoints: &[String]) -> Result<Self> {
         let mut command = programs::command("setpriv");
         command.arg("--pdeathsig=KILL").arg(program).args(endpoints).current_dir(directory);

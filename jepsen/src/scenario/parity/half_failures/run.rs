@@ -23,8 +23,6 @@ pub(super) const INTERVAL: Duration = Duration::from_millis(50);
 /// The lease's TTL. As in etcd's client, a renewal is due after a third of it, and is repeated every 500 ms.
 pub(super) const TTL: Duration = Duration::from_secs(5);
 const RENEWAL_RETRY: Duration = Duration::from_millis(500);
-/// The duration of a case's prelude. It is too short to cause an election.
-const PRELUDE: Duration = Duration::from_millis(500);
 
 const WRITER: u64 = 0;
 const RENEWER: u64 = 1;
@@ -63,13 +61,7 @@ pub(super) async fn measure(
             return Err(Error::new("the leader keeps changing without a fault"));
         }
     };
-    if let Some(prelude) = case.prelude(roles) {
-        testbed.inject(&prelude)?;
-        sleep(PRELUDE).await;
-        testbed.replace(&case.fault(roles))?;
-    } else {
-        testbed.inject(&case.fault(roles))?;
-    }
+    case.inject(testbed, roles).await?;
     let (start, begin) = (report.now(), Instant::now());
     let elected = timeout_at(begin + duration, wait_for_new_leader(testbed, roles.client, leader)).await;
     sleep_until(begin + duration).await;

@@ -1,60 +1,86 @@
-//! A cluster with mutual TLS on its client and peer ports, and what an operator does to it.
+//! The cluster of one run, with its certificates and with an administrator's client for each member.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairn_client::dial::Dialer;
+use cairn_client::http1::{Request, send_once};
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::tls::{Connector, TlsOptions};
 use cairn_e2e::certificates::{Ca, Spec};
 use cairn_harness::client::{Client, member_id, prefix_range, put_op, retry};
-use cairn_harness::{Deadline, Error, Member, Result, TIMEOUT, http, initial_cluster};
+use cairn_harness::{Binary, Deadline, Error, Member, Result, TIMEOUT, http, initial_cluster};
+use serde_json::json;
 use tokio::task::JoinSet;
 
 use crate::control;
-use crate::testbed::Testbed;
+use crate::testbed::{Testbed, sandbox};
 
 /// The index of the member that falls sick.
 pub(super) const SICK: usize = 0;
 /// The number of keys that the application uses.
-const KEYS: usize = 1000;
+pub(super) const KEYS: usize = 1000;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) struct Site<'a> {
+/// The password of all users.
+pub(super) const PASSWORD: &str = "secret";
+
+/// How the members are protected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Security {
+    Plain,
+    /// The client and peer ports have mutual TLS, and applications log in with a password.
+    Tls,
+}
+
+/// Runs `body` with an empty testbed and a directory in memory, and then copies all logs to `logs`.
+pub(super) async fn isolate<T: Send + 'static>(
+    server: Binary,
+    logs: PathBuf,
+    body: impl AsyncFnOnce(&mut Testbed, &Path) -> Result<T> + Send + 'static,
+) -> Result<T> {
+    sandbox::run(async move |memory| {
+        let scenario = async move |testbed: &mut Testbed| {
+            let outcome = body(testbed, &memory).await;
+            std::fs::create_dir_all(&logs)?;
+            control::copy_logs(testbed.cluster(), &logs)?;
+            Ok(outcome)
+        };
+        Testbed::run(&server, 0, &["--bcrypt-cost=4", "--pre-vote"], scenario).await?
+    })
+    .await
+}
+
+pub(crate) struct Site<'a> {
+    pub(super) security: Security,
     pub(super) testbed: &'a mut Testbed,
     /// Has the certificate of the user `root`.
     pub(super) dialer: Dialer,
-    clients: Vec<Client>,
+    pub(super) clients: Vec<Client>,
     /// The sick member's ID.
     pub(super) id: u64,
 }
 
 impl<'a> Site<'a> {
     /// Starts the members that the testbed has configured.
-    pub(super) async fn start(testbed: &'a mut Testbed) -> Result<Self> {
+    pub(super) async fn start(testbed: &'a mut Testbed, security: Security) -> Result<Self> {
         let (directory, members) = (testbed.cluster().directory(), &testbed.cluster().members);
         let ca = Ca::new("ca");
         let trusted = ca.write_own(directory, "ca").cert;
-        let hosts = members.iter().map(|member| member.address.to_string()).collect();
-        let root = ca.issue(directory, "root", &Spec { hosts, ..Spec::new("root") }, "");
+        let mut spec = Spec::new("root");
+        spec.hosts.extend(members.iter().map(|member| member.address.to_string()));
+        let root = ca.issue(directory, "root", &spec, "");
+        // The JSON gateway refuses a certificate with a common name.
+        ca.issue(directory, "nameless", &Spec::new(""), "");
         ca.issue(directory, "client", &Spec::new("client"), "");
-        let all = with_tls(&initial_cluster(members));
+        let all = initial_cluster(members);
         for index in 0..members.len() {
             let member = testbed.member(index);
-            let (peer_url, metrics_url) = (with_tls(&member.peer_url()), metrics_url(member));
-            member.client_tls = true;
             member.initial_cluster.clone_from(&all);
-            member.flags.extend([
-                format!("--listen-peer-urls={peer_url}"),
-                format!("--initial-advertise-peer-urls={peer_url}"),
-                format!("--listen-metrics-urls={metrics_url}"),
-            ]);
-            for port in ["", "peer-"] {
-                let files =
-                    [("cert-file", &root.cert), ("key-file", &root.key), ("trusted-ca-file", &trusted)];
-                member.flags.extend(files.map(|(name, path)| format!("--{port}{name}={}", path.display())));
-                member.flags.push(format!("--{port}client-cert-auth"));
+            member.flags.push(format!("--listen-metrics-urls={}", metrics_url(member)));
+            if security == Security::Tls {
+                member.use_mutual_tls(&trusted, &root.cert, &root.key);
             }
             testbed.start(index)?;
         }
@@ -70,16 +96,38 @@ impl<'a> Site<'a> {
             clients.push(Client::connect(&dialer, &url, REQUEST_TIMEOUT).await?);
         }
         let id = member_id(&retry("status", || clients[SICK].status()).await?.header);
-        Ok(Self { testbed, dialer, clients, id })
+        Ok(Self { security, testbed, dialer, clients, id })
     }
 
     pub(super) fn sick(&mut self) -> &mut Member {
         self.testbed.member(SICK)
     }
 
-    /// Returns the client of a healthy member.
+    /// Returns the client of a healthy member, or of the only member.
     pub(super) fn peer(&self) -> &Client {
-        &self.clients[SICK + 1]
+        self.clients.get(SICK + 1).unwrap_or(&self.clients[SICK])
+    }
+
+    /// Adds the users `root` and `application`, and enables authentication.
+    pub(super) async fn enable_authentication(&self) -> Result<()> {
+        let mut calls = Vec::new();
+        for name in ["root", "application"] {
+            calls.push(("role/add", json!({"name": name})));
+            calls.push(("user/add", json!({"name": name, "password": PASSWORD})));
+            calls.push(("user/grant", json!({"user": name, "role": name})));
+        }
+        let all_keys = json!({"permType": "READWRITE", "key": "AA==", "range_end": "AA=="});
+        calls.push(("role/grant", json!({"name": "application", "perm": all_keys})));
+        calls.push(("enable", json!({})));
+        for (path, body) in calls {
+            let url = format!("{}/v3/auth/{path}", self.peer().url);
+            let request = Request::new("POST", &url).body("application/json", body.to_string());
+            let reply = send_once(&self.dialer, &request).await.map_err(Error::new)?;
+            if reply.status() != 200 {
+                return Err(Error::new(format!("{url}: status {}", reply.status())));
+            }
+        }
+        self.catch_up().await
     }
 
     /// Writes the application's keys.
@@ -90,6 +138,11 @@ impl<'a> Site<'a> {
             let request = pb::TxnRequest { success: batch.to_vec(), ..Default::default() };
             retry("write the keys", || self.peer().txn(request.clone())).await?;
         }
+        self.catch_up().await
+    }
+
+    /// Waits until each member has applied all acknowledged writes.
+    pub(super) async fn catch_up(&self) -> Result<()> {
         for client in &self.clients {
             retry("catch up", || client.read("ballast")).await?;
         }
@@ -155,7 +208,7 @@ impl<'a> Site<'a> {
         self.sick().process().wait_exit_async(TIMEOUT).await?;
         // The addition is sent once, so it must wait for a leader.
         self.write_ballast(1, 1).await?;
-        let url = with_tls(&self.sick().peer_url());
+        let url = self.sick().peer_url();
         let added =
             self.peer().with_timeout(TIMEOUT).member_add(&url, true).await.or_fail("add a learner")?;
         self.id = added.member.unwrap_or_default().id;
@@ -188,10 +241,6 @@ impl<'a> Site<'a> {
     }
 }
 
-fn with_tls(urls: &str) -> String {
-    urls.replace("http:", "https:")
-}
-
-fn metrics_url(member: &Member) -> String {
+pub(super) fn metrics_url(member: &Member) -> String {
     format!("http://{}:2381", member.address)
 }

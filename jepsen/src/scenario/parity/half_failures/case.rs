@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
+use cairn_harness::Result;
 use clap::ValueEnum;
 
-use crate::testbed::{Fault, Loss};
+use crate::testbed::{Fault, Loss, Testbed};
 
 /// The duration of a slow sync.
 const SLOW_SYNC: Duration = Duration::from_millis(300);
+/// The duration of a case's prelude. It is too short to cause an election.
+const PRELUDE: Duration = Duration::from_millis(500);
 
 /// A row of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -47,12 +50,12 @@ pub(super) enum Requirement {
 
 /// The indexes of the members that play a part in a fault.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Roles {
-    pub(super) leader: usize,
+pub(crate) struct Roles {
+    pub(crate) leader: usize,
     /// The follower that the client uses.
-    pub(super) client: usize,
+    pub(crate) client: usize,
     /// Another follower.
-    pub(super) other: usize,
+    pub(crate) other: usize,
 }
 
 impl Case {
@@ -70,7 +73,7 @@ impl Case {
         }
     }
 
-    pub(super) fn members(self) -> usize {
+    pub(crate) fn members(self) -> usize {
         if matches!(self, Self::QuorumLoss | Self::ConstrainedElection) { 5 } else { 3 }
     }
 
@@ -86,13 +89,21 @@ impl Case {
         }
     }
 
+    /// Starts the fault, after its prelude.
+    pub(crate) async fn inject(self, testbed: &mut Testbed, roles: Roles) -> Result<()> {
+        let Some(prelude) = self.prelude(roles) else { return testbed.inject(&self.fault(roles)) };
+        testbed.inject(&prelude)?;
+        tokio::time::sleep(PRELUDE).await;
+        testbed.replace(&self.fault(roles))
+    }
+
     /// Returns the fault that briefly precedes the measured one, if any.
-    pub(super) fn prelude(self, roles: Roles) -> Option<Fault> {
+    fn prelude(self, roles: Roles) -> Option<Fault> {
         (self == Self::ConstrainedElection).then(|| Fault::cut(self.members(), |one, _| one == roles.other))
     }
 
     /// The last three faults are those of Omni-Paxos (Ng, Haridi and Carbone, EuroSys 2023, section 2).
-    pub(super) fn fault(self, Roles { leader, client, other }: Roles) -> Fault {
+    fn fault(self, Roles { leader, client, other }: Roles) -> Fault {
         let size = self.members();
         match self {
             Self::Frozen => Fault::Pause(leader),

@@ -6,6 +6,8 @@ use std::fmt;
 
 use clap::ValueEnum;
 
+use crate::scenario::parity::site::SICK;
+
 /// The modes in which one member of three or five cannot stay while the others serve.
 pub(super) const NOT_HELD: [(&str, &str); 7] = [
     ("database_read_only", "only a member without peers has it"),
@@ -19,7 +21,7 @@ pub(super) const NOT_HELD: [(&str, &str); 7] = [
 
 /// A fault of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Sickness {
+pub(crate) enum Sickness {
     Kill,
     Rolling,
     Cut,
@@ -84,6 +86,11 @@ impl Sickness {
         self.describe().1
     }
 
+    /// Returns whether etcd can have this fault. It maps its whole database into memory, so no read reaches the disk.
+    pub(crate) fn affects_etcd(self) -> bool {
+        self != Self::ReadsHang
+    }
+
     /// Returns whether the other members run etcd.
     pub(super) fn is_among_etcd(self) -> bool {
         matches!(self, Self::Shadow | Self::Transition | Self::Diverged)
@@ -92,14 +99,14 @@ impl Sickness {
 
 /// A fault, the sick member's role before it, and the size of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Case {
-    pub(super) sickness: Sickness,
+pub(crate) struct Case {
+    pub(crate) sickness: Sickness,
     pub(super) leads: bool,
     pub(super) members: usize,
 }
 
 impl Case {
-    pub(super) fn all() -> Vec<Self> {
+    pub(crate) fn all() -> Vec<Self> {
         let mut cases = Vec::new();
         for (members, leads) in [(3, false), (3, true), (5, false), (5, true)] {
             cases.extend(Sickness::value_variants().iter().map(|&sickness| Self {
@@ -117,7 +124,7 @@ impl Case {
     }
 
     /// Returns whether the table beside etcd has this case.
-    pub(super) fn is_compared(self) -> bool {
+    pub(crate) fn is_compared(self) -> bool {
         use Sickness::*;
         let has_role = match self.sickness {
             Cut | Sync => true,
@@ -127,6 +134,11 @@ impl Case {
             _ => false,
         };
         has_role && self.members == 3
+    }
+
+    /// Returns the index of the member that leads before the fault.
+    pub(crate) fn leader(self) -> usize {
+        if self.leads { SICK } else { SICK + 1 }
     }
 
     pub(super) fn title(self) -> String {

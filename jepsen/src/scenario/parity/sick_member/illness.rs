@@ -1,11 +1,11 @@
-//! One run: starts a cluster and the application, makes a member sick, and heals it.
+//! Starts a cluster, makes a member sick, and heals it.
 //!
 //! Other programs change the sick member's files, because this process must not access a testbed's disk.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
 use cairn_client::http1::{Request, send_once};
@@ -13,12 +13,11 @@ use cairn_client::proto::etcdserverpb as pb;
 use cairn_harness::{Binary, Deadline, Error, Result, TIMEOUT, programs};
 use tokio::time::sleep;
 
-use super::application::Application;
 use super::case::Case;
 use super::case::Sickness::*;
-use super::site::{SICK, Site};
-use super::verdict::{ELECTION_TIMEOUT, GRACE, RETURN_MAX, Verdict};
+use super::verdict::{ELECTION_TIMEOUT, GRACE};
 use crate::control;
+use crate::scenario::parity::site::{SICK, Security, Site};
 use crate::testbed::{Calls, Fault, Loss, Testbed, sandbox};
 
 /// How long a fault lasts. The application's leases have a TTL of 10 s.
@@ -26,45 +25,26 @@ const FAULT_TIME: Duration = Duration::from_secs(12);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MEGABYTE: usize = 1_000_000;
 
-/// Runs a case, and copies the logs of the members and of the application to `logs`.
-pub(super) async fn run(case: Case, server: Binary, program: PathBuf, logs: PathBuf) -> Result<Verdict> {
-    let mut flags = vec!["--bcrypt-cost=4", "--strict-reconfig-check=false", "--pre-vote"];
-    match case.sickness {
-        Snapshot | SnapshotRestart | InstallHangs | RecordHangs | Repair | RepairHangs => {
-            flags.extend(["--snapshot-count=20", "--snapshot-catchup-entries=20"]);
-        }
-        ScrubHangs => flags.push("--scrub-interval=1s"),
-        Diverged => flags.push("--enable-v2"),
-        _ => {}
-    }
-    let founders = if case.sickness.is_among_etcd() { Binary::etcd()? } else { server.clone() };
-    sandbox::run(async move |memory| {
-        let scenario = async move |testbed: &mut Testbed| {
-            let verdict =
-                async { Run::prepare(testbed, case, server, &memory).await?.measure(&program).await }.await;
-            fs::create_dir_all(&logs)?;
-            control::copy_logs(testbed.cluster(), &logs)?;
-            Ok(verdict)
-        };
-        Testbed::run(&founders, 0, &flags, scenario).await?
-    })
-    .await
-}
-
-struct Run<'a> {
-    site: Site<'a>,
+/// A cluster, and the course of one member's fault.
+pub(crate) struct Illness<'a> {
+    pub(crate) site: Site<'a>,
     case: Case,
     server: Binary,
     /// The file that fills the sick member's volume.
     filler: File,
     /// The start of the fault, and each later time at which a member is stopped.
-    onsets: Vec<SystemTime>,
+    pub(super) onsets: Vec<SystemTime>,
     /// The modes that the member has reported since the fault.
-    seen: BTreeSet<String>,
+    pub(super) seen: BTreeSet<String>,
 }
 
-impl<'a> Run<'a> {
-    async fn prepare(testbed: &'a mut Testbed, case: Case, server: Binary, memory: &Path) -> Result<Self> {
+impl<'a> Illness<'a> {
+    pub(crate) async fn prepare(
+        testbed: &'a mut Testbed,
+        case: Case,
+        server: Binary,
+        memory: &Path,
+    ) -> Result<Self> {
         let sickness = case.sickness;
         let volume = memory.join(SICK.to_string());
         fs::create_dir(&volume)?;
@@ -83,12 +63,13 @@ impl<'a> Run<'a> {
         );
         for _ in 0..case.members {
             let index = testbed.add_member()?;
+            testbed.member(index).flags.extend(flags(case));
             // A testbed's disk costs more CPU time than files in memory.
             if index != SICK || !hangs {
                 testbed.member(index).data_dir = memory.join(format!("{index}/data"));
             }
         }
-        let mut site = Site::start(testbed).await?;
+        let mut site = Site::start(testbed, Security::Tls).await?;
         // A slow link must need longer than the fault for a copy of the state.
         let is_large = matches!(sickness, Repair | Snapshot | SnapshotRestart | ReadsHang);
         site.populate(if is_large { 6000 } else { 10 }).await?;
@@ -103,7 +84,7 @@ impl<'a> Run<'a> {
             }
             _ => {}
         }
-        site.elect(if case.leads { SICK } else { SICK + 1 }).await?;
+        site.elect(case.leader()).await?;
         Ok(Self {
             site,
             case,
@@ -114,31 +95,8 @@ impl<'a> Run<'a> {
         })
     }
 
-    async fn measure(mut self, program: &Path) -> Result<Verdict> {
-        let cluster = self.site.testbed.cluster();
-        let mut application = Application::start(program, cluster.directory(), &cluster.client_urls())?;
-        let served = application.time_until_served(self.site.id, SystemTime::now(), TIMEOUT).await?;
-        served.ok_or_else(|| Error::new("the member serves no client before the fault"))?;
-
-        if self.case.sickness == ScrubHangs {
-            self.site.cache_keys().await?;
-        }
-        self.onsets.push(SystemTime::now());
-        self.inject().await?;
-        self.hold().await?;
-        let has_exited = self.site.testbed.has_exited(SICK);
-        let is_down = !self.site.sick().is_running();
-        self.heal().await?;
-        let healed = SystemTime::now();
-        // gRPC's pause grows with each refused connection, and no server can shorten it.
-        if is_down && self.site.wait_serving(SICK).await.is_ok() {
-            application.reconnect();
-        }
-        let back = application.time_until_served(self.site.id, healed, 2 * RETURN_MAX).await?;
-        // A member that returns too early fails the requests of this period.
-        sleep(ELECTION_TIMEOUT).await;
-        let (requests, summary) = application.finish().await?;
-
+    /// Returns the modes that the fault should have produced, but did not.
+    pub(super) fn missing_modes(&self) -> Vec<&'static str> {
         let mut missing = if self.server.cairn { self.case.sickness.modes().to_vec() } else { Vec::new() };
         if matches!(self.case.sickness, Snapshot | SnapshotRestart) {
             missing.push("receiving_snapshot");
@@ -148,10 +106,14 @@ impl<'a> Run<'a> {
         if self.case.sickness == ReadsHang && missing.len() == 1 {
             missing.clear();
         }
-        Ok(Verdict { requests, summary, onsets: self.onsets, back, has_exited, modes: self.seen, missing })
+        missing
     }
 
-    async fn inject(&mut self) -> Result<()> {
+    pub(crate) async fn inject(&mut self) -> Result<()> {
+        if self.case.sickness == ScrubHangs {
+            self.site.cache_keys().await?;
+        }
+        self.onsets.push(SystemTime::now());
         let database = self.site.sick().data_dir.join("member/snap/db");
         let sickness = self.case.sickness;
         match sickness {
@@ -291,7 +253,7 @@ impl<'a> Run<'a> {
     }
 
     /// Lets the fault last.
-    async fn hold(&mut self) -> Result<()> {
+    pub(crate) async fn hold(&mut self) -> Result<()> {
         let (start, mut written) = (Instant::now(), 0);
         let end = start + if self.case.sickness == Rolling { GRACE } else { FAULT_TIME };
         while Instant::now() < end {
@@ -307,7 +269,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    async fn heal(&mut self) -> Result<()> {
+    pub(crate) async fn heal(&mut self) -> Result<()> {
         self.filler.set_len(0)?;
         self.site.testbed.heal()?;
         match self.case.sickness {
@@ -349,4 +311,17 @@ impl<'a> Run<'a> {
             .testbed
             .replace(&Fault::cut_one_way(self.case.members, loss, |from, to| from == SICK || to == SICK))
     }
+}
+
+fn flags(case: Case) -> impl Iterator<Item = String> {
+    let mut flags = vec!["--strict-reconfig-check=false"];
+    match case.sickness {
+        Snapshot | SnapshotRestart | InstallHangs | RecordHangs | Repair | RepairHangs => {
+            flags.extend(["--snapshot-count=20", "--snapshot-catchup-entries=20"]);
+        }
+        ScrubHangs => flags.push("--scrub-interval=1s"),
+        Diverged => flags.push("--enable-v2"),
+        _ => {}
+    }
+    flags.into_iter().map(str::to_owned)
 }

@@ -3,9 +3,9 @@
 //! Each case has a new cluster and mostly waits, so several cases proceed in parallel.
 
 mod application;
-mod case;
+pub(super) mod case;
+pub(super) mod illness;
 mod run;
-mod site;
 mod verdict;
 
 use std::num::NonZeroU16;
@@ -15,9 +15,10 @@ use std::time::Duration;
 use cairn_harness::figures::Figures;
 use cairn_harness::{Binary, Error, Result};
 
-use self::application::Application;
-use self::case::{Case, NOT_HELD, Sickness};
+use self::case::{Case, NOT_HELD};
 use self::verdict::Verdict;
+use super::clients::build_go;
+use super::selection::is_selected;
 use crate::testbed::{Testbed, sandbox};
 
 /// A start takes more CPU time than the rest of a run, so the starts are spread out.
@@ -48,7 +49,7 @@ impl SickMember {
         servers.extend(self.etcd.clone().map(Binary::at).transpose()?);
         let cases = self.cases(self.etcd.is_some() || !binary.cairn)?;
         let build = tempfile::tempdir()?;
-        let program = Application::build(build.path())?;
+        let program = build_go(build.path(), "sick")?;
         let start = tokio::time::Instant::now();
         let runs = cases.iter().flat_map(|case| servers.iter().map(|server| (*case, server.clone())));
         let runs = runs.zip(0..).map(|((case, server), number)| {
@@ -94,10 +95,8 @@ impl SickMember {
     }
 
     fn cases(&self, has_etcd: bool) -> Result<Vec<Case>> {
-        let is_named =
-            |case: &Case| self.only.iter().any(|part| format!(".{case}.").contains(&format!(".{part}.")));
         let mut cases = Case::all();
-        cases.retain(|case| self.only.is_empty() || is_named(case));
+        cases.retain(|case| is_selected(&case.to_string(), &self.only));
         cases.retain(|case| !has_etcd || case.is_compared());
         if cases.is_empty() { Err(Error::new("--only matches no case")) } else { Ok(cases) }
     }
@@ -109,8 +108,7 @@ async fn run_and_print(
     program: PathBuf,
     directory: PathBuf,
 ) -> Option<Result<Verdict>> {
-    // etcd maps its whole database into memory, so no read reaches the disk.
-    if !server.cairn && case.sickness == Sickness::ReadsHang {
+    if !server.cairn && !case.sickness.affects_etcd() {
         return None;
     }
     let name = format!("{case}.{}", server.label());

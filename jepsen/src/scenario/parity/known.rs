@@ -1,0 +1,61 @@
+//! The list of the cells that are known to be worse, with the reasons. A fix removes its entry.
+
+use super::selection::is_selected;
+use super::tally::Harm::{self, *};
+
+#[rustfmt::skip]
+pub(super) const KNOWN: &[Known] = &[
+    Known {
+        reason: "A member sends only on connections that it has opened, so peers that cannot dial a member cannot reach it.",
+        cases: &["procedure.peer-port-firewall"],
+        cells: &["cluster"],
+        harms: &[MembersDown],
+        than: "etcd",
+    },
+];
+
+/// An entry excuses only these kinds of harm, in these cells of these cases, and only beside this server.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Known {
+    pub(super) reason: &'static str,
+    /// Patterns, as for `--only`.
+    cases: &'static [&'static str],
+    /// Patterns, as for `--cells`.
+    cells: &'static [&'static str],
+    harms: &'static [Harm],
+    /// The start of the other server's title. An entry with Cairn's version expires with the next release.
+    than: &'static str,
+}
+
+impl Known {
+    pub(super) fn covers(&self, case: &str, cell: &str, harm: Harm, than: &str) -> bool {
+        is_selected(case, self.cases)
+            && is_selected(cell, self.cells)
+            && self.harms.contains(&harm)
+            && than.starts_with(self.than)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::cases::Case;
+    use super::super::cell::Cell;
+    use super::super::run::CLUSTER;
+    use super::*;
+
+    #[test]
+    fn entries_name_existing_cases_and_cells_and_excuse_no_wrong_write() {
+        let cases: Vec<String> = Case::all().into_iter().map(|case| case.name).collect();
+        let cells: Vec<String> =
+            Cell::all().iter().map(Cell::to_string).chain([CLUSTER.to_owned()]).collect();
+        for known in KNOWN {
+            assert!(!known.harms.contains(&WrongWrites), "{known:?}");
+            for (patterns, names) in [(known.cases, &cases), (known.cells, &cells)] {
+                assert!(!patterns.is_empty(), "{known:?}");
+                for pattern in patterns {
+                    assert!(names.iter().any(|name| is_selected(name, &[pattern])), "{pattern}");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! One run: one case on a new cluster of one server.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use cairn_harness::client::{Client, prefix_range, retry, text};
+use cairn_harness::{Binary, Result, TIMEOUT};
+use tokio::sync::watch;
+
+use super::cases::{Case, Plan, Shape};
+use super::clients::Clients;
+use super::load::Load;
+use super::operator::{Operator, Survey};
+use super::sick_member::illness::Illness;
+use super::site::{self, Security, Site};
+use super::step::Step;
+use super::tally::{Harm, Observation, Tallies, Tally, Versions};
+use crate::testbed::Testbed;
+
+/// The name of the tally that every run has, for the operator's steps and the members' state at the end.
+pub(super) const CLUSTER: &str = "cluster";
+
+/// Holds back several runs until each is set up or has failed, so that no start takes CPU time from a measurement.
+#[derive(Clone, Default)]
+pub(super) struct StartLine(watch::Sender<()>);
+
+impl StartLine {
+    /// Returns when all clones are waiting or dropped.
+    async fn wait(self) {
+        let mut receiver = self.0.subscribe();
+        drop(self);
+        while receiver.changed().await.is_ok() {}
+    }
+}
+
+pub(super) struct Run {
+    pub(super) case: Case,
+    pub(super) server: Binary,
+    pub(super) clients: Arc<Clients>,
+}
+
+impl Run {
+    /// Performs the run, and copies its logs to `logs`. An error means that the run has no result.
+    pub(super) async fn perform(self, start: StartLine, logs: PathBuf) -> Result<Tallies> {
+        site::isolate(self.server.clone(), logs, async move |testbed, memory| match &self.case.plan {
+            Plan::Steps(shape, security, steps) => {
+                let site = start_site(testbed, memory, *shape, *security, steps).await?;
+                self.follow_steps(site, shape.leader, steps, start).await
+            }
+            Plan::Sick(case) => {
+                let illness = Illness::prepare(testbed, *case, self.server.clone(), memory).await?;
+                self.follow_illness(illness, case.leader(), start).await
+            }
+        })
+        .await
+    }
+
+    async fn follow_steps(
+        &self,
+        mut site: Site<'_>,
+        leader: usize,
+        steps: &[Step],
+        start: StartLine,
+    ) -> Result<Tallies> {
+        let mut load = self.start_load(&site, leader, start).await?;
+        let mut operator = Operator::new(&mut site, &self.server);
+        let outcome = operator.perform(steps).await;
+        let observations = finish(load.as_mut()).await;
+        let survey = operator.survey().await?;
+        evaluate(&site, outcome, &survey, &observations).await
+    }
+
+    async fn follow_illness(
+        &self,
+        mut illness: Illness<'_>,
+        leader: usize,
+        start: StartLine,
+    ) -> Result<Tallies> {
+        let mut load = self.start_load(&illness.site, leader, start).await?;
+        illness.inject().await?;
+        illness.hold().await?;
+        let outcome = illness.heal().await;
+        let observations = finish(load.as_mut()).await;
+        let survey = Operator::new(&mut illness.site, &self.server).survey().await?;
+        evaluate(&illness.site, outcome, &survey, &observations).await
+    }
+
+    async fn start_load(&self, site: &Site<'_>, leader: usize, start: StartLine) -> Result<Option<Load>> {
+        if self.case.cells.is_empty() {
+            return Ok(None);
+        }
+        let mut load = Load::prepare(site, &self.clients, &self.case.cells).await?;
+        start.wait().await;
+        // On a busy host, the clients' start can cause an election.
+        site.elect(leader).await?;
+        load.begin().await?;
+        Ok(Some(load))
+    }
+}
+
+async fn start_site<'a>(
+    testbed: &'a mut Testbed,
+    memory: &Path,
+    shape: Shape,
+    security: Security,
+    steps: &[Step],
+) -> Result<Site<'a>> {
+    for _ in 0..shape.members {
+        let index = testbed.add_member()?;
+        if !steps.iter().any(|step| step.needs_disk(index)) {
+            testbed.member(index).data_dir = memory.join(index.to_string());
+        }
+    }
+    let site = Site::start(testbed, security).await?;
+    site.populate(1).await?;
+    site.elect(shape.leader).await?;
+    Ok(site)
+}
+
+async fn finish(load: Option<&mut Load>) -> Vec<Observation> {
+    match load {
+        Some(load) => load.finish().await,
+        None => Vec::new(),
+    }
+}
+
+async fn evaluate(
+    site: &Site<'_>,
+    outcome: Result<()>,
+    survey: &Survey,
+    observations: &[Observation],
+) -> Result<Tallies> {
+    let mut cluster = Tally::default();
+    cluster.add(Harm::MembersDown, survey.down.len() as u64);
+    if let Err(error) = outcome {
+        cluster.add(Harm::FailedStep, 1);
+        cluster.error = error.to_string();
+    }
+    let stored = match survey.serving.last() {
+        Some(&index) => Some(read_versions(&site.clients[index].with_timeout(TIMEOUT)).await?),
+        None => None,
+    };
+    let mut tallies = Tallies::from([(CLUSTER.to_owned(), cluster)]);
+    for observation in observations {
+        tallies.insert(observation.cell.to_string(), observation.tally(stored.as_ref()));
+    }
+    Ok(tallies)
+}
+
+async fn read_versions(client: &Client) -> Result<Versions> {
+    let mut versions = Versions::new();
+    for prefix in ["lease/", "put/"] {
+        let range = retry("read the clients' keys", || client.range(prefix_range(prefix))).await?;
+        versions.extend(range.kvs.iter().map(|pair| (text(&pair.key), pair.version)));
+    }
+    Ok(versions)
+}

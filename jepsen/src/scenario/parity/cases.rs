@@ -36,8 +36,12 @@ const FAULTS: &[(&str, Shape, Security, &[Step])] = &[
     ("kill.two.12s",        FOLLOWER, Tls,   &[Kill(OTHERS), Hold(12_000), Start(OTHERS)]),
     ("cut.all.12s",         FOLLOWER, Plain, &[Cut(ALL), Hold(12_000), Heal]),
     ("live.maintenance",    FOLLOWER, Plain, &[Save, Defragment(ALL), Elect(0), Hold(2000), Elect(2)]),
+    ("live.restart",        FOLLOWER, Plain, &[Restart(&[0]), Hold(2000), Restart(&[1]), Hold(2000), Restart(&[2])]),
     ("live.replace-member", FOLLOWER, Plain, &[Stop(&[2]), Remove(2), AddLearner(&[2])]),
 ];
+
+/// This member still serves reads, which can hide from its clients that it cannot write.
+const EXHAUSTED: sick::Case = sick::Case { sickness: sick::Sickness::Exhausted, leads: false, members: 3 };
 
 const NEW_TOKEN: &str = "--initial-cluster-token=new";
 const EXISTING: &str = "--initial-cluster-state=existing";
@@ -79,7 +83,7 @@ const PROCEDURES: &[(&str, &[Step])] = &[
 
 /// The cases that include kube-apiserver, whose start takes more CPU time than all other clients together.
 const WITH_KUBERNETES: [&str; 4] =
-    ["cut.all.3s", "stall.leader.4s", "sick.cut.follower.3", "sick.disk-full.follower.3"];
+    ["cut.all.3s", "stall.leader.4s", "sick.cut.follower.3", "sick.exhausted.follower.3"];
 
 /// The cases of `--sample`. Their faults are much shorter than the clients' deadlines, which leaves room for a busy host.
 pub(super) const SAMPLE: [&str; 3] = ["cut.follower.3s", "pause.two.4s", "procedure.restore"];
@@ -110,7 +114,7 @@ impl Case {
         for &(name, shape, security, steps) in FAULTS {
             cases.push(Self::with_clients(name.to_owned(), Plan::Steps(shape, security, steps.to_vec())));
         }
-        for case in sick::Case::all().into_iter().filter(|case| case.is_compared()) {
+        for case in sick::Case::all().into_iter().filter(|case| case.is_compared() || *case == EXHAUSTED) {
             cases.push(Self::with_clients(format!("sick.{case}"), Plan::Sick(case)));
         }
         for &case in half_failures::Case::value_variants() {

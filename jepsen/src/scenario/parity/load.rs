@@ -29,7 +29,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(11);
 
 pub(super) struct Load {
     applications: Vec<Application>,
-    balancer: Balancer,
+    _balancer: Balancer,
     ticks: JoinSet<()>,
     requests: JoinSet<()>,
     sent: watch::Sender<u64>,
@@ -50,7 +50,7 @@ impl Load {
         if site.security == Security::Tls {
             site.enable_authentication().await?;
         }
-        let balancer = Balancer::start(site).await?;
+        let mut balancer = Balancer::start(site).await?;
         let mut ticks = JoinSet::new();
         ticks.spawn(write_ticks(site.clients.clone()));
         // An exception in Node ends the whole process, and must count for one cell only.
@@ -63,13 +63,13 @@ impl Load {
         for application in &mut applications {
             application.wait_ready().await?;
         }
+        balancer.spread().await?;
         let (requests, sent) = (JoinSet::new(), watch::Sender::new(0));
-        Ok(Self { applications, balancer, ticks, requests, sent, began: SystemTime::now() })
+        Ok(Self { applications, _balancer: balancer, ticks, requests, sent, began: SystemTime::now() })
     }
 
     /// Starts the requests.
-    pub(super) async fn begin(&mut self) -> Result<()> {
-        self.balancer.spread().await?;
+    pub(super) fn begin(&mut self) -> Result<()> {
         let mut inputs = Vec::new();
         for application in &self.applications {
             inputs.push(application.input.try_clone()?);

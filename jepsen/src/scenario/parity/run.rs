@@ -11,6 +11,7 @@ use super::cases::{Case, Plan, Shape};
 use super::clients::Clients;
 use super::load::Load;
 use super::operator::{Operator, Survey};
+use super::sick_member::case as sick;
 use super::sick_member::illness::Illness;
 use super::site::{self, Security, Site};
 use super::step::Step;
@@ -49,7 +50,7 @@ impl Run {
             }
             Plan::Sick(case) => {
                 let illness = Illness::prepare(testbed, *case, self.server.clone(), memory).await?;
-                self.follow_illness(illness, case.leader(), start).await
+                self.follow_illness(illness, *case, start).await
             }
         })
         .await
@@ -62,10 +63,20 @@ impl Run {
         steps: &[Step],
         start: StartLine,
     ) -> Result<Tallies> {
-        let mut load = self.start_load(&site, leader, start).await?;
+        if self.case.cells.is_empty() {
+            let mut operator = Operator::new(&mut site, &self.server);
+            let outcome = operator.perform(steps).await;
+            let survey = operator.survey().await?;
+            return evaluate(&site, outcome, &survey, &[]).await;
+        }
+        let mut load = Load::prepare(&site, &self.clients, &self.case.cells).await?;
+        start.wait().await;
+        // On a busy host, the clients' start can cause an election.
+        site.elect(leader).await?;
+        load.begin()?;
         let mut operator = Operator::new(&mut site, &self.server);
         let outcome = operator.perform(steps).await;
-        let observations = finish(load.as_mut()).await;
+        let observations = load.finish().await;
         let survey = operator.survey().await?;
         evaluate(&site, outcome, &survey, &observations).await
     }
@@ -73,28 +84,26 @@ impl Run {
     async fn follow_illness(
         &self,
         mut illness: Illness<'_>,
-        leader: usize,
+        case: sick::Case,
         start: StartLine,
     ) -> Result<Tallies> {
-        let mut load = self.start_load(&illness.site, leader, start).await?;
-        illness.inject().await?;
+        let mut load = Load::prepare(&illness.site, &self.clients, &self.case.cells).await?;
+        if case.sickness.fills_disk() {
+            // The servers set aside different amounts of space, so the requests begin when each has used its own.
+            illness.inject().await?;
+            start.wait().await;
+            load.begin()?;
+        } else {
+            start.wait().await;
+            illness.site.elect(case.leader()).await?;
+            load.begin()?;
+            illness.inject().await?;
+        }
         illness.hold().await?;
         let outcome = illness.heal().await;
-        let observations = finish(load.as_mut()).await;
+        let observations = load.finish().await;
         let survey = Operator::new(&mut illness.site, &self.server).survey().await?;
         evaluate(&illness.site, outcome, &survey, &observations).await
-    }
-
-    async fn start_load(&self, site: &Site<'_>, leader: usize, start: StartLine) -> Result<Option<Load>> {
-        if self.case.cells.is_empty() {
-            return Ok(None);
-        }
-        let mut load = Load::prepare(site, &self.clients, &self.case.cells).await?;
-        start.wait().await;
-        // On a busy host, the clients' start can cause an election.
-        site.elect(leader).await?;
-        load.begin().await?;
-        Ok(Some(load))
     }
 }
 
@@ -115,13 +124,6 @@ async fn start_site<'a>(
     site.populate(1).await?;
     site.elect(shape.leader).await?;
     Ok(site)
-}
-
-async fn finish(load: Option<&mut Load>) -> Vec<Observation> {
-    match load {
-        Some(load) => load.finish().await,
-        None => Vec::new(),
-    }
 }
 
 async fn evaluate(

@@ -162,9 +162,12 @@ impl<'a> Site<'a> {
 
     /// Writes `count` values that the application does not watch.
     pub(super) async fn write_ballast(&self, count: usize, bytes: usize) -> Result<()> {
+        // A timeout that is too short for the data would only add repetitions to the load.
+        let megabytes = (count * bytes / 1_000_000) as u32;
+        let peer = self.peer().with_timeout(REQUEST_TIMEOUT * megabytes.max(1));
         let mut writes = JoinSet::new();
         for _ in 0..count {
-            let (client, value) = (self.peer().clone(), "b".repeat(bytes));
+            let (client, value) = (peer.clone(), "b".repeat(bytes));
             writes.spawn(
                 async move { retry("write ballast", || client.put("ballast", &value)).await.map(drop) },
             );

@@ -3,8 +3,8 @@
 //! - Each argument is `CELL=HOST:PORT,...`. Unless `PARITY_PASSWORD` is empty, the program uses the certificates in its
 //!   working directory, and logs in as `application`.
 //! - Each cell attaches `lease/CELL` to a lease of 10 s that it renews. It watches `tick`, and reopens a watch that ends.
-//! - Each line of the input is a number. Each cell then starts a request for `put/CELL/NUMBER` with a deadline of 10 s:
-//!   a put if the number is even, and otherwise a linearizable get.
+//! - Each line of the input is a number. Each cell then starts a request with a deadline of 10 s:
+//!   a put of `put/CELL/NUMBER` if the number is even, and otherwise a linearizable get of `key/NUMBER`.
 //! - Each line of the output has the Unix time in milliseconds, the cell, a [`Kind`], a number and an error, with tabs
 //!   between them. Other lines are only for the reader of the log.
 

@@ -29,6 +29,7 @@ pub(crate) enum Sickness {
     SlowLink,
     Reserve,
     FlushFails,
+    Exhausted,
     DiskFull,
     Sync,
     SyncBacklog,
@@ -61,6 +62,7 @@ impl Sickness {
             Self::SlowLink        => ("has a link that is too slow for the writes", &["behind"]),
             Self::Reserve         => ("has only its reserve of space", &["disk_on_reserve"]),
             Self::FlushFails      => ("has no space for its database", &["disk_full"]),
+            Self::Exhausted       => ("has space only for the rest of its log", &["disk_exhausted"]),
             Self::DiskFull        => ("has a full disk", &["disk_exhausted"]),
             Self::Sync            => ("has syncs that hang", &["log_hangs"]),
             Self::SyncBacklog     => ("has syncs that hang, and receives 3 MB", &["log_hangs"]),
@@ -86,6 +88,10 @@ impl Sickness {
         self.describe().1
     }
 
+    pub(crate) fn fills_disk(self) -> bool {
+        matches!(self, Self::Reserve | Self::FlushFails | Self::Exhausted | Self::DiskFull)
+    }
+
     /// Returns whether etcd can have this fault. It maps its whole database into memory, so no read reaches the disk.
     pub(crate) fn affects_etcd(self) -> bool {
         self != Self::ReadsHang
@@ -101,8 +107,8 @@ impl Sickness {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Case {
     pub(crate) sickness: Sickness,
-    pub(super) leads: bool,
-    pub(super) members: usize,
+    pub(crate) leads: bool,
+    pub(crate) members: usize,
 }
 
 impl Case {

@@ -23,6 +23,8 @@ use crate::testbed::{Calls, Fault, Loss, Testbed, sandbox};
 /// How long a fault lasts. The application's leases have a TTL of 10 s.
 const FAULT_TIME: Duration = Duration::from_secs(12);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Unoptimised servers on a busy host write less than a megabyte per second.
+const FILL_TIMEOUT: Duration = Duration::from_secs(240);
 const MEGABYTE: usize = 1_000_000;
 
 /// A cluster, and the course of one member's fault.
@@ -48,7 +50,7 @@ impl<'a> Illness<'a> {
         let sickness = case.sickness;
         let volume = memory.join(SICK.to_string());
         fs::create_dir(&volume)?;
-        if matches!(sickness, Reserve | FlushFails | DiskFull) {
+        if sickness.fills_disk() {
             sandbox::mount_memory(&volume, "200m")?;
         }
         let hangs = matches!(
@@ -136,7 +138,7 @@ impl<'a> Illness<'a> {
                 programs::output(programs::command(&wrapper[0]).args(&wrapper[1..]).args(abort)).map(drop)
             }
             SlowLink => self.set_links(Loss::Bandwidth),
-            Reserve | FlushFails => self.fill_disk().await,
+            Reserve | FlushFails | Exhausted => self.fill_disk().await,
             DiskFull => {
                 self.fill_disk().await?;
                 // These writes use up the rest of the log.
@@ -220,7 +222,7 @@ impl<'a> Illness<'a> {
 
     /// Writes until the member has used up the space that it had set aside. The fault begins with the last write.
     async fn fill_disk(&mut self) -> Result<()> {
-        let (mode, deadline) = (self.case.sickness.modes()[0], Deadline::after(TIMEOUT));
+        let (mode, deadline) = (self.case.sickness.modes()[0], Deadline::after(FILL_TIMEOUT));
         let block = vec![0; MEGABYTE];
         while self.filler.write_all(&block).is_ok() {}
         while self.site.sick().is_running() && !self.look().await.contains(mode) {

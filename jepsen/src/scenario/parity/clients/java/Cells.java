@@ -86,7 +86,7 @@ public class Cells {
         void request(long number) {
             KV keys = client.getKVClient();
             ByteSequence key = bytes("put/" + name + "/" + number);
-            CompletableFuture<?> call = number % 2 == 0 ? keys.put(key, bytes("")) : keys.get(key);
+            CompletableFuture<?> call = number % 2 == 0 ? keys.put(key, bytes("")) : keys.get(bytes("key/" + number));
             call.orTimeout(REQUEST_TIMEOUT_SECONDS, TimeUnit.SECONDS)
                 .whenComplete((response, error) -> report("response", number, error));
         }

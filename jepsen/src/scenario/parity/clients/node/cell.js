@@ -33,8 +33,7 @@ function connect() {
 }
 
 async function request(client, number) {
-  const key = `put/${name}/${number}`;
-  const operation = number % 2 === 0 ? client.put(key).value('') : client.get(key);
+  const operation = number % 2 === 0 ? client.put(`put/${name}/${number}`).value('') : client.get(`key/${number}`);
   try {
     await operation.exec();
     report('response', number);

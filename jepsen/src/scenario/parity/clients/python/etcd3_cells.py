@@ -23,11 +23,10 @@ def start(cell: Cell) -> Request:
         raise EOFError("the watch has ended")
 
     def request(number: int) -> None:
-        key = f"put/{cell.name}/{number}"
         if number % 2 == 0:
-            client.put(key, "")
+            client.put(f"put/{cell.name}/{number}", "")
         else:
-            client.get(key)
+            client.get(f"key/{number}")
 
     cell.repeat(watch, REOPEN_SECONDS, failure="ended")
     cell.repeat(lease.refresh, RENEWAL_SECONDS, failure="note")

@@ -33,8 +33,10 @@ def start_application(cell: Cell, gateway: Gateway) -> Request:
         raise EOFError("the watch has ended")
 
     def request(number: int) -> None:
-        path = "kv/put" if number % 2 == 0 else "kv/range"
-        gateway.call(path, key=encode(f"put/{cell.name}/{number}"))
+        if number % 2 == 0:
+            gateway.call("kv/put", key=encode(f"put/{cell.name}/{number}"))
+        else:
+            gateway.call("kv/range", key=encode(f"key/{number}"))
 
     cell.repeat(watch, REOPEN_SECONDS, failure="ended")
     cell.repeat(lambda: gateway.call("lease/keepalive", ID=lease), RENEWAL_SECONDS, failure="note")

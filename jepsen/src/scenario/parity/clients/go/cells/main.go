@@ -122,10 +122,9 @@ func (c cell) watch(next int64) {
 func (c cell) request(number int64) {
 	ctx, cancel := context.WithTimeout(background, requestTimeout)
 	defer cancel()
-	key := fmt.Sprint("put/", c.name, "/", number)
-	operation := clientv3.OpGet(key)
+	operation := clientv3.OpGet(fmt.Sprint("key/", number))
 	if number%2 == 0 {
-		operation = clientv3.OpPut(key, "")
+		operation = clientv3.OpPut(fmt.Sprint("put/", c.name, "/", number), "")
 	}
 	_, err := c.client.Do(ctx, operation)
 	c.report("response", number, err)

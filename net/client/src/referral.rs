@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 /// How long a request waits while all members refer it. A member lets a request wait as long by default.
 pub const TIMEOUT: Duration = Duration::from_secs(7);
 /// The pause before members that have all referred a request are asked again.
-pub(crate) const PAUSE: Duration = Duration::from_millis(100);
+pub const PAUSE: Duration = Duration::from_millis(100);
 
 /// Returns the member's mode if `status` is a referral.
 pub fn mode(status: &Status) -> Option<&str> {

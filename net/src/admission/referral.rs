@@ -79,21 +79,6 @@ impl Reaction {
             (Self::Retries(_), None) | (Self::Unknown, _) => false,
         }
     }
-
-    /// Returns whether a member that may still serve a call keeps that call.
-    fn stays(self, referral: Referral, fingerprint: impl FnOnce() -> u32) -> bool {
-        let (Self::Retries(attempt), Some(source)) = (self, Source::current()) else {
-            return !matches!(self, Self::Moves | Self::Forwards);
-        };
-        let now = Instant::now();
-        let is_kept = if referral.is_own_fault() {
-            source.retries().keeps(now, fingerprint(), attempt)
-        } else {
-            // Without a quorum a kept call times out, so a wrong guess must not spread to other calls.
-            source.retries().record(now, fingerprint(), attempt)
-        };
-        is_kept || attempt.ends_before(now + RETRY_TIME)
-    }
 }
 
 /// The form in which a client gets a referral.
@@ -146,7 +131,7 @@ impl Accepted {
     /// Returns how long the call waits before it is referred, or `None` if the call stays.
     fn decide(&self, referral: Referral, fingerprint: impl FnOnce() -> u32) -> Option<Duration> {
         if !referral.covers(self.need) {
-            let moves = referral.offers(self.need) && !self.reaction.stays(referral, fingerprint);
+            let moves = referral.offers(self.need) && !self.stays(referral, fingerprint);
             return moves.then_some(Duration::ZERO);
         }
         match self.reaction {
@@ -158,6 +143,26 @@ impl Accepted {
                 referral.stops_etcd.then_some(Duration::ZERO)
             }
         }
+    }
+
+    /// Returns whether a member that may still serve a call keeps that call.
+    fn stays(&self, referral: Referral, fingerprint: impl FnOnce() -> u32) -> bool {
+        let (Reaction::Retries(attempt), Some(source)) = (self.reaction, Source::current()) else {
+            return !matches!(self.reaction, Reaction::Moves | Reaction::Forwards);
+        };
+        let now = Instant::now();
+        let fingerprint = fingerprint();
+        // The call has searched for another member while this one could not serve.
+        if panics::lock(&self.admission.0.reconnecting).contains(now, fingerprint, attempt) {
+            return true;
+        }
+        let is_kept = if referral.is_own_fault() {
+            source.retries().keeps(now, fingerprint, attempt)
+        } else {
+            // Without a quorum a kept call times out, so a wrong guess must not spread to other calls.
+            source.retries().record(now, fingerprint, attempt)
+        };
+        is_kept || attempt.ends_before(now + RETRY_TIME)
     }
 
     /// Like [`Self::decide`], for a call of etcd's Go client that the member cannot serve. The call tries the client's

@@ -6,11 +6,11 @@
 use std::fmt::Write as _;
 use std::os::fd::{AsFd as _, BorrowedFd};
 
-use cairn_client::Pool;
 use cairn_client::error::is_refusal;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::kv_client::KvClient;
 use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use cairn_client::{Pool, referral};
 use cairn_core::go::format_duration;
 use clap::{Args, Subcommand};
 use tokio::time::{Instant, timeout_at};
@@ -328,11 +328,7 @@ async fn check(client: &Client, endpoint: String) -> Health {
     let client = client.with_own_referrals();
     let read = async {
         let pool = client.connect_to(std::slice::from_ref(&endpoint), Some(deadline)).await?;
-        let mut request =
-            tonic::Request::new(pb::RangeRequest { key: "health".into(), ..Default::default() });
-        // A sick member then names its fault, and the pool asks again until the deadline.
-        cairn_client::referral::declare_alternative(request.metadata_mut().as_mut(), true);
-        match timeout_at(deadline, KvClient::new(pool.clone()).range(request)).await {
+        match timeout_at(deadline, read_health_key(&pool)).await {
             Ok(Err(status)) if status.code() != tonic::Code::PermissionDenied => Err(CtlError::from(status)),
             Ok(_) => Ok(pool),
             Err(_) => Err(CtlError::deadline()),
@@ -351,6 +347,19 @@ async fn check(client: &Client, endpoint: String) -> Health {
         Err(error) => error.text,
     };
     Health { endpoint, took, error }
+}
+
+/// Reads the key `health` until the member stops referring the read. A referral names the fault, unlike a timeout.
+async fn read_health_key(pool: &Pool) -> Result<(), tonic::Status> {
+    loop {
+        let mut request =
+            tonic::Request::new(pb::RangeRequest { key: "health".into(), ..Default::default() });
+        referral::declare_alternative(request.metadata_mut().as_mut(), true);
+        match KvClient::new(pool.clone()).range(request).await {
+            Err(status) if referral::mode(&status).is_some() => tokio::time::sleep(referral::PAUSE).await,
+            result => return result.map(drop),
+        }
+    }
 }
 
 /// Describes the active alarms; empty if there are none.

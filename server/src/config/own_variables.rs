@@ -68,7 +68,9 @@ pub(super) fn check_backup_directory(flags: &Values, values: &Values) -> Result<
         return Ok(());
     }
     let path = std::path::Path::new(values.str(name));
+    let is_dangling = path.ancestors().any(|part| part.is_symlink() && !part.exists());
     let result = match path.read_dir() {
+        _ if is_dangling => Err("a symbolic link has no target".to_owned()),
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.to_string()),
         _ => check_writable(path),
     };

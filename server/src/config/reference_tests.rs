@@ -35,11 +35,12 @@ etcd 3.7 ignores the keys and variables of the [deprecated flags](#deprecated), 
 applies them. If one of them or `v2-deprecation` is invalid or conflicts with another setting, Cairn ignores it with a
 warning, unless its status is *refused*.
 
-etcd also ignores the variables of the settings that are *Cairn only*, so your scripts may use such a name. If its value is
-invalid, or `ETCD_BACKUP_DIR` cannot be written, Cairn starts without that setting, logs a warning, and `cairnctl doctor`
+etcd also ignores the variables of the settings that are *Cairn only*, so check whether your own scripts use such a name.
+**A valid value takes effect:** with `ETCD_BACKUP_DIR`, Cairn writes backups there, and deletes old files that are named like its own.
+If the value is invalid, or the member may not write to that directory, Cairn starts without the setting and logs a warning, and `cairnctl doctor`
 reports it. One such variable disables all scheduled backups, the whole archive or the whole DNS server. The start still fails
-if a flag configures the same service, and for the rate limits, `ETCD_CLIENT_CERT_ALLOWED_CN`, `ETCD_AUDIT_LOG`,
-`ETCD_ENABLE_UI` and the dry run.
+if a flag configures the same service, if the DNS port is taken, and for the rate limits, `ETCD_CLIENT_CERT_ALLOWED_CN`,
+`ETCD_AUDIT_LOG`, `ETCD_ENABLE_UI` and the dry run.
 
 The status of a flag is one of:
 

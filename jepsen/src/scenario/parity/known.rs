@@ -12,6 +12,27 @@ pub(super) const KNOWN: &[Known] = &[
         harms: &[MembersDown],
         than: "etcd",
     },
+    Known {
+        reason: "A member closes a working peer connection as soon as the peer's URL changes, before the new URL responds.",
+        cases: &["procedure.peer-tls-urls-first"],
+        cells: &["cluster"],
+        harms: &[FailedStep, MembersDown],
+        than: "etcd",
+    },
+    Known {
+        reason: "A member that was refused as wiped stays refused, even when all its peers are empty too.",
+        cases: &["procedure.reset-host-by-host"],
+        cells: &["cluster"],
+        harms: &[FailedStep, MembersDown],
+        than: "etcd",
+    },
+    Known {
+        reason: "A member without data cannot rejoin under its ID, because it has forgotten its votes. It must be replaced.",
+        cases: &["procedure.lose-volume-while-off"],
+        cells: &["cluster"],
+        harms: &[MembersDown],
+        than: "etcd",
+    },
 ];
 
 /// An entry excuses only these kinds of harm, in these cells of these cases, and only beside this server.

@@ -87,6 +87,9 @@ const WITH_KUBERNETES: [&str; 4] =
 
 /// The cases of `--sample`. Their faults are much shorter than the clients' deadlines, which leaves room for a busy host.
 pub(super) const SAMPLE: [&str; 3] = ["cut.follower.3s", "pause.two.4s", "procedure.restore"];
+/// The cells of `--sample`. With all cells, an unoptimised candidate on a busy host would be worse for lack of CPU time.
+pub(super) const SAMPLE_CELLS: [&str; 6] =
+    ["go/all", "python/balancer", "node/all", "json/one", "json/service", "json-lock/one"];
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {

@@ -32,7 +32,7 @@ use std::sync::Arc;
 use cairn_harness::figures::Figures;
 use cairn_harness::{Binary, Error, Result};
 
-use self::cases::{Case, SAMPLE};
+use self::cases::{Case, SAMPLE, SAMPLE_CELLS};
 use self::cell::Cell;
 use self::clients::Clients;
 use self::comparison::Comparison;
@@ -64,7 +64,7 @@ pub struct Parity {
     /// Run only these clients, deployments or cells, such as node, balancer or go/all.
     #[arg(long, value_delimiter = ',', value_name = "PART,...")]
     pub cells: Vec<String>,
-    /// Run only three short cases.
+    /// Run only three short cases, with six cells.
     #[arg(long, conflicts_with = "only")]
     pub sample: bool,
     /// Run only the Kth of N parts of the cases.
@@ -128,6 +128,7 @@ impl Parity {
         cases.retain(|case| !self.sample || SAMPLE.contains(&case.name.as_str()));
         for case in &mut cases {
             case.cells.retain(|cell| is_selected(&cell.to_string(), &self.cells));
+            case.cells.retain(|cell| !self.sample || is_selected(&cell.to_string(), &SAMPLE_CELLS));
         }
         cases.retain(|case| self.cells.is_empty() || !case.cells.is_empty());
         let cases = self.part.of(cases);

@@ -33,6 +33,29 @@ pub(super) const KNOWN: &[Known] = &[
         harms: &[MembersDown],
         than: "etcd",
     },
+    Known {
+        reason: "A member with a full disk keeps its port open and refuses writes, and these clients do not repeat them \
+                 elsewhere. etcd exits, which moves every client.",
+        cases: &["sick.exhausted", "sick.disk-full"],
+        cells: &["go-interceptors/all", "jetcd-pick-first", "jetcd/balancer", "json/balancer"],
+        harms: &[FailedRequests, Silence],
+        than: "etcd",
+    },
+    Known {
+        reason: "A member with a full disk still serves the read by which an API server checks its readiness.",
+        cases: &["sick.exhausted"],
+        cells: &["kube-apiserver"],
+        harms: &[FalseReadiness],
+        than: "etcd",
+    },
+    Known {
+        reason: "In a lasting fault, these clients' requests and streams wait at the sick member, as on etcd. Cairn 0.4.0 \
+                 moves them with errors, which harm the same clients in short faults.",
+        cases: &["sick.cut", "sick.snapshot", "sick.sync.leader", "sick.sync-backlog"],
+        cells: &["go-interceptors", "jetcd", "jetcd-pick-first", "json", "python"],
+        harms: &[FailedRequests, LostLease, Silence],
+        than: "Cairn 0.4.0",
+    },
 ];
 
 /// An entry excuses only these kinds of harm, in these cells of these cases, and only beside this server.

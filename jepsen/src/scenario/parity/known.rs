@@ -56,6 +56,13 @@ pub(super) const KNOWN: &[Known] = &[
         harms: &[FailedRequests, LostLease, Silence],
         than: "Cairn 0.4.0",
     },
+    Known {
+        reason: "A member under repair refuses requests, and a client with its own interceptors does not repeat them. etcd exits.",
+        cases: &["sick.repair"],
+        cells: &["go-interceptors/all"],
+        harms: &[FailedRequests],
+        than: "etcd",
+    },
 ];
 
 /// An entry excuses only these kinds of harm, in these cells of these cases, and only beside this server.

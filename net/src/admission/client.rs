@@ -144,7 +144,7 @@ impl ClientHandle {
     }
 
     /// Returns the user at the time of admission.
-    pub fn user(&self) -> Option<&Arc<User>> {
+    pub(crate) fn user(&self) -> Option<&Arc<User>> {
         meter::user(self.v2_user.as_ref().unwrap_or(&self.caller))
     }
 

@@ -15,6 +15,7 @@ mod own_reads;
 mod policy;
 mod promotion;
 mod referral;
+mod v2_names;
 mod watch_stream;
 
 use std::net::SocketAddr;

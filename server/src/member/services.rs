@@ -60,7 +60,7 @@ impl Services {
             auth.clone(),
         ));
         network.top.get_or_init(|| gatherer.peer_handler());
-        let top = Arc::new(Top::new(gatherer, handle.clone(), views.clone()));
+        let top = Arc::new(Top::new(gatherer, views.clone()));
         let info = ServerInfo {
             api_version: API_VERSION.to_owned(),
             storage_version: CLUSTER_VERSION.to_owned(),

@@ -8,7 +8,6 @@
 mod gather;
 mod report;
 mod space;
-mod v2_names;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +19,6 @@ use axum::routing::get;
 use bytes::Bytes;
 use cairn_core::error::Error;
 use cairn_net::admission::{ClientHandle, Policy};
-use cairn_net::handle::Handle;
 use cairn_net::http_response::{JSON, json_error, private_json, respond};
 use cairn_net::routes::{Port, RouteTable};
 use cairn_usage::{Dimension, Order};
@@ -39,7 +37,6 @@ const WINDOW_MAX: Duration = Duration::from_secs(3600);
 /// The state of the route.
 pub(crate) struct Top {
     pub(crate) gatherer: Arc<Gatherer>,
-    handle: Handle,
     views: StoreViews,
     /// Has one permit, so that only one request scans the store at a time.
     scan: Arc<Semaphore>,
@@ -82,8 +79,8 @@ impl Default for Options {
 }
 
 impl Top {
-    pub(crate) fn new(gatherer: Arc<Gatherer>, handle: Handle, views: StoreViews) -> Self {
-        Self { gatherer, handle, views, scan: Arc::new(Semaphore::new(1)) }
+    pub(crate) fn new(gatherer: Arc<Gatherer>, views: StoreViews) -> Self {
+        Self { gatherer, views, scan: Arc::new(Semaphore::new(1)) }
     }
 
     /// Registers the route. A port for gRPC has it too, because `cairnctl` knows only that port.
@@ -101,8 +98,8 @@ impl Top {
             View::Space => (Some(Dimension::Prefixes), WINDOW_MAX.as_secs()),
         };
         let mut gathered = self.gatherer.gather(Question { dimension, sort, seconds, rates }).await;
-        if let Some(dimension) = dimension.filter(|_| client.user().is_none()) {
-            v2_names::conceal(&self.handle, dimension, &mut gathered.counts.summary).await;
+        if let Some(dimension) = dimension {
+            client.conceal_v2_names(dimension, &mut gathered.counts.summary).await;
             gathered.counts.summary.sort(sort);
         }
         let mut report = match (view, dimension) {

@@ -7,20 +7,27 @@ use std::time::Duration;
 use cairn_core::api::{Request, ResponseBody, V2Request, V2Result};
 use cairn_core::v2::Path;
 use cairn_core::v2::import::AUTH_DIRECTORY;
-use cairn_net::handle::Handle;
 use cairn_usage::{Dimension, Kind, Summary};
+
+use super::ClientHandle;
+use crate::handle::Handle;
 
 /// How long a report waits for a blocked node.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Replaces the names that an anonymous caller must not see.
-pub(super) async fn conceal(handle: &Handle, dimension: Dimension, summary: &mut Summary) {
-    let is_protected = has_v2_auth(handle).await.unwrap_or(true);
-    summary.conceal(dimension, |subject| match subject.kind {
-        Kind::Label | Kind::Key | Kind::Prefix => None,
-        _ if is_protected => Some("protected v2 keys"),
-        _ => subject.bytes.windows(2).any(|pair| pair == b"/_").then_some("hidden v2 keys"),
-    });
+impl ClientHandle {
+    /// Replaces the names that an anonymous client must not see. Only `root` may get counts as a user.
+    pub async fn conceal_v2_names(&self, dimension: Dimension, summary: &mut Summary) {
+        if self.user().is_some() {
+            return;
+        }
+        let is_protected = has_v2_auth(&self.admission.0.handle).await.unwrap_or(true);
+        summary.conceal(dimension, |subject| match subject.kind {
+            Kind::Label | Kind::Key | Kind::Prefix => None,
+            _ if is_protected => Some("protected v2 keys"),
+            _ => subject.bytes.windows(2).any(|pair| pair == b"/_").then_some("hidden v2 keys"),
+        });
+    }
 }
 
 /// Returns whether the v2 API has authentication enabled, or `None` if the node does not say.

@@ -52,7 +52,7 @@ use self::body::{Content, OutBody};
 use crate::admission::Delivery;
 use crate::budget::Budget;
 use crate::connection_threads::ConnectionThreads;
-use crate::fair::{Counts, Source};
+use crate::fair::Counts;
 use crate::http2::{authority, pings, small_frames};
 use crate::routes::{Encrypted, Grpc, HttpRouter};
 use crate::services::{Direct, Method};
@@ -444,18 +444,12 @@ impl Serve {
         let mut calls = calls::Calls::new(executor, self.direct.clone(), source.clone());
         let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
         let mut connection = std::pin::pin!(connection);
-        let drains_from = tokio::time::Instant::now() + Source::DRAIN_AFTER;
-        let must_reconnect = async {
-            source.draining().await;
-            // Boxed, to keep the connection's task small.
-            Box::pin(tokio::time::sleep_until(drains_from)).await;
-        };
         let must_drain = async {
             tokio::select! {
                 biased;
                 _ = draining.next() => {}
                 // An HTTP/1.1 response announces the end of its connection itself.
-                () = must_reconnect, if is_http2 => {}
+                () = source.draining(), if is_http2 => {}
             }
         };
         let ended = tokio::select! {

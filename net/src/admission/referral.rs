@@ -22,7 +22,7 @@ use http::{HeaderMap, HeaderName};
 use super::{Admission, ClientHandle};
 use crate::fair::Source;
 use crate::fair::retries::Attempt;
-use crate::handle::MemberStatus;
+use crate::handle::{MemberStatus, Phase};
 use crate::{panics, timeout};
 
 /// The metadata that etcd's Go client sends with each call.
@@ -38,6 +38,8 @@ const REOPENED: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/L
 const DELAY: Duration = Source::DRAIN_AFTER.saturating_add(Duration::from_millis(50));
 /// How many new connections such a call tries before it stays. A load balancer may choose this member again.
 const RECONNECTS_MAX: u32 = 5;
+/// How long such a call with a deadline then waits for the member's recovery, before it tries one more connection.
+const HOLD: Duration = cairn_client::referral::TIMEOUT;
 /// A call with less time left could not return to a member that can serve it.
 const RETRY_TIME: Duration = Duration::from_millis(100);
 
@@ -136,11 +138,15 @@ impl Accepted {
         }
         match self.reaction {
             Reaction::Moves | Reaction::Forwards => Some(Duration::ZERO),
-            Reaction::Retries(attempt) => self.decide_retry(attempt, fingerprint()),
-            Reaction::Unknown => {
-                // The client's only endpoint may be a load balancer, which chooses a member for each connection.
+            Reaction::Retries(attempt) => self.decide_retry(referral, attempt, fingerprint()),
+            // The client's only endpoint may be a load balancer, which chooses a member for each connection.
+            Reaction::Unknown if referral.stops_etcd => {
                 Source::drain_current();
-                referral.stops_etcd.then_some(Duration::ZERO)
+                Some(Duration::ZERO)
+            }
+            Reaction::Unknown => {
+                Source::drain_current_soon();
+                None
             }
         }
     }
@@ -166,26 +172,33 @@ impl Accepted {
     }
 
     /// Like [`Self::decide`], for a call of etcd's Go client that the member cannot serve. The call tries the client's
-    /// other endpoints, then a few new connections, and then stays.
-    fn decide_retry(&self, attempt: Attempt, fingerprint: u32) -> Option<Duration> {
+    /// other endpoints, then a few new connections, and then waits or gets its error.
+    fn decide_retry(&self, referral: Referral, attempt: Attempt, fingerprint: u32) -> Option<Duration> {
         let now = Instant::now();
         let is_repairing = self.admission.with_status(|status| status.is_limited(Limit::Repair));
         let mut reconnecting = panics::lock(&self.admission.0.reconnecting);
         if !reconnecting.contains(now, fingerprint, attempt) && self.reaction.may_move(|| fingerprint) {
             return Some(Duration::ZERO);
         }
-        Source::drain_current();
+        Source::drain_current_soon();
         // Such calls of different clients look the same, so each connection counts them anew. With this delay, the
         // client's 100 attempts outlast a short fault.
         if attempt.is_stream || fingerprint == 0 && attempt.deadline.is_none() {
             return Some(2 * DELAY);
         }
-        let reconnects = reconnecting.count(now, fingerprint, attempt);
-        // A member under repair would refuse the call at once, so the call waits in its client instead.
-        let stays =
-            reconnects > RECONNECTS_MAX && !is_repairing || attempt.ends_before(now + DELAY + RETRY_TIME);
-        // A probe that stays could pass.
-        (!stays || self.need == Need::Probe).then_some(DELAY)
+        // In the node, the call could time out before its deadline, and a write could not be referred any more.
+        let hold = (attempt.deadline.is_some() && !referral.stops_etcd).then_some(HOLD);
+        let reconnects = reconnecting.count(now, fingerprint, attempt, hold.unwrap_or_default());
+        match reconnects {
+            // A probe that stays could pass.
+            _ if self.need == Need::Probe => Some(2 * DELAY),
+            _ if attempt.ends_before(now + DELAY + RETRY_TIME) => None,
+            0 => Some(2 * DELAY),
+            1..=RECONNECTS_MAX => Some(DELAY),
+            // The node would refuse the call at once, although a repair ends by itself.
+            _ if is_repairing => Some(DELAY),
+            _ => hold,
+        }
     }
 
     /// Awaits the result of `work`, which must be safe to repeat, unless the member refers the call first.
@@ -231,13 +244,19 @@ impl Accepted {
 pub(super) struct Referred {
     pub(super) error: Error,
     delay: Duration,
+    call: Box<Accepted>,
 }
 
 impl Referred {
-    /// Completes with the call's error when that error is due.
+    /// Completes with the call's error after the delay, or as soon as the member can serve the call's next attempt.
     pub(super) async fn error(self) -> Error {
         if !self.delay.is_zero() {
-            Box::pin(tokio::time::sleep(self.delay)).await;
+            let mut status = self.call.admission.status();
+            let recovered = status.wait_for(|status| {
+                status.phase == Phase::Stopping
+                    || !status.referral.is_some_and(|it| it.covers(self.call.need))
+            });
+            drop(Box::pin(tokio::time::timeout(self.delay, recovered)).await);
         }
         self.error
     }
@@ -269,11 +288,11 @@ impl ClientHandle {
             Accepted { admission: self.admission.clone(), reaction: self.reaction, need, referral };
         let Some(referral) = referral else { return Ok(accepted) };
         if let Some(delay) = accepted.decide(referral, fingerprint) {
-            return Err(Referred { error: referral.error(), delay });
+            return Err(Referred { error: referral.error(), delay, call: Box::new(accepted) });
         }
         // The node would refer this write again.
         if need == Need::Write && self.with_status(|status| status.is_limited(Limit::NoWrites)) {
-            return Err(Referred { error: Error::NoSpace, delay: Duration::ZERO });
+            return Err(Referred { error: Error::NoSpace, delay: Duration::ZERO, call: Box::new(accepted) });
         }
         Ok(accepted)
     }

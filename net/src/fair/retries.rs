@@ -70,8 +70,10 @@ impl Retries {
     }
 
     /// Records the arrival of a call, and returns the number of its arrivals; 0 if there is no room for the call.
-    pub(crate) fn count(&mut self, now: Instant, fingerprint: u32, attempt: Attempt) -> u32 {
-        self.arrive(now, self.key(fingerprint, attempt), PAUSE_MAX).map_or(0, |arrivals| arrivals.count)
+    /// The member may keep the call for `hold` before it refers the call.
+    pub(crate) fn count(&mut self, now: Instant, fingerprint: u32, attempt: Attempt, hold: Duration) -> u32 {
+        self.arrive(now, self.key(fingerprint, attempt), hold + PAUSE_MAX)
+            .map_or(0, |arrivals| arrivals.count)
     }
 
     /// Returns whether a call has arrived recently.

@@ -39,6 +39,7 @@ pub struct Source(Arc<Connection>);
 #[derive(Debug)]
 struct Connection {
     number: u64,
+    opened: Instant,
     address: Option<IpAddr>,
     /// The client's port and certificate, once the handshake is complete.
     client: OnceLock<(u16, Option<PeerCertificate>)>,
@@ -58,7 +59,7 @@ struct Connection {
 }
 
 impl Source {
-    /// An HTTP/2 client is asked to leave a connection only at this age, so that it does not reconnect for each request.
+    /// The age of a connection at which [`Self::drain_current_soon`] takes effect.
     pub(crate) const DRAIN_AFTER: Duration = Duration::from_millis(200);
 
     /// Registers a new connection from `address`.
@@ -67,6 +68,7 @@ impl Source {
         let now = Instant::now();
         Self(Arc::new(Connection {
             number: NEXT.fetch_add(1, Ordering::Relaxed),
+            opened: now,
             address,
             client: OnceLock::new(),
             in_flight: AtomicUsize::new(0),
@@ -177,6 +179,19 @@ impl Source {
             source.0.draining.store(true, Ordering::SeqCst);
             source.0.owner.wake();
         }
+    }
+
+    /// Like [`Self::drain_current`], but a new connection is kept for a moment. A client whose calls wait would otherwise
+    /// hold one connection for each call.
+    pub(crate) fn drain_current_soon() {
+        let Some(source) = Self::current() else { return };
+        let Some(left) = Self::DRAIN_AFTER.checked_sub(source.0.opened.elapsed()) else {
+            return Self::drain_current();
+        };
+        tokio::spawn(async move {
+            tokio::time::sleep(left).await;
+            source.run(Self::drain_current);
+        });
     }
 
     /// Completes after [`Self::drain_current`]. Only the task in [`Self::serve`] is woken for that.

@@ -1,6 +1,6 @@
 //! What a member that is cut off does with the requests of clients that cannot move.
 
-use std::io::{Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 
 use cairn_e2e::servers::Side;
 use cairn_e2e::wait::wait_until;
@@ -23,13 +23,17 @@ fn v2_polls_outlast_a_cut() {
     poll.read_exact(&mut status).unwrap();
     assert_eq!(&status, b"HTTP/1.1 200");
 
+    let mut late_poll = dial(&url);
+    late_poll.write_all(b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
+    let mut version = Vec::new();
+    BufReader::new(&mut late_poll).read_until(b'}', &mut version).unwrap();
+
     signal_peers(&mut cluster, Signal::STOP);
     let put = Request::new("PUT", &format!("{url}/v2/keys/k?value=new"));
     wait_until("the member is cut off", || {
         http::metric(&url, r#"cairn_server_mode{mode="cut_off"}"#).is_ok_and(|value| value == 1.0)
     });
-    // A new request waits too, and its client is asked to reconnect afterwards.
-    let mut late_poll = dial(&url);
+    // A new request waits too, and its client is asked to reconnect.
     late_poll.write_all(b"GET /v2/keys/k?wait=true&waitIndex=1 HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
     late_poll.read_exact(&mut status).unwrap();
     assert_eq!(&status, b"HTTP/1.1 200");

@@ -49,6 +49,14 @@ pub(super) const KNOWN: &[Known] = &[
         than: "etcd",
     },
     Known {
+        reason: "A write whose only member has an exhausted disk gets that reason. Cairn 0.4.0 hides the reason and refers \
+                 the write until its deadline, so the writes just before the disk is freed succeed there.",
+        cases: &["sick.exhausted", "sick.disk-full"],
+        cells: &["go/one"],
+        harms: &[FailedRequests],
+        than: "Cairn 0.4.0",
+    },
+    Known {
         reason: "In a lasting fault, these clients' requests and streams wait at the sick member, as on etcd. Cairn 0.4.0 \
                  moves them with errors, which harm the same clients in short faults.",
         cases: &["sick.cut", "sick.snapshot", "sick.sync.leader", "sick.sync-backlog"],

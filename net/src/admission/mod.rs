@@ -34,7 +34,7 @@ pub(crate) use self::watch_stream::{WatchControl, WatchStream};
 use crate::audit::Audit;
 use crate::auth::{Authenticator, Credentials};
 use crate::fair::RateLimits;
-use crate::fair::retries::Retries;
+use crate::fair::retries::Returns;
 use crate::handle::{Handle, MemberStatus};
 
 /// Admits the clients of a member. Clones share their state.
@@ -47,8 +47,7 @@ struct Shared {
     limits: Option<RateLimits>,
     audit: Option<Arc<dyn Audit>>,
     promoters: promotion::Promoters,
-    /// The calls whose clients were asked to reconnect.
-    reconnecting: Mutex<Retries>,
+    returns: Mutex<Returns>,
 }
 
 impl std::fmt::Debug for Admission {
@@ -65,8 +64,8 @@ impl Admission {
         limits: Option<RateLimits>,
         audit: Option<Arc<dyn Audit>>,
     ) -> Self {
-        let reconnecting = Mutex::new(Retries::new(Instant::now()));
-        Self(Arc::new(Shared { handle, auth, limits, audit, promoters: Default::default(), reconnecting }))
+        let returns = Mutex::new(Returns::new(Instant::now()));
+        Self(Arc::new(Shared { handle, auth, limits, audit, promoters: Default::default(), returns }))
     }
 
     /// Admits a request for `method`.

@@ -158,17 +158,15 @@ impl Accepted {
         };
         let now = Instant::now();
         let fingerprint = fingerprint();
-        // The call has searched for another member while this one could not serve.
-        if panics::lock(&self.admission.0.reconnecting).contains(now, fingerprint, attempt) {
-            return true;
-        }
+        let has_returned =
+            panics::lock(&self.admission.0.returns).record(now, source.address(), fingerprint, attempt);
         let is_kept = if referral.is_own_fault() {
             source.retries().keeps(now, fingerprint, attempt)
         } else {
             // Without a quorum a kept call times out, so a wrong guess must not spread to other calls.
             source.retries().record(now, fingerprint, attempt)
         };
-        is_kept || attempt.ends_before(now + RETRY_TIME)
+        is_kept || has_returned || attempt.ends_before(now + RETRY_TIME)
     }
 
     /// Like [`Self::decide`], for a call of etcd's Go client that the member cannot serve. The call tries the client's
@@ -176,23 +174,21 @@ impl Accepted {
     fn decide_retry(&self, referral: Referral, attempt: Attempt, fingerprint: u32) -> Option<Duration> {
         let now = Instant::now();
         let is_repairing = self.admission.with_status(|status| status.is_limited(Limit::Repair));
-        let mut reconnecting = panics::lock(&self.admission.0.reconnecting);
-        if !reconnecting.contains(now, fingerprint, attempt) && self.reaction.may_move(|| fingerprint) {
+        let address = Source::current().and_then(|source| source.address());
+        let mut returns = panics::lock(&self.admission.0.returns);
+        if !returns.record(now, address, fingerprint, attempt) && self.reaction.may_move(|| fingerprint) {
             return Some(Duration::ZERO);
         }
         Source::drain_current_soon();
-        // Such calls of different clients look the same, so each connection counts them anew. With this delay, the
-        // client's 100 attempts outlast a short fault.
-        if attempt.is_stream || fingerprint == 0 && attempt.deadline.is_none() {
-            return Some(2 * DELAY);
-        }
         // In the node, the call could time out before its deadline, and a write could not be referred any more.
         let hold = (attempt.deadline.is_some() && !referral.stops_etcd).then_some(HOLD);
-        let reconnects = reconnecting.count(now, fingerprint, attempt, hold.unwrap_or_default());
+        let reconnects =
+            returns.count_reconnect(now, address, fingerprint, attempt, hold.unwrap_or_default());
         match reconnects {
             // A probe that stays could pass.
             _ if self.need == Need::Probe => Some(2 * DELAY),
             _ if attempt.ends_before(now + DELAY + RETRY_TIME) => None,
+            // Each connection counts this call anew. With this delay, the client's 100 attempts outlast a short fault.
             0 => Some(2 * DELAY),
             1..=RECONNECTS_MAX => Some(DELAY),
             // The node would refuse the call at once, although a repair ends by itself.

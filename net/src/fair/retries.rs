@@ -4,6 +4,7 @@
 //! deadline, so a call that keeps returning has found no other member.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 /// A call has no other member once it has arrived this often, over at least [`RETURNS_FOR`]. With three endpoints, the
@@ -69,18 +70,6 @@ impl Retries {
         arrivals.is_some_and(|it| it.count >= returns_min && now - it.first >= RETURNS_FOR)
     }
 
-    /// Records the arrival of a call, and returns the number of its arrivals; 0 if there is no room for the call.
-    /// The member may keep the call for `hold` before it refers the call.
-    pub(crate) fn count(&mut self, now: Instant, fingerprint: u32, attempt: Attempt, hold: Duration) -> u32 {
-        self.arrive(now, self.key(fingerprint, attempt), hold + PAUSE_MAX)
-            .map_or(0, |arrivals| arrivals.count)
-    }
-
-    /// Returns whether a call has arrived recently.
-    pub(crate) fn contains(&self, now: Instant, fingerprint: u32, attempt: Attempt) -> bool {
-        self.calls.get(&self.key(fingerprint, attempt)).is_some_and(|arrivals| now <= arrivals.expires)
-    }
-
     /// Like [`Self::record`], but one returning call also decides for the connection's next calls.
     pub(crate) fn keeps(&mut self, now: Instant, fingerprint: u32, attempt: Attempt) -> bool {
         let is_kept =
@@ -104,6 +93,56 @@ impl Retries {
         arrivals.expires = now + pause_max;
         Some(arrivals)
     }
+}
+
+/// Follows calls across the connections of each address, because a referral can end a connection before it has
+/// recognized its other calls.
+#[derive(Debug)]
+pub(crate) struct Returns {
+    arrivals: Retries,
+    reconnects: Retries,
+}
+
+impl Returns {
+    pub(crate) fn new(started: Instant) -> Self {
+        Self { arrivals: Retries::new(started), reconnects: Retries::new(started) }
+    }
+
+    /// Like [`Retries::record`].
+    pub(crate) fn record(
+        &mut self,
+        now: Instant,
+        address: Option<IpAddr>,
+        fingerprint: u32,
+        attempt: Attempt,
+    ) -> bool {
+        let Some(id) = identify(address, fingerprint, attempt) else { return false };
+        let reconnects = self.reconnects.calls.get(&self.reconnects.key(id, attempt));
+        reconnects.is_some_and(|it| now <= it.expires) || self.arrivals.record(now, id, attempt)
+    }
+
+    /// Counts a request to reconnect, after which the member may keep the call for `hold`. Returns the number of those
+    /// requests, or 0 for a call that cannot be followed.
+    pub(crate) fn count_reconnect(
+        &mut self,
+        now: Instant,
+        address: Option<IpAddr>,
+        fingerprint: u32,
+        attempt: Attempt,
+        hold: Duration,
+    ) -> u32 {
+        let Some(id) = identify(address, fingerprint, attempt) else { return 0 };
+        let key = self.reconnects.key(id, attempt);
+        self.reconnects.arrive(now, key, hold + PAUSE_MAX).map_or(0, |arrivals| arrivals.count)
+    }
+}
+
+/// Combines an address with a fingerprint. Returns `None` for the calls that look the same for all clients of a host.
+fn identify(address: Option<IpAddr>, fingerprint: u32, attempt: Attempt) -> Option<u32> {
+    let is_distinct = !attempt.is_stream && (fingerprint != 0 || attempt.deadline.is_some());
+    let mut hasher = crc32fast::Hasher::new_with_initial(fingerprint);
+    std::hash::Hash::hash(&address, &mut hasher);
+    is_distinct.then(|| hasher.finalize())
 }
 
 #[cfg(test)]
@@ -131,6 +170,20 @@ mod tests {
         assert_eq!(first_kept(|number, _, _| (number % 7, None)), None, "the application polls");
         assert_eq!(first_kept(|_, _, now| (1, Some(now + TIMEOUT))), None);
         assert_eq!(first_kept(|number, _, _| (number, None)), None);
+    }
+
+    #[test]
+    fn a_call_is_followed_across_the_connections_of_its_address_but_a_stream_is_not() {
+        let start = Instant::now();
+        let timed = Attempt { deadline: Some(start + TIMEOUT), is_stream: false };
+        for (attempt, hosts, expected) in [(timed, 1, Some(8)), (timed, 20, None), (STREAM, 1, None)] {
+            let mut returns = Returns::new(start);
+            let first = (0..20_u8).find(|number| {
+                let now = start + Duration::from_millis(25) * u32::from(*number);
+                returns.record(now, Some([127, 0, 0, number % hosts].into()), 1, attempt)
+            });
+            assert_eq!(first, expected);
+        }
     }
 
     #[test]

@@ -39,7 +39,8 @@ pub struct Source(Arc<Connection>);
 #[derive(Debug)]
 struct Connection {
     number: u64,
-    opened: Instant,
+    /// The earliest time at which [`Source::drain_current_soon`] takes effect.
+    drains_from: Mutex<Instant>,
     address: Option<IpAddr>,
     /// The client's port and certificate, once the handshake is complete.
     client: OnceLock<(u16, Option<PeerCertificate>)>,
@@ -68,7 +69,7 @@ impl Source {
         let now = Instant::now();
         Self(Arc::new(Connection {
             number: NEXT.fetch_add(1, Ordering::Relaxed),
-            opened: now,
+            drains_from: Mutex::new(now + Self::DRAIN_AFTER),
             address,
             client: OnceLock::new(),
             in_flight: AtomicUsize::new(0),
@@ -185,13 +186,21 @@ impl Source {
     /// hold one connection for each call.
     pub(crate) fn drain_current_soon() {
         let Some(source) = Self::current() else { return };
-        let Some(left) = Self::DRAIN_AFTER.checked_sub(source.0.opened.elapsed()) else {
+        let drains_from = *panics::lock(&source.0.drains_from);
+        let Some(left) = drains_from.checked_duration_since(Instant::now()) else {
             return Self::drain_current();
         };
         tokio::spawn(async move {
             tokio::time::sleep(left).await;
-            source.run(Self::drain_current);
+            source.run(Self::drain_current_soon);
         });
+    }
+
+    /// Makes [`Self::drain_current_soon`] treat the current connection as new.
+    pub(crate) fn postpone_drain() {
+        if let Some(source) = Self::current() {
+            *panics::lock(&source.0.drains_from) = Instant::now() + Self::DRAIN_AFTER;
+        }
     }
 
     /// Completes after [`Self::drain_current`]. Only the task in [`Self::serve`] is woken for that.

@@ -265,6 +265,8 @@ pub(super) fn refusal(member: &Member, path: &str, headers: &HeaderMap, body: &[
         };
         let reaction = Reaction::of(path, headers);
         if reaction.may_move(|| crc32fast::hash(path.as_bytes()) ^ crc32fast::hash(body)) {
+            // On a new connection, the count of the call's returns would start again, and the call would never get `error`.
+            Source::postpone_drain();
             return Some(referred);
         }
         // A referral has ended the client's stream, which could otherwise have waited this long for a leader.

@@ -71,6 +71,13 @@ pub(super) const KNOWN: &[Known] = &[
         harms: &[FailedRequests],
         than: "etcd",
     },
+    Known {
+        reason: "A member under repair keeps its port open, and jetcd with pick_first stays at an open port. etcd exits.",
+        cases: &["sick.repair"],
+        cells: &["jetcd-pick-first/all"],
+        harms: &[FailedRequests, LostLease, EndedWatch, Silence],
+        than: "etcd",
+    },
 ];
 
 /// An entry excuses only these kinds of harm, in these cells of these cases, and only beside this server.

@@ -57,7 +57,7 @@ impl Feature {
     }
 
     /// Returns whether a quorum may begin to use the feature while other members are silent. That holds for the features
-    /// that only release 0.1.0 lacks. A silent member that does run 0.1.0 exits when it returns, and needs an upgrade.
+    /// that only release 0.1.0 lacks. A silent member that does run 0.1.0 cannot follow until its upgrade.
     pub fn needs_only_quorum(self) -> bool {
         matches!(self, Self::Auth | Self::V2 | Self::Migration)
     }

@@ -30,6 +30,11 @@ use crate::url::parse_urls;
 
 pub use bootstrap::{BootstrapError, parse_initial_cluster};
 
+/// Returns the size of a quorum of this many voters.
+pub const fn quorum(voters: usize) -> usize {
+    voters / 2 + 1
+}
+
 /// The key in [`Table::Meta`] of the cluster version string.
 pub const VERSION_KEY: &[u8] = b"cluster_version";
 
@@ -319,7 +324,7 @@ impl Cluster {
 
     fn may_remove_voter(&self, id: MemberId) -> bool {
         let (started, voters) = self.count_voters(Some(id));
-        started > voters / 2
+        started >= quorum(voters)
     }
 
     /// The promoted learner counts as started.

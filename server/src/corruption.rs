@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_core::api::{AlarmAction, AlarmKind, AlarmMember, AlarmRequest, Request};
+use cairn_core::cluster::quorum;
 use cairn_core::mvcc::StoreView;
 use cairn_core::node::{Role, Status};
 use cairn_core::types::MemberId;
@@ -187,7 +188,7 @@ impl Checks {
             .filter(|(_, hash)| hash.compact_revision == revision)
             .map(|(id, hash)| (id, hash.hash))
             .collect();
-        for suspect in minority(&comparable, voters / 2 + 1) {
+        for suspect in minority(&comparable, quorum(voters)) {
             self.raise_alarm(handle, suspect).await?;
         }
         Ok(comparable.len() == members)

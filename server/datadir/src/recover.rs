@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use cairn_core::cluster::quorum;
 use cairn_core::error::Fatal;
 use cairn_core::identity::HistoryId;
 use cairn_core::start::{Refusal, Refused};
@@ -206,7 +207,7 @@ fn choose<'a>(survivors: &[(&'a Path, Position)]) -> Result<(&'a Path, Vec<Strin
     }
     // A write is safe if the voters that are not here cannot have formed a quorum among themselves.
     let absent = |voters: &Vec<MemberId>| voters.iter().filter(|id| !witnesses.contains(id)).count();
-    if let Some(voters) = best.voters.iter().find(|voters| absent(voters) > voters.len() / 2) {
+    if let Some(voters) = best.voters.iter().find(|voters| absent(voters) >= quorum(voters.len())) {
         findings.push(format!(
             "may be lost: acknowledged writes after entry {committed}, because {} of {} voters are missing or \
              incomplete, and they are a quorum",

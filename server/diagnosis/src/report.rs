@@ -2,6 +2,7 @@
 //!
 //! Invariant: every field has a default that causes no finding, because a member may run any release.
 
+use cairn_core::cluster::quorum;
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize};
@@ -69,7 +70,7 @@ impl Cluster {
     }
 
     pub(crate) fn quorum(&self) -> usize {
-        self.voters().count() / 2 + 1
+        quorum(self.voters().count())
     }
 
     pub(crate) fn has_leader(&self) -> bool {

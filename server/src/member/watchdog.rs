@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_core::cluster::quorum;
 use cairn_core::node::Status;
 use cairn_core::node::condition::Pace;
 use futures::StreamExt;
@@ -51,7 +52,7 @@ pub(super) async fn run(status: watch::Sender<Status>, peers: Arc<Peers>, electi
 async fn others_run(status: &Status, peers: &Peers, timeout: Duration) -> bool {
     let voters: Vec<_> =
         status.members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
-    let mut missing = voters.len() / 2 + 1;
+    let mut missing = quorum(voters.len());
     let mut reports = FuturesUnordered::new();
     for voter in voters {
         if voter != status.member_id {

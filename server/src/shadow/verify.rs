@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use cairn_core::api::Member;
+use cairn_core::cluster::quorum;
 use cairn_core::node::Status;
 use cairn_core::state::parse_version;
 use cairn_datadir::shadow::Report;
@@ -187,7 +188,7 @@ impl Verifier {
                 Err(problem) => obstacle = obstacle.or(Some(problem)),
             }
         }
-        let is_majority = differing.len() > round.voters / 2;
+        let is_majority = differing.len() >= quorum(round.voters);
         if let Some((member, report)) = differing.into_iter().next() {
             if agreed.is_some() {
                 tracing::warn!(

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::capability::Capability;
+use crate::cluster::quorum;
 use crate::node::condition::{Condition, Contact, Health, Limit, Pace, Refer, Referral};
 use crate::node::peer_message::Vitals;
 use crate::node::peers::Peers;
@@ -115,7 +116,7 @@ impl Comparison {
             // A member without a state has nothing to compare.
             return;
         }
-        let quorum = voters.len() / 2 + 1;
+        let quorum = quorum(voters.len());
         let others: Vec<MemberId> = voters.into_iter().filter(|id| *id != replica.id()).collect();
         let reports: Vec<Vitals> =
             others.iter().filter_map(|id| self.vitals_of(replica, peers, *id)).collect();

@@ -3,6 +3,7 @@
 use super::evidence::Evidence;
 use crate::api::{Member, Request};
 use crate::cluster;
+use crate::cluster::quorum;
 use crate::command::{Command, MemberChange, Op};
 use crate::error::Error;
 use crate::node::condition::Health;
@@ -167,7 +168,7 @@ impl Survey<'_> {
             MemberChange::Remove(id) => {
                 let is_connected_voter =
                     voters.contains(id) && self.peers.is_connected(self.replica, *id) && is_direct(*id);
-                is_connected_voter && present.saturating_sub(1) < 1 + (voters.len() - 1) / 2
+                is_connected_voter && present.saturating_sub(1) < quorum(voters.len() - 1)
             }
             MemberChange::Promote(_) | MemberChange::Update(..) => false,
         }
@@ -192,7 +193,7 @@ impl Survey<'_> {
                 // An unhealthy member may leave others of its kind behind, or none of them could be replaced.
                 let needed = self.fitness(*removed).max(Fitness::Lagging);
                 let staying = voters.iter().filter(|id| *id != removed && self.fitness(**id) >= needed);
-                staying.count() > (voters.len() - 1) / 2
+                staying.count() >= quorum(voters.len() - 1)
             }
             _ => true,
         };

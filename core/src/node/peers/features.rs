@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 
 use super::Peers;
 use crate::capability::Capability;
+use crate::cluster::quorum;
 use crate::error::Error;
 use crate::feature::Feature;
 use crate::node::peer_message::Introduction;
@@ -82,7 +83,7 @@ impl Peers {
             )));
         }
         let voters = replica.voters();
-        let has_quorum = voters.iter().filter(|id| supports(id)).count() > voters.len() / 2;
+        let has_quorum = voters.iter().filter(|id| supports(id)).count() >= quorum(voters.len());
         // A connected peer is about to announce its features.
         let is_silent = |id| !self.features.contains_key(&id) && !self.is_connected(replica, id);
         let is_exempt = |id| feature.needs_only_quorum() && has_quorum && is_silent(id);

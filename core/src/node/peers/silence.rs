@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::cluster::quorum;
 use crate::node::replica::Replica;
 use crate::types::MemberId;
 
@@ -42,6 +43,6 @@ impl Silence {
         let ticks = |id| if id == own { 0 } else { before.get(&id).map_or(1, |ticks| ticks + 1) };
         self.0 = replica.voters().into_iter().map(|id| (id, ticks(id))).collect();
         let heard = self.0.len() - self.count(replica.config.election_ticks);
-        heard <= self.0.len() / 2 && self.0.contains_key(&own)
+        heard < quorum(self.0.len()) && self.0.contains_key(&own)
     }
 }

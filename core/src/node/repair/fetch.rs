@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{REQUEST_ENTRIES_MAX, Repair};
+use crate::cluster::quorum;
 use crate::node::NodeEvent;
 use crate::node::older_peers::{self, BLANK_MARK};
 use crate::node::peer_message::{PeerMessage, RepairResponse};
@@ -158,7 +159,7 @@ impl Repair {
         }
         let absent = self.absent.entry(index).or_default();
         absent.insert(voter);
-        (absent.len() > voters / 2).then(|| {
+        (absent.len() >= quorum(voters)).then(|| {
             self.discard_from(index);
             id
         })

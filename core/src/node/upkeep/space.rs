@@ -19,6 +19,7 @@ use std::time::Duration;
 use crate::api::{AlarmAction, AlarmKind, AlarmMember, AuthOp};
 use crate::backend::Size;
 use crate::capability::Capability;
+use crate::cluster::quorum;
 use crate::command::{Command, CommandId, Op};
 use crate::error::Error;
 use crate::node::Shortage;
@@ -147,7 +148,7 @@ impl Space {
         let heard = voters.iter().filter(|id| !silence.is_silent(**id, replica.config.election_ticks));
         let mut shortages: Vec<Shortage> = heard.map(|id| self.shortage_of(replica, *id)).collect();
         shortages.sort_unstable();
-        shortages.into_iter().take(voters.len() / 2 + 1).max().unwrap_or_default()
+        shortages.into_iter().take(quorum(voters.len())).max().unwrap_or_default()
     }
 
     /// On a leader: decides whether there is space for an encoded command.

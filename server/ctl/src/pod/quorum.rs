@@ -8,6 +8,7 @@ use cairn_client::proto::health::HealthCheckRequest;
 use cairn_client::proto::health::health_check_response::ServingStatus;
 use cairn_client::proto::health::health_client::HealthClient;
 use cairn_core::api::Member;
+use cairn_core::cluster::quorum;
 use futures::future::join_all;
 use pb::cluster_client::ClusterClient;
 
@@ -50,7 +51,7 @@ impl Voters {
         });
         let serving: Vec<bool> = join_all(checks).await.into_iter().flatten().collect();
         let others = serving.iter().filter(|is_own| !**is_own).count();
-        let majority = voters.len() / 2 + 1;
+        let majority = quorum(voters.len());
         if others >= majority {
             Quorum::Safe
         } else if serving.len() >= majority {

@@ -8,6 +8,8 @@ pub const HEADER: &str = "cairn-referral";
 /// The request header with which a client says that it would try another endpoint. On a watch, it also requests a
 /// progress notification before a referral.
 pub const ALTERNATIVE_HEADER: &str = "cairn-has-alternative";
+/// The request header with which a client says that it understands a referral, even if it has no other endpoint.
+pub const ACCEPT_HEADER: &str = "cairn-accepts-referral";
 /// etcd's Go client takes exactly this message to mean that a write was never sent, and repeats the write.
 pub const NOT_SENT: &str = "there is no connection available";
 

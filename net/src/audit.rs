@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use cairn_core::api::{
     AlarmAction, AuthOp, AuthRequest, MigrationRequest, Request, RequestOp, Response, ResponseBody,
-    TxnRequest, V2Request, V2Result,
+    TxnRequest, V2Request, V2Result, WatchCreateRequest,
 };
 use cairn_core::caller::Caller;
 use cairn_core::error::{Code, Error};
@@ -79,6 +79,12 @@ impl Record {
         let more_ranges = ranges.len().saturating_sub(RANGES_MAX);
         ranges.truncate(RANGES_MAX);
         (Self { ranges, more_ranges, ..Self::new(method, subject) }, writes)
+    }
+
+    /// Creates the record of a new watcher.
+    pub(crate) fn of_watcher(request: &WatchCreateRequest) -> Self {
+        let ranges = vec![KeyRange::new(request.key.clone(), request.range_end.clone())];
+        Self { ranges, ..Self::new("etcdserverpb.Watch/Watch", None) }
     }
 
     /// Bounds every text that a client can choose.

@@ -12,18 +12,22 @@ use tonic::Status;
 
 use crate::admission::WatchStream;
 use crate::convert;
-use crate::handle::Handle;
+use crate::pass_on::Dispatcher;
 
 /// Follows a prefix on the local member, without permission checks. Returns when the receiver is dropped.
-pub fn member(handle: Handle, prefix: Bytes, changes: mpsc::Sender<Change>) -> BoxFuture<'static, ()> {
+pub fn member(
+    dispatcher: Dispatcher,
+    prefix: Bytes,
+    changes: mpsc::Sender<Change>,
+) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        follow(&Local { handle, prefix }, &changes).await;
+        follow(&Local { dispatcher, prefix }, &changes).await;
     })
 }
 
 /// The local member.
 struct Local {
-    handle: Handle,
+    dispatcher: Dispatcher,
     prefix: Bytes,
 }
 
@@ -36,7 +40,7 @@ impl Source for Local {
             serializable: true,
             ..RangeRequest::default()
         };
-        let reply = self.handle.request(Request::Range(range), None).await.map_err(convert::status)?;
+        let reply = self.dispatcher.request(Request::Range(range), None).await.map_err(convert::status)?;
         let ResponseBody::Range(range) = reply.response.body else {
             return Err(Status::internal("unexpected response to a range request"));
         };
@@ -45,7 +49,7 @@ impl Source for Local {
     }
 
     async fn lease(&self, id: i64) -> Option<i64> {
-        let reply = self.handle.request(Request::LeaseTimeToLive { id, keys: false }, None).await.ok()?;
+        let reply = self.dispatcher.request(Request::LeaseTimeToLive { id, keys: false }, None).await.ok()?;
         match reply.response.body {
             ResponseBody::LeaseTimeToLive { ttl, granted_ttl, .. } if ttl > 0 => Some(granted_ttl),
             _ => None,
@@ -54,7 +58,7 @@ impl Source for Local {
 
     async fn changes(&self, from: i64, out: &mpsc::Sender<Vec<Change>>) -> Status {
         let watch = async || -> Result<Status, Error> {
-            let mut watcher = WatchStream::open_own(&self.handle)?;
+            let mut watcher = WatchStream::open_own(&self.dispatcher)?;
             watcher.create(WatchCreateRequest {
                 key: self.prefix.clone(),
                 range_end: prefix_end(&self.prefix).into(),

@@ -3,25 +3,52 @@
 //! The server's driver owns the other end. This is the boundary between the two: `net` knows neither
 //! consensus nor storage, and the driver knows neither gRPC nor HTTP.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
 use cairn_core::api::{Request, WatchBatch, WatchCreateRequest};
 use cairn_core::caller::Caller;
 use cairn_core::error::Error;
-use cairn_core::node::condition::{Condition, Limit, Referral};
+use cairn_core::node::condition::{Condition, Limit, Refer, Referral, Verdict};
 use cairn_core::types::{MemberId, Term};
+use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::audit::Entry;
 use crate::fair::{InFlight, Source};
 use crate::meter::{Attribution, Meter};
+use crate::panics;
 use crate::reply::{LargeReply, Reply};
 use crate::stages::{self, Stages};
 
 /// Identifies a watch stream on this member. IDs are never reused.
 pub type StreamId = u64;
+
+/// How far the responses of a watch stream have come. A quiet watcher continues from here at another member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Position {
+    /// The position holds for this many creations, from the stream's first.
+    pub creations: u64,
+    /// All events below this revision have been sent.
+    pub revision: i64,
+}
+
+/// The latest [`Position`] of a stream. Setting it wakes no task. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct SharedPosition(Arc<Mutex<Position>>);
+
+impl SharedPosition {
+    /// Sets the position. The responses before it must be in the stream's channel.
+    pub fn set(&self, position: Position) {
+        *panics::lock(&self.0) = position;
+    }
+
+    /// Returns the position, which holds once the stream's channel has been drained afterwards.
+    pub(crate) fn get(&self) -> Position {
+        *panics::lock(&self.0)
+    }
+}
 
 /// The outcome of a request, with its timing.
 #[derive(Debug)]
@@ -108,6 +135,8 @@ pub enum Call {
         stream: StreamId,
         /// Receives the stream's responses, in order.
         out: mpsc::UnboundedSender<WatchBatch>,
+        /// Receives the stream's position from time to time.
+        position: SharedPosition,
         /// The client's connection; `None` for the member's own stream.
         source: Option<Source>,
     },
@@ -168,8 +197,10 @@ pub struct MemberStatus {
     pub term: Term,
     /// The member's modes, from which its duties follow.
     pub condition: Condition,
-    /// The requests that the member sends to the other members, if any.
+    /// Present if other members serve better.
     pub referral: Option<Referral>,
+    /// The peer to which the member passes its clients' requests on.
+    pub serving_peer: ServingPeer,
     /// Why the member has stopped serving, if it has.
     pub stop_reason: Option<String>,
     /// Whether members of etcd may belong to the cluster.
@@ -192,13 +223,83 @@ pub struct MemberStatus {
     pub phase: Phase,
 }
 
+/// The peer that serves the clients of a sick member.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum ServingPeer {
+    /// The member is healthy, or no peer accepts its requests.
+    #[default]
+    None,
+    /// Requests wait for the peers' answers.
+    Sought,
+    /// This peer accepts the requests.
+    Found(Arc<PeerView>),
+}
+
+/// The part of a serving peer's status that concerns the whole cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerView {
+    pub(crate) member_id: MemberId,
+    pub(crate) leader: MemberId,
+    pub(crate) compact_revision: i64,
+    pub(crate) cluster_version: String,
+    pub(crate) members: Vec<cairn_core::api::Member>,
+    /// Whether the peer needs over a tenth of an election timeout to answer, as on a link that a snapshot fills.
+    #[serde(skip)]
+    pub(crate) is_slow: bool,
+}
+
 impl MemberStatus {
+    /// Returns the verdict on the member's own health.
+    pub fn verdict(&self) -> Verdict {
+        Verdict { condition: self.condition, referral: self.referral }
+    }
+
+    /// Returns whether the requests of clients go to a peer, or wait for one.
+    pub fn passes_on(&self) -> bool {
+        self.serving_peer != ServingPeer::None
+    }
+
+    /// Returns the referral that clients get. Beside a slow serving peer, it moves only those with another endpoint.
+    pub(crate) fn active_referral(&self) -> Option<Referral> {
+        match &self.serving_peer {
+            ServingPeer::None => self.referral,
+            ServingPeer::Found(peer) if peer.is_slow => {
+                Some(Referral { refer: Refer::Movable, stops_etcd: false, ..self.referral? })
+            }
+            ServingPeer::Found(_) | ServingPeer::Sought => None,
+        }
+    }
+
+    /// Returns whether the member that serves the clients has a leader.
+    pub(crate) fn has_leader(&self) -> bool {
+        match &self.serving_peer {
+            ServingPeer::None => !self.leader.is_none(),
+            ServingPeer::Sought => true,
+            ServingPeer::Found(peer) => !peer.leader.is_none(),
+        }
+    }
+
+    /// Returns the view of the member that serves the clients.
+    pub(crate) fn serving_view(&self) -> Arc<PeerView> {
+        if let ServingPeer::Found(peer) = &self.serving_peer {
+            return peer.clone();
+        }
+        Arc::new(PeerView {
+            member_id: self.member_id,
+            leader: self.leader,
+            compact_revision: self.compact_revision,
+            cluster_version: self.cluster_version.clone(),
+            members: self.members.clone(),
+            is_slow: false,
+        })
+    }
+
     /// Returns whether the member's condition puts this limit on requests.
     pub fn is_limited(&self, limit: Limit) -> bool {
         self.condition.duties().serve.has(limit)
     }
 
-    /// Returns the reason if the member refers requests for a fault of its own.
+    /// Returns the reason if other members serve better because of a fault of this member.
     pub fn referral_error(&self) -> Option<Error> {
         self.referral.filter(|referral| referral.is_own_fault()).map(Referral::error)
     }
@@ -323,6 +424,14 @@ impl Handle {
             stages::record(submitted_at, stages);
             result
         }
+    }
+
+    /// Waits until the member has applied every write that any member had acknowledged before this call. Returns false if
+    /// that has not happened within `limit`.
+    pub(crate) async fn catch_up(&self, limit: Duration) -> bool {
+        let barrier = self.request(Request::MemberList { linearizable: true }, Some(limit));
+        // A blocked event loop would not report its own timeout.
+        matches!(tokio::time::timeout(limit, barrier).await, Ok(Ok(_)))
     }
 
     /// Submits a call without waiting for a reply.

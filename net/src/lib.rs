@@ -41,6 +41,7 @@ pub mod http_response;
 pub mod listener;
 pub mod meter;
 pub mod panics;
+pub mod pass_on;
 pub mod peer;
 pub mod reply;
 pub mod routes;

@@ -44,7 +44,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tonic::transport::server::TcpConnectInfo;
 use tower::ServiceExt;
 
@@ -58,6 +58,7 @@ use crate::routes::{Encrypted, Grpc, HttpRouter};
 use crate::services::{Direct, Method};
 use crate::timeout;
 
+pub(crate) use accept::Dialled;
 pub use accept::RawListener;
 pub use bind::{BindError, SocketOptions, bind_udp};
 pub use slots::{Busy, Slot, Slots, WhenFull};
@@ -154,6 +155,7 @@ type BoxedStream = Box<dyn Stream>;
 enum Socket {
     Tcp(std::net::TcpListener),
     Unix(std::os::unix::net::UnixListener),
+    Dialled(mpsc::Receiver<Dialled>),
 }
 
 /// A bound socket that does not accept connections yet, so that all addresses can be bound before any is
@@ -177,11 +179,16 @@ impl Listener {
         Ok(Self { socket: bind::bind(url, options)? })
     }
 
+    /// Creates a listener for connections that this process has dialled.
+    pub(crate) fn of_dialled(connections: mpsc::Receiver<Dialled>) -> Self {
+        Self { socket: Socket::Dialled(connections) }
+    }
+
     /// Returns the bound address of a TCP socket.
     pub fn local_addr(&self) -> Option<SocketAddr> {
         match &self.socket {
             Socket::Tcp(socket) => socket.local_addr().ok(),
-            Socket::Unix(_) => None,
+            Socket::Unix(_) | Socket::Dialled(_) => None,
         }
     }
 
@@ -224,6 +231,15 @@ impl Listener {
                     let open =
                         move || UnixStream::from_std(stream).map(|stream| Box::new(stream) as BoxedStream);
                     Ok((open, info))
+                }));
+            }
+            Socket::Dialled(mut connections) => {
+                tokio::spawn(serve.accept(async move || {
+                    let Some(Dialled { stream, remote }) = connections.recv().await else {
+                        return std::future::pending().await;
+                    };
+                    let info = TcpConnectInfo { local_addr: None, remote_addr: remote };
+                    Ok((move || Ok(Box::new(stream) as BoxedStream), info))
                 }));
             }
         }
@@ -384,7 +400,8 @@ impl Serve {
         let is_http2 = stream.is_http2();
         let Client { info, slot, is_encrypted } = client;
         let source = slot.source().clone();
-        source.describe(info.remote_addr.map_or(0, |address| address.port()), certificate.clone());
+        let name = certificate.as_ref().map(|certificate| certificate.common_name().to_owned());
+        source.describe(info.remote_addr.map_or(0, |address| address.port()), name);
         // `FuturesUnordered` polls the future only when it was woken, rather than on every read.
         let mut draining: FuturesUnordered<_> =
             std::iter::once(wait_for_phase(&mut phases, Phase::Draining)).collect();

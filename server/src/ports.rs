@@ -11,7 +11,7 @@ use std::time::Duration;
 use axum::routing::{get, post};
 use cairn_client::tls::Acceptor;
 use cairn_core::node::Status;
-use cairn_net::admission::{Admission, Policy};
+use cairn_net::admission::{Admission, PassedCalls, Policy};
 use cairn_net::budget::Budget;
 use cairn_net::connection_threads::ConnectionThreads;
 use cairn_net::handle::Handle;
@@ -21,7 +21,8 @@ use cairn_net::http::peer_port;
 use cairn_net::http::v2::{MessageStats, V2Http};
 use cairn_net::http_response::{JSON, respond};
 use cairn_net::listener::{Encryption, Listener, ListenerOptions, Serving, SocketOptions};
-use cairn_net::peer::MESSAGES_PATH;
+use cairn_net::pass_on::Dispatcher;
+use cairn_net::peer::{LENDING_PATH, MESSAGES_PATH};
 use cairn_net::routes::{Grpc, HttpRouter, Port as Kind, RouteTable};
 use cairn_net::services::{self, Direct, ServerInfo};
 use futures::future::join_all;
@@ -47,8 +48,12 @@ const GRACE_PERIOD: Duration = Duration::from_secs(2);
 const PINGS_MIN_TIME: Duration = Duration::from_secs(5 * 60);
 
 /// The gRPC methods of the peer port.
-const PEER_METHODS: [&str; 3] =
-    ["/cairn.peer.Peer/Messages", "/cairn.peer.Peer/InstallSnapshot", "/cairn.peer.Peer/Call"];
+const PEER_METHODS: [&str; 4] = [
+    "/cairn.peer.Peer/Messages",
+    "/cairn.peer.Peer/InstallSnapshot",
+    "/cairn.peer.Peer/Call",
+    "/cairn.peer.Peer/PassOn",
+];
 
 /// A bound address with the schemes of its URLs.
 struct Port {
@@ -154,6 +159,9 @@ pub(crate) fn serve_pages(
 pub(crate) struct ClientServices {
     /// For the member's own tasks. Routes do not get it, because it bypasses admission.
     pub(crate) handle: Handle,
+    /// For the tasks that serve clients outside the routes.
+    pub(crate) dispatcher: Dispatcher,
+    pub(crate) passed_calls: Arc<PassedCalls>,
     pub(crate) info: ServerInfo,
     pub(crate) top: Arc<Top>,
     pub(crate) http: ClientHttp,
@@ -223,7 +231,19 @@ impl Listeners {
     pub(crate) fn serve_peers(&mut self, peers: &Peers, services: &ClientServices) -> Result<(), String> {
         let table = peer_routes(peers, services);
         let threads = Some(self.peer_thread.clone());
-        let options = ListenerOptions { endpoint: "peer", threads, ..self.options(Kind::Peer, services) };
+        // One connection carries the calls of all clients of a sick peer.
+        let options = ListenerOptions {
+            endpoint: "peer",
+            threads,
+            max_concurrent_streams: u32::MAX,
+            ..self.options(Kind::Peer, services)
+        };
+        let lent = Port {
+            listener: peers.transport().lend_connections(),
+            plain: self.waiting.iter().flat_map(|ports| &ports.peer).all(|port| port.plain),
+            tls: self.security.lent.is_some(),
+        };
+        self.peers.push(lent.serve(&self.security.lent, table.for_port(Kind::Peer), &options)?);
         for port in self.waiting.iter_mut().flat_map(|ports| ports.peer.drain(..)) {
             tracing::info!(address = port.address(), "serving peer traffic");
             self.peers.push(port.serve(&self.security.peer, table.for_port(Kind::Peer), &options)?);
@@ -336,6 +356,7 @@ fn peer_routes(peers: &Peers, services: &ClientServices) -> RouteTable {
     table.grpc(PEER_METHODS.map(|path| (path, Policy::Peer)), Kind::PEER, service);
     let upgrade = peers.transport().service().into_upgrade_handler();
     table.http(MESSAGES_PATH, Policy::Peer, Kind::PEER, upgrade);
+    table.http(LENDING_PATH, Policy::Peer, Kind::PEER, peers.transport().service().into_lending_handler());
     if let Some(transport) = peers.etcd() {
         cairn_rafthttp::routes(
             &mut table,

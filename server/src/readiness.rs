@@ -160,9 +160,9 @@ impl Gate {
                 Step::ServeClients => listeners.serve_clients(&member.client_services)?,
                 Step::ServeDns => {
                     if let Some(bound) = self.bound_dns.take() {
-                        let handle = member.client_services.handle.clone();
+                        let dispatcher = member.client_services.dispatcher.clone();
                         self.dns = Some(bound.serve(&listeners.guards, |prefix, out| {
-                            follow::member(handle, prefix.into(), out)
+                            follow::member(dispatcher, prefix.into(), out)
                         })?);
                     }
                 }

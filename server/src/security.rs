@@ -16,6 +16,8 @@ use crate::config::{Config, Tls, Url};
 #[derive(Debug, Clone)]
 pub(crate) struct Security {
     pub(crate) peer: Option<Acceptor>,
+    /// For the connections that the member lends to its peers. Its peer URL may get TLS before its listener does.
+    pub(crate) lent: Option<Acceptor>,
     pub(crate) client: Option<Acceptor>,
     /// Uses the client ports' certificate. Unlike on those ports, a client's certificate must match its
     /// address.
@@ -47,8 +49,13 @@ impl Security {
             true => Acceptor::open(options, check_address).map(Some).map_err(|error| error.to_string()),
             false => Ok(None),
         };
+        let check_address = config.peer_tls.check_address;
+        let peer_acceptor = accept(any(&config.listen_peer_urls), &peer, check_address)?;
         let security = Self {
-            peer: accept(any(&config.listen_peer_urls), &peer, config.peer_tls.check_address)?,
+            lent: peer_acceptor
+                .clone()
+                .or_else(|| accept(peer != TlsOptions::default(), &peer, check_address).ok()?),
+            peer: peer_acceptor,
             client: accept(clients.iter().any(|urls| any(urls)), &client, false)?,
             metrics: accept(any(&config.listen_metrics_urls), &client, true)?,
             dialer: match peer == TlsOptions::default() {

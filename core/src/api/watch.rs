@@ -7,11 +7,13 @@ use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::types::Event;
 
 /// The events of a response. Clones share the events and their cached wire encoding.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, Deserialize)]
+#[serde(from = "Vec<Event>")]
 pub struct WatchEvents(Option<Arc<Shared>>);
 
 struct Shared {
@@ -36,6 +38,12 @@ impl From<Vec<Event>> for WatchEvents {
             return Self::default();
         }
         Self(Some(Arc::new(Shared { events, encoded: OnceLock::new() })))
+    }
+}
+
+impl Serialize for WatchEvents {
+    fn serialize<S: Serializer>(&self, output: S) -> Result<S::Ok, S::Error> {
+        (**self).serialize(output)
     }
 }
 
@@ -69,7 +77,7 @@ impl std::fmt::Debug for WatchEvents {
 }
 
 /// One message of a watch stream. `revision` goes into its header.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct WatchResponse {
     pub revision: i64,
@@ -83,7 +91,7 @@ pub struct WatchResponse {
 }
 
 /// The same response for several watchers of a stream, in order.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchBatch {
     /// The watchers' IDs; never empty.
     pub watch_ids: Arc<[i64]>,

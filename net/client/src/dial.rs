@@ -5,13 +5,14 @@
 //!
 //! Invariant: a timeout for connecting starts when the host's addresses are known.
 
+mod spare;
 mod target;
 mod tcp;
 #[cfg(test)]
 mod tests;
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -25,6 +26,7 @@ use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 
+pub use self::spare::Spare;
 use self::target::Address;
 pub use self::target::{Target, with_scheme};
 pub(crate) use self::tcp::STAGGER;
@@ -47,6 +49,8 @@ pub struct Dialer {
     source: Option<IpAddr>,
     /// The timeout of TCP's handshake with a peer.
     peer_timeout: Option<Duration>,
+    /// Supplies the connections in place of the network.
+    spare: Option<Spare>,
 }
 
 impl From<Connector> for Dialer {
@@ -82,6 +86,19 @@ impl Dialer {
         Self { peer_timeout: Some(limit), ..self }
     }
 
+    /// Takes each connection from `spare` instead of dialling. The URL still decides about TLS and the expected name.
+    #[must_use]
+    pub fn with_spare(self, spare: Spare) -> Self {
+        Self { spare: Some(spare), ..self }
+    }
+
+    /// Returns the first address of the host in `url`.
+    pub async fn address(&self, url: &str) -> Option<SocketAddr> {
+        let target = Target::parse(url).ok()?;
+        let Address::Port(port) = target.address else { return None };
+        addresses(&target.host, port).await.ok()?.into_iter().next()
+    }
+
     /// Returns the TLS connector, if one was configured.
     pub fn tls(&self) -> Option<&Connector> {
         self.tls.as_ref()
@@ -91,7 +108,7 @@ impl Dialer {
     /// failed; that connection reports the reason.
     pub async fn look_up(&self, url: &str) -> bool {
         match Target::parse(url) {
-            Ok(target) if target.is_unix() => true,
+            Ok(target) if target.is_unix() || self.spare.is_some() => true,
             Ok(target) => addresses(&target.host, 0).await.is_ok(),
             Err(_) => false,
         }
@@ -130,12 +147,16 @@ impl Dialer {
     ) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async move {
             let (host, limit) = (&target.host, self.peer_timeout);
-            let stream = match &target.address {
-                Address::Port(port) => {
+            let stream = match (&self.spare, &target.address) {
+                // The other side dials the next connection, with a TLS handshake of its own.
+                (Some(spare), _) => {
+                    within(limit.map(|limit| 2 * limit), async { Ok(spare.take().await) }).await?
+                }
+                (None, Address::Port(port)) => {
                     let found = addresses(host, *port).await?;
                     Stream::Plain(within(limit, tcp::connect(host, found, self.source)).await?)
                 }
-                Address::Socket(path) => {
+                (None, Address::Socket(path)) => {
                     Stream::Boxed(Box::new(within(limit, UnixStream::connect(path)).await?))
                 }
             };

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use cairn_core::referral::{ALTERNATIVE_HEADER, HEADER};
+use cairn_core::referral::{ACCEPT_HEADER, ALTERNATIVE_HEADER, HEADER};
 use http::{HeaderMap, HeaderValue};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
@@ -33,6 +33,7 @@ pub fn describe(mode: &str) -> String {
 
 /// Declares whether the request can go to another member.
 pub fn declare_alternative(headers: &mut HeaderMap, has_alternative: bool) {
+    headers.insert(ACCEPT_HEADER, HeaderValue::from_static("true"));
     if has_alternative {
         headers.insert(ALTERNATIVE_HEADER, HeaderValue::from_static("true"));
     } else {

@@ -49,7 +49,7 @@ impl ClientHandle {
         for caller in self.current_caller().into_iter().chain([Caller::Internal]) {
             let audit = self.audit(Some(&caller), || Record::of_request(&request));
             let submission = Submission { audit, ..Submission::default() };
-            let result = self.admission.0.handle.request_as(caller, request.clone(), submission).await;
+            let result = self.admission.0.dispatcher.request_as(caller, request.clone(), submission).await;
             if !result.is_err_and(|error| is_auth_error(&error)) {
                 return;
             }

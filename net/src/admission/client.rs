@@ -94,8 +94,11 @@ impl ClientHandle {
         let accepted = need.map(|need| self.accept(need, || request.fingerprint())).transpose();
         let (error, failure) = match (accepted, caller) {
             (Ok(accepted), Ok(caller)) => {
-                let reply =
-                    self.admission.0.handle.request_as(caller, request, Submission { audit, ..submission });
+                let reply = self.admission.0.dispatcher.request_as(
+                    caller,
+                    request,
+                    Submission { audit, ..submission },
+                );
                 // From here on, a write may be proposed at any moment.
                 return Either::Left(match accepted.filter(|_| need.is_some_and(Need::is_repeatable)) {
                     Some(accepted) => Either::Left(accepted.run(reply)),
@@ -140,7 +143,7 @@ impl ClientHandle {
         if self.is_private() {
             ticket.make_private();
         }
-        Metered::new(self.admission.0.handle.meter().clone(), ticket)
+        Metered::new(self.admission.0.dispatcher.local().meter().clone(), ticket)
     }
 
     /// Returns the user at the time of admission.
@@ -179,11 +182,21 @@ impl ClientHandle {
         if self.with_status(|status| status.is_limited(Limit::Learner)) && self.reaction.may_move(|| 0) {
             return Err(Referral::LEARNER.error());
         }
+        if let Some(token) = self.credentials.token_text()
+            && let Some(caller) = Box::pin(shared.dispatcher.identify(token.clone(), is_current)).await
+        {
+            return caller.inspect(|caller| shared.auth.adopt(token, caller));
+        }
         // Only a member with a current state can check a password, or call a token invalid.
         let identified = async {
-            let caller = shared.auth.identify(&shared.handle, &self.credentials, is_current).await;
-            let is_recovering = || self.with_status(|status| status.is_limited(Limit::Repair));
-            caller.map_err(|error| if is_recovering() { Error::Repairing } else { error })
+            let caller = shared.auth.identify(&shared.dispatcher, &self.credentials, is_current).await;
+            let is_recovering =
+                |status: &MemberStatus| status.is_limited(Limit::Repair) && !status.passes_on();
+            match caller {
+                Err(Error::AuthNotEnabled) => Ok(Caller::Anonymous),
+                Err(_) if self.with_status(is_recovering) => Err(Error::Repairing),
+                caller => caller,
+            }
         };
         Box::pin(self.unless_referred(Need::Read, identified)).await
     }
@@ -194,7 +207,13 @@ impl ClientHandle {
         let auth = &self.admission.0.auth;
         let open = matches!(self.policy, Policy::Watch | Policy::Renewal) || self.caller == Caller::Anonymous;
         if self.policy.identifies() && open && auth.is_enabled() {
-            return auth.identify_now(&self.credentials, self.policy.needs_current_token());
+            return match auth.identify_now(&self.credentials, self.policy.needs_current_token()) {
+                // The serving peer knows whether authentication is still enabled.
+                Err(_) if self.caller == Caller::Anonymous && self.with_status(MemberStatus::passes_on) => {
+                    Ok(Caller::Anonymous)
+                }
+                caller => caller,
+            };
         }
         Ok(self.caller.clone())
     }
@@ -238,7 +257,7 @@ impl ClientHandle {
             false => Request::MemberList { linearizable: false },
         };
         let checked =
-            self.admission.0.handle.request_as(self.caller.clone(), request, Submission::default()).await;
+            self.admission.0.dispatcher.request_as(self.caller.clone(), request, Submission::default()).await;
         checked.map(drop).inspect_err(|error| self.record(method, None, Some(error)))
     }
 
@@ -250,7 +269,7 @@ impl ClientHandle {
         let shared = &self.admission.0;
         let need = if shared.auth.replicates_tokens() { Need::Write } else { Need::Read };
         // A repeated login only issues another token.
-        let login = shared.auth.login(&shared.handle, user, password);
+        let login = shared.auth.login(&shared.dispatcher, user, password);
         let mut metered = self.meter_with(|ticket| ticket.push(meter::label("logins")));
         metered.start_clock();
         let result = self.unless_referred(need, login).await;

@@ -4,7 +4,7 @@
 //! submits requests as that caller, so that the node checks their permissions, and records them in the audit
 //! log.
 //!
-//! Invariant: the member's own [`Handle`] never leaves this module, so services and HTTP handlers cannot
+//! Invariant: the member's [`Dispatcher`] never leaves this module, so services and HTTP handlers cannot
 //! choose a caller. `own_reads` lists the few reads that they may perform without a caller, and `cleanup` the
 //! writes.
 
@@ -12,6 +12,7 @@ mod cleanup;
 mod client;
 mod note;
 mod own_reads;
+mod passed;
 mod policy;
 mod promotion;
 mod referral;
@@ -28,6 +29,7 @@ use tokio::sync::watch;
 
 pub use self::client::ClientHandle;
 pub(crate) use self::note::{CallNote, NotedResponse};
+pub use self::passed::PassedCalls;
 pub use self::policy::Policy;
 pub(crate) use self::referral::{Delivery, FORWARDED_FOR, Reaction};
 pub(crate) use self::watch_stream::{WatchControl, WatchStream};
@@ -35,14 +37,15 @@ use crate::audit::Audit;
 use crate::auth::{Authenticator, Credentials};
 use crate::fair::RateLimits;
 use crate::fair::retries::Returns;
-use crate::handle::{Handle, MemberStatus};
+use crate::handle::MemberStatus;
+use crate::pass_on::Dispatcher;
 
 /// Admits the clients of a member. Clones share their state.
 #[derive(Clone)]
 pub struct Admission(Arc<Shared>);
 
 struct Shared {
-    handle: Handle,
+    dispatcher: Dispatcher,
     auth: Arc<Authenticator>,
     limits: Option<RateLimits>,
     audit: Option<Arc<dyn Audit>>,
@@ -57,15 +60,22 @@ impl std::fmt::Debug for Admission {
 }
 
 impl Admission {
-    /// Creates the admission for the member behind `handle`.
+    /// Creates the admission for the member behind `dispatcher`.
     pub fn new(
-        handle: Handle,
+        dispatcher: impl Into<Dispatcher>,
         auth: Arc<Authenticator>,
         limits: Option<RateLimits>,
         audit: Option<Arc<dyn Audit>>,
     ) -> Self {
         let returns = Mutex::new(Returns::new(Instant::now()));
-        Self(Arc::new(Shared { handle, auth, limits, audit, promoters: Default::default(), returns }))
+        Self(Arc::new(Shared {
+            dispatcher: dispatcher.into(),
+            auth,
+            limits,
+            audit,
+            promoters: Default::default(),
+            returns,
+        }))
     }
 
     /// Admits a request for `method`.
@@ -88,7 +98,8 @@ impl Admission {
             if let Some((limits, address)) = limits.zip(address) {
                 limits.admit_address(address.ip(), Instant::now())?;
             }
-            if policy.identifies() && auth.is_enabled() {
+            // A member that passes requests on may not know that authentication is enabled.
+            if policy.identifies() && (auth.is_enabled() || self.with_status(MemberStatus::passes_on)) {
                 client.caller = client.identify().await?;
             }
             match (limits, &client.caller) {
@@ -104,13 +115,13 @@ impl Admission {
         Ok(client)
     }
 
-    /// Returns whether authentication, rate limits and the audit log are all off, and no request is referred.
+    /// Returns whether authentication, rate limits and the audit log are all off, and the member is healthy.
     /// Admission then has nothing to do, and requests may share one [`Admission::anonymous`] handle.
     pub(crate) fn is_open(&self) -> bool {
         !self.0.auth.is_enabled()
             && self.0.limits.is_none()
             && self.0.audit.is_none()
-            && self.with_status(|status| status.referral.is_none())
+            && self.with_status(|status| status.referral.is_none() && !status.passes_on())
     }
 
     /// Returns a handle without credentials.
@@ -130,16 +141,16 @@ impl Admission {
 
     /// Runs `work`, which must not block. The member may handle the requests that it submits as one batch.
     pub(crate) fn batch(&self, work: &mut dyn FnMut()) {
-        self.0.handle.batch(work);
+        self.0.dispatcher.local().batch(work);
     }
 
     /// Reads the member's published status. `read` must not block.
     pub(crate) fn with_status<T>(&self, read: impl FnOnce(&MemberStatus) -> T) -> T {
-        self.0.handle.with_status(read)
+        self.0.dispatcher.local().with_status(read)
     }
 
     /// Subscribes to the member's published status.
     pub(crate) fn status(&self) -> watch::Receiver<MemberStatus> {
-        self.0.handle.status()
+        self.0.dispatcher.local().status()
     }
 }

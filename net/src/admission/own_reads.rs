@@ -5,11 +5,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::api::{Header, RangeRequest, Request, V2Request};
+use cairn_core::api::{AuthRequest, Header, RangeRequest, Request, V2Request};
 use cairn_core::error::Error;
 use cairn_core::mvcc::StoreView;
 
 use super::{Admission, ClientHandle};
+use crate::handle::MemberStatus;
 use crate::reply::{Reply, unexpected_reply};
 
 impl Admission {
@@ -17,12 +18,17 @@ impl Admission {
     pub(crate) async fn probe(&self, serializable: bool, timeout: Duration) -> Result<(), Error> {
         let key = Bytes::from_static(b"health");
         let range = RangeRequest { key, limit: 1, keys_only: true, serializable, ..Default::default() };
-        self.0.handle.request(Request::Range(range), Some(timeout)).await.map(drop)
+        self.0.dispatcher.local().request(Request::Range(range), Some(timeout)).await.map(drop)
     }
 
     /// Returns a response header with the current revision.
     pub(crate) async fn current_header(&self) -> Result<Header, Error> {
-        Ok(self.0.handle.request(Request::Status, None).await?.response.header)
+        // The status is never passed on.
+        let request = match self.with_status(MemberStatus::passes_on) {
+            true => Request::Auth(AuthRequest::Status),
+            false => Request::Status,
+        };
+        Ok(self.0.dispatcher.request(request, None).await?.response.header)
     }
 
     /// Reads the v2 store, for its users and its statistics.
@@ -30,7 +36,7 @@ impl Admission {
         if matches!(request, V2Request::Change(_)) {
             return Err(Error::PermissionDenied);
         }
-        self.0.handle.request(Request::V2(request), None).await
+        self.0.dispatcher.request(Request::V2(request), None).await
     }
 }
 
@@ -47,7 +53,7 @@ impl ClientHandle {
             Ok(_) | Err(Error::FutureRevision) => {}
             Err(error) => return Err(error),
         }
-        let reply = self.admission.0.handle.request(Request::Snapshot, None).await?;
+        let reply = self.admission.0.dispatcher.request(Request::Snapshot, None).await?;
         reply.view.ok_or_else(unexpected_reply)
     }
 }

@@ -1,11 +1,11 @@
-//! Sends clients to the other members while this member's published status has a [`Referral`].
+//! Sends clients to the other members while this member has a [`Referral`], and no peer to pass their requests on to.
 //!
 //! The node decides which requests it cannot serve. This module decides what their clients get, and needs no event loop
 //! for that.
 //!
 //! Invariants:
 //! - A wait never becomes an error. A client that is not known to repeat its call waits as on etcd, and is only asked to
-//!   reconnect. It is referred only where a member of etcd would have exited.
+//!   reconnect. Where a member of etcd would have exited, its call is dropped with a transport error.
 //! - A request that changes state is referred only before it is submitted.
 
 use std::pin::pin;
@@ -13,10 +13,9 @@ use std::time::{Duration, Instant};
 
 use cairn_core::error::Error;
 use cairn_core::node::condition::{Limit, Need, Referral};
-use cairn_core::referral::ALTERNATIVE_HEADER;
+use cairn_core::referral::{ACCEPT_HEADER, ALTERNATIVE_HEADER};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either, select};
-use http::header::USER_AGENT;
 use http::{HeaderMap, HeaderName};
 
 use super::{Admission, ClientHandle};
@@ -28,6 +27,9 @@ use crate::{panics, timeout};
 /// The metadata that etcd's Go client sends with each call.
 static API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 static ALTERNATIVE: HeaderName = HeaderName::from_static(ALTERNATIVE_HEADER);
+static ACCEPT: HeaderName = HeaderName::from_static(ACCEPT_HEADER);
+/// The calls for a member's own status, which must get the reason of its fault.
+const STATUS: [&str; 3] = ["Maintenance/Status", "/maintenance/status", "/stats/store"];
 /// The header with which an HTTP proxy names its client.
 pub(crate) const FORWARDED_FOR: &str = "x-forwarded-for";
 /// The methods that etcd's Go client neither repeats nor reopens.
@@ -97,22 +99,24 @@ pub(crate) enum Delivery {
 impl Delivery {
     /// Returns the form that moves the client of a call.
     pub(crate) fn of(path: &str, headers: &HeaderMap) -> Self {
-        let agent = headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
-        let is_go = agent.starts_with("grpc-go/");
+        let is_go = headers.contains_key(&API_VERSION);
         let needs_error = if is_go {
             // gRPC opens a refused stream once more, at its next endpoint. etcd's client would log in first, and with two
             // endpoints that login would always get the healthy one.
-            (REOPENED.contains(&path) || UNREPEATED.contains(&path)) && headers.contains_key(&API_VERSION)
+            REOPENED.contains(&path) || UNREPEATED.contains(&path)
         } else {
-            // jetcd repeats no write itself. python-etcd and Patroni 3 stay at any member that responds.
-            agent.starts_with("grpc-java")
-                || agent.starts_with("Patroni/")
-                || (agent.starts_with("python-urllib3/") && path.starts_with("/v2/"))
+            // Many clients stay at any member that responds, and leave etcd only because it has exited.
+            !STATUS.iter().any(|end| path.ends_with(end))
         };
         // A proxy needs the response, to know that a write was not executed.
-        if needs_error && !headers.contains_key(&ALTERNATIVE) && !headers.contains_key(FORWARDED_FOR) {
+        let needs_response = || {
+            headers.contains_key(&ACCEPT)
+                || headers.contains_key(&ALTERNATIVE)
+                || headers.contains_key(FORWARDED_FOR)
+        };
+        if needs_error && !needs_response() {
             Self::TransportError
-        } else if is_go || headers.contains_key(&API_VERSION) {
+        } else if is_go {
             Self::NotSent
         } else {
             Self::Reason
@@ -127,6 +131,11 @@ pub(super) struct Accepted {
     need: Need,
     /// The referral under which the call was accepted.
     referral: Option<Referral>,
+}
+
+/// Returns the referral that applies to a call. A peer cannot answer for this member's status or health.
+fn referral_of(status: &MemberStatus, need: Need) -> Option<Referral> {
+    if matches!(need, Need::Status | Need::Alarms) { status.referral } else { status.active_referral() }
 }
 
 impl Accepted {
@@ -156,6 +165,10 @@ impl Accepted {
         let (Reaction::Retries(attempt), Some(source)) = (self.reaction, Source::current()) else {
             return !matches!(self.reaction, Reaction::Moves | Reaction::Forwards);
         };
+        // The client logs in before each attempt. Over a slow link, its stream would return too late to be recognized.
+        if attempt.is_stream && self.admission.with_status(MemberStatus::passes_on) {
+            return true;
+        }
         let now = Instant::now();
         let fingerprint = fingerprint();
         let has_returned =
@@ -185,8 +198,8 @@ impl Accepted {
         let reconnects =
             returns.count_reconnect(now, address, fingerprint, attempt, hold.unwrap_or_default());
         match reconnects {
-            // A probe that stays could pass.
-            _ if self.need == Need::Probe => Some(2 * DELAY),
+            // `etcdctl endpoint health` would pass with this list.
+            _ if self.need == Need::Alarms => Some(2 * DELAY),
             _ if attempt.ends_before(now + DELAY + RETRY_TIME) => None,
             // Each connection counts this call anew. With this delay, the client's 100 attempts outlast a short fault.
             0 => Some(2 * DELAY),
@@ -214,9 +227,9 @@ impl Accepted {
         let mut status = self.admission.status();
         loop {
             let changed = status
-                .wait_for(|status| status.referral != self.referral)
+                .wait_for(|status| referral_of(status, self.need) != self.referral)
                 .await
-                .map(|status| status.referral);
+                .map(|status| referral_of(&status, self.need));
             // A member that stops ends its calls for that reason.
             let Ok(referral) = changed else { return std::future::pending().await };
             self.referral = referral;
@@ -250,7 +263,7 @@ impl Referred {
             let mut status = self.call.admission.status();
             let recovered = status.wait_for(|status| {
                 status.phase == Phase::Stopping
-                    || !status.referral.is_some_and(|it| it.covers(self.call.need))
+                    || !referral_of(status, self.call.need).is_some_and(|it| it.covers(self.call.need))
             });
             drop(Box::pin(tokio::time::timeout(self.delay, recovered)).await);
         }
@@ -279,15 +292,17 @@ impl ClientHandle {
 
     /// Decides about a call that has just arrived.
     pub(super) fn accept(&self, need: Need, fingerprint: impl FnOnce() -> u32) -> Result<Accepted, Referred> {
-        let referral = self.with_status(|status| status.referral);
+        let need = if need == Need::Alarms && self.reaction == Reaction::Unknown { Need::Read } else { need };
+        let referral = self.with_status(|status| referral_of(status, need));
         let accepted =
             Accepted { admission: self.admission.clone(), reaction: self.reaction, need, referral };
         let Some(referral) = referral else { return Ok(accepted) };
         if let Some(delay) = accepted.decide(referral, fingerprint) {
             return Err(Referred { error: referral.error(), delay, call: Box::new(accepted) });
         }
-        // The node would refer this write again.
-        if need == Need::Write && self.with_status(|status| status.is_limited(Limit::NoWrites)) {
+        // The node would refer this write again, and this read would hide that the member cannot write.
+        let fails = need == Need::Write || need == Need::Read && referral.covers(need);
+        if fails && self.with_status(|status| status.is_limited(Limit::NoWrites) && !status.passes_on()) {
             return Err(Referred { error: Error::NoSpace, delay: Duration::ZERO, call: Box::new(accepted) });
         }
         Ok(accepted)
@@ -315,7 +330,7 @@ impl ClientHandle {
 
     /// Returns the error of a member that cannot serve calls with this need, unless the client waits instead.
     pub(crate) fn referral_for(&self, need: Need) -> Option<Error> {
-        self.with_status(|status| status.referral)
+        self.with_status(MemberStatus::active_referral)
             .filter(|referral| referral.covers(need))
             .filter(|referral| referral.stops_etcd || self.reaction != Reaction::Unknown)
             .map(Referral::error)
@@ -348,24 +363,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_clients_that_ignore_a_referral_get_a_transport_error() {
-        for (agent, path, other, expected) in [
-            ("Patroni/3.0.2 Python/3.11.2 Linux", "/v3/kv/txn", "accept", true),
-            ("Patroni/3.0.2 Python/3.11.2 Linux", "/v2/keys/a", "x-forwarded-for", false),
-            ("python-urllib3/1.26.12", "/v2/keys/a", "accept", true),
-            ("curl/7.88.1", "/v2/keys/a", "accept", false),
-            ("grpc-java-netty/1.70.0", "/etcdserverpb.KV/Put", "te", true),
-            ("grpc-go/1.83.2", "/etcdserverpb.KV/Put", "client-api-version", false),
-            ("grpc-go/1.83.2", "/etcdserverpb.Watch/Watch", "client-api-version", true),
+    fn a_client_that_announces_nothing_gets_a_transport_error() {
+        for (path, header, expected) in [
+            ("/v3/kv/txn", "accept", Delivery::TransportError),
+            ("/v3/maintenance/status", "accept", Delivery::Reason),
+            ("/v2/keys/a", "x-forwarded-for", Delivery::Reason),
+            ("/etcdserverpb.KV/Put", "te", Delivery::TransportError),
+            ("/etcdserverpb.KV/Put", ACCEPT_HEADER, Delivery::Reason),
+            ("/etcdserverpb.KV/Put", "client-api-version", Delivery::NotSent),
+            ("/etcdserverpb.Watch/Watch", "client-api-version", Delivery::TransportError),
         ] {
             let mut headers = HeaderMap::new();
-            headers.insert(USER_AGENT, agent.parse().unwrap());
-            headers.insert(other, "1".parse().unwrap());
-            assert_eq!(
-                Delivery::of(path, &headers) == Delivery::TransportError,
-                expected,
-                "{agent} at {path}"
-            );
+            headers.insert(header, "1".parse().unwrap());
+            assert_eq!(Delivery::of(path, &headers), expected, "{header} at {path}");
         }
     }
 }

@@ -10,7 +10,7 @@ use cairn_core::v2::import::AUTH_DIRECTORY;
 use cairn_usage::{Dimension, Kind, Summary};
 
 use super::ClientHandle;
-use crate::handle::Handle;
+use crate::pass_on::Dispatcher;
 
 /// How long a report waits for a blocked node.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,7 +21,7 @@ impl ClientHandle {
         if self.user().is_some() {
             return;
         }
-        let is_protected = has_v2_auth(&self.admission.0.handle).await.unwrap_or(true);
+        let is_protected = has_v2_auth(&self.admission.0.dispatcher).await.unwrap_or(true);
         summary.conceal(dimension, |subject| match subject.kind {
             Kind::Label | Kind::Key | Kind::Prefix => None,
             _ if is_protected => Some("protected v2 keys"),
@@ -31,10 +31,10 @@ impl ClientHandle {
 }
 
 /// Returns whether the v2 API has authentication enabled, or `None` if the node does not say.
-async fn has_v2_auth(handle: &Handle) -> Option<bool> {
+async fn has_v2_auth(dispatcher: &Dispatcher) -> Option<bool> {
     let path = Path::new(&[AUTH_DIRECTORY, b"/enabled"].concat())?;
     let request = Request::V2(V2Request::Get { path, recursive: false, quorum: false, now: 0 });
-    let reply = tokio::time::timeout(READ_TIMEOUT, handle.request(request, None)).await.ok()?.ok()?;
+    let reply = tokio::time::timeout(READ_TIMEOUT, dispatcher.request(request, None)).await.ok()?.ok()?;
     let ResponseBody::V2(response) = reply.response.body else { return None };
     Some(matches!(&response.result, V2Result::Event(event) if event.node.value.as_deref() == Some(b"true")))
 }

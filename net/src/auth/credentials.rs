@@ -6,6 +6,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use cairn_client::tls::PeerCertificate;
+use cairn_core::api::Secret;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, header};
 
@@ -38,6 +39,12 @@ impl Credentials {
     /// Returns the token. The header of HTTP basic authentication is a password, and no token.
     pub(crate) fn token(&self) -> Option<&HeaderValue> {
         self.token.as_ref().filter(|_| self.basic.is_none())
+    }
+
+    /// Returns the token without its scheme.
+    pub(crate) fn token_text(&self) -> Option<Secret> {
+        let token = self.token()?.to_str().ok()?;
+        Some(Secret(token.strip_prefix("Bearer ").unwrap_or(token).to_owned()))
     }
 
     /// Returns whether the request uses HTTP basic authentication.

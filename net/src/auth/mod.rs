@@ -24,7 +24,7 @@ use cairn_core::caller::Caller;
 use cairn_core::error::Error;
 use cairn_core::node::AuthUpdate;
 
-use crate::handle::Handle;
+use crate::pass_on::Dispatcher;
 use crate::reply::{Reply, unexpected_reply};
 pub(crate) use credentials::{Credentials, basic};
 pub use jwt::{Jwt, JwtOptions};
@@ -58,6 +58,8 @@ impl Default for AuthOptions {
 pub struct Authenticator {
     enabled: AtomicBool,
     revision: AtomicU64,
+    /// The last auth revision at which this process has seen authentication disabled.
+    disabled_at: AtomicU64,
     simple: SimpleTokens,
     jwt: Option<Jwt>,
     passwords: Passwords,
@@ -70,6 +72,7 @@ impl Authenticator {
         Self {
             enabled: AtomicBool::new(false),
             revision: AtomicU64::new(1),
+            disabled_at: AtomicU64::new(0),
             simple: SimpleTokens::new(options.token_ttl),
             jwt: options.jwt,
             passwords: Passwords::with_idle_cores(options.bcrypt_cost),
@@ -99,11 +102,26 @@ impl Authenticator {
                 self.revision.store(revision, Ordering::Release);
                 self.enabled.store(enabled, Ordering::Release);
                 if !enabled {
+                    self.disabled_at.store(revision, Ordering::Release);
                     self.simple.clear();
                 }
             }
             AuthUpdate::Token { user, token } => self.simple.add(&user, token, self.revision()),
             AuthUpdate::Revoked { user } => self.simple.revoke(&user),
+        }
+    }
+
+    /// Rejects a caller whose simple token a sick peer has kept, because that peer has missed an `auth disable`.
+    pub(crate) fn check_passed(&self, caller: &Caller) -> Result<(), Error> {
+        let disabled_at = self.disabled_at.load(Ordering::Acquire);
+        let is_older = caller.identity().is_some_and(|(_, revision)| revision < disabled_at);
+        if is_older && self.replicates_tokens() { Err(Error::InvalidAuthToken) } else { Ok(()) }
+    }
+
+    /// Keeps a simple token that a peer has identified, because a snapshot may replace the entry that created it.
+    pub(crate) fn adopt(&self, token: Secret, caller: &Caller) {
+        if let (None, Some((user, revision))) = (&self.jwt, caller.identity()) {
+            self.simple.insert(user, token, revision);
         }
     }
 
@@ -121,19 +139,19 @@ impl Authenticator {
     /// The password or token is not valid.
     pub(crate) async fn identify(
         &self,
-        handle: &Handle,
+        dispatcher: &Dispatcher,
         credentials: &Credentials,
         current: bool,
     ) -> Result<Caller, Error> {
         if let Some((user, password)) = &credentials.basic {
-            let revision = Box::pin(self.check_password(handle, user, password.clone())).await?;
+            let revision = Box::pin(self.check_password(dispatcher, user, password.clone())).await?;
             return Ok(Caller::user(user, revision));
         }
         if let Some(caller) = self.find(credentials, current)? {
             return Ok(caller);
         }
         let barrier = Request::MemberList { linearizable: true };
-        handle.request(barrier, None).await.map_err(|_| Error::InvalidAuthToken)?;
+        dispatcher.request(barrier, None).await.map_err(|_| Error::InvalidAuthToken)?;
         self.identify_now(credentials, current)
     }
 
@@ -182,13 +200,13 @@ impl Authenticator {
     /// The error that etcd returns to the client.
     pub(crate) async fn login(
         &self,
-        handle: &Handle,
+        dispatcher: &Dispatcher,
         user: &str,
         password: String,
     ) -> Result<(Reply, Secret), Error> {
         for _ in 0..LOGIN_ATTEMPTS {
-            let checked = self.check_password(handle, user, password.clone()).await?;
-            match self.issue(handle, user, checked).await {
+            let checked = self.check_password(dispatcher, user, password.clone()).await?;
+            match self.issue(dispatcher, user, checked).await {
                 // The password or the user changed in the meantime.
                 Err(Error::AuthOldRevision) => {}
                 issued => return issued,
@@ -198,9 +216,14 @@ impl Authenticator {
     }
 
     /// Returns the auth revision at which the password was correct.
-    async fn check_password(&self, handle: &Handle, user: &str, password: String) -> Result<u64, Error> {
+    async fn check_password(
+        &self,
+        dispatcher: &Dispatcher,
+        user: &str,
+        password: String,
+    ) -> Result<u64, Error> {
         let request = AuthRequest::Credentials { user: user.to_owned() };
-        let reply = handle.request(Request::Auth(request), None).await;
+        let reply = dispatcher.request(Request::Auth(request), None).await;
         let (hash, checked) = match reply.map(|reply| reply.response.body) {
             Ok(ResponseBody::Auth(AuthResponse::Credentials { hash, revision })) => (hash, revision),
             Ok(_) => return Err(unexpected_reply()),
@@ -218,14 +241,19 @@ impl Authenticator {
         if self.passwords.matches(password, hash).await? { Ok(checked) } else { Err(auth_failed(user)) }
     }
 
-    async fn issue(&self, handle: &Handle, user: &str, checked: u64) -> Result<(Reply, Secret), Error> {
+    async fn issue(
+        &self,
+        dispatcher: &Dispatcher,
+        user: &str,
+        checked: u64,
+    ) -> Result<(Reply, Secret), Error> {
         if let Some(jwt) = &self.jwt {
-            let reply = handle.request(Request::Auth(AuthRequest::Status), None).await?;
+            let reply = dispatcher.request(Request::Auth(AuthRequest::Status), None).await?;
             return Ok((reply, jwt.sign(user, checked)?));
         }
         let prefix = simple::prefix().map_err(|error| Error::Other(error.to_string()))?;
         let issue = AuthOp::IssueToken { user: user.to_owned(), prefix, checked };
-        let reply = handle.request(Request::Auth(AuthRequest::Change(issue)), None).await?;
+        let reply = dispatcher.request(Request::Auth(AuthRequest::Change(issue)), None).await?;
         match &reply.response.body {
             ResponseBody::Auth(AuthResponse::Token(token)) => {
                 let token = token.clone();

@@ -99,12 +99,19 @@ impl SimpleTokens {
         }
     }
 
-    /// Adds a token. The user counts as authenticated at the auth revision `revision`.
+    /// Adds the token of an applied entry. The user counts as authenticated at the auth revision `revision`.
     pub(super) fn add(&self, user: &str, token: Secret, revision: u64) {
+        let index = token.0.split_once('.').and_then(|(_, index)| index.parse().ok());
+        // The token comes first, or a concurrent look-up would call it invalid.
+        self.insert(user, token, revision);
+        let mut tokens = self.tokens.write().unwrap_or_else(PoisonError::into_inner);
+        tokens.last = tokens.last.max(index.unwrap_or(0));
+    }
+
+    /// Like [`Self::add`], for a token whose entry may not have been applied.
+    pub(super) fn insert(&self, user: &str, token: Secret, revision: u64) {
         let (now, expires) = (self.now(), AtomicU64::new(self.expiry()));
         let mut tokens = self.tokens.write().unwrap_or_else(PoisonError::into_inner);
-        let index = token.0.split_once('.').and_then(|(_, index)| index.parse().ok());
-        tokens.last = tokens.last.max(index.unwrap_or(0));
         if tokens.by_name.len() >= tokens.sweep_at.max(SWEEP_MIN) {
             tokens.by_name.retain(|_, token| token.expires.load(Ordering::Relaxed) >= now);
             tokens.sweep_at = 2 * tokens.by_name.len();

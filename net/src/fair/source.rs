@@ -16,7 +16,6 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use cairn_client::tls::PeerCertificate;
 use futures::task::AtomicWaker;
 
 use super::misses::Misses;
@@ -42,8 +41,8 @@ struct Connection {
     /// The earliest time at which [`Source::drain_current_soon`] takes effect.
     drains_from: Mutex<Instant>,
     address: Option<IpAddr>,
-    /// The client's port and certificate, once the handshake is complete.
-    client: OnceLock<(u16, Option<PeerCertificate>)>,
+    /// The client's port and the name in its certificate, once the handshake is complete.
+    client: OnceLock<(u16, Option<String>)>,
     /// The number of calls in flight.
     in_flight: AtomicUsize,
     /// The number of calls in flight that the reader is waiting for; `usize::MAX` if it is not waiting.
@@ -105,13 +104,18 @@ impl Source {
         self.0.number
     }
 
+    /// Returns whether another clone exists.
+    pub(crate) fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
+    }
+
     /// Returns the client's address.
     pub fn address(&self) -> Option<IpAddr> {
         self.0.address
     }
 
-    /// Records the client's port and certificate. They only describe the client, and grant nothing.
-    pub(crate) fn describe(&self, port: u16, certificate: Option<PeerCertificate>) {
+    /// Records the client's port and the name in its certificate. They only describe the client, and grant nothing.
+    pub(crate) fn describe(&self, port: u16, certificate: Option<String>) {
         self.0.client.get_or_init(|| (port, certificate));
     }
 
@@ -123,7 +127,7 @@ impl Source {
     /// Returns the common name of the client's certificate.
     pub(crate) fn certificate_name(&self) -> Option<&str> {
         let (_, certificate) = self.0.client.get()?;
-        certificate.as_ref().map(PeerCertificate::common_name)
+        certificate.as_deref()
     }
 
     /// Runs `work` with this connection as the current connection.

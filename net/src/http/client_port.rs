@@ -140,7 +140,7 @@ async fn versions(State(state): State<Arc<ClientHttp>>, method: Method) -> Respo
     if let Some(refusal) = reject_method(&method, "GET") {
         return refusal;
     }
-    let cluster_version = state.admission.status().borrow().cluster_version.clone();
+    let cluster_version = state.admission.status().borrow().serving_view().cluster_version.clone();
     version(&cluster_version)
 }
 

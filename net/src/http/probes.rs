@@ -13,7 +13,7 @@ use axum::response::Response;
 use axum::routing::{MethodRouter, any};
 use cairn_core::api::AlarmKind;
 use cairn_core::error::Error;
-use cairn_core::node::condition::{Health, Limit, Need};
+use cairn_core::node::condition::{Limit, Need, Verdict};
 use cairn_core::referral::ALTERNATIVE_HEADER;
 use http::{HeaderMap, Method, StatusCode};
 use tokio::time::{Instant, timeout_at};
@@ -162,7 +162,8 @@ impl Probes {
             tracing::warn!("serving /health false; no leader");
             return Err("RAFT NO LEADER".to_owned());
         }
-        let result = if serializable { self.read_locally().await } else { self.read_unless(referral).await };
+        let result =
+            if serializable { self.read_locally().await } else { self.read_unless(Verdict::fault).await };
         result.map_err(|error| {
             tracing::warn!(error, "serving /health false; Range fails");
             format!("RANGE ERROR:{error}")
@@ -185,7 +186,7 @@ impl Probes {
                     Err(error.to_string())
                 }
                 (None, Test::SerializableRead) => self.read_locally().await,
-                (None, Test::LinearizableRead) => self.read_unless(unreadiness).await,
+                (None, Test::LinearizableRead) => self.read_unless(Verdict::unreadiness).await,
                 (None, Test::Status(fails, reason)) if fails(&self.admission.status().borrow()) => {
                     Err(reason.to_owned())
                 }
@@ -225,17 +226,18 @@ impl Probes {
     }
 
     /// Waits until `fault` names no reason, and then performs a linearizable read. A fault that lasts is the error.
-    async fn read_unless(&self, fault: fn(&MemberStatus) -> Option<String>) -> Result<(), String> {
+    async fn read_unless(&self, fault: fn(Verdict) -> Option<String>) -> Result<(), String> {
         let deadline = Instant::now() + self.timeout;
         let mut status = self.admission.status();
         // Before the switch, a migration target is live but not ready.
         if status.borrow().is_limited(Limit::Migration) {
             return Err(Error::Migrating.to_string());
         }
-        let is_decided = |status: &MemberStatus| fault(status).is_none() || stops_etcd(status);
+        let is_decided =
+            |status: &MemberStatus| fault(status.verdict()).is_none() || status.verdict().stops_etcd();
         // However the wait ends, the current status decides.
         drop(timeout_at(deadline, status.wait_for(is_decided)).await);
-        if let Some(reason) = self.admission.with_status(fault) {
+        if let Some(reason) = fault(self.admission.with_status(MemberStatus::verdict)) {
             return Err(reason);
         }
         self.read(false, deadline).await
@@ -250,27 +252,6 @@ impl Probes {
             Ok(result) => result.map_err(|error| error.to_string()),
             Err(_) => Err("context deadline exceeded".to_owned()),
         }
-    }
-}
-
-/// Returns whether a member of etcd would have exited, so that its probes would fail at once.
-fn stops_etcd(status: &MemberStatus) -> bool {
-    status.condition.duties().health == Health::Absent || status.referral.is_some_and(|it| it.stops_etcd)
-}
-
-/// Returns the reason why other members serve better than this one.
-fn referral(status: &MemberStatus) -> Option<String> {
-    let referral = status.referral.filter(|referral| referral.covers(Need::Probe))?;
-    Some(referral.error().to_string())
-}
-
-/// Like [`referral`], but also names a fault that keeps the member from taking part in Raft.
-fn unreadiness(status: &MemberStatus) -> Option<String> {
-    match status.condition.duties().health {
-        Health::Hung(stall) => Some(stall.to_string()),
-        Health::Absent if status.is_limited(Limit::Repair) => Some(Error::Repairing.to_string()),
-        Health::Absent => Some("the member's log is damaged and not repaired yet".to_owned()),
-        Health::Healthy | Health::Cramped | Health::Slow => referral(status),
     }
 }
 

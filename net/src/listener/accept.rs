@@ -24,6 +24,12 @@ const UNSENT_BYTES_MAX: u32 = 256 << 10;
 /// How long an accepted connection is idle before the kernel probes it; Go's default.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
 
+/// A connection that this process has dialled, and on which the other side acts as the client.
+pub(crate) struct Dialled {
+    pub(crate) stream: Box<dyn cairn_client::dial::Io>,
+    pub(crate) remote: Option<SocketAddr>,
+}
+
 /// A bound TCP socket for another protocol than HTTP.
 #[derive(Debug)]
 pub struct RawListener {

@@ -16,11 +16,12 @@ use crate::framing::PREFIX_BYTES;
 use crate::timeout;
 
 /// The methods whose client may send several messages. No other method waits for the end of the request.
-const CLIENT_STREAMS: [&str; 4] = [
+const CLIENT_STREAMS: [&str; 5] = [
     "/etcdserverpb.Watch/Watch",
     "/etcdserverpb.Lease/LeaseKeepAlive",
     "/cairn.peer.Peer/Messages",
     "/cairn.peer.Peer/InstallSnapshot",
+    "/cairn.peer.Peer/PassOn",
 ];
 
 /// Returns the refusal of a call with a wrong HTTP method, or with a timeout that is malformed or has expired.

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use cairn_core::caller::{Caller, User};
 use cairn_core::error::Error;
 use cairn_usage::{Action, Client, Operation, Returned, Ticket, Usage, printable};
+use serde::{Deserialize, Serialize};
 
 use self::operations::FAILED;
 pub use self::operations::{add_operations, summarize};
@@ -22,7 +23,7 @@ use crate::fair::Source;
 use crate::reply::{DeferredReply, Reply};
 
 /// Marks a request as a client's, and adds what its caller does not tell.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Attribution {
     /// The user of the v2 API, whom the node does not know.
     pub v2_user: Option<Arc<User>>,

@@ -6,10 +6,12 @@
 //! Invariant: a peer is reported as lost at most once between two connections to it.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use cairn_core::types::MemberId;
 use tokio::sync::Notify;
+use tonic::metadata::AsciiMetadataValue;
 
 /// The state of our outgoing connection to a peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,6 +31,12 @@ struct Contact {
     outgoing: Outgoing,
     /// The number of open streams from the peer to us.
     incoming: u32,
+    /// Whether the peer's last stream came over a connection that we have lent.
+    is_borrowing: bool,
+    /// Set by each batch from the peer.
+    was_heard: Arc<AtomicBool>,
+    /// The ticket that the peer has sent with its last stream.
+    ticket: Option<AsciiMetadataValue>,
     /// Notifies the task that is waiting to redial the peer that the peer is back.
     redial_signal: Arc<Notify>,
 }
@@ -72,6 +80,29 @@ impl Contacts {
         let contact = peers.entry(id).or_default();
         contact.incoming += 1;
         contact.redial_signal.notify_one();
+    }
+
+    /// Records what the peer has announced with a new stream.
+    pub(super) fn describe(&self, id: MemberId, is_borrowing: bool, ticket: Option<AsciiMetadataValue>) {
+        let mut peers = self.lock();
+        let contact = peers.entry(id).or_default();
+        contact.is_borrowing = is_borrowing;
+        contact.ticket = ticket;
+    }
+
+    /// Returns the flag that each batch from the peer sets.
+    pub(super) fn was_heard(&self, id: MemberId) -> Arc<AtomicBool> {
+        self.lock().entry(id).or_default().was_heard.clone()
+    }
+
+    /// Returns the ticket for passing requests on to the peer.
+    pub(super) fn ticket(&self, id: MemberId) -> Option<AsciiMetadataValue> {
+        self.lock().get(&id)?.ticket.clone()
+    }
+
+    /// Returns whether the peer has no stream to us that it has dialled itself.
+    pub(super) fn needs_spare(&self, id: MemberId) -> bool {
+        self.lock().get(&id).is_none_or(|contact| contact.incoming == 0 || contact.is_borrowing)
     }
 
     /// Returns whether the peer has an open stream to us.

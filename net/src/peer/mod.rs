@@ -10,6 +10,7 @@
 
 mod connect;
 mod contact;
+mod lending;
 mod queue;
 mod relay;
 mod route;
@@ -18,6 +19,7 @@ mod session;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod ticket;
 mod transport;
 mod wire;
 
@@ -33,6 +35,7 @@ use cairn_core::identity::HistoryId;
 use cairn_core::types::{ClusterId, MemberId};
 use futures::future::BoxFuture;
 
+pub use lending::PATH as LENDING_PATH;
 pub use server::{PeerServer, PeerService};
 pub use transport::Transport;
 pub use wire::PATH as MESSAGES_PATH;

@@ -8,19 +8,24 @@
 
 use std::sync::Arc;
 
+use cairn_client::dial::Spare;
 use cairn_core::types::MemberId;
 use futures::stream::{BoxStream, StreamExt as _};
 use tokio::sync::watch;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::connect::{client, dial};
+use super::connect::{Path, client, dial};
 use super::proto::{CallRequest, CallResponse, SnapshotAck, SnapshotChunk};
-use super::{PeerConfig, route};
+use super::route;
 
 /// The transport's knowledge of a peer.
 pub(super) struct Address {
-    pub(super) urls: Vec<String>,
+    /// The ways to open another connection.
+    pub(super) paths: Vec<Path>,
+    /// The peer's URLs in the membership. A peer that has only introduced itself has none.
+    pub(super) listed_urls: Vec<String>,
+    pub(super) spare: Spare,
     /// The open connection, if any.
     pub(super) channel: Option<Channel>,
 }
@@ -42,15 +47,14 @@ pub(super) async fn call(
 
 /// Passes one attempt at a snapshot transfer on to `to`, on a separate connection, and returns the acknowledgements.
 pub(super) async fn snapshot(
-    config: &PeerConfig,
     directory: &Directory,
     to: MemberId,
     request: Request<Streaming<SnapshotChunk>>,
     mut stopped: watch::Receiver<bool>,
 ) -> Result<BoxStream<'static, Result<SnapshotAck, Status>>, Status> {
     let mut dialled = Err(no_connection(to));
-    for url in directory(to).map(|address| address.urls).unwrap_or_default() {
-        dialled = dial(config, &url).await;
+    for path in directory(to).map(|address| address.paths).unwrap_or_default() {
+        dialled = dial(&path.config, &path.url).await;
         if dialled.is_ok() {
             break;
         }

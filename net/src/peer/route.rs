@@ -35,6 +35,10 @@ const UNDONE_AT: &str = "x-cairn-undone-at";
 const STRANDED: &str = "x-cairn-stranded";
 /// The history of a message stream's sender, or of a member that refuses a stranger. Releases before 0.4.0 do not send it.
 const HISTORY: &str = "x-cairn-history";
+/// Present in a message stream's response if its receiver can borrow connections. Releases before 0.5.0 do not send it.
+pub(super) const CAN_BORROW: &str = "x-cairn-can-borrow";
+/// Present if a message stream runs on a borrowed connection.
+pub(super) const BORROWED: &str = "x-cairn-borrowed";
 /// The start of the error for a sender from another cluster.
 const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
 
@@ -251,6 +255,7 @@ pub(super) fn features(metadata: &MetadataMap) -> BTreeSet<Feature> {
 pub(super) fn add_capabilities(metadata: &mut MetadataMap) {
     let value = MetadataValue::try_from(Capability::announce(&Capability::all()));
     metadata.insert(CAPABILITIES, value.expect("names are valid in metadata"));
+    metadata.insert(CAN_BORROW, MetadataValue::from_static("true"));
 }
 
 /// Returns the capabilities of the member at the other end of a message stream.

@@ -5,7 +5,8 @@
 //! Invariant: each sender has at most one transfer in progress; a newer offer interrupts the older transfer.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use axum::response::IntoResponse as _;
 use axum::routing::{MethodRouter, get};
@@ -28,7 +29,9 @@ use super::proto::{
 };
 use super::relay::{self, Directory};
 use super::snapshot::ACK_TIMEOUT;
-use super::{ENCODED_BYTES_MAX, PeerConfig, PeerEvents, SnapshotSink, route, wire};
+use super::ticket::{self, Tickets};
+use super::{ENCODED_BYTES_MAX, PeerConfig, PeerEvents, SnapshotSink, lending, route, wire};
+use crate::admission::PassedCalls;
 use crate::listener::ListenerClosed;
 
 /// The gRPC service to add to the peer listener's routes.
@@ -61,6 +64,8 @@ pub struct PeerService {
     introduce: UrlsCallback,
     directory: Directory,
     stopped: watch::Receiver<bool>,
+    pub(super) tickets: Arc<Tickets>,
+    passed_calls: Arc<OnceLock<Weak<PassedCalls>>>,
 }
 
 impl std::fmt::Debug for PeerService {
@@ -78,7 +83,41 @@ impl PeerService {
         directory: Directory,
         stopped: watch::Receiver<bool>,
     ) -> Self {
-        Self { config, events, slots: Arc::default(), contacts, introduce, directory, stopped }
+        let (slots, tickets, passed_calls) = (Arc::default(), Arc::new(Tickets::new()), Arc::default());
+        Self { config, events, slots, contacts, introduce, directory, stopped, tickets, passed_calls }
+    }
+
+    /// Accepts the calls that sick peers pass on, for as long as `calls` exists.
+    pub fn serve_passed_calls(&self, calls: &Arc<PassedCalls>) {
+        self.passed_calls.get_or_init(|| Arc::downgrade(calls));
+    }
+
+    /// Returns the handler for [`super::LENDING_PATH`].
+    pub fn into_lending_handler(self) -> MethodRouter {
+        get(move |request: axum::extract::Request| std::future::ready(self.borrow(request)))
+    }
+
+    fn borrow(&self, mut request: axum::extract::Request) -> axum::response::Response {
+        let is_lent = request.headers().get(header::UPGRADE).is_some_and(|name| name == lending::PROTOCOL);
+        let Some(closed) = request.extensions_mut().remove::<ListenerClosed>().filter(|_| is_lent) else {
+            return (StatusCode::UPGRADE_REQUIRED, [(header::UPGRADE, lending::PROTOCOL)]).into_response();
+        };
+        let metadata = MetadataMap::from_headers(request.headers().clone());
+        let from = route::check(&self.config, &*self.events, &metadata).ok();
+        let Some((from, address)) = from.zip(from.and_then(&*self.directory)) else {
+            return StatusCode::FORBIDDEN.into_response();
+        };
+        let redial = self.contacts.redial_signal(from);
+        let borrowed =
+            lending::borrow(hyper::upgrade::on(request), address.spare, move || redial.notify_one());
+        tokio::spawn(async move {
+            tokio::select! {
+                _ = borrowed => {}
+                () = closed.wait() => {}
+            }
+        });
+        let upgrade = [(header::CONNECTION, "upgrade"), (header::UPGRADE, lending::PROTOCOL)];
+        (StatusCode::SWITCHING_PROTOCOLS, upgrade).into_response()
     }
 
     /// Returns the service with its size limits, ready for `Routes::add_service`.
@@ -128,6 +167,8 @@ impl PeerService {
     /// Checks the route of a new message stream, reports the sender's announcements, and returns the sender.
     fn accept(&self, metadata: &MetadataMap) -> Result<MemberId, Status> {
         let from = route::check(&self.config, &*self.events, metadata)?;
+        let ticket = metadata.get(ticket::FIELD).cloned();
+        self.contacts.describe(from, metadata.contains_key(route::BORROWED), ticket);
         self.events.announced(from, route::features(metadata));
         self.events.capabilities(from, route::capabilities(metadata));
         Ok(from)
@@ -146,6 +187,7 @@ impl PeerService {
             (self.introduce)(from, urls);
         }
         let events = &self.events;
+        let was_heard = self.contacts.was_heard(from);
         let delivered = async {
             let mut batches = std::pin::pin!(batches);
             while let Some(batch) = batches.next().await {
@@ -154,6 +196,7 @@ impl PeerService {
                 if events.is_removed(from) {
                     return Err(route::removed());
                 }
+                was_heard.store(true, Ordering::Relaxed);
                 events.messages(from, batch);
             }
             Ok(())
@@ -274,6 +317,28 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 impl Peer for PeerService {
     type MessagesStream = BoxStream<'static, Result<MessagesAck, Status>>;
     type InstallSnapshotStream = BoxStream<'static, Result<SnapshotAck, Status>>;
+    type PassOnStream = BoxStream<'static, Result<CallResponse, Status>>;
+
+    async fn pass_on(
+        &self,
+        request: Request<Streaming<CallRequest>>,
+    ) -> Result<Response<Self::PassOnStream>, Status> {
+        let metadata = request.metadata();
+        let from = route::check(&self.config, &*self.events, metadata)?;
+        let urls = (self.directory)(from).map(|address| address.listed_urls).unwrap_or_default();
+        let ticket = metadata.get(ticket::FIELD).map_or(&[][..], |ticket| ticket.as_bytes());
+        if !self.tickets.is_valid(from, &urls, ticket) {
+            return Err(Status::permission_denied("the sender has no valid ticket"));
+        }
+        if route::history(metadata).is_some_and(|history| Some(history) != self.events.history()) {
+            return Err(Status::failed_precondition("the sender belongs to another history"));
+        }
+        let calls = self.passed_calls.get().and_then(Weak::upgrade);
+        let calls = calls.ok_or_else(|| Status::failed_precondition("this member serves no clients"))?;
+        let messages = request.into_inner().map_while(|message| Some(message.ok()?.body));
+        let chunks = calls.accept(from, Box::pin(messages));
+        Ok(Response::new(Box::pin(chunks.map(|body| Ok(CallResponse { body })))))
+    }
 
     async fn messages(
         &self,
@@ -299,7 +364,7 @@ impl Peer for PeerService {
         request: Request<Streaming<SnapshotChunk>>,
     ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
         if let Some(to) = route::check_relay(&self.config, &*self.events, request.metadata())? {
-            let acks = relay::snapshot(&self.config, &self.directory, to, request, self.stopped.clone());
+            let acks = relay::snapshot(&self.directory, to, request, self.stopped.clone());
             return acks.await.map(Response::new);
         }
         let from = route::check(&self.config, &*self.events, request.metadata())?;

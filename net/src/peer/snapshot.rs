@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use super::connect::{client, dial};
+use super::connect::{Path, client, dial};
 use super::proto::{SnapshotAck, SnapshotChunk, SnapshotData, SnapshotEnd, snapshot_chunk::Part};
 use super::relay::Directory;
 use super::{CHUNK_BYTES_MAX, PeerConfig, REMOVED_TEXT, route};
@@ -135,17 +135,14 @@ impl Transfer {
         let (to, started) = (self.to, Instant::now());
         loop {
             let via = relays.borrow().get(&to).copied();
-            let targets = match via {
-                Some(via) => directory(via).map(|address| address.urls).unwrap_or_default(),
-                None => urls.borrow().clone(),
-            };
-            let url =
-                targets.get(rotation % targets.len().max(1)).ok_or_else(|| failure("the peer has no URL"))?;
+            let address = directory(via.unwrap_or(to)).ok_or_else(|| failure("the peer was removed"))?;
+            let path = address.paths.get(rotation % address.paths.len().max(1));
+            let path = path.ok_or_else(|| failure("the peer has no URL"))?;
             let before = self.stored;
             let gone = async { while urls.changed().await.is_ok() {} };
             let rerouted = async { relays.wait_for(|relays| relays.get(&to).copied() != via).await.is_ok() };
             let attempt = tokio::select! {
-                attempt = self.attempt(url, via) => attempt,
+                attempt = self.attempt(path, via) => attempt,
                 true = rerouted => Err(Failure::Retry("the path to the peer changed".to_owned())),
                 () = gone => return Err(failure("the peer was removed")),
                 _ = stopped.wait_for(|stopped| *stopped) => return Err(failure("the transport stopped")),
@@ -163,7 +160,7 @@ impl Transfer {
             };
             tracing::debug!(
                 peer = format!("{:x}", self.to),
-                url,
+                url = path.url,
                 reason,
                 stored = self.stored,
                 "a snapshot transfer was interrupted"
@@ -178,8 +175,8 @@ impl Transfer {
         }
     }
 
-    async fn attempt(&mut self, url: &str, via: Option<MemberId>) -> Result<(), Failure> {
-        let channel = dial(&self.config, url).await?;
+    async fn attempt(&mut self, path: &Path, via: Option<MemberId>) -> Result<(), Failure> {
+        let channel = dial(&path.config, &path.url).await?;
         let (outbound, body) = mpsc::channel(1);
         let offer = SnapshotChunk { part: Some(Part::Offer(self.header.clone())) };
         outbound.send(offer).await.map_err(|_| Failure::Retry("the connection closed".to_owned()))?;

@@ -1,5 +1,7 @@
 //! Tests of two transports connected over loopback.
 
+mod paths;
+
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -9,29 +9,36 @@
 //!
 //! Invariant: a peer counts as connected only while both streams are open.
 
+mod link;
+
 use std::collections::BTreeMap;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_client::dial::Spare;
 use cairn_core::types::MemberId;
-use cairn_core::url::Url;
 use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt, TryFutureExt, TryStreamExt};
 use tokio::runtime::Handle;
-use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::sync::{mpsc, watch};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::connect::client;
+use self::link::Link;
+use super::connect::{Path, client};
 use super::contact::Contacts;
 use super::proto::CallRequest;
 use super::queue::{Lane, PushOutcome};
 use super::relay::{Address, Directory};
 use super::server::PeerService;
-use super::session::Session;
-use super::{MESSAGE_BYTES_MAX, PeerConfig, PeerEvents, route, snapshot};
+use super::{MESSAGE_BYTES_MAX, PeerConfig, PeerEvents, route, snapshot, ticket};
+use crate::listener::{Dialled, Listener};
+use crate::pass_on::{self, Failure};
 
 /// The maximum number of peers outside the applied membership. This is far more than a cluster adds while a
 /// member is offline.
@@ -42,7 +49,10 @@ struct Peer {
     urls: watch::Sender<Vec<String>>,
     urgent: Arc<Lane>,
     bulk: Arc<Lane>,
-    link: Mutex<Option<Channel>>,
+    /// The open session's channel, and its path.
+    link: Mutex<Option<(Channel, Path)>>,
+    /// The connection that the peer has lent.
+    spare: Spare,
     /// The peer introduced itself, and is not in the membership that this member has applied.
     introduced: AtomicBool,
 }
@@ -67,6 +77,8 @@ struct Shared {
     stopped: watch::Sender<bool>,
     /// Shared by all listeners, so that a snapshot transfer can resume on any of them.
     service: PeerService,
+    /// Receives the lent connections that peers begin to use.
+    lent: Arc<OnceLock<mpsc::Sender<Dialled>>>,
 }
 
 impl std::fmt::Debug for Transport {
@@ -90,9 +102,9 @@ impl Transport {
             });
             let transport = shared.clone();
             let directory: Directory = Arc::new(move |id| {
-                let peer = transport.upgrade()?.peers().get(&id).cloned()?;
-                let (urls, channel) = (peer.urls.borrow().clone(), peer.link().clone());
-                Some(Address { urls, channel })
+                let shared = transport.upgrade()?;
+                let peer = shared.peers().get(&id).cloned()?;
+                Some(peer.address(&shared.config))
             });
             let service = PeerService::new(
                 config.clone(),
@@ -104,7 +116,19 @@ impl Transport {
             );
             let (peers, own_urls) = (Mutex::default(), Arc::default());
             let relays = watch::Sender::new(BTreeMap::new());
-            Shared { config, events, runtime, peers, own_urls, relays, directory, contacts, stopped, service }
+            Shared {
+                config,
+                events,
+                runtime,
+                peers,
+                own_urls,
+                relays,
+                directory,
+                contacts,
+                stopped,
+                service,
+                lent: Arc::default(),
+            }
         });
         Self { shared }
     }
@@ -112,6 +136,14 @@ impl Transport {
     /// Returns the receiving side, which ends its streams when this transport stops.
     pub fn service(&self) -> PeerService {
         self.shared.service.clone()
+    }
+
+    /// Starts lending connections to the peers that cannot dial this member. The caller must serve the returned listener
+    /// like a peer port.
+    pub fn lend_connections(&self) -> Listener {
+        let (sender, connections) = mpsc::channel(1);
+        self.shared.lent.get_or_init(|| sender);
+        Listener::of_dialled(connections)
     }
 
     /// Sets this member's peer URLs, which each new stream announces.
@@ -175,20 +207,11 @@ impl Transport {
             urgent: lane(),
             bulk: lane(),
             link: Mutex::default(),
+            spare: Spare::default(),
             introduced: introduced.into(),
         });
         peers.insert(id, peer.clone());
-        let link = Link {
-            id,
-            config: shared.config.clone(),
-            events: shared.events.clone(),
-            contacts: shared.contacts.clone(),
-            own_urls: shared.own_urls.clone(),
-            transport: Arc::downgrade(shared),
-            urgent: peer.urgent.clone(),
-            bulk: peer.bulk.clone(),
-            peer: Arc::downgrade(&peer),
-        };
+        let link = Link::new(shared, id, &peer);
         shared.runtime.spawn(link.run(receiver));
     }
 
@@ -272,7 +295,7 @@ impl Transport {
     pub fn call(&self, to: MemberId, body: Bytes, timeout: Duration) -> BoxFuture<'_, Result<Bytes, Status>> {
         Box::pin(async move {
             let via = self.shared.relays.borrow().get(&to).copied();
-            let link = self.shared.peers().get(&via.unwrap_or(to)).and_then(|peer| peer.link().clone());
+            let link = self.shared.peers().get(&via.unwrap_or(to)).and_then(|peer| peer.channel());
             let channel =
                 link.ok_or_else(|| Status::unavailable(format!("no connection to member {to:x}")))?;
             let request = route::routed_via(&self.shared.config, to, via, CallRequest { body });
@@ -298,8 +321,23 @@ impl Shared {
 }
 
 impl Peer {
-    fn link(&self) -> std::sync::MutexGuard<'_, Option<Channel>> {
+    fn link(&self) -> std::sync::MutexGuard<'_, Option<(Channel, Path)>> {
         self.link.lock().expect("no code panics while it holds the link")
+    }
+
+    fn channel(&self) -> Option<Channel> {
+        self.link().as_ref().map(|(channel, _)| channel.clone())
+    }
+
+    fn address(&self, config: &Arc<PeerConfig>) -> Address {
+        let urls = self.urls.borrow().clone();
+        let (channel, path) = self.link().clone().unzip();
+        let paths = match path.filter(|path| path.is_detour(&urls)) {
+            Some(detour) => vec![detour],
+            None => urls.iter().map(|url| Path::direct(config, url)).collect(),
+        };
+        let listed_urls = if self.introduced.load(Ordering::Relaxed) { Vec::new() } else { urls };
+        Address { paths, listed_urls, spare: self.spare.clone(), channel }
     }
 
     fn set_urls(&self, urls: Vec<String>) {
@@ -311,171 +349,49 @@ impl Peer {
     }
 }
 
-/// The task of one peer. It holds only a weak reference, so removing the peer ends the task.
-struct Link {
-    id: MemberId,
-    config: Arc<PeerConfig>,
-    events: Arc<dyn PeerEvents>,
-    contacts: Arc<Contacts>,
-    own_urls: Arc<RwLock<Vec<String>>>,
-    transport: Weak<Shared>,
-    urgent: Arc<Lane>,
-    bulk: Arc<Lane>,
-    peer: Weak<Peer>,
+impl pass_on::Peers for Transport {
+    fn ids(&self) -> Vec<MemberId> {
+        self.shared.peers().keys().copied().collect()
+    }
+
+    fn is_any_connected(&self) -> bool {
+        self.shared
+            .peers()
+            .iter()
+            .any(|(id, peer)| peer.link().is_some() && self.shared.contacts.dials_us(*id))
+    }
+
+    fn exchange(
+        &self,
+        to: MemberId,
+        messages: BoxStream<'static, Bytes>,
+    ) -> BoxStream<'static, Result<Bytes, Failure>> {
+        let shared = &self.shared;
+        let channel = shared.peers().get(&to).and_then(|peer| peer.channel());
+        let Some((channel, ticket)) = channel.zip(shared.contacts.ticket(to)) else {
+            return stream::iter([Err(Failure::Declined)]).boxed();
+        };
+        let messages = messages.map(|body| CallRequest { body });
+        let mut request = route::routed(&shared.config, to, Requests(messages.boxed()));
+        request.metadata_mut().insert(ticket::FIELD, ticket);
+        route::add_history(request.metadata_mut(), shared.events.history());
+        let response = async move { client(channel).pass_on(request).await.map(tonic::Response::into_inner) };
+        let failure = |status: Status| match status.code() {
+            // Only the checks before the first message use these codes.
+            Code::FailedPrecondition | Code::PermissionDenied | Code::Unimplemented => Failure::Declined,
+            _ => Failure::Lost,
+        };
+        response.try_flatten_stream().map_ok(|chunk| chunk.body).map_err(failure).boxed()
+    }
 }
 
-impl Link {
-    async fn run(self, mut urls: watch::Receiver<Vec<String>>) {
-        let mut rotation = 0;
-        let mut delay = Duration::ZERO;
-        // When a broken connection was last redialled without a delay.
-        let mut redialled: Option<Instant> = None;
-        let redial_signal = self.contacts.redial_signal(self.id);
-        // The last reason that was logged. Repeats are suppressed, because a dead peer may be retried twice a
-        // second for days.
-        let mut last_logged = String::new();
-        loop {
-            let targets = urls.borrow_and_update().clone();
-            if targets.is_empty() {
-                if urls.changed().await.is_err() {
-                    return;
-                }
-                continue;
-            }
-            let url = &targets[rotation % targets.len()];
-            let started = Instant::now();
-            let opened = tokio::select! {
-                opened = self.open(url) => opened,
-                // The peer was removed or its URLs changed, so this attempt may be obsolete.
-                changed = urls.changed() => match changed {
-                    Ok(()) => continue,
-                    Err(_) => return,
-                },
-            };
-            // A failed attempt counts towards the delay, so that a silent host is dialled without a gap.
-            let waited = if opened.is_ok() { Duration::ZERO } else { started.elapsed() };
-            let mut gone = false;
-            let status = match opened {
-                Ok(mut session) => {
-                    let Some(status) = self.hold(&mut session, url, &mut urls).await else {
-                        return session.close(&self.config).await;
-                    };
-                    tracing::warn!(
-                        "local-member-id" = format!("{:x}", self.config.member_id),
-                        "remote-peer-id" = format!("{:x}", self.id),
-                        error = status.message(),
-                        "lost TCP streaming connection with remote peer"
-                    );
-                    self.contacts.broke(self.id);
-                    // Redial immediately, because a refused reconnect is what identifies a dead process.
-                    // Limit the rate, in case every connection breaks as soon as it opens.
-                    if redialled.is_none_or(|last| last.elapsed() >= self.config.backoff_max) {
-                        redialled = Some(Instant::now());
-                        delay = Duration::ZERO;
-                    }
-                    status
-                }
-                Err(status) => {
-                    rotation += 1;
-                    if self.contacts.record_refusal(self.id) {
-                        self.events.lost(self.id);
-                    }
-                    gone = self.drop_if_gone();
-                    status
-                }
-            };
-            let reason = format!("{url}: {}", status.message());
-            if reason != last_logged {
-                tracing::warn!(peer = format!("{:x}", self.id), reason, "lost the connection to the peer");
-                route::log_refusal(&self.config, self.id, &status);
-                last_logged = reason;
-            }
-            // The queued messages will be stale by the time the connection is back.
-            self.urgent.clear();
-            self.bulk.clear();
-            self.events.unreachable(self.id);
-            if gone {
-                return;
-            }
-            if let Some(history) = route::history(status.metadata()) {
-                self.events.refused_as_stranger(self.id, history);
-            }
-            if route::is_removed_error(&status) {
-                self.events.removed();
-                delay = self.config.backoff_max;
-            }
-            if !delay.is_zero() {
-                tokio::select! {
-                    () = tokio::time::sleep(delay.saturating_sub(waited)) => {}
-                    () = redial_signal.notified() => {}
-                    changed = urls.changed() => if changed.is_err() { return },
-                }
-            }
-            // A new single member waits for this dial, which shows whether it is really new. On one host, dials are
-            // cheap and that wait should be short.
-            let is_local =
-                status.code() == Code::Unavailable && Url::parse(url).is_ok_and(|url| url.is_local());
-            let delay_max = self.config.backoff_max / if is_local { 5 } else { 1 };
-            delay = (delay * 2).min(delay_max).max(self.config.backoff_min);
-        }
-    }
+/// Hides the trait object, for which the compiler cannot prove that tonic's future is `Send`.
+struct Requests(BoxStream<'static, CallRequest>);
 
-    /// Drops a peer that was never confirmed and no longer has a stream to us. Returns whether the peer is
-    /// gone.
-    fn drop_if_gone(&self) -> bool {
-        let (Some(shared), Some(peer)) = (self.transport.upgrade(), self.peer.upgrade()) else { return true };
-        let mut peers = shared.peers();
-        if !peer.introduced.load(Ordering::Relaxed) || self.contacts.dials_us(self.id) {
-            return false;
-        }
-        if peers.get(&self.id).is_some_and(|present| Arc::ptr_eq(present, &peer)) {
-            peers.remove(&self.id);
-        }
-        true
-    }
+impl Stream for Requests {
+    type Item = CallRequest;
 
-    /// Dials and opens both lanes. On success, the peer has accepted our route.
-    async fn open(&self, url: &str) -> Result<Session, Status> {
-        let mut request = route::routed(&self.config, self.id, ());
-        route::add_urls(&mut request, &self.own_urls.read().unwrap_or_else(PoisonError::into_inner));
-        route::add_capabilities(request.metadata_mut());
-        route::add_history(request.metadata_mut(), self.events.history());
-        if self.events.is_stranded(self.id) {
-            route::add_stranded(request.metadata_mut());
-        }
-        let (route, ..) = request.into_parts();
-        let session = Session::open(&self.config, url, route, [&self.urgent, &self.bulk]).await?;
-        self.events.capabilities(self.id, route::capabilities(&session.response));
-        Ok(session)
-    }
-
-    /// Keeps the connection until it breaks, and returns the reason; `None` if the peer was removed from the
-    /// transport.
-    async fn hold(
-        &self,
-        session: &mut Session,
-        url: &String,
-        urls: &mut watch::Receiver<Vec<String>>,
-    ) -> Option<Status> {
-        *self.peer.upgrade()?.link() = Some(session.channel.clone());
-        self.contacts.opened(self.id);
-        self.events.connected(self.id);
-        tracing::info!(
-            "local-member-id" = format!("{:x}", self.config.member_id),
-            "remote-peer-id" = format!("{:x}", self.id),
-            "established TCP streaming connection with remote peer"
-        );
-        let status = loop {
-            tokio::select! {
-                status = session.run(&self.config) => break status,
-                changed = urls.changed() => match changed {
-                    Ok(()) if urls.borrow().contains(url) => {}
-                    Ok(()) => break Status::cancelled("the peer's URLs changed"),
-                    Err(_) => return None,
-                },
-            }
-        };
-        *self.peer.upgrade()?.link() = None;
-        Some(status)
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<CallRequest>> {
+        self.0.poll_next_unpin(context)
     }
 }

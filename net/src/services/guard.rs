@@ -258,7 +258,7 @@ pub(super) fn address(extensions: &Extensions) -> Option<SocketAddr> {
 pub(super) fn refusal(member: &Member, path: &str, headers: &HeaderMap, body: &[u8]) -> Option<Error> {
     let refusal = member.handle.with_status(|status| {
         let error = check_member_state(status, path, headers)?;
-        let referred = match (&error, status.referral) {
+        let referred = match (&error, status.active_referral()) {
             (Error::NoLeader, Some(referral)) => referral.error(),
             (Error::NotSupportedForLearner, _) if path == WATCH => Referral::LEARNER.error(),
             _ => return Some(error),
@@ -279,7 +279,7 @@ pub(super) fn refusal(member: &Member, path: &str, headers: &HeaderMap, body: &[
         {
             return None;
         }
-        if status.referral_error().is_some() {
+        if status.active_referral().is_some_and(Referral::is_own_fault) {
             Source::drain_current();
         }
         Some(error)
@@ -304,7 +304,7 @@ fn check_member_state(status: &MemberStatus, path: &str, headers: &HeaderMap) ->
         return Some(Error::Stopped);
     }
     let required = || headers.get(REQUIRE_LEADER).is_some_and(|value| value == "true");
-    if !status.leader.is_none() || !required() {
+    if status.has_leader() || !required() {
         return None;
     }
     // etcd's client ends its watches and keepalives after "no leader", without trying another member.

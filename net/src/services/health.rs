@@ -7,6 +7,7 @@ use cairn_client::proto::health::health_server::Health;
 use cairn_client::proto::health::{
     HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse,
 };
+use cairn_core::referral::ALTERNATIVE_HEADER;
 use futures::StreamExt;
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
@@ -20,14 +21,10 @@ use crate::handle::MemberStatus;
 pub(super) struct HealthService(pub(super) watch::Receiver<bool>, pub(super) watch::Receiver<MemberStatus>);
 
 impl HealthService {
+    /// As in etcd, a member reports `SERVING` even without a quorum.
     fn is_serving(&self) -> bool {
-        *self.0.borrow() && would_run(&self.1.borrow())
+        *self.0.borrow() && !self.1.borrow().verdict().stops_etcd()
     }
-}
-
-/// Returns whether a member of etcd would run in this state. Such a member reports `SERVING` even without a quorum.
-fn would_run(status: &MemberStatus) -> bool {
-    !status.referral.is_some_and(|referral| referral.stops_etcd)
 }
 
 fn response(serving: bool) -> HealthCheckResponse {
@@ -44,7 +41,17 @@ impl Health for HealthService {
         if !request.get_ref().service.is_empty() {
             return Err(Status::not_found("unknown service"));
         }
-        Ok(Response::new(response(self.is_serving())))
+        // A rollout must not count a member whose reads succeed only at a peer. Like the probes, the check outlasts a short fault.
+        let relies_on_peer = |status: &MemberStatus| status.passes_on() && status.verdict().fault().is_some();
+        let mut status = self.1.clone();
+        let is_decided = |status: &MemberStatus| !relies_on_peer(status) || status.verdict().stops_etcd();
+        // Cairn's pods do not wait, and also ask about faults in which the member serves by itself.
+        let is_unfit = if request.metadata().contains_key(ALTERNATIVE_HEADER) {
+            status.borrow().verdict().unreadiness().is_some()
+        } else {
+            tokio::time::timeout(cairn_client::referral::TIMEOUT, status.wait_for(is_decided)).await.is_err()
+        };
+        Ok(Response::new(response(self.is_serving() && !is_unfit)))
     }
 
     async fn list(
@@ -77,7 +84,8 @@ impl Health for HealthService {
         let mut last = None;
         let responses = WatchStream::new(self.1.clone())
             .take_while(|status| ready(status.stop_reason.is_none()))
-            .map(|status| would_run(&status))
+            // gRPC's clients watch this service, and use no endpoint that does not serve.
+            .map(|status| status.passes_on() || !status.verdict().stops_etcd())
             .take_until(Box::pin(stopping))
             .chain(futures::stream::iter([false]))
             .filter(move |serving| ready(last.replace(*serving) != Some(*serving)))

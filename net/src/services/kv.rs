@@ -128,15 +128,16 @@ impl Kv for KvService {
         let range = readable(&member, wire)?;
         let client_timeout = timeout::of(metadata.as_ref());
         range_stream::check(&range)?;
-        if range.sort_target != SortTarget::Key {
-            let mut reply = submit(&member, Request::Range(range), client_timeout, false).await?;
-            let claim = reply.take_claim();
-            let (header, rows) = expect_body!(reply, ResponseBody::Range(body) => body);
-            let chunks = futures::stream::iter(range_stream::split(&member, header, rows));
-            return Ok(response_with_claim(member.streaming(&metadata, chunks).into_inner(), claim));
+        if range.sort_target == SortTarget::Key
+            && let Some((chunks, claim)) = range_stream::open(&member, range.clone(), client_timeout).await?
+        {
+            return Ok(claim.attach(member.streaming(&metadata, chunks)));
         }
-        let (chunks, claim) = range_stream::open(&member, range, client_timeout).await?;
-        Ok(claim.attach(member.streaming(&metadata, chunks)))
+        let mut reply = submit(&member, Request::Range(range), client_timeout, false).await?;
+        let claim = reply.take_claim();
+        let (header, rows) = expect_body!(reply, ResponseBody::Range(body) => body);
+        let chunks = futures::stream::iter(range_stream::split(&member, header, rows));
+        Ok(response_with_claim(member.streaming(&metadata, chunks).into_inner(), claim))
     }
 
     async fn put(&self, request: tonic::Request<PutRequest>) -> Result<Response<PutResponse>, Status> {

@@ -287,11 +287,11 @@ async fn wait_for_stream_end(
 /// Completes when the member has had no leader for the whole of `timeout`.
 async fn wait_for_leader_loss(mut status: tokio::sync::watch::Receiver<MemberStatus>, timeout: Duration) {
     loop {
-        if status.wait_for(|status| status.leader.is_none()).await.is_err() {
+        if status.wait_for(|status| !status.has_leader()).await.is_err() {
             // The member is stopping; the stream ends for that reason.
             return std::future::pending().await;
         }
-        if tokio::time::timeout(timeout, status.wait_for(|status| !status.leader.is_none())).await.is_err() {
+        if tokio::time::timeout(timeout, status.wait_for(MemberStatus::has_leader)).await.is_err() {
             return;
         }
     }

@@ -28,6 +28,7 @@ use super::{Member, Views, expect_body};
 use crate::budget::Claim;
 use crate::convert;
 use crate::fair::Source;
+use crate::handle::MemberStatus;
 use crate::meter::{self, Metered};
 
 /// The number of rows in the first chunk.
@@ -81,12 +82,15 @@ pub(super) fn split(member: &Member, header: Header, whole: RangeResponse) -> Ve
     chunks
 }
 
-/// Starts a stream in key order.
+/// Starts a stream in key order. Returns `None` if a peer serves the request, so that no local view has its revision.
 pub(super) async fn open(
     member: &Member,
     mut range: RangeRequest,
     client_timeout: Option<Duration>,
-) -> Result<(ReceiverStream<Chunk>, Claim), Status> {
+) -> Result<Option<(ReceiverStream<Chunk>, Claim)>, Status> {
+    if member.handle.with_status(MemberStatus::passes_on) {
+        return Ok(None);
+    }
     range.sort_order = SortOrder::None;
     let mut metered = member.handle.meter(&Request::Range(range.clone()));
     metered.start_clock();
@@ -94,8 +98,14 @@ pub(super) async fn open(
     let probe = RangeRequest { limit: 1, keys_only: true, ..range.clone() };
     let reply = member.handle.request_uncounted(Request::Range(probe)).await.map_err(convert::read_status)?;
     let (header, _) = expect_body!(reply, ResponseBody::Range(rows) => rows);
+    if member.handle.with_status(MemberStatus::passes_on) {
+        return Ok(None);
+    }
     let view =
         member.handle.view_for(range.key.clone(), range.range_end.clone()).await.map_err(convert::status)?;
+    if view.revision() < header.revision {
+        return Ok(None);
+    }
     if range.revision <= 0 {
         range.revision = header.revision;
     }
@@ -108,7 +118,7 @@ pub(super) async fn open(
             let _ = chunks.send(Err(status)).await;
         }
     }));
-    Ok((ReceiverStream::new(out), claim))
+    Ok(Some((ReceiverStream::new(out), claim)))
 }
 
 /// Reads from storage on a thread that may block.

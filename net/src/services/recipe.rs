@@ -285,7 +285,7 @@ async fn leave(handle: &ClientHandle, granted: Option<LeaseId>, entry: Option<En
 async fn leave_unless_repeated(handle: &ClientHandle, entry: Entry) {
     tokio::time::sleep(REPETITION_TIME).await;
     let mut status = handle.status();
-    let has_recovered = status.wait_for(|status| status.referral.is_none()).await.is_ok();
+    let has_recovered = status.wait_for(|status| status.active_referral().is_none()).await.is_ok();
     if has_recovered {
         leave(handle, None, Some(entry)).await;
     }

@@ -343,28 +343,38 @@ async fn check(client: &Client, endpoint: String) -> Health {
         _ => format_duration(start.elapsed()),
     };
     let error = match read {
-        Ok(pool) => alarm_error(pool, deadline).await,
+        Ok(pool) => alarm_error(&client, &pool, deadline).await,
         Err(error) => error.text,
     };
     Health { endpoint, took, error }
 }
 
-/// Reads the key `health` until the member stops referring the read. A referral names the fault, unlike a timeout.
-async fn read_health_key(pool: &Pool) -> Result<(), tonic::Status> {
+/// Sends a request until the member stops referring it. A referral names the fault, unlike a timeout.
+async fn until_served<M: Clone, T, F: Future<Output = Result<T, tonic::Status>>>(
+    message: M,
+    send: impl Fn(tonic::Request<M>) -> F,
+) -> Result<T, tonic::Status> {
     loop {
-        let mut request =
-            tonic::Request::new(pb::RangeRequest { key: "health".into(), ..Default::default() });
+        let mut request = tonic::Request::new(message.clone());
         referral::declare_alternative(request.metadata_mut().as_mut(), true);
-        match KvClient::new(pool.clone()).range(request).await {
+        match send(request).await {
             Err(status) if referral::mode(&status).is_some() => tokio::time::sleep(referral::PAUSE).await,
-            result => return result.map(drop),
+            result => return result,
         }
     }
 }
 
-/// Describes the active alarms; empty if there are none.
-async fn alarm_error(pool: Pool, deadline: Instant) -> String {
-    match timeout_at(deadline, MaintenanceClient::new(pool).alarm(pb::AlarmRequest::default())).await {
+async fn read_health_key(pool: &Pool) -> Result<(), tonic::Status> {
+    let range = pb::RangeRequest { key: "health".into(), ..Default::default() };
+    until_served(range, |request| async move { KvClient::new(pool.clone()).range(request).await })
+        .await
+        .map(drop)
+}
+
+/// Describes the active alarms; empty if there are none. A member that passes requests on refers this request.
+async fn alarm_error(client: &Client, pool: &Pool, deadline: Instant) -> String {
+    let list = |request| async move { MaintenanceClient::new(pool.clone()).alarm(request).await };
+    match timeout_at(deadline, until_served(pb::AlarmRequest::default(), list)).await {
         Ok(Ok(response)) => {
             let alarms = response.into_inner().alarms;
             let names: String =
@@ -373,7 +383,7 @@ async fn alarm_error(pool: Pool, deadline: Instant) -> String {
         }
         // Before 3.5, the check needs no permission to list alarms.
         Ok(Err(status)) if is_refusal(&status) && !Compat::V3_5.applies() => String::new(),
-        _ => "Unable to fetch the alarm list".to_owned(),
+        _ => client.referral_reason().unwrap_or_else(|| "Unable to fetch the alarm list".to_owned()),
     }
 }
 

@@ -292,8 +292,8 @@ impl Driver {
                 self.waiters.insert(self.next_id, waiter);
                 Input::Request { id: self.next_id, caller, request, timeout, expects_miss }
             }
-            Call::WatchOpen { stream, out, source } => {
-                self.streams.open(stream, out, source);
+            Call::WatchOpen { stream, out, position, source } => {
+                self.streams.open(stream, out, position, source);
                 Input::WatchOpen { stream }
             }
             Call::WatchCreate { stream, caller, request, audit } => {
@@ -504,6 +504,8 @@ impl Machine for Driver {
         if self.status_due || now.since(self.status_at) >= STATUS_INTERVAL {
             self.timeline.publish();
             self.publish_status(now);
+            // Only here has every output of the node been dispatched.
+            self.streams.publish_positions(|stream| self.node.watch_position(stream));
         }
     }
 

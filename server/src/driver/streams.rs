@@ -13,6 +13,7 @@ use cairn_core::caller::{Caller, User};
 use cairn_core::time::Time;
 use cairn_core::types::{Event, KeyValue};
 use cairn_net::fair::Source;
+use cairn_net::handle::{Position, SharedPosition};
 use cairn_net::meter::{self, Meter};
 use cairn_usage::{Action, Client, Kind, Operation, Returned, Subject, Tickets, printable};
 use serde::{Deserialize, Serialize};
@@ -90,6 +91,11 @@ struct PastLag {
 
 struct Stream {
     out: mpsc::UnboundedSender<WatchBatch>,
+    position: SharedPosition,
+    /// The number of responses to creations.
+    creations: u64,
+    /// The last value of `position`.
+    published: Position,
     /// `None` for the member's own streams, which are neither counted nor listed.
     source: Option<Source>,
     user: Option<Arc<User>>,
@@ -127,9 +133,18 @@ impl Streams {
         }
     }
 
-    pub(super) fn open(&mut self, id: u64, out: mpsc::UnboundedSender<WatchBatch>, source: Option<Source>) {
+    pub(super) fn open(
+        &mut self,
+        id: u64,
+        out: mpsc::UnboundedSender<WatchBatch>,
+        position: SharedPosition,
+        source: Option<Source>,
+    ) {
         let stream = Stream {
             out,
+            position,
+            creations: 0,
+            published: Position::default(),
             source,
             user: None,
             requested: VecDeque::new(),
@@ -197,6 +212,18 @@ impl Streams {
         self.revision = self.revision.max(revision);
     }
 
+    /// Tells each stream how far its responses have come. `revision_of` is the node's position of a stream.
+    pub(super) fn publish_positions(&mut self, revision_of: impl Fn(u64) -> Option<i64>) {
+        for (id, stream) in &mut self.open {
+            let Stream { creations, published, .. } = *stream;
+            let is_current = published.creations == creations && published.revision > self.revision;
+            if !is_current && let Some(revision) = revision_of(*id) {
+                stream.published = Position { creations, revision };
+                stream.position.set(stream.published);
+            }
+        }
+    }
+
     /// Returns the longest present lag of a client's stream.
     pub(super) fn longest_lag(&self, now: Time) -> Duration {
         let clients = self.open.values().filter(|stream| stream.source.is_some());
@@ -261,6 +288,7 @@ impl Stream {
         let responses = watch_ids.len() as u64;
         let bytes: u64 = response.events.iter().map(event_bytes).sum();
         if response.created {
+            self.creations += 1;
             let name = self.requested.pop_front().unwrap_or_default();
             self.requested.shrink_to(2 * self.requested.len());
             let returned = Returned { has_failed: response.canceled, ..Returned::default() };

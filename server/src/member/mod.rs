@@ -130,14 +130,15 @@ impl Member {
         })
     }
 
-    /// Transfers leadership if this member is the leader and another member can take over. Waits at most
-    /// `limit`.
+    /// Transfers leadership if this member is the leader and another member can take over, and finishes the
+    /// writes that peers have passed on. Each step waits at most `limit`.
     pub(crate) async fn resign(&self, limit: Duration) {
         self.publisher.announce_stop();
         let (done, resigned) = oneshot::channel();
         if self.inbox.send(Event::Resign(done)).is_ok() {
             let _ = tokio::time::timeout(limit, resigned).await;
         }
+        let _ = tokio::time::timeout(limit, self.client_services.passed_calls.finish_writes()).await;
     }
 
     /// Returns whether the published membership has another member, or has had one.

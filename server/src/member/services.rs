@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use cairn_core::error::Error;
 use cairn_core::node::Status;
-use cairn_net::admission::Admission;
+use cairn_net::admission::{Admission, PassedCalls};
 use cairn_net::audit::Audit;
 use cairn_net::auth::{AuthOptions, Authenticator, Jwt};
 use cairn_net::fair::RateLimits;
 use cairn_net::handle::{Call, Handle, MemberStatus};
+use cairn_net::pass_on::Dispatcher;
 use cairn_net::services::{Reports, ServerInfo};
 use cairn_net::trace::{Exporter, Tracer};
 use tokio::sync::watch;
@@ -48,7 +49,12 @@ impl Services {
         let Context { config, metrics, inbox, budget, meter, .. } = context;
         let handle = handle(inbox, publisher.subscribe()).with_meter(meter.clone());
         let limits = RateLimits::new(config.client_rates, metrics.held_back().clone());
-        let admission = Admission::new(handle.clone(), auth.clone(), limits, audit_log(config, metrics)?);
+        let election_timeout = Duration::from_millis(config.election_ms);
+        let transport = Arc::new(network.peers.transport().clone());
+        let dispatcher = Dispatcher::new(handle.clone(), transport.clone(), budget.clone(), election_timeout);
+        let admission = Admission::new(dispatcher.clone(), auth.clone(), limits, audit_log(config, metrics)?);
+        let passed_calls = PassedCalls::new(admission.clone(), election_timeout);
+        transport.service().serve_passed_calls(&passed_calls);
         let (reports, exporter) = reports(config, metrics)?;
         let (serving, serving_status) = watch::channel(true);
         let views = store_views(inbox, metrics);
@@ -65,7 +71,7 @@ impl Services {
             api_version: API_VERSION.to_owned(),
             storage_version: CLUSTER_VERSION.to_owned(),
             max_request_bytes: usize::try_from(config.max_request_bytes).unwrap_or(usize::MAX),
-            election_timeout: Duration::from_millis(config.election_ms),
+            election_timeout,
             budget: budget.clone(),
             views: Arc::new(views.clone()),
             serving: serving_status,
@@ -87,6 +93,8 @@ impl Services {
             info,
             top,
             handle,
+            dispatcher,
+            passed_calls,
             metrics: metrics.clone(),
         };
         Ok(Self { client_services, serving, exporter })

@@ -5,8 +5,9 @@ use std::time::{Duration, SystemTime};
 
 use cairn_core::error::Error;
 use cairn_core::node::Status;
-use cairn_net::handle::{MemberStatus, Phase};
+use cairn_net::handle::{MemberStatus, Phase, ServingPeer};
 use cairn_net::http::client_port::Scraper;
+use cairn_net::pass_on::{Dispatcher, next_serving_peer};
 use tokio::sync::watch;
 
 use super::peers::Network;
@@ -35,6 +36,11 @@ impl Publisher {
 
     pub(super) fn subscribe(&self) -> watch::Receiver<MemberStatus> {
         self.member.subscribe()
+    }
+
+    /// Publishes the peer that serves this member's clients, until the future is dropped.
+    pub(super) async fn choose_peers(self, dispatcher: Dispatcher) {
+        dispatcher.choose_peers(self.member).await;
     }
 
     /// Tells the services that the member is stopping. No later status undoes that.
@@ -72,6 +78,7 @@ impl Publisher {
             term: status.term,
             condition: status.condition,
             referral: status.referral,
+            serving_peer: ServingPeer::None,
             stop_reason: status.stop_reason.clone(),
             is_in_transition: status.is_in_transition,
             has_older_peers: status.has_older_peers,
@@ -89,6 +96,7 @@ impl Publisher {
             }
             let is_same_leader = current.leader == next.leader;
             next.leader_since = if is_same_leader { current.leader_since } else { Some(SystemTime::now()) };
+            next.serving_peer = next_serving_peer(current, &next);
             let changed = *current != next;
             *current = next;
             changed

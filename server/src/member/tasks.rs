@@ -51,6 +51,7 @@ impl Tasks {
         let mut tasks = vec![
             spawn_comparisons(context, network, &status, handle),
             tokio::spawn(peer_calls::probe(peers.clone(), status.clone(), metrics.clone())),
+            tokio::spawn(publisher.clone().choose_peers(services.dispatcher.clone())),
             tokio::spawn(publisher.follow(status, metrics.clone())),
             tokio::spawn(watchdog),
             tokio::spawn(metrics.clone().sampler(config, [context.dir.snap(), context.dir.wal().to_owned()])),

@@ -118,7 +118,7 @@ excuses! {
     EarlyRequest {
         waives: "the success of an application's request",
         until: "three election timeouts have passed since the fault",
-        basis: (GUARANTEES, "No request fails that begins more than three election timeouts after the fault."),
+        basis: (GUARANTEES, "no request fails that begins more than three election timeouts after the fault."),
     }
     ForgottenGrace {
         waives: "the grace period of a lease after an outage",

@@ -2,7 +2,7 @@
 //!
 //! A [`Condition`] has one mode from each enum of this file. [`Condition::is_legal`] says which modes combine, the table
 //! in `duties` maps them to [`Duties`], and `limits` says which requests each [`Limit`] refuses. `referral` says
-//! which requests go to other members, and `modes` has the transitions.
+//! which requests go to other members, `verdict` judges the member's health, and `modes` has the transitions.
 //! The node, the probes, the peer port, admission, the status page and the metrics all read these answers.
 //!
 //! Invariant: the node derives its condition whenever it needs one, so a condition is never stale.
@@ -13,11 +13,13 @@ mod modes;
 mod referral;
 #[cfg(test)]
 mod tests;
+mod verdict;
 
 pub use duties::{Campaign, Duties, Health, Source, Vote};
 pub use limits::{Limit, Limits};
 pub(crate) use modes::Modes;
 pub use referral::{Need, Refer, Referral};
+pub use verdict::Verdict;
 
 /// Defines an enum of modes with the list of its variants, so that the tests meet each new mode. The first mode is the
 /// ordinary one.

@@ -23,7 +23,8 @@ pub enum Refer {
     Everything,
 }
 
-/// A member's decision to refer requests.
+/// A member's decision that other members serve its clients better. The driver passes their requests on to a peer, and
+/// refers them only if no peer accepts them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Referral {
     /// The requests that the member refers.
@@ -49,12 +50,12 @@ impl Referral {
     /// Returns whether the member cannot serve such a request.
     pub fn covers(self, need: Need) -> bool {
         match need {
-            // A member that is only behind serves, so the probe's own read decides.
-            Need::Probe => self.is_own_fault() && Some(self.mode) != Contact::Behind.name(),
+            // A member that is only behind serves, so the request's own read decides.
+            Need::Alarms => self.is_own_fault() && Some(self.mode) != Contact::Behind.name(),
             Need::Write => self.refer >= Refer::Writes,
             Need::Read | Need::Membership => self.refer >= Refer::Reads,
             Need::Renewal => self.refer >= Refer::Renewals,
-            Need::LocalRead => self.refer >= Refer::Everything,
+            Need::LocalRead | Need::Status => self.refer >= Refer::Everything,
         }
     }
 
@@ -63,8 +64,8 @@ impl Referral {
         match need {
             Need::Write | Need::Read | Need::Membership => true,
             // A client pauses before it renews again, so a member that reaches the leader keeps the renewals.
-            Need::Renewal => !self.is_own_fault(),
-            Need::Probe | Need::LocalRead => false,
+            Need::Renewal | Need::Alarms => !self.is_own_fault(),
+            Need::LocalRead | Need::Status => false,
         }
     }
 
@@ -77,8 +78,8 @@ impl Referral {
 /// What a request needs from its member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// The linearizable read of the key `health`, with which etcd's tools test an endpoint.
-    Probe,
+    /// The list of alarms, which would call a sick member healthy.
+    Alarms,
     /// A command, for which the member needs disk space.
     Write,
     /// A change of the membership.
@@ -89,6 +90,8 @@ pub enum Need {
     Renewal,
     /// The local state, however old.
     LocalRead,
+    /// The member's own status, which no peer can give.
+    Status,
 }
 
 impl Need {
@@ -97,11 +100,10 @@ impl Need {
         let read = |is_local| if is_local { Self::LocalRead } else { Self::Read };
         Some(match request {
             Request::Range(range) if range.serializable => Self::LocalRead,
-            Request::Range(range) if range.key == "health" && range.range_end.is_empty() => Self::Probe,
             Request::Txn(txn) if mvcc::is_read_only(txn) => read(mvcc::is_serializable(txn)),
             Request::MemberList { linearizable } => read(!linearizable),
             Request::V2(V2Request::Get { quorum, .. }) => read(!quorum),
-            Request::Alarm(alarm) if alarm.action == AlarmAction::Get => Self::Read,
+            Request::Alarm(alarm) if alarm.action == AlarmAction::Get => Self::Alarms,
             Request::Alarm(alarm) if alarm.alarm.is_none() => return None,
             Request::Put(_)
             | Request::DeleteRange(_)
@@ -120,9 +122,8 @@ impl Need {
             | Request::MemberPromote { .. } => Self::Membership,
             Request::Range(_) | Request::Auth(_) | Request::V2(V2Request::Wait(_)) => Self::Read,
             Request::LeaseKeepAlive { .. } | Request::LeaseTimeToLive { .. } => Self::Renewal,
-            Request::LeaseLeases | Request::Status | Request::V2(V2Request::Find(_) | V2Request::Stats) => {
-                Self::LocalRead
-            }
+            Request::LeaseLeases | Request::V2(V2Request::Find(_)) => Self::LocalRead,
+            Request::Status | Request::V2(V2Request::Stats) => Self::Status,
             Request::HashKv { .. }
             | Request::Hash
             | Request::Snapshot
@@ -132,7 +133,7 @@ impl Need {
         })
     }
 
-    /// Returns whether the request may be referred even after the node has received it.
+    /// Returns whether the request may be passed on or referred even after the node has received it.
     pub fn is_repeatable(self) -> bool {
         !matches!(self, Self::Write | Self::Membership)
     }

@@ -41,6 +41,8 @@ pub(crate) struct Comparison {
     behind_until: usize,
     /// For how long a fetch has counted as hung.
     hung_ticks: usize,
+    /// For how long this member alone has had no space for writes.
+    unwritable_ticks: u32,
     others_serve: bool,
     others_are_fit: bool,
 }
@@ -75,6 +77,12 @@ impl Comparison {
             _ if self.contact == Contact::NoQuorum => Some(Referral::NO_QUORUM),
             // The whole cluster lacks space, and the client must learn that.
             Refer::Writes if replica.is_no_space_active() => None,
+            // A client that tests its only endpoint with a read must learn that its writes fail.
+            Refer::Writes
+                if replica.config.heartbeat * self.unwritable_ticks > replica.config.request_timeout() =>
+            {
+                self.others_serve.then_some(Referral { refer: Refer::Reads, ..referral })
+            }
             Refer::Writes | Refer::Reads => self.others_serve.then_some(referral),
             Refer::Nothing | Refer::Movable => self.others_are_fit.then_some(referral),
         }
@@ -98,8 +106,11 @@ impl Comparison {
     }
 
     /// Runs once per tick. `is_working` says that a worker thread is applying a large command.
-    pub(crate) fn tick(&mut self, replica: &Replica, peers: &Peers, pace: Pace, is_working: bool) {
+    pub(crate) fn tick(&mut self, replica: &Replica, peers: &Peers, condition: Condition, is_working: bool) {
+        let pace = condition.pace;
+        let is_unwritable = self.others_serve && condition.duties().serve.has(Limit::NoWrites);
         self.ticks += 1;
+        self.unwritable_ticks = if is_unwritable { self.unwritable_ticks.saturating_add(1) } else { 0 };
         self.hung_ticks = if pace == Pace::FetchHangs { self.hung_ticks + 1 } else { 0 };
         if self.contact == Contact::CutOff {
             // The links heal one by one, and the member must not take its clients back in between.

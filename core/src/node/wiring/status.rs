@@ -81,6 +81,11 @@ impl Node {
         self.repair.is_some()
     }
 
+    /// Returns a revision below which the node has emitted all events of a watch stream, if that revision is known.
+    pub fn watch_position(&self, stream: u64) -> Option<i64> {
+        self.watch.position(stream).filter(|_| !self.outbox.has_failed())
+    }
+
     /// Returns whether events may be waiting for [`Input::WatchCredit`](crate::node::Input::WatchCredit). If not, the
     /// driver may keep that input until it has another.
     pub fn awaits_watch_credit(&self) -> bool {

@@ -142,8 +142,13 @@ impl Node {
     }
 
     fn compare_with_voters(&mut self) {
-        let pace = self.leadership.stalls.pace(&self.replica.config);
-        self.leadership.comparison.tick(&self.replica, &self.peers, pace, self.apply_queue.is_offloaded());
+        let condition = self.condition();
+        self.leadership.comparison.tick(
+            &self.replica,
+            &self.peers,
+            condition,
+            self.apply_queue.is_offloaded(),
+        );
         let is_disk_waiting = self.leadership.stalls.is_disk_waiting(&self.replica.config);
         if let Some(vitals) =
             self.leadership.comparison.report(&self.replica, self.condition(), is_disk_waiting)

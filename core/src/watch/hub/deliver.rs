@@ -26,6 +26,14 @@ pub(super) struct PendingEvents {
 }
 
 impl WatchHub {
+    /// Returns a revision below which [`WatchHub::poll`] has returned all events for all watchers of a stream. Returns
+    /// `None` while responses are queued.
+    pub fn position(&self, stream: u64) -> Option<i64> {
+        let state = self.streams.get(&stream)?;
+        let is_drained = self.pending.by_group.is_empty() && state.queue_is_empty();
+        is_drained.then(|| state.unsynced.first().map_or(self.revision + 1, |&(next, _)| next))
+    }
+
     /// Notifies the hub of all changes of one applied main revision. Revisions and changes must arrive in
     /// order.
     ///

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_core::error::Error;
 use cairn_core::node::condition::Disk;
-use cairn_core::referral::{ALTERNATIVE_HEADER, NOT_SENT};
+use cairn_core::referral::{ACCEPT_HEADER, ALTERNATIVE_HEADER, NOT_SENT};
 use http::HeaderMap;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -93,6 +93,7 @@ impl Search {
     /// Tells the member whether it may refer the current attempt although it could serve it. A proxy with one endpoint
     /// leaves that to its client.
     pub(super) fn declare(&self, headers: &mut HeaderMap) {
+        headers.insert(ACCEPT_HEADER, http::HeaderValue::from_static("true"));
         if self.has_alternative() {
             referral::declare_alternative(headers, true);
         } else if self.is_repeat && self.endpoints.len() > 1 {

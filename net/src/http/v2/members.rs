@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{CLUSTER_ID, V2Call, V2Http, message};
 use crate::audit::is_auth_error;
 use crate::clock;
+use crate::handle::MemberStatus;
 use crate::http::NO_STATE;
 use crate::http_response::{JSON, TEXT, error, reject_method, respond};
 use crate::routes::admit;
@@ -57,12 +58,12 @@ pub(super) async fn machines(State(state): State<Arc<V2Http>>, method: Method) -
     if let Some(refusal) = reject_method(&method, "GET,HEAD") {
         return refusal;
     }
-    if state.admission.with_status(|status| status.members.is_empty()) {
+    let view = state.admission.with_status(MemberStatus::serving_view);
+    if view.members.is_empty() {
         return message(StatusCode::SERVICE_UNAVAILABLE, NO_STATE);
     }
-    let mut urls: Vec<String> = state.admission.with_status(|status| {
-        status.members.iter().flat_map(|member| member.client_urls.iter().cloned()).collect()
-    });
+    let mut urls: Vec<String> =
+        view.members.iter().flat_map(|member| member.client_urls.iter().cloned()).collect();
     urls.sort_unstable();
     respond(StatusCode::OK, TEXT, urls.join(", "))
 }
@@ -100,18 +101,19 @@ fn json_response(status: StatusCode, body: &impl Serialize) -> Response {
 
 impl V2Call {
     fn read(&self, name: &str) -> Response {
-        self.admission.with_status(|status| match name {
-            _ if status.members.is_empty() => message(StatusCode::SERVICE_UNAVAILABLE, NO_STATE),
+        let view = self.admission.with_status(MemberStatus::serving_view);
+        match name {
+            _ if view.members.is_empty() => message(StatusCode::SERVICE_UNAVAILABLE, NO_STATE),
             "" => {
-                let members = status.members.iter().map(MemberJson::from).collect();
+                let members = view.members.iter().map(MemberJson::from).collect();
                 json_response(StatusCode::OK, &List { members })
             }
-            "leader" => match status.members.iter().find(|member| member.id == status.leader) {
+            "leader" => match view.members.iter().find(|member| member.id == view.leader) {
                 Some(leader) => json_response(StatusCode::OK, &MemberJson::from(leader)),
                 None => message(StatusCode::SERVICE_UNAVAILABLE, "During election"),
             },
             _ => message(StatusCode::NOT_FOUND, "Not found"),
-        })
+        }
     }
 
     async fn add(&self, request: Request) -> Response {

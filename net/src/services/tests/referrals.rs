@@ -12,7 +12,7 @@ use cairn_client::proto::health::HealthCheckRequest;
 use cairn_client::proto::health::health_check_response::ServingStatus;
 use cairn_client::proto::health::health_client::HealthClient;
 use cairn_core::node::condition::{Disk, Refer, Referral};
-use cairn_core::referral::{ALTERNATIVE_HEADER, HEADER, NOT_SENT};
+use cairn_core::referral::{ACCEPT_HEADER, ALTERNATIVE_HEADER, HEADER, NOT_SENT};
 use tonic::{Code, Request, Status, Streaming};
 
 use super::*;
@@ -100,7 +100,14 @@ async fn another_client_is_referred_only_where_etcd_would_have_exited() {
     let mut kv = KvClient::new(served.channel.clone());
     exhaust_disk(&served);
     kv.range(get("k", false)).await.unwrap();
-    let refused = kv.put(put()).await.unwrap_err();
+    let dropped = kv.put(put()).await.unwrap_err();
+    assert!(dropped.code() == Code::Unavailable && dropped.metadata().is_empty(), "{dropped:?}");
+
+    let served = serve().await;
+    exhaust_disk(&served);
+    let mut request = Request::new(put());
+    request.metadata_mut().insert(ACCEPT_HEADER, "true".parse().unwrap());
+    let refused = KvClient::new(served.channel.clone()).put(request).await.unwrap_err();
     assert!(
         refused.code() == Code::Unavailable && refused.message().contains("no space left"),
         "{refused:?}"

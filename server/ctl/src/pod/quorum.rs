@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use cairn_client::Pool;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::health::HealthCheckRequest;
 use cairn_client::proto::health::health_check_response::ServingStatus;
 use cairn_client::proto::health::health_client::HealthClient;
+use cairn_client::{Pool, referral};
 use cairn_core::api::Member;
 use cairn_core::cluster::quorum;
 use futures::future::join_all;
@@ -67,8 +67,10 @@ impl Voters {
 async fn serves(client: &Client, pool: &Pool, voter: &Member) -> Outcome<bool> {
     let mut cluster = ClusterClient::new(pool.clone());
     let listed = client.call(cluster.member_list(pb::MemberListRequest { linearizable: true })).await?;
-    // A member whose disk is full or stalled may still respond to reads.
-    let health = client.call(HealthClient::new(pool.clone()).check(HealthCheckRequest::default())).await?;
+    // A sick member passes reads on to a peer. With this header, it reports its own health.
+    let mut check = tonic::Request::new(HealthCheckRequest::default());
+    referral::declare_alternative(check.metadata_mut().as_mut(), true);
+    let health = client.call(HealthClient::new(pool.clone()).check(check)).await?;
     // A pod's name may still resolve to an address that another pod has taken.
     let is_asked_voter = listed.header.unwrap_or_default().member_id == voter.id.0;
     Ok(is_asked_voter && health.status() == ServingStatus::Serving)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_core::node::condition::{Condition, Contact, Database, Disk, Log, Pace, Standing};
+use cairn_core::node::condition::{Standing, Verdict};
 use cairn_core::url::has_url;
 
 use super::modes::{self, condition};
@@ -52,13 +52,8 @@ pub(crate) fn spare_voters(cluster: &Cluster) -> Option<usize> {
 /// Returns whether a member can help to commit a write.
 pub(super) fn works(member: &Member) -> bool {
     let Some(report) = &member.report else { return member.up };
-    let Condition { database, log, disk, pace, contact, .. } = condition(report);
-    report.has_leader()
-        && matches!(database, Database::Intact | Database::CatchingUp)
-        && log == Log::Intact
-        && disk == Disk::Free
-        && matches!(pace, Pace::Steady | Pace::Lagging)
-        && !matches!(contact, Contact::NoQuorum | Contact::CutOff)
+    let verdict = Verdict { condition: condition(report), referral: None };
+    report.has_leader() && verdict.adds_fault_tolerance()
 }
 
 fn endpoints(cluster: &Cluster) -> Vec<Finding> {

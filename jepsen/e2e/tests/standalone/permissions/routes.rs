@@ -80,7 +80,12 @@ fn expected(path: &str, v2: bool) -> Vec<(&'static str, Caller)> {
         | "/ui" => {
             vec![("GET", Anonymous)]
         }
-        "/members" | "/cairn/messages" | "/proxy/health" | "/proxy/metrics" | "/v2/config/local/proxy" => {
+        "/members"
+        | "/cairn/messages"
+        | "/cairn/lend"
+        | "/proxy/health"
+        | "/proxy/metrics"
+        | "/v2/config/local/proxy" => {
             vec![("GET", Anonymous)]
         }
         "/ui/api/status" | "/diagnosis" => vec![("GET", Limited)],
@@ -155,6 +160,7 @@ impl Server {
             ("grpc.health.v1.Health/Watch", Vec::new(), Need::Nothing),
             ("cairn.peer.Peer/Messages", Vec::new(), Need::Nothing),
             ("cairn.peer.Peer/InstallSnapshot", Vec::new(), Need::Nothing),
+            ("cairn.peer.Peer/PassOn", Vec::new(), Need::Nothing),
             ("cairn.peer.Peer/Call", Vec::new(), Need::Nothing),
         ] {
             cases.push(Case {

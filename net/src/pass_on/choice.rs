@@ -1,0 +1,133 @@
+//! Chooses the peer that serves a sick member's clients, and takes the clients back.
+//!
+//! The member asks its peers over the same path that the requests take. An answer therefore shows at once that the peer is
+//! reachable, healthy and recent enough to serve.
+
+use std::sync::Arc;
+
+use cairn_core::types::MemberId;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Dispatcher;
+use super::wire::{Answer, Question};
+use crate::handle::{MemberStatus, PeerView, ServingPeer};
+
+/// Returns the serving peer for the status that follows `current`. A new fault and its search are published together, so
+/// that no client is referred in between.
+pub fn next_serving_peer(current: &MemberStatus, next: &MemberStatus) -> ServingPeer {
+    if !next.verdict().may_pass_on() {
+        ServingPeer::None
+    } else if needs_peer(next) && !needs_peer(current) {
+        ServingPeer::Sought
+    } else {
+        current.serving_peer.clone()
+    }
+}
+
+/// A member starts to pass requests on only if a quorum of the others does better, and goes on until it has recovered.
+fn needs_peer(status: &MemberStatus) -> bool {
+    status.passes_on() || status.referral.is_some() && status.verdict().may_pass_on()
+}
+
+impl Dispatcher {
+    /// Keeps the serving peer in `status` current, until the future is dropped.
+    pub async fn choose_peers(self, status: watch::Sender<MemberStatus>) {
+        let mut changes = status.subscribe();
+        while changes.wait_for(needs_peer).await.is_ok() {
+            self.choose(&status).await;
+            sleep(self.pause()).await;
+        }
+    }
+
+    async fn choose(&self, status: &watch::Sender<MemberStatus>) {
+        let has_recovered = || status.borrow().verdict().has_recovered();
+        // The member must have every write that its clients have seen at the peer.
+        if has_recovered() && self.local().catch_up(self.0.election_timeout).await && has_recovered() {
+            self.0.recent_events.clear();
+            return publish(status, ServingPeer::None);
+        }
+        let current = status.borrow().serving_peer.clone();
+        // Peers that run etcd never connect in this way.
+        if current == ServingPeer::Sought && !status.borrow().is_in_transition {
+            self.await_connection().await;
+        }
+        let mut peers = self.0.peers.as_ref().map(|peers| peers.ids()).unwrap_or_default();
+        let ServingPeer::Found(current) = current else { return publish(status, self.find(&peers).await) };
+        peers.retain(|peer| *peer != current.member_id);
+        // A slow peer is better than none, so it serves until another peer answers or its connection breaks.
+        let replacement = async {
+            sleep(self.pause()).await;
+            publish(status, ServingPeer::Found(Arc::new(PeerView { is_slow: true, ..(*current).clone() })));
+            sleep(self.0.election_timeout).await;
+            loop {
+                match self.find(&peers).await {
+                    ServingPeer::None if !has_recovered() => sleep(self.pause()).await,
+                    next => return next,
+                }
+            }
+        };
+        let next = tokio::select! {
+            confirmed = self.confirm(current.member_id) => confirmed.unwrap_or(ServingPeer::Sought),
+            next = replacement => next,
+        };
+        publish(status, next);
+    }
+
+    /// Gives the connections time to open after a start or a reset, so that no client is turned away meanwhile.
+    async fn await_connection(&self) {
+        let end = Instant::now() + 2 * self.0.election_timeout;
+        while Instant::now() < end && self.0.peers.as_ref().is_some_and(|peers| !peers.is_any_connected()) {
+            sleep(self.pause()).await;
+        }
+    }
+
+    /// Asks a peer whether it serves.
+    async fn confirm(&self, peer: MemberId) -> Option<ServingPeer> {
+        let start = Instant::now();
+        let (_questions, mut answers) = self.ask(peer, &Question::View);
+        let Ok(Answer::View(view)) = answers.next().await else { return None };
+        Some(ServingPeer::Found(Arc::new(PeerView { is_slow: start.elapsed() >= self.pause(), ..view })))
+    }
+
+    /// Returns the first of `peers` that agrees to serve.
+    async fn find(&self, peers: &[MemberId]) -> ServingPeer {
+        let mut answers = FuturesUnordered::new();
+        for peer in peers {
+            answers.push(timeout(self.0.election_timeout, self.confirm(*peer)));
+        }
+        while let Some(answer) = answers.next().await {
+            if let Ok(Some(found)) = answer {
+                return found;
+            }
+        }
+        ServingPeer::None
+    }
+}
+
+fn publish(status: &watch::Sender<MemberStatus>, peer: ServingPeer) {
+    let mut previous = None;
+    status.send_if_modified(|status| {
+        if needs_peer(status) && status.serving_peer != peer {
+            previous = Some(std::mem::replace(&mut status.serving_peer, peer.clone()));
+        }
+        previous.is_some()
+    });
+    // The log may block, so the line is written on another thread.
+    match (previous, peer) {
+        (Some(ServingPeer::Found(previous)), ServingPeer::Found(peer))
+            if previous.member_id == peer.member_id => {}
+        (Some(_), ServingPeer::Found(peer)) => {
+            let peer = format!("{:x}", peer.member_id);
+            tokio::task::spawn_blocking(move || {
+                tracing::warn!(peer, "passing the requests of clients on to a peer")
+            });
+        }
+        (Some(ServingPeer::Sought), ServingPeer::None) => {
+            tokio::task::spawn_blocking(|| tracing::warn!("no peer accepts the requests of clients"));
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,177 @@
+//! Runs single requests at the serving peer.
+
+use std::collections::BTreeSet;
+
+use cairn_core::api::Secret;
+use cairn_core::caller::Caller;
+use cairn_core::error::Error;
+use cairn_core::node::condition::Need;
+use cairn_core::types::MemberId;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use super::wire::{Answer, Client, PassedRequest, Question, is_repeatable};
+use super::{Dispatcher, Failure, PAUSES_MAX, Place};
+use crate::audit::Entry;
+use crate::fair::{InFlight, Source};
+use crate::reply::{LargeReply, Reply};
+
+type Outcome = Result<Reply, Error>;
+
+impl Dispatcher {
+    /// Starts a request immediately. A write outlives its client, so that its audit entry gets the result.
+    pub(super) fn pass_on(
+        &self,
+        passed: PassedRequest,
+        audit: Option<Box<Entry>>,
+    ) -> BoxFuture<'static, Outcome> {
+        let (mut sender, outcome) = oneshot::channel();
+        let dispatcher = self.clone();
+        let is_read = is_repeatable(&passed.request);
+        let in_flight = (!is_read).then(InFlight::start);
+        tokio::spawn(Source::inherited(async move {
+            let result = if is_read {
+                tokio::select! {
+                    result = dispatcher.read(&passed, None) => result,
+                    () = sender.closed() => return,
+                }
+            } else {
+                dispatcher.write(&passed).await
+            };
+            drop(in_flight);
+            if let Some(entry) = audit {
+                entry.end_with_response(result.as_ref().map(|reply| &reply.response));
+            }
+            // The client may have left.
+            let _ = sender.send(result);
+        }));
+        outcome.map(|outcome| outcome.unwrap_or(Err(Error::Stopped))).boxed()
+    }
+
+    /// Waits until the serving member is known.
+    async fn place(&self) -> Place {
+        let mut status = self.local().status();
+        let known = status.wait_for(|status| Place::of(status).is_some()).await;
+        known.ok().and_then(|status| Place::of(&status)).unwrap_or(Place::Here)
+    }
+
+    async fn write(&self, passed: &PassedRequest) -> Outcome {
+        for _ in 0..PAUSES_MAX {
+            match self.attempt(self.place().await, passed).await {
+                Ok(outcome) => return outcome,
+                Err(Failure::Declined) => {}
+                Err(Failure::Lost) => return Err(Error::TimeoutConnectionLost),
+            }
+        }
+        Err(Error::Timeout)
+    }
+
+    /// Runs a read at whichever member serves. Earlier attempts, such as `local`, go on, because a long read might
+    /// otherwise start over for ever.
+    pub(super) async fn read(
+        &self,
+        passed: &PassedRequest,
+        local: Option<BoxFuture<'_, Outcome>>,
+    ) -> Outcome {
+        let mut status = self.local().status();
+        let (mut attempts, mut places) = (FuturesUnordered::new(), BTreeSet::new());
+        if let Some(local) = local {
+            places.insert(Place::Here);
+            attempts.push(async { (Place::Here, Ok(local.await)) }.boxed());
+        }
+        let mut failures = 0;
+        while failures < PAUSES_MAX {
+            let current = Place::of(&status.borrow_and_update());
+            if let Some(place) = current
+                && places.insert(place)
+            {
+                attempts.push(async move { (place, self.attempt(place, passed).await) }.boxed());
+            }
+            tokio::select! {
+                Some((place, result)) = attempts.next() => match result {
+                    Ok(outcome) if outcome.is_ok() || current == Some(place) => return outcome,
+                    _ => {
+                        places.remove(&place);
+                        failures += 1;
+                    }
+                },
+                changed = status.changed() => changed.map_err(|_| Error::Stopped)?,
+            }
+        }
+        Err(Error::Timeout)
+    }
+
+    /// Runs a request at one member. A failure includes the pause in which the member chooses another peer.
+    async fn attempt(&self, place: Place, passed: &PassedRequest) -> Result<Outcome, Failure> {
+        let local = self.local();
+        let Place::Peer(peer) = place else {
+            // The request has waited for a peer in vain, and admission would refer it by now.
+            if let Some(referral) = local.with_status(|status| status.referral)
+                && referral.stops_etcd
+                && Need::of(&passed.request).is_some_and(|need| referral.covers(need))
+            {
+                return Ok(Err(referral.error()));
+            }
+            return Ok(local
+                .request_as(passed.caller.clone(), passed.request.clone(), passed.submission())
+                .await);
+        };
+        let result = self.exchange(peer, passed).await;
+        if result.is_err() {
+            sleep(self.pause()).await;
+        } else if local.with_status(|status| status.verdict().has_recovered()) {
+            // The client's next request may read the local state.
+            local.catch_up(self.0.election_timeout).await;
+        }
+        result
+    }
+
+    async fn exchange(&self, peer: MemberId, passed: &PassedRequest) -> Result<Outcome, Failure> {
+        let client = Source::current().as_ref().map(Client::from);
+        let (questions, mut answers) = self.ask(peer, &Question::Request(client, Box::new(passed.clone())));
+        let mut answer = answers.next().await?;
+        let mut large = None;
+        if let Answer::Large(bytes) = answer {
+            // The response exists twice: decoded, and in one encoding.
+            match self.0.budget.claim(bytes.saturating_mul(2), passed.client_timeout).await {
+                Ok(claim) => large = Some(LargeReply::Claimed(claim)),
+                Err(error) => return Ok(Err(error)),
+            }
+            questions.send(&Question::Continue);
+            answer = answers.next().await?;
+        }
+        match answer {
+            Answer::Response(mut response) => {
+                // Tools learn from the header which member an endpoint is.
+                response.header.member_id = self.local().with_status(|status| status.member_id);
+                Ok(Ok(Reply { response: *response, view: None, large }))
+            }
+            Answer::Failed(error) => Ok(Err(error)),
+            Answer::NotSupported(reason) => Ok(Err(Error::NotSupported(reason))),
+            _ => Err(Failure::Lost),
+        }
+    }
+
+    /// Asks the serving peer for the user of a token. Returns `None` if this member serves its clients itself.
+    pub(crate) async fn identify(&self, token: Secret, is_current: bool) -> Option<Result<Caller, Error>> {
+        let question = Question::Identify { token, is_current };
+        for _ in 0..PAUSES_MAX {
+            let Place::Peer(peer) = self.place().await else { return None };
+            let (_questions, mut answers) = self.ask(peer, &question);
+            let mut status = self.local().status();
+            let answer = tokio::select! {
+                answer = answers.next() => answer,
+                _ = status.wait_for(|status| Place::of(status) != Some(Place::Peer(peer))) => continue,
+            };
+            match answer {
+                Ok(Answer::Caller(caller)) => return Some(Ok(caller)),
+                Ok(Answer::Failed(error)) => return Some(Err(error)),
+                _ => sleep(self.pause()).await,
+            }
+        }
+        Some(Err(Error::Timeout))
+    }
+}

@@ -24,6 +24,8 @@ pub struct Route {
     pub waits: bool,
     /// The number of a client with the rules of etcd's Go client, which replaces the pool.
     pub go_client: Option<usize>,
+    /// Whether that client is plain gRPC: it announces nothing, repeats no failed call and reopens no stream.
+    pub is_plain: bool,
 }
 
 /// A task for the client.

@@ -43,6 +43,7 @@ const NEEDS_LOGIN: [&str; 3] = [
 pub(crate) struct GoClient {
     balancer: Arc<Balancer>,
     logs_in: bool,
+    is_plain: bool,
     token: watch::Sender<Option<HeaderValue>>,
     /// The deadline that requests announce. The caller enforces it.
     deadline: Option<Instant>,
@@ -51,7 +52,13 @@ pub(crate) struct GoClient {
 impl GoClient {
     pub(crate) fn open(dialer: &Dialer, route: &Route, number: usize) -> Self {
         let balancer = Balancer::start(dialer, route.urls.clone(), number);
-        Self { balancer, logs_in: route.logs_in, token: watch::Sender::new(None), deadline: None }
+        Self {
+            balancer,
+            logs_in: route.logs_in,
+            is_plain: route.is_plain,
+            token: watch::Sender::new(None),
+            deadline: None,
+        }
     }
 
     pub(crate) fn with_deadline(&self, deadline: Option<Instant>) -> Self {
@@ -88,6 +95,7 @@ impl GoClient {
 
     fn may_repeat(&self, method: &str, status: &Status) -> bool {
         match status.code() {
+            _ if self.is_plain => false,
             _ if status.message() == "etcdserver: rpc not supported for learner" => {
                 self.balancer.urls.len() > 1
             }
@@ -109,7 +117,9 @@ impl GoClient {
     }
 
     fn add_metadata(&self, head: &mut Parts) {
-        head.headers.insert("client-api-version", HeaderValue::from_static("3.7"));
+        if !self.is_plain {
+            head.headers.insert("client-api-version", HeaderValue::from_static("3.7"));
+        }
         if let Some(token) = self.token.borrow().clone() {
             head.headers.insert("token", token);
         }

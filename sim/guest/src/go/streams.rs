@@ -29,7 +29,8 @@ impl GoClient {
         let mut backoff = WATCH_BACKOFF_MIN;
         loop {
             let Err(status) = self.follow(&mut create, &deliver).await;
-            if !matches!(status.code(), Code::Unavailable | Code::Internal)
+            if self.is_plain
+                || !matches!(status.code(), Code::Unavailable | Code::Internal)
                 || status.message() == "etcdserver: no leader"
             {
                 return status;
@@ -65,9 +66,13 @@ impl GoClient {
     pub(crate) async fn keep_alive(&self, id: i64, ttl: Duration) -> Status {
         let renewed = watch::Sender::new(None);
         let renew = async {
-            while self.renew(id, ttl, &renewed).await.is_err() {
+            while let Err(status) = self.renew(id, ttl, &renewed).await {
+                if self.is_plain {
+                    return status;
+                }
                 sleep(RENEWAL_PAUSE).await;
             }
+            Status::not_found("the lease has expired")
         };
         let give_up = async {
             let start = Instant::now();
@@ -78,7 +83,7 @@ impl GoClient {
         };
         tokio::select! {
             biased;
-            () = renew => Status::not_found("the lease has expired"),
+            status = renew => status,
             () = give_up => Status::unavailable("no renewal was confirmed within the TTL"),
         }
     }

@@ -53,14 +53,23 @@ impl Application {
 }
 
 impl Run {
-    /// Starts the clients, which send requests for `duration`.
-    pub(super) async fn start_application(self: &Rc<Self>, round: u64, duration: u64) -> Rc<Application> {
+    /// Starts the clients, which send requests for `duration`. With `sole_endpoint`, client 1 is a plain client of that member.
+    pub(super) async fn start_application(
+        self: &Rc<Self>,
+        round: u64,
+        duration: u64,
+        sole_endpoint: Option<usize>,
+    ) -> Rc<Application> {
         let (era, election) = (self.era(), self.plan.election_timeout);
         let mut routes = vec![self.route(&self.situation().members()); CLIENTS];
         routes.extend(self.plan.has(Setting::GrpcProxy).then(|| self.grpc_proxy_route()));
         let mut leases = Vec::new();
         for (client, route) in routes.iter_mut().enumerate() {
             route.go_client = Some(client);
+            if let (1, Some(host)) = (client, sole_endpoint) {
+                // The number gives each round a new connection.
+                *route = Route { go_client: Some(round as usize), is_plain: true, ..self.route(&[host]) };
+            }
             let grant = Request::LeaseGrant { id: 0, ttl: (TTL * election / SECOND).cast_signed() };
             let grant = async || {
                 self.write_with_space(&self.situation().members()).await?;

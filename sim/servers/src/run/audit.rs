@@ -10,7 +10,7 @@ use cairn_machine::world::{now, sleep};
 use cairn_sim::time::{MS, SECOND};
 use futures::future::{join_all, select_ok};
 
-use super::calls::retry;
+use super::calls::{TIMEOUT, retry};
 use super::faults::Active;
 use super::space::is_lack_of_space;
 use super::{HOME, Run};
@@ -190,11 +190,28 @@ impl Run {
             self.write_with_space(&[host]).await
         };
         match written {
-            Ok(_) => self.record_service(host),
+            Ok(_) => {
+                self.check_own_state(host).await?;
+                self.record_service(host);
+            }
             Err(error) if is_excused(&error) => {}
             Err(error) => return Err(error),
         }
         Ok(())
+    }
+
+    /// A sick member passes requests on, so only its status shows that the member itself has applied them.
+    async fn check_own_state(&self, host: usize) -> Result<(), String> {
+        if self.host(host).release != Release::Current {
+            return Ok(());
+        }
+        let get = Request::Range(RangeRequest { key: "none".into(), ..RangeRequest::default() });
+        let served = self.ask(host, get).await?.header.revision;
+        let has_applied = async || {
+            let own = self.ask(host, Request::Status).await?.header.revision;
+            if own >= served { Ok(()) } else { Err(format!("m{host} has revision {own} of {served}")) }
+        };
+        retry(TIMEOUT, has_applied).await
     }
 
     pub(super) async fn probe_any(&self) -> Result<(), String> {

@@ -38,6 +38,18 @@ impl Run {
         true
     }
 
+    /// Kills a member, and deletes its database.
+    pub(super) fn lose_database(&self, host: usize) {
+        self.journal.note(format_args!("m{host} damage: {DATABASE} is missing"));
+        self.process(host).inspect(cairn_machine::Process::kill);
+        self.machines[host].volume(|volume| volume.remove(DATABASE));
+        self.record_hit(host, DATABASE, true);
+        let mut state = self.host(host);
+        state.harm = state.harm.max(Harm::Repairable);
+        state.harmed_at = now();
+        state.killed_at = now();
+    }
+
     /// Syncs the record of a damaged log, which a power loss would otherwise leave outdated.
     pub(super) fn protect_end_record(&self, host: usize) {
         let has_hit_segment = self.host(host).damage.has_hit_segment;

@@ -19,6 +19,7 @@ use crate::plan::{Action, Event, Mode, Recovery, Release, Setting, State};
 use cairn_sim::judge::{Effect, HOSTS, Harm, Standing};
 
 const MINORITY_ROUNDS: u64 = 4;
+const HANDOVER_ROUNDS: u64 = 2;
 
 impl Run {
     pub(super) async fn direct(self: &Rc<Self>) {
@@ -42,10 +43,14 @@ impl Run {
             self.recover(Recovery::Restore).await;
         }
         if self.plan.spares_majority {
-            for round in 0..MINORITY_ROUNDS {
+            for round in 0..HANDOVER_ROUNDS + MINORITY_ROUNDS {
                 self.make_whole().await;
                 self.audit().await;
-                self.afflict_minority(round).await;
+                if round < HANDOVER_ROUNDS {
+                    self.afflict_sole_endpoint(round).await;
+                } else {
+                    self.afflict_minority(round).await;
+                }
             }
             return self.finish().await;
         }

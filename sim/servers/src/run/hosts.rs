@@ -219,6 +219,8 @@ impl Run {
     /// Stops a host's service, and gives it a new volume.
     pub(super) fn reset_host(&self, host: usize) {
         self.machines[host].power_off();
+        // A service that stops closes its connections, whereas a power loss would be a fault that the judge does not know.
+        self.machines[super::OFFICE].reset_connections(&self.machines[host]);
         self.machines[host].volume(|volume| {
             *volume = Volume::new(self.plan.volume_bytes);
             volume.write(LOGIN_FILE, format!("{ROOT}:{ROOT}").as_bytes());

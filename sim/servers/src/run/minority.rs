@@ -42,7 +42,7 @@ impl Run {
         victims.dedup();
 
         let duration = self.dice.pick(&[1, 6, 6, 11]) * election + self.dice.below(election);
-        let application = self.start_application(round, duration + 5 * election).await;
+        let application = self.start_application(round, duration + 5 * election, None).await;
         sleep(election).await;
         self.burst();
         self.burst_application(&application);

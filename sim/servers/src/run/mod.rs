@@ -14,6 +14,7 @@ mod dice;
 mod director;
 mod faults;
 mod gateway;
+mod handover;
 mod hosts;
 mod journal;
 mod leases;

@@ -6,20 +6,6 @@ use super::tally::Harm::{self, *};
 #[rustfmt::skip]
 pub(super) const KNOWN: &[Known] = &[
     Known {
-        reason: "A member sends only on connections that it has opened, so peers that cannot dial a member cannot reach it.",
-        cases: &["procedure.peer-port-firewall"],
-        cells: &["cluster"],
-        harms: &[MembersDown],
-        than: "etcd",
-    },
-    Known {
-        reason: "A member closes a working peer connection as soon as the peer's URL changes, before the new URL responds.",
-        cases: &["procedure.peer-tls-urls-first"],
-        cells: &["cluster"],
-        harms: &[FailedStep, MembersDown],
-        than: "etcd",
-    },
-    Known {
         reason: "A member that was refused as wiped stays refused, even when all its peers are empty too.",
         cases: &["procedure.reset-host-by-host"],
         cells: &["cluster"],
@@ -34,49 +20,12 @@ pub(super) const KNOWN: &[Known] = &[
         than: "etcd",
     },
     Known {
-        reason: "A member with a full disk keeps its port open and refuses writes, and these clients do not repeat them \
-                 elsewhere. etcd exits, which moves every client.",
-        cases: &["sick.exhausted", "sick.disk-full"],
-        cells: &["go-interceptors/all", "jetcd-pick-first", "jetcd/balancer", "json/balancer"],
-        harms: &[FailedRequests, Silence],
-        than: "etcd",
-    },
-    Known {
-        reason: "A member with a full disk still serves the read by which an API server checks its readiness.",
-        cases: &["sick.exhausted"],
-        cells: &["kube-apiserver"],
-        harms: &[FalseReadiness],
-        than: "etcd",
-    },
-    Known {
-        reason: "A write whose only member has an exhausted disk gets that reason. Cairn 0.4.0 hides the reason and refers \
-                 the write until its deadline, so the writes just before the disk is freed succeed there.",
-        cases: &["sick.exhausted", "sick.disk-full"],
-        cells: &["go/one"],
-        harms: &[FailedRequests],
-        than: "Cairn 0.4.0",
-    },
-    Known {
-        reason: "In a lasting fault, these clients' requests and streams wait at the sick member, as on etcd. Cairn 0.4.0 \
+        reason: "In a lasting cut, these clients' requests and streams wait at the cut-off member, as on etcd. Cairn 0.4.0 \
                  moves them with errors, which harm the same clients in short faults.",
-        cases: &["sick.cut", "sick.snapshot", "sick.sync.leader", "sick.sync-backlog"],
+        cases: &["sick.cut"],
         cells: &["go-interceptors", "jetcd", "jetcd-pick-first", "json", "python"],
         harms: &[FailedRequests, LostLease, Silence],
         than: "Cairn 0.4.0",
-    },
-    Known {
-        reason: "A member under repair refuses requests, and a client with its own interceptors does not repeat them. etcd exits.",
-        cases: &["sick.repair"],
-        cells: &["go-interceptors/all"],
-        harms: &[FailedRequests],
-        than: "etcd",
-    },
-    Known {
-        reason: "A member under repair keeps its port open, and jetcd with pick_first stays at an open port. etcd exits.",
-        cases: &["sick.repair"],
-        cells: &["jetcd-pick-first/all"],
-        harms: &[FailedRequests, LostLease, EndedWatch, Silence],
-        than: "etcd",
     },
 ];
 

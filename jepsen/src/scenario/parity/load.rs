@@ -79,6 +79,12 @@ impl Load {
         Ok(())
     }
 
+    /// Returns the number of the first request that certainly began after `time`.
+    pub(super) fn first_request_after(&self, time: SystemTime) -> u64 {
+        let offset = time.duration_since(self.began).unwrap_or_default();
+        offset.div_duration_f64(INTERVAL).ceil() as u64
+    }
+
     /// Ends the requests, and returns what each cell has seen. The clients keep their leases until the load is dropped.
     pub(super) async fn finish(&mut self) -> Vec<Observation> {
         let rest = DURATION_MIN.saturating_sub(self.began.elapsed().unwrap_or_default());

@@ -10,7 +10,7 @@ use cairn_harness::{Binary, Error, Member, Result, Signal, initial_cluster, prog
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::half_failures::case::Roles;
-use super::site::{KEYS, SICK, Site};
+use super::site::{KEYS, SICK, Site, metrics_url};
 use super::step::{Members, Step};
 use crate::control;
 use crate::testbed::{Fault, Loss};
@@ -170,7 +170,12 @@ impl<'a, 'b> Operator<'a, 'b> {
             return false;
         }
         let keys = client.range(prefix_range("key/")).await.ok();
+        // A sick member passes both requests on, but not its health check.
+        let health = format!("{}/health", metrics_url(&self.site.testbed.cluster().members[index]));
         keys.is_some_and(|keys| keys.kvs.len() == KEYS)
+            && cairn_harness::http::get_async(&health, Duration::from_secs(2))
+                .await
+                .is_ok_and(|page| page.contains("\"true\""))
     }
 
     async fn write(&self) -> Result<()> {

@@ -103,7 +103,15 @@ impl Run {
         let outcome = illness.heal().await;
         let observations = load.finish().await;
         let survey = Operator::new(&mut illness.site, &self.server).survey().await?;
-        evaluate(&illness.site, outcome, &survey, &observations).await
+        let mut tallies = evaluate(&illness.site, outcome, &survey, &observations).await?;
+        if let Some(time) = illness.unnoticed_from() {
+            let first = load.first_request_after(time);
+            for observation in &observations {
+                let tally = tallies.entry(observation.cell.to_string()).or_default();
+                tally.add(Harm::LateFailures, observation.failures_from(first));
+            }
+        }
+        Ok(tallies)
     }
 }
 

@@ -18,6 +18,8 @@ const SILENCE_MARGIN: u64 = 5;
 pub(super) enum Harm {
     Crashed,
     FailedRequests,
+    /// Failed requests that began so long after the fault of a disk that the guarantee covers them.
+    LateFailures,
     LostLease,
     EndedWatch,
     /// The longest time without an event, in seconds.
@@ -78,7 +80,7 @@ impl Tally {
                 Harm::EndedWatch => {
                     ours > theirs && other.count(Harm::Silence) <= self.count(Harm::Silence) + SILENCE_MARGIN
                 }
-                Harm::WrongWrites => ours > 0,
+                Harm::WrongWrites | Harm::LateFailures => ours > 0,
                 _ => ours > theirs,
             }
         };
@@ -125,6 +127,13 @@ impl Observation {
         tally
     }
 
+    /// Counts the requests from the number `first` on that have not succeeded.
+    pub(super) fn failures_from(&self, first: u64) -> u64 {
+        let succeeded =
+            self.of(Kind::Response).filter(|record| record.number >= first && record.error.is_empty());
+        self.sent.saturating_sub(first) - succeeded.count() as u64
+    }
+
     fn silence(&self) -> u64 {
         let mut times = vec![self.period.start];
         times.extend(self.of(Kind::Event).map(|record| record.at).filter(|at| self.period.contains(at)));
@@ -162,6 +171,7 @@ impl fmt::Display for Harm {
         f.write_str(match self {
             Self::Crashed => "crash",
             Self::FailedRequests => "failed requests",
+            Self::LateFailures => "late failures",
             Self::LostLease => "lost lease",
             Self::EndedWatch => "ended watch",
             Self::Silence => "silence",

@@ -111,6 +111,13 @@ impl<'a> Illness<'a> {
         missing
     }
 
+    /// Returns the time from which no request of any client may fail, if the fault is one of the disk.
+    pub(crate) fn unnoticed_from(&self) -> Option<SystemTime> {
+        let sickness = self.case.sickness;
+        let hits_disk = sickness.fills_disk() || matches!(sickness, Sync | SyncBacklog | ReadsHang | Repair);
+        self.onsets.last().filter(|_| hits_disk).map(|onset| *onset + GRACE)
+    }
+
     pub(crate) async fn inject(&mut self) -> Result<()> {
         if self.case.sickness == ScrubHangs {
             self.site.cache_keys().await?;

@@ -34,11 +34,14 @@ async fn measure(mut illness: Illness<'_>, program: &Path) -> Result<Verdict> {
     let is_down = !illness.site.sick().is_running();
     illness.heal().await?;
     let healed = SystemTime::now();
+    // A sick member passes requests on, so only its health shows that it serves them itself.
+    let own_recovery = illness.site.wait_serving(SICK).await.ok().and_then(|()| healed.elapsed().ok());
     // gRPC's pause grows with each refused connection, and no server can shorten it.
-    if is_down && illness.site.wait_serving(SICK).await.is_ok() {
+    if is_down && own_recovery.is_some() {
         application.reconnect();
     }
     let back = application.time_until_served(illness.site.id, healed, 2 * RETURN_MAX).await?;
+    let back = back.zip(own_recovery).map(|(served, own)| served.max(own));
     // A member that returns too early fails the requests of this period.
     sleep(ELECTION_TIMEOUT).await;
     let (requests, summary) = application.finish().await?;

@@ -47,7 +47,7 @@ pub(crate) struct Member {
     pub(crate) has_stopped: bool,
     /// An upgraded member has got a request without knowing this member's release, and may have enabled a feature.
     pub(crate) was_overlooked: bool,
-    /// The operator has upgraded the member ahead of its time, because it has met such a feature.
+    /// The operator has upgraded the member ahead of its time, because it has met such a feature or the faults have ended.
     pub(crate) is_upgraded_early: bool,
     /// The operator has requested the member's removal, which may take effect at any later time.
     pub(crate) is_leaving: bool,

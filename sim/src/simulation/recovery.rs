@@ -110,6 +110,7 @@ fn is_settled(sim: &Simulation) -> bool {
 
 /// Injects lasting faults into the recovered cluster, and checks what it must still do.
 fn run_scenarios(sim: &mut Simulation) -> Result<(), Violation> {
+    finish_upgrade(sim)?;
     // Clusters of five are rare, and have more kinds of partial partitions.
     for number in 0..if sim.world.options.members > 3 { 3 } else { 1 } {
         liveness::run(sim, number)?;
@@ -124,6 +125,19 @@ fn run_scenarios(sim: &mut Simulation) -> Result<(), Violation> {
         40.. => costs::run(sim),
         _ => audits::run(sim),
     }
+}
+
+/// Upgrades the members that still run the older release, one at a time. The faults of a route may end before their turn.
+pub(super) fn finish_upgrade(sim: &mut Simulation) -> Result<(), Violation> {
+    for id in sim.cluster.members.ids() {
+        if sim.cluster.members.process(id).is_some_and(|process| process.features.is_empty()) {
+            sim.cluster.members.entry(id).and_modify(|member| member.is_upgraded_early = true);
+            sim.cluster.crash(&mut sim.world, id);
+            sim.cluster.start(&mut sim.world, &sim.checks.model, id);
+            wait_for_convergence(sim, sim.world.now + CONVERGENCE_TIMEOUT)?;
+        }
+    }
+    Ok(())
 }
 
 /// Lets the stopped members serve again after a restart. That stands for their replacement, which is impossible if all

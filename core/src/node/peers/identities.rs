@@ -6,6 +6,7 @@
 //!
 //! The first cluster version names a new history. An older cluster gets its name from a leader to which every member has
 //! reported that it has none. A member that has missed the name as an older release gets it through another entry.
+//! A member keeps its name when it installs a state without one, because its earlier messages may still arrive.
 //!
 //! Invariant: all members of a history that know its name know the same one.
 
@@ -15,11 +16,11 @@ use bytes::Bytes;
 
 use crate::capability::Capability;
 use crate::identity::{Change, DirectoryId, HistoryId, Identity};
+use crate::node::Config;
 use crate::node::peer_message::{PeerMessage, Stamp};
 use crate::node::replica::Replica;
-use crate::node::{Config, Damage};
 use crate::time::Time;
-use crate::types::{Index, Member, MemberId, Term};
+use crate::types::{Member, MemberId, Term};
 use crate::wal::LogStart;
 
 /// A peer counts as foreign for this many election timeouts after the last evidence.
@@ -81,10 +82,9 @@ impl Identities {
         }
     }
 
+    /// The stored name stands in for a state that is lost, is not replayed yet, or comes from a peer that has missed the name.
     pub(crate) fn own(&self, replica: &Replica) -> Identity {
-        let lacks_state =
-            matches!(replica.config.damage, Some(Damage::Lost { .. })) && replica.applied() == Index::ZERO;
-        let history = if lacks_state { self.stored.history } else { replica.state.lineage().history() };
+        let history = replica.state.lineage().history().or(self.stored.history);
         Identity { directory: self.directory, history }
     }
 
@@ -199,7 +199,7 @@ impl Identities {
         let notice = |foreign: &Foreign| PeerMessage::OtherHistory { is_proven: foreign.is_proven };
         let mut messages: Vec<_> =
             self.foreign.iter().map(|(peer, foreign)| (*peer, notice(foreign))).collect();
-        if self.history_of_leader(replica) == Some(None) && replica.state.lineage().history().is_none() {
+        if self.history_of_leader(replica) == Some(None) && self.own(replica).history.is_none() {
             messages.push((replica.leader, PeerMessage::Unnamed { term: replica.term }));
         }
         messages
@@ -218,16 +218,21 @@ impl Identities {
     }
 
     fn missing_name(&self, replica: &Replica, is_published: bool) -> Option<Change> {
-        let own = replica.state.lineage().history();
+        let (own, is_recorded) = (self.own(replica).history, replica.state.lineage().history().is_some());
         if replica.is_leader() {
+            if let Some(own) = own {
+                return (!is_recorded).then_some(Change::Name(own));
+            }
             // A member that has applied an entry of this term has applied any earlier name.
             let is_unnamed = |id| id == replica.id() || self.unnamed.get(&id) == Some(&replica.term);
             // A founder may still apply the first cluster version, which names the history.
             let mut asked = replica.state.cluster().members().filter(|member| may_have_log(member));
-            let is_due = own.is_none() && asked.all(|member| is_unnamed(member.id));
+            let is_due = asked.all(|member| is_unnamed(member.id));
             return is_due.then(|| Change::Name(HistoryId::draw(replica.id(), replica.config.boot)));
         }
-        own.xor(self.history_of_leader(replica)?).filter(|_| is_published).map(Change::Name)
+        let of_leader = self.history_of_leader(replica)?;
+        let is_due = is_published && (!is_recorded || of_leader.is_none());
+        own.or(of_leader).filter(|_| is_due).map(Change::Name)
     }
 
     fn is_older(&self, peer: MemberId) -> bool {

@@ -83,10 +83,12 @@ impl Peers {
         }
     }
 
-    /// A member of another history gets only the notice of that.
+    /// A member of another history gets only the notice of that. A removed member gets nothing: it was not asked when the
+    /// history got its name, so it may know another one.
     fn may_send(&self, replica: &Replica, to: MemberId, message: &PeerMessage) -> bool {
         let is_notice = matches!(message, PeerMessage::OtherHistory { .. });
-        to != replica.id() && !to.is_none() && (is_notice || !self.identities.is_foreign(to))
+        let is_removed = !self.contains(to) && replica.state.cluster().is_removed(to);
+        to != replica.id() && !to.is_none() && !is_removed && (is_notice || !self.identities.is_foreign(to))
     }
 
     fn send_directly(&mut self, replica: &Replica, outbox: &mut Outbox, to: MemberId, message: &PeerMessage) {

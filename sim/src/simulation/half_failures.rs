@@ -17,7 +17,7 @@ use crate::rule::Rule;
 use crate::time::{Latency, MS, SECOND};
 
 /// A write that reaches the log under any alarm or quota. No workload uses this lease ID.
-const WRITE: Request = Request::LeaseRevoke { id: 3_000_000 };
+pub(super) const WRITE: Request = Request::LeaseRevoke { id: 3_000_000 };
 
 /// Slows down all disks, which must not change the leader. Then only the leader's disk stays slow, which must.
 pub(super) fn slow_down_disks(sim: &mut Simulation) -> Result<(), Violation> {

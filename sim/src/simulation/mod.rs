@@ -5,6 +5,7 @@ mod availability;
 mod costs;
 pub(crate) mod experiments;
 mod half_failures;
+mod learners;
 mod liveness;
 mod majorities;
 mod recovery;

@@ -8,7 +8,7 @@ use cairn_core::api::{AuthRequest, AuthResponse, Request, ResponseBody, V2Reques
 use cairn_core::node::{Role, Status};
 use cairn_core::types::MemberId;
 
-use super::{Simulation, audits, costs, half_failures, liveness, majorities};
+use super::{Simulation, audits, costs, half_failures, learners, liveness, majorities};
 use crate::checks::convergence;
 use crate::checks::state::all_keys;
 use crate::cluster::{DiskSpeed, Member};

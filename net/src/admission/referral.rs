@@ -11,6 +11,7 @@
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
+use cairn_core::api::{AlarmKind, AlarmMember};
 use cairn_core::error::Error;
 use cairn_core::node::condition::{Limit, Need, Referral};
 use cairn_core::referral::{ACCEPT_HEADER, ALTERNATIVE_HEADER};
@@ -198,8 +199,7 @@ impl Accepted {
         let reconnects =
             returns.count_reconnect(now, address, fingerprint, attempt, hold.unwrap_or_default());
         match reconnects {
-            // `etcdctl endpoint health` would pass with this list.
-            _ if self.need == Need::Alarms => Some(2 * DELAY),
+            _ if self.need == Need::Alarms && (referral.stops_etcd || reconnects > RECONNECTS_MAX) => None,
             _ if attempt.ends_before(now + DELAY + RETRY_TIME) => None,
             // Each connection counts this call anew. With this delay, the client's 100 attempts outlast a short fault.
             0 => Some(2 * DELAY),
@@ -288,6 +288,14 @@ impl ClientHandle {
     /// Returns what the client does after a referral.
     pub(crate) fn reaction(&self) -> Reaction {
         self.reaction
+    }
+
+    /// Returns the entry that a sick member adds to the Go client's list of alarms, so that `etcdctl endpoint health`
+    /// fails. The entry has no type, because tools act on the types.
+    pub(crate) fn own_alarm(&self) -> Option<AlarmMember> {
+        let member_id = self.with_status(|status| status.verdict().fault().and(Some(status.member_id)))?;
+        matches!(self.reaction, Reaction::Retries(_))
+            .then_some(AlarmMember { member_id, alarm: AlarmKind::Unnamed(0) })
     }
 
     /// Decides about a call that has just arrived.

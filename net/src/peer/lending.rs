@@ -47,7 +47,7 @@ pub(super) async fn lend(
         if was_heard.swap(false, Ordering::Relaxed) {
             heard_at = Instant::now();
         }
-        heard_at.elapsed() > config.keepalive_interval
+        heard_at.elapsed() >= config.backoff_max
     };
     loop {
         // A peer that can dial this member does so within this time.

@@ -10,7 +10,7 @@ use cairn_client::proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse,
     SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
-use cairn_core::api::{DowngradeAction, Request, ResponseBody};
+use cairn_core::api::{AlarmAction, DowngradeAction, Request, ResponseBody};
 use cairn_core::types::MemberId;
 use cairn_usage::Returned;
 use futures::StreamExt;
@@ -41,8 +41,10 @@ impl Maintenance for MaintenanceService {
     async fn alarm(&self, request: tonic::Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
         let member = self.0.for_request(&request);
         let alarm = convert::alarm_request(request.into_inner()).map_err(convert::status)?;
+        let is_list = alarm.action == AlarmAction::Get;
         let reply = member.request(Request::Alarm(alarm)).await?;
-        let (header, alarms) = expect_body!(reply, ResponseBody::Alarm { alarms } => alarms);
+        let (header, mut alarms) = expect_body!(reply, ResponseBody::Alarm { alarms } => alarms);
+        alarms.extend(member.handle.own_alarm().filter(|_| is_list));
         let header = Some(convert::header(header));
         Ok(Response::new(AlarmResponse { header, alarms: convert::alarm_members(alarms) }))
     }

@@ -20,9 +20,9 @@ pub(super) const KNOWN: &[Known] = &[
         than: "etcd",
     },
     Known {
-        reason: "In a lasting cut, these clients' requests and streams wait at the cut-off member, as on etcd. Cairn 0.4.0 \
+        reason: "Behind a cut or saturated link, these clients' requests and streams wait, as on etcd. Cairn 0.4.0 \
                  moves them with errors, which harm the same clients in short faults.",
-        cases: &["sick.cut"],
+        cases: &["sick.cut", "sick.snapshot"],
         cells: &["go-interceptors", "jetcd", "jetcd-pick-first", "json", "python"],
         harms: &[FailedRequests, LostLease, Silence],
         than: "Cairn 0.4.0",

@@ -80,7 +80,12 @@ pub(super) fn run(sim: &mut Simulation) -> Result<(), Violation> {
         wait_for_convergence(sim, sim.world.now + CONVERGENCE_TIMEOUT)?;
     }
     check_nothing_pending(sim)?;
-    check_final_state(sim)
+    check_final_state(sim)?;
+    if learners::damage_one(sim)? {
+        wait_for_convergence(sim, sim.world.now + CONVERGENCE_TIMEOUT)?;
+        check_final_state(sim)?;
+    }
+    Ok(())
 }
 
 /// Reads all keys from a damaged member without peers, if it runs. The usual checks compare the reply with the model.

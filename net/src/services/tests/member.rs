@@ -111,10 +111,14 @@ impl FakeMember {
     }
 }
 
-/// Returns a view of an empty store.
-fn empty_view() -> StoreView {
+/// Returns a view that has the fake member's revision, but not its keys.
+fn view_at(revision: i64) -> StoreView {
     let backend = std::sync::Arc::new(cairn_core::backend::mem::MemBackend::new());
-    cairn_core::mvcc::Store::open(backend).expect("an empty backend opens").view()
+    let mut store = cairn_core::mvcc::Store::open(backend).expect("an empty backend opens");
+    while store.revision() < revision {
+        store.put(&PutRequest { key: "other".into(), ..PutRequest::default() }, &|_| false).unwrap();
+    }
+    store.view()
 }
 
 impl State {
@@ -138,7 +142,8 @@ impl State {
                     raft_term: Term(3),
                 };
                 let result = body.map(|body| {
-                    let view = matches!(body, ResponseBody::Snapshot { .. }).then(empty_view);
+                    let view =
+                        matches!(body, ResponseBody::Snapshot { .. }).then(|| view_at(header.revision));
                     Reply { response: Response { header, body }, view, large: None }
                 });
                 let _ = reply.send(result.into());

@@ -42,7 +42,7 @@ struct Served {
     _listening: Serving,
 }
 
-/// Reads the fake member's keys; the view itself is empty.
+/// Reads the fake member's keys; the view itself lacks them.
 struct FakeViews(Arc<FakeMember>);
 
 impl Views for FakeViews {

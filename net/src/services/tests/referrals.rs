@@ -205,3 +205,20 @@ async fn the_health_service_fails_only_where_etcd_would_have_exited() {
         assert_eq!(health.check(HealthCheckRequest::default()).await.unwrap().get_ref().status(), expected);
     }
 }
+
+#[tokio::test]
+async fn a_member_that_has_long_been_unable_to_write_fails_linearizable_reads() {
+    let served = serve().await;
+    exhaust_disk(&served);
+    served.status.send_modify(|status| status.referral.as_mut().unwrap().refer = Refer::Reads);
+    let mut kv = KvClient::new(served.channel.clone());
+    kv.range(from_go(get("k", true))).await.unwrap();
+    let mut last = String::new();
+    for _ in 0..10_000 {
+        last = kv.range(from_go(get("k", false))).await.unwrap_err().message().to_owned();
+        if last == Error::NoSpace.to_string() {
+            return;
+        }
+    }
+    panic!("the read is referred for ever: {last}");
+}

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use cairn_core::node::condition::{Condition, Contact};
 use cairn_core::types::MemberId;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -32,6 +33,12 @@ fn needs_peer(status: &MemberStatus) -> bool {
     status.passes_on() || status.referral.is_some() && status.verdict().may_pass_on()
 }
 
+/// Peers that run etcd never connect in Cairn's way, and a member that is only behind may have lost its links.
+fn expects_connection(status: &MemberStatus) -> bool {
+    let storage = Condition { contact: Contact::InStep, ..status.condition };
+    !status.is_in_transition && storage.referral().is_some()
+}
+
 impl Dispatcher {
     /// Keeps the serving peer in `status` current, until the future is dropped.
     pub async fn choose_peers(self, status: watch::Sender<MemberStatus>) {
@@ -50,8 +57,7 @@ impl Dispatcher {
             return publish(status, ServingPeer::None);
         }
         let current = status.borrow().serving_peer.clone();
-        // Peers that run etcd never connect in this way.
-        if current == ServingPeer::Sought && !status.borrow().is_in_transition {
+        if current == ServingPeer::Sought && expects_connection(&status.borrow()) {
             self.await_connection().await;
         }
         let mut peers = self.0.peers.as_ref().map(|peers| peers.ids()).unwrap_or_default();

@@ -25,7 +25,7 @@ fn lock() {
         ctl("lease list"),
         // A holder that dies loses the lock when its lease expires.
         spawn("dead", "lock l --ttl=2").replace("l/.*", "l/<lease>"),
-        await_lines("dead", 1),
+        await_lines("dead", 2),
         stop("dead"),
         ctl("lock l echo next"),
         ctl("get l/ --prefix --keys-only"),

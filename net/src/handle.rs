@@ -102,7 +102,7 @@ pub(crate) struct Submission {
     pub(crate) timeout: Option<Duration>,
     /// The client's timeout, which bounds how long a large response may wait for memory.
     pub(crate) client_timeout: Option<Duration>,
-    /// Whether a large range may be returned as [`LargeReply::Frames`].
+    /// Whether the reply may be [`LargeReply::Frames`] or [`LargeReply::Export`].
     pub(crate) in_frames: bool,
     pub(crate) audit: Option<Box<Entry>>,
     /// Present if the request counts for its client.
@@ -243,7 +243,7 @@ pub struct PeerView {
     pub(crate) compact_revision: i64,
     pub(crate) cluster_version: String,
     pub(crate) members: Vec<cairn_core::api::Member>,
-    /// Whether the peer needs over a tenth of an election timeout to answer, as on a link that a snapshot fills.
+    /// Whether the peer has given no quick answer for an election timeout, as on a link that a snapshot fills.
     #[serde(skip)]
     pub(crate) is_slow: bool,
 }

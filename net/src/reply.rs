@@ -11,6 +11,7 @@ use cairn_core::mvcc::StoreView;
 use tokio::sync::oneshot;
 
 use crate::budget::{Budget, Claim};
+use crate::pass_on::PeerExport;
 use crate::row_frames::RowFrames;
 
 /// The member's reply to a request.
@@ -44,6 +45,8 @@ pub(crate) fn unexpected_reply() -> Error {
 pub enum LargeReply {
     /// The whole range response as frames, instead of the body. Only for callers that accept frames.
     Frames(Box<RowFrames>),
+    /// The snapshot of a serving peer, instead of a view. Only for callers that accept frames.
+    Export(Box<PeerExport>),
     /// The memory claim for the body and its encoding.
     Claimed(Claim),
     /// No memory is available yet. [`crate::handle::Handle`] waits for it.

@@ -17,11 +17,12 @@ use std::fmt;
 use std::ops::ControlFlow;
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use cairn_core::api::Header;
 use cairn_core::bolt::message::put_varint;
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::{Selected, SelectedRow};
+use futures::{Stream, stream};
 use prost::Message;
 use prost::encoding::encoded_len_varint;
 use tokio::sync::mpsc;
@@ -38,7 +39,7 @@ use crate::framing::{PREFIX_BYTES, put_prefix};
 /// Responses with fewer rows are cheaper to encode in the usual way.
 pub const ROWS_MIN: usize = 256;
 /// The target size of a frame.
-const FRAME_BYTES: usize = 64 << 10;
+pub(crate) const FRAME_BYTES: usize = 64 << 10;
 /// Protobuf tags (field number and wire type): of a row in the response, and then of the row's fields.
 const ROW: u8 = 2 << 3 | 2;
 const KEY: u8 = 1 << 3 | 2;
@@ -48,10 +49,12 @@ const VERSION: u8 = 4 << 3;
 const VALUE: u8 = 5 << 3 | 2;
 const LEASE: u8 = 6 << 3;
 
-/// A gRPC message with its prefix, as a stream of frames.
+/// A gRPC message with its prefix, as a stream of frames. Each frame ends with a whole field.
 #[derive(Debug)]
 pub struct RowFrames {
     message_len: usize,
+    /// The length of the prefix and the header, which are in the first frame.
+    head_len: usize,
     rows: usize,
     /// The number of bytes not yet received from the writer.
     missing: usize,
@@ -64,10 +67,20 @@ pub struct RowFrames {
 }
 
 /// A part of the message.
-struct Part {
-    bytes: Bytes,
+pub(crate) struct Part {
+    pub(crate) bytes: Bytes,
     /// Requests the next part.
-    next: Option<Box<dyn FnOnce() + Send>>,
+    pub(crate) next: Option<Box<dyn FnOnce() + Send>>,
+}
+
+impl Part {
+    /// Returns the bytes, and requests the next part.
+    pub(crate) fn take(self) -> Bytes {
+        if let Some(next) = self.next {
+            next();
+        }
+        self.bytes
+    }
 }
 
 impl fmt::Debug for Part {
@@ -77,10 +90,44 @@ impl fmt::Debug for Part {
 }
 
 impl RowFrames {
-    /// Creates a message of `message_len` bytes, excluding its prefix.
-    fn new(message_len: usize, rows: usize, frames: mpsc::UnboundedReceiver<Part>) -> Self {
+    /// Creates a message whose first frame, with the prefix and the header, is `head_len` bytes or longer.
+    fn new(message_len: usize, head_len: usize, rows: usize, frames: mpsc::UnboundedReceiver<Part>) -> Self {
         let missing = message_len + PREFIX_BYTES;
-        Self { message_len, rows, missing, frames, claim: None, pacer: None, waiting: None }
+        Self { message_len, head_len, rows, missing, frames, claim: None, pacer: None, waiting: None }
+    }
+
+    /// Creates a message from its header, and from `fields_len` bytes of its other fields.
+    pub(crate) fn with_header(
+        header: Header,
+        fields_len: usize,
+        rows: usize,
+        fields: mpsc::UnboundedReceiver<Part>,
+    ) -> Self {
+        let first =
+            pb::RangeResponse { header: Some(convert::header(header)), ..pb::RangeResponse::default() };
+        let message_len = first.encoded_len() + fields_len;
+        let mut head = Vec::with_capacity(PREFIX_BYTES + first.encoded_len());
+        // A message whose length overflows is rejected before it is sent.
+        put_prefix(&mut head, message_len as u32);
+        first.encode(&mut head).expect("encoding into a Vec cannot fail");
+        let frames = Self::new(message_len, head.len(), rows, fields);
+        Self { waiting: Some(Part { bytes: head.into(), next: None }), ..frames }
+    }
+
+    /// Returns the length of the fields after the header.
+    pub(crate) fn fields_len(&self) -> usize {
+        PREFIX_BYTES + self.message_len - self.head_len
+    }
+
+    /// Returns the frames without the prefix and the header. Each of them can be decoded as a response.
+    pub(crate) fn into_fields(mut self) -> impl Stream<Item = Result<Bytes, String>> {
+        stream::poll_fn(move |context| {
+            let mut frame = ready!(self.poll_next(context));
+            if let Some(Ok(bytes)) = &mut frame {
+                bytes.advance(std::mem::take(&mut self.head_len));
+            }
+            Poll::Ready(frame)
+        })
     }
 
     /// Keeps a claim until the whole response has been consumed.
@@ -107,12 +154,9 @@ impl RowFrames {
             ready!(pacer.poll(context));
         }
         Poll::Ready(match self.waiting.take() {
-            Some(Part { bytes, next }) => {
-                self.missing -= bytes.len();
-                if let Some(next) = next {
-                    next();
-                }
-                Some(Ok(bytes))
+            Some(part) => {
+                self.missing -= part.bytes.len();
+                Some(Ok(part.take()))
             }
             None if self.missing == 0 => None,
             None => Some(Err(format!("{} bytes of the response could not be read", self.missing))),
@@ -158,7 +202,8 @@ pub fn lay_out<'a>(header: Header, selected: &'a Selected<'a>) -> (RowFrames, Ro
     let tail = pb::RangeResponse { more, count, ..pb::RangeResponse::default() }.encode_to_vec();
     let mut positions = Vec::with_capacity(selected.len());
     let frame = |len, next_row| Frame { bytes: Vec::new(), len, next_row, values_missing: 0 };
-    let mut last = frame(PREFIX_BYTES + head.encoded_len(), 0);
+    let head_len = PREFIX_BYTES + head.encoded_len();
+    let mut last = frame(head_len, 0);
     let mut frames = Vec::new();
     for number in 0..selected.len() {
         if last.len >= FRAME_BYTES {
@@ -180,7 +225,7 @@ pub fn lay_out<'a>(header: Header, selected: &'a Selected<'a>) -> (RowFrames, Ro
     head.encode(first).expect("encoding into a Vec cannot fail");
     let (ready, received) = mpsc::unbounded_channel();
     let writer = RowWriter { selected, positions, frames, sent: 0, tail, ready, claim: None };
-    (RowFrames::new(message_len, selected.len(), received), writer)
+    (RowFrames::new(message_len, head_len, selected.len(), received), writer)
 }
 
 impl RowWriter<'_> {

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_core::api::{AlarmAction, AlarmRequest, Request, Secret};
+use cairn_core::api::{AlarmAction, AlarmRequest, Request, Secret, V2Request};
 use cairn_core::caller::{Caller, User};
 use cairn_core::error::Error;
 use cairn_core::node::condition::{Limit, Need, Referral, Standing};
@@ -66,6 +66,14 @@ impl ClientHandle {
         self.submit(request, Submission::default())
     }
 
+    /// Requests a snapshot, which is not counted. The reply has a view, or else the file of the serving peer.
+    ///
+    /// # Errors
+    /// As [`Self::request`].
+    pub(crate) fn request_snapshot(&self) -> impl Future<Output = Result<Reply, Error>> + Send + use<> {
+        self.submit(Request::Snapshot, Submission { in_frames: true, ..Submission::default() })
+    }
+
     /// Submits a request whose response may be large. The response may wait for memory up to the client's
     /// timeout. With `in_frames`, the caller accepts a range that is streamed in frames.
     ///
@@ -91,7 +99,8 @@ impl ClientHandle {
         let caller = self.current_caller();
         let audit = self.audit(caller.as_ref().ok(), || Record::of_request(&request));
         let need = Need::of(&request);
-        let accepted = need.map(|need| self.accept(need, || request.fingerprint())).transpose();
+        let is_waiting = matches!(request, Request::V2(V2Request::Wait(_)));
+        let accepted = need.map(|need| self.accept(need, is_waiting, || request.fingerprint())).transpose();
         let (error, failure) = match (accepted, caller) {
             (Ok(accepted), Ok(caller)) => {
                 let reply = self.admission.0.dispatcher.request_as(

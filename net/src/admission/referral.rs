@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use cairn_core::api::{AlarmKind, AlarmMember};
 use cairn_core::error::Error;
-use cairn_core::node::condition::{Limit, Need, Referral};
+use cairn_core::node::condition::{Limit, Need, Refer, Referral};
 use cairn_core::referral::{ACCEPT_HEADER, ALTERNATIVE_HEADER};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either, select};
@@ -130,16 +130,32 @@ pub(super) struct Accepted {
     admission: Admission,
     reaction: Reaction,
     need: Need,
+    /// Whether the call waits for events.
+    is_waiting: bool,
     /// The referral under which the call was accepted.
     referral: Option<Referral>,
 }
 
-/// Returns the referral that applies to a call. A peer cannot answer for this member's status or health.
-fn referral_of(status: &MemberStatus, need: Need) -> Option<Referral> {
-    if matches!(need, Need::Status | Need::Alarms) { status.referral } else { status.active_referral() }
-}
-
 impl Accepted {
+    /// Returns the referral that applies to this call.
+    fn referral_of(&self, status: &MemberStatus) -> Option<Referral> {
+        // A peer cannot answer for this member's status or health.
+        if matches!(self.need, Need::Status | Need::Alarms) {
+            return status.referral;
+        }
+        let referral = status.active_referral()?;
+        // A member that only cannot write fails reads to make that known, but it still has all events.
+        if self.is_waiting && status.condition.duties().refer == Refer::Writes {
+            return Some(Referral { refer: referral.refer.min(Refer::Writes), ..referral });
+        }
+        Some(referral)
+    }
+
+    /// Returns the referral if the member cannot serve this call.
+    fn covering(&self, status: &MemberStatus) -> Option<Referral> {
+        self.referral_of(status).filter(|referral| referral.covers(self.need))
+    }
+
     /// Returns how long the call waits before it is referred, or `None` if the call stays.
     fn decide(&self, referral: Referral, fingerprint: impl FnOnce() -> u32) -> Option<Duration> {
         if !referral.covers(self.need) {
@@ -227,9 +243,9 @@ impl Accepted {
         let mut status = self.admission.status();
         loop {
             let changed = status
-                .wait_for(|status| referral_of(status, self.need) != self.referral)
+                .wait_for(|status| self.referral_of(status) != self.referral)
                 .await
-                .map(|status| referral_of(&status, self.need));
+                .map(|status| self.referral_of(&status));
             // A member that stops ends its calls for that reason.
             let Ok(referral) = changed else { return std::future::pending().await };
             self.referral = referral;
@@ -259,15 +275,30 @@ pub(super) struct Referred {
 impl Referred {
     /// Completes with the call's error after the delay, or as soon as the member can serve the call's next attempt.
     pub(super) async fn error(self) -> Error {
+        self.wait().await;
+        self.error
+    }
+
+    /// Like [`Self::error`], for a stream that is open during the delay. That stream stays if the member has recovered
+    /// or has compacted meanwhile, because its next attempt could start from a compacted revision.
+    async fn end_of_stream(self, can_resume: impl Fn(&MemberStatus) -> bool) -> Error {
+        self.wait().await;
+        let must_end = |status: &MemberStatus| {
+            self.call.covering(status).is_some_and(|referral| referral.stops_etcd || can_resume(status))
+        };
+        if self.call.admission.with_status(must_end) {
+            return self.error;
+        }
+        self.call.referred(false, can_resume).await
+    }
+
+    async fn wait(&self) {
         if !self.delay.is_zero() {
             let mut status = self.call.admission.status();
-            let recovered = status.wait_for(|status| {
-                status.phase == Phase::Stopping
-                    || !referral_of(status, self.call.need).is_some_and(|it| it.covers(self.call.need))
-            });
+            let recovered = status
+                .wait_for(|status| status.phase == Phase::Stopping || self.call.covering(status).is_none());
             drop(Box::pin(tokio::time::timeout(self.delay, recovered)).await);
         }
-        self.error
     }
 }
 
@@ -298,20 +329,33 @@ impl ClientHandle {
             .then_some(AlarmMember { member_id, alarm: AlarmKind::Unnamed(0) })
     }
 
-    /// Decides about a call that has just arrived.
-    pub(super) fn accept(&self, need: Need, fingerprint: impl FnOnce() -> u32) -> Result<Accepted, Referred> {
+    /// Decides about a call that has just arrived. With `is_waiting`, the call waits for events.
+    pub(super) fn accept(
+        &self,
+        need: Need,
+        is_waiting: bool,
+        fingerprint: impl FnOnce() -> u32,
+    ) -> Result<Accepted, Referred> {
         let need = if need == Need::Alarms && self.reaction == Reaction::Unknown { Need::Read } else { need };
-        let referral = self.with_status(|status| referral_of(status, need));
-        let accepted =
-            Accepted { admission: self.admission.clone(), reaction: self.reaction, need, referral };
-        let Some(referral) = referral else { return Ok(accepted) };
+        let mut accepted = Accepted {
+            admission: self.admission.clone(),
+            reaction: self.reaction,
+            need,
+            is_waiting,
+            referral: None,
+        };
+        accepted.referral = self.with_status(|status| accepted.referral_of(status));
+        let Some(referral) = accepted.referral else { return Ok(accepted) };
         if let Some(delay) = accepted.decide(referral, fingerprint) {
             return Err(Referred { error: referral.error(), delay, call: Box::new(accepted) });
         }
         // The node would refer this write again, and this read would hide that the member cannot write.
         let fails = need == Need::Write || need == Need::Read && referral.covers(need);
         if fails && self.with_status(|status| status.is_limited(Limit::NoWrites) && !status.passes_on()) {
-            return Err(Referred { error: Error::NoSpace, delay: Duration::ZERO, call: Box::new(accepted) });
+            // etcd's error for writes would blame the quota for a failed read.
+            let error =
+                if need == Need::Write { Error::NoSpace } else { Error::Other(referral.error().to_string()) };
+            return Err(Referred { error, delay: Duration::ZERO, call: Box::new(accepted) });
         }
         Ok(accepted)
     }
@@ -322,7 +366,7 @@ impl ClientHandle {
         need: Need,
         work: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        match self.accept(need, || 0) {
+        match self.accept(need, false, || 0) {
             Ok(accepted) => accepted.run(work).await,
             Err(referred) => Err(referred.error().await),
         }
@@ -330,7 +374,7 @@ impl ClientHandle {
 
     /// Completes with its error when a call that waits for an event must go to another member.
     pub(crate) fn referred(&self) -> BoxFuture<'static, Error> {
-        match self.accept(Need::Read, || 0) {
+        match self.accept(Need::Read, true, || 0) {
             Ok(accepted) => accepted.referred(false, |_| true).boxed(),
             Err(referred) => referred.error().boxed(),
         }
@@ -353,7 +397,7 @@ impl ClientHandle {
         &self,
         can_resume: impl Fn(&MemberStatus) -> bool + Send + 'static,
     ) -> Result<BoxFuture<'static, Error>, Error> {
-        match self.accept(Need::Read, || 0) {
+        match self.accept(Need::Read, true, || 0) {
             Ok(accepted) => {
                 let open = Accepted { reaction: self.after_headers().reaction, ..accepted };
                 Ok(open.referred(false, can_resume).boxed())
@@ -361,7 +405,7 @@ impl ClientHandle {
             Err(referred) if referred.delay.is_zero() || self.referral_for(Need::LocalRead).is_some() => {
                 Err(referred.error().await)
             }
-            Err(referred) => Ok(referred.error().boxed()),
+            Err(referred) => Ok(referred.end_of_stream(can_resume).boxed()),
         }
     }
 }

@@ -3,7 +3,7 @@
 //! The member asks its peers over the same path that the requests take. An answer therefore shows at once that the peer is
 //! reachable, healthy and recent enough to serve.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use cairn_core::node::condition::{Condition, Contact};
 use cairn_core::types::MemberId;
@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Dispatcher;
 use super::wire::{Answer, Question};
 use crate::handle::{MemberStatus, PeerView, ServingPeer};
+use crate::panics;
 
 /// Returns the serving peer for the status that follows `current`. A new fault and its search are published together, so
 /// that no client is referred in between.
@@ -39,17 +40,23 @@ fn expects_connection(status: &MemberStatus) -> bool {
     !status.is_in_transition && storage.referral().is_some()
 }
 
+/// The time of the last quick answer of a peer, or else of the fault.
+type QuickAt = Mutex<Instant>;
+
 impl Dispatcher {
     /// Keeps the serving peer in `status` current, until the future is dropped.
     pub async fn choose_peers(self, status: watch::Sender<MemberStatus>) {
         let mut changes = status.subscribe();
         while changes.wait_for(needs_peer).await.is_ok() {
-            self.choose(&status).await;
-            sleep(self.pause()).await;
+            let quick_at = Mutex::new(Instant::now());
+            while needs_peer(&status.borrow()) {
+                self.choose(&status, &quick_at).await;
+                sleep(self.pause()).await;
+            }
         }
     }
 
-    async fn choose(&self, status: &watch::Sender<MemberStatus>) {
+    async fn choose(&self, status: &watch::Sender<MemberStatus>, quick_at: &QuickAt) {
         let has_recovered = || status.borrow().verdict().has_recovered();
         // The member must have every write that its clients have seen at the peer.
         if has_recovered() && self.local().catch_up(self.0.election_timeout).await && has_recovered() {
@@ -61,23 +68,30 @@ impl Dispatcher {
             self.await_connection().await;
         }
         let mut peers = self.0.peers.as_ref().map(|peers| peers.ids()).unwrap_or_default();
-        let ServingPeer::Found(current) = current else { return publish(status, self.find(&peers).await) };
+        let ServingPeer::Found(current) = current else {
+            return publish(status, self.find(&peers, quick_at).await);
+        };
         peers.retain(|peer| *peer != current.member_id);
         // A slow peer is better than none, so it serves until another peer answers or its connection breaks.
         let replacement = async {
-            sleep(self.pause()).await;
-            publish(status, ServingPeer::Found(Arc::new(PeerView { is_slow: true, ..(*current).clone() })));
             sleep(self.0.election_timeout).await;
             loop {
-                match self.find(&peers).await {
+                match self.find(&peers, quick_at).await {
                     ServingPeer::None if !has_recovered() => sleep(self.pause()).await,
                     next => return next,
                 }
             }
         };
+        let overdue = async {
+            // Another peer gets the time for a quick answer first.
+            sleep(self.0.election_timeout + self.pause()).await;
+            publish(status, ServingPeer::Found(Arc::new(PeerView { is_slow: true, ..(*current).clone() })));
+            std::future::pending().await
+        };
         let next = tokio::select! {
-            confirmed = self.confirm(current.member_id) => confirmed.unwrap_or(ServingPeer::Sought),
+            confirmed = self.confirm(current.member_id, quick_at) => confirmed.unwrap_or(ServingPeer::Sought),
             next = replacement => next,
+            never = overdue => never,
         };
         publish(status, next);
     }
@@ -91,18 +105,24 @@ impl Dispatcher {
     }
 
     /// Asks a peer whether it serves.
-    async fn confirm(&self, peer: MemberId) -> Option<ServingPeer> {
+    async fn confirm(&self, peer: MemberId, quick_at: &QuickAt) -> Option<ServingPeer> {
         let start = Instant::now();
         let (_questions, mut answers) = self.ask(peer, &Question::View);
         let Ok(Answer::View(view)) = answers.next().await else { return None };
-        Some(ServingPeer::Found(Arc::new(PeerView { is_slow: start.elapsed() >= self.pause(), ..view })))
+        let mut quick_at = panics::lock(quick_at);
+        if start.elapsed() < self.pause() {
+            *quick_at = Instant::now();
+        }
+        // One late answer may be a short pause of the peer, which no client must notice.
+        let is_slow = quick_at.elapsed() >= self.0.election_timeout;
+        Some(ServingPeer::Found(Arc::new(PeerView { is_slow, ..view })))
     }
 
     /// Returns the first of `peers` that agrees to serve.
-    async fn find(&self, peers: &[MemberId]) -> ServingPeer {
+    async fn find(&self, peers: &[MemberId], quick_at: &QuickAt) -> ServingPeer {
         let mut answers = FuturesUnordered::new();
         for peer in peers {
-            answers.push(timeout(self.0.election_timeout, self.confirm(*peer)));
+            answers.push(timeout(self.0.election_timeout, self.confirm(*peer, quick_at)));
         }
         while let Some(answer) = answers.next().await {
             if let Ok(Some(found)) = answer {

@@ -9,7 +9,10 @@
 //! - A client never sees an older state than before, when its requests move to a member that can catch up.
 
 mod choice;
+mod parts;
 mod requests;
+#[cfg(test)]
+mod tests;
 mod watch;
 pub(crate) mod wire;
 
@@ -28,6 +31,7 @@ use futures::future::{Either, select};
 use futures::stream::BoxStream;
 
 pub use self::choice::next_serving_peer;
+pub use self::parts::PeerExport;
 pub(crate) use self::watch::{MovableStream, Requests as WatchRequests};
 use self::wire::PassedRequest;
 use crate::budget::Budget;
@@ -150,32 +154,23 @@ impl Dispatcher {
         let local = self.local();
         let (passes_on, is_alone) =
             local.with_status(|status| (status.passes_on(), status.members.len() == 1));
-        match Need::of(&request).filter(|need| *need != Need::Status) {
-            None if passes_on && request == Request::Snapshot => {
-                Either::Right(self.clone().take_snapshot(caller, submission).boxed())
-            }
-            Some(_) if passes_on => {
+        // A sick member's own snapshot would lack the writes that it has acknowledged through its peer.
+        let is_movable = match Need::of(&request) {
+            Some(need) => need != Need::Status,
+            None => request == Request::Snapshot && submission.in_frames,
+        };
+        match is_movable {
+            true if passes_on => {
                 let passed = PassedRequest::new(caller, request, &submission);
                 Either::Right(self.pass_on(passed, submission.audit))
             }
-            Some(_) if !is_alone && wire::is_repeatable(&request) => {
+            true if !is_alone && wire::is_repeatable(&request) => {
                 let passed = PassedRequest::new(caller.clone(), request.clone(), &submission);
                 let reply = local.request_as(caller, request, submission);
                 Either::Right(self.clone().await_read(reply, passed).boxed())
             }
             _ => Either::Left(local.request_as(caller, request, submission)),
         }
-    }
-
-    /// Takes a local snapshot, which must have the writes that this endpoint has acknowledged through its peer.
-    async fn take_snapshot(self, caller: Caller, submission: Submission) -> Result<Reply, Error> {
-        if !self.local().catch_up(PAUSES_MAX * self.pause()).await {
-            let fault = self.local().with_status(MemberStatus::referral_error).unwrap_or(Error::Timeout);
-            return Err(Error::Other(format!(
-                "{fault}: a snapshot would lack recent writes; use another member"
-            )));
-        }
-        self.local().request_as(caller, Request::Snapshot, submission).await
     }
 
     /// Awaits the local reply to a read, and also passes the read on if the member falls sick meanwhile.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_core::api::Secret;
+use cairn_core::api::{Response, Secret};
 use cairn_core::caller::Caller;
 use cairn_core::error::Error;
 use cairn_core::node::condition::Need;
@@ -13,11 +13,13 @@ use futures::{FutureExt, StreamExt};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
+use super::parts::{self, PeerExport};
 use super::wire::{Answer, Client, PassedRequest, Question, is_repeatable};
 use super::{Dispatcher, Failure, PAUSES_MAX, Place};
 use crate::audit::Entry;
 use crate::fair::{InFlight, Source};
 use crate::reply::{LargeReply, Reply};
+use crate::row_frames::RowFrames;
 
 type Outcome = Result<Reply, Error>;
 
@@ -132,27 +134,40 @@ impl Dispatcher {
     async fn exchange(&self, peer: MemberId, passed: &PassedRequest) -> Result<Outcome, Failure> {
         let client = Source::current().as_ref().map(Client::from);
         let (questions, mut answers) = self.ask(peer, &Question::Request(client, Box::new(passed.clone())));
-        let mut answer = answers.next().await?;
-        let mut large = None;
-        if let Answer::Large(bytes) = answer {
+        let answer = answers.next().await?;
+        let memory = match answer {
             // The response exists twice: decoded, and in one encoding.
-            match self.0.budget.claim(bytes.saturating_mul(2), passed.client_timeout).await {
-                Ok(claim) => large = Some(LargeReply::Claimed(claim)),
-                Err(error) => return Ok(Err(error)),
+            Answer::Large(bytes) => bytes.saturating_mul(2),
+            Answer::Rows { .. } => parts::MEMORY_BYTES,
+            Answer::Response(response) => return Ok(Ok(self.reply(*response, None))),
+            Answer::Export { response, bytes } => {
+                let export = PeerExport::new(bytes, parts::receive(questions, answers));
+                return Ok(Ok(self.reply(*response, Some(LargeReply::Export(Box::new(export))))));
             }
-            questions.send(&Question::Continue);
-            answer = answers.next().await?;
+            Answer::Failed(error) => return Ok(Err(error)),
+            Answer::NotSupported(reason) => return Ok(Err(Error::NotSupported(reason))),
+            _ => return Err(Failure::Lost),
+        };
+        let claim = match self.0.budget.claim(memory, passed.client_timeout).await {
+            Ok(claim) => claim,
+            Err(error) => return Ok(Err(error)),
+        };
+        if let Answer::Rows { response, bytes, rows } = answer {
+            let reply = self.reply(*response, None);
+            let fields = parts::receive(questions, answers);
+            let mut frames = RowFrames::with_header(reply.response.header, bytes, rows, fields);
+            frames.claim(claim);
+            return Ok(Ok(Reply { large: Some(LargeReply::Frames(Box::new(frames))), ..reply }));
         }
-        match answer {
-            Answer::Response(mut response) => {
-                // Tools learn from the header which member an endpoint is.
-                response.header.member_id = self.local().with_status(|status| status.member_id);
-                Ok(Ok(Reply { response: *response, view: None, large }))
-            }
-            Answer::Failed(error) => Ok(Err(error)),
-            Answer::NotSupported(reason) => Ok(Err(Error::NotSupported(reason))),
-            _ => Err(Failure::Lost),
-        }
+        questions.send(&Question::Continue);
+        let Answer::Response(response) = answers.next().await? else { return Err(Failure::Lost) };
+        Ok(Ok(self.reply(*response, Some(LargeReply::Claimed(claim)))))
+    }
+
+    fn reply(&self, mut response: Response, large: Option<LargeReply>) -> Reply {
+        // Tools learn from the header which member an endpoint is.
+        response.header.member_id = self.local().with_status(|status| status.member_id);
+        Reply { response, view: None, large }
     }
 
     /// Asks the serving peer for the user of a token. Returns `None` if this member serves its clients itself.

@@ -42,7 +42,7 @@ pub(crate) enum Question {
     },
     Request(Option<Client>, Box<PassedRequest>),
     Watch(Option<Client>),
-    /// Follows [`Answer::Large`], once the memory is claimed.
+    /// Requests the response that [`Answer::Large`] has announced, or one [`Answer::Part`].
     Continue,
     Control(Control),
 }
@@ -62,6 +62,18 @@ pub(crate) enum Answer {
     NotSupported(String),
     Watched(WatchBatch),
     Position(Position),
+    /// A list follows in parts, which hold the encoded fields of a `RangeResponse` after its header.
+    Rows {
+        response: Box<Response>,
+        bytes: usize,
+        rows: usize,
+    },
+    /// A snapshot follows in parts.
+    Export {
+        response: Box<Response>,
+        bytes: u64,
+    },
+    Part(Bytes),
 }
 
 /// A request on a watch stream.
@@ -113,24 +125,35 @@ pub(crate) struct PassedRequest {
     pub(crate) attribution: Option<Attribution>,
     timeout: Option<Duration>,
     pub(super) client_timeout: Option<Duration>,
+    in_frames: bool,
 }
 
 impl PassedRequest {
     pub(super) fn new(caller: Caller, request: Request, submission: &Submission) -> Self {
-        let Submission { timeout, client_timeout, .. } = *submission;
-        Self { caller, request, attribution: submission.attribution.clone(), timeout, client_timeout }
+        let Submission { timeout, client_timeout, in_frames, .. } = *submission;
+        Self {
+            caller,
+            request,
+            attribution: submission.attribution.clone(),
+            timeout,
+            client_timeout,
+            in_frames,
+        }
     }
 
     pub(crate) fn submission(&self) -> Submission {
-        let Self { timeout, client_timeout, .. } = *self;
-        Submission { timeout, client_timeout, attribution: self.attribution.clone(), ..Submission::default() }
+        let Self { timeout, client_timeout, in_frames, .. } = *self;
+        Submission { timeout, client_timeout, in_frames, attribution: self.attribution.clone(), audit: None }
     }
 }
 
 /// Returns whether a request may run at several members. A repeated login only issues another token.
 pub(crate) fn is_repeatable(request: &Request) -> bool {
     Need::of(request).is_some_and(Need::is_repeatable)
-        || matches!(request, Request::Auth(AuthRequest::Change(AuthOp::IssueToken { .. })))
+        || matches!(
+            request,
+            Request::Snapshot | Request::Auth(AuthRequest::Change(AuthOp::IssueToken { .. }))
+        )
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {

@@ -23,7 +23,8 @@ use super::route;
 pub(super) struct Address {
     /// The ways to open another connection.
     pub(super) paths: Vec<Path>,
-    /// The peer's URLs in the membership. A peer that has only introduced itself has none.
+    /// The peer's URLs in the membership, and an earlier one that is still in use. A peer that has only introduced itself
+    /// has none.
     pub(super) listed_urls: Vec<String>,
     pub(super) spare: Spare,
     /// The open connection, if any.

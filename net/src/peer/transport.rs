@@ -332,11 +332,14 @@ impl Peer {
     fn address(&self, config: &Arc<PeerConfig>) -> Address {
         let urls = self.urls.borrow().clone();
         let (channel, path) = self.link().clone().unzip();
-        let paths = match path.filter(|path| path.is_detour(&urls)) {
+        let paths: Vec<Path> = match path.filter(|path| path.is_detour(&urls)) {
             Some(detour) => vec![detour],
             None => urls.iter().map(|url| Path::direct(config, url)).collect(),
         };
-        let listed_urls = if self.introduced.load(Ordering::Relaxed) { Vec::new() } else { urls };
+        let mut listed_urls = Vec::new();
+        if !self.introduced.load(Ordering::Relaxed) {
+            listed_urls.extend(urls.into_iter().chain(paths.iter().map(|path| path.url.clone())));
+        }
         Address { paths, listed_urls, spare: self.spare.clone(), channel }
     }
 

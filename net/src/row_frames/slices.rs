@@ -8,18 +8,14 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::Header;
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::{Measured, Selected};
-use prost::Message;
 use tokio::sync::mpsc;
 
 use super::pacing::Pacer;
 use super::shared::{SharedRows, Slice};
 use super::{FRAME_BYTES, Part, RowFrames, number_len, put_row};
-use crate::convert;
-use crate::framing::{PREFIX_BYTES, put_prefix};
 
 /// The memory of a sliced response: one queued slice, the connection's buffer, and one cached slice.
 pub const SLICED_BYTES: usize = 4 * FRAME_BYTES;
@@ -39,20 +35,13 @@ pub struct RowSlices {
 
 /// Starts a sliced response. Returns the frames to send, and the reader that fills them.
 pub fn start_sliced(header: Header, shared: Arc<SharedRows>) -> (RowFrames, RowSlices) {
-    let first = pb::RangeResponse { header: Some(convert::header(header)), ..pb::RangeResponse::default() };
     let Measured { rows, bytes, .. } = shared.measured;
-    let message_len = first.encoded_len() + bytes + shared.tail.len();
-    let mut head = Vec::with_capacity(PREFIX_BYTES + first.encoded_len());
-    // A message whose length overflows is rejected before it is sent.
-    put_prefix(&mut head, message_len as u32);
-    first.encode(&mut head).expect("encoding into a Vec cannot fail");
-    let (ready, frames) = mpsc::unbounded_channel();
-    // This cannot fail, because the receiver is still alive.
-    let _ = ready.send(Part { bytes: head.into(), next: None });
+    let (ready, fields) = mpsc::unbounded_channel();
+    let frames = RowFrames::with_header(header, bytes + shared.tail.len(), rows, fields);
     let pacer = Pacer::new(shared.permits.clone());
     let (start, in_progress) = (shared.request.key.clone(), shared.in_progress.clone());
     let slices = RowSlices { shared, number: 0, start, rows_left: rows, ready, in_progress };
-    (RowFrames { pacer: Some(pacer), ..RowFrames::new(message_len, rows, frames) }, slices)
+    (RowFrames { pacer: Some(pacer), ..frames }, slices)
 }
 
 impl RowSlices {

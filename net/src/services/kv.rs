@@ -128,12 +128,16 @@ impl Kv for KvService {
         let range = readable(&member, wire)?;
         let client_timeout = timeout::of(metadata.as_ref());
         range_stream::check(&range)?;
-        if range.sort_target == SortTarget::Key
+        let is_by_key = range.sort_target == SortTarget::Key;
+        if is_by_key
             && let Some((chunks, claim)) = range_stream::open(&member, range.clone(), client_timeout).await?
         {
             return Ok(claim.attach(member.streaming(&metadata, chunks)));
         }
-        let mut reply = submit(&member, Request::Range(range), client_timeout, false).await?;
+        let mut reply = submit(&member, Request::Range(range), client_timeout, is_by_key).await?;
+        if let Some(LargeReply::Frames(frames)) = reply.large {
+            return Ok(member.streaming(&metadata, range_stream::from_frames(reply.response.header, *frames)));
+        }
         let claim = reply.take_claim();
         let (header, rows) = expect_body!(reply, ResponseBody::Range(body) => body);
         let chunks = futures::stream::iter(range_stream::split(&member, header, rows));

@@ -21,6 +21,7 @@ use tonic::{Response, Status};
 
 use super::{Export, Member, Outgoing, expect_body, mismatch};
 use crate::convert;
+use crate::reply::LargeReply;
 
 /// The payload size of one snapshot message.
 const CHUNK_BYTES: usize = 32 * 1024;
@@ -102,13 +103,19 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let member = self.0.for_request(&request);
         let mut metered = member.handle.meter(&Request::Snapshot);
-        let mut reply = member.handle.request_uncounted(Request::Snapshot).await.map_err(convert::status)?;
-        let Some(view) = reply.view.take() else { return Err(mismatch(&reply)) };
+        let mut reply = member.handle.request_snapshot().await.map_err(convert::status)?;
+        let views = member.info.views.clone();
+        let export: Box<dyn FnOnce() -> std::io::Result<Export> + Send> =
+            match (reply.view.take(), reply.large.take()) {
+                (Some(view), _) => Box::new(move || views.export(view)),
+                (None, Some(LargeReply::Export(file))) => Box::new(move || Ok((file.size, file as _))),
+                (None, _) => return Err(mismatch(&reply)),
+            };
         let claim = member.info.budget.claim(SNAPSHOT_BYTES, None).await.map_err(convert::status)?;
         let (messages, out) = mpsc::channel(BATCHES_QUEUED);
         let info = member.info.clone();
         let send = move || {
-            let export = info.views.export(view);
+            let export = export();
             if let Ok((bytes, _)) = export {
                 metered.add(Returned { bytes, ..Returned::default() });
             }

@@ -20,6 +20,8 @@ use cairn_core::error::Error;
 use cairn_core::mvcc::StoreView;
 use cairn_core::types::KeyValue;
 use cairn_usage::Returned;
+use futures::{Stream, StreamExt, TryStreamExt, future};
+use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -30,6 +32,7 @@ use crate::convert;
 use crate::fair::Source;
 use crate::handle::MemberStatus;
 use crate::meter::{self, Metered};
+use crate::row_frames::RowFrames;
 
 /// The number of rows in the first chunk.
 const FIRST_ROWS: usize = 10;
@@ -80,6 +83,17 @@ pub(super) fn split(member: &Member, header: Header, whole: RangeResponse) -> Ve
     }
     chunks.push(Ok(last_chunk(header, RangeResponse { kvs, more: whole.more, count: whole.count })));
     chunks
+}
+
+/// Turns each frame of a response into a chunk. Only the last frame has a count, which is never zero.
+pub(super) fn from_frames(header: Header, frames: RowFrames) -> impl Stream<Item = Chunk> {
+    let fields = frames.into_fields().try_filter(|fields| future::ready(!fields.is_empty()));
+    fields.map(move |fields| {
+        let fields = fields.map_err(Status::unavailable)?;
+        let rows = pb::RangeResponse::decode(fields).map_err(|error| Status::internal(error.to_string()))?;
+        let header = (rows.count != 0).then(|| convert::header(header));
+        Ok(RangeStreamResponse { range_response: Some(pb::RangeResponse { header, ..rows }) })
+    })
 }
 
 /// Starts a stream in key order. Returns `None` if a peer serves the request, so that no local view has its revision.

@@ -53,11 +53,11 @@ impl Services {
         let transport = Arc::new(network.peers.transport().clone());
         let dispatcher = Dispatcher::new(handle.clone(), transport.clone(), budget.clone(), election_timeout);
         let admission = Admission::new(dispatcher.clone(), auth.clone(), limits, audit_log(config, metrics)?);
-        let passed_calls = PassedCalls::new(admission.clone(), election_timeout);
+        let views = store_views(inbox, metrics);
+        let passed_calls = PassedCalls::new(admission.clone(), Arc::new(views.clone()), election_timeout);
         transport.service().serve_passed_calls(&passed_calls);
         let (reports, exporter) = reports(config, metrics)?;
         let (serving, serving_status) = watch::channel(true);
-        let views = store_views(inbox, metrics);
         let gatherer = Arc::new(Gatherer::new(
             meter.clone(),
             inbox.clone(),

@@ -5,38 +5,44 @@
 //!
 //! Invariant: a call goes only to the local node, so no call makes a second hop.
 
+mod exchange;
 mod watch;
 
 use std::collections::HashMap;
+use std::io::Read as _;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::api::Secret;
+use cairn_core::api::{AuthRequest, Request, Response, Secret};
 use cairn_core::caller::Caller;
 use cairn_core::error::Error;
+use cairn_core::mvcc::StoreView;
 use cairn_core::node::condition::Need;
 use cairn_core::types::MemberId;
 use futures::stream::BoxStream;
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, future};
 use tokio::runtime;
-use tokio::sync::{RwLock, Semaphore, mpsc};
+use tokio::sync::{RwLock, Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 
+use self::exchange::Exchange;
 use super::{Admission, ClientHandle};
 use crate::audit::Record;
 use crate::auth::Credentials;
 use crate::fair::Source;
 use crate::handle::{Handle, MemberStatus, Phase, Submission};
 use crate::panics;
-use crate::pass_on::wire::{self, Answer, CHUNK_BYTES, Client, PassedRequest, Question};
-use crate::reply::Reply;
+use crate::pass_on::wire::{self, Answer, Client, PassedRequest, Question};
+use crate::reply::{LargeReply, Reply};
+use crate::row_frames::FRAME_BYTES;
+use crate::services::Views;
 
 /// The serving side of [`crate::pass_on`].
-#[derive(Debug)]
 pub struct PassedCalls {
     admission: Admission,
+    views: Arc<dyn Views>,
     election_timeout: Duration,
     /// Runs the calls, which would delay Raft's messages on the thread of the peer port.
     runtime: runtime::Handle,
@@ -48,36 +54,9 @@ pub struct PassedCalls {
     writes: RwLock<()>,
 }
 
-/// Both halves of one call. The methods return `None` when the peer has left.
-struct Exchange {
-    questions: BoxStream<'static, Bytes>,
-    chunks: mpsc::Sender<Bytes>,
-}
-
-impl Exchange {
-    /// This method is cancel-safe.
-    async fn next(&mut self) -> Option<Question> {
-        wire::decode(&self.questions.next().await?)
-    }
-
-    async fn answer(&mut self, answer: &Answer) -> Option<()> {
-        self.send(wire::encode(answer).into()).await
-    }
-
-    async fn send(&mut self, mut encoded: Bytes) -> Option<()> {
-        while encoded.len() >= CHUNK_BYTES {
-            self.chunks.send(encoded.split_to(CHUNK_BYTES)).await.ok()?;
-        }
-        self.chunks.send(encoded).await.ok()
-    }
-
-    /// Sends a large response when the peer has the memory for it. The reply keeps its claim until then.
-    async fn send_large(&mut self, reply: Reply) -> Option<()> {
-        let answer = Answer::Response(Box::new(reply.response));
-        let encoded = tokio::task::spawn_blocking(move || wire::encode(&answer)).await.ok()?;
-        self.answer(&Answer::Large(encoded.len())).await?;
-        self.next().await?;
-        self.send(encoded.into()).await
+impl std::fmt::Debug for PassedCalls {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PassedCalls").finish_non_exhaustive()
     }
 }
 
@@ -87,10 +66,11 @@ fn serves(status: &MemberStatus) -> bool {
 
 impl PassedCalls {
     /// Creates the serving side, whose calls run on the current runtime.
-    pub fn new(admission: Admission, election_timeout: Duration) -> Arc<Self> {
+    pub fn new(admission: Admission, views: Arc<dyn Views>, election_timeout: Duration) -> Arc<Self> {
         let runtime = runtime::Handle::current();
         Arc::new(Self {
             admission,
+            views,
             election_timeout,
             runtime,
             sources: Mutex::default(),
@@ -162,8 +142,9 @@ impl PassedCalls {
         let port = client.address.map_or(0, |address| address.port());
         let key = (from, client.connection);
         // A restarted peer uses the same numbers for other clients.
-        if let Some(known) =
-            sources.get(&key).filter(|known| (known.address(), known.port()) == (address, port))
+        if let Some(known) = sources.get(&key)
+            && (known.address(), known.port()) == (address, port)
+            && !known.is_closed()
         {
             return known.clone();
         }
@@ -190,7 +171,8 @@ impl PassedCalls {
     }
 
     async fn serve_request(&self, passed: PassedRequest, mut exchange: Exchange) -> Option<()> {
-        let need = Need::of(&passed.request)?;
+        let need =
+            if passed.request == Request::Snapshot { Need::LocalRead } else { Need::of(&passed.request)? };
         let is_read = wire::is_repeatable(&passed.request);
         let _write = if is_read { None } else { Some(self.writes.read().await) };
         // The member may have begun to stop before the lock was taken.
@@ -201,23 +183,70 @@ impl PassedCalls {
             result = self.run(passed, need) => result,
             _ = exchange.next() => return None,
         };
-        let answer = match result {
-            Ok(reply) if is_read && reply.large.is_some() => return exchange.send_large(reply).await,
-            Ok(reply) => Answer::Response(Box::new(reply.response)),
-            Err(Error::Referred(_)) => Answer::Declined,
-            Err(Error::Stopped | Error::Diverged(_)) if is_read => Answer::Declined,
-            Err(Error::NotSupported(reason)) => Answer::NotSupported(reason),
-            Err(error) => Answer::Failed(error),
+        match result {
+            Ok(Reply { response, view: Some(view), .. }) => self.export(response, view, &mut exchange).await,
+            Ok(Reply { response, large: Some(LargeReply::Frames(frames)), .. }) => {
+                let (bytes, rows) = (frames.fields_len(), frames.rows());
+                let head = Answer::Rows { response: Box::new(response), bytes, rows };
+                // The peer notices that bytes are missing.
+                let fields = frames.into_fields().scan((), |(), frame| future::ready(frame.ok()));
+                exchange.send_parts(head, fields).await
+            }
+            Ok(reply) if is_read && reply.large.is_some() => exchange.send_large(reply).await,
+            Ok(reply) => exchange.answer(&Answer::Response(Box::new(reply.response))).await,
+            Err(Error::Referred(_)) => exchange.answer(&Answer::Declined).await,
+            Err(Error::Stopped | Error::Diverged(_)) if is_read => exchange.answer(&Answer::Declined).await,
+            Err(Error::NotSupported(reason)) => exchange.answer(&Answer::NotSupported(reason)).await,
+            Err(error) => exchange.answer(&Answer::Failed(error)).await,
+        }?;
+        exchange.finish().await;
+        Some(())
+    }
+
+    /// Sends a view as a snapshot file. The peer notices a failure by the missing bytes.
+    async fn export(&self, response: Response, view: StoreView, exchange: &mut Exchange) -> Option<()> {
+        let (size_sender, size) = oneshot::channel();
+        let (part_sender, parts) = mpsc::channel(1);
+        let views = self.views.clone();
+        let read = move || {
+            let (bytes, mut file) = views.export(view).ok()?;
+            size_sender.send(bytes).ok()?;
+            for _ in 0..bytes.div_ceil(FRAME_BYTES as u64) {
+                let mut part = Vec::with_capacity(FRAME_BYTES);
+                file.by_ref().take(FRAME_BYTES as u64).read_to_end(&mut part).ok()?;
+                part_sender.blocking_send(Bytes::from(part)).ok()?;
+                cairn_background::pause();
+            }
+            Some(())
         };
-        exchange.answer(&answer).await?;
-        // The peer ends its questions when it has the answer.
-        drop(exchange.chunks);
-        exchange.questions.next().await.map(drop)
+        cairn_background::spawn("snapshot-send", move || _ = read()).ok()?;
+        let head = Answer::Export { response: Box::new(response), bytes: size.await.ok()? };
+        exchange.send_parts(head, ReceiverStream::new(parts)).await
+    }
+
+    /// Rejects the token of a user whose deletion the sick peer has missed. The node would deny that user only keys, because
+    /// a certificate needs no user for the other requests.
+    async fn check_user(&self, PassedRequest { caller, request, .. }: &PassedRequest) -> Result<(), Error> {
+        let Some((user, revision)) = caller.identity() else { return Ok(()) };
+        let uses_keys = matches!(
+            request,
+            Request::Range(_) | Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_)
+        );
+        if uses_keys || revision >= self.admission.0.auth.revision() {
+            return Ok(());
+        }
+        let look_up = Request::Auth(AuthRequest::Credentials { user: user.to_owned() });
+        match self.local().request(look_up, None).await {
+            Ok(_) | Err(Error::AuthNotEnabled) => Ok(()),
+            Err(Error::AuthFailed) => Err(Error::InvalidAuthToken),
+            Err(error) => Err(error),
+        }
     }
 
     async fn run(&self, passed: PassedRequest, need: Need) -> Result<Reply, Error> {
         let auth = &self.admission.0.auth;
         auth.check_passed(&passed.caller)?;
+        self.check_user(&passed).await?;
         if need == Need::LocalRead {
             // The client may have seen a newer state at another member.
             self.local().catch_up(self.election_timeout).await;

@@ -12,6 +12,7 @@ use std::task::{Context, Poll, ready};
 
 use cairn_core::api::WatchBatch;
 use cairn_core::error::Error;
+use cairn_core::node::condition::{Contact, Refer};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
@@ -22,7 +23,7 @@ use super::wire::{Answer, Answers, Client, Control, Question, Questions};
 use super::{Dispatcher, PAUSES_MAX, Place};
 use crate::audit::Entry;
 use crate::fair::Source;
-use crate::handle::{Call, SharedPosition, StreamId};
+use crate::handle::{Call, MemberStatus, SharedPosition, StreamId};
 use crate::panics;
 use crate::wake_flag::WakeFlag;
 
@@ -39,6 +40,8 @@ pub(crate) struct MovableStream {
     may_review: WakeFlag,
     /// How often a compaction has postponed the next move.
     pauses: u32,
+    /// Whether a peer was the last member to serve the stream.
+    is_away: bool,
 }
 
 /// The responses of the serving member.
@@ -128,6 +131,7 @@ impl MovableStream {
             review: pending().boxed(),
             may_review: WakeFlag::new(),
             pauses: 0,
+            is_away: false,
         };
         stream.follow()?;
         Ok(stream)
@@ -178,7 +182,7 @@ impl MovableStream {
     /// Moves the stream to the member that serves, and schedules the next review.
     fn follow(&mut self) -> Result<(), Error> {
         let mut status = self.dispatcher().local().status();
-        let target = Place::of(&status.borrow());
+        let target = target_of(&status.borrow(), self.is_away);
         if let Some(place) = target
             && target != self.inlet.as_ref().map(|inlet| inlet.place)
         {
@@ -195,8 +199,9 @@ impl MovableStream {
             self.move_to(place)?;
         }
         self.pauses = 0;
+        let is_away = self.is_away;
         self.review = Box::pin(async move {
-            if status.wait_for(|status| Place::of(status) != target).await.is_err() {
+            if status.wait_for(|status| target_of(status, is_away) != target).await.is_err() {
                 pending().await
             }
         });
@@ -217,6 +222,7 @@ impl MovableStream {
     }
 
     fn move_to(&mut self, place: Place) -> Result<(), Error> {
+        self.is_away = place != Place::Here;
         let mut sending = panics::lock(&self.requests.0);
         sending.close();
         sending.ledger.restart();
@@ -245,6 +251,14 @@ impl Drop for MovableStream {
     fn drop(&mut self) {
         panics::lock(&self.requests.0).close();
     }
+}
+
+/// Returns the member that a stream must move to. A stream does not return to an outdated state, which has no new events,
+/// and whose permissions could cancel its watchers for good.
+fn target_of(status: &MemberStatus, is_away: bool) -> Option<Place> {
+    let is_outdated =
+        status.condition.duties().refer >= Refer::Reads || status.condition.contact == Contact::NoQuorum;
+    Place::of(status).filter(|place| !(is_away && is_outdated && *place == Place::Here))
 }
 
 /// Delivers a peer's answers as the driver delivers the node's. The credit bounds what waits in `out`.

@@ -1,6 +1,6 @@
 //! What clients see of a member that refers requests.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairn_client::proto::etcdserverpb::kv_client::KvClient;
 use cairn_client::proto::etcdserverpb::watch_client::WatchClient;
@@ -16,6 +16,7 @@ use cairn_core::referral::{ACCEPT_HEADER, ALTERNATIVE_HEADER, HEADER, NOT_SENT};
 use tonic::{Code, Request, Status, Streaming};
 
 use super::*;
+use crate::fair::Source;
 
 fn refer(served: &Served, refer: Refer) {
     let referral = Referral { refer, mode: "log_hangs", stops_etcd: false };
@@ -38,15 +39,19 @@ pub(super) fn from_go<T>(message: T) -> Request<T> {
 
 /// Opens a stream with these headers, and creates a watcher of the key `k`.
 async fn watch(served: &Served, headers: &[&'static str]) -> Streaming<WatchResponse> {
+    try_watch(served, headers).await.unwrap()
+}
+
+async fn try_watch(served: &Served, headers: &[&'static str]) -> Result<Streaming<WatchResponse>, Status> {
     let create = WatchCreateRequest { key: "k".into(), ..WatchCreateRequest::default() };
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let mut request = Request::new(futures::stream::iter([create]));
     for name in headers {
         request.metadata_mut().insert(*name, "true".parse().unwrap());
     }
-    let mut responses = WatchClient::new(served.channel.clone()).watch(request).await.unwrap().into_inner();
-    assert!(responses.message().await.unwrap().unwrap().created);
-    responses
+    let mut responses = WatchClient::new(served.channel.clone()).watch(request).await?.into_inner();
+    assert!(responses.message().await?.unwrap().created);
+    Ok(responses)
 }
 
 fn is_referral(status: &Status) -> bool {
@@ -133,6 +138,26 @@ async fn a_watch_that_cannot_be_resumed_stays_and_gets_only_its_events() {
 }
 
 #[tokio::test]
+async fn a_returning_watch_stays_at_a_member_that_recovers() {
+    let served = serve().await;
+    for _ in 0..100_000 {
+        refer(&served, Refer::Renewals);
+        let started = Instant::now();
+        let Ok(mut watch) = try_watch(&served, &["client-api-version"]).await else { continue };
+        served.status.send_modify(|status| status.referral = None);
+        // On a slow host, the member may have referred the stream again before its recovery.
+        if started.elapsed() < Source::DRAIN_AFTER {
+            for value in ["1", "2"] {
+                served.member.put("k", value);
+                assert_eq!(watch.message().await.unwrap().unwrap().events.len(), 1);
+            }
+            return;
+        }
+    }
+    panic!("the stream never opens");
+}
+
+#[tokio::test]
 async fn a_call_that_returns_on_each_new_connection_stays_or_gets_the_reason() {
     let served = serve().await;
     refer(&served, Refer::Renewals);
@@ -207,16 +232,22 @@ async fn the_health_service_fails_only_where_etcd_would_have_exited() {
 }
 
 #[tokio::test]
-async fn a_member_that_has_long_been_unable_to_write_fails_linearizable_reads() {
+async fn a_member_that_has_long_been_unable_to_write_fails_linearizable_reads_and_keeps_its_watches() {
     let served = serve().await;
+    let mut open = watch(&served, &[]).await;
     exhaust_disk(&served);
     served.status.send_modify(|status| status.referral.as_mut().unwrap().refer = Refer::Reads);
     let mut kv = KvClient::new(served.channel.clone());
     kv.range(from_go(get("k", true))).await.unwrap();
-    let mut last = String::new();
+    let mut new = watch(&served, &[]).await;
+    served.member.put("k", "v");
+    for watch in [&mut open, &mut new] {
+        assert_eq!(watch.message().await.unwrap().unwrap().events.len(), 1);
+    }
+    let mut last = Status::ok("");
     for _ in 0..10_000 {
-        last = kv.range(from_go(get("k", false))).await.unwrap_err().message().to_owned();
-        if last == Error::NoSpace.to_string() {
+        last = kv.range(from_go(get("k", false))).await.unwrap_err();
+        if last.code() == Code::Unknown && last.message().contains("no space left on device") {
             return;
         }
     }

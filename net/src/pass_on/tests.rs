@@ -1,0 +1,226 @@
+//! A sick member and its serving peer, with the test in the place of both nodes.
+
+use std::io::Read as _;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use cairn_core::api::{AuthRequest, Header, RangeRequest, RangeResponse, Response, ResponseBody};
+use cairn_core::backend::mem::MemBackend;
+use cairn_core::mvcc::{Store, StoreView};
+use cairn_core::node::AuthUpdate;
+use cairn_core::node::condition::{Contact, Pace};
+use cairn_core::types::{KeyValue, Term};
+use futures::{StreamExt, TryStreamExt};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+
+use super::*;
+use crate::admission::{Admission, PassedCalls};
+use crate::auth::{AuthOptions, Authenticator};
+use crate::handle::{Call, Responder};
+use crate::reply::LargeReply;
+use crate::row_frames::{FRAME_BYTES, Part, RowFrames};
+use crate::services::{Export, Views};
+
+const SICK: MemberId = MemberId(1);
+const PEER: MemberId = MemberId(2);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// With a paused clock, this time passes only when no task can proceed.
+const QUIET: Duration = Duration::from_secs(60);
+const HEADER: Header = Header { cluster_id: 1, member_id: PEER, revision: 3, raft_term: Term::ZERO };
+
+struct Link {
+    peer: Arc<PassedCalls>,
+    delay_millis: AtomicU64,
+}
+
+impl Peers for Link {
+    fn ids(&self) -> Vec<MemberId> {
+        vec![PEER]
+    }
+
+    fn is_any_connected(&self) -> bool {
+        true
+    }
+
+    fn exchange(
+        &self,
+        _: MemberId,
+        messages: BoxStream<'static, Bytes>,
+    ) -> BoxStream<'static, Result<Bytes, Failure>> {
+        let delay = sleep(Duration::from_millis(self.delay_millis.load(Ordering::SeqCst)));
+        let chunks = self.peer.clone().accept(SICK, messages).map(Ok);
+        delay.map(|()| chunks).flatten_stream().boxed()
+    }
+}
+
+/// Exports a file that is longer than the parts in transit.
+struct Exporter;
+
+fn file() -> Vec<u8> {
+    (0..20 * FRAME_BYTES + 512).map(|at| (at % 251) as u8).collect()
+}
+
+impl Views for Exporter {
+    fn range(&self, _: &StoreView, _: &RangeRequest) -> Result<RangeResponse, Error> {
+        Err(Error::Stopped)
+    }
+
+    fn slice(&self, _: &StoreView, _: &RangeRequest, _: usize, _: usize) -> Result<Vec<KeyValue>, Error> {
+        Err(Error::Stopped)
+    }
+
+    fn export(&self, _: StoreView) -> std::io::Result<Export> {
+        Ok((file().len() as u64, Box::new(std::io::Cursor::new(file()))))
+    }
+}
+
+/// The calls that reach a node, without the barriers, which succeed at once.
+struct Node {
+    calls: mpsc::UnboundedReceiver<Call>,
+    status: watch::Sender<MemberStatus>,
+}
+
+impl Node {
+    fn new(member_id: MemberId) -> (Self, Handle) {
+        let (sender, calls) = mpsc::unbounded_channel();
+        let status = watch::Sender::new(MemberStatus { member_id, ..MemberStatus::default() });
+        let submit = move |call: Call| {
+            match call {
+                Call::Request { request: Request::MemberList { .. }, reply, .. } => {
+                    _ = reply.send(Ok(empty_reply()).into())
+                }
+                call => _ = sender.send(call),
+            }
+            Ok(())
+        };
+        let handle = Handle::new(Arc::new(submit), status.subscribe());
+        (Self { calls, status }, handle)
+    }
+
+    async fn next_request(&mut self) -> (Request, Responder) {
+        match self.calls.recv().await.unwrap() {
+            Call::Request { request, reply, .. } => (request, reply),
+            call => panic!("{call:?}"),
+        }
+    }
+}
+
+fn empty_reply() -> Reply {
+    Reply { response: Response { header: HEADER, body: ResponseBody::LeaseRevoke }, view: None, large: None }
+}
+
+struct Pair {
+    dispatcher: Dispatcher,
+    sick: Node,
+    peer: Node,
+    link: Arc<Link>,
+    peer_auth: Arc<Authenticator>,
+}
+
+/// Returns a member whose log hangs, once it has found its serving peer.
+async fn pair() -> Pair {
+    let ((sick, sick_handle), (peer, peer_handle)) = (Node::new(SICK), Node::new(PEER));
+    let peer_auth = Arc::new(Authenticator::new(AuthOptions::default()));
+    let admission = Admission::new(peer_handle, peer_auth.clone(), None, None);
+    let calls = PassedCalls::new(admission, Arc::new(Exporter), ELECTION_TIMEOUT);
+    let link = Arc::new(Link { peer: calls, delay_millis: AtomicU64::new(0) });
+    let dispatcher = Dispatcher::new(sick_handle, link.clone(), Budget::default(), ELECTION_TIMEOUT);
+    sick.status.send_modify(|status| {
+        status.condition.pace = Pace::LogHangs;
+        status.referral = status.condition.referral();
+    });
+    tokio::spawn(dispatcher.clone().choose_peers(sick.status.clone()));
+    sick.status.subscribe().wait_for(|status| Place::of(status) == Some(Place::Peer(PEER))).await.unwrap();
+    Pair { dispatcher, sick, peer, link, peer_auth }
+}
+
+fn in_frames() -> Submission {
+    Submission { in_frames: true, ..Submission::default() }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_list_is_read_only_as_fast_as_its_client_reads() {
+    let Pair { dispatcher, mut peer, .. } = pair().await;
+    let list = dispatcher.request_as(Caller::Anonymous, Request::Range(RangeRequest::default()), in_frames());
+    let Call::Request { in_frames: true, reply, .. } = peer.calls.recv().await.unwrap() else {
+        panic!("the peer builds the whole list")
+    };
+    let (parts, fields) = mpsc::unbounded_channel();
+    let taken = Arc::new(AtomicUsize::new(0));
+    for number in 0..100 {
+        let taken = taken.clone();
+        let next = Box::new(move || _ = taken.fetch_add(1, Ordering::SeqCst));
+        parts.send(Part { bytes: vec![number].into(), next: Some(next) }).unwrap();
+    }
+    drop(parts);
+    let frames = Box::new(RowFrames::with_header(HEADER, 100, 100, fields));
+    reply.send(Ok(Reply { large: Some(LargeReply::Frames(frames)), ..empty_reply() }).into());
+
+    let list = list.await.unwrap();
+    assert_eq!(list.response.header, Header { member_id: SICK, ..HEADER });
+    sleep(QUIET).await;
+    assert!(taken.load(Ordering::SeqCst) <= parts::AHEAD_MAX + 1, "{taken:?}");
+    let Some(LargeReply::Frames(frames)) = list.large else { panic!("the list has no frames") };
+    let received: Vec<Bytes> = frames.into_fields().try_collect().await.unwrap();
+    assert_eq!(received.concat(), Vec::from_iter(0..100_u8));
+}
+
+#[tokio::test]
+async fn a_snapshot_comes_from_the_serving_peer() {
+    let Pair { dispatcher, mut peer, .. } = pair().await;
+    let snapshot = dispatcher.request_as(Caller::Anonymous, Request::Snapshot, in_frames());
+    let view = Store::open(Arc::new(MemBackend::new())).unwrap().view();
+    peer.next_request().await.1.send(Ok(Reply { view: Some(view), ..empty_reply() }).into());
+    let Some(LargeReply::Export(mut export)) = snapshot.await.unwrap().large else { panic!("no file") };
+    let read = tokio::task::spawn_blocking(move || {
+        let mut bytes = Vec::new();
+        export.read_to_end(&mut bytes).map(|_| bytes)
+    });
+    assert!(read.await.unwrap().unwrap() == file());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_peer_rejects_the_token_of_a_deleted_user() {
+    let Pair { dispatcher, mut peer, peer_auth, .. } = pair().await;
+    peer_auth.update(AuthUpdate::State { enabled: true, revision: 6 });
+    let revoke =
+        dispatcher.request_as(Caller::user("bob", 5), Request::LeaseRevoke { id: 1 }, Submission::default());
+    let (request, reply) = peer.next_request().await;
+    assert_eq!(request, Request::Auth(AuthRequest::Credentials { user: "bob".to_owned() }));
+    reply.send(Err(Error::AuthFailed).into());
+    assert_eq!(revoke.await.unwrap_err(), Error::InvalidAuthToken);
+    assert!(peer.calls.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_link_that_stays_slow_causes_referrals() {
+    let Pair { sick, link, .. } = pair().await;
+    let mut status = sick.status.subscribe();
+    let mut refers =
+        async || timeout(QUIET, status.wait_for(|it| it.active_referral().is_some())).await.is_ok();
+    link.delay_millis.store(400, Ordering::SeqCst);
+    let end_pause = async {
+        sleep(Duration::from_millis(400)).await;
+        link.delay_millis.store(0, Ordering::SeqCst);
+    };
+    assert!(!tokio::join!(refers(), end_pause).0);
+    link.delay_millis.store(400, Ordering::SeqCst);
+    assert!(refers().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_stream_does_not_return_to_an_outdated_state() {
+    let Pair { dispatcher, mut sick, mut peer, .. } = pair().await;
+    let mut stream = MovableStream::open(&dispatcher, None).unwrap();
+    tokio::spawn(async move { stream.next().await });
+    let opened = peer.calls.recv().await.unwrap();
+    assert!(matches!(opened, Call::WatchOpen { .. }));
+    sick.status.send_modify(|status| {
+        status.condition.contact = Contact::CutOff;
+        status.referral = None;
+        status.serving_peer = ServingPeer::None;
+    });
+    assert!(timeout(QUIET, sick.calls.recv()).await.is_err());
+    sick.status.send_modify(|status| status.condition = Default::default());
+    assert!(matches!(sick.calls.recv().await.unwrap(), Call::WatchOpen { .. }));
+}

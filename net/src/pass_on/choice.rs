@@ -3,6 +3,7 @@
 //! The member asks its peers over the same path that the requests take. An answer therefore shows at once that the peer is
 //! reachable, healthy and recent enough to serve.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use cairn_core::node::condition::{Condition, Contact};
@@ -74,7 +75,7 @@ impl Dispatcher {
         peers.retain(|peer| *peer != current.member_id);
         // A slow peer is better than none, so it serves until another peer answers or its connection breaks.
         let replacement = async {
-            sleep(self.0.election_timeout).await;
+            self.await_silence().await;
             loop {
                 match self.find(&peers, quick_at).await {
                     ServingPeer::None if !has_recovered() => sleep(self.pause()).await,
@@ -94,6 +95,18 @@ impl Dispatcher {
             never = overdue => never,
         };
         publish(status, next);
+    }
+
+    /// Waits for an election timeout in which no request is answered. A peer that is only busy keeps the clients, because
+    /// each move of their watches would add to the load.
+    async fn await_silence(&self) {
+        loop {
+            let answered = self.0.answered.load(Ordering::Relaxed);
+            sleep(self.0.election_timeout).await;
+            if self.0.answered.load(Ordering::Relaxed) == answered {
+                return;
+            }
+        }
     }
 
     /// Gives the connections time to open after a start or a reset, so that no client is turned away meanwhile.

@@ -18,6 +18,7 @@ pub(crate) mod wire;
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -92,6 +93,8 @@ struct Shared {
     budget: Budget,
     election_timeout: Duration,
     recent_events: watch::RecentEvents,
+    /// The number of requests that peers have answered.
+    answered: AtomicU64,
 }
 
 impl std::fmt::Debug for Dispatcher {
@@ -109,6 +112,7 @@ impl From<Handle> for Dispatcher {
             budget: Budget::default(),
             election_timeout: Duration::ZERO,
             recent_events: Default::default(),
+            answered: AtomicU64::new(0),
         }))
     }
 }
@@ -122,6 +126,7 @@ impl Dispatcher {
             budget,
             election_timeout,
             recent_events: Default::default(),
+            answered: AtomicU64::new(0),
         }))
     }
 

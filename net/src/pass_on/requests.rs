@@ -1,6 +1,7 @@
 //! Runs single requests at the serving peer.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
 use cairn_core::api::{Response, Secret};
 use cairn_core::caller::Caller;
@@ -135,6 +136,7 @@ impl Dispatcher {
         let client = Source::current().as_ref().map(Client::from);
         let (questions, mut answers) = self.ask(peer, &Question::Request(client, Box::new(passed.clone())));
         let answer = answers.next().await?;
+        self.0.answered.fetch_add(1, Ordering::Relaxed);
         let memory = match answer {
             // The response exists twice: decoded, and in one encoding.
             Answer::Large(bytes) => bytes.saturating_mul(2),

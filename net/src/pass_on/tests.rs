@@ -1,7 +1,7 @@
 //! A sick member and its serving peer, with the test in the place of both nodes.
 
 use std::io::Read as _;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use cairn_core::api::{AuthRequest, Header, RangeRequest, RangeResponse, Response, ResponseBody};
 use cairn_core::backend::mem::MemBackend;
@@ -16,13 +16,15 @@ use tokio::time::{sleep, timeout};
 use super::*;
 use crate::admission::{Admission, PassedCalls};
 use crate::auth::{AuthOptions, Authenticator};
-use crate::handle::{Call, Responder};
+use crate::handle::{Call, PeerView, Responder};
 use crate::reply::LargeReply;
 use crate::row_frames::{FRAME_BYTES, Part, RowFrames};
 use crate::services::{Export, Views};
 
 const SICK: MemberId = MemberId(1);
 const PEER: MemberId = MemberId(2);
+/// A peer that agrees to serve at once.
+const OTHER_PEER: MemberId = MemberId(3);
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// With a paused clock, this time passes only when no task can proceed.
 const QUIET: Duration = Duration::from_secs(60);
@@ -31,11 +33,12 @@ const HEADER: Header = Header { cluster_id: 1, member_id: PEER, revision: 3, raf
 struct Link {
     peer: Arc<PassedCalls>,
     delay_millis: AtomicU64,
+    has_other_peer: AtomicBool,
 }
 
 impl Peers for Link {
     fn ids(&self) -> Vec<MemberId> {
-        vec![PEER]
+        if self.has_other_peer.load(Ordering::SeqCst) { vec![PEER, OTHER_PEER] } else { vec![PEER] }
     }
 
     fn is_any_connected(&self) -> bool {
@@ -44,9 +47,13 @@ impl Peers for Link {
 
     fn exchange(
         &self,
-        _: MemberId,
+        to: MemberId,
         messages: BoxStream<'static, Bytes>,
     ) -> BoxStream<'static, Result<Bytes, Failure>> {
+        if to == OTHER_PEER {
+            let view = wire::Answer::View(PeerView { member_id: to, ..PeerView::default() });
+            return futures::stream::iter([Ok(wire::encode(&view).into())]).boxed();
+        }
         let delay = sleep(Duration::from_millis(self.delay_millis.load(Ordering::SeqCst)));
         let chunks = self.peer.clone().accept(SICK, messages).map(Ok);
         delay.map(|()| chunks).flatten_stream().boxed()
@@ -123,7 +130,11 @@ async fn pair() -> Pair {
     let peer_auth = Arc::new(Authenticator::new(AuthOptions::default()));
     let admission = Admission::new(peer_handle, peer_auth.clone(), None, None);
     let calls = PassedCalls::new(admission, Arc::new(Exporter), ELECTION_TIMEOUT);
-    let link = Arc::new(Link { peer: calls, delay_millis: AtomicU64::new(0) });
+    let link = Arc::new(Link {
+        peer: calls,
+        delay_millis: AtomicU64::new(0),
+        has_other_peer: AtomicBool::new(false),
+    });
     let dispatcher = Dispatcher::new(sick_handle, link.clone(), Budget::default(), ELECTION_TIMEOUT);
     sick.status.send_modify(|status| {
         status.condition.pace = Pace::LogHangs;
@@ -206,6 +217,26 @@ async fn only_a_link_that_stays_slow_causes_referrals() {
     assert!(!tokio::join!(refers(), end_pause).0);
     link.delay_millis.store(400, Ordering::SeqCst);
     assert!(refers().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_peer_is_replaced_only_when_it_falls_silent() {
+    let Pair { dispatcher, sick, mut peer, link, .. } = pair().await;
+    let mut pending = Vec::new();
+    for id in 0..10 {
+        let response = dispatcher.request(Request::LeaseRevoke { id }, None);
+        pending.push((response, peer.next_request().await.1));
+    }
+    link.delay_millis.store(u32::MAX.into(), Ordering::SeqCst);
+    link.has_other_peer.store(true, Ordering::SeqCst);
+    for (response, reply) in pending {
+        sleep(ELECTION_TIMEOUT / 2).await;
+        reply.send(Ok(empty_reply()).into());
+        response.await.unwrap();
+        assert_eq!(Place::of(&sick.status.borrow()), Some(Place::Peer(PEER)));
+    }
+    sleep(QUIET).await;
+    assert_eq!(Place::of(&sick.status.borrow()), Some(Place::Peer(OTHER_PEER)));
 }
 
 #[tokio::test(start_paused = true)]

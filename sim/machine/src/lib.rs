@@ -16,6 +16,7 @@ mod machine;
 mod memory;
 mod names;
 mod program;
+mod stream;
 mod tcp;
 mod tracee;
 mod vdso;
@@ -24,7 +25,8 @@ pub mod world;
 
 pub use cairn_launcher::launch_if_asked;
 
-pub use self::kernel::{Conditions, FileOperation, Trigger};
+pub use self::kernel::{Conditions, FileOperation, Traffic, Transfer, Trigger};
 pub use self::machine::{Finished, Machine, Process};
 pub use self::program::{Exit, Output, Program};
+pub use self::stream::Stream;
 pub use self::volume::{Syncs, Volume};

@@ -1,5 +1,6 @@
 //! Connects a kernel to a madsim node, and lets a simulation control the machine and its processes.
 
+use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use madsim::task::NodeId;
 use nix::sys::signal::Signal;
 
 use crate::host::HostFiles;
-use crate::kernel::{Conditions, Kernel, Packet, Trigger};
+use crate::kernel::{Conditions, Kernel, Packet, Traffic, Trigger};
 use crate::program::{Exit, Output, Program};
 use crate::tcp::Connection;
 use crate::volume::Volume;
@@ -69,10 +70,14 @@ impl Machine {
         self.address
     }
 
-    fn kernel(&self) -> MutexGuard<'_, Kernel> {
-        let mut kernel = self.kernel.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn kernel(&self) -> MutexGuard<'_, Kernel> {
+        let mut kernel = self.kernel_without_clock();
         kernel.now = world::now();
         kernel
+    }
+
+    pub(crate) fn kernel_without_clock(&self) -> MutexGuard<'_, Kernel> {
+        self.kernel.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn spawn_task(&self, task: impl Future<Output = ()> + Send + 'static) {
@@ -100,10 +105,26 @@ impl Machine {
         }
     }
 
-    /// Returns whether a program has asked for a UDP socket. That does not end its process, because libraries ask for one
-    /// during name look-ups, and can often do without it.
-    pub fn has_refused_udp(&self) -> bool {
-        self.kernel().has_refused_udp
+    /// Gives a new machine a host name that resolves to its address, and its own process IDs and `/etc/machine-id`.
+    pub fn set_name(&self, name: &str) {
+        self.kernel().set_name(name);
+    }
+
+    /// Lets a call that is not simulated fail, as on an older kernel, instead of ending its process.
+    pub fn list_refusals(&self) {
+        self.kernel().refusals.get_or_insert_default();
+    }
+
+    /// Returns what programs have needed in vain since [`Machine::list_refusals`], such as "the system call symlink".
+    pub fn refusals(&self) -> BTreeSet<String> {
+        self.kernel().refusals.clone().unwrap_or_default()
+    }
+
+    /// Returns what the programs do with their TCP connections from now on. The receiver must keep up.
+    pub fn tap(&self) -> UnboundedReceiver<Traffic> {
+        let (sender, traffic) = mpsc::unbounded();
+        self.kernel().tap = Some(sender);
+        traffic
     }
 
     /// Reads or changes the conditions.
@@ -196,17 +217,27 @@ impl Machine {
         let (sender, output) = mpsc::unbounded();
         let mut kernel = self.kernel();
         let id = kernel.start_process(program, sender);
-        self.spawn_threads(&mut kernel);
+        self.spawn_tasks(&mut kernel);
         (Process { machine: self.clone(), id }, output)
     }
 
-    fn spawn_threads(&self, kernel: &mut Kernel) {
+    /// Gives each new thread and timer its task.
+    fn spawn_tasks(&self, kernel: &mut Kernel) {
+        for deadline in kernel.deadlines.drain(..) {
+            let machine = self.clone();
+            self.spawn_task(async move {
+                world::sleep(deadline.saturating_sub(world::now())).await;
+                let mut kernel = machine.kernel();
+                kernel.expire_timers();
+                machine.spawn_tasks(&mut kernel);
+            });
+        }
         for thread in kernel.spawned.drain(..) {
             let machine = self.clone();
             self.spawn_task(poll_fn(move |context| {
                 let mut kernel = machine.kernel();
                 let poll = kernel.run(thread, context.waker());
-                machine.spawn_threads(&mut kernel);
+                machine.spawn_tasks(&mut kernel);
                 poll
             }));
         }

@@ -1,4 +1,5 @@
 //! The table of system calls. A call that is missing here ends its process, so that no error passes for a fault.
+//! On a machine that lists its refusals, such a call fails with ENOSYS instead.
 
 #![allow(non_upper_case_globals, reason = "libc names the numbers of the calls")]
 
@@ -16,11 +17,17 @@ use crate::tracee::Call;
 const CWD: u64 = AT_FDCWD as u64;
 const PR_GET_AUXV: u64 = 0x4155_5856;
 const MICROSECOND: u64 = 1000;
+const CLOCK_TICK: u64 = 10 * MS;
+/// The raw call returns 20 minus the nice value.
+const DEFAULT_PRIORITY: u64 = 20;
 const UMASK: u64 = 0o022;
 
 impl Kernel {
     pub(super) fn dispatch(&mut self, caller: Caller, call: &Call) -> Return {
         if let Some(result) = self.serve_host_file(caller, call) {
+            return result;
+        }
+        if let Some(result) = self.serve_other_socket(caller, call) {
             return result;
         }
         let [a, b, c, d, e, f] = call.args();
@@ -35,7 +42,7 @@ impl Kernel {
             SYS_exit => self.exit_thread(caller, a as i32),
             SYS_exit_group => self.exit_group(caller, a as i32),
             SYS_execve => self.execve(caller, a, b, c),
-            SYS_getpid | SYS_getpgrp | SYS_getpgid | SYS_getsid => Ok(caller.process),
+            SYS_getpid | SYS_getpgrp | SYS_getpgid | SYS_getsid | SYS_setsid => Ok(caller.process),
             SYS_gettid => Ok(caller.thread),
             SYS_getppid => Ok(1),
             SYS_prctl if a == PR_GET_AUXV => Err(Outcome::Host),
@@ -53,10 +60,19 @@ impl Kernel {
             }
             SYS_prlimit64 if d != 0 => system::limit(caller, b, d),
             SYS_getrlimit => system::limit(caller, a, b),
-            SYS_uname => system::uname(caller, a),
+            SYS_uname => system::uname(caller, &self.name, a),
             SYS_sysinfo => self.sysinfo(caller, a),
             // Computation takes no simulated time.
             SYS_getrusage => caller.fill(b, &[0; 18]),
+            SYS_times => {
+                let ticks = self.clock(CLOCK_MONOTONIC) / CLOCK_TICK;
+                if a == 0 { Ok(ticks) } else { caller.fill(a, &[0; 4]).and(Ok(ticks)) }
+            }
+            // All threads have the default priority, and run on processor 0.
+            SYS_sched_getparam => caller.copy_out(b, &[0; 4]).and(Ok(0)),
+            SYS_getpriority => Ok(DEFAULT_PRIORITY),
+            SYS_getcpu => caller.clear_ints(&[a, b]),
+            SYS_getresuid | SYS_getresgid => caller.clear_ints(&[a, b, c]),
             // The process has no capabilities.
             SYS_capget if b != 0 => caller.fill(b, &[0; 3]),
             SYS_getrandom => caller.copy_out(a, &self.random_bytes(b)),
@@ -75,6 +91,12 @@ impl Kernel {
                 let seconds = self.clock(CLOCK_REALTIME) / SECOND;
                 if a == 0 { Ok(seconds) } else { caller.fill(a, &[seconds]).map(|_| seconds) }
             }
+            SYS_alarm => self.alarm(caller, a as u32),
+            SYS_setitimer if a as i32 == ITIMER_REAL => self.swap_alarm(caller, b, c),
+            SYS_getitimer if a as i32 == ITIMER_REAL => self.swap_alarm(caller, 0, b),
+            SYS_timerfd_create => self.open_timer(caller, a as i32, b as i32),
+            SYS_timerfd_settime => self.swap_timer(caller, a, b as i32, c, d),
+            SYS_timerfd_gettime => self.swap_timer(caller, a, 0, 0, b),
 
             // Descriptors.
             SYS_read => caller.copy_out(b, &self.read(caller, a, c, 0)?),
@@ -90,6 +112,7 @@ impl Kernel {
             SYS_pipe => self.pipe(caller, [O_RDONLY, O_WRONLY], 0, a),
             SYS_pipe2 => self.pipe(caller, [O_RDONLY, O_WRONLY], b as i32, a),
             SYS_socketpair => self.pipe(caller, [O_RDWR; 2], b as i32, d),
+            SYS_eventfd => self.event_counter(caller, a as u32, 0),
             SYS_eventfd2 => self.event_counter(caller, a as u32, b as i32),
 
             // Readiness.
@@ -151,6 +174,7 @@ impl Kernel {
             SYS_mmap => self.map(caller, call),
             SYS_lseek => self.seek(caller, a, b as i64, c as i32),
             SYS_fsync | SYS_fdatasync => self.sync(caller, a),
+            SYS_truncate => self.truncate_path(caller, (CWD, a), b),
             SYS_ftruncate => self.truncate(caller, a, b),
             SYS_fallocate => self.allocate(caller, a, b as i32, c..c.saturating_add(d)),
             SYS_flock => self.lock(caller, a, 0, b as i32),
@@ -204,6 +228,12 @@ impl Kernel {
             | SYS_prlimit64
             | SYS_setrlimit
             | SYS_setpriority
+            | SYS_setpgid
+            | SYS_sched_getscheduler
+            | SYS_sched_setscheduler
+            | SYS_sched_setparam
+            | SYS_sched_get_priority_min
+            | SYS_sched_get_priority_max
             | SYS_fadvise64
             | SYS_sched_yield
             | SYS_sched_setaffinity
@@ -219,7 +249,7 @@ impl Kernel {
             SYS_clone3 | SYS_rseq | SYS_statx | SYS_copy_file_range | SYS_sendfile | SYS_splice
             | SYS_pidfd_open | SYS_close_range | SYS_openat2 | SYS_epoll_pwait2 | SYS_membarrier
             | SYS_io_uring_setup | SYS_pkey_alloc => Err(Errno::ENOSYS.into()),
-            number => Err(Outcome::Unsupported(format!("the system call {}", names::of_call(number)))),
+            number => Err(self.refuse(format!("the system call {}", names::of_call(number)), Errno::ENOSYS)),
         }
     }
 }

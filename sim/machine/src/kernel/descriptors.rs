@@ -106,7 +106,7 @@ impl Kernel {
 
     pub(super) fn event_counter(&mut self, caller: Caller, count: u32, flags: i32) -> Return {
         if flags & libc::EFD_SEMAPHORE != 0 {
-            return Err(Outcome::Unsupported("an eventfd with EFD_SEMAPHORE".to_owned()));
+            return Err(self.refuse("an eventfd with EFD_SEMAPHORE", Errno::EINVAL));
         }
         Ok(self.open_object(caller, Kind::Counter(count.into()), flags | O_RDWR))
     }
@@ -151,7 +151,7 @@ impl Kernel {
                 let waits = matches!(command, libc::F_SETLKW | libc::F_OFD_SETLKW);
                 return self.lock(caller, descriptor, 1, if waits { *kind } else { kind | libc::LOCK_NB });
             }
-            other => return Err(Outcome::Unsupported(format!("the fcntl command {other}"))),
+            other => return Err(self.refuse(format!("the fcntl command {other}"), Errno::EINVAL)),
         }
         Ok(0)
     }
@@ -174,6 +174,9 @@ impl Kernel {
                     _ => return Err(Errno::ENOTTY.into()),
                 };
                 caller.copy_out(argument, &(len as u32).to_le_bytes()).and(Ok(0))
+            }
+            _ if matches!(self.objects[&id].kind, Kind::Socket(_) | Kind::OtherSocket(_)) => {
+                self.describe_interface(caller, request as u32 as u64, argument)
             }
             _ => Err(Errno::ENOTTY.into()),
         }
@@ -201,17 +204,17 @@ impl Kernel {
                 Ok(unread.iter().take(len as usize).copied().collect())
             }
             Kind::Pipe { unread, .. } => Ok(unread.drain(..unread.len().min(len as usize)).collect()),
-            Kind::Counter(_) if len < 8 => Err(Errno::EINVAL),
-            Kind::Counter(0) => Err(Errno::EAGAIN),
-            Kind::Counter(count) => Ok(std::mem::take(count).to_le_bytes().to_vec()),
+            Kind::Counter(_) | Kind::Timer { .. } if len < 8 => Err(Errno::EINVAL),
+            Kind::Counter(0) | Kind::Timer { expiries: 0, .. } => Err(Errno::EAGAIN),
+            Kind::Counter(count) | Kind::Timer { expiries: count, .. } => {
+                Ok(std::mem::take(count).to_le_bytes().to_vec())
+            }
             Kind::Null => Ok(Vec::new()),
             Kind::Random => Ok(self.random_bytes(len)),
             Kind::Socket(_) if len == 0 => Ok(Vec::new()),
             Kind::Socket(socket) if socket.remote.is_none() => Err(Errno::ENOTCONN),
-            Kind::Socket(_) => {
-                self.with_connection(id, |connection| connection.read(len, flags & libc::MSG_PEEK != 0))
-            }
-            Kind::Output(_) | Kind::Epoll(_) => Err(Errno::EINVAL),
+            Kind::Socket(_) => self.read_socket(id, len, flags & libc::MSG_PEEK != 0),
+            Kind::Output(_) | Kind::Epoll(_) | Kind::OtherSocket(_) => Err(Errno::EINVAL),
         };
         if result == Err(Errno::EAGAIN) && flags & libc::MSG_DONTWAIT == 0 {
             return Err(self.wait_for(caller, id, libc::SO_RCVTIMEO));
@@ -272,7 +275,9 @@ impl Kernel {
                 self.notify(id);
             }
             Kind::Null | Kind::Random => {}
-            Kind::Host(_) | Kind::Epoll(_) => return Err(Errno::EINVAL.into()),
+            Kind::Host(_) | Kind::Epoll(_) | Kind::OtherSocket(_) | Kind::Timer { .. } => {
+                return Err(Errno::EINVAL.into());
+            }
         }
         Ok(len)
     }

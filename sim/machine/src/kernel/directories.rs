@@ -8,7 +8,7 @@ use nix::libc;
 
 use super::host_files::inode_number;
 use super::paths::At;
-use super::{Caller, Kernel, NAME_CHANGE, Outcome, Return};
+use super::{Caller, Kernel, NAME_CHANGE, Return};
 use crate::volume::{Name, is_ordinary};
 
 /// The size of a `linux_dirent64` without its name.
@@ -105,7 +105,7 @@ impl Kernel {
 
     pub(super) fn rename(&mut self, caller: Caller, from: At, to: At, flags: u32) -> Return {
         if ![0, libc::RENAME_EXCHANGE, libc::RENAME_NOREPLACE].contains(&flags) {
-            return Err(Outcome::Unsupported(format!("renameat2 with the flags {flags}")));
+            return Err(self.refuse(format!("renameat2 with the flags {flags}"), Errno::EINVAL));
         }
         let exchanges = flags == libc::RENAME_EXCHANGE;
         let keeps_target = flags == libc::RENAME_NOREPLACE;

@@ -119,6 +119,7 @@ impl Kernel {
             SYS_mmap => (Read, (e, 0)),
             SYS_write | SYS_writev | SYS_pwrite64 | SYS_pwritev => (Write, (a, 0)),
             SYS_ftruncate | SYS_fallocate => (Resize, (a, 0)),
+            SYS_truncate => (Resize, (cwd, a)),
             SYS_fsync | SYS_fdatasync => (Sync, (a, 0)),
             SYS_close => (Close, (a, 0)),
             SYS_fstat | SYS_fstatfs | SYS_getdents64 | SYS_flock | SYS_fchmod => (Inspect, (a, 0)),

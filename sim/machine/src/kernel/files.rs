@@ -56,6 +56,11 @@ impl Kernel {
                 return self.duplicate(caller, descriptor, 0, flags);
             }
             Place::Device(Device::BootId) => text(format!("{:016x}\n", self.boot_id).into_bytes()),
+            Place::Device(Device::HostName) => text(format!("{}\n", self.name).into_bytes()),
+            // The process runs, and has used no time and no memory.
+            Place::Device(Device::Statistics) => {
+                text(format!("{} (program) R 1{}\n", caller.process, " 0".repeat(48)).into_bytes())
+            }
             Place::Device(Device::AuxiliaryVector) => {
                 text(self.process(caller.process).tracee.auxiliary_vector()?)
             }
@@ -141,10 +146,14 @@ impl Kernel {
         let [_, len, protection, flags, descriptor, offset] = call.args();
         let id = self.file(caller, descriptor)?.inode;
         if flags as i32 & libc::MAP_SHARED != 0 && protection as i32 & libc::PROT_WRITE != 0 {
-            return Err(Outcome::Unsupported("a shared, writable mapping of a file".to_owned()));
+            return Err(self.refuse("a shared, writable mapping of a file", Errno::ENODEV));
         }
-        if offset != 0 || flags as i32 & libc::MAP_FIXED != 0 || len > MAPPING_BYTES {
-            return Err(Outcome::Unsupported("this kind of mapping of a file on the volume".to_owned()));
+        let is_plain = offset == 0 && flags as i32 & libc::MAP_FIXED == 0;
+        if flags as i32 & libc::MAP_SHARED == 0 && (!is_plain || protection as i32 & libc::PROT_EXEC != 0) {
+            return self.map_privately(caller, call);
+        }
+        if !is_plain || len > MAPPING_BYTES {
+            return Err(self.refuse("this kind of mapping of a file on the volume", Errno::ENODEV));
         }
         let contents = self.read_at(caller, descriptor, 0, len)?;
         let mappings = &mut self.process(caller.process).mappings;
@@ -154,6 +163,18 @@ impl Kernel {
         let protection = libc::PROT_READ | libc::PROT_WRITE;
         call.substitute(libc::SYS_mmap, [address, len, protection as u64, flags as u64, u64::MAX, 0])?;
         caller.copy_out(address, &contents).and(Ok(address))
+    }
+
+    /// Maps a part of a library that a program has unpacked.
+    fn map_privately(&mut self, caller: Caller, call: &Call) -> Return {
+        let [address, len, protection, flags, descriptor, offset] = call.args();
+        let contents = self.read_at(caller, descriptor, offset, len)?;
+        let writable = (libc::PROT_READ | libc::PROT_WRITE) as u64;
+        let flags = flags | libc::MAP_ANONYMOUS as u64;
+        let address = call.substitute(libc::SYS_mmap, [address, len, writable, flags, u64::MAX, 0])?;
+        caller.copy_out(address, &contents)?;
+        call.substitute(libc::SYS_mprotect, [address, len, protection, 0, 0, 0])?;
+        Ok(address)
     }
 
     pub(super) fn seek(&mut self, caller: Caller, descriptor: u64, distance: i64, whence: i32) -> Return {
@@ -179,6 +200,16 @@ impl Kernel {
     pub(super) fn truncate(&mut self, caller: Caller, descriptor: u64, len: u64) -> Return {
         self.resolve(caller, descriptor)?;
         let id = self.writable_inode(caller, descriptor).map_err(|_| Errno::EINVAL)?;
+        check_length(len)?;
+        self.volume.truncate(id, len);
+        Ok(0)
+    }
+
+    pub(super) fn truncate_path(&mut self, caller: Caller, at: At, len: u64) -> Return {
+        let id = self.find(caller, at)?;
+        if self.volume.is_directory(id) {
+            return Err(Errno::EISDIR.into());
+        }
         check_length(len)?;
         self.volume.truncate(id, len);
         Ok(0)
@@ -252,7 +283,7 @@ impl Kernel {
             Place::Object(id) => match &self.objects[&id].kind {
                 Kind::Host(host) => stat = host_files::describe(&host.path, &host.file.metadata()?),
                 Kind::Null | Kind::Random => stat[3] = libc::S_IFCHR.into(),
-                Kind::Socket(_) => stat[3] = libc::S_IFSOCK.into(),
+                Kind::Socket(_) | Kind::OtherSocket(_) => stat[3] = libc::S_IFSOCK.into(),
                 _ => stat[3] = libc::S_IFIFO.into(),
             },
         }

@@ -32,7 +32,7 @@ impl Kernel {
             return Err(Errno::ENOTDIR.into());
         }
         if flags & (libc::O_ACCMODE | libc::O_TRUNC) != libc::O_RDONLY {
-            return Err(Errno::EROFS.into());
+            return Err(self.decline(format!("a change of the host's file {path}"), Errno::EROFS));
         }
         // Opening a device or a FIFO has effects of its own.
         if !std::fs::metadata(&path)?.is_file() {

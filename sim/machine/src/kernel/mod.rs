@@ -8,7 +8,10 @@ mod directories;
 mod disk;
 mod files;
 mod host_files;
+mod identity;
+mod interfaces;
 mod network;
+mod other_sockets;
 mod paths;
 mod polling;
 mod processes;
@@ -16,6 +19,8 @@ mod signals;
 mod sockets;
 mod system;
 mod threads;
+mod timers;
+mod wire;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -30,6 +35,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 pub use self::disk::FileOperation;
+pub use self::wire::{Traffic, Transfer};
 use crate::host::{HostFiles, errno};
 use crate::memory::Memory;
 use crate::program::{Output, Program};
@@ -128,8 +134,14 @@ pub(crate) struct Kernel {
     pub(crate) network: Option<UnboundedSender<Packet>>,
     /// The time of the current event.
     pub(crate) now: u64,
-    /// Whether a program has asked for a UDP socket.
-    pub(crate) has_refused_udp: bool,
+    /// What programs have needed in vain. `None` if such a need ends the process.
+    pub(crate) refusals: Option<BTreeSet<String>>,
+    pub(crate) tap: Option<UnboundedSender<Traffic>>,
+    /// The expiries of timers that have no task yet.
+    pub(crate) deadlines: Vec<u64>,
+    /// The task that waits for each of the simulation's own connections.
+    stream_wakers: BTreeMap<u64, Waker>,
+    name: String,
     address: Ipv4Addr,
     rng: Rng,
     boot_id: u64,
@@ -162,6 +174,15 @@ struct Process {
     pending_signals: Vec<(Signal, Option<u64>)>,
     /// The number of operations that precede a kill.
     kill_after: Option<(Trigger, u64)>,
+    /// The timer that sends SIGALRM.
+    alarm: Timer,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Timer {
+    deadline: Option<u64>,
+    /// 0 unless the timer repeats.
+    interval: u64,
 }
 
 #[derive(Debug)]
@@ -219,6 +240,22 @@ enum Kind {
     /// An epoll instance, with the objects that may be ready.
     Epoll(BTreeSet<u64>),
     Socket(Box<Socket>),
+    OtherSocket(OtherSocket),
+    Timer {
+        timer: Timer,
+        clock: i32,
+        /// The expiries since the last read.
+        expiries: u64,
+    },
+}
+
+/// A socket that does not use TCP.
+#[derive(Debug)]
+struct OtherSocket {
+    family: i32,
+    remote: Option<SocketAddrV4>,
+    /// The answer to the last netlink request.
+    unread: Vec<u8>,
 }
 
 #[derive(Debug, Default)]
@@ -273,6 +310,14 @@ impl Caller {
         Ok(0)
     }
 
+    /// Sets integers to 0, except at the address 0, and returns 0.
+    fn clear_ints(self, addresses: &[u64]) -> Return {
+        for address in addresses.iter().filter(|address| **address != 0) {
+            self.memory.write(*address, &[0; 4])?;
+        }
+        Ok(0)
+    }
+
     /// Fills in a time whose fraction counts `unit` nanoseconds, and returns 0.
     fn fill_time(self, address: u64, time: u64, unit: u64) -> Return {
         self.fill(address, &[time / SECOND, time % SECOND / unit])
@@ -315,7 +360,11 @@ impl Kernel {
             spawned: Vec::new(),
             network: None,
             now: 0,
-            has_refused_udp: false,
+            refusals: None,
+            tap: None,
+            deadlines: Vec::new(),
+            stream_wakers: BTreeMap::new(),
+            name: "machine".to_owned(),
             address,
             boot_id: rng.next_u64(),
             rng,

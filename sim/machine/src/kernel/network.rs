@@ -2,10 +2,11 @@
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
+use bytes::Bytes;
 use nix::errno::Errno;
 use nix::libc;
 
-use super::{Kernel, Kind, Packet, Socket};
+use super::{Kernel, Kind, Packet, Socket, Transfer};
 use crate::tcp::{Connection, Data, Segment};
 
 const SEGMENT_BYTES: u64 = 256 << 10;
@@ -74,8 +75,9 @@ impl Kernel {
         }
     }
 
-    /// Runs the timers of all connections.
+    /// Runs the timers of all connections and processes.
     pub(crate) fn tick(&mut self) {
+        self.ring_alarms();
         let now = self.now;
         for id in self.connections.values().copied().collect::<Vec<_>>() {
             self.with_connection(id, |connection| connection.tick(now));
@@ -97,12 +99,25 @@ impl Kernel {
         let len = bytes.len() as u64;
         let segment_bytes =
             if self.rng.chance(1, 8) { 1 + len / 4 + self.rng.below(len) } else { SEGMENT_BYTES };
-        self.with_connection(id, |connection| {
-            connection.write(now, bytes.into(), window, segment_bytes as usize)
-        })
+        let bytes = Bytes::from(bytes);
+        let write = |connection: &mut Connection| {
+            connection.write(now, bytes.clone(), window, segment_bytes as usize)
+        };
+        let written = self.with_connection(id, write)?;
+        self.report(id, || Transfer::Sent(bytes[..written as usize].to_vec()));
+        Ok(written)
+    }
+
+    pub(super) fn read_socket(&mut self, id: u64, len: u64, peeks: bool) -> Result<Vec<u8>, Errno> {
+        let bytes = self.with_connection(id, |connection| connection.read(len, peeks))?;
+        if !peeks {
+            self.report(id, || Transfer::Received(bytes.clone()));
+        }
+        Ok(bytes)
     }
 
     pub(super) fn close_socket(&mut self, id: u64) {
+        self.report(id, || Transfer::Closed);
         self.stop_listening(id);
         let now = self.now;
         self.with_connection(id, |connection| {

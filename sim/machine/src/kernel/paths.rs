@@ -35,6 +35,8 @@ pub(super) enum Device {
     /// Another name for a descriptor.
     Standard(u64),
     BootId,
+    HostName,
+    Statistics,
     AuxiliaryVector,
 }
 
@@ -61,6 +63,8 @@ impl Kernel {
             "/dev/stdout" => Some(Device::Standard(1)),
             "/dev/stderr" => Some(Device::Standard(2)),
             "/proc/sys/kernel/random/boot_id" => Some(Device::BootId),
+            "/proc/sys/kernel/hostname" => Some(Device::HostName),
+            "/proc/self/stat" if self.host.is_some() => Some(Device::Statistics),
             "/proc/self/auxv" => Some(Device::AuxiliaryVector),
             // Without this device, AWS-LC collects entropy from the time stamp counter, which takes seconds here.
             "/dev/sysgenid" => return Ok(Place::Volume(EMPTY, String::new())),

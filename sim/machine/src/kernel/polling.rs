@@ -3,7 +3,7 @@
 use nix::errno::Errno;
 use nix::libc::{self, EPOLLERR, EPOLLHUP, EPOLLIN, EPOLLOUT, EPOLLRDHUP};
 
-use super::{Caller, DESCRIPTORS_MAX, Kernel, Kind, Object, Outcome, Return, Wait};
+use super::{Caller, DESCRIPTORS_MAX, Kernel, Kind, Object, Return, Wait};
 
 /// The size of an `epoll_event`.
 const EVENT_BYTES: usize = 12;
@@ -16,6 +16,8 @@ impl Kernel {
             Kind::File(_) | Kind::Host(_) | Kind::Null | Kind::Random => EPOLLIN | EPOLLOUT,
             Kind::Output(_) => EPOLLOUT,
             Kind::Epoll(_) => 0,
+            Kind::OtherSocket(socket) => when(!socket.unread.is_empty(), EPOLLIN) | EPOLLOUT,
+            Kind::Timer { expiries, .. } => when(*expiries > 0, EPOLLIN),
             Kind::Counter(count) => when(*count > 0, EPOLLIN) | EPOLLOUT,
             Kind::Pipe { unread, peer } => {
                 let (always, without_peer) = match object.flags & libc::O_ACCMODE {
@@ -46,6 +48,9 @@ impl Kernel {
 
     /// Wakes the threads that wait for a change of the object.
     pub(super) fn notify(&mut self, id: u64) {
+        if let Some(waker) = self.stream_wakers.remove(&id) {
+            waker.wake();
+        }
         let mut changed: Vec<u64> =
             self.objects.get(&id).iter().flat_map(|object| object.interests.keys()).copied().collect();
         for epoll in &changed {
@@ -72,7 +77,7 @@ impl Kernel {
         match (&object.kind, operation, object.interests.contains_key(&epoll)) {
             (Kind::File(_) | Kind::Host(_) | Kind::Null, ..) => return Err(Errno::EPERM.into()),
             (Kind::Epoll(_), ..) => {
-                return Err(Outcome::Unsupported("an epoll instance within another".to_owned()));
+                return Err(self.refuse("an epoll instance within another", Errno::EPERM));
             }
             (_, libc::EPOLL_CTL_ADD, true) => return Err(Errno::EEXIST.into()),
             (_, libc::EPOLL_CTL_MOD | libc::EPOLL_CTL_DEL, false) => return Err(Errno::ENOENT.into()),

@@ -7,9 +7,10 @@ use cairn_core::rng::Rng;
 use futures::channel::mpsc::UnboundedSender;
 use nix::errno::Errno;
 use nix::libc;
+use nix::sys::signal::Signal;
 
 use super::paths::Place;
-use super::{Caller, Kernel, Kind, Outcome, Process, Return, Trigger};
+use super::{Caller, Kernel, Kind, Outcome, Process, Return, Timer, Trigger};
 use crate::program::{Exit, Output, Program};
 use crate::tracee::Tracee;
 
@@ -53,6 +54,7 @@ impl Kernel {
             restarting_signals: BTreeSet::new(),
             pending_signals: Vec::new(),
             kill_after: None,
+            alarm: Timer::default(),
         };
         self.processes.insert(id, process);
         let standard = [
@@ -122,8 +124,10 @@ impl Kernel {
     }
 
     pub(super) fn exit_group(&mut self, caller: Caller, code: i32) -> Return {
-        // Go turns a fault into a panic, prints the stack, and exits.
-        let fault = self.process(caller.process).tracee.handled_fault.filter(|_| code == GO_PANIC);
+        // Go turns a fault into a panic, prints the stack, and exits. Java handles faults in every run, but not SIGURG.
+        let tracee = &self.process(caller.process).tracee;
+        let is_go_panic = || code == GO_PANIC && tracee.disposition(tracee.pid, Signal::SIGURG).is_caught;
+        let fault = tracee.handled_fault.filter(|_| is_go_panic());
         self.exit(caller, fault.map_or(Exit::Code(code & 0xff), Exit::by_signal))
     }
 

@@ -49,7 +49,7 @@ impl Kernel {
             return Ok(0);
         }
         let signal =
-            Signal::try_from(signal).map_err(|_| Outcome::Unsupported(format!("signal {signal}")))?;
+            Signal::try_from(signal).map_err(|_| self.refuse(format!("signal {signal}"), Errno::EINVAL))?;
         self.send_signal(caller.process, thread, signal);
         if self.is_running(caller.process) { Ok(0) } else { Err(Outcome::Gone) }
     }

@@ -7,12 +7,30 @@ use cairn_sim::time::SECOND;
 use nix::errno::Errno;
 use nix::libc;
 
-use super::{Caller, Kernel, Kind, Outcome, Return, Socket, threads};
+use super::{Caller, Kernel, Kind, OtherSocket, Outcome, Return, Socket, threads};
 use crate::tcp::Connection;
 
 const FIRST_EPHEMERAL_PORT: u16 = 32_768;
 /// The bits of a socket's type that are not flags.
 const TYPE_MASK: i32 = 0xf;
+/// Linux's values of the options that a program has not set.
+const DEFAULTS: [((i32, i32), i32); 15] = [
+    ((libc::SOL_SOCKET, libc::SO_BROADCAST), 0),
+    ((libc::SOL_SOCKET, libc::SO_KEEPALIVE), 0),
+    ((libc::SOL_SOCKET, libc::SO_OOBINLINE), 0),
+    ((libc::SOL_SOCKET, libc::SO_RCVLOWAT), 1),
+    ((libc::SOL_SOCKET, libc::SO_REUSEADDR), 0),
+    ((libc::SOL_SOCKET, libc::SO_REUSEPORT), 0),
+    ((libc::SOL_IP, libc::IP_TOS), 0),
+    ((libc::SOL_IP, libc::IP_TTL), 64),
+    ((libc::SOL_TCP, libc::TCP_CORK), 0),
+    ((libc::SOL_TCP, libc::TCP_KEEPCNT), 9),
+    ((libc::SOL_TCP, libc::TCP_KEEPIDLE), 7200),
+    ((libc::SOL_TCP, libc::TCP_KEEPINTVL), 75),
+    ((libc::SOL_TCP, libc::TCP_NODELAY), 0),
+    ((libc::SOL_TCP, libc::TCP_QUICKACK), 1),
+    ((libc::SOL_TCP, libc::TCP_USER_TIMEOUT), 0),
+];
 
 /// The address of a buffer, and the address of its length.
 type Buffer = (u64, u64);
@@ -44,14 +62,17 @@ impl Socket {
 impl Kernel {
     /// Other kinds of sockets fail, as on a kernel without them. Name look-ups therefore fail at once.
     pub(super) fn open_socket(&mut self, caller: Caller, family: i32, kind: i32, protocol: i32) -> Return {
-        if [libc::AF_INET, libc::AF_INET6].contains(&family) && kind & TYPE_MASK == libc::SOCK_DGRAM {
-            self.has_refused_udp = true;
+        let is_udp = family == libc::AF_INET && kind & TYPE_MASK == libc::SOCK_DGRAM;
+        // A list of refusals must not have the sockets that libraries open only to ask a question.
+        if self.refusals.is_some() && (is_udp || [libc::AF_UNIX, libc::AF_NETLINK].contains(&family)) {
+            let socket = Kind::OtherSocket(OtherSocket { family, remote: None, unread: Vec::new() });
+            return Ok(self.open_object(caller, socket, kind & !TYPE_MASK | libc::O_RDWR));
         }
         if family != libc::AF_INET {
             return Err(Errno::EAFNOSUPPORT.into());
         }
         if kind & TYPE_MASK != libc::SOCK_STREAM || ![0, libc::IPPROTO_TCP].contains(&protocol) {
-            return Err(Errno::EPROTONOSUPPORT.into());
+            return Err(self.decline("a socket of this type or protocol", Errno::EPROTONOSUPPORT));
         }
         Ok(self.open_object(caller, Kind::Socket(Box::default()), kind & !TYPE_MASK | libc::O_RDWR))
     }
@@ -152,7 +173,7 @@ impl Kernel {
         Ok(0)
     }
 
-    fn start_connection(&mut self, id: u64, mut remote: SocketAddrV4) -> Result<(), Errno> {
+    pub(super) fn start_connection(&mut self, id: u64, mut remote: SocketAddrV4) -> Result<(), Errno> {
         if remote.ip().is_unspecified() {
             remote.set_ip(Ipv4Addr::LOCALHOST);
         }
@@ -231,6 +252,7 @@ impl Kernel {
         option: (i32, i32),
         buffer: Buffer,
     ) -> Return {
+        let window = self.conditions.window as i32;
         let socket = self.socket(self.resolve_socket(caller, descriptor)?);
         let number = match option {
             _ if socket.options.contains_key(&option) => {
@@ -245,15 +267,22 @@ impl Kernel {
             (libc::SOL_SOCKET, libc::SO_TYPE) => libc::SOCK_STREAM,
             (libc::SOL_SOCKET, libc::SO_DOMAIN) => libc::AF_INET,
             (libc::SOL_SOCKET, libc::SO_PROTOCOL) => libc::IPPROTO_TCP,
-            (libc::SOL_SOCKET, libc::SO_KEEPALIVE | libc::SO_REUSEADDR)
-            | (libc::SOL_TCP, libc::TCP_NODELAY) => 0,
-            _ => return Err(Errno::ENOPROTOOPT.into()),
+            (libc::SOL_SOCKET, libc::SO_LINGER) => return write_buffer(caller, buffer, &[0; 8]),
+            (libc::SOL_SOCKET, libc::SO_SNDBUF | libc::SO_RCVBUF) => window,
+            (libc::SOL_SOCKET, libc::SO_ACCEPTCONN) => socket.backlog.is_some().into(),
+            (level, name) => match DEFAULTS.iter().find(|(known, _)| *known == option) {
+                Some((_, value)) => *value,
+                None => {
+                    let what = format!("the socket option {name} of level {level}");
+                    return Err(self.decline(what, Errno::ENOPROTOOPT));
+                }
+            },
         };
         write_buffer(caller, buffer, &number.to_le_bytes())
     }
 }
 
-fn read_address(caller: Caller, address: u64) -> Return<SocketAddrV4> {
+pub(super) fn read_address(caller: Caller, address: u64) -> Return<SocketAddrV4> {
     let [family, _, high, low, ip @ ..] = caller.memory.words::<1>(address)?[0].to_le_bytes();
     if i32::from(family) != libc::AF_INET {
         return Err(Errno::EAFNOSUPPORT.into());
@@ -261,14 +290,14 @@ fn read_address(caller: Caller, address: u64) -> Return<SocketAddrV4> {
     Ok(SocketAddrV4::new(ip.into(), u16::from_be_bytes([high, low])))
 }
 
-fn write_address(caller: Caller, buffer: Buffer, address: SocketAddrV4) -> Return {
+pub(super) fn write_address(caller: Caller, buffer: Buffer, address: SocketAddrV4) -> Return {
     let family = (libc::AF_INET as u16).to_le_bytes();
     let bytes = [&family[..], &address.port().to_be_bytes(), &address.ip().octets(), &[0; 8]].concat();
     write_buffer(caller, buffer, &bytes)
 }
 
 /// Writes as much as fits, and then the full length.
-fn write_buffer(caller: Caller, (address, len): Buffer, bytes: &[u8]) -> Return {
+pub(super) fn write_buffer(caller: Caller, (address, len): Buffer, bytes: &[u8]) -> Return {
     let capacity = caller.memory.int(len)? as usize;
     caller.copy_out(address, &bytes[..bytes.len().min(capacity)])?;
     caller.copy_out(len, &(bytes.len() as u32).to_le_bytes()).and(Ok(0))

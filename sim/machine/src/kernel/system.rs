@@ -31,8 +31,8 @@ impl Kernel {
     }
 }
 
-pub(super) fn uname(caller: Caller, address: u64) -> Return {
-    let fields = ["Linux", "machine", "6.1.0", "", "x86_64", ""].map(|text| format!("{text:\0<65}"));
+pub(super) fn uname(caller: Caller, name: &str, address: u64) -> Return {
+    let fields = ["Linux", name, "6.1.0", "", "x86_64", ""].map(|text| format!("{text:\0<65}"));
     caller.copy_out(address, fields.concat().as_bytes()).and(Ok(0))
 }
 

@@ -198,7 +198,7 @@ impl Kernel {
             libc::FUTEX_WAIT_BITSET => {
                 Some(if is_wall { libc::CLOCK_REALTIME } else { libc::CLOCK_MONOTONIC })
             }
-            other => return Err(Outcome::Unsupported(format!("the futex operation {other}"))),
+            other => return Err(self.refuse(format!("the futex operation {other}"), Errno::ENOSYS)),
         };
         let timeout = match self.thread(caller.thread).wait {
             Wait::Woken => return Ok(0),

@@ -21,6 +21,8 @@ pub(crate) enum Error {
     ForeignDirectory(PathBuf),
     #[error("--replay names {0}, which this run does not have; see --copies and --members")]
     NoSuchHost(crate::fault::Host),
+    #[error("--restart always needs --run-for, because the copies would never end")]
+    EndlessRestarts,
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error("the simulator has failed in seed {seed}, which says nothing about the program: {message}")]

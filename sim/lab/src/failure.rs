@@ -46,8 +46,8 @@ pub(crate) enum Failure {
 
     #[error("{who} {exit}")]
     NotSimulated { who: String, exit: Exit },
-    #[error("{copy} {exit}, perhaps because it needs UDP or a name server, which are not simulated")]
-    NeedsUdp { copy: Host, exit: Exit },
+    #[error("{failure}, perhaps because the program needs {}, which the lab does not simulate", refusals.join(" or "))]
+    AfterRefusal { failure: Box<Failure>, refusals: Vec<String> },
     #[error("every copy has exited with an error, even without a fault")]
     NeverSucceeds,
     #[error("every copy has ended before the time of --run-for, even without a fault")]
@@ -76,7 +76,7 @@ impl Failure {
             Self::Exited { .. } | Self::Hangs { .. } | Self::Check { .. } => Culprit::Program,
             Self::MemberExited { .. } | Self::NoService { .. } => Culprit::Cluster,
             Self::NotSimulated { .. }
-            | Self::NeedsUdp { .. }
+            | Self::AfterRefusal { .. }
             | Self::NeverSucceeds
             | Self::EndsEarly
             | Self::TooMuchOutput { .. }
@@ -103,6 +103,7 @@ impl Failure {
     pub(crate) fn output(&self) -> &str {
         match self {
             Self::Check { output } | Self::BrokenCheck { output, .. } => output,
+            Self::AfterRefusal { failure, .. } => failure.output(),
             _ => "",
         }
     }
@@ -115,7 +116,8 @@ impl Failure {
     /// Returns the machines whose output explains the failure.
     pub(crate) fn hosts(&self) -> &[Host] {
         match self {
-            Self::Exited { copy, .. } | Self::NeedsUdp { copy, .. } => slice::from_ref(copy),
+            Self::Exited { copy, .. } => slice::from_ref(copy),
+            Self::AfterRefusal { failure, .. } => failure.hosts(),
             Self::Hangs { copies, .. } => copies,
             Self::MemberExited { member, .. } | Self::NoService { member, .. } => slice::from_ref(member),
             _ => &[],
@@ -125,7 +127,8 @@ impl Failure {
     /// Returns what the user can do about the failure, if it is no bug.
     pub(crate) fn hints(&self, had_faults: bool) -> Vec<String> {
         let mut hints = Vec::new();
-        let is_start_failure = matches!(self, Self::NeedsUdp { .. } | Self::NeverSucceeds | Self::EndsEarly);
+        let is_start_failure =
+            matches!(self, Self::AfterRefusal { .. } | Self::NeverSucceeds | Self::EndsEarly);
         if !had_faults && (is_start_failure || self.culprit() == Culprit::Program) {
             hints.push(
                 "The program must take the cluster's URLs from LAB_ENDPOINTS, or from {endpoints} in an argument.".to_owned(),
@@ -134,6 +137,15 @@ impl Failure {
         match self {
             Self::Exited { exit: Exit::Code(code), .. } if had_faults => {
                 hints.push(format!("If the program may give up under faults, add --allow-exit {code}."));
+                hints.push(
+                    "If a supervisor would then start it again, also add --restart on-failure.".to_owned(),
+                );
+            }
+            Self::NotSimulated { exit: Exit::Unsupported(what), .. } if what.contains("child process") => {
+                hints.push(
+                    "Name the program or its interpreter itself, and not a script or a tool that starts it."
+                        .to_owned(),
+                );
             }
             Self::Hangs { since, .. } => {
                 hints.push("If the program needs more time, raise --timeout.".to_owned());

@@ -1,20 +1,15 @@
-//! The faults, their notation in `--replay`, and the faults that a seed draws.
+//! The faults, and their notation in `--replay`.
 //!
-//! Times count from the start of the copies, and are whole milliseconds, so that the notation loses nothing.
+//! The times of a plan are whole milliseconds, so that the notation loses nothing.
 
 use std::fmt;
 use std::str::FromStr;
 
-use cairn_core::rng::Rng;
-use cairn_sim::time::{MS, SECOND};
 use clap::ValueEnum;
 
 use crate::seconds;
+use crate::step::{self, Step};
 
-/// A seed draws up to this many faults for a short program.
-const COUNT_BASE: u64 = 5;
-/// The limit grows by one fault for each such period that the program runs.
-const COUNT_PERIOD: u64 = 3 * SECOND;
 /// The notation of an empty list.
 const NONE: &str = "none";
 
@@ -53,15 +48,17 @@ pub enum Kind {
 pub struct Fault {
     /// What the fault does.
     pub kind: Kind,
-    /// `None` for a compaction.
+    /// `None` for a compaction, and for a fault that hits the copy which makes the step.
     pub host: Option<Host>,
-    /// The start.
+    /// The step at which the fault is aimed.
+    pub step: Option<Step>,
+    /// The start, counted from the step, or else from the start of the copies.
     pub at: u64,
     /// 0 for a compaction.
     pub duration: u64,
 }
 
-/// Faults in the order of their starts.
+/// Faults in the order of [`Fault::at`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Faults(pub Vec<Fault>);
 
@@ -74,24 +71,9 @@ pub struct Plan {
     pub faults: Faults,
 }
 
-/// The limits within which seeds draw their faults.
-#[derive(Clone, Debug)]
-pub struct Limits {
-    /// The allowed kinds; at least one.
-    pub kinds: Vec<Kind>,
-    /// The number of copies.
-    pub copies: u8,
-    /// The number of members.
-    pub members: u8,
-    /// How long the program runs without faults.
-    pub period: u64,
-    /// The longest duration of a fault.
-    pub duration_max: u64,
-}
-
 impl Kind {
     /// Returns the machine with this number, among those that the kind can hit.
-    fn host(self, number: u8) -> Option<Host> {
+    pub(crate) fn host(self, number: u8) -> Option<Host> {
         match self {
             Self::KillCopy | Self::PauseCopy | Self::PartitionCopy | Self::DropReplies => {
                 Some(Host::Copy(number))
@@ -115,7 +97,7 @@ impl Kind {
 }
 
 impl Fault {
-    /// Returns when the fault heals.
+    /// Returns when the fault heals, counted like its start.
     pub fn end(&self) -> u64 {
         self.at + self.duration
     }
@@ -129,49 +111,6 @@ impl Fault {
     }
 }
 
-impl Limits {
-    /// Draws the faults of a seed.
-    pub fn draw(&self, seed: u64) -> Plan {
-        let rng = &mut Rng::new(seed);
-        let count = 1 + rng.below(COUNT_BASE + self.period / COUNT_PERIOD);
-        let mut starts: Vec<u64> = (0..count).map(|_| draw_time(rng, self.period)).collect();
-        starts.sort_unstable();
-        let mut faults = Vec::new();
-        let mut delay = 0;
-        for start in starts {
-            let fault = self.draw_fault(rng, start + delay);
-            faults.push(fault);
-            // A compaction matters most to a client that has fallen behind.
-            if fault.host.is_some() && self.kinds.contains(&Kind::Compact) && rng.chance(1, 3) {
-                let at = fault.at + draw_time(rng, fault.duration);
-                faults.push(Fault { kind: Kind::Compact, host: None, at, duration: 0 });
-            }
-            // A fault may stall the program. Without this delay, no fault would hit a short program while it recovers.
-            if rng.chance(1, 4) {
-                delay += fault.duration;
-            }
-        }
-        faults.sort_by_key(|fault| fault.at);
-        Plan { seed, faults: Faults(faults) }
-    }
-
-    fn draw_fault(&self, rng: &mut Rng, at: u64) -> Fault {
-        let kind = self.kinds[rng.below(self.kinds.len() as u64) as usize];
-        let hosts = match kind.host(1) {
-            Some(Host::Copy(_)) => self.copies,
-            Some(Host::Member(_)) => self.members,
-            None => return Fault { kind, host: None, at, duration: 0 },
-        };
-        let host = kind.host(1 + rng.below(hosts.into()) as u8);
-        let duration = MS + draw_time(rng, self.duration_max);
-        Fault { kind, host, at, duration }
-    }
-}
-
-fn draw_time(rng: &mut Rng, bound: u64) -> u64 {
-    rng.below(bound / MS) * MS
-}
-
 impl fmt::Display for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -183,19 +122,23 @@ impl fmt::Display for Host {
 
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.to_possible_value().expect("no kind is hidden").get_name())
+        f.write_str(&step::name(self))
     }
 }
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let at = seconds::short(self.at);
-        match self.host {
-            Some(Host::Copy(number) | Host::Member(number)) => {
-                write!(f, "{}:{number}@{at}+{}", self.kind, seconds::short(self.duration))
-            }
-            None => write!(f, "{}@{at}", self.kind),
+        write!(f, "{}", self.kind)?;
+        if let Some(Host::Copy(number) | Host::Member(number)) = self.host {
+            write!(f, ":{number}")?;
         }
+        let at = seconds::short(self.at);
+        match self.step {
+            Some(step) if self.at == 0 => write!(f, "@{step}")?,
+            Some(step) => write!(f, "@{step}:{at}")?,
+            None => write!(f, "@{at}")?,
+        }
+        if self.kind == Kind::Compact { Ok(()) } else { write!(f, "+{}", seconds::short(self.duration)) }
     }
 }
 
@@ -206,14 +149,31 @@ impl FromStr for Fault {
         let malformed = || format!("\"{text}\" is neither KIND:NUMBER@START+DURATION nor compact@START");
         let (subject, times) = text.split_once('@').ok_or_else(malformed)?;
         if subject == Kind::Compact.to_string() {
-            return Ok(Self { kind: Kind::Compact, host: None, at: seconds::parse(times)?, duration: 0 });
+            let (step, at) = parse_start(times)?;
+            return Ok(Self { kind: Kind::Compact, host: None, step, at, duration: 0 });
         }
-        let (name, number) = subject.split_once(':').ok_or_else(malformed)?;
-        let (at, duration) = times.split_once('+').ok_or_else(malformed)?;
+        let (start, duration) = times.split_once('+').ok_or_else(malformed)?;
+        let (step, at) = parse_start(start)?;
+        let (name, number) =
+            subject.split_once(':').map_or((subject, None), |(name, rest)| (name, Some(rest)));
         let kind = Kind::from_str(name, false).map_err(|_| format!("\"{name}\" is not a kind of fault"))?;
-        let number = number.parse().map_err(|_| malformed())?;
-        let host = kind.host(number).ok_or_else(malformed)?;
-        Ok(Self { kind, host: Some(host), at: seconds::parse(at)?, duration: seconds::parse(duration)? })
+        let host = match (number, kind.host(1)) {
+            (Some(number), Some(_)) => kind.host(number.parse().map_err(|_| malformed())?),
+            (None, Some(Host::Copy(_))) if step.is_some() => None,
+            _ => return Err(malformed()),
+        };
+        Ok(Self { kind, host, step, at, duration: seconds::parse(duration)? })
+    }
+}
+
+/// Parses seconds, a step, or a step with a delay.
+fn parse_start(text: &str) -> Result<(Option<Step>, u64), String> {
+    match text.rsplit_once(':') {
+        None => Ok((None, seconds::parse(text)?)),
+        Some((step, delay)) if step.matches(':').count() == 2 => {
+            Ok((Some(step.parse()?), seconds::parse(delay)?))
+        }
+        Some(_) => Ok((Some(text.parse()?), 0)),
     }
 }
 

@@ -1,16 +1,18 @@
 //! What all runs of one command share: the options, the programs that they name, and the command line of each machine.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read as _;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use cairn_machine::Program;
 
 use crate::error::Error;
 use crate::fault::Host;
-use crate::options::Options;
+use crate::options::{Options, Restart};
 use crate::{report_directory, server};
 
 const CLIENT_PORT: u16 = 2379;
@@ -28,6 +30,8 @@ pub(crate) struct Lab {
     pub(crate) jobs: usize,
     /// The files that a report can have.
     pub(crate) report_files: Vec<PathBuf>,
+    /// The refusals despite which the program passes without faults.
+    pub(crate) harmless_refusals: OnceLock<BTreeSet<String>>,
     tool: PathBuf,
     /// The server without arguments.
     server: Program,
@@ -37,6 +41,9 @@ pub(crate) struct Lab {
 impl Lab {
     /// Finds the programs, checks what the parser of the command line cannot, and prepares the report's directory.
     pub(crate) fn new(options: Options) -> Result<Self, Error> {
+        if options.restart == Some(Restart::Always) && options.run_for.is_none() {
+            return Err(Error::EndlessRestarts);
+        }
         let tool = std::env::current_exe().map_err(Error::at("/proc/self/exe"))?;
         let directory = std::env::current_dir().map_err(Error::at("."))?;
         let program = find(&options.command[0])?;
@@ -53,8 +60,17 @@ impl Lab {
         let server_name = server::identify(&server, &directory)?;
         let processors = || std::thread::available_parallelism().map_or(1, usize::from);
         let jobs = options.jobs.map_or_else(processors, usize::from);
-        let mut lab =
-            Self { options, directory, server_name, jobs, report_files: Vec::new(), tool, server, program };
+        let mut lab = Self {
+            options,
+            directory,
+            server_name,
+            jobs,
+            report_files: Vec::new(),
+            harmless_refusals: OnceLock::new(),
+            tool,
+            server,
+            program,
+        };
         let faults = lab.options.replay.iter().flat_map(|faults| &faults.0);
         let unknown = faults.filter_map(|fault| fault.host).find(|host| !lab.hosts().contains(host));
         if let Some(host) = unknown {
@@ -85,13 +101,9 @@ impl Lab {
         }
     }
 
-    /// Returns this tool as a program of a simulated machine.
-    pub(crate) fn own_program(&self, args: Vec<String>) -> Program {
-        Program { launcher: self.tool.clone(), path: self.tool.clone(), args, env: Vec::new() }
-    }
-
     fn copy(&self, number: u8) -> Program {
-        let addresses: Vec<String> = self.members().into_iter().map(client_address).collect();
+        let addresses: Vec<String> =
+            self.members().into_iter().map(|member| client_address(member).to_string()).collect();
         let urls: Vec<String> = addresses.iter().map(|address| format!("http://{address}")).collect();
         let expand = |text: &str| {
             let text = text.replace("{endpoints}", &urls.join(","));
@@ -105,6 +117,7 @@ impl Lab {
             ("LAB_COPY".to_owned(), number.to_string()),
             ("LAB_COPIES".to_owned(), self.options.copies.to_string()),
             ("PATH".to_owned(), format!("{}:/usr/local/bin:/usr/bin:/bin", home.display())),
+            ("HOSTNAME".to_owned(), Host::Copy(number).file_stem()),
             ("HOME".to_owned(), "/".to_owned()),
             // A buffered line would get the wrong time, and a kill would lose it.
             ("PYTHONUNBUFFERED".to_owned(), "1".to_owned()),
@@ -146,8 +159,8 @@ pub(crate) fn address(host: Host) -> Ipv4Addr {
     }
 }
 
-pub(crate) fn client_address(member: Host) -> String {
-    format!("{}:{CLIENT_PORT}", address(member))
+pub(crate) fn client_address(member: Host) -> SocketAddrV4 {
+    SocketAddrV4::new(address(member), CLIENT_PORT)
 }
 
 /// Finds a program as a shell does. Symbolic links stay, because a program may depend on its name.

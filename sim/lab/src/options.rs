@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use cairn_sim::time::SECOND;
-use clap::{CommandFactory as _, Parser, value_parser};
+use clap::{CommandFactory as _, Parser, ValueEnum, value_parser};
 
 use crate::fault::{Faults, Kind, Plan};
-use crate::seconds;
+use crate::{seconds, step};
 
 pub(crate) const COPIES_MAX: u8 = 20;
 pub(crate) const MEMBERS_MAX: u8 = 7;
@@ -22,6 +22,17 @@ the same without http://, and {copy} for the number. All seconds are simulated.
 Exit codes: 0 all seeds passed, 1 the program failed, 2 the lab could not run or judge it, 3 the cluster failed.
 
 Example: cairn-lab --seeds 100 --check ./check.sh ./my-program --etcd {endpoints}";
+
+/// The exits after which a copy starts again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Restart {
+    /// No exit
+    Never,
+    /// An exit with a code of --allow-exit
+    OnFailure,
+    /// An exit with 0 too; this needs --run-for
+    Always,
+}
 
 /// Tests a client program of etcd or Cairn under faults.
 ///
@@ -45,6 +56,10 @@ pub(crate) struct Options {
     /// For a daemon: sends SIGTERM after this time, but no sooner than 10 s after the last fault
     #[arg(long, value_name = "SECONDS", value_parser = seconds::parse, help_heading = "Program")]
     pub(crate) run_for: Option<u64>,
+    /// Starts a copy again a second after it has exited, as a supervisor does [default: on-failure with --run-for,
+    /// from the first fault on; otherwise never]
+    #[arg(long, value_name = "WHEN", help_heading = "Program")]
+    pub(crate) restart: Option<Restart>,
 
     /// Runs a shell command after each run, which exits with 1 to fail it. The directory $LAB_RUN has copy-N.out,
     /// copy-N.err and store.json
@@ -53,7 +68,7 @@ pub(crate) struct Options {
     /// Accepts this exit code of a copy, besides 0
     #[arg(long, value_name = "CODE", help_heading = "Verdict")]
     pub(crate) allow_exit: Vec<u8>,
-    /// A copy hangs if it still runs this long after the last fault, or after SIGTERM
+    /// A copy hangs if it still runs this long after the last fault, or after SIGTERM; the lab adds the longest TTL
     #[arg(long, value_name = "SECONDS", value_parser = seconds::parse, help_heading = "Verdict")]
     #[arg(default_value = "60")]
     pub(crate) timeout: u64,
@@ -79,17 +94,17 @@ pub(crate) struct Options {
     /// The kinds of faults, separated by commas [default: all]
     #[arg(long, value_name = "KINDS", value_delimiter = ',', help_heading = "Search")]
     pub(crate) faults: Vec<Kind>,
-    /// The longest duration of a fault; it should exceed the program's TTLs and timeouts
+    /// The longest duration of a fault [default: 8, or long enough for the program's leases to expire]
     #[arg(long, value_name = "SECONDS", value_parser = seconds::parse, help_heading = "Search")]
-    #[arg(default_value = "8")]
-    pub(crate) longest_fault: u64,
+    pub(crate) longest_fault: Option<u64>,
     /// The most runs that may be spent on simplifying a failure
     #[arg(long, value_name = "N", default_value_t = 20, help_heading = "Search")]
     pub(crate) shrink_runs: usize,
     /// The number of runs at a time [default: the number of processors]
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..), help_heading = "Search")]
     pub(crate) jobs: Option<u16>,
-    /// Runs only --seed, with exactly these faults, such as pause-copy:2@1.5+4,compact@3 or none
+    /// Runs only --seed, with exactly these faults, such as pause-copy:2@1.5+4,compact@3 or
+    /// pause-copy@before:put:2+4 or none
     #[arg(long, value_name = "FAULTS", help_heading = "Search")]
     #[arg(conflicts_with_all = ["seeds", "faults", "longest_fault", "shrink_runs"])]
     pub(crate) replay: Option<Faults>,
@@ -133,6 +148,9 @@ impl Options {
         }
         if let Some(duration) = self.run_for {
             add("run-for", &seconds::short(duration));
+        }
+        if let Some(restart) = &self.restart {
+            add("restart", &step::name(restart));
         }
         if let Some(check) = &self.check {
             add("check", check);

@@ -1,11 +1,17 @@
 //! What has happened in a run. Times count from the start of the copies; earlier events have the time 0.
 
+use std::collections::VecDeque;
+
 use cairn_machine::Exit;
 use cairn_machine::world::Trace;
 use serde_json::Value;
 
 use crate::failure::Failure;
 use crate::fault::{Fault, Host};
+use crate::tally::Tally;
+
+/// Cairn and etcd log this phrase, followed by the term.
+pub(crate) const NEW_LEADER: &str = " became leader at term ";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stream {
@@ -31,11 +37,33 @@ pub(crate) enum What {
     Ended(Exit),
 }
 
+/// Something that the lab has observed of the store.
+#[derive(Clone, Debug)]
+pub(crate) struct Note {
+    pub(crate) at: u64,
+    pub(crate) subject: Subject,
+    pub(crate) text: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Subject {
+    /// A request of this copy, or a response to it.
+    Message(Host),
+    Write,
+    Expiry,
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Record {
     pub(crate) events: Vec<Event>,
-    /// The faults that have hit something.
+    /// The latest notes.
+    pub(crate) notes: VecDeque<Note>,
+    pub(crate) dropped_notes: usize,
+    pub(crate) tally: Tally,
+    /// The faults that have hit something, each with its machine and its time instead of a step.
     pub(crate) faults: Vec<Fault>,
+    /// The same faults, as the plan has them.
+    pub(crate) injected: Vec<Fault>,
     /// When the last copy ended, or the run failed.
     pub(crate) ended_at: u64,
     /// The contents of `store.json`, if the run has read the store.

@@ -9,8 +9,10 @@ use crate::failure::{self, Culprit, Failure};
 use crate::fault::Host;
 use crate::lab::Lab;
 use crate::options::quote;
-use crate::record::{Record, Stream, What};
+use crate::record::{Record, Stream, Subject, What};
 use crate::report_directory::{SCRIPT, SCRIPT_HEADER, TIMELINE};
+use crate::run::TTL_WAIT_MAX;
+use crate::tally::Tally;
 use crate::trial::{self, Trial};
 use crate::{seconds, timeline};
 
@@ -42,14 +44,18 @@ pub(crate) fn present(lab: &Lab, trial: &Trial) -> Result<(), Error> {
     let record = &trial.record;
     match &record.failure {
         Some(failure) => explain(trial, failure),
-        None if lab.options.replay.is_some() => say(&format!("PASSED: seed {seed}.")),
+        None if lab.options.replay.is_some() => {
+            say(&format!("PASSED: seed {seed}."));
+            record.tally.summary(lab).iter().for_each(|line| say(line));
+        }
         None => {
             say(&format!("Timeline of seed {seed}: {}", timeline.display()));
             return write_files(lab, trial, &replay);
         }
     }
+    list_refusals(&record.tally);
     if lab.options.replay.is_some() {
-        for fault in trial.plan.faults.0.iter().filter(|fault| !record.faults.contains(fault)) {
+        for fault in trial.plan.faults.0.iter().filter(|fault| !record.injected.contains(fault)) {
             say(&format!("Not injected: {fault} came after the end, or had nothing to hit."));
         }
     }
@@ -57,6 +63,15 @@ pub(crate) fn present(lab: &Lab, trial: &Trial) -> Result<(), Error> {
     say(&format!("Replay:   {replay}"));
     say(&format!("Trace:    {}", timeline::trace(record)));
     write_files(lab, trial, &replay)
+}
+
+pub(crate) fn list_refusals(tally: &Tally) {
+    if !tally.refusals.is_empty() {
+        say("\nNot simulated, so the program got an error:");
+    }
+    for refusal in &tally.refusals {
+        say(&format!("  {}", printable(refusal)));
+    }
 }
 
 /// Returns the sentence that says who has failed.
@@ -84,6 +99,14 @@ fn explain(trial: &Trial, failure: &Failure) {
     for hint in failure.hints(!trial.record.faults.is_empty()) {
         say(&hint);
     }
+    if let (Failure::Hangs { .. }, Some(ttl)) =
+        (failure, trial.record.tally.ttls.range(TTL_WAIT_MAX + 1..).last())
+    {
+        say(&format!(
+            "The program may wait for a lease with a TTL of {} s, which exceeds the timeout.",
+            seconds::short(*ttl)
+        ));
+    }
     let mut faults = trial.record.faults.clone();
     faults.sort_by_key(|fault| fault.at);
     if !faults.is_empty() {
@@ -92,6 +115,13 @@ fn explain(trial: &Trial, failure: &Failure) {
     for fault in faults {
         let subject = fault.host.map_or("the store".to_owned(), |host| host.to_string());
         say(&format!("{:>9} s  {subject} {}", seconds::fixed(fault.at), fault.effect()));
+    }
+    let expiries: Vec<_> = trial.record.notes.iter().filter(|note| note.subject == Subject::Expiry).collect();
+    if !expiries.is_empty() {
+        say("\nExpiries:");
+    }
+    for note in &expiries[expiries.len().saturating_sub(LINES_MAX)..] {
+        say(&format!("{:>9} s  {}", seconds::fixed(note.at), note.text));
     }
     let (heading, lines) = evidence(&trial.record, failure);
     if !lines.is_empty() {

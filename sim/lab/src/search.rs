@@ -1,24 +1,23 @@
 //! The steps of the command: a run without faults, the seeds, the shrinking of the first failure, and its replay.
 
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use clap::ValueEnum as _;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike as _;
 
+use crate::draw::Limits;
 use crate::error::Error;
 use crate::failure::{Culprit, Failure};
-use crate::fault::{Faults, Kind, Limits, Plan};
+use crate::fault::{Kind, Plan};
 use crate::lab::Lab;
 use crate::progress::Progress;
 use crate::report::{self, counted, say};
 use crate::seconds;
 use crate::shrink::shrink;
-use crate::trial::{self, Trial};
+use crate::tally::{self, Tally};
+use crate::trial::{self, CALM, Trial};
 
-/// The seed of the run without faults. It is fixed, so that a seed draws the same faults in every range of seeds.
-const CALM_SEED: u64 = 0;
 const UNPOISONED: &str = "no holder of the lock panics";
 
 /// Tests the program, prints the result, and returns who has failed.
@@ -38,7 +37,7 @@ pub(crate) fn test(lab: &Lab) -> Result<Option<Culprit>, Error> {
 /// Returns the trial to report: the simplest failing one, or else that of the first seed.
 fn search(lab: &Lab) -> Result<Trial, Error> {
     let progress = Progress::new("Without faults", 1);
-    let calm = Trial::new(lab, Plan { seed: CALM_SEED, faults: Faults::default() })?;
+    let calm = Trial::new(lab, CALM)?;
     drop(progress);
     if let Some(failure) = &calm.record.failure {
         if failure.culprit() != Culprit::Lab {
@@ -50,6 +49,7 @@ fn search(lab: &Lab) -> Result<Trial, Error> {
         "Without faults, the program passes in {} simulated seconds.",
         seconds::short(calm.record.ended_at)
     ));
+    lab.harmless_refusals.get_or_init(|| calm.harmless_refusals());
     let options = &lab.options;
     let kinds = if options.faults.is_empty() { Kind::value_variants() } else { &options.faults };
     let limits = Limits {
@@ -58,7 +58,10 @@ fn search(lab: &Lab) -> Result<Trial, Error> {
         members: options.members,
         period: calm.record.ended_at,
         duration_max: options.longest_fault,
+        ttls: calm.record.tally.ttls,
+        steps: calm.record.tally.steps,
     };
+    explain_ttls(&limits);
     let trial = try_seeds(lab, &limits)?;
     match &trial.record.failure {
         Some(failure) if failure.culprit() != Culprit::Lab => {
@@ -70,12 +73,23 @@ fn search(lab: &Lab) -> Result<Trial, Error> {
     }
 }
 
+fn explain_ttls(limits: &Limits) {
+    let short = limits.short_ttls().into_iter().collect();
+    let long = &limits.ttls - &short;
+    if !short.is_empty() {
+        say(&format!("Some faults will outlast the TTL of its leases, {}.", tally::list_ttls(&short)));
+    }
+    if !long.is_empty() {
+        say(&format!("No fault will outlast the TTL of {}; see --longest-fault.", tally::list_ttls(&long)));
+    }
+}
+
 /// Returns the trial of the lowest failing seed, or else that of the first seed.
 fn try_seeds(lab: &Lab, limits: &Limits) -> Result<Trial, Error> {
     let count = lab.options.seeds as usize;
     let started = cpu_seconds();
     let progress = Progress::new("Seeds", count);
-    let injected = Mutex::new(BTreeMap::<Kind, usize>::new());
+    let tally = Mutex::new(Tally::default());
     let sample = Mutex::new(None);
     let failed = trial::first(lab.jobs, count, |position| {
         let seed = lab.options.seed.wrapping_add(position as u64);
@@ -84,9 +98,7 @@ fn try_seeds(lab: &Lab, limits: &Limits) -> Result<Trial, Error> {
             result => return Some(result),
         };
         progress.step(format!("seed {seed} passed with {}", counted(trial.record.faults.len(), "fault")));
-        for fault in &trial.record.faults {
-            *injected.lock().expect(UNPOISONED).entry(fault.kind).or_default() += 1;
-        }
+        tally.lock().expect(UNPOISONED).add(&trial.record.tally);
         if position == 0 {
             *sample.lock().expect(UNPOISONED) = Some(trial);
         }
@@ -98,9 +110,11 @@ fn try_seeds(lab: &Lab, limits: &Limits) -> Result<Trial, Error> {
     }
     let cost = (cpu_seconds() - started) / count as f64;
     say(&format!("PASSED: {}, at {cost:.1} CPU-seconds a seed.", counted(count, "seed")));
-    let injected = injected.into_inner().expect(UNPOISONED);
-    let counts: Vec<String> = injected.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
+    let tally = tally.into_inner().expect(UNPOISONED);
+    let counts: Vec<String> = tally.faults.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
     say(&format!("Faults: {}.", if counts.is_empty() { "none".to_owned() } else { counts.join(", ") }));
+    tally.summary(lab).iter().for_each(|line| say(line));
+    report::list_refusals(&tally);
     Ok(sample.into_inner().expect(UNPOISONED).expect("the first seed has passed"))
 }
 

@@ -1,4 +1,4 @@
-//! Turns a record into the HTML page of `cairn-checkers`. Copies and members each get a row.
+//! Turns a record into the HTML page of `cairn-checkers`. The copies, the members and the store each get a row.
 
 use cairn_checkers::Violation;
 use cairn_checkers::page::{Kind, Mark, Page};
@@ -7,15 +7,16 @@ use cairn_machine::Exit;
 use crate::failure::Failure;
 use crate::fault::Host;
 use crate::lab::Lab;
-use crate::record::{Event, Record, Stream, What};
+use crate::record::{Event, NEW_LEADER, Record, Stream, Subject, What};
 use crate::seconds;
 
 /// The page has the lines that the check quotes, and this many of the copies' other lines, counted from the end.
 const LINES_MAX: usize = 5_000;
 const LINE_CHARS_MAX: usize = 1_000;
+const STORE_ROW: u64 = 200;
 /// Cairn and etcd log these phrases, followed by the term.
 const ROLES: [(&str, Kind); 3] = [
-    (" became leader at term ", Kind::Leader),
+    (NEW_LEADER, Kind::Leader),
     (" became follower at term ", Kind::Follower),
     (" became candidate at term ", Kind::Candidate),
 ];
@@ -36,8 +37,16 @@ pub(crate) fn html(lab: &Lab, record: &Record, headline: &str, replay: &str) -> 
     if omitted > 0 {
         figures.push(("early lines that only the copies' files have".to_owned(), omitted.to_string()));
     }
-    let rows: Vec<(u64, String)> =
+    if record.dropped_notes > 0 {
+        figures.push((
+            "early requests and writes that are not shown".to_owned(),
+            record.dropped_notes.to_string(),
+        ));
+    }
+    figures.extend(record.tally.refusals.iter().map(|what| ("not simulated".to_owned(), what.clone())));
+    let mut rows: Vec<(u64, String)> =
         lab.hosts().into_iter().map(|host| (row(host), host.to_string())).collect();
+    rows.push((STORE_ROW, "store".to_owned()));
     let violation =
         record.failure.as_ref().map(|failure| Violation::new(&failure.to_string(), failure.output(), &[]));
     let page = Page {
@@ -79,6 +88,12 @@ fn marks(record: &Record) -> Vec<Mark> {
         if mark.at <= record.ended_at && !is_last_kill {
             marks.push(mark);
         }
+    }
+    for note in &record.notes {
+        let member = if let Subject::Message(copy) = note.subject { row(copy) } else { STORE_ROW };
+        // The lab's watch may report the last write after the end.
+        let at = note.at.min(record.ended_at);
+        marks.push(Mark { at, member, kind: Kind::Note, value: 0, text: note.text.clone() });
     }
     for fault in &record.faults {
         let (member, text) = match fault.host {

@@ -1,5 +1,6 @@
 //! A trial is a run with its verdict. The user's check runs on the host, so it can be any shell command.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -8,12 +9,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use cairn_sim::parallel::map_in_parallel;
 
 use crate::error::Error;
-use crate::failure::Failure;
-use crate::fault::Plan;
+use crate::failure::{Culprit, Failure};
+use crate::fault::{Faults, Plan};
 use crate::lab::Lab;
 use crate::record::{Record, Stream};
 use crate::report_directory::STORE;
 use crate::run::run;
+
+/// The run without faults. Its seed is fixed, so that a seed draws the same faults in every range of seeds.
+pub(crate) const CALM: Plan = Plan { seed: 0, faults: Faults(Vec::new()) };
 
 #[derive(Clone, Debug)]
 pub(crate) struct Trial {
@@ -27,7 +31,33 @@ impl Trial {
         if let (Some(command), None) = (&lab.options.check, &record.failure) {
             record.failure = check(lab, command, &record)?;
         }
-        Ok(Self { plan, record })
+        let mut trial = Self { plan, record };
+        trial.excuse(lab);
+        Ok(trial)
+    }
+
+    /// Withdraws the blame from the program if the lab has refused it something that it may have needed.
+    fn excuse(&mut self, lab: &Lab) {
+        let Record { failure, tally, .. } = &mut self.record;
+        let is_blamed = failure.as_ref().is_some_and(|failure| failure.culprit() == Culprit::Program);
+        if !is_blamed || tally.refusals.is_empty() {
+            return;
+        }
+        let none = BTreeSet::new();
+        // A replay has no run without faults yet, but must come to the same verdict as the search.
+        let find_harmless = || Self::new(lab, CALM).map(|calm| calm.harmless_refusals()).unwrap_or_default();
+        let harmless =
+            if self.plan == CALM { &none } else { lab.harmless_refusals.get_or_init(find_harmless) };
+        let refusals: Vec<String> = tally.refusals.difference(harmless).cloned().collect();
+        if !refusals.is_empty() {
+            *failure =
+                failure.take().map(|failure| Failure::AfterRefusal { failure: failure.into(), refusals });
+        }
+    }
+
+    /// Returns the refusals despite which the program has passed.
+    pub(crate) fn harmless_refusals(&self) -> BTreeSet<String> {
+        if self.record.failure.is_none() { self.record.tally.refusals.clone() } else { BTreeSet::new() }
     }
 }
 

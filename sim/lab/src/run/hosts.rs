@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use cairn_core::rng::Rng;
-use cairn_machine::{Conditions, Machine, Process, Volume};
+use cairn_machine::{Conditions, Machine, Process, Traffic, Volume};
+use futures::channel::mpsc::UnboundedReceiver;
 
 use super::journal::Journal;
 use crate::fault::{Fault, Host, Kind};
 use crate::lab::{self, Lab};
 use crate::record::What;
+use crate::tally::Incident;
 
 const VOLUME_BYTES: u64 = 8 << 30;
 
@@ -18,8 +20,9 @@ pub(super) struct Hosts<'a> {
     journal: Journal,
     machines: BTreeMap<Host, Machine>,
     processes: BTreeMap<Host, Process>,
-    /// The machines whose process a fault has killed.
+    /// The machines whose process must start again.
     down: BTreeSet<Host>,
+    active: Vec<Fault>,
 }
 
 /// Creates a machine whose randomness is independent of the other machines'.
@@ -33,17 +36,24 @@ impl<'a> Hosts<'a> {
         let machines = lab.hosts().into_iter().map(|host| (host, machine(seed, lab::address(host))));
         let machines: BTreeMap<Host, Machine> = machines.collect();
         // The members see the files too, so that the server can be a script that adds flags.
-        for machine in machines.values() {
+        for (host, machine) in &machines {
+            machine.set_name(&host.file_stem());
+            // A member that went on without a call could fail in a way that passes for the program's failure.
+            if let Host::Copy(_) = host {
+                machine.list_refusals();
+            }
             machine.show_host_files(&lab.directory);
             // The report's files differ between a run and its replay.
             machine.hide_host_files(&lab.report_files);
         }
-        Self { lab, journal, machines, processes: BTreeMap::new(), down: BTreeSet::new() }
+        Self { lab, journal, machines, processes: BTreeMap::new(), down: BTreeSet::new(), active: Vec::new() }
     }
 
     pub(super) fn start(&mut self, host: Host) {
         let (process, output) = self.machines[&host].spawn(self.lab.program(host));
-        self.processes.insert(host, process);
+        if let (Some(_), Host::Copy(_)) = (self.processes.insert(host, process), host) {
+            self.journal.count(Incident::Restart);
+        }
         self.journal.add(host, What::Started);
         madsim::task::spawn_local(self.journal.clone().follow(host, output));
     }
@@ -53,12 +63,41 @@ impl<'a> Hosts<'a> {
         self.down.contains(&host) || self.processes.get(&host).is_some_and(Process::is_running)
     }
 
-    pub(super) fn has_refused_udp(&self, host: Host) -> bool {
-        self.machines[&host].has_refused_udp()
+    pub(super) fn tap(&self, host: Host) -> UnboundedReceiver<Traffic> {
+        self.machines[&host].tap()
+    }
+
+    /// Returns what the copies have needed, although it is not simulated.
+    pub(super) fn refusals(&self) -> BTreeSet<String> {
+        self.machines.values().flat_map(Machine::refusals).collect()
+    }
+
+    pub(super) fn add_fault(&mut self, fault: Fault) {
+        self.active.push(fault);
+        self.apply();
+    }
+
+    pub(super) fn heal(&mut self, fault: Fault) {
+        if let Some(position) = self.active.iter().position(|other| *other == fault) {
+            self.active.remove(position);
+        }
+        self.apply();
+    }
+
+    pub(super) fn heal_all(&mut self) {
+        self.active.clear();
+        self.apply();
+    }
+
+    /// Starts a copy that has exited, as soon as no fault keeps it down.
+    pub(super) fn restart(&mut self, copy: Host) {
+        self.down.insert(copy);
+        self.apply();
     }
 
     /// Brings all machines into the state that the active faults cause together. Faults may overlap in any way.
-    pub(super) fn apply(&mut self, active: &[Fault]) {
+    fn apply(&mut self) {
+        let active = self.active.clone();
         let has = |host: Host, kinds: &[Kind]| {
             active.iter().any(|fault| fault.host == Some(host) && kinds.contains(&fault.kind))
         };
@@ -84,7 +123,10 @@ impl<'a> Hosts<'a> {
     }
 
     pub(super) fn terminate_copies(&self) {
-        self.journal.with(|state| state.has_sent_sigterm = true);
+        self.journal.with(|state| {
+            state.has_sent_sigterm = true;
+            state.aims.clear();
+        });
         for copy in self.lab.copies().into_iter().filter(|copy| self.is_in_use(*copy)) {
             self.journal.add(copy, What::Sigterm);
             self.processes[&copy].terminate();

@@ -1,24 +1,33 @@
 //! Collects the output and the exits of a run's processes, and decides which exits are failures.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 use cairn_machine::{Exit, Output, world};
+use cairn_sim::time::SECOND;
 use futures::StreamExt as _;
 use futures::channel::mpsc::UnboundedReceiver;
+use futures::channel::oneshot;
 use nix::libc;
 
 use crate::failure::Failure;
 use crate::fault::Host;
-use crate::record::{Event, Record, Stream, What};
+use crate::lab::Lab;
+use crate::options::Restart;
+use crate::record::{Event, NEW_LEADER, Note, Record, Stream, Subject, What};
+use crate::step::{Method, Side, Step};
+use crate::tally::Incident;
 
 /// A run fails if one machine prints more.
 const OUTPUT_MEBIBYTES_MAX: usize = 16;
 /// Shells and some runtimes exit with this code after SIGTERM.
 const TERMINATED_CODE: i32 = 128 + libc::SIGTERM;
+const RESTART_DELAY: u64 = SECOND;
+/// A record keeps this many requests, responses, writes and expiries. That bounds the size of the timeline.
+const NOTES_MAX: usize = 10_000;
 
 /// A handle to the record of a run in progress.
 #[derive(Clone)]
@@ -34,15 +43,29 @@ pub(super) struct State {
     pub(super) has_sent_sigterm: bool,
     /// Whether a copy has exited with 0.
     pub(super) has_succeeded: bool,
+    /// The faults that wait for a step. Each gets the copy that makes the step.
+    pub(super) aims: Vec<(Step, oneshot::Sender<Host>)>,
+    /// The number of faults whose start is certain, and which have not healed.
+    pub(super) open_faults: usize,
+    /// The copies that will start again, with the times.
+    pub(super) restarts: VecDeque<(Host, u64)>,
     allowed_codes: Vec<u8>,
+    restart: Option<Restart>,
+    is_daemon: bool,
     printed_bytes: BTreeMap<Host, usize>,
-    /// The task that waits for the end.
-    waker: Option<Waker>,
+    /// The tasks that wait for a change.
+    wakers: Vec<Waker>,
 }
 
 impl Journal {
-    pub(super) fn new(copies: Vec<Host>, allowed_codes: Vec<u8>) -> Self {
-        let state = State { unfinished: copies.into_iter().collect(), allowed_codes, ..State::default() };
+    pub(super) fn new(lab: &Lab) -> Self {
+        let state = State {
+            unfinished: lab.copies().into_iter().collect(),
+            allowed_codes: lab.options.allow_exit.clone(),
+            restart: lab.options.restart,
+            is_daemon: lab.options.run_for.is_some(),
+            ..State::default()
+        };
         Self(Rc::new(RefCell::new(state)))
     }
 
@@ -60,28 +83,61 @@ impl Journal {
         self.with(|state| state.record.events.push(Event { at, host, what }));
     }
 
-    pub(super) fn fail(&self, failure: Failure) {
-        self.with(|state| state.record.fail(failure));
-        self.wake();
+    pub(super) fn note(&self, subject: Subject, at: u64, text: String) {
+        self.with(|State { record, .. }| {
+            record.notes.push_back(Note { at, subject, text });
+            if record.notes.len() > NOTES_MAX {
+                record.notes.pop_front();
+                record.dropped_notes += 1;
+            }
+        });
     }
 
-    /// Waits until all copies have ended or the run has failed.
-    pub(super) fn end(&self) -> impl Future<Output = ()> {
-        poll_fn(|context| {
+    pub(super) fn count(&self, incident: Incident) {
+        self.with(|state| state.record.tally.count(incident));
+    }
+
+    /// Counts a request or a response, and starts the faults that are aimed at it.
+    pub(super) fn add_step(&self, copy: Host, method: Method, side: Side) {
+        if self.with(|state| state.has_sent_sigterm) {
+            return;
+        }
+        let aims: Vec<_> = self.with(|state| {
+            let number = state.record.tally.steps.entry((method, side)).or_default();
+            *number += 1;
+            let step = Step { side, method, number: *number };
+            state.aims.extract_if(.., |(aim, _)| *aim == step).collect()
+        });
+        for (_, start) in aims {
+            self.change(|state| state.open_faults += 1);
+            let _ = start.send(copy);
+        }
+    }
+
+    pub(super) fn fail(&self, failure: Failure) {
+        self.change(|state| state.record.fail(failure));
+    }
+
+    /// Like [`Journal::with`], for a change that a task may be waiting for.
+    pub(super) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let result = self.with(change);
+        self.with(|state| std::mem::take(&mut state.wakers)).into_iter().for_each(Waker::wake);
+        result
+    }
+
+    /// Waits until a [`Journal::change`] makes a condition true.
+    pub(super) fn until(&self, holds: impl Fn(&State) -> bool) -> impl Future<Output = ()> {
+        poll_fn(move |context| {
             self.with(|state| {
-                if state.has_ended() {
+                if holds(state) {
                     return Poll::Ready(());
                 }
-                state.waker = Some(context.waker().clone());
+                if !state.wakers.iter().any(|waker| waker.will_wake(context.waker())) {
+                    state.wakers.push(context.waker().clone());
+                }
                 Poll::Pending
             })
         })
-    }
-
-    fn wake(&self) {
-        if let Some(waker) = self.with(|state| state.waker.take()) {
-            waker.wake();
-        }
     }
 
     /// Records a process until it ends.
@@ -119,10 +175,18 @@ impl Journal {
         }
         for byte in bytes {
             match byte {
-                b'\n' => self.add(host, What::Printed(stream, std::mem::take(line))),
+                b'\n' => self.add_line(host, stream, std::mem::take(line)),
                 _ => line.push(*byte),
             }
         }
+    }
+
+    fn add_line(&self, host: Host, stream: Stream, line: Vec<u8>) {
+        let is_running_member = matches!(host, Host::Member(_)) && self.now() > 0;
+        if is_running_member && String::from_utf8_lossy(&line).contains(NEW_LEADER) {
+            self.count(Incident::Election);
+        }
+        self.add(host, What::Printed(stream, line));
     }
 
     fn add_exit(&self, host: Host, exit: Exit) {
@@ -131,20 +195,36 @@ impl Journal {
         if exit == Exit::Killed {
             return;
         }
-        self.with(|state| {
-            state.unfinished.remove(&host);
+        let now = self.now();
+        self.change(|state| {
             state.has_succeeded |= matches!((host, &exit), (Host::Copy(_), Exit::Code(0)));
-            if let Some(failure) = state.judge(host, exit) {
-                state.record.fail(failure);
+            match state.judge(host, exit.clone()) {
+                None if state.restarts_after(&exit) => {
+                    return state.restarts.push_back((host, now + RESTART_DELAY));
+                }
+                None => {}
+                Some(failure) => state.record.fail(failure),
             }
+            state.unfinished.remove(&host);
         });
-        self.wake();
     }
 }
 
 impl State {
     pub(super) fn has_ended(&self) -> bool {
         self.unfinished.is_empty() || self.record.failure.is_some()
+    }
+
+    /// Decides about an exit that is no failure.
+    fn restarts_after(&self, exit: &Exit) -> bool {
+        // Without a fault, a daemon that gives up does not work, and a restart would hide that.
+        let is_supervised = self.is_daemon && !self.record.faults.is_empty();
+        match self.restart.unwrap_or(if is_supervised { Restart::OnFailure } else { Restart::Never }) {
+            _ if self.has_sent_sigterm => false,
+            Restart::Never => false,
+            Restart::OnFailure => *exit != Exit::Code(0),
+            Restart::Always => true,
+        }
     }
 
     fn judge(&self, host: Host, exit: Exit) -> Option<Failure> {

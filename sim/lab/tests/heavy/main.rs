@@ -5,6 +5,7 @@
 
 mod faults;
 mod python;
+mod store;
 #[path = "../lab/user.rs"]
 mod user;
 mod verdicts;

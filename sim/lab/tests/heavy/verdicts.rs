@@ -66,7 +66,7 @@ fn the_program_is_not_blamed_for_the_lab_or_the_check() {
     let output = user.run(2, &format!("{LAB} sh -c '/bin/true; exit 1'"));
     assert_has(&output, "NO VERDICT");
     assert_has(&output, "child process");
-    let output = user.run(2, &format!("{LAB} --copies 1 bash -c ': >/dev/udp/192.0.2.1/53'"));
+    let output = user.run(2, &format!("{LAB} --copies 1 bash -c 'echo >/dev/udp/192.0.2.1/53'"));
     assert_has(&output, "needs UDP");
     assert_has(&user.run(2, &format!("{LAB} --check ./missing true")), "must exit with 0 or 1");
     assert_has(&user.run(1, &format!("{LAB} --check 'echo wrong; exit 1' true")), "wrong");

@@ -7,6 +7,8 @@ mod plans;
 #[cfg(all(madsim, target_os = "linux", target_arch = "x86_64"))]
 mod runs;
 #[cfg(all(madsim, target_os = "linux", target_arch = "x86_64"))]
+mod store;
+#[cfg(all(madsim, target_os = "linux", target_arch = "x86_64"))]
 mod surroundings;
 #[cfg(all(madsim, target_os = "linux", target_arch = "x86_64"))]
 mod user;

@@ -2,13 +2,38 @@
 
 use std::collections::BTreeSet;
 
-use cairn_lab::fault::{Faults, Host, Kind, Limits};
+use cairn_lab::draw::Limits;
+use cairn_lab::fault::{Faults, Host, Kind};
 use cairn_lab::shrink::shrink;
+use cairn_lab::step::{Method, Side, Step};
 use cairn_sim::time::SECOND;
 use clap::ValueEnum as _;
 
 fn limits(kinds: &[Kind]) -> Limits {
-    Limits { kinds: kinds.to_vec(), copies: 2, members: 3, period: 5 * SECOND, duration_max: 8 * SECOND }
+    Limits {
+        kinds: kinds.to_vec(),
+        copies: 2,
+        members: 3,
+        period: 5 * SECOND,
+        duration_max: None,
+        ttls: [].into(),
+        steps: [].into(),
+    }
+}
+
+#[test]
+fn the_default_seeds_aim_at_a_rare_request_and_outlast_each_ttl() {
+    let steps = [((Method::Put, Side::Before), 1000), ((Method::Watch, Side::Before), 1)].into();
+    let ttls = [2 * SECOND, 60 * SECOND, 3600 * SECOND].into();
+    let limits = Limits { steps, ttls, ..limits(Kind::value_variants()) };
+    let draw = |limits: &Limits| (1..=20).flat_map(|seed| limits.draw(seed).faults.0).collect::<Vec<_>>();
+    let faults = draw(&limits);
+    assert!(faults.iter().all(|fault| fault.to_string().parse() == Ok(*fault)));
+    let watch = Some(Step { side: Side::Before, method: Method::Watch, number: 1 });
+    assert!(faults.iter().filter(|fault| fault.step == watch).count() >= 10);
+    assert_eq!(faults.iter().map(|fault| fault.duration / (61 * SECOND)).max(), Some(1));
+    let limited = draw(&Limits { duration_max: Some(4 * SECOND), ..limits });
+    assert!(limited.iter().all(|fault| fault.duration <= 4 * SECOND));
 }
 
 #[test]
@@ -32,9 +57,19 @@ fn seeds_draw_only_the_selected_kinds() {
 
 #[test]
 fn malformed_faults_are_rejected() {
-    for text in
-        ["", "pause-copy", "pause-copy:1@1", "nap:1@1+1", "compact:1@1+1", "compact@-1", "kill-copy:1@1+inf"]
-    {
+    for text in [
+        "",
+        "pause-copy",
+        "pause-copy:1@1",
+        "nap:1@1+1",
+        "compact:1@1+1",
+        "compact@-1",
+        "kill-copy:1@1+inf",
+        "kill-copy@1+1",
+        "kill-member@before:put:1+1",
+        "compact@before:put:0",
+        "compact@during:put:1",
+    ] {
         assert!(text.parse::<Faults>().is_err(), "{text}");
     }
 }

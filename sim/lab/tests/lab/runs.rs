@@ -61,9 +61,50 @@ fn bad_input_is_explained() {
         ("/etc", "is a directory"),
         ("--server true true", "is not a server of Cairn or of etcd"),
         ("--replay kill-copy:4@1+1 true", "copy 4, which this run does not have"),
+        ("--replay kill-copy@before:nap:1+1 true", "is none of the requests get, put"),
+        ("--restart always true", "needs --run-for"),
         ("--timeout soon true", "is not a number of seconds"),
         ("--report /dev/null/report true", "/dev/null/report"),
     ] {
         assert_has(&user.run(2, &format!("cairn-lab {arguments}")), message);
     }
+}
+
+#[test]
+fn each_copy_has_its_own_names() {
+    let user = User::new();
+    let script = "read id </etc/machine-id; echo $$; echo $id; exec uname -n";
+    user.run(0, &format!("{LAB} --copies 2 --replay none sh -c '{script}'"));
+    let [first, second] = ["copy-1.out", "copy-2.out"].map(|name| user.report(name));
+    assert_has(&second, "\ncopy-2\n");
+    assert!(first.lines().zip(second.lines()).all(|(one, other)| one != other), "{first}{second}");
+}
+
+#[test]
+fn a_refused_call_excuses_a_failure_unless_the_program_passes_with_it() {
+    let user = User::new();
+    let lab = format!("{LAB} --copies 1 --replay kill-copy:1@0.5+0");
+    let output = user.run(2, &format!("{LAB} --copies 1 ln -s a b"));
+    assert_has(&output, "perhaps because the program needs the system call symlink");
+    assert_has(&output, "Function not implemented");
+
+    let udp = "echo >/dev/udp/192.0.2.1/53";
+    let rest = ": >mark; exec sleep 1";
+    user.run(2, &format!("{lab} bash -c 'test -e mark && {{ {udp}; exit 3; }}; {rest}'"));
+    let output = user.run(1, &format!("{lab} bash -c '{udp}; test -e mark && exit 3; {rest}'"));
+    assert_has(&output, "so the program got an error:\n  UDP");
+}
+
+#[test]
+fn a_supervisor_restarts_a_copy_that_has_given_up() {
+    let user = User::new();
+    let starts = |options: &str, code: u8| {
+        let script = format!("echo start; test -e mark && exit; : >mark; exit {code}");
+        user.run(0, &format!("{LAB} --copies 1 --allow-exit 1 {options} sh -c '{script}'"));
+        user.report("copy-1.out").lines().count()
+    };
+    assert_eq!(starts("--replay pause-copy:1@0+0.1", 1), 1);
+    assert_eq!(starts("--replay pause-copy:1@0+0.1 --run-for 3", 1), 2);
+    assert_eq!(starts("--replay none --restart on-failure", 1), 2);
+    assert_eq!(starts("--replay none --restart always --run-for 2.5", 0), 3);
 }

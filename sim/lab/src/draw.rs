@@ -2,6 +2,7 @@
 //!
 //! The gap between two requests is often shorter than a millisecond, so a random time rarely falls into it. The first
 //! fault of each seed is therefore aimed at a request, and successive seeds go through all kinds of requests.
+//! An odd seed has no other fault, because a restart or an error often repairs the damage before a check sees it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,19 +24,12 @@ const AFTERMATH_MAX: u64 = 4 * SECOND;
 const COUNT_BASE: u64 = 5;
 /// The limit grows by one fault for each such period that the program runs.
 const COUNT_PERIOD: u64 = 3 * SECOND;
-/// The kinds for the first fault, by its side. A pause is the most frequent, because the copy notices nothing of it.
-const KINDS_BEFORE: [Kind; 8] = [
-    Kind::PauseCopy,
-    Kind::PauseCopy,
-    Kind::PauseCopy,
-    Kind::DropReplies,
-    Kind::DropReplies,
-    Kind::DropReplies,
-    Kind::PartitionCopy,
-    Kind::KillCopy,
+/// The first faults of the even and of the odd seeds. Each is tried at every kind of request before the next one.
+/// Pauses come first, because a copy notices nothing of them.
+const SWEEPS: [&[(Kind, Side)]; 2] = [
+    &[(Kind::PauseCopy, Side::Before), (Kind::KillCopy, Side::Before), (Kind::PartitionCopy, Side::Before)],
+    &[(Kind::PauseCopy, Side::After), (Kind::DropReplies, Side::Before), (Kind::KillCopy, Side::Before)],
 ];
-const KINDS_AFTER: [Kind; 6] =
-    [Kind::PauseCopy, Kind::PauseCopy, Kind::PauseCopy, Kind::PauseCopy, Kind::PartitionCopy, Kind::KillCopy];
 
 /// The limits within which seeds draw their faults. The run without faults supplies the facts about the program.
 #[derive(Clone, Debug)]
@@ -64,7 +58,9 @@ impl Limits {
         let mut faults = Vec::new();
         if let Some(first) = self.draw_first(rng, seed) {
             self.add(rng, first, &mut faults);
-            count -= 1;
+            if seed % 2 == 1 {
+                count = 0;
+            }
         }
         let mut starts: Vec<u64> = (0..count).map(|_| draw_time(rng, self.period)).collect();
         starts.sort_unstable();
@@ -78,8 +74,7 @@ impl Limits {
             }
             let kind = pick(rng, &self.kinds);
             let outlasts = rng.chance(1, 4);
-            let position = rng.next_u64();
-            let step = if rng.chance(1, 3) { self.draw_step(rng, position) } else { None };
+            let step = if rng.chance(1, 3) { self.draw_step(rng) } else { None };
             let fault = self.draw_fault(rng, kind, step, outlasts);
             let at = if step.is_some() { 0 } else { start + delay };
             self.add(rng, Fault { at, ..fault }, &mut faults);
@@ -95,18 +90,24 @@ impl Limits {
     }
 
     fn draw_first(&self, rng: &mut Rng, seed: u64) -> Option<Fault> {
-        let step = self.draw_step(rng, seed)?;
-        let preferred: &[Kind] = if step.side == Side::Before { &KINDS_BEFORE } else { &KINDS_AFTER };
-        let kinds: Vec<Kind> = preferred.iter().copied().filter(|kind| self.kinds.contains(kind)).collect();
-        let kind = pick(rng, if kinds.is_empty() { &self.kinds } else { &kinds });
-        let outlasts = rng.chance(7, 8);
-        Some(self.draw_fault(rng, kind, Some(step), outlasts))
+        let mut sweep = Vec::new();
+        for (kind, side) in SWEEPS[(seed % 2) as usize].iter().filter(|(kind, _)| self.kinds.contains(kind)) {
+            sweep.extend(self.steps.keys().filter(|(_, other)| other == side).map(|step| (*kind, *step)));
+        }
+        // The default seeds begin with 1.
+        let position = (seed.saturating_sub(1) / 2).checked_rem(sweep.len() as u64)?;
+        let (kind, (method, side)) = sweep[position as usize];
+        let step = Step { side, method, number: 1 + rng.below(self.steps[&(method, side)]) };
+        let outlasts = matches!(kind, Kind::PauseCopy | Kind::PartitionCopy) || rng.chance(1, 2);
+        let mut fault = self.draw_fault(rng, kind, Some(step), outlasts);
+        // The other copies need time to act.
+        fault.duration = fault.duration.max(self.duration_max.unwrap_or(DURATION_MAX) / 4 / MS * MS);
+        Some(fault)
     }
 
     /// Every kind of step is equally likely, so that a single watch does not vanish among a thousand writes.
-    fn draw_step(&self, rng: &mut Rng, position: u64) -> Option<Step> {
-        let position = position.checked_rem(self.steps.len() as u64)?;
-        let (&(method, side), count) = self.steps.iter().nth(position as usize)?;
+    fn draw_step(&self, rng: &mut Rng) -> Option<Step> {
+        let (&(method, side), count) = self.steps.iter().nth(rng.below(self.steps.len() as u64) as usize)?;
         Some(Step { side, method, number: 1 + rng.below(*count) })
     }
 

@@ -30,7 +30,7 @@ fn the_default_seeds_aim_at_a_rare_request_and_outlast_each_ttl() {
     let faults = draw(&limits);
     assert!(faults.iter().all(|fault| fault.to_string().parse() == Ok(*fault)));
     let watch = Some(Step { side: Side::Before, method: Method::Watch, number: 1 });
-    assert!(faults.iter().filter(|fault| fault.step == watch).count() >= 10);
+    assert!(faults.iter().filter(|fault| fault.step == watch).count() >= 8);
     assert_eq!(faults.iter().map(|fault| fault.duration / (61 * SECOND)).max(), Some(1));
     let limited = draw(&Limits { duration_max: Some(4 * SECOND), ..limits });
     assert!(limited.iter().all(|fault| fault.duration <= 4 * SECOND));

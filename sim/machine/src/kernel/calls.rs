@@ -245,6 +245,8 @@ impl Kernel {
             SYS_madvise => Err(Errno::EINVAL.into()),
             SYS_getxattr | SYS_lgetxattr | SYS_fgetxattr | SYS_listxattr | SYS_llistxattr
             | SYS_flistxattr => Err(Errno::EOPNOTSUPP.into()),
+            // Node copies a file by itself only after this error.
+            SYS_sendfile if self.refusals.is_some() => Err(Errno::EINVAL.into()),
             // Libraries fall back from these calls to older ones.
             SYS_clone3 | SYS_rseq | SYS_statx | SYS_copy_file_range | SYS_sendfile | SYS_splice
             | SYS_pidfd_open | SYS_close_range | SYS_openat2 | SYS_epoll_pwait2 | SYS_membarrier

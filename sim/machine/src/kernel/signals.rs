@@ -11,6 +11,8 @@ use crate::program::Exit;
 use crate::tracee::Call;
 
 const IGNORED_BY_DEFAULT: [Signal; 4] = [Signal::SIGCHLD, Signal::SIGCONT, Signal::SIGURG, Signal::SIGWINCH];
+/// SIGRTMAX - 2.
+const JAVA_WAKE_UP: i32 = 62;
 
 impl Kernel {
     /// Sends a signal to a process, or to one of its threads.
@@ -46,6 +48,11 @@ impl Kernel {
         };
         let thread = thread.map(find).transpose()?;
         if signal == 0 {
+            return Ok(0);
+        }
+        // Java sends this signal to a thread whose descriptor it has replaced, only so that the thread repeats its call.
+        if signal == JAVA_WAKE_UP && thread.is_some() && self.refusals.is_some() {
+            self.wake(|_| true);
             return Ok(0);
         }
         let signal =

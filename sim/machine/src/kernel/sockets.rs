@@ -13,9 +13,13 @@ use crate::tcp::Connection;
 const FIRST_EPHEMERAL_PORT: u16 = 32_768;
 /// The bits of a socket's type that are not flags.
 const TYPE_MASK: i32 = 0xf;
+const TCP_INFO_BYTES: usize = 104;
+const TCP_ESTABLISHED: u8 = 1;
+const TCP_CLOSE: u8 = 7;
 /// Linux's values of the options that a program has not set.
-const DEFAULTS: [((i32, i32), i32); 15] = [
+const DEFAULTS: [((i32, i32), i32); 16] = [
     ((libc::SOL_SOCKET, libc::SO_BROADCAST), 0),
+    ((libc::SOL_SOCKET, libc::SO_INCOMING_NAPI_ID), 0),
     ((libc::SOL_SOCKET, libc::SO_KEEPALIVE), 0),
     ((libc::SOL_SOCKET, libc::SO_OOBINLINE), 0),
     ((libc::SOL_SOCKET, libc::SO_RCVLOWAT), 1),
@@ -253,6 +257,7 @@ impl Kernel {
         buffer: Buffer,
     ) -> Return {
         let window = self.conditions.window as i32;
+        let lists_refusals = self.refusals.is_some();
         let socket = self.socket(self.resolve_socket(caller, descriptor)?);
         let number = match option {
             _ if socket.options.contains_key(&option) => {
@@ -268,6 +273,13 @@ impl Kernel {
             (libc::SOL_SOCKET, libc::SO_DOMAIN) => libc::AF_INET,
             (libc::SOL_SOCKET, libc::SO_PROTOCOL) => libc::IPPROTO_TCP,
             (libc::SOL_SOCKET, libc::SO_LINGER) => return write_buffer(caller, buffer, &[0; 8]),
+            // Go's gRPC collects these statistics. All but the state are 0.
+            (libc::SOL_TCP, libc::TCP_INFO) if lists_refusals => {
+                let is_open = socket.remote.is_some() && !socket.connection.is_finished();
+                let mut info = [0; TCP_INFO_BYTES];
+                info[0] = if is_open { TCP_ESTABLISHED } else { TCP_CLOSE };
+                return write_buffer(caller, buffer, &info);
+            }
             (libc::SOL_SOCKET, libc::SO_SNDBUF | libc::SO_RCVBUF) => window,
             (libc::SOL_SOCKET, libc::SO_ACCEPTCONN) => socket.backlog.is_some().into(),
             (level, name) => match DEFAULTS.iter().find(|(known, _)| *known == option) {

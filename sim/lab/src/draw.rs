@@ -97,7 +97,9 @@ impl Limits {
         // The default seeds begin with 1.
         let position = (seed.saturating_sub(1) / 2).checked_rem(sweep.len() as u64)?;
         let (kind, (method, side)) = sweep[position as usize];
-        let step = Step { side, method, number: 1 + rng.below(self.steps[&(method, side)]) };
+        // Near the end of a run, no other copy would have work left that meets the fault.
+        let first_half = self.steps[&(method, side)].div_ceil(2);
+        let step = Step { side, method, number: 1 + rng.below(first_half) };
         let outlasts = matches!(kind, Kind::PauseCopy | Kind::PartitionCopy) || rng.chance(1, 2);
         let mut fault = self.draw_fault(rng, kind, Some(step), outlasts);
         // The other copies need time to act.

@@ -148,7 +148,7 @@ pub(crate) async fn auth(client: &Client, command: AuthCommand) -> Outcome {
 }
 
 /// Enables authentication. If the root user lacks the root role, grants that role first.
-async fn enable(client: &Client, auth: &mut AuthClient<Pool>) -> Outcome {
+pub(crate) async fn enable(client: &Client, auth: &mut AuthClient<Pool>) -> Outcome {
     let first = client.call(auth.auth_enable(pb::AuthEnableRequest {})).await;
     match first {
         Err(error) if error.cause() == Some(Error::RootRoleNotExist) => {}

@@ -1,4 +1,5 @@
 //! `pod start`, `pod sync` and `pod leave`: they keep the members of a cluster equal to the pods of a StatefulSet.
+//! `pod secure` enables its authentication.
 //!
 //! An empty volume and silent peers look the same at a first start and after a disaster. The *record*, a ConfigMap
 //! with the cluster's ID, tells these cases apart. Each step follows from the record, the StatefulSet, the volume and
@@ -15,6 +16,7 @@ mod context;
 mod identity;
 mod plan;
 mod quorum;
+mod secure;
 mod shrink;
 mod start;
 mod volume;
@@ -36,11 +38,16 @@ pub(crate) enum PodCommand {
     Sync(Words),
     /// Waits while the quorum needs this pod, and removes its member if it is beyond the number of replicas
     Leave(Words),
+    /// Creates the user root with this pod's credentials and enables authentication, unless that is done
+    Secure(Words),
 }
 
 /// Runs a subcommand.
 pub(crate) async fn run(client: &Client, command: PodCommand) -> Outcome {
-    let (PodCommand::Start(words) | PodCommand::Sync(words) | PodCommand::Leave(words)) = &command;
+    let (PodCommand::Start(words)
+    | PodCommand::Sync(words)
+    | PodCommand::Leave(words)
+    | PodCommand::Secure(words)) = &command;
     if !words.args.is_empty() {
         return Err(CtlError::args("pod commands take no arguments; set the server's ETCD_ variables"));
     }
@@ -52,6 +59,7 @@ pub(crate) async fn run(client: &Client, command: PodCommand) -> Outcome {
             PodCommand::Start(_) => start::run(&mut context).await,
             PodCommand::Sync(_) => shrink::sync(&mut context).await,
             PodCommand::Leave(_) => shrink::leave(&mut context).await,
+            PodCommand::Secure(_) => secure::run(client).await,
         }
     };
     tokio::select! {

@@ -34,6 +34,10 @@ pub(crate) fn run() {
             .starts_with("usage:")
     );
 
+    // In the repository, this file of the chart is a link.
+    let alerts = extract_alone(&archive, &name, "chart/alerts.yaml", &directory.path().join("chart"));
+    assert!(fs::read_to_string(alerts).expect("the chart has the alerts").contains("- alert: "));
+
     let (series, _) = version.rsplit_once('.').expect("a version has three numbers");
     for (tool, path) in [("etcdctl", &etcdctl), ("etcdutl", &etcdutl)] {
         let printed = output(programs::command(path).env_remove("CAIRNCTL_COMPAT").arg("version"));

@@ -1,3 +1,4 @@
+# Generated from the chart by server/packaging/build-manifests.
 # Cairn as a StatefulSet, without TLS. See docs/statefulset.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
@@ -11,4 +12,4 @@ configMapGenerator:
   - ETCD_LISTEN_METRICS_URLS=http://0.0.0.0:2381
   - ETCD_AUTO_COMPACTION_RETENTION=1h
   - ETCD_AUTO_DEFRAG=true
-  - ETCD_AUTO_PROMOTE=true   # required: pods join as learners
+  - ETCD_AUTO_PROMOTE=true

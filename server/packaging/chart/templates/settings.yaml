@@ -1,0 +1,5 @@
+apiVersion: v1
+kind: ConfigMap
+{{ include "cairn.metadata" (dict "root" . "suffix" "-settings") }}
+data:
+  {{- include "cairn.settings" . | nindent 2 }}

@@ -114,6 +114,7 @@ pdb:
 serviceAccount:
   annotations: {}
 
+# An ID that is null is left to the platform.
 podSecurityContext:
   fsGroup: 1000
 containerSecurityContext:

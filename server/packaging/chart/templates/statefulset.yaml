@@ -37,7 +37,9 @@ spec:
       securityContext:
         runAsNonRoot: true
         {{- range $key, $id := merge (dict) (.Values.containerSecurityContext | default dict) (.Values.podSecurityContext | default dict) }}
+        {{- if $id }}
         {{ $key }}: {{ int64 $id }}
+        {{- end }}
         {{- end }}
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}

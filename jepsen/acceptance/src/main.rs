@@ -169,13 +169,13 @@ const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "statefulset",
-        about: "the StatefulSet with TLS: restarts, scaling, lost volumes and a lost quorum",
+        about: "the chart with TLS, users and backups: upgrades, scaling, lost volumes and a lost quorum",
         short: false,
         run: kubernetes::stateful_set::with_tls,
     },
     Scenario {
         name: "statefulset-plain",
-        about: "the StatefulSet with a password adopts a static cluster and replaces a lost volume",
+        about: "the manifests with a password adopt a static cluster, and the chart adopts them",
         short: false,
         run: kubernetes::stateful_set::plain,
     },

@@ -43,6 +43,7 @@ const KUBERNETES: Programs = Programs(
     "Kubernetes 1.34",
     &["kubeadm", "kubectl", "kube-apiserver", "kube-controller-manager", "kube-scheduler"],
 );
+const HELM: Programs = Programs("CAIRN_HELM_DIR", "Helm 4", &["helm"]);
 const ARCHIVE: Programs =
     Programs("CAIRN_ARCHIVE_DIR", "Cairn's unpacked archive", &["etcd", "etcdctl", "etcdutl"]);
 const ETCD: Programs = Programs("CAIRN_ETCD_DIR", "etcd 3.5 or later", &["etcd", "etcdctl", "etcdutl"]);

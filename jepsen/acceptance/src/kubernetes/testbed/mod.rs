@@ -156,7 +156,12 @@ impl Testbed {
     }
 
     fn kubectl_command(&self, line: &str) -> Command {
-        let mut command = programs::command(self.programs.join("kubectl"));
+        self.client_command(&self.programs.join("kubectl"), line)
+    }
+
+    /// Returns a command that runs a client of Kubernetes as its administrator, in the scenario's directory.
+    pub(super) fn client_command(&self, program: &Path, line: &str) -> Command {
+        let mut command = programs::command(program);
         command.env_clear().env("HOME", &self.directory).current_dir(&self.directory).args(line.split(' '));
         command.env("KUBECONFIG", self.nodes[0].root.join("etc/kubernetes/super-admin.conf"));
         command

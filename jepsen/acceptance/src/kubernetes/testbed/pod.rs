@@ -48,6 +48,7 @@ impl Pod {
                 state: state.clone(),
                 process: None,
                 hook: None,
+                probe_command: None,
                 is_signalled: false,
                 probe: "startupProbe",
                 alive_at: None,
@@ -93,6 +94,7 @@ struct Supervisor {
     state: Arc<State>,
     process: Option<Running>,
     hook: Option<Running>,
+    probe_command: Option<Running>,
     is_signalled: bool,
     /// The probe that can kill the container.
     probe: &'static str,
@@ -151,7 +153,10 @@ impl Supervisor {
     }
 
     /// Runs a probe. Only Kubernetes' own components have probes with TLS, and those are left out.
-    fn passes(&self, probe: &str) -> bool {
+    fn passes(&mut self, probe: &str) -> bool {
+        if self.spec[probe]["exec"].is_object() {
+            return self.has_command_passed(probe);
+        }
         let (probe, get) = (&self.spec[probe], &self.spec[probe]["httpGet"]);
         if probe.is_null() || get["scheme"] == "HTTPS" {
             return true;
@@ -172,5 +177,16 @@ impl Supervisor {
             stream.read_to_string(&mut response)
         });
         exchange.is_ok() && response.starts_with("HTTP/1.1 200")
+    }
+
+    /// Starts or polls the command of a startup probe. Waiting for it would delay the failure of the pod.
+    fn has_command_passed(&mut self, probe: &str) -> bool {
+        assert_eq!(probe, "startupProbe", "the stand-in runs no command for another probe");
+        if self.probe_command.is_none() {
+            let words = items(&self.spec[probe]["exec"]["command"]);
+            self.probe_command = Some(self.spawn(words.iter().map(text)));
+        }
+        let ended = self.probe_command.take_if(Running::has_exited);
+        ended.and_then(|mut command| command.0.exit_status()).is_some_and(|status| status.success())
     }
 }

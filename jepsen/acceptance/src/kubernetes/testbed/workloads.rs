@@ -169,9 +169,15 @@ impl Kubelet {
                 container.variables.extend(data(kind, text(&source["name"]), source["optional"] == true)?);
             }
             for variable in items(&wanted["env"]) {
-                let value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
-                    Some(path) => text(path.split('.').fold(object, |value, key| &value[key])).to_owned(),
-                    None => container.expand(text(&variable["value"])),
+                let source = &variable["valueFrom"];
+                let value = if let Some(path) = source["fieldRef"]["fieldPath"].as_str() {
+                    text(path.split('.').fold(object, |value, key| &value[key])).to_owned()
+                } else if let Some(reference) = source.get("secretKeyRef") {
+                    let entries = data("secrets", text(&reference["name"]), false)?;
+                    let entry = entries.into_iter().find(|(key, _)| reference["key"] == *key);
+                    entry.ok_or_else(|| format!("{reference} does not exist"))?.1
+                } else {
+                    container.expand(text(&variable["value"]))
                 };
                 container.variables.insert(text(&variable["name"]).into(), value);
             }
@@ -182,7 +188,12 @@ impl Kubelet {
 
     /// Returns the directory of a volume: a claim, a secret, or the files of the service account.
     fn provide(&self, pod: &str, spec: &Value, volume: &Value) -> Result<PathBuf, String> {
-        let path = self.directory.join(format!("volumes/{}-{pod}", text(&volume["name"])));
+        let own = format!("{}-{pod}", text(&volume["name"]));
+        let claim = volume["persistentVolumeClaim"]["claimName"].as_str();
+        if let Some(claim) = claim {
+            get(&format!("{NAMESPACE}/persistentvolumeclaims/{claim}"))?;
+        }
+        let path = self.directory.join("volumes").join(claim.unwrap_or(&own));
         fs::create_dir_all(&path).expect("the directory is writable");
         if let Some(group) = spec["securityContext"]["fsGroup"].as_u64() {
             chown(&path, None, group.try_into().ok()).expect("the scenario runs as root");

@@ -304,12 +304,12 @@ groups:
           summary: "{{ $labels.instance }} has met {{ $value }} members with this cluster's ID and other data."
           description: "One side was wiped, restored, forced or rolled back. Choose the side to keep (docs/refusals.md)."
       - alert: CairnPeerLinkDown
-        expr: cairn_network_peer_relayed == 1
+        expr: cairn_network_peer_relayed == 1 or cairn_network_peer_inbound_only == 1
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} reaches member {{ $labels.To }} only through another member."
+          summary: "{{ $labels.instance }} reaches member {{ $labels.To }} only through another member, or on that member's own connections."
           description: "Check the routes, firewalls and peer certificates between the two members (docs/troubleshooting.md#a-link-is-broken-or-slow)."
       - alert: CairnConversionUnverified
         expr: cairn_shadow_unverified == 1

@@ -297,6 +297,12 @@ tests:
       - { series: 'cairn_network_peer_relayed{job="cairn"}', values: 1+0x90 }
     promql_expr_test:
       - { expr: *firing, eval_time: 90m, exp_samples: [{ labels: '{alertname="CairnPeerLinkDown"}', value: 1 }] }
+  - name: CairnPeerLinkDown for a peer that cannot be dialled
+    interval: 1m
+    input_series:
+      - { series: 'cairn_network_peer_inbound_only{job="cairn"}', values: 1+0x90 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 90m, exp_samples: [{ labels: '{alertname="CairnPeerLinkDown"}', value: 1 }] }
   - name: CairnConversionUnverified
     interval: 1m
     input_series:

@@ -111,6 +111,8 @@ pub(crate) struct Metrics {
     trend: TrendMetrics,
     tracer: OnceLock<Tracer>,
     ignored_variables: OnceLock<Vec<String>>,
+    /// The peers that this member reaches only on connections that they have dialled.
+    lenders: Mutex<Vec<MemberId>>,
 }
 
 impl Metrics {
@@ -151,6 +153,7 @@ impl Metrics {
             trend: TrendMetrics::default(),
             tracer: OnceLock::new(),
             ignored_variables: OnceLock::new(),
+            lenders: Mutex::default(),
         }
     }
 
@@ -167,6 +170,14 @@ impl Metrics {
 
     pub(crate) fn ignored_variables(&self) -> &[String] {
         self.ignored_variables.get().map_or(&[], Vec::as_slice)
+    }
+
+    pub(crate) fn set_lenders(&self, lenders: Vec<MemberId>) {
+        *self.lenders.lock().unwrap_or_else(PoisonError::into_inner) = lenders;
+    }
+
+    pub(crate) fn lenders(&self) -> Vec<MemberId> {
+        self.lenders.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Exports the usage of the memory budget for large responses.
@@ -400,6 +411,7 @@ impl Metrics {
         let local = status.as_ref().map_or(MemberId::NONE, |status| status.member_id);
         if let Some(status) = &status {
             state::encode(&mut page, status);
+            state::encode_lenders(&mut page, status, &self.lenders());
         }
         // A removed member may still call, and a removal that arrives in a snapshot causes no event.
         let removed = status.map(|status| status.removed_members).unwrap_or_default();

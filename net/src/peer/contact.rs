@@ -87,7 +87,10 @@ impl Contacts {
         let mut peers = self.lock();
         let contact = peers.entry(id).or_default();
         contact.is_borrowing = is_borrowing;
-        contact.ticket = ticket;
+        // A trial on a lent connection must not cost the ticket of a working session.
+        if ticket.is_some() || !is_borrowing {
+            contact.ticket = ticket;
+        }
     }
 
     /// Returns the flag that each batch from the peer sets.

@@ -215,6 +215,11 @@ impl Transport {
         shared.runtime.spawn(link.run(receiver));
     }
 
+    /// Returns the peers that this member cannot dial, and reaches on connections that they have dialled.
+    pub fn lenders(&self) -> Vec<MemberId> {
+        self.shared.peers().iter().filter(|(_, peer)| peer.is_borrowing()).map(|(id, _)| *id).collect()
+    }
+
     /// Removes a peer and closes its connection. Queued messages are sent on a best-effort basis.
     pub fn remove_peer(&self, id: MemberId) {
         self.shared.peers().remove(&id);
@@ -323,6 +328,10 @@ impl Shared {
 impl Peer {
     fn link(&self) -> std::sync::MutexGuard<'_, Option<(Channel, Path)>> {
         self.link.lock().expect("no code panics while it holds the link")
+    }
+
+    fn is_borrowing(&self) -> bool {
+        self.link().as_ref().is_some_and(|(_, path)| path.is_borrowed)
     }
 
     fn channel(&self) -> Option<Channel> {

@@ -187,6 +187,8 @@ pub struct Report {
     pub watch_lag: Option<u64>,
     /// Each peer that the member reaches only through another member, with that member if it is known.
     pub relays: Vec<(String, String)>,
+    /// The peers that the member cannot dial, and reaches on connections that they have dialled.
+    pub lenders: Vec<String>,
     /// The peers to which a member of etcd has no connection.
     #[serde(skip)]
     pub disconnected: Vec<String>,

@@ -198,6 +198,7 @@ pub(crate) async fn probe(peers: Arc<Peers>, status: watch::Receiver<Status>, me
     let mut ticks = tokio::time::interval(PROBE_INTERVAL);
     loop {
         ticks.tick().await;
+        metrics.set_lenders(peers.transport().lenders());
         for id in other_members(&status.borrow()) {
             let (peers, metrics) = (peers.clone(), metrics.clone());
             tokio::spawn(async move {

@@ -2,6 +2,7 @@
 
 use cairn_core::node::condition::Database;
 use cairn_core::node::{Role, Status};
+use cairn_core::types::MemberId;
 
 use super::text::{Histogram, Kind, Page};
 
@@ -89,6 +90,14 @@ fn encode_labelled(page: &mut Page, status: &Status) {
         let help = "Whether messages to the peer go through another member, because the direct link is down.";
         let (to, relayed) = (format!("{:x}", peer.id), u64::from(status.relays.contains_key(&peer.id)));
         page.sample("cairn_network_peer_relayed", Kind::Gauge, help, &[("To", to.as_str())], relayed);
+    }
+}
+
+pub(super) fn encode_lenders(page: &mut Page, status: &Status, lenders: &[MemberId]) {
+    let help = "Whether the peer cannot be dialled, and is reached on connections that it has dialled.";
+    for peer in status.members.iter().filter(|member| member.id != status.member_id) {
+        let (to, is_lender) = (format!("{:x}", peer.id), u64::from(lenders.contains(&peer.id)));
+        page.sample("cairn_network_peer_inbound_only", Kind::Gauge, help, &[("To", to.as_str())], is_lender);
     }
 }
 

@@ -43,6 +43,7 @@ pub(crate) fn report(metrics: &Metrics) -> Value {
         "authRevision": status.auth_revision,
         "members": status.members.iter().map(|member| (hex(member.id), member.is_learner)).collect::<Vec<_>>(),
         "relays": status.relays.iter().map(|(peer, via)| (hex(peer), hex(via))).collect::<Vec<_>>(),
+        "lenders": metrics.lenders().into_iter().map(hex).collect::<Vec<_>>(),
         "keys": counts.keys,
         "dbSize": status.db_size,
         "dbSizeInUse": status.db_size_in_use,

@@ -14,6 +14,7 @@ pub struct Spare(Arc<Shared>);
 struct Shared {
     stream: Mutex<Option<Stream>>,
     filled: Notify,
+    offered: Notify,
 }
 
 impl Spare {
@@ -25,6 +26,12 @@ impl Spare {
     pub fn put(&self, stream: Stream) {
         *self.slot() = Some(stream);
         self.0.filled.notify_one();
+        self.0.offered.notify_one();
+    }
+
+    /// Waits until a connection has been stored since the last call.
+    pub async fn offered(&self) {
+        self.0.offered.notified().await;
     }
 
     /// Returns whether a connection is stored.

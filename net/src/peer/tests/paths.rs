@@ -31,6 +31,7 @@ async fn a_peer_without_a_port_is_reached_over_its_own_connections() {
     b.transport.set_peer(A, vec![url]);
     a.until(|event| *event == Event::Connected(B)).await;
     assert_reaches(&a, &mut b).await;
+    assert_eq!((a.transport.lenders(), b.transport.lenders()), (vec![B], vec![]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -13,7 +13,7 @@ use cairn_client::dial::Spare;
 use cairn_core::types::MemberId;
 use cairn_core::url::Url;
 use tokio::sync::{mpsc, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
@@ -42,6 +42,14 @@ pub(super) struct Link {
     lent: Arc<OnceLock<mpsc::Sender<Dialled>>>,
 }
 
+/// The path that the next session tries first.
+#[derive(Default)]
+struct Choice {
+    /// The position among the peer's URLs, which may exceed their number.
+    rotation: usize,
+    borrows: bool,
+}
+
 impl Link {
     pub(super) fn new(shared: &Arc<Shared>, id: MemberId, peer: &Arc<Peer>) -> Self {
         Self {
@@ -61,7 +69,7 @@ impl Link {
     }
 
     pub(super) async fn run(self, mut urls: watch::Receiver<Vec<String>>) {
-        let mut rotation = 0;
+        let mut choice = Choice::default();
         let mut delay = Duration::ZERO;
         // When a broken connection was last redialled without a delay.
         let mut redialled: Option<Instant> = None;
@@ -77,10 +85,10 @@ impl Link {
                 }
                 continue;
             }
-            let url = &targets[rotation % targets.len()];
+            let url = &targets[choice.rotation % targets.len()];
             let started = Instant::now();
             let opened = tokio::select! {
-                opened = self.connect(url) => opened,
+                opened = self.connect(url, std::mem::take(&mut choice.borrows)) => opened,
                 // The peer was removed or its URLs changed, so this attempt may be obsolete.
                 changed = urls.changed() => match changed {
                     Ok(()) => continue,
@@ -92,7 +100,7 @@ impl Link {
             let mut gone = false;
             let status = match opened {
                 Ok((mut session, path)) => {
-                    let Some(status) = self.hold(&mut session, &path, &mut urls, &mut rotation).await else {
+                    let Some(status) = self.hold(&mut session, &path, &mut urls, &mut choice).await else {
                         return session.close(&self.config).await;
                     };
                     tracing::warn!(
@@ -111,7 +119,7 @@ impl Link {
                     status
                 }
                 Err(status) => {
-                    rotation += 1;
+                    choice.rotation += 1;
                     if self.contacts.record_refusal(self.id) {
                         self.events.lost(self.id);
                     }
@@ -170,7 +178,10 @@ impl Link {
     }
 
     /// Opens a session to `url`, on borrowed connections if necessary. The error is that of the dial.
-    async fn connect(&self, url: &str) -> Result<(Session, Path), Status> {
+    async fn connect(&self, url: &str, borrows_first: bool) -> Result<(Session, Path), Status> {
+        if borrows_first && let Some(opened) = self.borrow(url, "the peer does not answer at its URL").await {
+            return Ok(opened);
+        }
         let lanes = [&self.urgent, &self.bulk];
         let direct = Path::direct(&self.config, url);
         let failure = match self.open(&direct, lanes).await {
@@ -179,17 +190,20 @@ impl Link {
         };
         // A spare outlives its lender, whose streams do not.
         if self.spare.is_filled() && self.contacts.dials_us(self.id) {
-            let borrowed = Path::borrowed(&self.config, url, self.spare.clone());
-            if let Ok(session) = self.open(&borrowed, lanes).await {
-                tracing::warn!(
-                    peer = format!("{:x}", self.id),
-                    reason = failure.message(),
-                    "cannot dial the peer; using connections that the peer has dialled"
-                );
-                return Ok((session, borrowed));
-            }
+            return self.borrow(url, failure.message()).await.ok_or(failure);
         }
         Err(failure)
+    }
+
+    async fn borrow(&self, url: &str, reason: &str) -> Option<(Session, Path)> {
+        let borrowed = Path::borrowed(&self.config, url, self.spare.clone());
+        let session = self.open(&borrowed, [&self.urgent, &self.bulk]).await.ok()?;
+        tracing::warn!(
+            peer = format!("{:x}", self.id),
+            reason,
+            "cannot dial the peer; using connections that the peer has dialled"
+        );
+        Some((session, borrowed))
     }
 
     /// Opens both lanes. On success, the peer has accepted our route.
@@ -221,7 +235,7 @@ impl Link {
         session: &mut Session,
         path: &Path,
         urls: &mut watch::Receiver<Vec<String>>,
-        rotation: &mut usize,
+        choice: &mut Choice,
     ) -> Option<Status> {
         *self.peer.upgrade()?.link() = Some((session.channel.clone(), path.clone()));
         self.contacts.opened(self.id);
@@ -240,8 +254,12 @@ impl Link {
                 status = session.run(&self.config) => break status,
                 () = &mut lending, if lends => {}
                 position = self.first_to_answer(&targets), if path.is_detour(&targets) => {
-                    *rotation = position;
+                    choice.rotation = position;
                     break Status::cancelled("the peer answers at its URL");
+                }
+                () = self.await_firewall(&path.url), if !path.is_borrowed => {
+                    choice.borrows = true;
+                    break Status::cancelled("the peer answers only on its own connections");
                 }
                 changed = urls.changed() => changed.ok()?,
             }
@@ -253,15 +271,36 @@ impl Link {
     /// Dials `urls` in turn until the peer accepts a session, and returns the position of that URL.
     async fn first_to_answer(&self, urls: &[String]) -> usize {
         for position in (0..urls.len()).cycle() {
-            // The real lanes stay with the working session.
-            let idle = Arc::new(Lane::new(0, 0));
-            let path = Path::direct(&self.config, &urls[position]);
-            if let Ok(trial) = self.open(&path, [&idle, &idle]).await {
-                trial.close(&self.config).await;
+            if self.answers(&Path::direct(&self.config, &urls[position])).await {
                 return position;
             }
             tokio::time::sleep(self.config.backoff_max).await;
         }
         pending().await
+    }
+
+    /// Completes when the peer answers quickly on a lent connection, but not at `url`. The peer lends one as soon as it
+    /// hears nothing, whereas the session's keepalives would notice dropped packets only after several election timeouts.
+    async fn await_firewall(&self, url: &str) {
+        let direct = Path::direct(&self.config, url);
+        let borrowed = Path::borrowed(&self.config, url, self.spare.clone());
+        let limit = self.config.backoff_max;
+        loop {
+            self.spare.offered().await;
+            if timeout(limit, self.answers(&direct)).await != Ok(true)
+                && timeout(limit, self.answers(&borrowed)).await == Ok(true)
+            {
+                return;
+            }
+        }
+    }
+
+    /// Returns whether the peer accepts a session on `path`.
+    async fn answers(&self, path: &Path) -> bool {
+        // The real lanes stay with the working session.
+        let idle = Arc::new(Lane::new(0, 0));
+        let Ok(trial) = self.open(path, [&idle, &idle]).await else { return false };
+        trial.close(&self.config).await;
+        true
     }
 }

@@ -182,7 +182,10 @@ fn links(cluster: &Cluster) -> Vec<Finding> {
         });
         let broken =
             report.disconnected.iter().map(|peer| (peer, "Both run without a connection.".to_owned()));
-        for (peer, evidence) in relayed.chain(broken) {
+        let one_way = report.lenders.iter().map(|peer| {
+            (peer, format!("{} cannot dial its peer, and uses that peer's connections.", member.label()))
+        });
+        for (peer, evidence) in relayed.chain(broken).chain(one_way) {
             let Some(peer) = cluster.find(peer).filter(|peer| peer.up) else { continue };
             let title = format!("The link between {} is down", list([member.label(), peer.label()]));
             let finding = Finding::new(Kind::LinkDown, Warning, &title)

@@ -50,4 +50,5 @@ pub mod services;
 pub mod stages;
 pub mod timeout;
 pub mod trace;
+mod views;
 mod wake_flag;

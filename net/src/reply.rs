@@ -2,17 +2,17 @@
 //!
 //! Invariant: nothing is read for a client while it waits for memory, or after it has disconnected.
 
-use std::fmt;
 use std::time::Duration;
+use std::{fmt, io};
 
+use bytes::{Buf, Bytes};
 use cairn_core::api::Response;
 use cairn_core::error::Error;
 use cairn_core::mvcc::StoreView;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::budget::{Budget, Claim};
-use crate::pass_on::PeerExport;
-use crate::row_frames::RowFrames;
+use crate::row_frames::{Part, RowFrames};
 
 /// The member's reply to a request.
 #[derive(Debug)]
@@ -51,6 +51,31 @@ pub enum LargeReply {
     Claimed(Claim),
     /// No memory is available yet. [`crate::handle::Handle`] waits for it.
     Deferred(DeferredReply),
+}
+
+/// A snapshot of the serving peer. Reading it blocks the thread.
+#[derive(Debug)]
+pub struct PeerExport {
+    pub(crate) size: u64,
+    parts: mpsc::UnboundedReceiver<Part>,
+    unread: Bytes,
+}
+
+impl PeerExport {
+    pub(crate) fn new(size: u64, parts: mpsc::UnboundedReceiver<Part>) -> Self {
+        Self { size, parts, unread: Bytes::new() }
+    }
+}
+
+impl io::Read for PeerExport {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.unread.is_empty() {
+            self.unread = self.parts.blocking_recv().map(Part::take).unwrap_or_default();
+        }
+        let len = self.unread.len().min(buffer.len());
+        self.unread.copy_to_slice(&mut buffer[..len]);
+        Ok(len)
+    }
 }
 
 /// Receives the reply once it has been built.

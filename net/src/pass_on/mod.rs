@@ -32,7 +32,6 @@ use futures::future::{Either, select};
 use futures::stream::BoxStream;
 
 pub use self::choice::next_serving_peer;
-pub use self::parts::PeerExport;
 pub(crate) use self::watch::{MovableStream, Requests as WatchRequests};
 use self::wire::PassedRequest;
 use crate::budget::Budget;

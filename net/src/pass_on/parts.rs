@@ -5,10 +5,8 @@
 //!
 //! Invariant: at most [`AHEAD_MAX`] parts of a response wait at this member.
 
-use std::io;
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes};
 use tokio::sync::mpsc;
 
 use super::wire::{Answer, Answers, Question, Questions};
@@ -40,29 +38,4 @@ pub(super) fn receive(questions: Questions, mut answers: Answers) -> mpsc::Unbou
         }
     });
     received
-}
-
-/// A snapshot of the serving peer. Reading it blocks the thread.
-#[derive(Debug)]
-pub struct PeerExport {
-    pub(crate) size: u64,
-    parts: mpsc::UnboundedReceiver<Part>,
-    unread: Bytes,
-}
-
-impl PeerExport {
-    pub(super) fn new(size: u64, parts: mpsc::UnboundedReceiver<Part>) -> Self {
-        Self { size, parts, unread: Bytes::new() }
-    }
-}
-
-impl io::Read for PeerExport {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.unread.is_empty() {
-            self.unread = self.parts.blocking_recv().map(Part::take).unwrap_or_default();
-        }
-        let len = self.unread.len().min(buffer.len());
-        self.unread.copy_to_slice(&mut buffer[..len]);
-        Ok(len)
-    }
 }

@@ -14,12 +14,12 @@ use futures::{FutureExt, StreamExt};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::parts::{self, PeerExport};
+use super::parts;
 use super::wire::{Answer, Client, PassedRequest, Question, is_repeatable};
 use super::{Dispatcher, Failure, PAUSES_MAX, Place};
 use crate::audit::Entry;
 use crate::fair::{InFlight, Source};
-use crate::reply::{LargeReply, Reply};
+use crate::reply::{LargeReply, PeerExport, Reply};
 use crate::row_frames::RowFrames;
 
 type Outcome = Result<Reply, Error>;

@@ -19,7 +19,7 @@ use crate::auth::{AuthOptions, Authenticator};
 use crate::handle::{Call, PeerView, Responder};
 use crate::reply::LargeReply;
 use crate::row_frames::{FRAME_BYTES, Part, RowFrames};
-use crate::services::{Export, Views};
+use crate::views::{Export, Views};
 
 const SICK: MemberId = MemberId(1);
 const PEER: MemberId = MemberId(2);

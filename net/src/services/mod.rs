@@ -29,17 +29,14 @@ mod watch;
 #[cfg(test)]
 mod tests;
 
-use std::io::{self, Read};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use cairn_client::proto::{etcdserverpb, health as healthpb, migrationpb, v3electionpb, v3lockpb};
-use cairn_core::api::{Header, RangeRequest, RangeResponse, Request};
+use cairn_core::api::{Header, Request};
 use cairn_core::error::Error;
-use cairn_core::mvcc::StoreView;
-use cairn_core::types::KeyValue;
 use futures::{Stream, TryFutureExt};
 use tonic::codec::CompressionEncoding;
 use tonic::metadata::MetadataMap;
@@ -52,6 +49,7 @@ use crate::budget::{Budget, Claim};
 use crate::convert;
 use crate::handle::MemberStatus;
 use crate::reply::Reply;
+pub use crate::views::{Export, Views};
 use crate::wake_flag::WakeFlag;
 
 pub use contents::summarize_command;
@@ -69,38 +67,6 @@ const LEADERLESS_TIMEOUTS: u32 = 3;
 
 /// The stream of a streaming response.
 type Outgoing<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
-/// A snapshot's size and contents.
-pub type Export = (u64, Box<dyn Read + Send>);
-
-/// Reads store views. All methods are called on threads that may block.
-pub trait Views: Send + Sync {
-    /// Reads keys at the revision that `request` names.
-    ///
-    /// # Errors
-    /// The client's error, e.g. a compacted revision.
-    fn range(&self, view: &StoreView, request: &RangeRequest) -> Result<RangeResponse, Error>;
-
-    /// Reads the first keys of a range: at least one key if any exists, and at most `rows_max`. Stops after
-    /// `bytes_max` bytes of keys and values.
-    ///
-    /// # Errors
-    /// The view cannot be read, and the member stops.
-    fn slice(
-        &self,
-        view: &StoreView,
-        request: &RangeRequest,
-        rows_max: usize,
-        bytes_max: usize,
-    ) -> Result<Vec<KeyValue>, Error>;
-
-    /// Exports the view as a database file. The size must be a multiple of 512, because etcd's client takes
-    /// the remainder to be the trailing digest.
-    ///
-    /// # Errors
-    /// The file could not be created or opened.
-    fn export(&self, view: StoreView) -> io::Result<Export>;
-}
 
 /// The configuration and dependencies of the services.
 #[derive(Clone)]

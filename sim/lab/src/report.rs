@@ -12,7 +12,7 @@ use crate::options::quote;
 use crate::record::{Record, Stream, Subject, What};
 use crate::report_directory::{SCRIPT, SCRIPT_HEADER, TIMELINE};
 use crate::run::TTL_WAIT_MAX;
-use crate::tally::Tally;
+use crate::tally::{Tally, counted};
 use crate::trial::{self, Trial};
 use crate::{seconds, timeline};
 
@@ -23,10 +23,6 @@ const LINE_CHARS_MAX: usize = 200;
 /// Prints a line. A closed pipe must not hide the exit code.
 pub(crate) fn say(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
-}
-
-pub(crate) fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 pub(crate) fn title(lab: &Lab) -> String {

@@ -12,10 +12,10 @@ use crate::failure::{Culprit, Failure};
 use crate::fault::{Kind, Plan};
 use crate::lab::Lab;
 use crate::progress::Progress;
-use crate::report::{self, counted, say};
+use crate::report::{self, say};
 use crate::seconds;
 use crate::shrink::shrink;
-use crate::tally::{self, Tally};
+use crate::tally::{self, Tally, counted};
 use crate::trial::{self, CALM, Trial};
 
 const UNPOISONED: &str = "no holder of the lock panics";

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::fault::Kind;
 use crate::lab::Lab;
-use crate::report::counted;
 use crate::seconds;
 use crate::step::{Method, Side};
 
@@ -112,4 +111,8 @@ fn add_counts<K: Ord + Copy, V: Copy + Default + std::ops::AddAssign>(
     for (key, count) in more {
         *sum.entry(*key).or_default() += *count;
     }
+}
+
+pub(crate) fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

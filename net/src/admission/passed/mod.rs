@@ -37,7 +37,7 @@ use crate::panics;
 use crate::pass_on::wire::{self, Answer, Client, PassedRequest, Question};
 use crate::reply::{LargeReply, Reply};
 use crate::row_frames::FRAME_BYTES;
-use crate::services::Views;
+use crate::views::Views;
 
 /// The serving side of [`crate::pass_on`].
 pub struct PassedCalls {

@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use cairn_client::dial::Spare;
+use cairn_client::observed;
 use cairn_core::types::MemberId;
 use cairn_core::url::Url;
 use tokio::sync::{mpsc, watch};
@@ -121,7 +122,7 @@ impl Link {
             };
             let reason = format!("{url}: {}", status.message());
             if reason != last_logged {
-                tracing::warn!(peer = format!("{:x}", self.id), reason, "lost the connection to the peer");
+                tracing::warn!(target: observed::OMITTED, peer = format!("{:x}", self.id), reason, "lost the connection to the peer");
                 route::log_refusal(&self.config, self.id, &status);
                 last_logged = reason;
             }
@@ -172,9 +173,8 @@ impl Link {
     /// Opens a session to `url`, on borrowed connections if necessary. The error is that of the dial.
     async fn connect(&self, url: &str) -> Result<(Session, Path), Status> {
         let lanes = [&self.urgent, &self.bulk];
-        let direct = Path::direct(&self.config, url);
-        let failure = match self.open(&direct, lanes).await {
-            Ok(session) => return Ok((session, direct)),
+        let failure = match self.dial(url, lanes).await {
+            Ok(opened) => return Ok(opened),
             Err(failure) => failure,
         };
         // A spare outlives its lender, whose streams do not.
@@ -190,6 +190,20 @@ impl Link {
             }
         }
         Err(failure)
+    }
+
+    /// Opens a session at `url` itself, and tells the member's report of the result.
+    async fn dial(&self, url: &str, lanes: [&Arc<Lane>; 2]) -> Result<(Session, Path), Status> {
+        let direct = Path::direct(&self.config, url);
+        let opened = self.open(&direct, lanes).await;
+        let peer = format!("{:x}", self.id);
+        match &opened {
+            Ok(_) => tracing::debug!(target: observed::DIAL_SUCCEEDED, peer, url, "connected to the peer"),
+            Err(status) => {
+                tracing::debug!(target: observed::DIAL_FAILED, peer, url, reason = cause(status, url), "cannot connect to the peer");
+            }
+        }
+        opened.map(|session| (session, direct))
     }
 
     /// Opens both lanes. On success, the peer has accepted our route.
@@ -255,13 +269,21 @@ impl Link {
         for position in (0..urls.len()).cycle() {
             // The real lanes stay with the working session.
             let idle = Arc::new(Lane::new(0, 0));
-            let path = Path::direct(&self.config, &urls[position]);
-            if let Ok(trial) = self.open(&path, [&idle, &idle]).await {
+            if let Ok((trial, _)) = self.dial(&urls[position], [&idle, &idle]).await {
                 trial.close(&self.config).await;
                 return position;
             }
             tokio::time::sleep(self.config.backoff_max).await;
         }
         pending().await
+    }
+}
+
+/// Returns the root cause of a failed attempt at `url`. tonic's own message may be only "transport error".
+fn cause(status: &Status, url: &str) -> String {
+    match std::iter::successors(std::error::Error::source(status), |error| error.source()).last() {
+        Some(root) => root.to_string(),
+        None if status.code() == Code::Unimplemented => "unknown service cairn.peer.Peer".to_owned(),
+        None => status.message().trim_start_matches(&format!("cannot dial {url}: ")).to_owned(),
     }
 }

@@ -4,6 +4,7 @@ mod alarms;
 mod clients;
 mod members;
 mod modes;
+mod resources;
 mod space;
 mod speed;
 mod upkeep;
@@ -20,8 +21,13 @@ pub(crate) fn run(cluster: &Cluster) -> Vec<Finding> {
         members::check,
         modes::check,
         space::check,
+        resources::check,
         speed::check,
         upkeep::check,
     ];
-    checks.iter().flat_map(|check| check(cluster)).collect()
+    checks
+        .iter()
+        .flat_map(|check| check(cluster))
+        .map(|finding| resources::with_holder(finding, cluster))
+        .collect()
 }

@@ -122,7 +122,10 @@ impl Backups {
                 sleep(STAND_IN_PAUSE).await;
                 continue;
             }
-            let written = match newest_name(&self.options.directory) {
+            // A hung directory must not block a thread of the runtime, which also passes requests on.
+            let directory = self.options.directory.clone();
+            let Ok(listed) = spawn_blocking(move || newest_name(&directory)).await else { return };
+            let written = match listed {
                 Ok(found) => {
                     newest = found;
                     self.metrics.backups().set_newest(&newest);

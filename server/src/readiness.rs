@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use cairn_core::node::condition::Limit;
 use cairn_net::follow;
-use tokio::time::{Instant, Interval, interval_at, sleep_until};
+use cairn_net::handle::{MemberStatus, ServingPeer};
+use tokio::sync::watch;
+use tokio::time::{Instant, Interval, interval_at, timeout_at};
 
 use crate::dns::{self, Dns};
 use crate::log::hex;
@@ -15,8 +17,8 @@ use crate::member::Member;
 use crate::ports::Listeners;
 use crate::sd_notify;
 
-/// How long a member without a state keeps its client ports closed. Clients do not notice a shorter repair, and
-/// probes learn the reason for a longer one.
+/// How long a member without a state keeps its client ports closed, unless it finds a serving peer. Clients do not notice
+/// a shorter repair, and probes learn the reason for a longer one.
 const REPAIR_QUIET_TIME: Duration = Duration::from_secs(1);
 /// The interval of the warning of a member that is not ready yet, as in etcd.
 const NOT_READY_INTERVAL: Duration = Duration::from_secs(7);
@@ -41,7 +43,7 @@ pub(crate) enum Trigger {
         is_shadow: bool,
         in_transition: bool,
     },
-    /// The member started without a state [`REPAIR_QUIET_TIME`] ago.
+    /// The member started without a state, and [`REPAIR_QUIET_TIME`] has passed or a peer serves its clients.
     QuietTimeEnded,
     /// A peer belongs to another history, so this member may never find a leader.
     OtherHistory,
@@ -99,6 +101,7 @@ pub(crate) struct Gate {
     readiness: Readiness,
     /// The end of the quiet time, if that is still ahead.
     quiet_until: Option<Instant>,
+    status: watch::Receiver<MemberStatus>,
     reminders: Interval,
     bound_dns: Option<Dns>,
     dns: Option<dns::Serving>,
@@ -117,6 +120,7 @@ impl Gate {
         let mut gate = Self {
             readiness: Readiness::Closed,
             quiet_until: lacks_state.then_some(now + REPAIR_QUIET_TIME),
+            status: member.client_services.handle.status(),
             reminders: interval_at(now + NOT_READY_INTERVAL, NOT_READY_INTERVAL),
             bound_dns: dns,
             dns: None,
@@ -135,7 +139,8 @@ impl Gate {
         match self.quiet_until {
             // The quiet time ends before the first reminder.
             Some(end) => {
-                sleep_until(end).await;
+                let has_peer = |status: &MemberStatus| matches!(status.serving_peer, ServingPeer::Found(_));
+                drop(timeout_at(end, self.status.wait_for(has_peer)).await);
                 self.quiet_until = None;
                 Trigger::QuietTimeEnded
             }

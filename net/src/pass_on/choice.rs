@@ -60,7 +60,9 @@ impl Dispatcher {
     async fn choose(&self, status: &watch::Sender<MemberStatus>, quick_at: &QuickAt) {
         let has_recovered = || status.borrow().verdict().has_recovered();
         // The member must have every write that its clients have seen at the peer.
+        let shown = self.0.shown.get().unwrap_or_default();
         if has_recovered() && self.local().catch_up(self.0.election_timeout).await && has_recovered() {
+            self.0.shown.reach(shown);
             self.0.recent_events.clear();
             return publish(status, ServingPeer::None);
         }

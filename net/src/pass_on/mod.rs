@@ -6,11 +6,12 @@
 //!
 //! Invariants:
 //! - A write goes to one node. It is offered to another only if it was declined before it reached the first.
-//! - A client never sees an older state than before, when its requests move to a member that can catch up.
+//! - A client never sees an older state than before, wherever its requests move.
 
 mod choice;
 mod parts;
 mod requests;
+mod shown;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -32,6 +33,7 @@ use futures::future::{Either, select};
 use futures::stream::BoxStream;
 
 pub use self::choice::next_serving_peer;
+use self::shown::ShownRevision;
 pub(crate) use self::watch::{MovableStream, Requests as WatchRequests};
 use self::wire::PassedRequest;
 use crate::budget::Budget;
@@ -94,6 +96,7 @@ struct Shared {
     recent_events: watch::RecentEvents,
     /// The number of requests that peers have answered.
     answered: AtomicU64,
+    shown: ShownRevision,
 }
 
 impl std::fmt::Debug for Dispatcher {
@@ -112,6 +115,7 @@ impl From<Handle> for Dispatcher {
             election_timeout: Duration::ZERO,
             recent_events: Default::default(),
             answered: AtomicU64::new(0),
+            shown: ShownRevision::default(),
         }))
     }
 }
@@ -126,6 +130,7 @@ impl Dispatcher {
             election_timeout,
             recent_events: Default::default(),
             answered: AtomicU64::new(0),
+            shown: ShownRevision::default(),
         }))
     }
 
@@ -163,8 +168,9 @@ impl Dispatcher {
             Some(need) => need != Need::Status,
             None => request == Request::Snapshot && submission.in_frames,
         };
+        let may_be_outdated = self.0.shown.get().is_some();
         match is_movable {
-            true if passes_on => {
+            true if passes_on || may_be_outdated => {
                 let passed = PassedRequest::new(caller, request, &submission);
                 Either::Right(self.pass_on(passed, submission.audit))
             }
@@ -173,8 +179,22 @@ impl Dispatcher {
                 let reply = local.request_as(caller, request, submission);
                 Either::Right(self.clone().await_read(reply, passed).boxed())
             }
+            false if may_be_outdated => {
+                let reply = local.request_as(caller, request, submission);
+                Either::Right(self.clone().correct_header(reply).boxed())
+            }
             _ => Either::Left(local.request_as(caller, request, submission)),
         }
+    }
+
+    /// Awaits the reply of a local node that may be behind its clients.
+    async fn correct_header(
+        self,
+        reply: impl Future<Output = Result<Reply, Error>> + Send,
+    ) -> Result<Reply, Error> {
+        let mut reply = reply.await?;
+        self.0.shown.correct(&mut reply.response);
+        Ok(reply)
     }
 
     /// Awaits the local reply to a read, and also passes the read on if the member falls sick meanwhile.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use cairn_core::api::{Response, Secret};
+use cairn_core::api::{Request, Response, Secret};
 use cairn_core::caller::Caller;
 use cairn_core::error::Error;
 use cairn_core::node::condition::Need;
@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::parts;
+use super::shown::reads_local_keys;
 use super::wire::{Answer, Client, PassedRequest, Question, is_repeatable};
 use super::{Dispatcher, Failure, PAUSES_MAX, Place};
 use crate::audit::Entry;
@@ -118,9 +119,7 @@ impl Dispatcher {
             {
                 return Ok(Err(referral.error()));
             }
-            return Ok(local
-                .request_as(passed.caller.clone(), passed.request.clone(), passed.submission())
-                .await);
+            return self.attempt_here(passed).await;
         };
         let result = self.exchange(peer, passed).await;
         if result.is_err() {
@@ -130,6 +129,24 @@ impl Dispatcher {
             local.catch_up(self.0.election_timeout).await;
         }
         result
+    }
+
+    /// Declines a read of keys that are older than those which the clients have seen.
+    async fn attempt_here(&self, passed: &PassedRequest) -> Result<Outcome, Failure> {
+        let local = self.local();
+        let submit = || local.request_as(passed.caller.clone(), passed.request.clone(), passed.submission());
+        if !reads_local_keys(&passed.request) {
+            return Ok(self.clone().correct_header(submit()).await);
+        }
+        let revision = match local.request(Request::Status, None).await {
+            Ok(status) => status.response.header.revision,
+            Err(error) => return Ok(Err(error)),
+        };
+        if self.0.shown.reach(revision).is_some() {
+            sleep(self.pause()).await;
+            return Err(Failure::Declined);
+        }
+        Ok(submit().await)
     }
 
     async fn exchange(&self, peer: MemberId, passed: &PassedRequest) -> Result<Outcome, Failure> {
@@ -167,6 +184,7 @@ impl Dispatcher {
     }
 
     fn reply(&self, mut response: Response, large: Option<LargeReply>) -> Reply {
+        self.0.shown.record(response.header.revision);
         // Tools learn from the header which member an endpoint is.
         response.header.member_id = self.local().with_status(|status| status.member_id);
         Reply { response, view: None, large }

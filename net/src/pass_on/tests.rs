@@ -255,3 +255,59 @@ async fn a_watch_stream_does_not_return_to_an_outdated_state() {
     sick.status.send_modify(|status| status.condition = Default::default());
     assert!(matches!(sick.calls.recv().await.unwrap(), Call::WatchOpen { .. }));
 }
+
+/// Lets the peer answer a request at the revision of [`HEADER`], and then cuts the sick member off.
+async fn cut_off_behind_its_clients() -> (Dispatcher, Node) {
+    let Pair { dispatcher, sick, mut peer, .. } = pair().await;
+    let response = dispatcher.request(Request::LeaseRevoke { id: 1 }, None);
+    peer.next_request().await.1.send(Ok(empty_reply()).into());
+    response.await.unwrap();
+    sick.status.send_modify(|status| {
+        status.condition.contact = Contact::CutOff;
+        status.referral = None;
+        status.serving_peer = ServingPeer::None;
+    });
+    (dispatcher, sick)
+}
+
+fn reply_at(revision: i64, body: ResponseBody) -> Reply {
+    Reply { response: Response { header: Header { revision, ..HEADER }, body }, ..empty_reply() }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_local_report_has_no_revision_below_one_that_a_client_has_seen() {
+    let (dispatcher, mut sick) = cut_off_behind_its_clients().await;
+    let hash = || ResponseBody::Hash { hash: 1 };
+    for (request, own, body, expected) in [
+        (Request::Status, 2, ResponseBody::LeaseRevoke, HEADER.revision),
+        (Request::Hash, 2, hash(), 0),
+        (Request::Hash, HEADER.revision, hash(), HEADER.revision),
+    ] {
+        let response = dispatcher.request(request, None);
+        sick.next_request().await.1.send(Ok(reply_at(own, body)).into());
+        assert_eq!(response.await.unwrap().response.header.revision, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_serializable_read_waits_for_the_revision_that_a_client_has_seen() {
+    let (dispatcher, mut sick) = cut_off_behind_its_clients().await;
+    let get = Request::Range(RangeRequest { serializable: true, ..RangeRequest::default() });
+    let response = dispatcher.request(get.clone(), None);
+    for (expected, own) in [(Request::Status, 2), (Request::Status, 3), (get, 3)] {
+        let (request, reply) = sick.next_request().await;
+        assert_eq!(request, expected);
+        reply.send(Ok(reply_at(own, ResponseBody::LeaseRevoke)).into());
+    }
+    assert_eq!(response.await.unwrap().response.header.revision, HEADER.revision);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_watch_stream_does_not_start_from_an_outdated_state() {
+    let (dispatcher, mut sick) = cut_off_behind_its_clients().await;
+    let mut stream = MovableStream::open(&dispatcher, None).unwrap();
+    tokio::spawn(async move { stream.next().await });
+    assert!(timeout(QUIET, sick.calls.recv()).await.is_err());
+    sick.status.send_modify(|status| status.condition = Default::default());
+    assert!(matches!(sick.calls.recv().await.unwrap(), Call::WatchOpen { .. }));
+}

@@ -40,8 +40,13 @@ const FAULTS: &[(&str, Shape, Security, &[Step])] = &[
     ("live.replace-member", FOLLOWER, Plain, &[Stop(&[2]), Remove(2), AddLearner(&[2])]),
 ];
 
-/// This member still serves reads, which can hide from its clients that it cannot write.
-const EXHAUSTED: sick::Case = sick::Case { sickness: sick::Sickness::Exhausted, leads: false, members: 3 };
+/// The faults of a follower that the table of `sick-member` lacks.
+const FURTHER_SICKNESSES: [sick::Sickness; 2] = [
+    // This member still serves reads, which can hide from its clients that it cannot write.
+    sick::Sickness::Exhausted,
+    // This member has lost its database, but its links are fast.
+    sick::Sickness::RepairHangs,
+];
 
 const NEW_TOKEN: &str = "--initial-cluster-token=new";
 const EXISTING: &str = "--initial-cluster-state=existing";
@@ -117,7 +122,9 @@ impl Case {
         for &(name, shape, security, steps) in FAULTS {
             cases.push(Self::with_clients(name.to_owned(), Plan::Steps(shape, security, steps.to_vec())));
         }
-        for case in sick::Case::all().into_iter().filter(|case| case.is_compared() || *case == EXHAUSTED) {
+        let further = FURTHER_SICKNESSES.map(|sickness| sick::Case { sickness, leads: false, members: 3 });
+        for case in sick::Case::all().into_iter().filter(|case| case.is_compared() || further.contains(case))
+        {
             cases.push(Self::with_clients(format!("sick.{case}"), Plan::Sick(case)));
         }
         for &case in half_failures::Case::value_variants() {

@@ -40,7 +40,7 @@ pub(crate) struct MovableStream {
     may_review: WakeFlag,
     /// How often a compaction has postponed the next move.
     pauses: u32,
-    /// Whether a peer was the last member to serve the stream.
+    /// Whether the client may be ahead of this member, because a peer has served it.
     is_away: bool,
 }
 
@@ -131,7 +131,7 @@ impl MovableStream {
             review: pending().boxed(),
             may_review: WakeFlag::new(),
             pauses: 0,
-            is_away: false,
+            is_away: dispatcher.0.shown.get().is_some(),
         };
         stream.follow()?;
         Ok(stream)
@@ -275,6 +275,7 @@ async fn read_answers(
         };
         match answer {
             Ok(Answer::Watched(mut batch)) => {
+                dispatcher.0.shown.record(batch.response.revision);
                 batch.response.events = dispatcher.0.recent_events.share(batch.response.events);
                 drop(out.send(batch));
             }

@@ -46,6 +46,10 @@ impl Kernel {
             SYS_gettid => Ok(caller.thread),
             SYS_getppid => Ok(1),
             SYS_prctl if a == PR_GET_AUXV => Err(Outcome::Host),
+            SYS_prctl if a == PR_SET_NAME as u64 => {
+                self.thread(caller.thread).name = memory.string(b).unwrap_or_default();
+                Ok(0)
+            }
 
             // Signals.
             SYS_rt_sigaction => self.set_action(caller, a as i32, b),

@@ -52,10 +52,14 @@ impl Kernel {
         let is_sync = matches!(call.number(), SYS_fsync | SYS_fdatasync);
         let conditions = &self.conditions;
         let latency = if is_sync { Some(conditions.sync) } else { conditions.access };
-        if latency.is_none() && conditions.hanging.is_empty() && conditions.failing.is_none() {
+        let polls = self.threads[&caller.thread].polls;
+        if !polls && latency.is_none() && conditions.hanging.is_empty() && conditions.failing.is_none() {
             return Ok(());
         }
         let Some(operation) = self.classify(caller, call) else { return Ok(()) };
+        if polls && operation != FileOperation::Read {
+            self.conditions.blocking_pollers.insert(self.threads[&caller.thread].name.clone());
+        }
         if let Some(latency) = latency {
             let duration = latency.draw(&mut self.rng);
             self.block(caller, Wait::Disk, Some(duration))?;

@@ -69,6 +69,8 @@ pub struct Conditions {
     pub failing: Option<(FileOperation, u64)>,
     /// The number of operations that have failed in this way.
     pub failures: u64,
+    /// The names of the threads that wait for sockets with epoll, and have also used the volume other than by a read.
+    pub blocking_pollers: BTreeSet<String>,
     /// Overwriting needs free space too.
     pub copies_on_write: bool,
     /// The size of the unit that a power loss may garble.
@@ -94,6 +96,7 @@ impl Default for Conditions {
             hanging: Vec::new(),
             failing: None,
             failures: 0,
+            blocking_pollers: BTreeSet::new(),
             copies_on_write: false,
             garble: None,
             window: 1 << 20,
@@ -198,6 +201,10 @@ struct Thread {
     preempted_until: u64,
     /// The futex that the thread's exit wakes.
     exit_futex: u64,
+    /// The name that the thread has given itself.
+    name: String,
+    /// Whether the thread has waited with epoll.
+    polls: bool,
 }
 
 /// What a blocked call waits for, besides its deadline.

@@ -100,6 +100,7 @@ impl Kernel {
         max: u32,
         timeout: Option<u64>,
     ) -> Return {
+        self.thread(caller.thread).polls = true;
         let epoll = self.resolve(caller, epoll)?;
         let Kind::Epoll(ready) = &mut self.object(epoll).kind else { return Err(Errno::EINVAL.into()) };
         let mut ready = std::mem::take(ready);

@@ -40,8 +40,18 @@ pub(super) fn clone(flags: i32) -> Return {
 impl Kernel {
     pub(super) fn add_thread(&mut self, process: u64, host: Pid, exit_futex: u64) {
         let (id, waker, wait) = (self.next_id(), Waker::noop().clone(), Wait::Nothing);
-        let thread =
-            Thread { process, host, waker, call: None, wait, deadline: None, preempted_until: 0, exit_futex };
+        let thread = Thread {
+            process,
+            host,
+            waker,
+            call: None,
+            wait,
+            deadline: None,
+            preempted_until: 0,
+            exit_futex,
+            name: String::new(),
+            polls: false,
+        };
         self.threads.insert(id, thread);
         self.spawned.push(id);
     }

@@ -10,7 +10,7 @@ use cairn_sim::judge::{Effect, HOSTS};
 use cairn_sim::time::MS;
 
 use super::Run;
-use crate::plan::Setting;
+use crate::plan::{Release, Setting};
 
 impl Run {
     /// Runs the application before, during and after the faults.
@@ -20,6 +20,7 @@ impl Run {
             return;
         }
         let victim = self.draw_victim();
+        self.machines.iter().for_each(|machine| machine.conditions(|it| it.blocking_pollers.clear()));
         // The loss of a database includes a restart, which no plain stream survives.
         let is_lost = self.dice.one_in(4);
         if is_lost {
@@ -48,6 +49,18 @@ impl Run {
         sleep(end.saturating_sub(now())).await;
         self.end_faults(|_| true);
         self.finish_application(&application).await;
+        (0..HOSTS).for_each(|host| self.check_pollers(host));
+    }
+
+    /// A hung disk would stop all connections of a thread that uses both files and sockets.
+    fn check_pollers(&self, host: usize) {
+        let names = self.machines[host].conditions(|conditions| conditions.blocking_pollers.clone());
+        // The archive's threads have no sockets besides those to their bucket.
+        if let Some(name) = names.iter().find(|name| !name.starts_with("archive"))
+            && self.host(host).release == Release::Current
+        {
+            self.journal.fail("blocked runtime", format_args!("the thread {name} of m{host} uses a file"));
+        }
     }
 
     /// Restarts a member without its database, and blocks the syncs that would complete its repair.

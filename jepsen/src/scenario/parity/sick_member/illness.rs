@@ -114,7 +114,8 @@ impl<'a> Illness<'a> {
     /// Returns the time from which no request of any client may fail, if the fault is one of the disk.
     pub(crate) fn unnoticed_from(&self) -> Option<SystemTime> {
         let sickness = self.case.sickness;
-        let hits_disk = sickness.fills_disk() || matches!(sickness, Sync | SyncBacklog | ReadsHang | Repair);
+        let hits_disk = sickness.fills_disk()
+            || matches!(sickness, Sync | SyncBacklog | ReadsHang | Repair | RepairHangs);
         self.onsets.last().filter(|_| hits_disk).map(|onset| *onset + GRACE)
     }
 
@@ -219,7 +220,8 @@ impl<'a> Illness<'a> {
             self.site.testbed.start(SICK)?;
         }
         if !is_link_slow {
-            for mode in self.case.sickness.modes() {
+            let modes = if self.server.cairn { self.case.sickness.modes() } else { &[] };
+            for mode in modes {
                 self.wait_for_mode(mode).await?;
             }
             self.fault(&Fault::SlowCalls(SICK, Calls::LogSyncs, Duration::MAX))?;

@@ -34,6 +34,8 @@ pub struct ClientHandle {
     pub(super) credentials: Credentials,
     /// The caller at the time of admission.
     pub(super) caller: Caller,
+    /// Why the token of a watch stream was rejected at the time of admission.
+    pub(super) token_error: Option<Box<Error>>,
     /// For the logs and the counts only: the node does not know v2 users.
     pub(super) v2_user: Option<Caller>,
     /// Whether the request is one of the v2 API, and that API has authentication enabled.
@@ -213,6 +215,9 @@ impl ClientHandle {
     /// Returns the caller for the next request. A unary call keeps its caller, so that a wait for a lock outlasts
     /// its token. The node decides whether a change of users has revoked that caller.
     pub(super) fn current_caller(&self) -> Result<Caller, Error> {
+        if let Some(error) = &self.token_error {
+            return Err((**error).clone());
+        }
         let auth = &self.admission.0.auth;
         let open = matches!(self.policy, Policy::Watch | Policy::Renewal) || self.caller == Caller::Anonymous;
         if self.policy.identifies() && open && auth.is_enabled() {

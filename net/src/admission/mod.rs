@@ -100,7 +100,15 @@ impl Admission {
             }
             // A member that passes requests on may not know that authentication is enabled.
             if policy.identifies() && (auth.is_enabled() || self.with_status(MemberStatus::passes_on)) {
-                client.caller = client.identify().await?;
+                match client.identify().await {
+                    // As in etcd, each watcher gets this error, and jetcd logs in again only then.
+                    Err(error @ (Error::InvalidAuthToken | Error::AuthOldRevision))
+                        if policy == Policy::Watch =>
+                    {
+                        client.token_error = Some(Box::new(error));
+                    }
+                    caller => client.caller = caller?,
+                }
             }
             match (limits, &client.caller) {
                 (Some(limits), Caller::User(user)) => limits.admit_user(&user.name, Instant::now()),
@@ -132,6 +140,7 @@ impl Admission {
             address: None,
             credentials: Credentials::default(),
             caller: Caller::Anonymous,
+            token_error: None,
             v2_user: None,
             has_v2_auth: false,
             note: None,

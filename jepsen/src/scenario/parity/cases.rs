@@ -44,7 +44,7 @@ const FAULTS: &[(&str, Shape, Security, &[Step])] = &[
 const FURTHER_SICKNESSES: [sick::Sickness; 2] = [
     // This member still serves reads, which can hide from its clients that it cannot write.
     sick::Sickness::Exhausted,
-    // This member has lost its database, but its links are fast.
+    // This member has lost its database, and has fast links. Its slow syncs keep its process down for over three seconds.
     sick::Sickness::RepairHangs,
 ];
 

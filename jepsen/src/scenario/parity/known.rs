@@ -27,6 +27,14 @@ pub(super) const KNOWN: &[Known] = &[
         harms: &[FailedRequests, LostLease, Silence],
         than: "Cairn 0.4.0",
     },
+    Known {
+        reason: "A watch that requires a leader ends when no member has one, as on etcd. Cairn 0.4.0 keeps it from its \
+                 client by referring it again and again.",
+        cases: &["cut.all.12s"],
+        cells: &["go-require-leader"],
+        harms: &[EndedWatch],
+        than: "Cairn 0.4.0",
+    },
 ];
 
 /// An entry excuses only these kinds of harm, in these cells of these cases, and only beside this server.

@@ -119,8 +119,11 @@ async fn an_invalidated_token_keeps_its_watchers_but_new_requests_fail() {
     let mut watched =
         pb::watch_client::WatchClient::new(channel.clone()).watch(request).await.unwrap().into_inner();
     let request = grpc::with_token(UnboundedReceiverStream::new(renewal_requests), &root);
-    let mut renewed =
-        pb::lease_client::LeaseClient::new(channel).lease_keep_alive(request).await.unwrap().into_inner();
+    let mut renewed = pb::lease_client::LeaseClient::new(channel.clone())
+        .lease_keep_alive(request)
+        .await
+        .unwrap()
+        .into_inner();
     assert!(!next(&mut watched).await.unwrap().canceled);
     next(&mut renewed).await.unwrap();
 
@@ -135,6 +138,11 @@ async fn an_invalidated_token_keeps_its_watchers_but_new_requests_fail() {
         "{refusal:?}"
     );
     assert_eq!(next(&mut renewed).await.unwrap_err().code(), Code::Unauthenticated);
+
+    // jetcd would give up a watch whose new stream ended with this error.
+    let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
+    let (at_new_stream, _) = grpc::watch(&channel, create, &root).await.unwrap();
+    assert_eq!(at_new_stream.cancel_reason, refusal.cancel_reason);
 }
 
 #[tokio::test]

@@ -114,8 +114,7 @@ impl<'a> Illness<'a> {
     /// Returns the time from which no request of any client may fail, if the fault is one of the disk.
     pub(crate) fn unnoticed_from(&self) -> Option<SystemTime> {
         let sickness = self.case.sickness;
-        let hits_disk = sickness.fills_disk()
-            || matches!(sickness, Sync | SyncBacklog | ReadsHang | Repair | RepairHangs);
+        let hits_disk = sickness.fills_disk() || matches!(sickness, Sync | SyncBacklog | ReadsHang | Repair);
         self.onsets.last().filter(|_| hits_disk).map(|onset| *onset + GRACE)
     }
 

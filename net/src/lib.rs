@@ -43,6 +43,7 @@ pub mod meter;
 pub mod panics;
 pub mod pass_on;
 pub mod peer;
+mod refusals;
 pub mod reply;
 pub mod routes;
 pub mod row_frames;

@@ -16,6 +16,7 @@ mod bind;
 mod body;
 mod calls;
 mod coalesce;
+mod door;
 mod grpc;
 mod headers;
 mod http1;
@@ -36,7 +37,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use cairn_client::prefixed;
-use cairn_client::tls::{Accepted, Acceptor, PeerCertificate, plain_text};
+use cairn_client::tls::{Accepted, Acceptor, HANDSHAKE_FIRST_BYTE, PeerCertificate, plain_text};
 use futures::stream::{FuturesUnordered, StreamExt};
 use http::{Request, Response, StatusCode, Version, header};
 use hyper::body::Incoming;
@@ -56,11 +57,12 @@ use crate::fair::Counts;
 use crate::http2::{authority, pings, small_frames};
 use crate::routes::{Encrypted, Grpc, HttpRouter};
 use crate::services::{Direct, Method};
-use crate::timeout;
+use crate::{refusals, timeout};
 
 pub(crate) use accept::Dialled;
 pub use accept::RawListener;
 pub use bind::{BindError, SocketOptions, bind_udp};
+pub use door::Door;
 pub use slots::{Busy, Slot, Slots, WhenFull};
 
 /// The maximum number of streams per connection that the client has reset before the server accepted them.
@@ -116,6 +118,8 @@ pub struct ListenerOptions {
     pub threads: Option<ConnectionThreads>,
     /// Counts how often connections are throttled.
     pub throttled: Option<Arc<Counts>>,
+    /// Keeps the clients waiting until the member serves them.
+    pub door: Option<Door>,
 }
 
 impl ListenerOptions {
@@ -141,6 +145,7 @@ impl ListenerOptions {
             budget,
             threads: None,
             throttled: None,
+            door: None,
         }
     }
 }
@@ -335,7 +340,7 @@ impl Serve {
             let serve = self.clone();
             let connection = slot.source().clone().serve(async move {
                 match open() {
-                    Ok(stream) => serve.secure(stream, Client { info, slot, is_encrypted: false }).await,
+                    Ok(stream) => serve.enter(stream, Client { info, slot, is_encrypted: false }).await,
                     Err(error) => tracing::warn!(%error, "cannot serve a connection"),
                 }
             });
@@ -347,6 +352,30 @@ impl Serve {
         tokio::select! {
             () = wait_for_phase(&mut phases, Phase::Draining) => {}
             () = accept::run(&self.options.slots, accept, start) => {}
+        }
+    }
+
+    fn closed_door(&self) -> Option<&Door> {
+        self.options.door.as_ref().filter(|door| !door.is_open())
+    }
+
+    /// Waits for `work`; `None` if the listener shuts down first.
+    async fn unless_draining<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let mut phases = self.phases.clone();
+        tokio::select! {
+            () = wait_for_phase(&mut phases, Phase::Draining) => None,
+            done = work => Some(done),
+        }
+    }
+
+    /// Serves a connection as soon as the door lets it through.
+    async fn enter<S>(self: Arc<Self>, stream: S, client: Client)
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        let Some(door) = self.closed_door() else { return self.secure(stream, client).await };
+        if let Some(Some(stream)) = Box::pin(self.unless_draining(door.hold_connection(stream))).await {
+            Box::pin(self.secure(Box::new(stream) as BoxedStream, client)).await;
         }
     }
 
@@ -379,8 +408,8 @@ impl Serve {
         let (stream, certificate): (BoxedStream, _) = match accepted {
             Ok(Accepted::Tls(stream, certificate)) => (stream, certificate),
             Ok(Accepted::Plain(stream)) if plain => (Box::new(stream), None),
-            Ok(Accepted::Plain(_)) => {
-                return plain_text().log(self.options.endpoint, client.info.remote_addr);
+            Ok(Accepted::Plain(stream)) => {
+                return plain_text(stream.ahead()).log(self.options.endpoint, client.info.remote_addr);
             }
             Err(rejection) => return rejection.log(self.options.endpoint, client.info.remote_addr),
         };
@@ -399,6 +428,15 @@ impl Serve {
         let Ok(Ok(stream)) = prefixed else { return };
         let is_http2 = stream.is_http2();
         let Client { info, slot, is_encrypted } = client;
+        if stream.ahead().first() == Some(&HANDSHAKE_FIRST_BYTE) {
+            refusals::connection(
+                self.options.endpoint,
+                "a TLS handshake on a port without TLS",
+                info.remote_addr,
+            );
+        }
+        // Only a connection that began before the door opened needs a check for each request.
+        let is_early = self.closed_door().is_some();
         let source = slot.source().clone();
         let name = certificate.as_ref().map(|certificate| certificate.common_name().to_owned());
         source.describe(info.remote_addr.map_or(0, |address| address.port()), name);
@@ -438,7 +476,12 @@ impl Serve {
                 executor.run_next_inline(method.is_some() || is_grpc && Direct::renews_leases(&request));
                 let busy = slot.clone().map(|slot| http1::start_request(slot, request.uri().path()));
                 let delivery = Delivery::of(request.uri().path(), request.headers());
+                let door = if is_early { serve.closed_door() } else { None };
+                let held = door.map(|door| Box::pin(door.hold_request(&request)));
                 async move {
+                    if let Some(held) = held {
+                        Box::pin(serve.unless_draining(held)).await.ok_or(h2::Reason::REFUSED_STREAM)?;
+                    }
                     let mut response = serve.respond(request, is_grpc, method, info, certificate).await;
                     referrals::deliver(&mut response, delivery)?;
                     if !is_http2 {
@@ -520,9 +563,24 @@ impl Serve {
     }
 
     async fn route(&self, mut request: axum::extract::Request, is_grpc: bool) -> axum::response::Response {
+        let remote = request.extensions().get().and_then(TcpConnectInfo::remote_addr);
+        let api = refusals::http_api(request.uri().path());
+        if self.options.endpoint == "peer"
+            && (api.is_some() || request.uri().path().starts_with("/etcdserverpb."))
+        {
+            refusals::connection("client", "a client's call on the peer port", remote);
+        }
         if !is_grpc {
             request.extensions_mut().insert(self.options.budget.clone());
             let Ok(response) = self.http.clone().oneshot(request).await;
+            // An API reports a missing key in JSON, and only an unknown path in plain text.
+            let is_plain = response
+                .headers()
+                .get(header::CONTENT_TYPE)
+                .is_some_and(|it| it.as_bytes().starts_with(b"text/"));
+            if let Some(api) = api.filter(|_| response.status() == StatusCode::NOT_FOUND && is_plain) {
+                refusals::request(&format!("the member does not serve the API at {api}"), remote);
+            }
             return response;
         }
         let deadline = timeout::of(request.headers()).map(|timeout| tokio::time::Instant::now() + timeout);

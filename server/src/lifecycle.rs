@@ -109,6 +109,7 @@ async fn start(mut config: Config) -> Result<End, String> {
         Member::start(&config, &dir, initial_state, &security).await.map_err(restart_if_damaged)?;
     listeners.serve_peers(&member.peers, &member.client_services)?;
     listeners.serve_metrics(&member.client_services)?;
+    listeners.serve_clients(&member.client_services)?;
     tracing::info!("local-member-id" = hex(member.member_id), "now serving peer/client/metrics");
     let mut gate = Gate::start(&member, &mut listeners, dns, lacks_state)?;
     let end = wait(&mut member, &mut listeners, &mut gate, &dir).await?;

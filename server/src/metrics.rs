@@ -40,6 +40,7 @@ use std::time::Duration;
 
 use cairn_core::node::{AppliedOps, NodeEvent, Role, Status};
 use cairn_core::types::MemberId;
+use cairn_net::auth::Authenticator;
 use cairn_net::budget::Budget;
 use cairn_net::fair::Counts;
 use cairn_net::http::probes::HealthCheck;
@@ -73,7 +74,7 @@ use trend::TrendMetrics;
 use v2_keys::KeysMetrics;
 use watch::WatchMetrics;
 
-use crate::config::{FeatureGates, Stage};
+use crate::config::{FeatureGates, Stage, Url};
 use crate::security::{CertificateExpiry, Security};
 
 /// All metrics of a member.
@@ -113,6 +114,8 @@ pub(crate) struct Metrics {
     ignored_variables: OnceLock<Vec<String>>,
     /// The peers that this member reaches only on connections that they have dialled.
     lenders: Mutex<Vec<MemberId>>,
+    peer_urls: OnceLock<[Vec<String>; 2]>,
+    auth: OnceLock<Arc<Authenticator>>,
 }
 
 impl Metrics {
@@ -154,6 +157,8 @@ impl Metrics {
             tracer: OnceLock::new(),
             ignored_variables: OnceLock::new(),
             lenders: Mutex::default(),
+            peer_urls: OnceLock::new(),
+            auth: OnceLock::new(),
         }
     }
 
@@ -166,6 +171,25 @@ impl Metrics {
     /// Exports the names of the variables that the start has ignored.
     pub(crate) fn set_ignored_variables(&self, names: &[String]) {
         self.ignored_variables.get_or_init(|| names.to_vec());
+    }
+
+    pub(crate) fn set_peer_urls(&self, advertised: &[Url], listened: &[Url]) {
+        self.peer_urls
+            .get_or_init(|| [advertised, listened].map(|urls| urls.iter().map(Url::to_string).collect()));
+    }
+
+    /// Returns the advertised peer URLs and the listen URLs, as the flags have them.
+    pub(crate) fn peer_urls(&self) -> [Vec<String>; 2] {
+        self.peer_urls.get().cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn track_auth(&self, auth: Arc<Authenticator>) {
+        self.auth.get_or_init(|| auth);
+    }
+
+    /// Returns whether any caller may learn about the clients.
+    pub(crate) fn is_auth_off(&self) -> bool {
+        self.auth.get().is_some_and(|auth| !auth.is_enabled())
     }
 
     pub(crate) fn ignored_variables(&self) -> &[String] {

@@ -2,7 +2,7 @@
 //!
 //! All ports are bound before the member's data is opened. Peer and metrics ports are served first, because a
 //! quorum needs the peers and a liveness probe must succeed without a quorum.
-//! `readiness` decides when the client ports are served.
+//! The client ports serve only the status until `readiness` opens them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use cairn_net::http::gateway;
 use cairn_net::http::peer_port;
 use cairn_net::http::v2::{MessageStats, V2Http};
 use cairn_net::http_response::{JSON, respond};
-use cairn_net::listener::{Encryption, Listener, ListenerOptions, Serving, SocketOptions};
+use cairn_net::listener::{Door, Encryption, Listener, ListenerOptions, Serving, SocketOptions};
 use cairn_net::pass_on::Dispatcher;
 use cairn_net::peer::{LENDING_PATH, MESSAGES_PATH};
 use cairn_net::routes::{Grpc, HttpRouter, Port as Kind, RouteTable};
@@ -40,7 +40,7 @@ use crate::metrics::Metrics;
 use crate::profile;
 use crate::security::Security;
 use crate::top::Top;
-use crate::ui::{ClusterView, Ui};
+use crate::ui::{self, ClusterView, Ui};
 
 /// How long requests in flight may take to complete at shutdown.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
@@ -82,17 +82,6 @@ impl Port {
 
     fn address(&self) -> String {
         self.listener.local_addr().map_or_else(|| "a unix socket".to_owned(), |addr| addr.to_string())
-    }
-
-    /// Logs whether the traffic is encrypted, with etcd's messages.
-    fn log(&self) {
-        let address = self.address();
-        if self.tls {
-            tracing::info!(address, "serving client traffic securely");
-        }
-        if self.plain {
-            tracing::info!(address, "serving client traffic insecurely; this is strongly discouraged!");
-        }
     }
 }
 
@@ -189,6 +178,9 @@ pub(crate) struct Listeners {
     gateway_bytes_max: Option<usize>,
     /// `--enable-pprof`.
     profiles: bool,
+    door: Door,
+    /// The address of each client port, and whether it has TLS and plain text.
+    client_ports: Vec<(String, bool, bool)>,
     peers: Vec<Serving>,
     clients: Vec<Serving>,
 }
@@ -222,6 +214,8 @@ impl Listeners {
                 .then(|| usize::try_from(config.max_request_bytes).unwrap_or(usize::MAX)),
             pings_min_time: if chosen.is_zero() { PINGS_MIN_TIME } else { chosen },
             profiles: config.enable_pprof,
+            door: Door::closed(ui::is_status),
+            client_ports: Vec::new(),
             peers: Vec::new(),
             clients: Vec::new(),
         })
@@ -266,15 +260,16 @@ impl Listeners {
         Ok(())
     }
 
-    /// Starts serving the client ports, unless they are already being served.
+    /// Starts serving the status on the client ports. Other clients wait for [`Self::open_to_clients`].
     pub(crate) fn serve_clients(&mut self, client_services: &ClientServices) -> Result<(), String> {
         let Some(ports) = self.waiting.take() else { return Ok(()) };
-        let options = self.client_options(Kind::Client, client_services);
+        let door = Some(self.door.clone());
+        let options = ListenerOptions { door, ..self.client_options(Kind::Client, client_services) };
         let mut table = self.client_routes(client_services);
         register_transition(&mut table, client_services);
         let kind = if ports.http.is_empty() { Kind::Client } else { Kind::ClientGrpc };
         for port in ports.client {
-            port.log();
+            self.client_ports.push((port.address(), port.tls, port.plain));
             // etcd serves a TLS port that also has HTTP routes through Go's HTTP server, which does not limit pings.
             let keepalive_min_time = (kind == Kind::ClientGrpc || !port.tls).then_some(self.pings_min_time);
             let options = ListenerOptions { keepalive_min_time, ..options.clone() };
@@ -288,6 +283,19 @@ impl Listeners {
             )?);
         }
         Ok(())
+    }
+
+    /// Serves all clients from now on, and logs that with etcd's messages the first time.
+    pub(crate) fn open_to_clients(&mut self) {
+        for (address, tls, plain) in self.client_ports.drain(..) {
+            if tls {
+                tracing::info!(address, "serving client traffic securely");
+            }
+            if plain {
+                tracing::info!(address, "serving client traffic insecurely; this is strongly discouraged!");
+            }
+        }
+        self.door.open();
     }
 
     fn options(&self, kind: Kind, services: &ClientServices) -> ListenerOptions {

@@ -10,7 +10,7 @@ use cairn_net::follow;
 use tokio::time::{Instant, Interval, interval_at, sleep_until};
 
 use crate::dns::{self, Dns};
-use crate::log::hex;
+use crate::log::{self, hex};
 use crate::member::Member;
 use crate::ports::Listeners;
 use crate::sd_notify;
@@ -24,7 +24,7 @@ const NOT_READY_INTERVAL: Duration = Duration::from_secs(7);
 /// How far a member has opened to clients. It never goes back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Readiness {
-    /// The client ports are bound, but not served.
+    /// The client ports serve only the diagnosis and the status page. Other clients wait.
     Closed,
     /// The client ports are served early, so that operators and probes can see why the member is not ready.
     StatusOnly,
@@ -51,7 +51,7 @@ pub(crate) enum Trigger {
     Published,
 }
 
-/// An action of the [`Gate`]. Serving a port for the second time does nothing.
+/// An action of the [`Gate`]. Opening a port for the second time does nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     ServeClients,
@@ -157,7 +157,7 @@ impl Gate {
         self.readiness = next;
         for step in steps {
             match step {
-                Step::ServeClients => listeners.serve_clients(&member.client_services)?,
+                Step::ServeClients => listeners.open_to_clients(),
                 Step::ServeDns => {
                     if let Some(bound) = self.bound_dns.take() {
                         let dispatcher = member.client_services.dispatcher.clone();
@@ -174,7 +174,10 @@ impl Gate {
                     "failed to publish local member to cluster through raft; it serves no clients until it has caught up \
                      with a leader"
                 ),
-                Step::LogReady => tracing::info!("ready to serve client requests"),
+                Step::LogReady => {
+                    log::forget_warnings();
+                    tracing::info!("ready to serve client requests");
+                }
                 Step::NotifyServiceManager => sd_notify::ready(),
             }
         }

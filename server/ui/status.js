@@ -163,9 +163,10 @@ function members(cluster, rates) {
     const link = page(member);
     const label = here || !link ? name(member) : el("a", { href: link }, name(member));
     const finding = cluster.diagnosis.findings.find(({ members, severity }) => severity !== "notice" && members.includes(name(member)));
+    const severity = finding?.severity ?? (report?.leader === "0" ? "critical" : null);
     const state = !member.up
       ? el("span", { class: "state down" }, "Unreachable")
-      : el("span", { class: `state ${finding ? `sick-${finding.severity}` : "up"}`, title: finding?.title }, ROLES[report?.role] ?? "Reachable");
+      : el("span", { class: `state ${severity ? `sick-${severity}` : "up"}`, title: finding?.title }, ROLES[report?.role] ?? "Reachable");
     // The other modes of a member without a database only follow from that loss.
     const all = report?.modes?.includes("database_lost") ? ["database_lost"] : report?.modes ?? [];
     const modes = all.filter((mode) => mode !== "learner").join(", ").replaceAll("_", " ");

@@ -21,7 +21,7 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 
 use crate::dial::{Dialer, Target};
-use crate::tls::Protocol;
+use crate::tls::{self, Protocol};
 
 pub use connection::Connection;
 pub use upgrade::upgrade;
@@ -74,6 +74,7 @@ pub struct Request {
     body: Bytes,
     proxy: Option<String>,
     connect_timeout: Option<Duration>,
+    protocol: Protocol,
 }
 
 impl Request {
@@ -86,7 +87,14 @@ impl Request {
             body: Bytes::new(),
             proxy: None,
             connect_timeout: None,
+            protocol: Protocol::Http1,
         }
+    }
+
+    /// Marks a request for a member's status, which gets a TLS handshake even if that member serves no clients yet.
+    #[must_use]
+    pub fn for_status(self) -> Self {
+        Self { protocol: Protocol::Status, ..self }
     }
 
     /// Returns the URL to which the request connects: the proxy's, or else its own.
@@ -267,7 +275,7 @@ pub fn send_once<'a>(dialer: &'a Dialer, request: &'a Request) -> BoxFuture<'a, 
         let connected = async {
             match &request.proxy {
                 Some(proxy) => proxy::connect(dialer, proxy, &target).await,
-                None => dialer.connect(&target, Protocol::Http1).await,
+                None => dialer.connect(&target, request.protocol).await,
             }
         };
         let connected = match request.connect_timeout {
@@ -283,8 +291,14 @@ pub fn send_once<'a>(dialer: &'a Dialer, request: &'a Request) -> BoxFuture<'a, 
         })?;
         let (mut client, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(unsent)?;
         // The connection task ends when the request is finished.
-        tokio::spawn(connection);
-        let response = client.send_request(message).await;
-        response.map(|response| Reply { response }).map_err(sent)
+        let connection = tokio::spawn(connection);
+        let error = match client.send_request(message).await {
+            Ok(response) => return Ok(Reply { response }),
+            Err(error) => error,
+        };
+        // A server's alert that precedes the request is the error of the connection.
+        let of_connection =
+            if error.is_canceled() { connection.await.ok().and_then(Result::err) } else { None };
+        Err(tls::alert(of_connection.as_ref().unwrap_or(&error)).map_or_else(|| sent(&error), sent))
     })
 }

@@ -22,6 +22,7 @@ mod forward;
 pub mod http1;
 mod names;
 pub mod nesting;
+pub mod observed;
 pub mod peers;
 pub mod pool;
 pub mod prefixed;

@@ -42,8 +42,13 @@ impl<S: AsyncRead + Unpin> Prefixed<S> {
 }
 
 impl<S> Prefixed<S> {
+    /// Puts bytes back that were read from `stream`.
+    pub fn new(ahead: Vec<u8>, stream: S) -> Self {
+        Self { ahead, given: 0, stream }
+    }
+
     /// Returns the bytes that were read ahead.
-    pub(crate) fn ahead(&self) -> &[u8] {
+    pub fn ahead(&self) -> &[u8] {
         &self.ahead
     }
 

@@ -279,6 +279,6 @@ pub(crate) fn parse_client_hash(text: &str) -> Option<Secret> {
 }
 
 fn auth_failed(user: &str) -> Error {
-    tracing::warn!("user-name" = crate::excerpt::name(user), "invalid authentication was requested");
+    tracing::warn!(target: cairn_client::observed::OMITTED, { "user-name" = crate::excerpt::name(user) }, "invalid authentication was requested");
     Error::AuthFailed
 }

@@ -107,7 +107,8 @@ impl Tracker {
         let (strikes, goaway) = (&mut self.strikes, &mut self.goaway);
         self.received.walk(bytes, |frame| {
             if strikes.record_received(frame, Instant::now) && goaway.is_none() {
-                tracing::warn!("got too many pings from the client, closing the connection");
+                crate::refusals::connection("client", "too many pings", crate::refusals::current_client());
+                tracing::warn!(target: cairn_client::observed::OMITTED, "got too many pings from the client, closing the connection");
                 *goaway = Some((strikes.goaway(), 0));
             }
         });

@@ -84,7 +84,7 @@ pub(super) async fn run<S>(
                 start(stream, info, slot);
             }
             Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection");
+                tracing::warn!(target: cairn_client::observed::CLIENT_PORT, %error, "cannot accept a connection");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }

@@ -122,10 +122,16 @@ impl Slots {
     }
 
     fn warn(&self) {
+        crate::refusals::connection(
+            "client",
+            "client connections have reached the limit on open files",
+            None,
+        );
         let mut warned = lock(&self.warned);
         if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             *warned = Some(Instant::now());
             tracing::warn!(
+                target: cairn_client::observed::OMITTED,
                 "client connections have reached the limit on open files; new connections wait until others close"
             );
         }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use cairn_client::observed;
 use cairn_core::capability::Capability;
 use cairn_core::feature::Feature;
 use cairn_core::identity::HistoryId;
@@ -13,6 +14,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Status};
 
 use super::{PeerConfig, PeerEvents, REMOVED_TEXT};
+use crate::fair::Source;
 
 const CLUSTER: &str = "x-etcd-cluster-id";
 const FROM: &str = "x-server-from";
@@ -167,9 +169,13 @@ fn check_hop(
     let cluster = field(CLUSTER, 16)?;
     if cluster != config.cluster_id {
         tracing::warn!(
-            "local-member-id" = format!("{:x}", config.member_id),
-            "local-member-cluster-id" = format!("{:x}", config.cluster_id),
-            "remote-peer-cluster-id" = format!("{cluster:x}"),
+            target: observed::OTHER_CLUSTER,
+            {
+                "local-member-id" = format!("{:x}", config.member_id),
+                "local-member-cluster-id" = format!("{:x}", config.cluster_id),
+                "remote-peer-cluster-id" = format!("{cluster:x}"),
+                "remote-addr" = Source::current().and_then(|source| source.address()).map(|ip| ip.to_string()),
+            },
             "request cluster ID mismatch"
         );
         return Err(Status::failed_precondition(format!(

@@ -176,6 +176,7 @@ impl Direct {
             }
             Err(status) => {
                 counted.end(status.code(), None, timing);
+                crate::refusals::call(&status, client.remote_addr());
                 error_response(status)
             }
         })

@@ -26,6 +26,7 @@ use crate::auth::Credentials;
 use crate::convert;
 use crate::fair::Source;
 use crate::handle::{MemberStatus, Phase};
+use crate::refusals;
 use crate::stages::{self, Timing};
 use crate::timeout;
 
@@ -123,6 +124,7 @@ where
             } else {
                 convert::status(error)
             };
+            refusals::call(&status, address(request.extensions()));
             return Box::pin(async move { Ok(status.into_http()) });
         }
         let mut reporter = CallReporter::new(&self.member, &request);
@@ -165,6 +167,9 @@ where
             };
             // Only errors carry the status in the headers.
             let refused = Status::from_header_map(response.headers());
+            if let Some(status) = &refused {
+                refusals::call(status, reporter.address);
+            }
             reporter.end(refused.map_or(Code::Ok, |status| status.code()), timing);
             Ok(response)
         })

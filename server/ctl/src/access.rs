@@ -37,6 +37,7 @@ impl Access<'_> {
     /// Returns the body of a page. The caller applies the timeout.
     pub(crate) async fn get(self, url: &str, path: &str) -> Result<Vec<u8>, Failure> {
         let request = Request::new("GET", &format!("{}{path}", url.trim_end_matches('/')));
+        let request = if cairn_diagnosis::is_path(path) { request.for_status() } else { request };
         let request = match self.credentials {
             Some(Credentials::Password(name, password)) => request.basic_auth(&format!("{name}:{password}")),
             Some(Credentials::Token(token)) => request.authorization(token.to_str().unwrap_or_default()),

@@ -48,7 +48,10 @@ macro_rules! kinds {
 kinds! {
     OtherCluster "members.md",
     OtherHistory "refusals.md#two-histories",
+    ClockSkew "troubleshooting.md#connections-or-requests-are-refused",
     CertificateExpired "troubleshooting.md#a-certificate-expires",
+    PeerUrlOutdated "members.md#change-a-members-address",
+    PeerConnectionsFail "troubleshooting.md#a-link-is-broken-or-slow",
     DiskFull "troubleshooting.md#a-disk-is-full",
     DatabaseDamaged "troubleshooting.md#damage",
     LogDamaged "troubleshooting.md#damage",
@@ -63,6 +66,7 @@ kinds! {
     SlowDisk "troubleshooting.md#a-disk-is-slow",
     SlowLink "troubleshooting.md#a-link-is-broken-or-slow",
     NoLeader "troubleshooting.md#no-quorum",
+    ConnectionsRefused "troubleshooting.md#connections-or-requests-are-refused",
     EndpointDown "doctor.md#access",
     LeaseLeak "troubleshooting.md#leases-leak",
     NoCompaction "troubleshooting.md#nobody-compacts",
@@ -73,6 +77,7 @@ kinds! {
     Overloaded "troubleshooting.md#clients",
     StuckWatcher "troubleshooting.md#a-watcher-is-stuck",
     RequestsRefused "troubleshooting.md#clients",
+    RequestsFail "troubleshooting.md#connections-or-requests-are-refused",
     MemberBehind "troubleshooting.md#symptoms",
     FrequentElections "troubleshooting.md#symptoms",
     VariableIgnored "configuration.md",
@@ -90,6 +95,7 @@ kinds! {
     MemberRemoved "members.md",
     UnknownAlarm "alarms.md",
     UnknownMode "monitoring.md",
+    RepeatedWarning "troubleshooting.md#errors-and-log-lines",
     DatabaseRepaired "troubleshooting.md#damage",
     Fragmented "alarms.md",
     Conversion "conversion.md",
@@ -107,7 +113,7 @@ impl Kind {
             Self::MigrationSource => &["cairnctl alarm disarm", "cairnctl compact"],
             // It is not known yet which members have the right data, or which cluster would get the command.
             Self::Corrupt | Self::OtherHistory | Self::OtherCluster => {
-                &["cairnctl alarm disarm", "cairnctl compact", "cairnctl member replace"]
+                &["cairnctl alarm disarm", "cairnctl compact"]
             }
             _ => &[],
         }
@@ -116,6 +122,8 @@ impl Kind {
     /// Returns the critical findings that a warning of this kind can cause.
     fn consequences(self) -> &'static [Self] {
         match self {
+            Self::ClockSkew => &[Self::CertificateExpired],
+            Self::PeerUrlOutdated | Self::PeerConnectionsFail => &[Self::NoQuorum, Self::NoLeader],
             Self::DiskFull => &[Self::NoSpace, Self::NoLeader],
             Self::LogDamaged | Self::LinkDown | Self::SlowDisk | Self::SlowLink | Self::MemberDown => {
                 &[Self::NoLeader]
@@ -178,7 +186,7 @@ impl Finding {
         Self { advice: advice.into(), ..self }
     }
 
-    /// Appends a command. It must not contain a name or other text from a member.
+    /// Appends a command. It must not contain a name or other unchecked text from a member.
     pub(crate) fn command(mut self, command: impl Into<String>) -> Self {
         self.commands.push(command.into());
         self

@@ -2,12 +2,15 @@
 //!
 //! - `report` has the input: the members, and what each says about itself.
 //! - `trend` turns samples of a member's counters into the recent figures of its report.
-//! - `checks` has the rules, and `finding` their results and their order.
+//! - `journal` counts a member's refusals, connection errors and warnings for its report.
+//! - `checks` has the rules, `causes` the meanings of error messages, and `finding` the results and their order.
 //!
 //! Invariant: [`diagnose`] depends only on its argument. This crate has no clock and no IO.
 
+mod causes;
 mod checks;
 mod finding;
+mod journal;
 mod report;
 #[cfg(test)]
 mod tests;
@@ -18,6 +21,7 @@ use cairn_core::api::AlarmKind;
 use serde::Serialize;
 
 pub use crate::finding::{Finding, Kind, Severity};
+pub use crate::journal::{Journal, Observation, Occurrence, Topic};
 pub use crate::report::{
     Alarm, Archive, BACKUP_GRACE, Backup, Certificate, Cluster, Endpoint, Member, Report, Source, Volume,
     backup_time,
@@ -27,6 +31,15 @@ pub use crate::trend::{Recent, Sample, Timing, Trend};
 
 /// The HTTP path at which a member describes its cluster.
 pub const PATH: &str = "/diagnosis";
+/// The path of a member's ID and its own observations with the clients' addresses, which needs `root`.
+pub const ROOT_PATH: &str = "/diagnosis/clients";
+/// The metrics, in the form that a member also serves before its first quorum.
+pub const METRICS_PATH: &str = "/metrics?diagnosis";
+
+/// Returns whether a path with its query is one of those above.
+pub fn is_path(path: &str) -> bool {
+    [PATH, ROOT_PATH, METRICS_PATH].contains(&path)
+}
 
 /// The result of [`diagnose`]. Its texts have no control characters.
 #[derive(Clone, Debug, Serialize)]
@@ -40,6 +53,8 @@ pub struct Diagnosis {
     pub summary: String,
     /// How many more voters may fail before writes stop.
     pub failures_tolerated: usize,
+    /// The names of the members on whose reports the findings rest.
+    pub covered: Vec<String>,
     /// The findings, gravest first. A cause precedes its consequences.
     pub findings: Vec<Finding>,
     /// What the reports do not allow to check.
@@ -60,6 +75,9 @@ pub fn diagnose(cluster: &Cluster) -> Diagnosis {
     let unchecked = unchecked(cluster);
     let verdict = match severity {
         _ if cluster.members.is_empty() => "Unreachable",
+        Some(Severity::Critical) if has(Kind::NoQuorum) && checks::may_serve_elsewhere(cluster) => {
+            "No quorum here"
+        }
         Some(Severity::Critical) if has(Kind::NoQuorum) => "Quorum lost",
         Some(Severity::Critical) => "Alarm",
         Some(Severity::Warning) if has(Kind::MemberDown) => "Degraded",
@@ -68,7 +86,17 @@ pub fn diagnose(cluster: &Cluster) -> Diagnosis {
         Some(Severity::Notice) | None => "Healthy as far as checked",
     };
     let failures_tolerated = checks::spare_voters(cluster).unwrap_or(0);
-    Diagnosis { severity, verdict, summary: summary(cluster), failures_tolerated, findings, unchecked }
+    let mut covered: Vec<String> = cluster.reports().map(|(member, _)| printable(member.label())).collect();
+    covered.sort();
+    Diagnosis {
+        severity,
+        verdict,
+        summary: summary(cluster),
+        failures_tolerated,
+        covered,
+        findings,
+        unchecked,
+    }
 }
 
 fn summary(cluster: &Cluster) -> String {
@@ -77,6 +105,14 @@ fn summary(cluster: &Cluster) -> String {
     }
     let up = cluster.members.iter().filter(|member| member.up).count();
     let mut text = format!("{up} of {} reachable.", plural(cluster.members.len() as u64, "member"));
+    let unknown: Vec<&str> = cluster.members.iter().filter(|it| it.is_unknown).map(Member::label).collect();
+    if !unknown.is_empty() {
+        text += &format!(" The state of {} is unknown.", list(unknown.iter().copied()));
+    }
+    if (1..cluster.members.len()).contains(&cluster.reports().count()) {
+        text +=
+            &format!(" This is the view of {}.", list(cluster.reports().map(|(member, _)| member.label())));
+    }
     if let Some(leader) = cluster.leader().filter(|_| cluster.members.len() > 1) {
         text += &format!(" The leader is {}.", leader.label());
     }
@@ -85,6 +121,7 @@ fn summary(cluster: &Cluster) -> String {
     match checks::spare_voters(cluster) {
         _ if cluster.alarms.iter().any(stops_writes) => text += " The cluster rejects writes.",
         None => {}
+        Some(_) if !unknown.is_empty() => {}
         Some(0) => text += " One more failure can stop the cluster.",
         Some(spare) => text += &format!(" The cluster survives {}.", plural(spare as u64, "more failure")),
     }
@@ -93,7 +130,7 @@ fn summary(cluster: &Cluster) -> String {
 
 fn unchecked(cluster: &Cluster) -> Vec<String> {
     let mut gaps: Vec<(String, Vec<&str>)> = Vec::new();
-    for member in cluster.members.iter().filter(|member| member.up) {
+    for member in cluster.members.iter().filter(|member| !member.is_down()) {
         let gap = match member.report.as_ref().map(|report| (report.source, report.recent.is_some())) {
             Some((Source::Member, true)) => continue,
             Some((Source::Member, false)) => {
@@ -112,6 +149,7 @@ fn unchecked(cluster: &Cluster) -> Vec<String> {
             Some((Source::Status, _)) => {
                 "everything except the leader, the alarms and the database's size, because /metrics is not available"
             }
+            None if member.is_unknown => &format!("everything ({})", member.why),
             None => &format!("everything except the connection to its peers ({})", member.why),
         };
         match gaps.iter_mut().find(|(known, _)| known == gap) {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Deserializer, Serialize};
 use time::{Date, Month};
 
+use crate::journal::Observation;
 use crate::trend::Recent;
 
 /// How long a scheduled backup may take before it counts as missing.
@@ -31,6 +32,9 @@ pub struct Cluster {
     pub migrating: bool,
     /// The number of leases that a migration has copied and not released.
     pub held_leases: u64,
+    /// Whether the collector has also tried the members' client URLs, as `cairnctl` does and the page does not.
+    #[serde(skip)]
+    pub has_tried_clients: bool,
     /// The operator's endpoints that do not respond.
     #[serde(skip)]
     pub silent_endpoints: Vec<Endpoint>,
@@ -63,6 +67,10 @@ impl Cluster {
 
     pub(crate) fn recent(&self) -> impl Iterator<Item = (&Member, &Report, &Recent)> {
         self.reports().filter_map(|(member, report)| Some((member, report, report.recent.as_ref()?)))
+    }
+
+    pub(crate) fn observations(&self) -> impl Iterator<Item = (&Member, &Observation)> {
+        self.reports().flat_map(|(member, report)| report.observations.iter().map(move |seen| (member, seen)))
     }
 
     pub(crate) fn voters(&self) -> impl Iterator<Item = &Member> {
@@ -116,8 +124,16 @@ pub struct Member {
     /// The advertised client URLs.
     #[serde(rename = "clientURLs")]
     pub client_urls: Vec<String>,
+    /// The peer URLs in the membership.
+    #[serde(rename = "peerURLs")]
+    pub peer_urls: Vec<String>,
     /// Whether the member responds.
     pub up: bool,
+    /// Whether nobody has said if the member responds.
+    #[serde(skip)]
+    pub is_unknown: bool,
+    /// The seconds by which the member's clock is ahead of the describing member's, at least.
+    pub clock: Option<f64>,
     /// Why the member has no report.
     pub why: String,
     /// What the member says about itself.
@@ -126,6 +142,11 @@ pub struct Member {
 }
 
 impl Member {
+    /// Returns whether somebody has failed to reach the member, and nobody has succeeded.
+    pub fn is_down(&self) -> bool {
+        !self.up && !self.is_unknown
+    }
+
     pub(crate) fn label(&self) -> &str {
         if self.name.is_empty() { &self.id } else { &self.name }
     }
@@ -165,6 +186,15 @@ pub struct Report {
     #[serde(skip)]
     pub source: Source,
     pub version: String,
+    /// The recent refusals, connection errors and repeated warnings. Releases before 0.5.0 have none.
+    pub observations: Vec<Observation>,
+    /// Whether the observations lack details that only `root` may read.
+    pub withheld: bool,
+    /// `--initial-advertise-peer-urls`.
+    #[serde(rename = "advertisedPeerURLs")]
+    pub advertised_peer_urls: Vec<String>,
+    #[serde(rename = "listenPeerURLs")]
+    pub listen_peer_urls: Vec<String>,
     pub modes: Vec<String>,
     /// The leader's ID, which is zero without a leader. `None` stands for a leader whose ID is unknown.
     pub leader: Option<String>,
@@ -292,4 +322,7 @@ pub struct Certificate {
     pub usage: String,
     /// The certificate's subject.
     pub subject: String,
+    /// The remaining share of the validity period. Metrics and releases before 0.5.0 do not say.
+    #[serde(rename = "percentLeft")]
+    pub percent_left: Option<u8>,
 }

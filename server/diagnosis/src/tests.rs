@@ -32,11 +32,20 @@ fn cluster(changes: &Value) -> Cluster {
         apply(&mut report, id);
         let up = changes.get(id) != Some(&Value::Null);
         let learner = report["modes"] == json!(["learner"]);
-        json!({ "id": id, "name": id, "up": up, "learner": learner, "report": up.then_some(report) })
+        json!({ "id": id, "name": id, "up": up, "learner": learner, "peerURLs": [format!("http://{id}:2380")],
+            "clock": report["clock"], "report": up.then_some(report) })
     });
     let mut cluster = json!({ "now": NOW, "members": members });
     apply(&mut cluster, "cluster");
     serde_json::from_value(cluster).unwrap()
+}
+
+/// Returns a report with one series that has lasted for a minute.
+fn observed(topic: &str, peer: &str, reason: &str) -> Value {
+    json!({ "observations": [{
+        "topic": topic, "message": "a message", "peer": peer, "reason": reason, "count": 90, "seconds": 60,
+        "continues": true, "addresses": [[format!("http://{peer}:2380"), 90]],
+    }] })
 }
 
 fn name(kind: Kind) -> String {
@@ -60,6 +69,16 @@ fn incidents() -> Vec<(&'static str, Value)> {
     let slow = json!({ "recent": { "sync": 0.4 } });
     let full = json!({ "dbSizeInUse": 2048 * MIB, "recent": { "historyBytes": 2000 * MIB } });
     vec![
+        ("other_cluster!!c member_down!c", json!({ "c": null, "a": observed("dial", "c", "cluster ID mismatch: remote 1") })),
+        ("other_cluster!!a", json!({ "a": observed("other_cluster", "", "7f") })),
+        ("peer_connections_fail!c member_down!c", json!({ "c": null, "all": observed("dial", "c", "failed to lookup address") })),
+        ("peer_connections_fail!b", json!({ "b": observed("peer_port", "", "x509: malformed certificate") })),
+        ("peer_url_outdated!c", json!({ "a": observed("dial", "c", "timed out"), "c": { "advertisedPeerURLs": ["http://d:2380"] } })),
+        ("link_down!c", json!({ "a": observed("dial", "c", "timed out") })),
+        ("clock_skew!b", json!({ "all": { "clock": 0 }, "b": { "clock": -60 } })),
+        ("connections_refused!b", json!({ "b": observed("client_port", "", "a new reason") })),
+        ("requests_fail!b", json!({ "b": observed("request", "", "etcdserver: request is too large") })),
+        ("repeated_warning!b", json!({ "b": observed("warning", "", "") })),
         ("member_down!c", json!({ "c": null, "a": { "relays": [["c", "b"]] } })),
         ("no_quorum!!bc", json!({ "all": leaderless, "a": modes("no_quorum"), "b": null, "c": null })),
         ("certificate_expired!!a no_quorum!!bc", json!({ "all": leaderless, "a": certificate(-1), "b": null, "c": null })),
@@ -138,7 +157,23 @@ fn each_incident_has_its_cause_first_and_every_kind_occurs() {
 #[test]
 fn healthy_clusters_have_no_warning() {
     let backup = |time: &str| format!("backup-20270101T{time}Z.db");
+    let changed = |mut report: Value, field: &str, value: Value| {
+        report["observations"][0][field] = value;
+        json!({ "a": report })
+    };
     for (what, changes) in [
+        ("ended", changed(observed("client_port", "", "x509: expired"), "continues", json!(false))),
+        ("brief", changed(observed("warning", "", ""), "seconds", json!(9))),
+        ("former URL", changed(observed("dial", "c", "timed out"), "addresses", json!([["http://d:1", 9]]))),
+        ("just started", json!({ "a": observed("dial", "c", "Connection refused"), "c": { "uptime": 2 } })),
+        (
+            "tokens expire",
+            changed(observed("request", "", "etcdserver: invalid auth token"), "seconds", json!(900)),
+        ),
+        ("ordinary errors", json!({ "a": observed("request", "", "etcdserver: requested lease not found") })),
+        ("slow calls", json!({ "a": observed("remark", "", "") })),
+        ("stale flag", json!({ "c": { "advertisedPeerURLs": ["http://d:2380"] } })),
+        ("short-lived", json!({ "all": { "certificates": [{ "days": 2, "percentLeft": 33 }] } })),
         (
             "young",
             json!({ "all": { "uptime": 0, "recent": {}, "archive": {}, "backup": { "due": 1, "overdue": false } } }),
@@ -212,8 +247,17 @@ fn the_manual_lists_every_kind_in_order_with_its_page_and_its_alerts() {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         let alerts: Vec<&str> = cells[4].split('`').skip(1).step_by(2).collect();
         assert!(alerts.iter().all(|alert| ALERTS.contains(&format!("alert: {alert}\n"))), "{row}");
-        // These two concern the caller's endpoints and the caller's release.
-        let needs_none = cells[2] == "notice" || matches!(kind, Kind::OtherCluster | Kind::UnknownMode);
+        // The first two concern the caller's endpoints and the caller's release. No metric has the others' evidence.
+        let without_metric = [
+            Kind::OtherCluster,
+            Kind::UnknownMode,
+            Kind::ClockSkew,
+            Kind::PeerUrlOutdated,
+            Kind::ConnectionsRefused,
+            Kind::RequestsFail,
+            Kind::RepeatedWarning,
+        ];
+        let needs_none = cells[2] == "notice" || without_metric.contains(kind);
         assert!(needs_none || !alerts.is_empty(), "{row}");
     }
 }
@@ -241,16 +285,60 @@ fn commands(changes: &Value) -> String {
 #[test]
 fn a_second_fault_withholds_the_commands_that_could_lose_data() {
     for (alarm, member, foreign_peers, expected) in [
-        ("7", "a", 0, [true, true, true]),
+        ("7", "a", 0, [true, true, false]),
         ("7", "a", 1, [false, false, false]),
         ("CORRUPT", "b", 0, [false, false, false]),
-        ("CORRUPT", "ca12badabcb00001", 0, [false, false, true]),
+        ("CORRUPT", "ca12badabcb00001", 0, [false, false, false]),
     ] {
         let alarms = json!([{ "alarm": "NOSPACE", "member": "a" }, { "alarm": alarm, "member": member }]);
         let report = json!({ "dbSizeInUse": 2048 * MIB, "foreignPeers": foreign_peers });
         let text = commands(&json!({ "a": report, "c": null, "cluster": { "alarms": alarms } }));
         assert_eq!(["disarm", "compact", "replace"].map(|word| text.contains(word)), expected, "{text}");
     }
+}
+
+#[test]
+fn a_new_peer_url_is_printed_only_if_the_member_listens_there() {
+    for (advertised, listened, expected) in [
+        ("http://d:2380", "http://d:2380", "member update c --peer-urls=http://d:2380\n"),
+        ("http://d:2380", "http://0.0.0.0:2380", "--peer-urls=NEW_URL\n"),
+        ("http://$(id):2380", "http://$(id):2380", "--peer-urls=NEW_URL\n"),
+        ("http://d:2380", "http://c:2380", "PEER_URL/version\n"),
+        ("http://localhost:2380", "http://0.0.0.0:2380", "PEER_URL/version\n"),
+    ] {
+        let moved = json!({ "advertisedPeerURLs": [advertised], "listenPeerURLs": [listened] });
+        let text = commands(&json!({ "a": observed("dial", "c", "timed out"), "c": moved }));
+        assert!(text.ends_with(expected), "{text}");
+    }
+}
+
+#[test]
+fn a_lone_member_speaks_only_of_its_own_view() {
+    for (reason, has_tried_clients, verdict) in [
+        ("timed out", true, "No quorum here"),
+        ("Connection refused", false, "No quorum here"),
+        ("Connection refused", true, "Quorum lost"),
+    ] {
+        let changes =
+            json!({ "all": { "leader": "0" }, "a": observed("dial", "c", reason), "b": null, "c": null });
+        let diagnosis = diagnose(&Cluster { has_tried_clients, ..cluster(&changes) });
+        assert_eq!((diagnosis.verdict, &diagnosis.covered[..]), (verdict, &["a".to_owned()][..]));
+        assert!(diagnosis.summary.ends_with("This is the view of a."), "{diagnosis:#?}");
+        assert!(
+            diagnosis.findings[0]
+                .evidence
+                .contains(&format!("c at http://c:2380 90 times in 60 s: {reason}."))
+        );
+    }
+}
+
+#[test]
+fn a_member_that_nobody_has_tried_is_unknown() {
+    let mut cluster = cluster(&json!({ "b": null, "c": null }));
+    cluster.members[1..].iter_mut().for_each(|member| member.is_unknown = true);
+    let diagnosis = diagnose(&cluster);
+    assert_eq!((diagnosis.verdict, diagnosis.findings.len()), ("Healthy as far as checked", 0));
+    assert!(diagnosis.summary.contains("The state of b and c is unknown."), "{diagnosis:#?}");
 }
 
 #[test]

@@ -3,13 +3,14 @@
 //!
 //! Code logs with the `tracing` macros, and writes field names that contain dashes as string literals. The
 //! special field `zap_level` ("panic" or "fatal") raises an error event to a level that `tracing` lacks, and
-//! is not printed. Times are in UTC.
+//! is not printed. Times are in UTC. `observer` also counts the warnings for `cairnctl doctor`.
 //!
 //! Invariant: a failing output never stops the server. Its lines are dropped.
 
 mod console;
 mod json;
 mod notice;
+mod observer;
 mod output;
 mod sampler;
 mod stream;
@@ -28,6 +29,7 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 pub(crate) use self::json::timestamp;
 pub(crate) use self::notice::Notice;
+pub(crate) use self::observer::{forget_warnings, observations};
 pub(crate) use self::output::RotatedFile;
 use self::output::Sink;
 pub(crate) use self::sampler::Sampler;
@@ -274,12 +276,16 @@ impl ZapLayer {
 impl<S: Subscriber> Layer<S> for ZapLayer {
     fn enabled(&self, metadata: &tracing::Metadata<'_>, _: Context<'_, S>) -> bool {
         // An error event may be raised to the panic or fatal level by its fields.
-        self.writes(LogLevel::of(*metadata.level())) || *metadata.level() == Level::ERROR
+        self.writes(LogLevel::of(*metadata.level()))
+            || *metadata.level() == Level::ERROR
+            || observer::wants(metadata)
     }
 
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let metadata = event.metadata();
-        if !self.passes_sampling(metadata) {
+        observer::observe(event);
+        let may_write = self.writes(LogLevel::of(*metadata.level())) || *metadata.level() == Level::ERROR;
+        if !may_write || !self.passes_sampling(metadata) {
             return;
         }
         let mut record = Record {

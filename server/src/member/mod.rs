@@ -86,6 +86,7 @@ impl Member {
         let node = LoadedNode::load(&context, &mut initial_state, &network, &reserve)?;
         node.check_against_peers(&context, &initial_state, &network).await?;
         let auth = services::authenticator(config)?;
+        context.metrics.track_auth(auth.clone());
 
         let StorageThreads { log, jobs, mut threads, scrubbing } =
             StorageThreads::start(&context, initial_state, reserve, network.incoming.clone())
@@ -178,6 +179,7 @@ impl<'a> Context<'a> {
         let metrics = Arc::new(Metrics::new(API_VERSION, config.metrics_extensive, &config.gates));
         metrics.track_certificates(security.clone());
         metrics.set_ignored_variables(&config.ignored_variables);
+        metrics.set_peer_urls(&config.initial_advertise_peer_urls, &config.listen_peer_urls);
         Self {
             config,
             dir,

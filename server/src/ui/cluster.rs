@@ -5,7 +5,7 @@
 //! fetched on demand, and one result serves all pages for about a second.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use axum::routing::get;
 use cairn_core::node::Status;
@@ -21,10 +21,10 @@ use serde_json::{Value, json};
 use tokio::sync::{Mutex, watch};
 
 use super::latency;
-use super::report::report;
+use super::report::{report, unix_time};
 use crate::driver::Peers;
 use crate::driver::peer_calls::{self, ReportError};
-use crate::log::hex;
+use crate::log::{self, hex};
 use crate::metrics::Metrics;
 
 /// How long a description is cached.
@@ -45,12 +45,15 @@ impl ClusterView {
         Self { peers, status, metrics, last: Mutex::default() }
     }
 
-    /// Registers the route of `cairnctl doctor`, which works without the page. A port for gRPC has it too, because
+    /// Registers the routes of `cairnctl doctor`, which work without the page. A port for gRPC has them too, because
     /// members advertise that port.
     pub(crate) fn register(self: Arc<Self>, table: &mut RouteTable) {
+        let id = self.status.borrow().member_id;
         let describe =
             move || async move { private_json(format!("{{\"cluster\":{}}}", self.describe().await)) };
         table.http(cairn_diagnosis::PATH, Policy::User, Port::CLIENT, get(describe));
+        let observe = move || async move { private_json(json!([hex(id), log::observations()]).to_string()) };
+        table.http(cairn_diagnosis::ROOT_PATH, Policy::Root, Port::CLIENT, get(observe));
     }
 
     /// Returns the description as JSON.
@@ -80,11 +83,19 @@ impl ClusterView {
 
     async fn collect(&self) -> Value {
         let asked = self.status.borrow().members.clone();
-        let reports = join_all(asked.iter().map(|member| self.fetch_report(member.id))).await;
+        let timed = async |id| {
+            let sent = unix_time();
+            let fetched = self.fetch_report(id).await;
+            let time = fetched.as_ref().ok().and_then(|report| report["time"].as_f64());
+            // The report was written between the request and the response, so this is the least offset of its clock.
+            let clock = time.map(|time| time - time.max(sent).min(unix_time()));
+            (fetched, clock)
+        };
+        let reports = join_all(asked.iter().map(|member| timed(member.id))).await;
         // The status is read again, because the leader and the members' URLs may change while a silent peer times out.
         let status = self.status.borrow().clone();
         let own = status.member_id;
-        let members = asked.iter().zip(reports).map(|(asked, fetched)| {
+        let members = asked.iter().zip(reports).map(|(asked, (fetched, clock))| {
             let member = status.members.iter().find(|member| member.id == asked.id).unwrap_or(asked);
             let (up, why, report) = match fetched {
                 Ok(report) => (true, String::new(), report),
@@ -93,7 +104,7 @@ impl ClusterView {
             json!({
                 "id": hex(member.id), "name": member.name, "learner": member.is_learner,
                 "clientURLs": member.client_urls, "peerURLs": member.peer_urls,
-                "up": up, "why": why, "report": report,
+                "up": up, "why": why, "report": report, "clock": clock,
             })
         });
         let mut members: Vec<Value> = members.collect();
@@ -109,7 +120,7 @@ impl ClusterView {
             .iter()
             .map(|alarm| json!({ "member": hex(alarm.member_id), "alarm": alarm.alarm.name() }));
         let mut description = json!({
-            "now": SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
+            "now": unix_time() as u64,
             "id": hex(status.cluster_id), "member": hex(status.member_id), "leader": hex(status.leader),
             "heldLeases": status.held_leases,
             "migrating": status.is_limited(Limit::Migration), "alarms": alarms.collect::<Vec<_>>(), "members": members,

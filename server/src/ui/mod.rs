@@ -31,7 +31,7 @@ use cairn_net::routes::{Port, RouteTable};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::request::Parts;
-use http::{HeaderValue, Request, StatusCode, header};
+use http::{HeaderValue, Request, StatusCode, Uri, header};
 use tokio::sync::{Semaphore, watch};
 use tower::ServiceExt as _;
 
@@ -42,6 +42,12 @@ use crate::metrics::Metrics;
 use crate::views::StoreViews;
 
 const PATH: &str = "/ui";
+
+/// Returns whether a `GET` of `uri` only describes the member, so that a member without a quorum may serve it.
+pub(crate) fn is_status(uri: &Uri) -> bool {
+    let is_page = uri.path().strip_prefix(PATH).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+    is_page || uri.path_and_query().is_some_and(|path| cairn_diagnosis::is_path(path.as_str()))
+}
 
 /// The state of the status page's routes.
 #[derive(Clone)]

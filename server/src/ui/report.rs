@@ -4,16 +4,21 @@
 //! `cairn_diagnosis::Report` describes the fields that the diagnosis reads. A report never waits for the node or a disk.
 
 use std::sync::LazyLock;
-use std::time::Instant;
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
-use crate::log::hex;
+use crate::log::{self, hex};
 use crate::metrics::Metrics;
 use crate::version;
 
 /// The origin of the report's timestamp, from which the page computes rates.
 static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
+
+/// Returns the host's time in seconds.
+pub(super) fn unix_time() -> f64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
+}
 
 /// Returns this member's report; null until the member has published a status.
 pub(crate) fn report(metrics: &Metrics) -> Value {
@@ -24,12 +29,29 @@ pub(crate) fn report(metrics: &Metrics) -> Value {
         .expiring()
         .iter()
         .map(|expiring| {
-            json!({ "usage": expiring.usage, "subject": expiring.certificate.subject, "days": expiring.days })
+            let certificate = &expiring.certificate;
+            let validity = (certificate.not_after - certificate.not_before) as f64;
+            let percent_left = (100.0 * (certificate.not_after as f64 - unix_time()) / validity) as u8;
+            json!({
+                "usage": expiring.usage, "subject": certificate.subject, "days": expiring.days, "percentLeft": percent_left,
+            })
         })
         .collect();
+    // Any user, and any caller of a peer port without TLS, can get this report.
+    let mut observations = log::observations();
+    let mut withheld = false;
+    for observation in observations.iter_mut().filter(|_| !metrics.is_auth_off()) {
+        withheld |= observation.withhold_clients();
+    }
+    let [advertised, listened] = metrics.peer_urls();
     let (recent, surroundings) = metrics.recent();
     json!({
         "at": at,
+        "time": unix_time(),
+        "observations": observations,
+        "withheld": withheld,
+        "advertisedPeerURLs": advertised,
+        "listenPeerURLs": listened,
         "version": version::CAIRN_VERSION,
         "commit": version::COMMIT,
         "role": format!("{:?}", status.role).to_lowercase(),

@@ -149,7 +149,7 @@ pub(crate) fn run() {
     for other in (0..3).filter(|at| *at != here) {
         members.cluster.members[other].kill();
     }
-    browser.until_text(".verdict", "Quorum lost: 1 of 3 members reachable");
+    browser.until_text(".verdict", "No quorum here: 1 of 3 members reachable");
     let text = browser.text("main");
     assert!(text.contains("cairnctl recover") && !text.contains("member replace"), "{text}");
     members.start_stopped();

@@ -1,11 +1,11 @@
 //! `cairnctl doctor` in the incidents that need no privileges. The acceptance scenario `incidents` has the others.
 
 use cairn_e2e::certificates::{Ca, Spec};
-use cairn_e2e::ctl::{Tool, enable_auth, run};
+use cairn_e2e::ctl::{Tool, ctl, enable_auth, restore_command, run, try_ctl};
 use cairn_e2e::doctor::{await_first, check_common_incidents};
 use cairn_e2e::servers::Side;
 use cairn_harness::{Cluster, Ports, Signal, free_port, loopback_url};
-use serde_json::json;
+use serde_json::{Value, json};
 
 #[test]
 fn a_full_quota_a_lost_member_and_a_lost_quorum_are_diagnosed() {
@@ -27,6 +27,86 @@ fn a_frozen_endpoint_hides_nothing_and_a_starting_member_answers_at_its_metrics_
     let metrics = loopback_url(free_port());
     cluster.members[0].spawn_with(&[&format!("--listen-metrics-urls={metrics}")]).unwrap();
     await_first(&metrics, "", &["no_quorum"]);
+    let diagnosis = await_first(&all, "", &["no_quorum", "m1", "m2"]);
+    assert_eq!((&diagnosis["verdict"], &diagnosis["covered"]), (&json!("Quorum lost"), &json!(["m0"])));
+    let serializable = "get key --consistency=s --dial-timeout=1s --command-timeout=1s";
+    try_ctl(&cluster.client_url(0), serializable).expect_err("other clients still wait");
+}
+
+#[test]
+fn the_printed_command_repairs_a_moved_member_and_a_restored_one_is_found_from_both_sides() {
+    let mut cluster = Side::Cairn.start(3, &[]);
+    let url = cluster.client_url(0);
+    cluster.members[2].terminate().unwrap();
+    cluster.members[2].ports.peer = free_port();
+    cluster.members[2].initial_cluster = format!("m2={}", cluster.members[2].peer_url());
+    cluster.members[2].spawn().unwrap();
+    let moved = await_first(&url, "", &["peer_url_outdated", "m2"]);
+    let command = moved["findings"][0]["commands"][0].as_str().unwrap().strip_prefix("cairnctl ").unwrap();
+    run(&mut Tool::Cairnctl.command(command)).into_result().unwrap();
+    await_first(&url, "", &[]);
+
+    let snapshot = cluster.directory().join("snapshot.db");
+    ctl(&url, &format!("snapshot save {}", snapshot.display()));
+    let member = &mut cluster.members[2];
+    member.terminate().unwrap();
+    member.data_dir.set_extension("restored");
+    run(&mut restore_command(Tool::Cairnctl.binary(), &snapshot, member)).into_result().unwrap();
+    member.spawn().unwrap();
+    for url in [url, member.client_url()] {
+        await_first(&url, "", &["other_cluster", "m2"]);
+    }
+}
+
+#[test]
+fn a_peer_from_another_ca_is_named_although_it_never_had_a_quorum() {
+    let mut cluster = Cluster::new(&Side::Cairn.binary(), &[(); 3].map(|()| Ports::free()), &[]).unwrap();
+    let directory = cluster.directory().to_owned();
+    let ca = Ca::new("ca");
+    let trusted = ca.write_own(&directory, "ca").cert;
+    let files = ca.issue(&directory, "good", &Spec::new("good"), "");
+    let other = Ca::new("other").issue(&directory, "bad", &Spec::new("bad"), "");
+    cluster.members.iter_mut().for_each(|member| member.use_mutual_tls(&trusted, &files.cert, &files.key));
+    let initial = cairn_harness::initial_cluster(&cluster.members);
+    cluster.members.iter_mut().for_each(|member| member.initial_cluster.clone_from(&initial));
+    let flags = [("cert", &other.cert), ("key", &other.key)];
+    cluster.members[2]
+        .flags
+        .extend(flags.map(|(name, path)| format!("--peer-{name}-file={}", path.display())));
+    cluster.spawn_all().unwrap();
+    let cacert = format!("--cacert={}", trusted.display());
+    let tls = format!("{cacert} --cert={} --key={}", files.cert.display(), files.key.display());
+    let url = cluster.client_url(2);
+    let title = |diagnosis: Value| diagnosis["findings"][0]["title"].as_str().unwrap().to_owned();
+    let all = cluster.client_urls().join(",");
+    assert!(title(await_first(&all, &tls, &["peer_connections_fail", "m2"])).contains("from a CA"));
+    assert_eq!(
+        await_first(&url, &tls, &["peer_connections_fail", "m2"])["covered"],
+        json!(["m0", "m1", "m2"])
+    );
+    assert!(
+        title(await_first(&url, &cacert, &["endpoint_down"])).ends_with("a client certificate is missing")
+    );
+}
+
+#[test]
+fn refusals_are_counted_at_any_log_level_and_only_root_sees_their_clients() {
+    let cluster = Side::Cairn.start(1, &["--bcrypt-cost=4", "--log-level=error", "--max-request-bytes=1000"]);
+    let url = cluster.client_url(0);
+    ctl(&url, "user add app:a");
+    enable_auth(&url);
+    try_ctl(&url, &format!("--user root:r put key {}", "v".repeat(2000)))
+        .expect_err("the value is too large");
+    for (user, sees_address) in [("root:r", true), ("app:a", false)] {
+        let printed =
+            run(&mut Tool::Cairnctl.command_at(&url, &format!("doctor -w json --user {user}"))).stdout;
+        let diagnosis: Value = serde_json::from_str(&printed).unwrap();
+        let findings = diagnosis["findings"].as_array().unwrap();
+        let finding =
+            findings.iter().find(|it| it["title"].to_string().contains("too large")).expect(&printed);
+        assert_eq!(finding["severity"], "notice");
+        assert_eq!(finding["evidence"].to_string().contains("127.0.0.1: 1"), sees_address, "{finding}");
+    }
 }
 
 #[test]
@@ -50,7 +130,7 @@ fn a_failing_backup_command_and_an_expiring_certificate_clear_after_their_repair
     let directory = cluster.directory().to_owned();
     let ca = Ca::new("ca");
     let trusted = ca.write_own(&directory, "ca").cert;
-    let files = ca.issue(&directory, "root", &Spec { until: 5, ..Spec::new("root") }, "");
+    let files = ca.issue(&directory, "root", &Spec { from: -60, until: 5, ..Spec::new("root") }, "");
     let member = &mut cluster.members[0];
     member.use_mutual_tls(&trusted, &files.cert, &files.key);
     member.flags.push(format!("--backup-dir={}/backups", directory.display()));

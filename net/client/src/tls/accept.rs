@@ -30,7 +30,7 @@ use super::{PeerCertificate, TlsError, TlsOptions, address};
 use crate::prefixed::Prefixed;
 
 /// The first byte of a TLS handshake.
-const HANDSHAKE_FIRST_BYTE: u8 = 0x16;
+pub const HANDSHAKE_FIRST_BYTE: u8 = 0x16;
 /// Stalled handshakes beyond this number are aborted, to limit their memory.
 const HANDSHAKES_MAX: usize = 8192;
 
@@ -174,6 +174,7 @@ impl Shared {
             checked.map_err(|fault| Rejection {
                 certificate: Some(presented.clone()),
                 server_name: details.server_name,
+                is_refusal: true,
                 ..Rejection::new(fault.to_string())
             })?;
         }
@@ -181,7 +182,8 @@ impl Shared {
     }
 }
 
-/// Returns the rejection for a plain-text connection.
-pub fn plain_text() -> Rejection {
-    Rejection::new(NOT_TLS)
+/// Returns the rejection for a plain-text connection that starts with these bytes.
+pub fn plain_text(ahead: &[u8]) -> Rejection {
+    // A client starts with `GET`, `POST`, `PUT` or HTTP/2's `PRI`.
+    Rejection { is_refusal: matches!(ahead, [b'G' | b'P', ..]), ..Rejection::new(NOT_TLS) }
 }

@@ -19,11 +19,16 @@ use super::stream::ClientStream;
 use super::verify::{Policy, ServerVerifier, with_details};
 use super::{TlsError, TlsOptions};
 
+/// A protocol that no server selects. By offering it, a client asks a starting member for the handshake.
+pub const STATUS_PROTOCOL: &[u8] = b"cairn-status";
+
 /// The application protocol to negotiate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
     Http1,
     Http2,
+    /// HTTP/1.1, with the offer of [`STATUS_PROTOCOL`].
+    Status,
 }
 
 /// Performs client-side handshakes. Clones share the configuration.
@@ -131,9 +136,11 @@ impl Connector {
         }
         let name = ServerName::try_from(host.to_owned())
             .map_err(|_| Rejection::new(format!("tls: {host:?} is not a valid host name")))?;
-        let config = if protocol == Protocol::Http2 { &self.0.http2 } else { &self.0.http1 };
-        let (connected, details) =
-            with_details(TlsConnector::from(config.clone()).connect(name, stream)).await;
+        let mut config = if protocol == Protocol::Http2 { &self.0.http2 } else { &self.0.http1 }.clone();
+        if protocol == Protocol::Status {
+            Arc::make_mut(&mut config).alpn_protocols.push(STATUS_PROTOCOL.to_vec());
+        }
+        let (connected, details) = with_details(TlsConnector::from(config).connect(name, stream)).await;
         connected.map(ClientStream).map_err(|error| details.reject("", &error))
     }
 }

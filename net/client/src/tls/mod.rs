@@ -37,10 +37,10 @@ mod verify;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-pub use accept::{Accepted, Acceptor, plain_text};
+pub use accept::{Accepted, Acceptor, HANDSHAKE_FIRST_BYTE, plain_text};
 pub use certificate::Certificate;
-pub use connect::Connector;
 pub(crate) use connect::Protocol;
+pub use connect::{Connector, STATUS_PROTOCOL};
 pub use files::Pem;
 pub use reject::Rejection;
 pub use self_signed::create as create_self_signed;

@@ -10,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible};
 
 use super::certificate::Certificate;
-use crate::date;
+use crate::{date, observed};
 
 /// The maximum number of rejections that are logged per second.
 const LINES_MAX: u64 = 100;
@@ -27,6 +27,8 @@ pub struct Rejection {
     /// Whether the remote side closed the connection without sending anything, as load balancer health checks
     /// do.
     pub silent: bool,
+    /// Whether one side has refused the other. A health check or a port scan only leaves, stalls or sends noise.
+    pub is_refusal: bool,
 }
 
 impl fmt::Display for Rejection {
@@ -41,7 +43,13 @@ impl fmt::Display for Rejection {
 
 impl Rejection {
     pub(super) fn new(reason: impl Into<String>) -> Self {
-        Self { certificate: None, server_name: String::new(), reason: reason.into(), silent: false }
+        Self {
+            certificate: None,
+            server_name: String::new(),
+            reason: reason.into(),
+            silent: false,
+            is_refusal: false,
+        }
     }
 
     /// Logs the rejection. Beyond 100 per second, rejections are only counted, because any host that reaches
@@ -52,6 +60,18 @@ impl Rejection {
         if self.silent {
             tracing::debug!("remote-addr" = remote, "a connection closed before its TLS handshake");
             return;
+        }
+        let subject =
+            self.certificate.as_ref().map(|certificate| certificate.subject.as_str()).unwrap_or_default();
+        macro_rules! observe {
+            ($target:expr) => {
+                tracing::debug!(target: $target, { "remote-addr" = remote, subject, error = self.reason }, "refused a connection")
+            };
+        }
+        match (self.is_refusal, endpoint) {
+            (false, _) => {}
+            (true, "peer") => observe!(observed::PEER_PORT),
+            (true, _) => observe!(observed::CLIENT_PORT),
         }
         let second = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let omitted = {
@@ -64,14 +84,11 @@ impl Rejection {
             omitted
         };
         if omitted > 0 {
-            tracing::warn!(omitted, "too many rejected connections; some were not logged");
+            tracing::warn!(target: observed::OMITTED, omitted, "too many rejected connections; some were not logged");
         }
         tracing::warn!(
-            "remote-addr" = remote,
-            "server-name" = self.server_name,
-            subject =
-                self.certificate.as_ref().map(|certificate| certificate.subject.as_str()).unwrap_or_default(),
-            error = self.reason,
+            target: observed::OMITTED,
+            { "remote-addr" = remote, "server-name" = self.server_name, subject, error = self.reason },
             "rejected connection on {endpoint} endpoint"
         );
     }

@@ -97,6 +97,8 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
             Err(error) => {
                 if state.error.as_ref() != Some(&error) {
                     tracing::warn!(files = files(), %error, "cannot reload TLS files; keeping the previous files");
+                } else {
+                    tracing::debug!(target: crate::observed::REPEATED, %error, "cannot reload TLS files; keeping the previous files");
                 }
                 state.error = Some(error);
             }

@@ -87,7 +87,7 @@ async fn serve(acceptor: &Acceptor, stream: DuplexStream) -> Served {
             stream.read_to_string(&mut received).await.map_err(|error| Rejection::new(error.to_string()))?;
             Ok((certificate, received))
         }
-        Accepted::Plain(_) => Err(plain_text()),
+        Accepted::Plain(stream) => Err(plain_text(stream.ahead())),
     }
 }
 

@@ -45,8 +45,9 @@ impl Details {
             Some(fault) => format!("{prefix}{fault}"),
             None => super::reject::reason(error),
         };
+        let is_refusal = error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
         let (certificate, server_name) = (self.certificate, self.server_name);
-        Rejection { certificate, server_name, reason, silent: false }
+        Rejection { certificate, server_name, reason, silent: false, is_refusal }
     }
 }
 

@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use cairn_client::dial::Spare;
+use cairn_client::observed;
 use cairn_core::types::MemberId;
 use cairn_core::url::Url;
 use tokio::sync::{mpsc, watch};
@@ -129,7 +130,7 @@ impl Link {
             };
             let reason = format!("{url}: {}", status.message());
             if reason != last_logged {
-                tracing::warn!(peer = format!("{:x}", self.id), reason, "lost the connection to the peer");
+                tracing::warn!(target: observed::OMITTED, peer = format!("{:x}", self.id), reason, "lost the connection to the peer");
                 route::log_refusal(&self.config, self.id, &status);
                 last_logged = reason;
             }
@@ -182,9 +183,8 @@ impl Link {
         if borrows_first && let Some(opened) = self.borrow(url, "the peer does not answer at its URL").await {
             return Ok(opened);
         }
-        let lanes = [&self.urgent, &self.bulk];
         let direct = Path::direct(&self.config, url);
-        let failure = match self.open(&direct, lanes).await {
+        let failure = match self.open(&direct, [&self.urgent, &self.bulk]).await {
             Ok(session) => return Ok((session, direct)),
             Err(failure) => failure,
         };
@@ -223,9 +223,24 @@ impl Link {
         if !path.is_borrowed || Url::parse(&path.url).is_ok_and(|url| url.is_tls()) {
             route.insert(ticket::FIELD, self.tickets.issue(self.id, &path.url));
         }
-        let session = Session::open(&path.config, &path.url, route, lanes).await?;
+        let opened = Session::open(&path.config, &path.url, route, lanes).await;
+        if !path.is_borrowed {
+            self.report_dial(&path.url, opened.as_ref().err());
+        }
+        let session = opened?;
         self.events.capabilities(self.id, route::capabilities(&session.response));
         Ok(session)
+    }
+
+    /// Tells the member's report of the result of a dial.
+    fn report_dial(&self, url: &str, failure: Option<&Status>) {
+        let peer = format!("{:x}", self.id);
+        if let Some(status) = failure {
+            let reason = cause(status, url);
+            tracing::debug!(target: observed::DIAL_FAILED, peer, url, reason, "cannot connect to the peer");
+        } else {
+            tracing::debug!(target: observed::DIAL_SUCCEEDED, peer, url, "connected to the peer");
+        }
     }
 
     /// Keeps the connection until it breaks, and returns the reason; `None` if the peer was removed from the
@@ -302,5 +317,14 @@ impl Link {
         let Ok(trial) = self.open(path, [&idle, &idle]).await else { return false };
         trial.close(&self.config).await;
         true
+    }
+}
+
+/// Returns the root cause of a failed attempt at `url`. tonic's own message may be only "transport error".
+fn cause(status: &Status, url: &str) -> String {
+    match std::iter::successors(std::error::Error::source(status), |error| error.source()).last() {
+        Some(root) => root.to_string(),
+        None if status.code() == Code::Unimplemented => "unknown service cairn.peer.Peer".to_owned(),
+        None => status.message().trim_start_matches(&format!("cannot dial {url}: ")).to_owned(),
     }
 }

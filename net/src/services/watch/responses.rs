@@ -214,6 +214,7 @@ impl Responses {
                 self.partial = Some((encoded, at));
             } else {
                 self.points.record_response(&encoded.batch);
+                crate::refusals::watcher(&encoded.batch.response);
             }
         }
         if !frame.is_empty() {

@@ -257,6 +257,7 @@ fn certificate(series: &Series) -> Certificate {
         days: series.value as i64,
         usage: series.label("usage").into(),
         subject: series.label("subject").into(),
+        percent_left: None,
     }
 }
 

@@ -31,14 +31,19 @@ pub(super) async fn run(client: &Client) -> Outcome<Cluster> {
         return Err(CtlError::new(EXIT_BAD_CONNECTION, Error::AuthFailed.to_string()));
     }
     let (mut visits, silent): (Vec<_>, Vec<_>) = visits.into_iter().partition(|it| it.member_id().is_some());
-    let foreign_endpoints = take_foreign(&mut visits);
+    let mut foreign_endpoints = take_foreign(&mut visits);
 
     let cluster = merge(&visits);
     let is_visited =
         |member: &Member| visits.iter().any(|visit| visit.member_id().as_ref() == Some(&member.id));
     let others = cluster.members.iter().filter(|member| !is_described(member) && !is_visited(member));
     let found = join_all(others.map(|member| visit_advertised(anonymous, &cluster, member, &given))).await;
-    visits.extend(found.into_iter().flatten());
+    for answer in found.into_iter().flatten() {
+        match answer {
+            Ok(visit) => visits.push(visit),
+            Err(foreign) => foreign_endpoints.push(foreign),
+        }
+    }
 
     let cluster = merge(&visits);
     let needs_metrics =
@@ -48,7 +53,7 @@ pub(super) async fn run(client: &Client) -> Outcome<Cluster> {
 
     let silent_endpoints =
         silent.iter().map(|it| Endpoint { url: it.url.clone(), why: reason(it) }).collect();
-    Ok(Cluster { silent_endpoints, foreign_endpoints, ..merge(&visits) })
+    Ok(Cluster { silent_endpoints, foreign_endpoints, has_tried_clients: true, ..merge(&visits) })
 }
 
 /// Returns whether the member itself has reported all that the diagnosis uses.
@@ -74,27 +79,31 @@ fn take_foreign(visits: &mut Vec<Visit>) -> Vec<Endpoint> {
     let commonest = ids.iter().rev().max_by_key(|id| ids.iter().filter(|other| other == id).count());
     let Some(expected) = commonest else { return Vec::new() };
     let foreign = visits.extract_if(.., |visit| visit.cluster_id().is_some_and(|id| id != *expected));
-    let describe = |visit: Visit| {
-        let why =
-            format!("Its cluster ID is {} instead of {expected}.", visit.cluster_id().unwrap_or_default());
-        Endpoint { url: visit.url, why }
-    };
-    foreign.map(describe).collect()
+    foreign.map(|visit| foreign_endpoint(visit, expected)).collect()
 }
 
-/// Visits a member at its advertised URLs, which may lead elsewhere from this host.
+fn foreign_endpoint(visit: Visit, expected: &str) -> Endpoint {
+    let why = format!("Its cluster ID is {} instead of {expected}.", visit.cluster_id().unwrap_or_default());
+    Endpoint { url: visit.url, why }
+}
+
+/// Visits a member at its advertised URLs, which may lead elsewhere from this host. Another cluster there counts only if
+/// the peers miss the member too.
 async fn visit_advertised(
     access: Access<'_>,
     cluster: &Cluster,
     member: &Member,
     given: &[String],
-) -> Option<Visit> {
+) -> Option<Result<Visit, Endpoint>> {
     let usable =
         member.client_urls.iter().filter(|url| !has_url(given, url) && advertised::is_usable(url, given));
-    join_all(usable.map(|url| Visit::new(access, url))).await.into_iter().find(|visit| {
-        let is_foreign = visit.cluster_id().is_some_and(|id| !cluster.id.is_empty() && id != cluster.id);
-        visit.member_id().as_ref() == Some(&member.id) && !is_foreign
-    })
+    let visits = join_all(usable.map(|url| Visit::new(access, url))).await;
+    let is_foreign =
+        |visit: &Visit| visit.cluster_id().is_some_and(|id| !cluster.id.is_empty() && id != cluster.id);
+    let (foreign, own): (Vec<_>, Vec<_>) = visits.into_iter().partition(is_foreign);
+    let found = own.into_iter().find(|visit| visit.member_id().as_ref() == Some(&member.id));
+    let foreign = foreign.into_iter().next().filter(|_| member.is_down());
+    found.map(Ok).or(foreign.map(|visit| Err(foreign_endpoint(visit, &cluster.id))))
 }
 
 /// Takes the membership and the alarms from the most current view, and each member's fullest report from any view.
@@ -112,7 +121,10 @@ fn merge(visits: &[Visit]) -> Cluster {
     for member in &mut cluster.members {
         let copies: Vec<&Member> = views.iter().filter_map(|(_, view)| view.find(&member.id)).collect();
         let reports = copies.iter().filter_map(|copy| copy.report.as_ref());
-        member.report = reports.max_by_key(|it| (is_complete(it), it.recent.is_some(), it.applied)).cloned();
+        member.report = reports
+            .max_by_key(|it| (is_complete(it), it.recent.is_some(), !it.withheld, it.applied))
+            .cloned();
+        member.is_unknown = copies.iter().all(|copy| copy.is_unknown);
         if member.report.is_none() && visits.iter().any(|visit| visit.finds_silent(member)) {
             member.up = false;
             member.why = "its peers receive no messages from it".to_owned();

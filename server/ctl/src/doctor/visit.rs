@@ -26,8 +26,9 @@ impl Access<'_> {
     async fn scrape(self, url: &str) -> Result<Scrape, Failure> {
         // A password cannot be checked without a quorum, and the metrics need none.
         let anonymous = Self { credentials: None, ..self };
-        let page =
-            timeout(self.timeout, anonymous.get(url, "/metrics")).await.map_err(|_| Failure::Timeout)??;
+        let page = timeout(self.timeout, anonymous.get(url, cairn_diagnosis::METRICS_PATH))
+            .await
+            .map_err(|_| Failure::Timeout)??;
         Scrape::parse(&String::from_utf8_lossy(&page)).ok_or(Failure::Unsupported)
     }
 
@@ -115,7 +116,7 @@ impl Visit {
             described = anonymous.description(&self.url, PAGE_PATH).await.or(described);
         }
         match described {
-            Ok(cluster) => self.description = Some(cluster),
+            Ok(cluster) => complete_for_root(access, &self.url, self.description.insert(cluster)).await,
             Err(refusal @ Failure::Refused(_)) => return Err(refusal),
             Err(failure) => self.ask_grpc(access).await.map_err(|status| {
                 if error::is_refusal(&status) { Failure::Refused(error::of(&status)) } else { failure }
@@ -176,10 +177,11 @@ impl Visit {
             if member.id == own {
                 member.report = self.status.as_ref().map(status_report);
                 member.learner |= scrape.is_some_and(Scrape::is_learner);
-            } else if member.up {
+            } else if member.up || scrape.is_none() {
+                member.is_unknown = !member.up;
                 member.why = "add its URL to --endpoints".to_owned();
             } else {
-                member.why = "its peers have no connection to it".to_owned();
+                member.why = "the metrics of a peer show no connection to it".to_owned();
             }
         }
         let alarms = match &self.status {
@@ -197,12 +199,28 @@ impl Visit {
     }
 }
 
+/// Adds the details that the member shows only to `root`. Other users keep the description as it is.
+async fn complete_for_root(access: Access<'_>, url: &str, cluster: &mut Cluster) {
+    let own = cluster.members.iter_mut().find(|member| member.id == cluster.member);
+    let Some(report) = own.and_then(|member| member.report.as_mut()).filter(|report| report.withheld) else {
+        return;
+    };
+    let Ok(body) = access.get(url, cairn_diagnosis::ROOT_PATH).await else { return };
+    // A load balancer may have passed this request to another member.
+    if let Ok((id, observations)) = serde_json::from_slice::<(String, _)>(&body)
+        && id == cluster.member
+    {
+        (report.observations, report.withheld) = (observations, false);
+    }
+}
+
 fn listed_member(member: &pb::Member) -> Member {
     Member {
         id: format!("{:x}", member.id),
         name: member.name.clone(),
         learner: member.is_learner,
         client_urls: member.client_ur_ls.clone(),
+        peer_urls: member.peer_ur_ls.clone(),
         ..Member::default()
     }
 }

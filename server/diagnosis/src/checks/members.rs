@@ -6,6 +6,8 @@ use cairn_core::node::condition::{Standing, Verdict};
 use cairn_core::url::has_url;
 
 use super::modes::{self, condition};
+use super::peers;
+use crate::causes::{self, OF_CONNECTIONS};
 use crate::finding::Severity::{Critical, Notice, Warning};
 use crate::finding::{Finding, Kind};
 use crate::report::{Cluster, Member};
@@ -68,47 +70,57 @@ fn endpoints(cluster: &Cluster) -> Vec<Finding> {
     }
     for endpoint in &cluster.silent_endpoints {
         let owner = cluster.members.iter().find(|member| has_url(&member.client_urls, &endpoint.url));
-        if owner.is_some_and(|member| !member.up) {
+        if owner.is_some_and(Member::is_down) {
             continue;
         }
         let severity = if cluster.members.is_empty() { Critical } else { Warning };
-        let finding = Finding::new(Kind::EndpointDown, severity, format!("{} does not respond", endpoint.url))
+        let cause = causes::find(OF_CONNECTIONS, &[&endpoint.why]);
+        let title = match cause {
+            Some(cause) => format!("The connection to {} fails: {}", endpoint.url, cause.name),
+            None => format!("{} does not respond", endpoint.url),
+        };
+        let finding = Finding::new(Kind::EndpointDown, severity, title)
             .on(owner)
             .evidence(format!("The request failed: {}.", endpoint.why))
-            .advice(
-                "Check that the member runs, and check --endpoints, --cacert, --cert and --key. A member that has \
-                 found no quorum since its start answers only at its --listen-metrics-urls.",
-            );
+            .advice(cause.map_or(
+                "Check that the member runs, and check --endpoints, its scheme, --cacert, --cert and --key. etcd and Cairn \
+                 0.4.0 answer only at their --listen-metrics-urls until they have found a quorum.",
+                |cause| cause.advice,
+            ));
         found.push(finding.command("cairnctl doctor --endpoints OTHER_URL"));
     }
     found
 }
 
+/// Returns whether the unreachable voters may have a quorum of their own, for all that was observed.
+pub(crate) fn may_serve_elsewhere(cluster: &Cluster) -> bool {
+    let failures = peers::failures(cluster);
+    // A firewall can close a peer port too, so the client port must have been tried.
+    let is_stopped =
+        |member: &Member| cluster.has_tried_clients && failures.iter().any(|it| it.finds_port_closed(member));
+    cluster.voters().filter(|member| !member.up && !is_stopped(member)).count() >= cluster.quorum()
+}
+
 fn availability(cluster: &Cluster) -> Vec<Finding> {
     let voters = cluster.voters().count();
-    let missing: Vec<&Member> = cluster.voters().filter(|member| !member.up).collect();
-    let up = voters - missing.len();
-    let has_quorum = up >= cluster.quorum();
+    let missing: Vec<&Member> = cluster.voters().filter(|member| member.is_down()).collect();
+    let has_quorum = voters - missing.len() >= cluster.quorum();
     let counts = format!(
-        "The quorum is {} of {}, with {up} reachable.",
+        "The quorum is {} of {}, with {} reachable.",
         cluster.quorum(),
-        plural(voters as u64, "voter")
+        plural(voters as u64, "voter"),
+        cluster.voters().filter(|member| member.up).count()
     );
-    if !has_quorum && !missing.is_empty() && !cluster.has_leader() {
-        let names = list(missing.iter().map(|member| member.label()));
-        let title = format!("There is no quorum without {names}, and writes fail");
-        let finding = Finding::new(Kind::NoQuorum, Critical, title).on(missing).evidence(counts).advice(format!(
-            "Start {names}, and check the network: members that run may have a quorum of their own. Only if a \
-             majority is permanently lost, stop the survivors and run cairnctl recover on their data."
-        ));
-        return vec![finding.command("systemctl status cairn")];
+    if !has_quorum && !cluster.has_leader() {
+        return vec![no_quorum(cluster, &missing).evidence(counts)];
     }
-    let down = cluster.members.iter().filter(|member| !member.up);
+    let down = cluster.members.iter().filter(|member| member.is_down());
     let mut found: Vec<Finding> =
-        down.map(|member| member_down(member, has_quorum).evidence(&counts)).collect();
+        down.map(|member| member_down(cluster, member, has_quorum).evidence(&counts)).collect();
     if !cluster.has_leader() && cluster.reports().next().is_some() {
         let finding = Finding::new(Kind::NoLeader, Critical, "There is no leader, and writes fail")
             .evidence(counts)
+            .evidence(peers::evidence(cluster, |_, to| to.up))
             .advice(
                 "An election takes a few seconds. If this one lasts, check the routes, firewalls and peer \
              certificates between the members, and their disks.",
@@ -118,26 +130,64 @@ fn availability(cluster: &Cluster) -> Vec<Finding> {
     found
 }
 
-fn member_down(member: &Member, has_quorum: bool) -> Finding {
-    let name = member.label();
-    if member.name.is_empty() {
-        return Finding::new(Kind::MemberDown, Warning, format!("Member {name} has never started"))
-            .on([member])
-            .advice("Start the member, or remove it if it was added by mistake.")
+fn no_quorum(cluster: &Cluster, missing: &[&Member]) -> Finding {
+    let names = list(missing.iter().map(|member| member.label()));
+    let evidence = peers::evidence(cluster, |_, to| to.is_down());
+    let finding = |title: String| {
+        Finding::new(Kind::NoQuorum, Critical, title).on(missing.iter().copied()).evidence(&evidence)
+    };
+    if missing.iter().all(|member| member.name.is_empty()) {
+        let urls = list(missing.iter().flat_map(|member| &member.peer_urls).map(String::as_str));
+        return finding(format!("There is no quorum, because the added member {names} at {urls} has never started"))
+            .advice(
+                "Start that member at that URL, with the settings that member add has printed. Without a quorum it cannot \
+                 be removed. If it cannot start and only one member has the data, restart that one once with \
+                 --force-new-cluster.",
+            )
             .command(MEMBER_LIST);
     }
-    let finding = Finding::new(Kind::MemberDown, Warning, format!("{name} is unreachable"))
-        .on([member])
-        .evidence(format!("The member gives no report: {}.", member.why))
-        .command("systemctl status cairn");
-    let advice = format!("On the host of {name}, start the member, or check its log and its network.");
-    if has_quorum {
-        finding
-            .advice(format!("{advice} Replace the member only if its data is lost."))
-            .command(format!("cairnctl member replace {} NEW_NAME --peer-urls=URL", member.argument()))
-    } else {
-        finding.advice(format!("{advice} The membership cannot change without a quorum."))
+    let advice = format!(
+        "Start {names}, and check the network: members that run may have a quorum of their own. Only if a majority is \
+         permanently lost, stop the survivors and run cairnctl recover on their data."
+    );
+    if !may_serve_elsewhere(cluster) {
+        let title = format!("There is no quorum without {names}, and writes fail");
+        return finding(title).advice(advice).command("systemctl status cairn");
     }
+    let reached = list(cluster.members.iter().filter(|member| member.up).map(Member::label));
+    finding(format!("{reached} cannot reach {names}, and cannot take writes"))
+        .evidence(format!("Whether {names} take writes is unknown."))
+        .advice(advice)
+        .command("cairnctl doctor --endpoints OTHER_URL")
+}
+
+fn member_down(cluster: &Cluster, member: &Member, has_quorum: bool) -> Finding {
+    let name = member.label();
+    let mut evidence = peers::evidence(cluster, |_, to| to.id == member.id);
+    if member.name.is_empty() {
+        let title = format!("Member {name} at {} has never started", member.peer_urls.join(","));
+        return Finding::new(Kind::MemberDown, Warning, title)
+            .on([member])
+            .evidence(evidence)
+            .advice("Start the member at that URL, or remove it if it was added by mistake.")
+            .command(MEMBER_LIST);
+    }
+    if evidence.is_empty() {
+        evidence = format!("The member gives no report: {}.", member.why);
+    }
+    // No observation shows that a member's data is lost, so no command replaces the member.
+    let otherwise = match has_quorum {
+        true => "Only if its data is lost, use cairnctl member replace.",
+        false => "The membership cannot change without a quorum.",
+    };
+    Finding::new(Kind::MemberDown, Warning, format!("{name} is unreachable"))
+        .on([member])
+        .evidence(evidence)
+        .advice(format!(
+            "On the host of {name}, check whether the member runs. If not, read its log and start it. If it runs, check \
+             the firewall, or use cairnctl member update for a new address. {otherwise}"
+        ))
+        .command("systemctl status cairn")
 }
 
 /// Finds the members that do not keep up although no mode says so, as with etcd.
@@ -168,6 +218,7 @@ fn leaderless(cluster: &Cluster, member: &Member) -> Finding {
     Finding::new(Kind::MemberCutOff, Warning, format!("{name} has no contact with the leader"))
         .on([member])
         .evidence("The member runs and knows no leader, although another member does.")
+        .evidence(peers::evidence(cluster, |from, to| from.id == member.id || to.id == member.id))
         .advice(format!("Check the routes, firewalls and peer certificates between {name} and {leader}."))
         .command(MEMBER_LIST)
 }
@@ -191,6 +242,9 @@ fn links(cluster: &Cluster) -> Vec<Finding> {
             let finding = Finding::new(Kind::LinkDown, Warning, &title)
                 .on([member, peer])
                 .evidence(evidence)
+                .evidence(peers::evidence(cluster, |from, to| {
+                    [from, to].iter().all(|end| end.id == member.id || end.id == peer.id)
+                }))
                 .advice("Check the routes, firewalls and peer certificates between the two peer URLs.");
             found.insert(title, finding.command(MEMBER_LIST));
         }

@@ -4,11 +4,13 @@ mod alarms;
 mod clients;
 mod members;
 mod modes;
+mod peers;
+mod refusals;
 mod space;
 mod speed;
 mod upkeep;
 
-pub(crate) use self::members::spare_voters;
+pub(crate) use self::members::{may_serve_elsewhere, spare_voters};
 use crate::finding::Finding;
 use crate::report::Cluster;
 
@@ -19,6 +21,8 @@ pub(crate) fn run(cluster: &Cluster) -> Vec<Finding> {
         clients::check,
         members::check,
         modes::check,
+        peers::check,
+        refusals::check,
         space::check,
         speed::check,
         upkeep::check,

@@ -6,6 +6,7 @@ use cairn_core::node::condition::{
     Changeover, Condition, Contact, Database, Disk, Log, Pace, Standing, Step,
 };
 
+use super::peers;
 use crate::finding::Severity::{Critical, Notice, Warning};
 use crate::finding::{Finding, Kind};
 use crate::report::{Cluster, Member, Report};
@@ -23,7 +24,7 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
             of_database(database, name),
             of_log(log, name),
             of_pace(pace, name).filter(|_| matches!(disk, Disk::Free | Disk::OnReserve)),
-            of_contact(contact, cluster, name).filter(|_| disk == Disk::Free),
+            of_contact(contact, cluster, member).filter(|_| disk == Disk::Free),
             of_standing(standing, name),
             of_step(step, name),
         ];
@@ -137,12 +138,16 @@ fn of_pace(pace: Pace, name: &str) -> Option<Finding> {
     Some(finding.command("iostat -x 1 5").command("dmesg | tail"))
 }
 
-fn of_contact(contact: Contact, cluster: &Cluster, name: &str) -> Option<Finding> {
+fn of_contact(contact: Contact, cluster: &Cluster, member: &Member) -> Option<Finding> {
+    let name = member.label();
+    let evidence = || peers::evidence(cluster, |from, to| from.id == member.id || to.id == member.id);
     match contact {
         Contact::InStep => None,
         Contact::Behind | Contact::FarBehind => Some(behind(name)),
         // Without any leader, the finding concerns the whole cluster.
-        Contact::NoQuorum | Contact::CutOff => cluster.has_leader().then(|| cut_off(name)),
+        Contact::NoQuorum | Contact::CutOff => {
+            cluster.has_leader().then(|| cut_off(name).evidence(evidence()))
+        }
     }
 }
 

@@ -42,16 +42,17 @@ fn certificates(cluster: &Cluster) -> Vec<Finding> {
         }
     }
     let mut found = Vec::new();
-    for (Certificate { days, usage, subject }, members) in users {
+    for (Certificate { days, usage, subject, percent_left }, members) in users {
         let expires = format!("A certificate expires in {} ({usage})", plural(days.unsigned_abs(), "day"));
-        let finding = match days {
-            ..0 => Finding::new(
+        // A short-lived certificate is usually renewed with a third of its time left.
+        let finding = match (days, percent_left.unwrap_or(0)) {
+            (..0, _) => Finding::new(
                 Kind::CertificateExpired,
                 Critical,
                 format!("A certificate has expired ({usage})"),
             ),
-            0..14 => Finding::new(Kind::CertificateExpires, Warning, expires),
-            14..30 => Finding::new(Kind::CertificateExpires, Notice, expires),
+            (0..14, ..20) => Finding::new(Kind::CertificateExpires, Warning, expires),
+            (0..30, ..30) => Finding::new(Kind::CertificateExpires, Notice, expires),
             _ => continue,
         };
         let finding = finding

@@ -89,6 +89,7 @@ fn expected(path: &str, v2: bool) -> Vec<(&'static str, Caller)> {
             vec![("GET", Anonymous)]
         }
         "/ui/api/status" | "/diagnosis" => vec![("GET", Limited)],
+        "/diagnosis/clients" => vec![("GET", Root)],
         "/ui/api/groups" | "/ui/api/changes" => vec![("POST", Root)],
         "/shadow" => vec![("GET", Anonymous)],
         "/shadow/compare" => vec![("POST", Root)],

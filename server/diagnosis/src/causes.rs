@@ -1,0 +1,166 @@
+//! Explains the error messages that members and `cairnctl` observe.
+//!
+//! A finding always quotes the message itself, so a message without a row loses only the advice. Most of these messages
+//! are those of Go and of etcd, which do not change.
+
+/// What a message means, and what repairs it.
+#[derive(Debug)]
+pub(crate) struct Cause {
+    /// The message contains one of these texts.
+    texts: &'static [&'static str],
+    pub(crate) name: &'static str,
+    pub(crate) advice: &'static str,
+}
+
+const fn cause(texts: &'static [&'static str], name: &'static str, advice: &'static str) -> Cause {
+    Cause { texts, name, advice }
+}
+
+/// The causes of failed connections. The two ends may have different messages, so the more precise rows come first.
+pub(crate) const OF_CONNECTIONS: &[Cause] = &[
+    cause(
+        &["has expired or is not yet valid", "tls: expired certificate"],
+        "a certificate has expired, or a clock is wrong",
+        "Compare the certificate's dates with the clocks of both hosts. Renew the certificate, or correct the clock.",
+    ),
+    cause(
+        &["incompatible key usage", "tls: unsupported certificate"],
+        "a certificate lacks a key usage",
+        "Issue the certificate again. A server needs the usage serverAuth, a client clientAuth, and a peer both.",
+    ),
+    cause(
+        &[
+            "certificate is valid for",
+            "any IP SANs",
+            "legacy Common Name",
+            "not valid for any names",
+            "does not match any of",
+        ],
+        "a certificate lacks the host's name or address",
+        "Issue the certificate again with that name or address among its subject alternative names, or use one that it has.",
+    ),
+    cause(
+        &["unknown authority", "unknown certificate authority"],
+        "a certificate is from a CA that the other side does not trust",
+        "Issue the certificate from the trusted CA, or add its CA to the other side's file: --peer-trusted-ca-file, \
+         --trusted-ca-file or a client's --cacert.",
+    ),
+    cause(&["revoked"], "a certificate is revoked", "Issue a new certificate, or stop its holder."),
+    cause(
+        &["didn't provide a certificate", "tls: certificate required"],
+        "a client certificate is missing",
+        "The port requires a certificate. Give the caller one, as with --cert and --key, or --peer-cert-file for a member.",
+    ),
+    cause(
+        &["certificate authentication failed"],
+        "a certificate's name is not allowed",
+        "Compare the certificate with --peer-cert-allowed-cn, --peer-cert-allowed-hostname and \
+         --client-cert-allowed-hostname.",
+    ),
+    cause(
+        &["does not look like a TLS handshake", "TLS handshake on a port without TLS"],
+        "one side uses TLS and the other does not",
+        "Use the same scheme, http or https, in the caller's URL and in the member's listen URL.",
+    ),
+    cause(
+        &[
+            "unsupported versions",
+            "protocol version not supported",
+            "no cipher suite",
+            "tls: handshake failure",
+        ],
+        "the two sides share no TLS version or cipher suite",
+        "Compare --tls-min-version, --tls-max-version and --cipher-suites with the other side's settings.",
+    ),
+    cause(
+        &["x509: ", "tls: bad certificate", "tls: unknown certificate"],
+        "one side rejects the other's certificate",
+        "Check the certificate's names, dates and CA. The log of the rejecting side has the details.",
+    ),
+    cause(
+        &["failed to lookup address", "the look-up of"],
+        "a host name does not resolve",
+        "Correct the DNS record, the resolver of the calling host, or the name in the URL. The name of a stopped pod may \
+         not resolve either.",
+    ),
+    cause(
+        &["member ID mismatch"],
+        "another member answers at the URL",
+        "Compare the peer URLs in the member list with the hosts. A host may have the address or the data directory of \
+         another member.",
+    ),
+    cause(
+        &["a peer runs etcd", "peer protocol mismatch"],
+        "the members run incompatible programs",
+        "Run the same program on all members. etcd and Cairn share a cluster only during a conversion.",
+    ),
+    cause(
+        &["unknown service cairn.peer"],
+        "the peer URL leads to a client port",
+        "Correct the URL with cairnctl member update. The usual peer port is 2380.",
+    ),
+    cause(
+        &["client's call on the peer port"],
+        "a client uses the peer port",
+        "Give the client the member's client URL. The usual client port is 2379.",
+    ),
+    cause(
+        &["too many pings"],
+        "a client sends keepalive pings too often",
+        "Make the client ping less often and only during calls, or lower --grpc-keepalive-min-time.",
+    ),
+    cause(
+        &["open files"],
+        "the limit on open files is reached",
+        "Find the client that holds the connections, as with ss -tn, or raise the limit and restart the member.",
+    ),
+];
+
+/// The refusals of requests that a client does not overcome by itself.
+pub(crate) const OF_REQUESTS: &[Cause] = &[
+    cause(
+        &["request is too large"],
+        "a request is too large",
+        "Make the client store smaller values, or restart the members with a larger --max-request-bytes.",
+    ),
+    cause(
+        &["too many operations in txn"],
+        "a transaction has too many operations",
+        "Make the client split its transactions, or restart the members with a larger --max-txn-ops.",
+    ),
+    cause(
+        &["authentication failed"],
+        "a user name or a password is wrong",
+        "Correct the client's credentials. The member's log names the user.",
+    ),
+    cause(
+        &["user name is empty"],
+        "a client does not log in",
+        "Authentication is enabled. Give the client a user and a password, or a certificate that names a user.",
+    ),
+    cause(
+        &["invalid auth token", "revision of auth store is old"],
+        "a token is expired or invalid",
+        "The client must log in again. If it does, check that all members have the same --auth-token keys and the same time.",
+    ),
+    cause(
+        &["permission denied"],
+        "a user lacks a permission",
+        "Compare the client's keys with the roles of its user. The audit log names both.",
+    ),
+    cause(
+        &["is a future revision"],
+        "a client asks for a revision that the cluster has not reached",
+        "The client has seen other data, as before a restore. Restart the client.",
+    ),
+    cause(
+        &["does not serve the API"],
+        "a client uses an API that the member does not serve",
+        "Move the client to gRPC or /v3/. The path /v2/ needs --enable-v2, and /v3/ needs --enable-grpc-gateway.",
+    ),
+];
+
+/// Returns the first of the `causes` that explains any of the messages.
+pub(crate) fn find(causes: &'static [Cause], messages: &[&str]) -> Option<&'static Cause> {
+    causes.iter().find(|cause| cause.texts.iter().any(|text| messages.iter().any(|it| it.contains(text))))
+}

@@ -1,0 +1,131 @@
+//! The findings for refused clients, and for any other warning that a member keeps logging.
+//!
+//! Invariant: only a series that has lasted and still continues is a warning.
+
+use std::collections::BTreeMap;
+
+use cairn_core::error::Error;
+
+use crate::causes::{self, Cause};
+use crate::finding::Severity::{Notice, Warning};
+use crate::finding::{Finding, Kind};
+use crate::journal::{Observation, Topic};
+use crate::report::{Cluster, Member};
+use crate::text::{duration, list, plural};
+
+/// A series that has lasted this many seconds is more than a restart or a port scan.
+const LASTING: u64 = 10;
+/// A client whose token has expired logs in again. One that is refused every few seconds does not.
+const TOKEN_PAUSE_MAX: u64 = 5;
+
+type Witnesses<'a> = Vec<(&'a Member, &'a Observation)>;
+
+pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
+    let mut groups = BTreeMap::<(Kind, &str), (Option<&Cause>, Witnesses<'_>)>::new();
+    for (member, seen) in cluster.observations() {
+        let (kind, causes) = match seen.topic {
+            Topic::ClientPort => (Kind::ConnectionsRefused, causes::OF_CONNECTIONS),
+            Topic::Request => (Kind::RequestsFail, causes::OF_REQUESTS),
+            Topic::Warning | Topic::Remark => (Kind::RepeatedWarning, causes::OF_CONNECTIONS),
+            Topic::Dial | Topic::OtherCluster | Topic::PeerPort => continue,
+        };
+        let cause = causes::find(causes, &[reason(seen)]);
+        let subject = match kind {
+            Kind::RepeatedWarning => seen.message.as_str(),
+            _ => cause.map_or(reason(seen), |cause| cause.name),
+        };
+        // Correct clients also get errors, such as for a compacted revision.
+        let is_ordinary = kind == Kind::RequestsFail && cause.is_none();
+        if lasts(seen) || (kind != Kind::RepeatedWarning && !is_ordinary) {
+            groups.entry((kind, subject)).or_insert((cause, Vec::new())).1.push((member, seen));
+        }
+    }
+    let findings = groups.into_iter();
+    findings.map(|((kind, subject), (cause, seen))| finding(cluster, kind, subject, cause, &seen)).collect()
+}
+
+pub(super) fn lasts(seen: &Observation) -> bool {
+    seen.continues && seen.seconds >= LASTING
+}
+
+/// Returns the reason of a series, or its message if that has the reason.
+pub(super) fn reason(seen: &Observation) -> &str {
+    if seen.reason.is_empty() { &seen.message } else { &seen.reason }
+}
+
+/// Describes a series in one sentence, which starts with `what`.
+pub(super) fn sentence(what: &str, seen: &Observation) -> String {
+    let mut text = format!("{what} {}", plural(seen.count, "time"));
+    if seen.seconds > 0 {
+        text += &format!(" in {}", duration(seen.seconds as f64));
+    }
+    if seen.silence > 0 {
+        text += &format!(", last {} ago", duration(seen.silence as f64));
+    }
+    if seen.topic != Topic::Dial && !seen.addresses.is_empty() {
+        let counted: Vec<String> =
+            seen.addresses.iter().map(|(it, count)| format!("{it}: {count}")).collect();
+        text += &format!(" (from {})", counted.join("; "));
+    }
+    if seen.reason.is_empty() { format!("{text}.") } else { format!("{text}: {}.", seen.reason) }
+}
+
+fn finding(
+    cluster: &Cluster,
+    kind: Kind,
+    subject: &str,
+    cause: Option<&Cause>,
+    witnesses: &Witnesses<'_>,
+) -> Finding {
+    let is_fault = |seen: &Observation| match seen.topic {
+        Topic::Request => cause.is_some() && !is_expiry(seen),
+        topic => topic != Topic::Remark,
+    };
+    let is_warning = witnesses.iter().any(|(_, seen)| lasts(seen) && is_fault(seen));
+    let mut members: Vec<&Member> = witnesses.iter().map(|(member, _)| *member).collect();
+    members.dedup_by_key(|member| &member.id);
+    let names = list(members.iter().map(|member| member.label()));
+    let (title, verb, advice) = match kind {
+        Kind::ConnectionsRefused => (
+            format!("Connections to {names} {}: {subject}", if is_warning { "fail" } else { "have failed" }),
+            "has refused a connection",
+            "Compare the client's URL and TLS settings with the member's.",
+        ),
+        Kind::RequestsFail => (
+            format!("Requests to {names} {}: {subject}", if is_warning { "fail" } else { "have failed" }),
+            "has refused a request",
+            "Check that the client expects this error.",
+        ),
+        _ => (
+            format!("A warning repeats on {names}: {subject}"),
+            "has logged it",
+            "The member's log has the details.",
+        ),
+    };
+    let mut finding = Finding::new(kind, if is_warning { Warning } else { Notice }, title).on(members);
+    for (member, seen) in witnesses {
+        let about = if seen.peer.is_empty() {
+            String::new()
+        } else {
+            format!(" about {}", cluster.label(&seen.peer))
+        };
+        finding = finding.evidence(sentence(&format!("{} {verb}{about}", member.label()), seen));
+    }
+    if witnesses.iter().any(|(member, _)| member.report.as_ref().is_some_and(|report| report.withheld)) {
+        finding = finding.evidence(
+            "For addresses and details, run cairnctl doctor as root, with all members in --endpoints.",
+        );
+    }
+    let command = match kind {
+        Kind::RequestsFail => "cairnctl top clients --once",
+        _ => "journalctl -u cairn --since -5min",
+    };
+    finding.advice(cause.map_or(advice, |cause| cause.advice)).command(command)
+}
+
+/// Returns whether a series consists of the tokens that expire in a healthy cluster.
+fn is_expiry(seen: &Observation) -> bool {
+    let of_one_client = seen.addresses.iter().map(|(_, count)| *count).max().unwrap_or(0);
+    matches!(Error::from_message(&seen.reason), Error::InvalidAuthToken | Error::AuthOldRevision)
+        && of_one_client.saturating_mul(TOKEN_PAUSE_MAX) < seen.seconds
+}

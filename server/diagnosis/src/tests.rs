@@ -74,6 +74,7 @@ fn incidents() -> Vec<(&'static str, Value)> {
         ("peer_connections_fail!c member_down!c", json!({ "c": null, "all": observed("dial", "c", "failed to lookup address") })),
         ("peer_connections_fail!b", json!({ "b": observed("peer_port", "", "x509: malformed certificate") })),
         ("peer_url_outdated!c", json!({ "a": observed("dial", "c", "timed out"), "c": { "advertisedPeerURLs": ["http://d:2380"] } })),
+        ("link_down:ab", json!({ "a": { "relays": [["b", "c"]] }, "b": { "uptime": 9 } })),
         ("link_down!c", json!({ "a": observed("dial", "c", "timed out") })),
         ("clock_skew!b", json!({ "all": { "clock": 0 }, "b": { "clock": -60 } })),
         ("connections_refused!b", json!({ "b": observed("client_port", "", "a new reason") })),
@@ -164,6 +165,7 @@ fn healthy_clusters_have_no_warning() {
     for (what, changes) in [
         ("ended", changed(observed("client_port", "", "x509: expired"), "continues", json!(false))),
         ("brief", changed(observed("warning", "", ""), "seconds", json!(9))),
+        ("restarts", changed(observed("warning", "c", ""), "count", json!(6))),
         ("former URL", changed(observed("dial", "c", "timed out"), "addresses", json!([["http://d:1", 9]]))),
         ("just started", json!({ "a": observed("dial", "c", "Connection refused"), "c": { "uptime": 2 } })),
         (

@@ -322,9 +322,17 @@ impl Link {
 
 /// Returns the root cause of a failed attempt at `url`. tonic's own message may be only "transport error".
 fn cause(status: &Status, url: &str) -> String {
-    match std::iter::successors(std::error::Error::source(status), |error| error.source()).last() {
+    let text = match std::iter::successors(std::error::Error::source(status), |error| error.source()).last() {
         Some(root) => root.to_string(),
         None if status.code() == Code::Unimplemented => "unknown service cairn.peer.Peer".to_owned(),
         None => status.message().trim_start_matches(&format!("cannot dial {url}: ")).to_owned(),
+    };
+    // These messages of tokio and rustls mean little to an operator.
+    match text.split(':').next() {
+        Some("deadline has elapsed") => "the connection timed out".to_owned(),
+        Some("peer closed connection without sending TLS close_notify") => {
+            "the peer closed the connection".to_owned()
+        }
+        _ => text,
     }
 }

@@ -64,9 +64,10 @@ pub(super) fn failures(cluster: &Cluster) -> Vec<Failure<'_>> {
     found
 }
 
-/// Describes the failures that `selects` accepts by their two ends.
+/// Describes the failures that `selects` accepts by their two ends, except those that have a finding of their own.
 pub(super) fn evidence(cluster: &Cluster, selects: impl Fn(&Member, &Member) -> bool) -> String {
-    describe(failures(cluster).iter().filter(|it| selects(it.from, it.to)))
+    let has_finding = |it: &Failure<'_>| it.seen.seconds >= REDIAL && (it.is_foreign() || it.is_explained());
+    describe(failures(cluster).iter().filter(|it| selects(it.from, it.to) && !has_finding(it)))
 }
 
 impl Failure<'_> {

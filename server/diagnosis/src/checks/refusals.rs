@@ -15,6 +15,8 @@ use crate::text::{duration, list, plural};
 
 /// A series that has lasted this many seconds is more than a restart or a port scan.
 const LASTING: u64 = 10;
+/// A few restarts of a peer cause fewer lines of one kind.
+const LOGGED_MIN: u64 = 10;
 /// A client whose token has expired logs in again. One that is refused every few seconds does not.
 const TOKEN_PAUSE_MAX: u64 = 5;
 
@@ -79,6 +81,7 @@ fn finding(
 ) -> Finding {
     let is_fault = |seen: &Observation| match seen.topic {
         Topic::Request => cause.is_some() && !is_expiry(seen),
+        Topic::Warning => seen.count >= LOGGED_MIN,
         topic => topic != Topic::Remark,
     };
     let is_warning = witnesses.iter().any(|(_, seen)| lasts(seen) && is_fault(seen));

@@ -233,6 +233,30 @@ groups:
         annotations:
           summary: "Leases without keys accumulate on {{ $labels.instance }}."
           description: "cairnctl top clients names the client that grants them (docs/troubleshooting.md#leases-leak)."
+      - alert: CairnResourceLow
+        expr: cairn_resource_used / cairn_resource_limit >= 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its {{ $labels.resource }}."
+          description: "cairnctl top resources names the client (docs/troubleshooting.md#a-client-exhausts-a-resource)."
+      - alert: CairnResourceLeak
+        expr: cairn_resource_held{resource=~"connections|streams|watchers|long_polls"} >= 1000 and cairn_resource_held > 1.02 * max_over_time(cairn_resource_held[1h] offset 5m) and cairn_resource_held offset 5m > 1.02 * max_over_time(cairn_resource_held[1h] offset 10m)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "One client keeps adding {{ $labels.resource }} on {{ $labels.instance }}."
+          description: "cairnctl top resources names the client (docs/troubleshooting.md#a-client-exhausts-a-resource)."
+      - alert: CairnFrequentLogins
+        expr: cairn_resource_held{resource="password_cpu"} >= 200
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The logins of one client load {{ $labels.instance }}."
+          description: "cairnctl top resources names the client (docs/troubleshooting.md#a-client-logs-in-too-often)."
       - alert: CairnStuckWatcher
         expr: cairn_watch_lag_seconds >= 15
         for: 2m

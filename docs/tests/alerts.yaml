@@ -20,6 +20,7 @@ tests:
       - { series: 'etcd_debugging_mvcc_keys_total{job="cairn"}', values: 5000+100x90 }
       - { series: 'cairn_leases{job="cairn"}', values: 0+100x90 }
       - { series: 'cairn_watch_lag_seconds{job="cairn"}', values: 1+0x90 }
+      - { series: 'cairn_resource_held{job="cairn",resource="watchers"}', values: 5000+1x90 }
       - { series: 'etcd_disk_wal_fsync_duration_seconds_sum{job="cairn"}', values: 0+20x90 }
       - { series: 'etcd_disk_wal_fsync_duration_seconds_count{job="cairn"}', values: 0+10000x90 }
       - { series: 'cairn_disk_free_bytes{job="cairn"}', values: 50000000000+0x90 }
@@ -234,6 +235,25 @@ tests:
       - { series: 'etcd_debugging_mvcc_keys_total{job="cairn"}', values: 50000+0x90 }
     promql_expr_test:
       - { expr: *firing, eval_time: 90m, exp_samples: [{ labels: '{alertname="CairnLeaseLeak"}', value: 1 }] }
+  - name: CairnResourceLow
+    interval: 1m
+    input_series:
+      - { series: 'cairn_resource_used{job="cairn",resource="connections"}', values: 800+0x90 }
+      - { series: 'cairn_resource_limit{job="cairn",resource="connections"}', values: 874+0x90 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 90m, exp_samples: [{ labels: '{alertname="CairnResourceLow"}', value: 1 }] }
+  - name: CairnResourceLeak
+    interval: 1m
+    input_series:
+      - { series: 'cairn_resource_held{job="cairn",resource="watchers"}', values: 0+100x90 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 90m, exp_samples: [{ labels: '{alertname="CairnResourceLeak"}', value: 1 }] }
+  - name: CairnFrequentLogins
+    interval: 1m
+    input_series:
+      - { series: 'cairn_resource_held{job="cairn",resource="password_cpu"}', values: 900+0x90 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 90m, exp_samples: [{ labels: '{alertname="CairnFrequentLogins"}', value: 1 }] }
   - name: CairnStuckWatcher
     interval: 1m
     input_series:

@@ -31,6 +31,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_core::error::Error;
+use cairn_usage::{Holders, Holding};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
@@ -238,6 +239,26 @@ impl Budget {
     pub fn usage(&self) -> Usage {
         let ((unread, closed), usage) = (self.unread.usage(), self.state().usage);
         Usage { claimed: usage.claimed + unread, closed: usage.closed + closed, ..usage }
+    }
+
+    /// Returns the size of the budget.
+    pub fn bytes_max(&self) -> usize {
+        self.state().bytes_max
+    }
+
+    /// Counts the claimed and the unread bytes by client. A connection's claims count up to its share, as they do for others.
+    pub fn holding(&self) -> Holding {
+        let mut holders = Holders::default();
+        self.unread.add_to(&mut holders);
+        let state = self.state();
+        for account in state.accounts.values() {
+            holders.add(
+                account.source.as_ref().map(Source::client).unwrap_or_default(),
+                None,
+                account.held.min(state.share) as u64,
+            );
+        }
+        holders.largest()
     }
 
     /// Appends a claim to the connection's queue; `None` if the queue is full.

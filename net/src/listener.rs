@@ -63,7 +63,7 @@ pub(crate) use accept::Dialled;
 pub use accept::RawListener;
 pub use bind::{BindError, SocketOptions, bind_udp};
 pub use door::Door;
-pub use slots::{Busy, Slot, Slots, WhenFull};
+pub use slots::{Busy, PortHoldings, Slot, Slots, WhenFull};
 
 /// The maximum number of streams per connection that the client has reset before the server accepted them.
 /// The HTTP/2 library keeps such streams until they are accepted. The limit exceeds any normal burst of
@@ -440,6 +440,7 @@ impl Serve {
         let source = slot.source().clone();
         let name = certificate.as_ref().map(|certificate| certificate.common_name().to_owned());
         source.describe(info.remote_addr.map_or(0, |address| address.port()), name);
+        source.charge(crate::meter::connection_cost(is_encrypted));
         // `FuturesUnordered` polls the future only when it was woken, rather than on every read.
         let mut draining: FuturesUnordered<_> =
             std::iter::once(wait_for_phase(&mut phases, Phase::Draining)).collect();
@@ -456,7 +457,7 @@ impl Serve {
         );
         let stream = small_frames::JoinedStream::new(stream, is_http2);
         let stream = http1::LenientStream::new(stream, (!is_http2).then(|| slot.clone()));
-        let slot = (!is_http2 || self.options.slots.closes_idle()).then_some(slot);
+        let tracks_all_calls = !is_http2 || self.options.slots.closes_idle();
         let stream =
             coalesce::CoalescedStream::new(authority::RepairedStream::new(stream, is_http2), is_http2);
         let out = stream.clone();
@@ -474,7 +475,9 @@ impl Serve {
                 }
                 let method = serve.direct.as_ref().and(Direct::method(&request)).filter(|_| is_grpc);
                 executor.run_next_inline(method.is_some() || is_grpc && Direct::renews_leases(&request));
-                let busy = slot.clone().map(|slot| http1::start_request(slot, request.uri().path()));
+                // Direct calls are short and frequent, so they do not count as open streams.
+                let is_tracked = tracks_all_calls || method.is_none();
+                let busy = is_tracked.then(|| http1::start_request(slot.clone(), request.uri().path()));
                 let delivery = Delivery::of(request.uri().path(), request.headers());
                 let door = if is_early { serve.closed_door() } else { None };
                 let held = door.map(|door| Box::pin(door.hold_request(&request)));

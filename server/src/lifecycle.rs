@@ -107,6 +107,7 @@ async fn start(mut config: Config) -> Result<End, String> {
     };
     let mut member =
         Member::start(&config, &dir, initial_state, &security).await.map_err(restart_if_damaged)?;
+    member.client_services.top.gatherer.census.track_connections(&listeners.guards.clients);
     listeners.serve_peers(&member.peers, &member.client_services)?;
     listeners.serve_metrics(&member.client_services)?;
     listeners.serve_clients(&member.client_services)?;

@@ -21,6 +21,7 @@ mod health;
 mod peer;
 mod process;
 mod proxy;
+mod resources;
 mod responses;
 mod shadow;
 mod stages;
@@ -65,6 +66,7 @@ use certificates::Certificates;
 use damage::DamageMetrics;
 use grpc::GrpcMetrics;
 use health::HealthMetrics;
+use resources::ResourceMetrics;
 use responses::ResponseBudget;
 use shadow::ShadowMetrics;
 use stages::StageMetrics;
@@ -103,6 +105,7 @@ pub(crate) struct Metrics {
     status: Mutex<Option<Status>>,
     runtimes: Mutex<Vec<Handle>>,
     certificates: Certificates,
+    resources: ResourceMetrics,
     responses: ResponseBudget,
     held_back: Arc<Counts>,
     archive: ArchiveMetrics,
@@ -147,6 +150,7 @@ impl Metrics {
             status: Mutex::default(),
             runtimes: Mutex::default(),
             certificates: Certificates::default(),
+            resources: ResourceMetrics::default(),
             responses: ResponseBudget::default(),
             held_back: Arc::default(),
             archive: ArchiveMetrics::default(),
@@ -207,6 +211,11 @@ impl Metrics {
     /// Exports the usage of the memory budget for large responses.
     pub(crate) fn track_response_budget(&self, budget: Budget) {
         self.responses.track(budget);
+    }
+
+    /// Returns the use of the resources that clients can exhaust.
+    pub(crate) fn resources(&self) -> &ResourceMetrics {
+        &self.resources
     }
 
     /// Returns the counters of delayed and rejected client requests.
@@ -422,6 +431,7 @@ impl Metrics {
         process::encode(&mut page, &self.runtimes.lock().unwrap_or_else(PoisonError::into_inner));
         absent::encode(&mut page);
         self.certificates.encode(&mut page);
+        self.resources.encode(&mut page);
         self.responses.encode(&mut page);
         throttling::encode(&mut page, &self.held_back);
         self.archive.encode(&mut page);

@@ -11,9 +11,9 @@ const INTERVAL = 3000;
 const TIMEOUT = 10;
 const SPACE_TIMEOUT = 600;
 
-const VIEWS = { prefixes: "Prefixes", clients: "Clients", keys: "Keys", watchers: "Watchers", space: "Space" };
+const VIEWS = { prefixes: "Prefixes", clients: "Clients", keys: "Keys", watchers: "Watchers", space: "Space", resources: "Resources" };
 const WINDOWS = { 60: "1 minute", 300: "5 minutes", 900: "15 minutes", 3600: "1 hour" };
-const ORDERS = ["load", "requests", "writes", "failed", "received", "sent", "time", "events", "leases"];
+const ORDERS = ["load", "requests", "writes", "failed", "received", "sent", "time", "events", "leases", "connections"];
 
 export class TopPage {
   #onLoginRequired;
@@ -101,8 +101,8 @@ export class TopPage {
   #showControls() {
     const isSpace = this.#view === "space";
     for (const button of this.#buttons) button.setAttribute("aria-pressed", button.value === this.#view);
-    this.#window.parentNode.hidden = isSpace;
-    this.#order.parentNode.hidden = isSpace || this.#view === "watchers";
+    this.#window.parentNode.hidden = isSpace || this.#view === "resources";
+    this.#order.parentNode.hidden = this.#window.parentNode.hidden || this.#view === "watchers";
     this.#prefix.parentNode.hidden = !isSpace;
     this.#measure.hidden = !isSpace;
   }
@@ -133,10 +133,12 @@ const share = (part, total) => `${Math.round(total && (100 * part) / total)}%`;
 
 function render(report) {
   const missing = report.members.filter((member) => member.error);
-  const renderTable = { watchers: renderWatchers, space: renderSpace }[report.view] ?? renderRequests;
+  const partial = report.members.filter((member) => member.partial);
+  const renderTable = { watchers: renderWatchers, space: renderSpace, resources: renderResources }[report.view] ?? renderRequests;
   const empty = { watchers: "No client watches keys.", space: "There are no keys." }[report.view] ?? "There were no requests.";
   return [
     missing.map((member) => el("p", { class: "past" }, `The clients of ${member.name} are missing: ${member.error}.`)),
+    partial.map((member) => el("p", { class: "past" }, `${member.name} started ${duration(member.seconds)} ago, so its earlier clients are missing.`)),
     report.rows.length ? renderTable(report) : el("p", {}, empty),
   ];
 }
@@ -154,6 +156,7 @@ function renderRequests({ view, rows, total, seconds }) {
     ["Time", (row) => duration(row.micros / 1e6)],
     view !== "keys" && ["Events", (row) => count(row.events)],
     isClients && ["Leases", (row) => count(row.leases)],
+    isClients && ["New connections", (row) => count(row.connections)],
     isClients ? ["Main prefix", (row) => name(row.prefix)] : ["Main client", (row) => name(row.client)],
   ].filter(Boolean);
   return columnTable(`${count(total.requests)} requests in the last ${duration(seconds)}`, columns, rows);
@@ -173,7 +176,7 @@ function renderWatchers({ rows }) {
   ], rows);
 }
 
-function renderSpace({ rows, total, revision, compactRevision, exact }) {
+function renderSpace({ rows, total, revision, compactRevision, exact, seconds }) {
   const compaction = compactRevision > 0 ? `compacted at ${count(compactRevision)}` : "never compacted";
   return [
     columnTable(`${size(total.liveBytes)} live and ${size(total.historyBytes)} of history at revision ${count(revision)}, ${compaction}`, [
@@ -186,8 +189,23 @@ function renderSpace({ rows, total, revision, compactRevision, exact }) {
       ["Main key", (row) => name(row.key)],
       ["Main client", (row) => name(row.client)],
     ], rows),
+    el("p", { class: "note" }, `The clients are the writers of the last ${duration(seconds)}.`),
     !exact && el("p", { class: "note" }, "There are too many prefixes for exact rows."),
   ];
+}
+
+function renderResources({ rows, seconds }) {
+  const formats = { count, bytes: size, millicores: (value) => `${(value / 1000).toFixed(2)}\u00a0cores` };
+  const amount = (field) => (row) => (row[field] === null ? "–" : formats[row.unit](row[field]));
+  return columnTable(`Present use, with the most strained first; the quota has the writer of the last ${duration(seconds)}`, [
+    ["Resource", (row) => name(row.name)],
+    ["Member", (row) => row.member ?? "–"],
+    ["Used", amount("used")],
+    ["Limit", amount("limit")],
+    ["Held", amount("held")],
+    ["Main client", (row) => name(row.client)],
+    ["Main prefix", (row) => name(row.prefix)],
+  ], rows);
 }
 
 function columnTable(caption, columns, rows) {

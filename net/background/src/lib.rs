@@ -61,7 +61,7 @@ fn slice_after(slept: Duration) -> Duration {
 }
 
 /// Returns the CPU time that this thread has used.
-fn cpu_time() -> Duration {
+pub fn cpu_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::try_from(time).unwrap_or_default()
 }

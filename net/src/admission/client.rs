@@ -12,7 +12,7 @@ use cairn_core::caller::{Caller, User};
 use cairn_core::error::Error;
 use cairn_core::node::condition::{Limit, Need, Referral, Standing};
 use cairn_core::types::MemberId;
-use cairn_usage::{Returned, Ticket};
+use cairn_usage::{Client, Returned, Ticket};
 use futures::FutureExt;
 use futures::future::Either;
 use tokio::sync::watch;
@@ -147,12 +147,13 @@ impl ClientHandle {
     }
 
     fn meter_with(&self, add_operations: impl FnOnce(&mut Ticket)) -> Metered {
-        let mut ticket = Ticket::new(meter::client(self.user(), Source::current().as_ref()));
+        let source = Source::current();
+        let mut ticket = Ticket::new(meter::client(self.user(), source.as_ref()));
         add_operations(&mut ticket);
         if self.is_private() {
             ticket.make_private();
         }
-        Metered::new(self.admission.0.dispatcher.local().meter().clone(), ticket)
+        Metered::new(self.admission.0.dispatcher.local().meter().clone(), ticket).charged_for(source)
     }
 
     /// Returns the user at the time of admission.
@@ -282,6 +283,14 @@ impl ClientHandle {
         let mut metered = self.meter_with(|ticket| ticket.push(meter::label("logins")));
         metered.start_clock();
         let result = self.unless_referred(need, login).await;
+        // The name of a failed login is not shown, because it may be a mistyped password.
+        if result.is_ok() {
+            let source = Source::current();
+            let mut ticket =
+                Ticket::new(Client { user: user.as_bytes(), ..meter::client(None, source.as_ref()) });
+            ticket.push(meter::label("logins"));
+            metered.replace_ticket(ticket);
+        }
         metered.add(Returned { has_failed: result.is_err(), ..Returned::default() });
         result.inspect_err(|error| {
             self.record("etcdserverpb.Auth/Authenticate", Some(format!("user {user}")), Some(error));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_core::api::{Request, ResponseBody, V2Request, V2Result};
 use cairn_core::v2::Path;
 use cairn_core::v2::import::AUTH_DIRECTORY;
-use cairn_usage::{Dimension, Kind, Summary};
+use cairn_usage::{Kind, Subject};
 
 use super::ClientHandle;
 use crate::pass_on::Dispatcher;
@@ -16,17 +16,16 @@ use crate::pass_on::Dispatcher;
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ClientHandle {
-    /// Replaces the names that an anonymous client must not see. Only `root` may get counts as a user.
-    pub async fn conceal_v2_names(&self, dimension: Dimension, summary: &mut Summary) {
-        if self.user().is_some() {
-            return;
-        }
-        let is_protected = has_v2_auth(&self.admission.0.dispatcher).await.unwrap_or(true);
-        summary.conceal(dimension, |subject| match subject.kind {
+    /// Returns a function that gives a label for each name that this client must not see. Only `root` may get counts as a user.
+    pub async fn v2_labels(&self) -> impl Fn(Subject<'_>) -> Option<&'static str> + use<> {
+        let is_root = self.user().is_some();
+        let is_protected = !is_root && has_v2_auth(&self.admission.0.dispatcher).await.unwrap_or(true);
+        move |subject| match subject.kind {
+            _ if is_root => None,
             Kind::Label | Kind::Key | Kind::Prefix => None,
             _ if is_protected => Some("protected v2 keys"),
             _ => subject.bytes.windows(2).any(|pair| pair == b"/_").then_some("hidden v2 keys"),
-        });
+        }
     }
 }
 

@@ -7,6 +7,7 @@
 //!
 //! Invariant: no password, hash or token appears in a log line or an error.
 
+pub mod checks;
 mod credentials;
 mod jwt;
 mod password;

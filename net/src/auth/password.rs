@@ -13,10 +13,9 @@ use cairn_core::error::Error;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
+use super::checks::{Check, WAITING_MAX, cores};
 use crate::fair::Source;
 
-/// The maximum number of operations that wait for a thread.
-const WAITING_MAX: usize = 1000;
 /// bcrypt ignores bytes beyond this length.
 const PASSWORD_BYTES_MAX: usize = 72;
 /// A member is idle if it has had fewer than [`BUSY_REQUESTS`] other requests in the last window of this length.
@@ -96,11 +95,12 @@ impl Passwords {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
         let _slot = self.queue_slots.clone().try_acquire_owned().map_err(|_| Error::TooManyRequests)?;
-        let thread = self.acquire_thread(is_login).await?;
         let source = Source::current().unwrap_or_else(|| Source::new(None));
+        let check = Check::queue(source.clone());
+        let thread = self.acquire_thread(is_login).await?;
         let done = tokio::task::spawn_blocking(move || {
             let _thread = thread;
-            source.run(work)
+            source.run(|| check.run(work))
         });
         done.await.map_err(|_| Error::Stopped)
     }
@@ -117,10 +117,6 @@ impl Passwords {
         };
         thread.map_err(|_| Error::Stopped)
     }
-}
-
-fn cores() -> usize {
-    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 #[cfg(test)]

@@ -10,6 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cairn_usage::Holders;
+
 use super::{STALL_CHECK_INTERVAL, STALLED_AFTER, close_unread};
 use crate::fair::{Source, Unsent};
 use crate::panics::lock;
@@ -92,6 +94,16 @@ impl Ledger {
         let buffers: BTreeMap<_, _> =
             state.entries.values().map(|(_, held)| (held.buffer, held.bytes)).collect();
         (buffers.values().sum(), state.closed)
+    }
+
+    /// Adds each unread buffer to one of the connections that share it.
+    pub(super) fn add_to(&self, holders: &mut Holders) {
+        let mut buffers = BTreeSet::new();
+        for (source, held) in
+            lock(&self.state).entries.values().filter(|(_, held)| buffers.insert(held.buffer))
+        {
+            holders.add(source.client(), None, held.bytes as u64);
+        }
     }
 
     pub(super) fn is_half_full(&self) -> bool {

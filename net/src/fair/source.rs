@@ -11,11 +11,12 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::net::IpAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use cairn_usage::{Client, Overhead};
 use futures::task::AtomicWaker;
 
 use super::misses::Misses;
@@ -43,6 +44,9 @@ struct Connection {
     address: Option<IpAddr>,
     /// The client's port and the name in its certificate, once the handshake is complete.
     client: OnceLock<(u16, Option<String>)>,
+    /// The CPU time that the next counted request is charged with, in microseconds.
+    overhead: AtomicU32,
+    has_counted_request: AtomicBool,
     /// The number of calls in flight.
     in_flight: AtomicUsize,
     /// The number of calls in flight that the reader is waiting for; `usize::MAX` if it is not waiting.
@@ -71,6 +75,8 @@ impl Source {
             drains_from: Mutex::new(now + Self::DRAIN_AFTER),
             address,
             client: OnceLock::new(),
+            overhead: AtomicU32::new(0),
+            has_counted_request: AtomicBool::new(false),
             in_flight: AtomicUsize::new(0),
             awaited: AtomicUsize::new(usize::MAX),
             waiting: AtomicWaker::new(),
@@ -128,6 +134,31 @@ impl Source {
     pub(crate) fn certificate_name(&self) -> Option<&str> {
         let (_, certificate) = self.0.client.get()?;
         certificate.as_deref()
+    }
+
+    /// Describes the client, without a user.
+    #[inline]
+    pub(crate) fn client(&self) -> Client<'_> {
+        let certificate = self.certificate_name().unwrap_or_default().as_bytes();
+        Client { user: &[], certificate, address: self.address(), port: self.port() }
+    }
+
+    /// Charges the next counted request of the connection with CPU time.
+    pub(crate) fn charge(&self, cpu_time: Duration) {
+        self.0.overhead.fetch_add(u32::try_from(cpu_time.as_micros()).unwrap_or(u32::MAX), Ordering::Relaxed);
+    }
+
+    /// Returns the charges since the last call. The listener charges each new connection.
+    #[inline]
+    pub fn take_overhead(&self) -> Overhead {
+        // Nearly all requests only read the counter.
+        if self.0.overhead.load(Ordering::Relaxed) == 0 {
+            return Overhead::default();
+        }
+        Overhead {
+            cpu_micros: self.0.overhead.swap(0, Ordering::Relaxed),
+            is_new_connection: !self.0.has_counted_request.swap(true, Ordering::Relaxed),
+        }
     }
 
     /// Runs `work` with this connection as the current connection.

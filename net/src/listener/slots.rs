@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
+use cairn_usage::{Holders, Holding};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::fair::Source;
@@ -37,11 +38,22 @@ pub struct Slots {
     count: usize,
     when_full: WhenFull,
     free: Arc<Semaphore>,
-    /// The connections that may be closed.
+    /// The open connections, and some that have ended.
     taken: Mutex<Vec<Weak<Slot>>>,
     /// Each connection that waits for a slot holds a clone.
     waiting: Arc<()>,
     warned: Mutex<Option<Instant>>,
+}
+
+/// What the clients hold of a kind of port.
+#[derive(Debug, Default)]
+pub struct PortHoldings {
+    /// The open connections.
+    pub connections: Holding,
+    /// The open calls, without the direct calls over HTTP/2.
+    pub streams: Holding,
+    /// The same for the one connection that has the most.
+    pub busiest_connection: Holding,
 }
 
 /// The slot of one connection, which is freed on drop.
@@ -81,6 +93,25 @@ impl Slots {
         self.count
     }
 
+    /// Counts the connections and their streams by client.
+    pub fn holdings(&self) -> PortHoldings {
+        let open: Vec<Arc<Slot>> = lock(&self.taken).iter().filter_map(Weak::upgrade).collect();
+        let calls = |slot: &Slot| lock(&slot.requests).0 as u64;
+        let sum = |slots: &[Arc<Slot>], amount: &dyn Fn(&Slot) -> u64| {
+            let mut holders = Holders::default();
+            for slot in slots {
+                holders.add(slot.source.client(), None, amount(slot));
+            }
+            holders.largest()
+        };
+        let busiest = open.iter().max_by_key(|slot| calls(slot)).cloned();
+        PortHoldings {
+            connections: sum(&open, &|_| 1),
+            streams: sum(&open, &calls),
+            busiest_connection: sum(busiest.as_slice(), &calls),
+        }
+    }
+
     pub(super) fn closes_idle(&self) -> bool {
         self.when_full == WhenFull::CloseIdle
     }
@@ -113,11 +144,12 @@ impl Slots {
             is_acquiring: AtomicBool::new(false),
             _permit,
         });
-        if self.closes_idle() {
-            let mut taken = lock(&self.taken);
+        let mut taken = lock(&self.taken);
+        // Ended connections are removed in batches, so that a new connection takes constant time on average.
+        if taken.len() >= 2 * (self.count - self.free.available_permits()) {
             taken.retain(|slot| slot.strong_count() > 0);
-            taken.push(Arc::downgrade(&slot));
         }
+        taken.push(Arc::downgrade(&slot));
         slot
     }
 

@@ -5,21 +5,26 @@
 //!
 //! Invariant: each request of a client is counted once, and the member's own requests are not counted.
 
+mod grants;
 mod operations;
 
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use cairn_core::api::ResponseBody;
 use cairn_core::caller::{Caller, User};
 use cairn_core::error::Error;
-use cairn_usage::{Action, Client, Operation, Returned, Ticket, Usage, printable};
+use cairn_core::types::LeaseId;
+use cairn_usage::{Action, Client, Holding, Operation, Returned, Ticket, Usage, printable};
 use serde::{Deserialize, Serialize};
 
+use self::grants::Grants;
 use self::operations::FAILED;
 pub use self::operations::{add_operations, summarize};
 pub(crate) use self::operations::{label, rows};
 use crate::fair::Source;
+use crate::panics::lock;
 use crate::reply::{DeferredReply, Reply};
 
 /// Marks a request as a client's, and adds what its caller does not tell.
@@ -35,6 +40,7 @@ pub struct Attribution {
 #[derive(Debug)]
 pub struct Meter {
     usage: Usage,
+    grants: Mutex<Grants>,
     /// A list that takes longer is logged.
     slow_list: Duration,
 }
@@ -42,7 +48,7 @@ pub struct Meter {
 impl Meter {
     /// Creates a meter that logs lists above `slow_list`.
     pub fn new(slow_list: Duration) -> Self {
-        Self { usage: Usage::new(RandomState::new().hash_one(0)), slow_list }
+        Self { usage: Usage::new(RandomState::new().hash_one(0)), grants: Mutex::default(), slow_list }
     }
 
     /// Returns the counts.
@@ -53,6 +59,18 @@ impl Meter {
     /// Counts a request with its result.
     pub fn count(&self, ticket: &Ticket, result: &Result<Reply, Error>, took: Duration) {
         self.count_with(ticket, took, |operation| operations::returned(operation, result));
+        if let Ok(reply) = result
+            && let ResponseBody::LeaseGrant { id, .. } = reply.response.body
+        {
+            lock(&self.grants).add(id, ticket.client());
+        }
+    }
+
+    /// Counts the `live` leases by the client that has granted them at this member.
+    pub fn lease_holding(&self, live: &[LeaseId]) -> Holding {
+        // The event loop must not wait for the search.
+        let grants = lock(&self.grants).clone();
+        grants.holding(live)
     }
 
     /// Counts a request when its deferred reply has been built, or when the client gives up.
@@ -115,6 +133,7 @@ pub(crate) struct Metered {
     meter: Arc<Meter>,
     /// `None` once the request has been counted.
     ticket: Option<Ticket>,
+    source: Option<Source>,
     returned: Returned,
     took: Duration,
     running_since: Option<Instant>,
@@ -122,7 +141,14 @@ pub(crate) struct Metered {
 
 impl Metered {
     pub(crate) fn new(meter: Arc<Meter>, ticket: Ticket) -> Self {
-        Self { meter, ticket: Some(ticket), returned: FAILED, took: Duration::ZERO, running_since: None }
+        Self {
+            meter,
+            ticket: Some(ticket),
+            source: None,
+            returned: FAILED,
+            took: Duration::ZERO,
+            running_since: None,
+        }
     }
 
     /// Adds the time from now on to the request's duration.
@@ -133,6 +159,17 @@ impl Metered {
     /// Stops the clock, for example while a stream waits for its client.
     pub(crate) fn stop_clock(&mut self) {
         self.took += self.running_since.take().map_or(Duration::ZERO, |since| since.elapsed());
+    }
+
+    /// Counts the request under another ticket.
+    pub(crate) fn replace_ticket(&mut self, ticket: Ticket) {
+        self.ticket = Some(ticket);
+    }
+
+    /// Charges the request with the work for its connection, up to the request's end.
+    pub(crate) fn charged_for(mut self, source: Option<Source>) -> Self {
+        self.source = source;
+        self
     }
 
     /// Adds a part of the response.
@@ -154,7 +191,10 @@ impl Metered {
 impl Drop for Metered {
     fn drop(&mut self) {
         self.stop_clock();
-        if let Some(ticket) = self.ticket.take() {
+        if let Some(mut ticket) = self.ticket.take() {
+            if let Some(source) = &self.source {
+                ticket.set_overhead(source.take_overhead());
+            }
             self.meter.count_with(&ticket, self.took, |operation| {
                 operations::is_attempted(operation).then_some(self.returned)
             });
@@ -162,14 +202,15 @@ impl Drop for Metered {
     }
 }
 
+/// Returns the estimated CPU time for accepting and closing a connection.
+pub(crate) fn connection_cost(is_encrypted: bool) -> Duration {
+    Duration::from_micros(if is_encrypted { 700 } else { 100 })
+}
+
 /// Describes the client that calls as `user` over a connection.
 pub fn client<'a>(user: Option<&'a Arc<User>>, source: Option<&'a Source>) -> Client<'a> {
-    Client {
-        user: user.map_or(&[], |user| user.name.as_bytes()),
-        certificate: source.and_then(Source::certificate_name).unwrap_or_default().as_bytes(),
-        address: source.and_then(Source::address),
-        port: source.map_or(0, Source::port),
-    }
+    let user = user.map_or(&[][..], |user| user.name.as_bytes());
+    Client { user, ..source.map(Source::client).unwrap_or_default() }
 }
 
 /// Returns the user of an authenticated caller.

@@ -1,13 +1,15 @@
 //! The numbers of a row, and the load, which combines them into one measure of cost.
 //!
-//! The load does not depend on durations, because those also rise for the victims of a heavy client.
+//! The load estimates CPU time. It does not depend on durations, because those also rise for the victims of a heavy client.
 
 use serde::{Deserialize, Serialize};
 
-use crate::ticket::{Action, Operation, Returned};
+use crate::ticket::{Action, Operation, Overhead, Returned};
 
 /// The load of a small read. The unit of load is one byte of a response.
 const READ_LOAD: u64 = 4096;
+/// A small read takes about 36 microseconds of CPU time.
+const MICROSECOND_LOAD: u64 = READ_LOAD / 36;
 /// A write is logged and applied by every member.
 const WRITE_FACTOR: u64 = 3;
 /// A lease also needs a timer, checkpoints and a revocation.
@@ -38,6 +40,8 @@ pub struct Counts {
     pub events: u64,
     /// The granted leases minus the revoked leases.
     pub leases: i64,
+    /// The new connections, each counted with its first request.
+    pub connections: u64,
 }
 
 /// A number by which rows can be sorted.
@@ -55,10 +59,11 @@ pub enum Order {
     Time,
     Events,
     Leases,
+    Connections,
 }
 
 impl Order {
-    pub(crate) const BESIDES_LOAD: [Self; 8] = [
+    pub(crate) const BESIDES_LOAD: [Self; 9] = [
         Self::Requests,
         Self::Writes,
         Self::Failed,
@@ -67,6 +72,7 @@ impl Order {
         Self::Time,
         Self::Events,
         Self::Leases,
+        Self::Connections,
     ];
 
     pub(crate) fn of(self, counts: &Counts) -> u64 {
@@ -80,6 +86,7 @@ impl Order {
             Self::Time => counts.micros,
             Self::Events => counts.events,
             Self::Leases => counts.leases.max(0).unsigned_abs(),
+            Self::Connections => counts.connections,
         }
     }
 }
@@ -111,7 +118,20 @@ impl Counts {
             micros,
             events: 0,
             leases,
+            connections: 0,
         }
+    }
+
+    /// Returns the counts of a write for [`crate::Dimension::Writers`], whose load is the written size.
+    #[inline]
+    pub(crate) fn written(bytes: u64) -> Self {
+        Self { load: bytes, requests: 1, writes: 1, received_bytes: bytes, ..Self::default() }
+    }
+
+    #[inline]
+    pub(crate) fn add_overhead(&mut self, overhead: Overhead) {
+        self.load += u64::from(overhead.cpu_micros) * MICROSECOND_LOAD;
+        self.connections += u64::from(overhead.is_new_connection);
     }
 
     /// The sums wrap, so that no report of a peer can cause a panic.
@@ -126,5 +146,6 @@ impl Counts {
         self.micros = self.micros.wrapping_add(other.micros);
         self.events = self.events.wrapping_add(other.events);
         self.leases = self.leases.wrapping_add(other.leases);
+        self.connections = self.connections.wrapping_add(other.connections);
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::counts::Counts;
-use crate::summary::{Dimension, Row, Summary};
+use crate::summary::{Dimension, Summary};
 
 /// The interval at which the tables start afresh.
 pub const PERIOD: Duration = Duration::from_secs(10);
@@ -69,17 +69,17 @@ pub(crate) struct History {
 #[derive(Debug, Default)]
 struct Span {
     start: Duration,
-    by_dimension: [Summary; 3],
+    by_dimension: [Summary; 4],
 }
 
 impl History {
     /// Adds the period that ends at `now`.
-    pub(crate) fn push(&mut self, now: Duration, total: Counts, rows: impl Fn(Dimension) -> Vec<Row>) {
+    pub(crate) fn push(&mut self, now: Duration, total: Counts, ended: impl Fn(Dimension) -> Summary) {
         let start = std::mem::replace(&mut self.end, now);
         self.rates.push_front(Rates::of(&total, now.saturating_sub(start)));
         self.rates.truncate(PERIODS_MAX);
         let by_dimension = Dimension::ALL.map(|dimension| {
-            let mut summary = Summary { seconds: 0.0, total, rows: rows(dimension) };
+            let mut summary = ended(dimension);
             summary.trim(dimension, ROWS_MAX);
             summary
         });

@@ -1,13 +1,15 @@
 //! Counts a member's requests by prefix, by client and by key, for `cairnctl top`.
 //!
-//! A [`Ticket`] holds the client and the keys of a request until its response. [`Usage::count`] then adds the ticket to three
+//! A [`Ticket`] holds the client and the keys of a request until its response. [`Usage::count`] then adds the ticket to four
 //! tables of heavy hitters. At the end of each [`PERIOD`], the largest rows of the tables move to a history of one hour.
+//! [`Holders`] finds the client that holds most of a resource at one moment.
 //!
 //! Invariants: memory does not depend on the number of keys or clients. Counting reads no clock and allocates nothing. No
 //! function accepts a value. A row's counts are never too high, and the totals are exact.
 
 mod counts;
 mod history;
+mod holders;
 mod name;
 pub mod prefix;
 mod summary;
@@ -22,10 +24,11 @@ use std::time::Duration;
 pub use self::counts::{Counts, Order};
 use self::history::History;
 pub use self::history::{PERIOD, Rates};
+pub use self::holders::{Holders, Holding};
 pub use self::name::{Client, Kind, Subject, printable};
 pub use self::summary::{Dimension, Row, Summary, Vote};
 use self::table::{Hashed, Table};
-pub use self::ticket::{Action, Operation, Returned, Ticket, Tickets};
+pub use self::ticket::{Action, Operation, Overhead, Returned, Ticket, Tickets};
 
 /// The counts of one member.
 #[derive(Debug)]
@@ -41,7 +44,15 @@ pub struct Usage {
 #[derive(Debug, Default)]
 struct Tables {
     total: Counts,
-    by_dimension: [Table; 3],
+    /// The total of [`Dimension::Writers`].
+    written: Counts,
+    by_dimension: [Table; 4],
+}
+
+impl Tables {
+    fn total(&self, dimension: Dimension) -> Counts {
+        if dimension == Dimension::Writers { self.written } else { self.total }
+    }
 }
 
 impl Usage {
@@ -63,21 +74,32 @@ impl Usage {
         let mut micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let mut is_first = true;
         let mut has_written = false;
-        let Tables { total, by_dimension: [prefixes, clients, keys] } = &mut *lock(&self.current);
+        let mut overhead = ticket.overhead;
+        let Tables { total, written, by_dimension: [prefixes, clients, keys, writers] } =
+            &mut *lock(&self.current);
         for operation in ticket.operations() {
             let Some(returned) = returned(&operation) else { continue };
             let mut counts = Counts::of(&operation, returned, std::mem::take(&mut micros));
+            counts.add_overhead(std::mem::take(&mut overhead));
             let subject = ticket.public_subject(&operation);
             if subject.kind != Kind::Label && operation.action != Action::Notify {
                 keys.add(self.hashed(subject), client, port, &counts);
             }
             let group = subject.prefix();
             let prefix = self.hashed(group);
-            // Many light prefixes may have a heavy parent.
-            if !prefixes.add(prefix, client, port, &counts)
-                && let Some(parent) = group.parent()
-            {
-                prefixes.add(self.hashed(parent), client, port, &counts);
+            let add_to_prefix = |table: &mut Table, counts: &Counts| {
+                // Many light prefixes may have a heavy parent.
+                if !table.add(prefix, client, port, counts)
+                    && let Some(parent) = group.parent()
+                {
+                    table.add(self.hashed(parent), client, port, counts);
+                }
+            };
+            add_to_prefix(prefixes, &counts);
+            if operation.action == Action::Write && !returned.has_failed {
+                let write = Counts::written(operation.bytes);
+                add_to_prefix(writers, &write);
+                written.add(&write);
             }
             if !std::mem::take(&mut is_first) {
                 counts.requests = 0;
@@ -97,14 +119,18 @@ impl Usage {
         let mut history = lock(&self.history);
         let empty = Tables::default();
         let ended = std::mem::replace(&mut *lock(&self.current), empty);
-        history.push(now, ended.total, |dimension| ended.by_dimension[dimension as usize].rows());
+        history.push(now, ended.total, |dimension| Summary {
+            seconds: 0.0,
+            total: ended.total(dimension),
+            rows: ended.by_dimension[dimension as usize].rows(),
+        });
     }
 
     /// Returns the rows of at least the last `window`, as far as the history reaches.
     pub fn summary(&self, dimension: Dimension, window: Duration, now: Duration) -> Summary {
         let history = lock(&self.history);
         let current = lock(&self.current);
-        let total = current.total;
+        let total = current.total(dimension);
         // A plain copy delays the event loop less than building the rows would.
         let table = current.by_dimension[dimension as usize].clone();
         drop(current);

@@ -124,6 +124,13 @@ impl<'a> Client<'a> {
         }
     }
 
+    /// Returns the name of the client's row.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut name = vec![0];
+        self.write(&mut name);
+        name
+    }
+
     pub(crate) fn read(contents: &'a [u8], port: u16) -> Option<Self> {
         let (address, rest) = contents.split_first_chunk::<ADDRESS_BYTES>()?;
         let (user_len, rest) = rest.split_first()?;

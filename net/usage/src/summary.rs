@@ -20,11 +20,13 @@ pub enum Dimension {
     Prefixes,
     Clients,
     Keys,
+    /// The prefixes of successful writes. The load of these rows is the written size, and so decides their main client.
+    Writers,
 }
 
 impl Dimension {
     /// All dimensions, in numeric order.
-    pub const ALL: [Self; 3] = [Self::Prefixes, Self::Clients, Self::Keys];
+    pub const ALL: [Self; 4] = [Self::Prefixes, Self::Clients, Self::Keys, Self::Writers];
 }
 
 /// The counts of a span of time.
@@ -94,6 +96,13 @@ pub(crate) fn outvotes(lead: &mut u64, is_leader: bool, weight: u64) -> bool {
     replaces
 }
 
+impl Row {
+    /// Returns the port of a connection with most of the load, which then also belongs to the main client; or else zero.
+    pub fn main_port(&self) -> u16 {
+        if self.port.lead > self.counts.load / 2 { self.port.leader } else { 0 }
+    }
+}
+
 impl Summary {
     /// Adds the counts of another summary. The length becomes that of the longer summary.
     pub fn merge(&mut self, other: Self) {
@@ -114,6 +123,25 @@ impl Summary {
         self.join_rows();
     }
 
+    /// Derives [`Dimension::Writers`] from the prefixes of a member that does not count writers. A prefix with other
+    /// requests than successful writes has no known writer.
+    pub fn into_writers(mut self) -> Self {
+        self.rows.retain(|row| row.counts.writes > 0);
+        self.total = Counts::default();
+        for Row { counts, partner, port, .. } in &mut self.rows {
+            let is_only_written =
+                counts.writes == counts.requests && counts.failed == 0 && counts.events == 0;
+            let bytes = counts.received_bytes;
+            let bytes_per_load = if is_only_written { bytes as f64 / counts.load.max(1) as f64 } else { 0.0 };
+            for lead in [&mut partner.lead, &mut port.lead] {
+                *lead = (*lead as f64 * bytes_per_load) as u64;
+            }
+            *counts = Counts::written(bytes);
+            self.total.add(counts);
+        }
+        self
+    }
+
     /// Sorts the rows, with the largest first.
     pub fn sort(&mut self, order: Order) {
         self.rows.sort_by_key(|row| rank(row, order));
@@ -121,17 +149,18 @@ impl Summary {
 
     /// Keeps the `rows_max` rows with the highest load, and the first few of the rest in each other order.
     pub(crate) fn trim(&mut self, dimension: Dimension, rows_max: usize) {
-        if dimension == Dimension::Prefixes {
-            self.collect_light_prefixes(rows_max);
+        let orders: &[Order] = if dimension == Dimension::Writers { &[] } else { &Order::BESIDES_LOAD };
+        if matches!(dimension, Dimension::Prefixes | Dimension::Writers) {
+            self.collect_light_prefixes(rows_max, orders);
         }
-        let kept = self.move_largest_first(rows_max);
+        let kept = self.move_largest_first(rows_max, orders);
         self.rows.truncate(kept);
         self.rows.shrink_to_fit();
     }
 
     /// Moves the counts of the prefixes that [`Self::trim`] would drop to their parents.
-    fn collect_light_prefixes(&mut self, rows_max: usize) {
-        let kept = self.move_largest_first(rows_max);
+    fn collect_light_prefixes(&mut self, rows_max: usize, orders: &[Order]) {
+        let kept = self.move_largest_first(rows_max, orders);
         for row in &mut self.rows[kept..] {
             if let Some(parent) = Subject::decode(&row.name).parent() {
                 row.name = parent.encode();
@@ -141,10 +170,10 @@ impl Summary {
     }
 
     /// Returns the number of rows to keep.
-    fn move_largest_first(&mut self, rows_max: usize) -> usize {
+    fn move_largest_first(&mut self, rows_max: usize, orders: &[Order]) -> usize {
         self.sort(Order::Load);
-        let mut kept = rows_max;
-        for order in Order::BESIDES_LOAD {
+        let mut kept = rows_max.min(self.rows.len());
+        for &order in orders {
             if kept + ROWS_PER_ORDER >= self.rows.len() {
                 return self.rows.len();
             }

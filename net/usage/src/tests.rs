@@ -114,3 +114,54 @@ fn names_are_printable() {
     assert_eq!(printable("\u{e9}\u{202e}\u{9b}".as_bytes()), "\u{e9}\\u{202e}\\u{9b}");
     assert_eq!(Client::decode(&[0, 1, 2], 0), Client::default());
 }
+
+fn client(address: u32, port: u16) -> Client<'static> {
+    Client { address: Some(Ipv4Addr::from(address).into()), port, ..Client::default() }
+}
+
+#[test]
+fn only_successful_writes_decide_the_writer_of_a_prefix() {
+    let usage = Usage::new(1);
+    let write = |address, bytes, has_failed| {
+        let mut ticket = Ticket::new(client(address, 0));
+        let key = b"/jobs/state";
+        ticket.push(Operation { action: Action::Write, kind: Kind::Key, key, bytes, ..Operation::default() });
+        usage.count(&ticket, Duration::ZERO, |_| Some(Returned { has_failed, ..Returned::default() }));
+    };
+    let from_prefixes = || usage.summary(Dimension::Prefixes, HOUR, PERIOD).into_writers();
+    write(1, 20_000, false);
+    assert_eq!(from_prefixes().main_holder(Dimension::Writers).holder(), Some(client(1, 0)));
+    for _ in 0..100 {
+        read(&usage, 2, "/jobs/state", 20_000);
+        write(3, 20, false);
+        write(4, 20_000, true);
+    }
+    usage.end_period(PERIOD);
+    let main = usage.summary(Dimension::Writers, HOUR, PERIOD).main_holder(Dimension::Writers);
+    assert_eq!((main.holder(), main.used), (Some(client(1, 0)), 22_000));
+    assert_eq!(from_prefixes().main_holder(Dimension::Writers).holder(), None);
+}
+
+#[test]
+fn a_password_check_outweighs_many_reads_and_counts_once() {
+    let usage = Usage::new(1);
+    (0..1000).for_each(|_| read(&usage, 2, "/app/a", 10));
+    let mut ticket = Ticket::new(client(1, 0));
+    ticket.set_overhead(Overhead { cpu_micros: 60_000, is_new_connection: true });
+    for key in [b"a", b"b"] {
+        ticket.push(Operation { kind: Kind::Key, key, ..Operation::default() });
+    }
+    usage.count(&ticket, Duration::ZERO, |_| Some(Returned::default()));
+    let row = first(&usage, Dimension::Clients, Order::Load);
+    assert_eq!((Client::decode(&row.name, 0), row.counts.connections), (client(1, 0), 1));
+}
+
+#[test]
+fn many_connections_of_one_client_are_one_holder() {
+    let mut holders = Holders::default();
+    holders.add(client(1, 7), None, 50);
+    (1..=60).for_each(|port| holders.add(client(2, port), Some(Subject::of_range(b"/a", b"")), 1));
+    let largest = holders.largest();
+    assert_eq!((largest.used, largest.held, largest.holder()), (110, 60, Some(client(2, 0))));
+    assert_eq!(Subject::decode(&largest.subject.unwrap()).to_string(), "/a");
+}

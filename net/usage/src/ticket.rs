@@ -62,6 +62,15 @@ pub struct Returned {
     pub has_failed: bool,
 }
 
+/// The work for a connection that is charged to its next request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Overhead {
+    /// The CPU time of the handshake and of password checks.
+    pub cpu_micros: u32,
+    /// Whether the request is the first of its connection.
+    pub is_new_connection: bool,
+}
+
 /// The client and the operations of a request.
 #[derive(Clone, Debug, Default)]
 pub struct Ticket {
@@ -70,6 +79,7 @@ pub struct Ticket {
     client_len: usize,
     port: u16,
     is_private: bool,
+    pub(crate) overhead: Overhead,
     /// Each operation without its keys, and their places in `bytes`.
     operations: Vec<(Operation<'static>, [Range<u32>; 2])>,
 }
@@ -94,6 +104,12 @@ impl Ticket {
     /// Keeps the client and the keys out of the tables.
     pub fn make_private(&mut self) {
         self.is_private = true;
+    }
+
+    /// Charges the request with work for its connection.
+    #[inline]
+    pub fn set_overhead(&mut self, overhead: Overhead) {
+        self.overhead = overhead;
     }
 
     /// Returns the client.
@@ -151,7 +167,14 @@ impl Tickets {
         bytes.clear();
         operations.clear();
         client.write(&mut bytes);
-        Ticket { client_len: bytes.len(), bytes, port: client.port, is_private: false, operations }
+        Ticket {
+            client_len: bytes.len(),
+            bytes,
+            port: client.port,
+            is_private: false,
+            overhead: Overhead::default(),
+            operations,
+        }
     }
 
     /// Keeps a ticket for reuse, unless it is large or enough are kept.

@@ -7,7 +7,9 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use cairn_usage::{Client, Dimension, Kind, Operation, Order, PERIOD, Returned, Subject, Tickets, Usage};
+use cairn_usage::{
+    Action, Client, Dimension, Kind, Operation, Order, PERIOD, Returned, Subject, Tickets, Usage,
+};
 
 const CLIENTS: u32 = 10_000;
 /// More than an hour, and the moment at which the history has the most spans.
@@ -47,7 +49,10 @@ fn the_counts_fit_into_eight_mebibytes_and_find_the_hot_key() {
                 address,
                 port: 1,
             });
-            ticket.push(Operation { kind: Kind::Key, key: key.as_bytes(), ..Operation::default() });
+            // A write reaches all tables.
+            let write =
+                Operation { action: Action::Write, kind: Kind::Key, bytes: 200, ..Operation::default() };
+            ticket.push(Operation { key: key.as_bytes(), ..write });
             usage.count(&ticket, Duration::ZERO, |_| Some(Returned::default()));
             in_flight.push(ticket);
             if in_flight.len() == 1024 {

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use serde::Serialize;
 
 use crate::report::Member;
+use crate::resource::Resource;
 use crate::text::printable;
 
 /// The command of a finding that has no better one.
@@ -73,6 +74,9 @@ kinds! {
     NoSpace "troubleshooting.md#disks-and-space",
     QuotaLow "troubleshooting.md#the-quota-is-reached",
     DiskLow "troubleshooting.md#a-disk-is-full",
+    ResourceLeak "troubleshooting.md#a-client-exhausts-a-resource",
+    FrequentLogins "troubleshooting.md#a-client-logs-in-too-often",
+    ResourceLow "troubleshooting.md#a-client-exhausts-a-resource",
     SlowReads "troubleshooting.md#a-client-lists-everything",
     Overloaded "troubleshooting.md#clients",
     StuckWatcher "troubleshooting.md#a-watcher-is-stuck",
@@ -154,6 +158,9 @@ pub struct Finding {
     pub commands: Vec<String>,
     /// The page of the manual with the details.
     pub manual: &'static str,
+    /// The resource whose largest holder may be at fault.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resource: Option<Resource>,
 }
 
 impl Finding {
@@ -167,6 +174,7 @@ impl Finding {
             advice: String::new(),
             commands: Vec::new(),
             manual: kind.manual(),
+            resource: None,
         }
     }
 

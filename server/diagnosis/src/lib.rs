@@ -1,5 +1,6 @@
 //! The diagnosis of a cluster, which `cairnctl doctor` and the status page share.
 //!
+//! - `resource` has the resources that clients can exhaust.
 //! - `report` has the input: the members, and what each says about itself.
 //! - `trend` turns samples of a member's counters into the recent figures of its report.
 //! - `journal` counts a member's refusals, connection errors and warnings for its report.
@@ -12,6 +13,7 @@ mod checks;
 mod finding;
 mod journal;
 mod report;
+mod resource;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -26,6 +28,7 @@ pub use crate::report::{
     Alarm, Archive, BACKUP_GRACE, Backup, Certificate, Cluster, Endpoint, Member, Report, Source, Volume,
     backup_time,
 };
+pub use crate::resource::{Holder, Resource, ResourceTrend, ResourceUse, Space, Unit};
 use crate::text::{list, plural, printable};
 pub use crate::trend::{Recent, Sample, Timing, Trend};
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use time::{Date, Month};
 
 use crate::journal::Observation;
+use crate::resource::{Holder, ResourceUse, Space};
 use crate::trend::Recent;
 
 /// How long a scheduled backup may take before it counts as missing.
@@ -44,6 +45,10 @@ pub struct Cluster {
     /// What the collector of the reports could not read, as sentences.
     #[serde(skip)]
     pub unchecked: Vec<String>,
+    /// The largest holders of the resources, if the collector may read them.
+    pub holders: Vec<Holder>,
+    /// The live data and the history, if the collector has measured them.
+    pub space: Option<Space>,
 }
 
 impl Cluster {
@@ -209,6 +214,8 @@ pub struct Report {
     /// Not positive if the quota is unknown or off.
     pub quota: i64,
     pub leases: u64,
+    /// Empty before release 0.5.0.
+    pub resources: Vec<ResourceUse>,
     /// The mean TTL of the leases that were granted since the start, in seconds.
     pub lease_ttl: u64,
     /// The watchers that were behind in each scrape of the metrics.

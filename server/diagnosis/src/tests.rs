@@ -66,6 +66,10 @@ fn incidents() -> Vec<(&'static str, Value)> {
     let alarm = |name, member| json!({ "alarms": [{ "alarm": name, "member": member }] });
     let certificate = |days: i64| json!({ "certificates": [{ "usage": "peer", "subject": "CN=x", "days": days }] });
     let leaderless = json!({ "leader": "0" });
+    let resource = |name: &str, mut figures: Value| {
+        figures["resource"] = json!(name);
+        json!({ "b": { "resources": [figures] } })
+    };
     let slow = json!({ "recent": { "sync": 0.4 } });
     let full = json!({ "dbSizeInUse": 2048 * MIB, "recent": { "historyBytes": 2000 * MIB } });
     vec![
@@ -115,6 +119,14 @@ fn incidents() -> Vec<(&'static str, Value)> {
         ("fragmented:b", json!({ "b": { "dbSize": 2040 * MIB } })),
         ("lease_leak!", json!({ "all": { "leases": 5000, "leaseTtl": 3600 } })),
         ("lease_leak!", json!({ "all": { "leases": 1500, "recent": { "surplusLeases": 1200, "leasesKeepRising": true } } })),
+        ("resource_low!!b", resource("connections", json!({ "used": 874, "limit": 874, "held": 870 }))),
+        ("resource_low!b", resource("response_memory", json!({ "used": 90, "lasting": 85, "limit": 100 }))),
+        ("", resource("requests", json!({ "used": 100, "lasting": 5, "limit": 100 }))),
+        ("resource_leak!b", resource("watchers", json!({ "used": 1100, "held": 1000, "growth": 5 }))),
+        ("resource_leak:b", resource("watchers", json!({ "used": 1100, "held": 1000 }))),
+        ("", resource("watchers", json!({ "used": 90_000, "held": 300, "growth": 5 }))),
+        ("frequent_logins!b", resource("password_cpu", json!({ "used": 500, "held": 490, "limit": 4000 }))),
+        ("", resource("of_a_later_release", json!({ "used": 9, "lasting": 9, "limit": 9 }))),
         ("stuck_watcher!b", json!({ "b": { "watchLag": 15 }, "c": { "slowWatchers": 9, "watchLag": 0 } })),
         ("stuck_watcher:b", json!({ "b": { "slowWatchers": 1 } })),
         ("slow_reads!b overloaded!b requests_refused!b", json!({ "b": { "recent": { "read": 1, "queue": 1, "refusalRate": 9 } } })),
@@ -294,7 +306,9 @@ fn a_second_fault_withholds_the_commands_that_could_lose_data() {
     ] {
         let alarms = json!([{ "alarm": "NOSPACE", "member": "a" }, { "alarm": alarm, "member": member }]);
         let report = json!({ "dbSizeInUse": 2048 * MIB, "foreignPeers": foreign_peers });
-        let text = commands(&json!({ "a": report, "c": null, "cluster": { "alarms": alarms } }));
+        let text = commands(
+            &json!({ "a": report, "c": null, "cluster": { "alarms": alarms, "space": { "historyBytes": 1 } } }),
+        );
         assert_eq!(["disarm", "compact", "replace"].map(|word| text.contains(word)), expected, "{text}");
     }
 }
@@ -384,12 +398,45 @@ fn a_full_database_rejects_writes_and_has_each_command_once() {
     for history in [0, 2000 * MIB] {
         let diagnosis = diagnose(&cluster(&json!({
             "all": { "dbSizeInUse": 2048 * MIB, "recent": { "historyBytes": history } },
-            "cluster": { "alarms": [{ "alarm": "NOSPACE", "member": "a" }] },
+            "cluster": { "alarms": [{ "alarm": "NOSPACE", "member": "a" }], "space": { "historyBytes": 2000 * MIB } },
         })));
         assert!(diagnosis.summary.ends_with("The leader is a. The cluster rejects writes."));
         let lines = diagnosis.findings.iter().flat_map(|it| &it.commands);
         let verbs: Vec<&str> = lines.filter_map(|it| it.split(' ').nth(1)).collect();
         assert_eq!(verbs, ["top", "compact", "defrag", "alarm"]);
+    }
+}
+
+#[test]
+fn a_compaction_is_printed_only_if_it_is_measured_to_help() {
+    let space = |live: u64, history: u64| json!({ "liveBytes": live * MIB, "historyBytes": history * MIB });
+    for (in_use, space, expected) in [
+        (2048, space(1000, 1000), "top compact defrag alarm"),
+        (2048, space(1990, 10), "top"),
+        (3000, space(2400, 500), "top"),
+        (1500, space(1400, 10), "top alarm"),
+        (2048, Value::Null, "top"),
+    ] {
+        let text = commands(&json!({
+            // The estimate is wrong in most of these cases.
+            "all": { "dbSizeInUse": in_use * MIB, "recent": { "historyBytes": 1400 * MIB } },
+            "cluster": { "alarms": [{ "alarm": "NOSPACE", "member": "a" }], "space": space },
+        }));
+        let mut verbs: Vec<&str> = text.lines().filter_map(|line| line.split(' ').nth(1)).collect();
+        verbs.retain(|verb| *verb != "endpoint");
+        assert_eq!(verbs.join(" "), expected, "{space}");
+    }
+}
+
+#[test]
+fn a_finding_names_the_holder_at_its_member_only_if_that_stands_out() {
+    for (held, expected) in [(700, "The client 10.0.0.7 holds 700."), (9, "No single client stands out.")] {
+        let row = |member, client| json!({ "name": "connections", "member": member, "used": 800, "held": held, "client": client });
+        let diagnosis = diagnose(&cluster(&json!({
+            "b": { "resources": [{ "resource": "connections", "used": 800, "limit": 874 }] },
+            "cluster": { "holders": [row("a", "10.0.0.1"), row("b", "10.0.0.7")] },
+        })));
+        assert_eq!(diagnosis.findings[0].evidence, format!("It uses 800 of 874. {expected}"));
     }
 }
 

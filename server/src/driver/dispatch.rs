@@ -85,7 +85,8 @@ impl Driver {
     }
 
     pub(super) fn start_large_read(&mut self, id: u64, task: ReadTask) {
-        let Some(waiter) = self.waiters.get(&id) else { return };
+        let Some(waiter) = self.waiters.get_mut(&id) else { return };
+        waiter.is_large_read = true;
         if !self.workers.reads.start(ReadJob::new(id, task, waiter.in_frames, waiter.source.clone())) {
             self.respond(id, Err(Error::TooManyRequests));
         }

@@ -8,6 +8,7 @@
 //! The loop makes no decisions.
 //! The core's simulation has its own implementation of the same steps.
 
+mod census;
 mod cold_read;
 mod dispatch;
 mod fairness;
@@ -57,13 +58,14 @@ use crossbeam_channel::Sender;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::metrics::Metrics;
+pub(crate) use census::LoopHoldings;
 use cold_read::ColdOutcome;
 use fairness::Client;
 use fetch_pool::Reservation;
 pub(crate) use inbox::Stopped;
 use inbox::{Machine, QueueKey};
 pub(crate) use peers::{Peers, Receiver, Roster};
-pub(crate) use reads::ReadPool;
+pub(crate) use reads::{QUEUE_MAX as LARGE_READS_MAX, ReadPool};
 pub(crate) use slowness::SlownessMonitor;
 pub(crate) use storage_thread::{ReceivedSnapshot, Storage, StorageJob, Transfers, spawn as spawn_storage};
 use streams::Streams;
@@ -116,6 +118,8 @@ pub(crate) enum Event {
         rows_max: usize,
         reply: oneshot::Sender<Vec<WatcherRow>>,
     },
+    /// Count the watchers and the waiting requests by client.
+    TakeCensus(oneshot::Sender<LoopHoldings>),
     /// End the loop.
     Stop,
 }
@@ -176,6 +180,8 @@ pub(crate) struct Workers {
 pub(crate) struct Waiter {
     reply: Responder,
     in_frames: bool,
+    /// Whether the request has been passed to the threads for large reads.
+    is_large_read: bool,
     /// The connection that a cold read or a large response is charged to.
     source: Option<Source>,
     /// Held by a read that skips its attempt, until it starts.
@@ -284,6 +290,7 @@ impl Driver {
                     reply,
                     source,
                     in_frames,
+                    is_large_read: false,
                     fetcher,
                     times,
                     ticket,
@@ -331,6 +338,9 @@ impl Driver {
         let user = attribution.v2_user.as_ref().or(meter::user(caller));
         let mut ticket = self.tickets.take(meter::client(user, source));
         meter::add_operations(&mut ticket, request);
+        if let Some(source) = source {
+            ticket.set_overhead(source.take_overhead());
+        }
         if attribution.is_private {
             ticket.make_private();
         }
@@ -476,6 +486,9 @@ impl Machine for Driver {
             Event::Archive(NodeCall(call)) => call(&mut self.node),
             Event::ListWatchers { window, rows_max, reply } => {
                 let _ = reply.send(self.streams.rows(now, window, rows_max));
+            }
+            Event::TakeCensus(reply) => {
+                let _ = reply.send(self.take_census(now));
             }
             Event::Stop => self.stopped = true,
         }

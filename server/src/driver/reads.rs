@@ -31,7 +31,7 @@ use super::{Event, Inbox, Stopped};
 use crate::metrics::Metrics;
 
 /// The maximum number of queued reads. Further reads are rejected with "too many requests".
-const QUEUE_MAX: usize = 1024;
+pub(crate) const QUEUE_MAX: usize = 1024;
 /// The same limit for cold reads, each of which is small.
 const COLD_QUEUE_MAX: usize = 50_000;
 /// A larger response is read in slices.

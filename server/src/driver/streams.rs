@@ -15,7 +15,9 @@ use cairn_core::types::{Event, KeyValue};
 use cairn_net::fair::Source;
 use cairn_net::handle::{Position, SharedPosition};
 use cairn_net::meter::{self, Meter};
-use cairn_usage::{Action, Client, Kind, Operation, Returned, Subject, Tickets, printable};
+use cairn_usage::{
+    Action, Client, Holders, Holding, Kind, Operation, Returned, Subject, Tickets, Vote, printable,
+};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
@@ -105,6 +107,8 @@ struct Stream {
     named: Vec<(i64, Vec<u8>)>,
     /// The encoded prefix of the oldest waiting event of a watcher that `named` lacks.
     unnamed: Option<Vec<u8>>,
+    /// The encoded prefix of most watchers that the stream has created.
+    watched: Vote<Vec<u8>>,
     watchers: u64,
     waiting: VecDeque<Waiting>,
     pending_bytes: u64,
@@ -150,6 +154,7 @@ impl Streams {
             requested: VecDeque::new(),
             named: Vec::new(),
             unnamed: None,
+            watched: Vote::default(),
             watchers: 0,
             waiting: VecDeque::new(),
             pending_bytes: 0,
@@ -178,7 +183,7 @@ impl Streams {
         let Some(stream) = self.open.get_mut(&id) else { return };
         self.revision = self.revision.max(batch.response.revision);
         stream.track(&batch, now, |stream, action, subject, returned| {
-            if stream.source.is_some() {
+            if let Some(source) = &stream.source {
                 let mut ticket = self.tickets.take(stream.client());
                 ticket.push(Operation {
                     action,
@@ -186,6 +191,7 @@ impl Streams {
                     key: subject.bytes,
                     ..Operation::default()
                 });
+                ticket.set_overhead(source.take_overhead());
                 self.meter.usage().count(&ticket, Duration::ZERO, |_| Some(returned));
                 self.tickets.give_back(ticket);
             }
@@ -228,6 +234,18 @@ impl Streams {
     pub(super) fn longest_lag(&self, now: Time) -> Duration {
         let clients = self.open.values().filter(|stream| stream.source.is_some());
         clients.map(|stream| stream.lag(now)).max().unwrap_or_default()
+    }
+
+    /// Counts the watchers, and the bytes that wait in lagging streams, by client.
+    pub(super) fn holdings(&self, now: Time) -> [Holding; 2] {
+        let (mut watchers, mut unsent) = (Holders::default(), Holders::default());
+        for stream in self.open.values().filter(|stream| stream.source.is_some()) {
+            watchers.add(stream.client(), Some(Subject::decode(&stream.watched.leader)), stream.watchers);
+            if stream.lag(now) >= LAG_MIN {
+                unsent.add(stream.client(), stream.lagging_subject(), stream.pending_bytes);
+            }
+        }
+        [watchers.largest(), unsent.largest()]
     }
 
     /// Returns the streams that lag most, and those that have lagged within `window`.
@@ -294,6 +312,7 @@ impl Stream {
             let returned = Returned { has_failed: response.canceled, ..Returned::default() };
             count(self, Action::Read, Subject::decode(&name), returned);
             self.watchers += u64::from(!response.canceled);
+            self.watched.add(&Subject::decode(&name).prefix().encode(), u64::from(!response.canceled));
             if !response.canceled && self.named.len() < NAMED_MAX {
                 self.named.push((watch_id, name));
             }
@@ -351,11 +370,20 @@ impl Stream {
         meter::client(self.user.as_ref(), self.source.as_ref())
     }
 
-    fn row(&self, now: Time, revision: i64) -> WatcherRow {
-        let oldest = self.waiting.iter().find(|waiting| waiting.revision.is_some());
+    fn oldest_event(&self) -> Option<&Waiting> {
+        self.waiting.iter().find(|waiting| waiting.revision.is_some())
+    }
+
+    /// Returns the subject of the watcher that lags most, or else of any watcher.
+    fn lagging_subject(&self) -> Option<Subject<'_>> {
         let other = self.unnamed.as_ref().or(self.named.first().map(|(_, name)| name));
-        let subject = oldest.and_then(|oldest| self.subject(oldest.watch_id));
-        let subject = subject.or(other.map(|name| Subject::decode(name)));
+        let subject = self.oldest_event().and_then(|oldest| self.subject(oldest.watch_id));
+        subject.or(other.map(|name| Subject::decode(name)))
+    }
+
+    fn row(&self, now: Time, revision: i64) -> WatcherRow {
+        let oldest = self.oldest_event();
+        let subject = self.lagging_subject();
         let client = self.client();
         WatcherRow {
             name: subject.map_or_else(|| "(unknown)".to_owned(), |subject| subject.to_string()),

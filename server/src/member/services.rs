@@ -24,7 +24,7 @@ use crate::config::Config;
 use crate::driver::{Event, Inbox, Stopped};
 use crate::metrics::Metrics;
 use crate::ports::{self, ClientServices};
-use crate::top::{Gatherer, Top};
+use crate::top::{Census, Gatherer, Top};
 use crate::ui::{ClusterView, Ui};
 use crate::version::{API_VERSION, CLUSTER_VERSION};
 use crate::views::StoreViews;
@@ -58,7 +58,16 @@ impl Services {
         transport.service().serve_passed_calls(&passed_calls);
         let (reports, exporter) = reports(config, metrics)?;
         let (serving, serving_status) = watch::channel(true);
+        let census = Census::new(
+            meter.clone(),
+            inbox.clone(),
+            handle.clone(),
+            budget.clone(),
+            metrics.clone(),
+            config.max_concurrent_streams,
+        );
         let gatherer = Arc::new(Gatherer::new(
+            Arc::new(census),
             meter.clone(),
             inbox.clone(),
             network.peers.clone(),

@@ -56,6 +56,7 @@ impl Tasks {
             tokio::spawn(watchdog),
             tokio::spawn(metrics.clone().sampler(config, [context.dir.snap(), context.dir.wal().to_owned()])),
             tokio::spawn(services.top.gatherer.clone().end_periods()),
+            tokio::spawn(services.top.gatherer.census.clone().sample()),
             tokio::spawn(root_password::reset(context.dir.clone(), handle.clone())),
         ];
         if config.jwt.is_some() {

@@ -12,14 +12,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::node::Status;
 use cairn_core::types::MemberId;
+use cairn_diagnosis::Resource;
 use cairn_net::auth::Authenticator;
 use cairn_net::meter::Meter;
-use cairn_usage::{Dimension, Order, PERIOD, Rates, Summary};
+use cairn_usage::{Dimension, Holding, Order, PERIOD, Rates, Summary};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
+use super::census::{Census, Measured};
 use crate::driver::{Event, Inbox, Peers, WatcherRow, peer_calls};
 use crate::log::hex;
 
@@ -28,14 +30,25 @@ pub(super) const ROWS_MAX: usize = 100;
 /// How long a report waits for a member.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What to collect.
+/// The time over which the load is added up to find the holder of the CPU.
+const CPU_WINDOW: Duration = Duration::from_secs(20);
+/// Members that were started together differ by this many seconds at most.
+const START_SPREAD_MAX: f64 = 5.0;
+
+/// What to collect. A member of release 0.4.0 ignores `writers` and `resources`.
 #[derive(Clone, Copy, Deserialize, Serialize)]
 pub(super) struct Question {
-    /// `None` asks for the watchers.
+    /// `None` asks for the watchers. [`Dimension::Writers`] is asked for with `writers`.
     pub(super) dimension: Option<Dimension>,
     pub(super) sort: Order,
     pub(super) seconds: u64,
     pub(super) rates: bool,
+    /// Asks for the writers instead of the prefixes.
+    #[serde(default)]
+    pub(super) writers: bool,
+    /// Also asks for a census.
+    #[serde(default)]
+    pub(super) resources: bool,
 }
 
 /// The counts of one member or of several.
@@ -46,12 +59,17 @@ pub(super) struct MemberCounts {
     pub(super) watchers: Vec<WatcherRow>,
     /// Newest first.
     pub(super) rates: Vec<Rates>,
+    /// Whether `summary` has the writers.
+    has_writers: bool,
+    resources: Vec<Measured>,
 }
 
 /// The sorted counts of the cluster.
 #[derive(Default)]
 pub(super) struct Gathered {
     pub(super) counts: MemberCounts,
+    /// Each with the name of its member.
+    pub(super) resources: Vec<(String, Measured)>,
     pub(super) members: Vec<Contributor>,
 }
 
@@ -62,6 +80,12 @@ pub(super) struct Contributor {
     /// Why the member's counts are missing.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
+    /// The time that the member's counts cover.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    seconds: Option<f64>,
+    /// Whether the member has started within the time that the report covers.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    partial: bool,
 }
 
 /// The JSON body of a call between members.
@@ -87,6 +111,7 @@ enum Missing {
 
 /// This member's counts, and its access to those of its peers.
 pub(crate) struct Gatherer {
+    pub(crate) census: Arc<Census>,
     meter: Arc<Meter>,
     inbox: Inbox,
     peers: Arc<Peers>,
@@ -99,13 +124,14 @@ pub(crate) struct Gatherer {
 
 impl Gatherer {
     pub(crate) fn new(
+        census: Arc<Census>,
         meter: Arc<Meter>,
         inbox: Inbox,
         peers: Arc<Peers>,
         status: watch::Receiver<Status>,
         auth: Arc<Authenticator>,
     ) -> Self {
-        Self { meter, inbox, peers, status, auth, started: Instant::now(), open: Mutex::default() }
+        Self { census, meter, inbox, peers, status, auth, started: Instant::now(), open: Mutex::default() }
     }
 
     /// Ends each period of the counts, until the future is dropped.
@@ -143,13 +169,20 @@ impl Gatherer {
             } else {
                 cairn_usage::printable(member.name.as_bytes())
             };
-            let added =
-                answer.unwrap_or(Err(Missing::Silent)).map(|counts| gathered.counts.add(&name, counts));
+            let added = answer
+                .unwrap_or(Err(Missing::Silent))
+                .and_then(|counts| gathered.add(&name, question, counts));
             gathered.members.push(Contributor {
                 id,
                 name,
+                seconds: added.as_ref().ok().copied().filter(|_| question.dimension.is_some()),
                 error: added.err().map(|missing| missing.to_string()),
+                partial: false,
             });
+        }
+        let covered = (gathered.counts.summary.seconds - START_SPREAD_MAX).min(question.seconds as f64);
+        for member in &mut gathered.members {
+            member.partial = member.seconds.is_some_and(|seconds| seconds < covered);
         }
         gathered.counts.summary.sort(question.sort);
         gathered.counts.watchers.sort_by_key(WatcherRow::rank);
@@ -209,6 +242,8 @@ impl Gatherer {
         let window = Duration::from_secs(question.seconds);
         let mut counts = MemberCounts::default();
         if let Some(dimension) = question.dimension {
+            let dimension = if question.writers { Dimension::Writers } else { dimension };
+            counts.has_writers = question.writers;
             counts.summary = usage.summary(dimension, window, self.started.elapsed());
             counts.summary.sort(question.sort);
             counts.summary.rows.truncate(ROWS_MAX);
@@ -218,6 +253,16 @@ impl Gatherer {
                 .send(Event::ListWatchers { window, rows_max: ROWS_MAX, reply })
                 .map_err(|_| Missing::Silent)?;
             counts.watchers = rows.await.map_err(|_| Missing::Silent)?;
+        }
+        if question.resources {
+            counts.resources = self.census.take_all().await.ok_or(Missing::Silent)?;
+            for cpu in counts.resources.iter_mut().filter(|it| it.resource == Resource::Cpu) {
+                let clients = usage.summary(Dimension::Clients, CPU_WINDOW, self.started.elapsed());
+                let load = clients.main_holder(Dimension::Clients);
+                let used = cpu.holding.used;
+                let held = (used as f64 * load.held as f64 / load.used.max(1) as f64) as u64;
+                cpu.holding = Holding { used, held, ..load };
+            }
         }
         if question.rates {
             counts.rates = usage.rates(self.started.elapsed());
@@ -230,6 +275,22 @@ impl Gatherer {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         open.retain(|_, asker| !asker.is_closed());
         open
+    }
+}
+
+impl Gathered {
+    /// Adds the answer of a member, and returns the seconds that it covers.
+    fn add(&mut self, member: &str, question: Question, mut counts: MemberCounts) -> Result<f64, Missing> {
+        if question.resources && counts.resources.is_empty() {
+            return Err(Missing::Older);
+        }
+        if question.writers && !counts.has_writers {
+            counts.summary = counts.summary.into_writers();
+        }
+        let seconds = counts.summary.seconds;
+        self.resources.extend(counts.resources.drain(..).map(|measured| (member.to_owned(), measured)));
+        self.counts.add(member, counts);
+        Ok(seconds)
     }
 }
 

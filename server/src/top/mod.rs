@@ -1,12 +1,15 @@
 //! `/cairn/top`, which tells `cairnctl top` and the status page who loads and who fills the cluster.
 //!
 //! Each member counts its own clients (`cairn_usage`). The member that gets the request collects the counts of all members
-//! (`gather`), and merges them (`report`). It measures the space in its own store (`space`).
+//! (`gather`), and merges them (`report`). It measures the space in its own store (`space`). Each member also counts what
+//! its clients hold (`census`), for the view `resources`.
 //!
 //! Invariant: with authentication, only root gets keys and clients, on the client ports and through the peer port.
 
+mod census;
 mod gather;
 mod report;
+mod resources;
 mod space;
 
 use std::sync::Arc;
@@ -27,6 +30,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, oneshot};
 
+pub(crate) use self::census::Census;
 pub(crate) use self::gather::Gatherer;
 use self::gather::{Question, ROWS_MAX};
 use crate::views::StoreViews;
@@ -50,6 +54,7 @@ enum View {
     Keys,
     Watchers,
     Space,
+    Resources,
 }
 
 #[derive(Deserialize)]
@@ -90,27 +95,39 @@ impl Top {
 
     async fn report(&self, client: &ClientHandle, options: Options) -> Result<Value, Error> {
         let Options { view, sort, seconds, limit, prefix, rates } = options;
-        let (dimension, seconds) = match view {
-            View::Prefixes => (Some(Dimension::Prefixes), seconds),
-            View::Clients => (Some(Dimension::Clients), seconds),
-            View::Keys => (Some(Dimension::Keys), seconds),
-            View::Watchers => (None, seconds),
-            View::Space => (Some(Dimension::Prefixes), WINDOW_MAX.as_secs()),
+        let dimension = match view {
+            View::Prefixes | View::Space | View::Resources => Some(Dimension::Prefixes),
+            View::Clients => Some(Dimension::Clients),
+            View::Keys => Some(Dimension::Keys),
+            View::Watchers => None,
         };
-        let mut gathered = self.gatherer.gather(Question { dimension, sort, seconds, rates }).await;
+        let resources = matches!(view, View::Resources);
+        let writers = resources || matches!(view, View::Space);
+        let seconds = if writers { WINDOW_MAX.as_secs() } else { seconds };
+        let question = Question { dimension, sort, seconds, rates, writers, resources };
+        let mut gathered = self.gatherer.gather(question).await;
+        let label = client.v2_labels().await;
         if let Some(dimension) = dimension {
-            client.conceal_v2_names(dimension, &mut gathered.counts.summary).await;
+            gathered.counts.summary.conceal(dimension, &label);
             gathered.counts.summary.sort(sort);
         }
         let mut report = match (view, dimension) {
             (View::Space, _) => {
                 report::space(self.measure(client, prefix).await?, &gathered.counts.summary, limit)
             }
+            (View::Resources, _) => {
+                let written = gathered.counts.summary.main_holder(Dimension::Writers);
+                resources::report(gathered.resources, written, label, limit)
+            }
             (_, Some(dimension)) => report::requests(dimension, &gathered.counts.summary, limit),
             (_, None) => json!({ "rows": gathered.counts.watchers.iter().take(limit).collect::<Vec<_>>() }),
         };
         report["view"] = json!(view);
         report["members"] = json!(gathered.members);
+        if dimension.is_some() {
+            report["seconds"] = json!(gathered.counts.summary.seconds);
+            report["askedSeconds"] = json!(seconds);
+        }
         if rates {
             report["rates"] = json!(gathered.counts.rates);
             report["periodSeconds"] = json!(cairn_usage::PERIOD.as_secs());

@@ -10,7 +10,7 @@ pub(super) fn requests(dimension: Dimension, summary: &Summary, rows_max: usize)
     let rows = summary.rows.iter().take(rows_max).map(|row| {
         let mut out = json!(row.counts);
         if dimension == Dimension::Clients {
-            let client = Client::decode(&row.name, main_port(row));
+            let client = Client::decode(&row.name, row.main_port());
             let prefix = row.partner.winner(row.counts.load);
             out["name"] = json!(client.to_string());
             out["address"] = json!(client.remote());
@@ -23,15 +23,19 @@ pub(super) fn requests(dimension: Dimension, summary: &Summary, rows_max: usize)
         }
         out
     });
-    json!({ "seconds": summary.seconds, "total": summary.total, "rows": rows.collect::<Vec<_>>() })
+    json!({ "total": summary.total, "rows": rows.collect::<Vec<_>>() })
 }
 
-/// Reports the largest prefixes. `requests` supplies the clients of those that were written recently.
-pub(super) fn space(space: Space, requests: &Summary, rows_max: usize) -> Value {
+/// Reports the largest prefixes. `writers` supplies the clients of those that were written recently.
+pub(super) fn space(space: Space, writers: &Summary, rows_max: usize) -> Value {
     let rows = space.rows.iter().take(rows_max).map(|(name, sizes)| {
         let subject = Subject::decode(name);
         let prefix = subject.prefix().encode();
-        let written = requests.rows.iter().find(|row| row.name == prefix && row.counts.writes > 0);
+        // Writes are counted by prefix. A part of a prefix has the same writer only if the others cannot have filled it.
+        let is_explained = |row: &&Row| {
+            *name == prefix || row.counts.load.saturating_sub(row.partner.lead) < sizes.stored_bytes
+        };
+        let written = writers.rows.iter().find(|row| row.name == prefix).filter(is_explained);
         let key = sizes.largest_key.winner(sizes.stored_bytes);
         let mut out = sizes_json(sizes);
         out["name"] = json!(subject.to_string());
@@ -41,7 +45,7 @@ pub(super) fn space(space: Space, requests: &Summary, rows_max: usize) -> Value 
     });
     json!({
         "revision": space.revision, "compactRevision": space.compact_revision, "exact": space.is_exact,
-        "total": sizes_json(&space.total), "rows": rows.collect::<Vec<_>>(),
+        "within": printable(&space.base), "total": sizes_json(&space.total), "rows": rows.collect::<Vec<_>>(),
     })
 }
 
@@ -57,10 +61,5 @@ fn sizes_json(sizes: &Sizes) -> Value {
 
 fn main_client(row: &Row) -> Option<String> {
     let name = row.partner.winner(row.counts.load)?;
-    Some(Client::decode(name, main_port(row)).to_string())
-}
-
-/// Returns the port of a connection with most of the load, which then also belongs to the main client; or else zero.
-fn main_port(row: &Row) -> u16 {
-    if row.port.lead > row.counts.load / 2 { row.port.leader } else { 0 }
+    Some(Client::decode(name, row.main_port()).to_string())
 }

@@ -20,6 +20,8 @@ const STEP_ROWS: usize = 64;
 
 /// The result of a scan.
 pub(super) struct Space {
+    /// The prefix that was split, or nothing.
+    pub(super) base: Vec<u8>,
     pub(super) revision: i64,
     pub(super) compact_revision: i64,
     pub(super) total: Sizes,
@@ -47,6 +49,7 @@ pub(super) fn measure(
     base: &[u8],
     is_cancelled: &dyn Fn() -> bool,
 ) -> Result<Space, Fatal> {
+    let base = resolve(view, base)?;
     let mut visited = 0_usize;
     let mut step = || {
         visited += 1;
@@ -89,7 +92,27 @@ pub(super) fn measure(
     let rows = tally.into_rows(v2_bytes);
     let mut total = Sizes::default();
     rows.iter().for_each(|(_, sizes)| total.add(sizes));
-    Ok(Space { revision: view.revision(), compact_revision: view.compact_revision(), total, rows, is_exact })
+    Ok(Space {
+        base: base.to_vec(),
+        revision: view.revision(),
+        compact_revision: view.compact_revision(),
+        total,
+        rows,
+        is_exact,
+    })
+}
+
+/// Removes the star of a row's name that the user has copied, unless a key has that star.
+fn resolve<'a>(view: &StoreView, base: &'a [u8]) -> Result<&'a [u8], Fatal> {
+    let Some(shorter) = base.strip_suffix(b"*") else { return Ok(base) };
+    let prefix = Bytes::copy_from_slice(base);
+    let found = view.groups(&GroupsRequest {
+        prefix,
+        groups_max: 1,
+        rows_max: STEP_ROWS,
+        ..GroupsRequest::default()
+    })?;
+    Ok(if found.groups.is_empty() { shorter } else { base })
 }
 
 #[derive(Default)]

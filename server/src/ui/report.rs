@@ -72,6 +72,7 @@ pub(crate) fn report(metrics: &Metrics) -> Value {
         "quota": status.quota_bytes,
         "leases": status.leases,
         "watchers": status.watchers,
+        "resources": metrics.resources().report(),
         "reads": counts.ranges,
         "writes": counts.puts + counts.deletes,
         "archive": metrics.archive().report(),

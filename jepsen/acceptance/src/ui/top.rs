@@ -67,6 +67,10 @@ pub(crate) fn run() {
     browser.click(".top button", "Measure");
     browser.until_text(FIRST_ROW, "/registry/pods/default/*");
 
+    browser.click(".views button", "Resources");
+    browser.until_text(".top tbody", "unsent_events");
+    browser.check_accessible();
+
     browser.click(".views button", "Prefixes");
     browser.until_text(FIRST_ROW, "/jobs/*");
     browser.screenshot("ui-top.png", true);

@@ -32,6 +32,7 @@ mod referrals;
 mod released;
 mod remedies;
 mod replace;
+mod resources;
 mod response_budget;
 mod roles;
 mod sockets;

@@ -88,7 +88,7 @@ async fn every_path_is_counted_once_and_logged_with_its_key() {
     assert_eq!(row(&prefixes, "(leases)")["leases"], 1);
     assert_eq!(row(&prefixes, "(lease renewals)")["requests"], 1);
     assert_eq!(prefixes["total"], keys["total"], "a report is not counted");
-    for view in ["prefixes", "clients", "keys", "watchers", "space"] {
+    for view in ["prefixes", "clients", "keys", "watchers", "space", "resources"] {
         let text = ctl(&url, &format!("top {view}"));
         assert!(text.contains("127.0.0.1") && !text.contains("secret") && !text.contains('\u{1b}'), "{text}");
     }
@@ -194,6 +194,9 @@ async fn a_stuck_watcher_and_a_rewritten_key_come_first() {
         row(&within, "/settings/b")["liveBytes"] == 100_000 && within["total"]["keys"] == 2,
         "{within:#}"
     );
+    assert_eq!(top(&url, "space --within /settings/*")["rows"], within["rows"], "a copied row");
+    client.put("/settings/*/a", "").await.ok().unwrap();
+    assert_eq!(top(&url, "space --within /settings/*")["total"]["keys"], 1, "a key with a star");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -257,7 +260,7 @@ fn only_root_sees_users_and_certificates() {
         ctl(&url, &format!("{tls} {words}"));
     }
     ctl(&url, &format!("{tls} --user ann:a lease grant 600"));
-    for words in ["top", "--user ann:a top space"] {
+    for words in ["top", "--user ann:a top space", "--user ann:a top resources"] {
         assert!(try_ctl(&url, &format!("{tls} {words}")).is_err_and(|error| error.contains("the role root")));
     }
     let first = &top(&url, &format!("clients --sort leases --user root:r {tls}"))["rows"][0];
@@ -287,7 +290,7 @@ fn protected_v2_keys_need_the_root_of_v3() {
     let before = writes();
     put("/v2/keys/hidden?value=1", "");
     assert_eq!(writes(), before + 1);
-    for view in ["prefixes", "clients", "keys", "space"] {
+    for view in ["prefixes", "clients", "keys", "space", "resources"] {
         let text = top(&url, view).to_string();
         assert!(!["hidden", "secret", "root"].iter().any(|name| text.contains(name)), "{text}");
     }

@@ -154,6 +154,28 @@ pub(super) fn is_silent(peer: &Member, scrapes: &[Scrape]) -> bool {
         && received(first) == received(last)
 }
 
+fn resources(scrapes: &[Scrape], last: &Scrape) -> Vec<cairn_diagnosis::ResourceUse> {
+    let of = |used: &Series| {
+        let name = used.label("resource");
+        let value = |scrape: &Scrape, family| {
+            scrape.series(family).find(|it| it.label("resource") == name).map(|it| it.value as u64)
+        };
+        cairn_diagnosis::ResourceUse {
+            resource: cairn_diagnosis::Resource::named(name),
+            used: used.value as u64,
+            lasting: scrapes
+                .iter()
+                .filter_map(|scrape| value(scrape, "cairn_resource_used"))
+                .min()
+                .unwrap_or(0),
+            limit: value(last, "cairn_resource_limit"),
+            held: value(last, "cairn_resource_held").unwrap_or(0),
+            growth: 0.0,
+        }
+    };
+    last.series("cairn_resource_used").map(of).collect()
+}
+
 /// Adds what the scrapes show to the `known` report, which is that of an older release or comes from the status.
 pub(super) fn complete(known: Option<Report>, scrapes: &[Scrape], now: u64) -> Option<Report> {
     let Some((first, last)) = scrapes.first().zip(scrapes.last()) else { return known };
@@ -183,6 +205,7 @@ pub(super) fn complete(known: Option<Report>, scrapes: &[Scrape], now: u64) -> O
         quota: last.count("etcd_server_quota_backend_bytes") as i64,
         leases: sample.leases,
         lease_ttl: (ttls.seconds as u64).checked_div(ttls.count).unwrap_or(0),
+        resources: resources(scrapes, last),
         slow_watchers: scrapes
             .iter()
             .map(|it| it.count("etcd_debugging_mvcc_slow_watcher_total"))

@@ -41,7 +41,8 @@ pub(crate) async fn run(client: &Client, words: &Words) -> Outcome {
     if !matches!(client.format, Format::Simple | Format::Json) {
         return Err(client.format.unsupported());
     }
-    let cluster = survey::run(client).await?;
+    let mut cluster = survey::run(client).await?;
+    crate::top::add_measurements(client, &mut cluster).await?;
     let mut diagnosis = diagnose(&cluster);
     let has_variable = |flag: &str| std::env::var_os(variable(flag)).is_some();
     let directed = |command: &str| commands::directed(command, &client.global, has_variable);

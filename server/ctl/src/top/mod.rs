@@ -1,8 +1,11 @@
 //! `top`, which shows who loads and who fills the cluster: live on a terminal, and otherwise as one report.
 
+mod measurements;
+mod notes;
 mod query;
 mod render;
 mod screen;
+mod shorten;
 
 use std::io::IsTerminal as _;
 use std::pin::pin;
@@ -11,7 +14,9 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::Value;
 
-use self::query::{Endpoints, ORDERS, Query, SPACE, VIEWS};
+pub(crate) use self::measurements::add_measurements;
+use self::notes::notes;
+use self::query::{Endpoints, ORDERS, Query, RESOURCES, SPACE, VIEWS};
 use self::screen::{Input, Screen};
 use crate::access::Access;
 use crate::client::{Client, urls};
@@ -33,7 +38,7 @@ pub(crate) struct TopArgs {
     /// Print one report instead of the live view, which is the default without a terminal
     #[arg(long)]
     once: bool,
-    /// Sort prefixes, clients or keys by load, requests, writes, failed, received, sent, time, events or leases
+    /// Sort prefixes, clients or keys by load, requests, writes, failed, received, sent, time, events, leases or connections
     #[arg(long, default_value = "load")]
     sort: String,
     /// How far to look back, up to 1h (default 5m, and 1m in the live view)
@@ -75,7 +80,7 @@ pub(crate) async fn run(client: &Client, args: TopArgs) -> Outcome {
         return follow(endpoints, query, report).await;
     }
     let table = render::table(&report, query.order, usize::MAX).join("\n");
-    output::print_line(&format!("{table}\n\n{}", render::notes(&report).join("\n")))
+    output::print_line(&format!("{table}\n\n{}", notes(&report).join("\n")))
 }
 
 impl TopArgs {
@@ -96,6 +101,9 @@ impl TopArgs {
         if order != ORDERS[0] && !is_sortable(view) {
             return Err(CtlError::args("--sort applies only to prefixes, clients and keys"));
         }
+        if self.since.is_some() && view == RESOURCES {
+            return Err(CtlError::args("--since does not apply to resources, which shows the present"));
+        }
         if !self.within.is_empty() && view != SPACE {
             return Err(CtlError::args("--within applies only to space"));
         }
@@ -109,7 +117,7 @@ fn one_of(what: &str, names: &[&'static str], given: &str) -> Outcome<&'static s
 }
 
 fn is_sortable(view: &str) -> bool {
-    ![SPACE, "watchers"].contains(&view)
+    ![SPACE, RESOURCES, "watchers"].contains(&view)
 }
 
 /// Shows the live view until the user ends it. A failed refresh is shown, and tried again.
@@ -151,7 +159,7 @@ fn after_key(query: Query<'_>, key: u8) -> Option<Query<'_>> {
             order: ORDERS.into_iter().cycle().skip_while(|order| *order != query.order).nth(1)?,
             ..query
         },
-        b't' if query.view != SPACE => Query {
+        b't' if ![SPACE, RESOURCES].contains(&query.view) => Query {
             window: WINDOWS.into_iter().find(|window| *window > query.window).unwrap_or(WINDOWS[0]),
             ..query
         },
@@ -161,17 +169,18 @@ fn after_key(query: Query<'_>, key: u8) -> Option<Query<'_>> {
 
 fn frame(query: Query<'_>, report: Option<&Outcome<Value>>) -> Vec<String> {
     let settings = match query.view {
-        SPACE => String::new(),
+        SPACE | RESOURCES => String::new(),
         view if is_sortable(view) => format!("o:{} t:{}m ", query.order, query.window.as_secs().div_ceil(60)),
         _ => format!("t:{}m ", query.window.as_secs().div_ceil(60)),
     };
-    let mut lines = vec![format!("p:prefixes c:clients k:keys w:watchers s:space  {settings}q:quit")];
+    let mut lines =
+        vec![format!("p:prefixes c:clients k:keys w:watchers s:space r:resources {settings}q:quit")];
     match report {
         None => lines.push("Loading...".to_owned()),
         Some(Err(error)) => lines.extend(error.text.lines().map(str::to_owned)),
         Some(Ok(report)) => {
             let (_, width) = Screen::size();
-            lines.extend(render::notes(report));
+            lines.extend(notes(report));
             lines.push(String::new());
             lines.extend(render::table(report, query.order, width));
         }

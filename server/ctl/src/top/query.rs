@@ -11,10 +11,11 @@ use serde_json::Value;
 use crate::access::{Access, Failure};
 use crate::error::{CtlError, EXIT_BAD_CONNECTION, EXIT_ERROR, Outcome};
 
-pub(super) const VIEWS: [&str; 5] = ["prefixes", "clients", "keys", "watchers", SPACE];
+pub(super) const VIEWS: [&str; 6] = ["prefixes", "clients", "keys", "watchers", SPACE, RESOURCES];
+pub(super) const RESOURCES: &str = "resources";
 pub(super) const SPACE: &str = "space";
-pub(super) const ORDERS: [&str; 9] =
-    ["load", "requests", "writes", "failed", "received", "sent", "time", "events", "leases"];
+pub(super) const ORDERS: [&str; 10] =
+    ["load", "requests", "writes", "failed", "received", "sent", "time", "events", "leases", "connections"];
 /// The least time for a scan of the whole database.
 const SPACE_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -110,6 +111,14 @@ fn explain(failures: &[(&str, Failure)]) -> CtlError {
             Failure::Refused(Error::UserEmpty | Error::UserNotFound | Error::PermissionDenied) => {
                 format!("{url}: {failure}; top needs a user with the role root, such as --user root")
             }
+            Failure::Refused(error) if error.to_string().contains("unknown variant") => {
+                format!("{url} runs a release that lacks this view or order")
+            }
+            // An HTTP/2 server responds to an HTTP/1.1 request with a frame.
+            Failure::Transport(why) if why.contains("invalid HTTP version") => format!(
+                "{url} does not speak HTTP/1.1: it is probably a load balancer for gRPC only; top needs a member's own \
+                 client URL, which `cairnctl member list` shows"
+            ),
             _ => format!("{url}: {failure}"),
         };
         text.replace(char::is_control, " ")

@@ -8,13 +8,14 @@ use cairn_core::go::format_duration;
 use console::{Alignment, measure_text_width, pad_str};
 use serde_json::Value;
 
+use super::shorten::shorten_all;
 use crate::output::size;
 
 const GAP: &str = "  ";
 /// The width below which a narrow terminal loses columns instead of more of each name.
 const NAME_WIDTH_MIN: usize = 24;
 /// The numbers that even a narrow terminal shows.
-const ESSENTIAL: [&str; 6] = ["LOAD", "REQUESTS", "SENT", "LAG", "LIVE", "HISTORY"];
+const ESSENTIAL: [&str; 9] = ["LOAD", "REQUESTS", "SENT", "LAG", "LIVE", "HISTORY", "USED", "LIMIT", "HELD"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Unit {
@@ -25,6 +26,8 @@ enum Unit {
     Seconds,
     /// A percentage of the same field of the total.
     Share,
+    /// An amount in the unit that its row names.
+    Amount,
 }
 
 /// A column's title, its field in a row, and its unit.
@@ -41,6 +44,7 @@ const REQUESTS: &[Layout] = &[
 ];
 const EVENTS: Layout = ("EVENTS", "events", Unit::Count);
 const LEASES: Layout = ("LEASES", "leases", Unit::Count);
+const CONNECTIONS: Layout = ("CONNECTIONS", "connections", Unit::Count);
 const MAIN_CLIENT: Layout = ("MAIN CLIENT", "client", Unit::Text);
 const MAIN_PREFIX: Layout = ("MAIN PREFIX", "prefix", Unit::Text);
 const WATCHERS: &[Layout] = &[
@@ -62,6 +66,14 @@ const SPACE: &[Layout] = &[
     ("MAIN KEY", "key", Unit::Text),
     MAIN_CLIENT,
 ];
+const RESOURCES: &[Layout] = &[
+    ("MEMBER", "member", Unit::Text),
+    ("USED", "used", Unit::Amount),
+    ("LIMIT", "limit", Unit::Amount),
+    ("HELD", "held", Unit::Amount),
+    MAIN_CLIENT,
+    MAIN_PREFIX,
+];
 
 struct Column {
     /// The title, and then one cell for each row.
@@ -74,6 +86,11 @@ struct Column {
 /// Returns the titles and the rows, in at most `width_max` columns of a terminal if possible. The column of `order` stays.
 pub(super) fn table(report: &Value, order: &str, width_max: usize) -> Vec<String> {
     let (title, rest) = match report["view"].as_str() {
+        // This column appears only on request, so that scripts find the others in their places.
+        Some("clients") if order == "connections" => {
+            ("CLIENT", [REQUESTS, &[EVENTS, LEASES, CONNECTIONS, MAIN_PREFIX]].concat())
+        }
+        Some("resources") => ("RESOURCE", RESOURCES.to_vec()),
         Some("clients") => ("CLIENT", [REQUESTS, &[EVENTS, LEASES, MAIN_PREFIX]].concat()),
         Some("keys") => ("KEY", [REQUESTS, &[MAIN_CLIENT]].concat()),
         Some("watchers") => ("WATCHER", WATCHERS.to_vec()),
@@ -83,49 +100,14 @@ pub(super) fn table(report: &Value, order: &str, width_max: usize) -> Vec<String
     let layouts = std::iter::once((title, "name", Unit::Text)).chain(rest);
     let mut columns: Vec<Column> = layouts.map(|layout| Column::new(report, layout)).collect();
     fit(&mut columns, order, width_max);
+    for column in &mut columns {
+        column.cells = shorten_all(&column.cells, column.width);
+    }
     let line = |index| {
         let cells: Vec<String> = columns.iter().map(|column| column.padded(index)).collect();
         cells.join(GAP).trim_end().to_owned()
     };
     (0..=list(&report["rows"]).len()).map(line).collect()
-}
-
-/// Returns what the report covers, and which members it lacks.
-pub(super) fn notes(report: &Value) -> Vec<String> {
-    let members = list(&report["members"]);
-    let missing: Vec<&Value> = members.iter().filter(|member| !member["error"].is_null()).collect();
-    let coverage = format!("{} of {} members", members.len() - missing.len(), members.len());
-    let total = |field: &str| number(&report["total"][field]);
-    let mut notes = vec![match report["view"].as_str() {
-        Some("watchers") => format!("Watch streams at {coverage}."),
-        Some("space") => format!(
-            "{} live and {} of history at revision {}, {}.",
-            size(total("liveBytes")),
-            size(total("historyBytes")),
-            number(&report["revision"]),
-            match number(&report["compactRevision"]) {
-                0 => "never compacted".to_owned(),
-                revision => format!("compacted at {revision}"),
-            }
-        ),
-        _ => {
-            let seconds = report["seconds"].as_f64().unwrap_or_default().max(1.0);
-            let span = format_duration(Duration::from_secs(seconds as u64));
-            let rate = total("requests") as f64 / seconds;
-            format!("{} requests ({rate:.1}/s) in the last {span} at {coverage}.", total("requests"))
-        }
-    }];
-    if report["exact"] == false {
-        notes.push("There are too many prefixes for exact rows.".to_owned());
-    }
-    for member in missing {
-        notes.push(format!(
-            "The clients of {} are missing: {}.",
-            text(&member["name"]),
-            text(&member["error"])
-        ));
-    }
-    notes
 }
 
 /// Narrows a table: first by columns of zeros, then by long names, then by the last numbers, and then by all names.
@@ -151,8 +133,12 @@ impl Column {
     fn new(report: &Value, (title, field, unit): Layout) -> Self {
         let values = || list(&report["rows"]).iter().map(|row| &row[field]);
         let total = number(&report["total"][field]).max(1);
-        let cell = |value: &Value| match unit {
+        let cell = |(row, value): (&Value, &Value)| match unit {
             Unit::Text => text(value),
+            Unit::Amount if value.is_null() => text(value),
+            Unit::Amount if row["unit"] == "bytes" => size(number(value)),
+            Unit::Amount if row["unit"] == "millicores" => format!("{:.2}", number(value) as f64 / 1e3),
+            Unit::Amount => number(value).to_string(),
             Unit::Count => value.as_i64().unwrap_or_default().to_string(),
             Unit::Bytes => size(number(value)),
             Unit::Micros if number(value) < 1_000_000 => format!("{:.1}ms", number(value) as f64 / 1e3),
@@ -160,39 +146,28 @@ impl Column {
             Unit::Seconds => format_duration(Duration::from_secs(number(value))),
             Unit::Share => format!("{:.0}%", 100.0 * number(value) as f64 / total as f64),
         };
-        let cells: Vec<String> = std::iter::once(title.to_owned()).chain(values().map(cell)).collect();
+        let cells: Vec<String> = std::iter::once(title.to_owned())
+            .chain(list(&report["rows"]).iter().zip(values()).map(cell))
+            .collect();
         let width = cells.iter().map(|cell| measure_text_width(cell)).max().unwrap_or_default();
         Self { cells, width, unit, is_zero: values().all(|value| value == 0) }
     }
 
     fn padded(&self, index: usize) -> String {
         let alignment = if self.unit == Unit::Text { Alignment::Left } else { Alignment::Right };
-        pad_str(&shorten(&self.cells[index], self.width), self.width, alignment, None).into_owned()
+        pad_str(&self.cells[index], self.width, alignment, None).into_owned()
     }
 }
 
-/// Cuts the middle out of a wide text, because keys differ at their ends.
-pub(super) fn shorten(text: &str, width_max: usize) -> String {
-    if measure_text_width(text) <= width_max {
-        return text.to_owned();
-    }
-    let characters: Vec<char> = text.chars().collect();
-    let mut cuts = (0..characters.len().min(width_max)).rev().map(|kept| {
-        let end = &characters[characters.len() - kept / 2..];
-        characters[..kept.div_ceil(2)].iter().chain(&['~']).chain(end).collect::<String>()
-    });
-    cuts.find(|cut| measure_text_width(cut) <= width_max).unwrap_or_default()
-}
-
-fn text(value: &Value) -> String {
+pub(super) fn text(value: &Value) -> String {
     value.as_str().unwrap_or("-").replace(char::is_control, " ")
 }
 
-fn number(value: &Value) -> u64 {
+pub(super) fn number(value: &Value) -> u64 {
     value.as_u64().unwrap_or_default()
 }
 
-fn list(value: &Value) -> &[Value] {
+pub(super) fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 

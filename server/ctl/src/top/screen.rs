@@ -9,7 +9,7 @@ use nix::sys::termios::{self, LocalFlags, SetArg, SpecialCharacterIndices, Termi
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
-use super::render::shorten;
+use super::shorten::shorten;
 use crate::error::Outcome;
 use crate::output;
 

@@ -86,9 +86,5 @@ fn no_space(cluster: &Cluster, ids: &[&str], raised: &str) -> Finding {
             .advice("Disarm the alarm once the disks have space.")
             .command("cairnctl alarm disarm");
     }
-    let full = finding("the database is full").evidence(evidence).advice(
-        "Reads and deletions still work. Compact old revisions, defragment, then disarm the alarm. If the keys \
-         themselves need the space, restart the members with a larger --quota-backend-bytes first.",
-    );
-    space::with_compaction(full, cluster)
+    space::with_remedy(finding("the database is full").evidence(evidence), cluster)
 }

@@ -6,6 +6,7 @@ mod members;
 mod modes;
 mod peers;
 mod refusals;
+mod resources;
 mod space;
 mod speed;
 mod upkeep;
@@ -24,8 +25,13 @@ pub(crate) fn run(cluster: &Cluster) -> Vec<Finding> {
         peers::check,
         refusals::check,
         space::check,
+        resources::check,
         speed::check,
         upkeep::check,
     ];
-    checks.iter().flat_map(|check| check(cluster)).collect()
+    checks
+        .iter()
+        .flat_map(|check| check(cluster))
+        .map(|finding| resources::with_holder(finding, cluster))
+        .collect()
 }

@@ -1,7 +1,7 @@
 //! The findings about space: the quota, the volumes, the history and free blocks.
 //!
 //! Counters cannot tell history from live data, and a compaction is irreversible. The estimate of the history therefore
-//! only prompts a measurement, and only NOSPACE prints the command that compacts.
+//! only prompts a measurement, and only NOSPACE prints the command that compacts, if that ends the alarm.
 
 use cairn_core::api::AlarmKind;
 use cairn_core::node::condition::Disk;
@@ -13,6 +13,15 @@ use crate::report::{Cluster, Member, Report};
 use crate::text::{duration, list, plural, size};
 
 const TOP_SPACE: &str = "cairnctl top space --once";
+const DEFRAGMENT: &str = "cairnctl defrag --cluster --command-timeout 10m";
+const DISARM: &str = "cairnctl alarm disarm";
+/// Below this share of the quota, writes do not raise the alarm again at once.
+const ROOMY_SHARE: f64 = 0.9;
+/// A compaction that frees a smaller share of the quota is not worth the history.
+const FREED_SHARE_MIN: f64 = 0.1;
+/// The approximate bytes that the database adds to an old version, and to a live key with its index row.
+const VERSION_OVERHEAD: f64 = 30.0;
+const KEY_OVERHEAD: f64 = 90.0;
 const HOUR: f64 = 3600.0;
 /// Below this share of the quota, fast growth cannot be told from a short import.
 const IMPORT_SHARE_MAX: f64 = 0.1;
@@ -58,18 +67,65 @@ pub(super) fn fullest(cluster: &Cluster) -> Option<Usage<'_>> {
     limited.map(|(member, report)| Usage { member, report }).max_by(|a, b| a.share().total_cmp(&b.share()))
 }
 
-/// Appends the commands that end the alarm NOSPACE.
-pub(super) fn with_compaction(mut finding: Finding, cluster: &Cluster) -> Finding {
-    let revision = cluster.reports().map(|(_, report)| report.revision).max().unwrap_or(0);
+/// Adds the advice and the commands that end the alarm NOSPACE.
+pub(super) fn with_remedy(mut finding: Finding, cluster: &Cluster) -> Finding {
     // The finding about the history comes first, and has this command.
     if history(cluster, true).is_none() {
         finding = finding.command(TOP_SPACE);
     }
-    // A second compaction at the same revision would fail.
-    if cluster.reports().all(|(_, report)| report.compacted < revision) {
-        finding = finding.command(format!("cairnctl compact --physical --command-timeout 10m {revision}"));
+    if let Some(space) = cluster.space {
+        let (live, history) = (size(space.live_bytes), size(space.history_bytes));
+        finding = finding
+            .evidence(format!("The keys and values are {live} of live data and {history} of history."));
     }
-    finding.command("cairnctl defrag --cluster --command-timeout 10m").command("cairnctl alarm disarm")
+    let report = fullest(cluster).map(|usage| usage.report);
+    let freed = report.and_then(|report| compactable_bytes(cluster, report));
+    let Some((report, freed)) = report.zip(freed) else {
+        return finding.advice(
+            "Reads and deletions still work. Whether history or live keys take the space is unknown. Run cairnctl doctor \
+             as root, which measures that, and prints the commands that help.",
+        );
+    };
+    let quota = report.quota as f64;
+    let has_room = |bytes: u64| (bytes as f64) < ROOMY_SHARE * quota;
+    // A status without metrics may lack the size in use.
+    let in_use = if report.db_size_in_use > 0 { report.db_size_in_use } else { report.db_size };
+    if freed as f64 >= FREED_SHARE_MIN * quota && has_room(in_use.saturating_sub(freed)) {
+        let revision = cluster.reports().map(|(_, report)| report.revision).max().unwrap_or(0);
+        // A second compaction at the same revision would fail.
+        if cluster.reports().all(|(_, report)| report.compacted < revision) {
+            finding =
+                finding.command(format!("cairnctl compact --physical --command-timeout 10m {revision}"));
+        }
+        let advice =
+            "Reads and deletions still work. Compact old revisions, defragment, then disarm the alarm.";
+        return finding.advice(advice).command(DEFRAGMENT).command(DISARM);
+    }
+    if has_room(in_use) && !has_room(report.charged_bytes()) {
+        let advice = "Free pages take the space. Defragment, then disarm the alarm.";
+        return finding.advice(advice).command(DEFRAGMENT).command(DISARM);
+    }
+    if has_room(in_use) {
+        let advice = "Some of the quota is free, so disarm the alarm. It returns unless you stop the writer, delete keys, \
+                      or raise --quota-backend-bytes.";
+        return finding.advice(advice).command(DISARM);
+    }
+    let cause = match cluster.space {
+        Some(_) => "Live keys take the space, so a compaction alone does not help.",
+        None => "The counters show little history, so live keys probably take the space.",
+    };
+    finding.advice(format!(
+        "{cause} Stop their writer and delete the keys that you do not need, or restart one member at a time with a \
+         larger --quota-backend-bytes. Then run cairnctl doctor again."
+    ))
+}
+
+/// Returns the bytes that a compaction would free. An estimate counts only where no member can measure them.
+fn compactable_bytes(cluster: &Cluster, report: &Report) -> Option<u64> {
+    let Some(space) = cluster.space else { return (!cluster.has_top()).then(|| history_bytes(report)) };
+    let history = space.history_bytes as f64 + space.old_versions as f64 * VERSION_OVERHEAD;
+    let live = space.live_bytes as f64 + space.keys as f64 * KEY_OVERHEAD;
+    Some((report.db_size_in_use as f64 * history / (history + live).max(1.0)) as u64)
 }
 
 fn has_alarm(cluster: &Cluster) -> bool {
@@ -136,7 +192,7 @@ fn history(cluster: &Cluster, is_short: bool) -> Option<Finding> {
         return None;
     }
     let (_, report, _) = cluster.recent().max_by_key(|(_, report, _)| history_bytes(report))?;
-    let bytes = history_bytes(report);
+    let bytes = compactable_bytes(cluster, report).unwrap_or_else(|| history_bytes(report));
     let is_large = report.quota > 0 && bytes >= report.quota.unsigned_abs() / 4;
     if bytes < report.db_size_in_use / 2 || (bytes < HISTORY_BYTES_MIN && !is_large) {
         return None;
@@ -215,5 +271,5 @@ fn fragmentation(cluster: &Cluster) -> Option<Finding> {
         .on(members)
         .evidence(format!("{} of {} are free.", size(free(worst)), size(worst.db_size)))
         .advice("New data reuses that space. Defragment to return it to the file system.");
-    Some(finding.command("cairnctl defrag --cluster --command-timeout 10m"))
+    Some(finding.command(DEFRAGMENT))
 }

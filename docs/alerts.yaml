@@ -257,6 +257,22 @@ groups:
         annotations:
           summary: "The logins of one client load {{ $labels.instance }}."
           description: "cairnctl top resources names the client (docs/troubleshooting.md#a-client-logs-in-too-often)."
+      - alert: CairnFailureRepeats
+        expr: cairn_repeated_failures > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} keeps refusing clients or logging a warning ({{ $labels.kind }})."
+          description: "cairnctl doctor quotes the reason (docs/troubleshooting.md#connections-or-requests-are-refused)."
+      - alert: CairnClockSkew
+        expr: abs(cairn_clock_seconds - timestamp(cairn_clock_seconds)) >= 10
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from that of Prometheus by {{ $value | humanizeDuration }}."
+          description: "Synchronize the hosts' clocks. Certificates, JWTs and the times of backups depend on them."
       - alert: CairnStuckWatcher
         expr: cairn_watch_lag_seconds >= 15
         for: 2m

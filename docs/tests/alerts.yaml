@@ -21,6 +21,8 @@ tests:
       - { series: 'cairn_leases{job="cairn"}', values: 0+100x90 }
       - { series: 'cairn_watch_lag_seconds{job="cairn"}', values: 1+0x90 }
       - { series: 'cairn_resource_held{job="cairn",resource="watchers"}', values: 5000+1x90 }
+      - { series: 'cairn_repeated_failures{job="cairn",kind="requests_fail"}', values: 0+0x90 }
+      - { series: 'cairn_clock_seconds{job="cairn"}', values: 1+60x90 }
       - { series: 'etcd_disk_wal_fsync_duration_seconds_sum{job="cairn"}', values: 0+20x90 }
       - { series: 'etcd_disk_wal_fsync_duration_seconds_count{job="cairn"}', values: 0+10000x90 }
       - { series: 'cairn_disk_free_bytes{job="cairn"}', values: 50000000000+0x90 }
@@ -254,6 +256,18 @@ tests:
       - { series: 'cairn_resource_held{job="cairn",resource="password_cpu"}', values: 900+0x90 }
     promql_expr_test:
       - { expr: *firing, eval_time: 90m, exp_samples: [{ labels: '{alertname="CairnFrequentLogins"}', value: 1 }] }
+  - name: CairnFailureRepeats
+    interval: 1m
+    input_series:
+      - { series: 'cairn_repeated_failures{job="cairn",kind="requests_fail"}', values: 1+0x90 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 90m, exp_samples: [{ labels: '{alertname="CairnFailureRepeats"}', value: 1 }] }
+  - name: CairnClockSkew
+    interval: 1m
+    input_series:
+      - { series: 'cairn_clock_seconds{job="cairn"}', values: 30+60x90 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 90m, exp_samples: [{ labels: '{alertname="CairnClockSkew"}', value: 1 }] }
   - name: CairnStuckWatcher
     interval: 1m
     input_series:

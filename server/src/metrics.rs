@@ -18,6 +18,7 @@ mod damage;
 mod grpc;
 mod grpc_proxy;
 mod health;
+mod observations;
 mod peer;
 mod process;
 mod proxy;
@@ -432,6 +433,7 @@ impl Metrics {
         absent::encode(&mut page);
         self.certificates.encode(&mut page);
         self.resources.encode(&mut page);
+        observations::encode(&mut page);
         self.responses.encode(&mut page);
         throttling::encode(&mut page, &self.held_back);
         self.archive.encode(&mut page);

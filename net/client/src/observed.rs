@@ -14,6 +14,8 @@ pub const OTHER_CLUSTER: &str = "observed::other_cluster";
 pub const PEER_PORT: &str = "observed::peer_port";
 /// A client port has refused a connection.
 pub const CLIENT_PORT: &str = "observed::client_port";
+/// A caller without a certificate has failed a TLS handshake, as a balancer's health check may.
+pub const HANDSHAKE: &str = "observed::handshake";
 /// A client's request has been refused.
 pub const REQUEST: &str = "observed::request";
 /// The repetition of an ordinary warning.

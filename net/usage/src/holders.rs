@@ -38,6 +38,8 @@ impl Holding {
 pub struct Holders {
     used: u64,
     by_client: BTreeMap<Vec<u8>, Share>,
+    /// The buffer for one name. The event loop takes part of a census, so only a new client allocates.
+    name: Vec<u8>,
 }
 
 #[derive(Debug, Default)]
@@ -51,11 +53,16 @@ impl Holders {
     /// Adds an amount that a client holds, perhaps for a key or a prefix.
     pub fn add(&mut self, client: Client<'_>, subject: Option<Subject<'_>>, amount: u64) {
         self.used = self.used.saturating_add(amount);
-        let share = self.by_client.entry(client.encode()).or_default();
+        client.encode_into(&mut self.name);
+        let share = match self.by_client.get_mut(&self.name) {
+            Some(share) => share,
+            None => self.by_client.entry(self.name.clone()).or_default(),
+        };
         share.amount = share.amount.saturating_add(amount);
         share.port.merge(Vote { leader: client.port, lead: amount });
         if let Some(subject) = subject {
-            share.subject.merge(Vote { leader: subject.encode(), lead: amount });
+            subject.encode_into(&mut self.name);
+            share.subject.add(&self.name, amount);
         }
     }
 

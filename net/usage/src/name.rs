@@ -65,6 +65,12 @@ impl<'a> Subject<'a> {
         [&[self.kind as u8], self.bytes].concat()
     }
 
+    pub(crate) fn encode_into(self, name: &mut Vec<u8>) {
+        name.clear();
+        name.push(self.kind as u8);
+        name.extend_from_slice(self.bytes);
+    }
+
     /// Returns the prefix under which the subject is counted.
     #[inline]
     pub fn prefix(self) -> Self {
@@ -126,9 +132,15 @@ impl<'a> Client<'a> {
 
     /// Returns the name of the client's row.
     pub fn encode(&self) -> Vec<u8> {
-        let mut name = vec![0];
-        self.write(&mut name);
+        let mut name = Vec::new();
+        self.encode_into(&mut name);
         name
+    }
+
+    pub(crate) fn encode_into(&self, name: &mut Vec<u8>) {
+        name.clear();
+        name.push(0);
+        self.write(name);
     }
 
     pub(crate) fn read(contents: &'a [u8], port: u16) -> Option<Self> {

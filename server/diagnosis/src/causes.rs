@@ -10,10 +10,16 @@ pub(crate) struct Cause {
     texts: &'static [&'static str],
     pub(crate) name: &'static str,
     pub(crate) advice: &'static str,
+    /// Whether correct clients also get the message.
+    pub(crate) is_ordinary: bool,
 }
 
 const fn cause(texts: &'static [&'static str], name: &'static str, advice: &'static str) -> Cause {
-    Cause { texts, name, advice }
+    Cause { texts, name, advice, is_ordinary: false }
+}
+
+const fn ordinary(texts: &'static [&'static str], name: &'static str, advice: &'static str) -> Cause {
+    Cause { texts, name, advice, is_ordinary: true }
 }
 
 /// The causes of failed connections. The two ends may have different messages, so the more precise rows come first.
@@ -112,11 +118,11 @@ pub(crate) const OF_CONNECTIONS: &[Cause] = &[
     cause(
         &["open files"],
         "the limit on open files is reached",
-        "Find the client that holds the connections, as with ss -tn, or raise the limit and restart the member.",
+        "Find the client that holds the connections, with cairnctl top resources, or raise the limit and restart the member.",
     ),
 ];
 
-/// The refusals of requests that a client does not overcome by itself.
+/// The causes of failed requests.
 pub(crate) const OF_REQUESTS: &[Cause] = &[
     cause(
         &["request is too large"],
@@ -138,15 +144,26 @@ pub(crate) const OF_REQUESTS: &[Cause] = &[
         "a client does not log in",
         "Authentication is enabled. Give the client a user and a password, or a certificate that names a user.",
     ),
-    cause(
+    ordinary(
         &["invalid auth token", "revision of auth store is old"],
         "a token is expired or invalid",
         "The client must log in again. If it does, check that all members have the same --auth-token keys and the same time.",
     ),
-    cause(
+    // `endpoint health` succeeds with this error.
+    ordinary(
         &["permission denied"],
         "a user lacks a permission",
         "Compare the client's keys with the roles of its user. The audit log names both.",
+    ),
+    ordinary(
+        &["has been compacted"],
+        "a client asks for a compacted revision",
+        "The client must read its keys again, and continue at their revision. If it cannot keep up, compact later.",
+    ),
+    ordinary(
+        &["lease not found"],
+        "a client uses a lease that has ended",
+        "The client must grant a new lease, and write its keys again. If its leases keep expiring, give them a longer TTL.",
     ),
     cause(
         &["is a future revision"],

@@ -33,6 +33,8 @@ pub enum Topic {
     PeerPort,
     /// A client port refuses connections.
     ClientPort,
+    /// Callers without a certificate fail their TLS handshakes, as a balancer's health checks may.
+    Handshake,
     /// The member refuses requests.
     Request,
     /// Any other warning or error in the log.
@@ -83,7 +85,7 @@ impl Observation {
     pub fn withhold_clients(&mut self) -> bool {
         let (hides_addresses, hides_reason) = match self.topic {
             Topic::Dial | Topic::OtherCluster => (false, false),
-            Topic::PeerPort | Topic::ClientPort | Topic::Request => (true, false),
+            Topic::PeerPort | Topic::ClientPort | Topic::Handshake | Topic::Request => (true, false),
             Topic::Warning | Topic::Remark => (true, true),
         };
         let had_addresses = hides_addresses && !std::mem::take(&mut self.addresses).is_empty();

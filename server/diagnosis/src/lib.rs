@@ -22,6 +22,7 @@ mod trend;
 use cairn_core::api::AlarmKind;
 use serde::Serialize;
 
+pub use crate::checks::count_failures;
 pub use crate::finding::{Finding, Kind, Severity};
 pub use crate::journal::{Journal, Observation, Occurrence, Topic};
 pub use crate::report::{

@@ -47,8 +47,10 @@ pub struct Cluster {
     pub unchecked: Vec<String>,
     /// The largest holders of the resources, if the collector may read them.
     pub holders: Vec<Holder>,
-    /// The live data and the history, if the collector has measured them.
+    /// The live data and the history, which a member measures under the alarm NOSPACE.
     pub space: Option<Space>,
+    /// Whether that measurement is still running.
+    pub measuring: bool,
 }
 
 impl Cluster {

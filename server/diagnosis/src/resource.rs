@@ -111,8 +111,8 @@ pub struct Holder {
     pub prefix: Option<String>,
 }
 
-/// The total of `cairnctl top space`.
-#[derive(Clone, Copy, Debug, Default, Deserialize)]
+/// The totals of a scan of the store, as in `cairnctl top space`.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 #[allow(missing_docs)]
 pub struct Space {

@@ -77,9 +77,13 @@ fn incidents() -> Vec<(&'static str, Value)> {
         ("other_cluster!!a", json!({ "a": observed("other_cluster", "", "7f") })),
         ("peer_connections_fail!c member_down!c", json!({ "c": null, "all": observed("dial", "c", "failed to lookup address") })),
         ("peer_connections_fail!b", json!({ "b": observed("peer_port", "", "x509: malformed certificate") })),
-        ("peer_url_outdated!c", json!({ "a": observed("dial", "c", "timed out"), "c": { "advertisedPeerURLs": ["http://d:2380"] } })),
+        ("peer_url_outdated!c", json!({ "all": observed("dial", "c", "timed out"), "a": { "lenders": ["c"] }, "c": { "advertisedPeerURLs": ["http://d:2380"] } })),
         ("link_down:ab", json!({ "a": { "relays": [["b", "c"]] }, "b": { "uptime": 9 } })),
-        ("link_down!c", json!({ "a": observed("dial", "c", "timed out") })),
+        ("link_down!c", json!({ "a": { "lenders": ["c"] }, "b": { "lenders": ["c"] } })),
+        ("link_down:c", json!({ "a": { "lenders": ["c"] }, "c": { "uptime": 9 } })),
+        ("member_down!c", json!({ "a": { "lenders": ["c"] }, "c": null })),
+        ("connections_refused:b", json!({ "b": observed("handshake", "", "tls: client didn't provide a certificate") })),
+        ("requests_fail:b", json!({ "b": observed("request", "", "etcdserver: permission denied") })),
         ("clock_skew!b", json!({ "all": { "clock": 0 }, "b": { "clock": -60 } })),
         ("connections_refused!b", json!({ "b": observed("client_port", "", "a new reason") })),
         ("requests_fail!b", json!({ "b": observed("request", "", "etcdserver: request is too large") })),
@@ -180,10 +184,7 @@ fn healthy_clusters_have_no_warning() {
         ("restarts", changed(observed("warning", "c", ""), "count", json!(6))),
         ("former URL", changed(observed("dial", "c", "timed out"), "addresses", json!([["http://d:1", 9]]))),
         ("just started", json!({ "a": observed("dial", "c", "Connection refused"), "c": { "uptime": 2 } })),
-        (
-            "tokens expire",
-            changed(observed("request", "", "etcdserver: invalid auth token"), "seconds", json!(900)),
-        ),
+        ("tokens expire", json!({ "a": observed("request", "", "etcdserver: invalid auth token") })),
         ("ordinary errors", json!({ "a": observed("request", "", "etcdserver: requested lease not found") })),
         ("slow calls", json!({ "a": observed("remark", "", "") })),
         ("stale flag", json!({ "c": { "advertisedPeerURLs": ["http://d:2380"] } })),
@@ -261,17 +262,8 @@ fn the_manual_lists_every_kind_in_order_with_its_page_and_its_alerts() {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         let alerts: Vec<&str> = cells[4].split('`').skip(1).step_by(2).collect();
         assert!(alerts.iter().all(|alert| ALERTS.contains(&format!("alert: {alert}\n"))), "{row}");
-        // The first two concern the caller's endpoints and the caller's release. No metric has the others' evidence.
-        let without_metric = [
-            Kind::OtherCluster,
-            Kind::UnknownMode,
-            Kind::ClockSkew,
-            Kind::PeerUrlOutdated,
-            Kind::ConnectionsRefused,
-            Kind::RequestsFail,
-            Kind::RepeatedWarning,
-        ];
-        let needs_none = cells[2] == "notice" || without_metric.contains(kind);
+        // These two concern the caller's endpoints and the caller's release.
+        let needs_none = cells[2] == "notice" || [Kind::OtherCluster, Kind::UnknownMode].contains(kind);
         assert!(needs_none || !alerts.is_empty(), "{row}");
     }
 }
@@ -323,7 +315,9 @@ fn a_new_peer_url_is_printed_only_if_the_member_listens_there() {
         ("http://localhost:2380", "http://0.0.0.0:2380", "PEER_URL/version\n"),
     ] {
         let moved = json!({ "advertisedPeerURLs": [advertised], "listenPeerURLs": [listened] });
-        let text = commands(&json!({ "a": observed("dial", "c", "timed out"), "c": moved }));
+        let text = commands(
+            &json!({ "all": observed("dial", "c", "timed out"), "a": { "lenders": ["c"] }, "c": moved }),
+        );
         assert!(text.ends_with(expected), "{text}");
     }
 }
@@ -415,7 +409,6 @@ fn a_compaction_is_printed_only_if_it_is_measured_to_help() {
         (2048, space(1990, 10), "top"),
         (3000, space(2400, 500), "top"),
         (1500, space(1400, 10), "top alarm"),
-        (2048, Value::Null, "top"),
     ] {
         let text = commands(&json!({
             // The estimate is wrong in most of these cases.
@@ -425,6 +418,36 @@ fn a_compaction_is_printed_only_if_it_is_measured_to_help() {
         let mut verbs: Vec<&str> = text.lines().filter_map(|line| line.split(' ').nth(1)).collect();
         verbs.retain(|verb| *verb != "endpoint");
         assert_eq!(verbs.join(" "), expected, "{space}");
+    }
+}
+
+#[test]
+fn without_a_measurement_the_counters_decide_unless_one_is_running() {
+    for (keys, measuring, compacts) in [(10, false, true), (10, true, false), (5000, false, false)] {
+        let diagnosis = diagnose(&cluster(&json!({
+            "all": { "dbSizeInUse": 2048 * MIB, "keys": keys },
+            "cluster": { "alarms": [{ "alarm": "NOSPACE", "member": "a" }], "measuring": measuring },
+        })));
+        let finding = &diagnosis.findings[0];
+        assert_eq!(finding.commands.concat().contains("compact"), compacts, "{finding:?}");
+        assert!(!finding.advice.contains("Live keys take"), "{finding:?}");
+    }
+}
+
+#[test]
+fn the_metric_counts_the_series_that_are_warnings() {
+    for (topic, reason) in [
+        ("client_port", "x509: expired"),
+        ("handshake", "EOF"),
+        ("request", "etcdserver: request is too large"),
+        ("request", "etcdserver: permission denied"),
+        ("warning", ""),
+    ] {
+        let cluster = cluster(&json!({ "a": observed(topic, "", reason) }));
+        let finding = diagnose(&cluster).findings.remove(0);
+        for (kind, count) in count_failures(&cluster.members[0].report.as_ref().unwrap().observations) {
+            assert_eq!(count == 1, (finding.kind, finding.severity) == (kind, Warning), "{finding:?}");
+        }
     }
 }
 

@@ -66,6 +66,7 @@ fn topic(metadata: &Metadata<'_>) -> Option<Topic> {
         observed::OTHER_CLUSTER => Some(Topic::OtherCluster),
         observed::PEER_PORT => Some(Topic::PeerPort),
         observed::CLIENT_PORT => Some(Topic::ClientPort),
+        observed::HANDSHAKE => Some(Topic::Handshake),
         observed::REQUEST => Some(Topic::Request),
         observed::REPEATED => Some(Topic::Warning),
         observed::OMITTED => None,

@@ -24,7 +24,7 @@ use crate::config::Config;
 use crate::driver::{Event, Inbox, Stopped};
 use crate::metrics::Metrics;
 use crate::ports::{self, ClientServices};
-use crate::top::{Census, Gatherer, Top};
+use crate::top::{Census, Gatherer, Scans, Top};
 use crate::ui::{ClusterView, Ui};
 use crate::version::{API_VERSION, CLUSTER_VERSION};
 use crate::views::StoreViews;
@@ -75,7 +75,8 @@ impl Services {
             auth.clone(),
         ));
         network.top.get_or_init(|| gatherer.peer_handler());
-        let top = Arc::new(Top::new(gatherer, views.clone()));
+        let scans = Arc::new(Scans::new(handle.clone(), views.clone()));
+        let top = Arc::new(Top::new(gatherer, scans.clone()));
         let info = ServerInfo {
             api_version: API_VERSION.to_owned(),
             storage_version: CLUSTER_VERSION.to_owned(),
@@ -87,7 +88,8 @@ impl Services {
             auth,
             reports,
         };
-        let cluster = Arc::new(ClusterView::new(network.peers.clone(), status.clone(), metrics.clone()));
+        let cluster =
+            Arc::new(ClusterView::new(network.peers.clone(), status.clone(), metrics.clone(), scans));
         let client_services = ClientServices {
             http: ports::pages(
                 config,

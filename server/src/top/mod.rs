@@ -1,7 +1,7 @@
 //! `/cairn/top`, which tells `cairnctl top` and the status page who loads and who fills the cluster.
 //!
 //! Each member counts its own clients (`cairn_usage`). The member that gets the request collects the counts of all members
-//! (`gather`), and merges them (`report`). It measures the space in its own store (`space`). Each member also counts what
+//! (`gather`), and merges them (`report`). It measures the space in its own store (`scans`, `space`). Each member also counts what
 //! its clients hold (`census`), for the view `resources`.
 //!
 //! Invariant: with authentication, only root gets keys and clients, on the client ports and through the peer port.
@@ -10,6 +10,7 @@ mod census;
 mod gather;
 mod report;
 mod resources;
+mod scans;
 mod space;
 
 use std::sync::Arc;
@@ -28,12 +29,11 @@ use cairn_usage::{Dimension, Order};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::sync::{Semaphore, oneshot};
 
 pub(crate) use self::census::Census;
 pub(crate) use self::gather::Gatherer;
 use self::gather::{Question, ROWS_MAX};
-use crate::views::StoreViews;
+pub(crate) use self::scans::Scans;
 
 const PATH: &str = "/cairn/top";
 const WINDOW_MAX: Duration = Duration::from_secs(3600);
@@ -41,9 +41,7 @@ const WINDOW_MAX: Duration = Duration::from_secs(3600);
 /// The state of the route.
 pub(crate) struct Top {
     pub(crate) gatherer: Arc<Gatherer>,
-    views: StoreViews,
-    /// Has one permit, so that only one request scans the store at a time.
-    scan: Arc<Semaphore>,
+    scans: Arc<Scans>,
 }
 
 #[derive(Clone, Copy, Deserialize, Serialize)]
@@ -84,8 +82,8 @@ impl Default for Options {
 }
 
 impl Top {
-    pub(crate) fn new(gatherer: Arc<Gatherer>, views: StoreViews) -> Self {
-        Self { gatherer, views, scan: Arc::new(Semaphore::new(1)) }
+    pub(crate) fn new(gatherer: Arc<Gatherer>, scans: Arc<Scans>) -> Self {
+        Self { gatherer, scans }
     }
 
     /// Registers the route. A port for gRPC has it too, because `cairnctl` knows only that port.
@@ -113,7 +111,9 @@ impl Top {
         }
         let mut report = match (view, dimension) {
             (View::Space, _) => {
-                report::space(self.measure(client, prefix).await?, &gathered.counts.summary, limit)
+                let all = Bytes::from_static(&[0]);
+                let space = self.scans.measure(client.view_for(all.clone(), all), prefix).await?;
+                report::space(space, &gathered.counts.summary, limit)
             }
             (View::Resources, _) => {
                 let written = gathered.counts.summary.main_holder(Dimension::Writers);
@@ -133,23 +133,6 @@ impl Top {
             report["periodSeconds"] = json!(cairn_usage::PERIOD.as_secs());
         }
         Ok(report)
-    }
-
-    /// Scans the store on a background thread, which stops if the client leaves.
-    async fn measure(&self, client: &ClientHandle, prefix: String) -> Result<space::Space, Error> {
-        let permit = self.scan.clone().acquire_owned().await.map_err(|_| Error::Stopped)?;
-        let all = Bytes::from_static(&[0]);
-        let view = client.view_for(all.clone(), all).await?;
-        let views = self.views.clone();
-        let (done, measured) = oneshot::channel();
-        let scan = move || {
-            let _permit = permit;
-            let space = views.read(|| space::measure(&view, prefix.as_bytes(), &|| done.is_closed()));
-            // Sending fails only if the client has disconnected.
-            let _ = done.send(space);
-        };
-        cairn_background::spawn("space", scan).map_err(|_| Error::TooManyRequests)?;
-        measured.await.unwrap_or(Err(Error::Stopped))
     }
 }
 

@@ -45,7 +45,7 @@ pub(super) fn space(space: Space, writers: &Summary, rows_max: usize) -> Value {
     });
     json!({
         "revision": space.revision, "compactRevision": space.compact_revision, "exact": space.is_exact,
-        "within": printable(&space.base), "total": sizes_json(&space.total), "rows": rows.collect::<Vec<_>>(),
+        "total": sizes_json(&space.total), "rows": rows.collect::<Vec<_>>(),
     })
 }
 

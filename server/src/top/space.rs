@@ -20,8 +20,6 @@ const STEP_ROWS: usize = 64;
 
 /// The result of a scan.
 pub(super) struct Space {
-    /// The prefix that was split, or nothing.
-    pub(super) base: Vec<u8>,
     pub(super) revision: i64,
     pub(super) compact_revision: i64,
     pub(super) total: Sizes,
@@ -92,14 +90,7 @@ pub(super) fn measure(
     let rows = tally.into_rows(v2_bytes);
     let mut total = Sizes::default();
     rows.iter().for_each(|(_, sizes)| total.add(sizes));
-    Ok(Space {
-        base: base.to_vec(),
-        revision: view.revision(),
-        compact_revision: view.compact_revision(),
-        total,
-        rows,
-        is_exact,
-    })
+    Ok(Space { revision: view.revision(), compact_revision: view.compact_revision(), total, rows, is_exact })
 }
 
 /// Removes the star of a row's name that the user has copied, unless a key has that star.

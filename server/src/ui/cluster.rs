@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::routing::get;
+use cairn_core::api::{AlarmKind, AlarmMember};
 use cairn_core::node::Status;
 use cairn_core::node::condition::Limit;
 use cairn_core::types::MemberId;
@@ -26,6 +27,7 @@ use crate::driver::Peers;
 use crate::driver::peer_calls::{self, ReportError};
 use crate::log::{self, hex};
 use crate::metrics::Metrics;
+use crate::top::Scans;
 
 /// How long a description is cached.
 const CACHE_TTL: Duration = Duration::from_millis(900);
@@ -37,12 +39,18 @@ pub(crate) struct ClusterView {
     peers: Arc<Peers>,
     status: watch::Receiver<Status>,
     metrics: Arc<Metrics>,
+    scans: Arc<Scans>,
     last: Mutex<Option<(Instant, Arc<str>)>>,
 }
 
 impl ClusterView {
-    pub(crate) fn new(peers: Arc<Peers>, status: watch::Receiver<Status>, metrics: Arc<Metrics>) -> Self {
-        Self { peers, status, metrics, last: Mutex::default() }
+    pub(crate) fn new(
+        peers: Arc<Peers>,
+        status: watch::Receiver<Status>,
+        metrics: Arc<Metrics>,
+        scans: Arc<Scans>,
+    ) -> Self {
+        Self { peers, status, metrics, scans, last: Mutex::default() }
     }
 
     /// Registers the routes of `cairnctl doctor`, which work without the page. A port for gRPC has them too, because
@@ -82,7 +90,14 @@ impl ClusterView {
     }
 
     async fn collect(&self) -> Value {
-        let asked = self.status.borrow().members.clone();
+        let before = self.status.borrow().clone();
+        let asked = &before.members;
+        // The remedy for a full quota depends on what takes the space.
+        let is_full = before
+            .alarms
+            .iter()
+            .any(|it| it.alarm == AlarmKind::NoSpace && it.member_id != AlarmMember::FULL_DISKS.member_id);
+        let space = async { if is_full { self.scans.total(&before).await } else { None } };
         let timed = async |id| {
             let sent = unix_time();
             let fetched = self.fetch_report(id).await;
@@ -91,7 +106,7 @@ impl ClusterView {
             let clock = time.map(|time| time - time.max(sent).min(unix_time()));
             (fetched, clock)
         };
-        let reports = join_all(asked.iter().map(|member| timed(member.id))).await;
+        let (reports, space) = tokio::join!(join_all(asked.iter().map(|member| timed(member.id))), space);
         // The status is read again, because the leader and the members' URLs may change while a silent peer times out.
         let status = self.status.borrow().clone();
         let own = status.member_id;
@@ -122,7 +137,7 @@ impl ClusterView {
         let mut description = json!({
             "now": unix_time() as u64,
             "id": hex(status.cluster_id), "member": hex(status.member_id), "leader": hex(status.leader),
-            "heldLeases": status.held_leases,
+            "heldLeases": status.held_leases, "space": space, "measuring": is_full && space.is_none(),
             "migrating": status.is_limited(Limit::Migration), "alarms": alarms.collect::<Vec<_>>(), "members": members,
             "stages": latency::stages(&self.metrics.encode()),
         });

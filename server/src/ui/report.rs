@@ -37,21 +37,9 @@ pub(crate) fn report(metrics: &Metrics) -> Value {
             })
         })
         .collect();
-    // Any user, and any caller of a peer port without TLS, can get this report.
-    let mut observations = log::observations();
-    let mut withheld = false;
-    for observation in observations.iter_mut().filter(|_| !metrics.is_auth_off()) {
-        withheld |= observation.withhold_clients();
-    }
-    let [advertised, listened] = metrics.peer_urls();
     let (recent, surroundings) = metrics.recent();
-    json!({
+    let mut report = json!({
         "at": at,
-        "time": unix_time(),
-        "observations": observations,
-        "withheld": withheld,
-        "advertisedPeerURLs": advertised,
-        "listenPeerURLs": listened,
         "version": version::CAIRN_VERSION,
         "commit": version::COMMIT,
         "role": format!("{:?}", status.role).to_lowercase(),
@@ -89,5 +77,25 @@ pub(crate) fn report(metrics: &Metrics) -> Value {
         "volume": surroundings.volume,
         "ignoredVariables": metrics.ignored_variables(),
         "recent": recent,
-    })
+    });
+    add_evidence(&mut report, metrics);
+    report
+}
+
+/// Adds what explains failed connections and requests.
+fn add_evidence(report: &mut Value, metrics: &Metrics) {
+    let mut observations = log::observations();
+    let mut withheld = false;
+    // Any user, and any caller of a peer port without TLS, can get this report.
+    if !metrics.is_auth_off() {
+        for observation in &mut observations {
+            withheld |= observation.withhold_clients();
+        }
+    }
+    let [advertised, listened] = metrics.peer_urls();
+    report["observations"] = json!(observations);
+    report["withheld"] = json!(withheld);
+    report["advertisedPeerURLs"] = json!(advertised);
+    report["listenPeerURLs"] = json!(listened);
+    report["time"] = json!(unix_time());
 }

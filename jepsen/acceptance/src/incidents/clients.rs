@@ -2,6 +2,7 @@
 
 use cairn_harness::TIMEOUT;
 use cairn_harness::client::{Client, prefix_range, prefix_watcher, revision};
+use serde_json::Value;
 use tokio::runtime::Runtime;
 
 use super::site::{Site, many, repeat, wait};
@@ -92,9 +93,14 @@ pub(super) fn full_quota(site: &mut Site<'_>) {
     site.await_top("space", None, &[("name", "/files/")]);
     let deleted = wait(client.delete_prefix("/files/")).or_fail("delete").expect("the keys are deleted");
     let compaction = format!(" {} --endpoints=", revision(&deleted.header));
-    let (diagnosis, _) =
-        site.poll("doctor", |it| it["findings"][0]["commands"].to_string().contains(&compaction));
-    site.follow(&diagnosis["findings"][0]);
+    let remedy = |diagnosis: &Value| {
+        let mut findings = diagnosis["findings"].as_array().into_iter().flatten();
+        findings
+            .find(|it| it["kind"] == "no_space" && it["commands"].to_string().contains(&compaction))
+            .cloned()
+    };
+    let (diagnosis, _) = site.poll("doctor", |it| remedy(it).is_some());
+    site.follow(&remedy(&diagnosis).expect("the poll has found it"));
 }
 
 async fn put(client: Client, key: String, bytes: usize) {

@@ -22,6 +22,13 @@ pub(super) fn slow_disk(site: &mut Site<'_>) {
 pub(super) fn hung_disk(site: &mut Site<'_>) {
     site.inject(&Fault::HungDisk(2));
     site.await_cause("disk_hangs", &["m2"]);
+    // A peer serves this client, and must not count the sick member in its place.
+    let (client, address) = site.client(2);
+    let _load = repeat(&client, 50, |client, _| async move { client.put("/passed", "on").await });
+    site.poll("top keys --limit 100", |report| {
+        let mut rows = report["rows"].as_array().into_iter().flatten();
+        rows.any(|row| row["name"] == "/passed" && row["client"].to_string().contains(&address))
+    });
     site.heal();
 }
 

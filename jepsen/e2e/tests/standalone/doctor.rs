@@ -1,9 +1,13 @@
 //! `cairnctl doctor` in the incidents that need no privileges. The acceptance scenario `incidents` has the others.
 
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, TcpStream};
+
 use cairn_e2e::certificates::{Ca, Spec};
 use cairn_e2e::ctl::{Tool, ctl, enable_auth, restore_command, run, try_ctl};
 use cairn_e2e::doctor::{await_first, check_common_incidents};
 use cairn_e2e::servers::Side;
+use cairn_e2e::wait::eventually;
 use cairn_harness::{Cluster, Ports, Signal, free_port, loopback_url};
 use serde_json::{Value, json};
 
@@ -56,6 +60,65 @@ fn the_printed_command_repairs_a_moved_member_and_a_restored_one_is_found_from_b
     for url in [url, member.client_url()] {
         await_first(&url, "", &["other_cluster", "m2"]);
     }
+}
+
+#[test]
+fn a_member_whose_peer_port_is_closed_is_named_although_it_works() {
+    let mut cluster = Side::Cairn.start(3, &[]);
+    let url = cluster.client_url(0);
+    let member = &mut cluster.members[2];
+    member.terminate().unwrap();
+    member.spawn_with(&[&format!("--listen-peer-urls={}", loopback_url(free_port()))]).unwrap();
+    ctl(&member.client_url(), "put key value --dial-timeout=30s --command-timeout=30s");
+    let finding = eventually("the finding quotes a dial", || {
+        let finding = await_first(&url, "", &["link_down", "m2"])["findings"][0].clone();
+        finding["evidence"].to_string().contains("Connection refused").then_some(finding)
+    });
+    assert_eq!(finding["title"], "m2 runs, but its peer port is unreachable");
+    member.terminate().unwrap();
+    member.spawn().unwrap();
+    await_first(&url, "", &[]);
+}
+
+#[test]
+fn health_checks_of_a_tls_port_are_kept_apart_from_refused_certificates() {
+    let mut cluster = Cluster::new(&Side::Cairn.binary(), &[Ports::free()], &[]).unwrap();
+    let directory = cluster.directory().to_owned();
+    let ca = Ca::new("ca");
+    let trusted = ca.write_own(&directory, "ca").cert;
+    let files = ca.issue(&directory, "good", &Spec::new("good"), "");
+    let expired = ca.issue(&directory, "old", &Spec { from: -9, until: -1, ..Spec::new("old") }, "");
+    let member = &mut cluster.members[0];
+    member.use_mutual_tls(&trusted, &files.cert, &files.key);
+    member.initial_cluster = format!("m0={}", member.peer_url());
+    member.spawn().unwrap();
+    let (url, port) = (member.client_url(), member.ports.client);
+    let cacert = format!("--cacert={}", trusted.display());
+    let tls = format!("{cacert} --cert={} --key={}", files.cert.display(), files.key.display());
+    await_first(&url, &tls, &[]);
+
+    // HAProxy's checks: a connection, the hello of `ssl-hello-chk`, and the handshake of `check-ssl`.
+    let hello = [&b"\x16\x03\x00\x00\x2d\x01\x00\x00\x29\x03\x00"[..], &[0; 33], b"\x00\x02\x00\x2f\x01\x00"]
+        .concat();
+    for sent in [&[][..], &hello] {
+        let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        stream.write_all(sent).unwrap();
+        stream.shutdown(Shutdown::Write).unwrap();
+        stream.read_to_end(&mut Vec::new()).unwrap();
+    }
+    try_ctl(&url, &format!("doctor {cacert}")).expect_err("the port needs a certificate");
+    let old = format!("doctor {cacert} --cert={} --key={}", expired.cert.display(), expired.key.display());
+    try_ctl(&url, &old).expect_err("the certificate has expired");
+
+    let diagnosis: Value = eventually("the refused certificate is reported", || {
+        let printed = run(&mut Tool::Cairnctl.command_at(&url, &format!("doctor -w json {tls}"))).stdout;
+        printed.contains("has expired").then(|| serde_json::from_str(&printed).unwrap())
+    });
+    let refusals =
+        diagnosis["findings"].as_array().unwrap().iter().filter(|it| it["kind"] == "connections_refused");
+    let is_check: Vec<bool> =
+        refusals.map(|it| it["evidence"].to_string().contains("health check")).collect();
+    assert_eq!(is_check, [false, true, true], "{diagnosis:#}");
 }
 
 #[test]

@@ -89,8 +89,9 @@ async fn a_connection_near_its_limit_on_streams_is_named_only_to_root() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn live_keys_that_fill_the_quota_name_their_writer_and_no_compaction() {
-    let cluster = Side::Cairn.start(1, &["--quota-backend-bytes=4000000"]);
+    let cluster = Side::Cairn.start(1, &["--quota-backend-bytes=4000000", "--bcrypt-cost=4"]);
     let url = cluster.client_url(0);
+    ctl(&url, "user add ann:a");
     let [writer, reader] = [(); 2].map(|()| Client::new(&url, TIMEOUT));
     let mut number = 0;
     while writer.put(&format!("/files/{number}"), &"v".repeat(100_000)).await.ok().is_some() {
@@ -107,7 +108,13 @@ async fn live_keys_that_fill_the_quota_name_their_writer_and_no_compaction() {
     assert!(full["evidence"].to_string().contains(name.as_str().unwrap()), "{full}");
     assert!(!full["commands"].to_string().contains("compact"), "{full}");
     writer.delete_prefix("/files/").await.ok().unwrap();
-    assert!(finding(&url, "", "no_space")["commands"].to_string().contains("compact"));
+    eventually("the page has the commands once the space is history", || {
+        let page = send_json(&url, "GET", "/ui/api/status", "", "").text();
+        (page.contains("cairnctl compact") && page.contains("are 0 B of live data")).then_some(())
+    });
+    enable_auth(&url);
+    let full = finding(&url, "--user ann:a", "no_space").to_string();
+    assert!(full.contains("cairnctl compact") && !full.contains("/files/"), "{full}");
 }
 
 #[test]

@@ -22,7 +22,7 @@ use tokio_rustls::server::TlsStream;
 use super::certificate::Certificate;
 use super::files::{Identity, identity, pair};
 use super::profile::Role;
-use super::reject::{NOT_TLS, Rejection};
+use super::reject::{Kind, NOT_TLS, Rejection};
 use super::reload::Reloaded;
 use super::stalled::unless_stalled;
 use super::verify::{ClientVerifier, Policy, record, with_details};
@@ -174,7 +174,7 @@ impl Shared {
             checked.map_err(|fault| Rejection {
                 certificate: Some(presented.clone()),
                 server_name: details.server_name,
-                is_refusal: true,
+                kind: Kind::Refused,
                 ..Rejection::new(fault.to_string())
             })?;
         }
@@ -185,5 +185,6 @@ impl Shared {
 /// Returns the rejection for a plain-text connection that starts with these bytes.
 pub fn plain_text(ahead: &[u8]) -> Rejection {
     // A client starts with `GET`, `POST`, `PUT` or HTTP/2's `PRI`.
-    Rejection { is_refusal: matches!(ahead, [b'G' | b'P', ..]), ..Rejection::new(NOT_TLS) }
+    let kind = if matches!(ahead, [b'G' | b'P', ..]) { Kind::Refused } else { Kind::Abandoned };
+    Rejection { kind, ..Rejection::new(NOT_TLS) }
 }

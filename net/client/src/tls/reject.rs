@@ -27,8 +27,39 @@ pub struct Rejection {
     /// Whether the remote side closed the connection without sending anything, as load balancer health checks
     /// do.
     pub silent: bool,
-    /// Whether one side has refused the other. A health check or a port scan only leaves, stalls or sends noise.
-    pub is_refusal: bool,
+    pub(super) kind: Kind,
+}
+
+/// What a failed handshake says about the caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// The caller has left, stalled or sent noise.
+    Abandoned,
+    /// The caller has no certificate or no common protocol. A balancer's health check needs neither.
+    Incomplete,
+    /// One side has refused the other's certificate, or the caller has sent a request in plain text.
+    Refused,
+}
+
+impl Kind {
+    /// Classifies a handshake in which this side has found no fault in a certificate.
+    pub(super) fn of(error: &io::Error) -> Self {
+        match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
+            None
+            | Some(Error::AlertReceived(AlertDescription::CloseNotify | AlertDescription::UserCanceled)) => {
+                Self::Abandoned
+            }
+            Some(Error::AlertReceived(
+                AlertDescription::BadCertificate
+                | AlertDescription::UnknownCA
+                | AlertDescription::CertificateExpired
+                | AlertDescription::CertificateRevoked
+                | AlertDescription::CertificateUnknown
+                | AlertDescription::UnsupportedCertificate,
+            )) => Self::Refused,
+            Some(_) => Self::Incomplete,
+        }
+    }
 }
 
 impl fmt::Display for Rejection {
@@ -48,7 +79,7 @@ impl Rejection {
             server_name: String::new(),
             reason: reason.into(),
             silent: false,
-            is_refusal: false,
+            kind: Kind::Abandoned,
         }
     }
 
@@ -68,10 +99,11 @@ impl Rejection {
                 tracing::debug!(target: $target, { "remote-addr" = remote, subject, error = self.reason }, "refused a connection")
             };
         }
-        match (self.is_refusal, endpoint) {
-            (false, _) => {}
-            (true, "peer") => observe!(observed::PEER_PORT),
-            (true, _) => observe!(observed::CLIENT_PORT),
+        match self.kind {
+            Kind::Abandoned => {}
+            Kind::Incomplete => observe!(observed::HANDSHAKE),
+            Kind::Refused if endpoint == "peer" => observe!(observed::PEER_PORT),
+            Kind::Refused => observe!(observed::CLIENT_PORT),
         }
         let second = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let omitted = {

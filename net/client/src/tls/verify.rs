@@ -20,7 +20,7 @@ use webpki::RawPublicKeyEntity;
 use super::certificate::Certificate;
 use super::files::{Revocations, TrustStore, revocations, system_trust_store, trust_store};
 use super::profile::{Role, check_key_size};
-use super::reject::{Fault, Rejection, wrong_host};
+use super::reject::{Fault, Kind, Rejection, wrong_host};
 use super::reload::Reloaded;
 use super::{TlsError, TlsOptions, path};
 
@@ -45,9 +45,9 @@ impl Details {
             Some(fault) => format!("{prefix}{fault}"),
             None => super::reject::reason(error),
         };
-        let is_refusal = error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
+        let kind = if self.fault.is_some() { Kind::Refused } else { Kind::of(error) };
         let (certificate, server_name) = (self.certificate, self.server_name);
-        Rejection { certificate, server_name, reason, silent: false, is_refusal }
+        Rejection { certificate, server_name, reason, silent: false, kind }
     }
 }
 

@@ -228,6 +228,9 @@ pub(super) fn complete(known: Option<Report>, scrapes: &[Scrape], now: u64) -> O
     if report.relays.is_empty() {
         report.relays = last.relayed().map(|peer| (peer.to_owned(), String::new())).collect();
     }
+    if report.lenders.is_empty() {
+        report.lenders = last.active("cairn_network_peer_inbound_only", "To").map(str::to_owned).collect();
+    }
     if source == Source::EtcdMetrics {
         report.version =
             format!("etcd {}", last.active("etcd_server_version", "server_version").collect::<String>());

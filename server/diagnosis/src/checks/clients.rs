@@ -1,4 +1,4 @@
-//! The findings that clients cause. They name no key and no client, because any user may read them.
+//! The findings that clients cause. `resources` adds the client, if the caller may know it.
 
 use crate::finding::Severity::{Notice, Warning};
 use crate::finding::{Finding, Kind};

@@ -10,7 +10,7 @@ use super::peers;
 use crate::causes::{self, OF_CONNECTIONS};
 use crate::finding::Severity::{Critical, Notice, Warning};
 use crate::finding::{Finding, Kind};
-use crate::report::{Cluster, Member, Source};
+use crate::report::{Cluster, Member};
 use crate::text::{list, plural};
 
 const MEMBER_LIST: &str = "cairnctl member list -w table";
@@ -18,8 +18,6 @@ const MEMBER_LIST: &str = "cairnctl member list -w table";
 const LAG_ENTRIES_MAX: f64 = 5000.0;
 /// The reports of one diagnosis can be this many seconds apart.
 const REPORT_SKEW: f64 = 15.0;
-/// A relay may outlast the restart of a member by this many seconds.
-const RELAY_LINGER: u64 = 10;
 const ELECTIONS_MIN: u64 = 4;
 
 pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
@@ -235,16 +233,11 @@ fn links(cluster: &Cluster) -> Vec<Finding> {
         });
         let broken =
             report.disconnected.iter().map(|peer| (peer, "Both run without a connection.".to_owned()));
-        let one_way = report.lenders.iter().map(|peer| {
-            (peer, format!("{} cannot dial its peer, and uses that peer's connections.", member.label()))
-        });
-        for (peer, evidence) in relayed.chain(broken).chain(one_way) {
+        for (peer, evidence) in relayed.chain(broken) {
             let Some(peer) = cluster.find(peer).filter(|peer| peer.up) else { continue };
             let title = format!("The link between {} is down", list([member.label(), peer.label()]));
-            let has_just_started = |end: &&Member| {
-                end.report.as_ref().is_some_and(|it| it.source == Source::Member && it.uptime < RELAY_LINGER)
-            };
-            let severity = if [member, peer].iter().any(has_just_started) { Notice } else { Warning };
+            let severity =
+                if [member, peer].into_iter().any(peers::has_just_started) { Notice } else { Warning };
             let finding = Finding::new(Kind::LinkDown, severity, &title)
                 .on([member, peer])
                 .evidence(evidence)

@@ -8,12 +8,14 @@ use crate::causes::{self, OF_CONNECTIONS};
 use crate::finding::Severity::{Critical, Notice, Warning};
 use crate::finding::{Finding, Kind};
 use crate::journal::{Observation, Topic};
-use crate::report::{Cluster, Member};
+use crate::report::{Cluster, Member, Source};
 use crate::text::{duration, list};
 
 const MEMBER_LIST: &str = "cairnctl member list -w table";
 /// A member redials twice a second, so this many seconds separate a lasting failure from a passing one.
 const REDIAL: u64 = 3;
+/// A detour may outlast the restart of a member by this many seconds.
+const DETOUR_LINGER: u64 = 10;
 /// The most sentences of one kind in a finding.
 const SENTENCES_MAX: usize = 4;
 /// The differences between clocks, in seconds, that are a notice and a warning. etcd logs the first one.
@@ -38,7 +40,12 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
     }
     let (explained, others): (Vec<_>, Vec<_>) = lasting.into_iter().partition(Failure::is_explained);
     found.extend(refused(cluster, &explained));
-    found.extend(cluster.members.iter().filter_map(|member| one_way(member, &others)));
+    for member in &cluster.members {
+        // The findings above have the cause of a one-way link.
+        if found.iter().all(|it| it.members.iter().all(|name| name != member.label())) {
+            found.extend(one_way(cluster, member, &others));
+        }
+    }
     found.extend(clocks(cluster));
     found
 }
@@ -68,6 +75,11 @@ pub(super) fn failures(cluster: &Cluster) -> Vec<Failure<'_>> {
 pub(super) fn evidence(cluster: &Cluster, selects: impl Fn(&Member, &Member) -> bool) -> String {
     let has_finding = |it: &Failure<'_>| it.seen.seconds >= REDIAL && (it.is_foreign() || it.is_explained());
     describe(failures(cluster).iter().filter(|it| selects(it.from, it.to) && !has_finding(it)))
+}
+
+/// Returns whether a detour to this member may be left from its start.
+pub(super) fn has_just_started(member: &Member) -> bool {
+    member.report.as_ref().is_some_and(|it| it.source == Source::Member && it.uptime < DETOUR_LINGER)
 }
 
 impl Failure<'_> {
@@ -213,22 +225,23 @@ fn refused(cluster: &Cluster, failures: &[Failure<'_>]) -> Option<Finding> {
 }
 
 /// Finds a member that works only because it can dial its peers. Other checks find the links that carry nothing.
-fn one_way(member: &Member, failures: &[Failure<'_>]) -> Option<Finding> {
-    let is_connected = |one: &Member, other: &Member| {
-        one.report
-            .as_ref()
-            .is_some_and(|it| it.has_leader() && it.relays.iter().all(|(peer, _)| *peer != other.id))
-    };
-    let is_one_way = |it: &&Failure<'_>| {
-        it.to.id == member.id && is_connected(it.from, it.to) && is_connected(it.to, it.from)
-    };
-    let failures: Vec<&Failure<'_>> = failures.iter().filter(is_one_way).collect();
-    let listened = &member.report.as_ref().filter(|_| !failures.is_empty())?.listen_peer_urls;
+fn one_way(cluster: &Cluster, member: &Member, failures: &[Failure<'_>]) -> Option<Finding> {
+    let borrowers = cluster.reports().filter(|(_, report)| report.lenders.contains(&member.id));
+    let borrowers = list(borrowers.map(|(borrower, _)| borrower.label()));
+    if borrowers.is_empty() || !member.up {
+        return None;
+    }
+    let failures: Vec<&Failure<'_>> = failures.iter().filter(|it| it.to.id == member.id).collect();
+    let severity = if failures.is_empty() && has_just_started(member) { Notice } else { Warning };
     let name = member.label();
     let mut finding =
-        Finding::new(Kind::LinkDown, Warning, format!("{name} runs, but its peer port is unreachable"))
+        Finding::new(Kind::LinkDown, severity, format!("{name} runs, but its peer port is unreachable"))
             .on([member])
+            .evidence(format!(
+                "Only the connections that {name} has dialled carry the messages of {borrowers}."
+            ))
             .evidence(describe(failures));
+    let listened = member.report.as_ref().map_or(&[][..], |report| &report.listen_peer_urls);
     if !listened.is_empty() {
         finding = finding.evidence(format!("{name} listens at {}.", listened.join(",")));
     }

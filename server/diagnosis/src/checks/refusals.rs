@@ -4,8 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use cairn_core::error::Error;
-
 use crate::causes::{self, Cause};
 use crate::finding::Severity::{Notice, Warning};
 use crate::finding::{Finding, Kind};
@@ -17,33 +15,55 @@ use crate::text::{duration, list, plural};
 const LASTING: u64 = 10;
 /// A few restarts of a peer cause fewer lines of one kind.
 const LOGGED_MIN: u64 = 10;
-/// A client whose token has expired logs in again. One that is refused every few seconds does not.
-const TOKEN_PAUSE_MAX: u64 = 5;
 
 type Witnesses<'a> = Vec<(&'a Member, &'a Observation)>;
 
 pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
     let mut groups = BTreeMap::<(Kind, &str), (Option<&Cause>, Witnesses<'_>)>::new();
     for (member, seen) in cluster.observations() {
-        let (kind, causes) = match seen.topic {
-            Topic::ClientPort => (Kind::ConnectionsRefused, causes::OF_CONNECTIONS),
-            Topic::Request => (Kind::RequestsFail, causes::OF_REQUESTS),
-            Topic::Warning | Topic::Remark => (Kind::RepeatedWarning, causes::OF_CONNECTIONS),
-            Topic::Dial | Topic::OtherCluster | Topic::PeerPort => continue,
-        };
-        let cause = causes::find(causes, &[reason(seen)]);
+        let Some((kind, cause)) = classify(seen) else { continue };
         let subject = match kind {
             Kind::RepeatedWarning => seen.message.as_str(),
             _ => cause.map_or(reason(seen), |cause| cause.name),
         };
-        // Correct clients also get errors, such as for a compacted revision.
-        let is_ordinary = kind == Kind::RequestsFail && cause.is_none();
-        if lasts(seen) || (kind != Kind::RepeatedWarning && !is_ordinary) {
+        if lasts(seen) || (kind != Kind::RepeatedWarning && !is_ordinary(seen, cause)) {
             groups.entry((kind, subject)).or_insert((cause, Vec::new())).1.push((member, seen));
         }
     }
     let findings = groups.into_iter();
     findings.map(|((kind, subject), (cause, seen))| finding(cluster, kind, subject, cause, &seen)).collect()
+}
+
+/// Counts the series of one member that are warnings, for each kind of finding in this file.
+pub fn count_failures(observations: &[Observation]) -> [(Kind, usize); 3] {
+    [Kind::ConnectionsRefused, Kind::RequestsFail, Kind::RepeatedWarning]
+        .map(|kind| (kind, observations.iter().filter(|seen| warning(seen) == Some(kind)).count()))
+}
+
+fn classify(seen: &Observation) -> Option<(Kind, Option<&'static Cause>)> {
+    let (kind, causes) = match seen.topic {
+        Topic::ClientPort | Topic::Handshake => (Kind::ConnectionsRefused, causes::OF_CONNECTIONS),
+        Topic::Request => (Kind::RequestsFail, causes::OF_REQUESTS),
+        Topic::Warning | Topic::Remark => (Kind::RepeatedWarning, causes::OF_CONNECTIONS),
+        Topic::Dial | Topic::OtherCluster | Topic::PeerPort => return None,
+    };
+    Some((kind, causes::find(causes, &[reason(seen)])))
+}
+
+/// Returns the kind of the warning that a series causes.
+fn warning(seen: &Observation) -> Option<Kind> {
+    let (kind, cause) = classify(seen)?;
+    let is_fault = match seen.topic {
+        Topic::Handshake | Topic::Remark => false,
+        Topic::Warning => seen.count >= LOGGED_MIN,
+        _ => !is_ordinary(seen, cause),
+    };
+    (is_fault && lasts(seen)).then_some(kind)
+}
+
+/// Returns whether a series is an error that correct clients also get.
+fn is_ordinary(seen: &Observation, cause: Option<&Cause>) -> bool {
+    seen.topic == Topic::Request && cause.is_none_or(|cause| cause.is_ordinary)
 }
 
 pub(super) fn lasts(seen: &Observation) -> bool {
@@ -79,12 +99,7 @@ fn finding(
     cause: Option<&Cause>,
     witnesses: &Witnesses<'_>,
 ) -> Finding {
-    let is_fault = |seen: &Observation| match seen.topic {
-        Topic::Request => cause.is_some() && !is_expiry(seen),
-        Topic::Warning => seen.count >= LOGGED_MIN,
-        topic => topic != Topic::Remark,
-    };
-    let is_warning = witnesses.iter().any(|(_, seen)| lasts(seen) && is_fault(seen));
+    let is_warning = witnesses.iter().any(|(_, seen)| warning(seen).is_some());
     let mut members: Vec<&Member> = witnesses.iter().map(|(member, _)| *member).collect();
     members.dedup_by_key(|member| &member.id);
     let names = list(members.iter().map(|member| member.label()));
@@ -119,16 +134,12 @@ fn finding(
             "For addresses and details, run cairnctl doctor as root, with all members in --endpoints.",
         );
     }
+    if witnesses.iter().all(|(_, seen)| seen.topic == Topic::Handshake) {
+        finding = finding.evidence("A balancer's health check looks the same, and is harmless.");
+    }
     let command = match kind {
-        Kind::RequestsFail => "cairnctl top clients --once",
+        Kind::RequestsFail => "cairnctl top clients --once --sort failed",
         _ => "journalctl -u cairn --since -5min",
     };
     finding.advice(cause.map_or(advice, |cause| cause.advice)).command(command)
-}
-
-/// Returns whether a series consists of the tokens that expire in a healthy cluster.
-fn is_expiry(seen: &Observation) -> bool {
-    let of_one_client = seen.addresses.iter().map(|(_, count)| *count).max().unwrap_or(0);
-    matches!(Error::from_message(&seen.reason), Error::InvalidAuthToken | Error::AuthOldRevision)
-        && of_one_client.saturating_mul(TOKEN_PAUSE_MAX) < seen.seconds
 }

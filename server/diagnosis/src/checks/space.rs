@@ -1,7 +1,7 @@
 //! The findings about space: the quota, the volumes, the history and free blocks.
 //!
-//! Counters cannot tell history from live data, and a compaction is irreversible. The estimate of the history therefore
-//! only prompts a measurement, and only NOSPACE prints the command that compacts, if that ends the alarm.
+//! Counters cannot tell history from live data, and a compaction is irreversible. Only NOSPACE therefore prints the command
+//! that compacts, if that ends the alarm. The estimate of the history decides only where nobody can measure.
 
 use cairn_core::api::AlarmKind;
 use cairn_core::node::condition::Disk;
@@ -9,7 +9,7 @@ use cairn_core::node::condition::Disk;
 use super::modes::condition;
 use crate::finding::Severity::{Critical, Notice, Warning};
 use crate::finding::{Finding, Kind, Severity};
-use crate::report::{Cluster, Member, Report};
+use crate::report::{Cluster, Member, Report, Source};
 use crate::text::{duration, list, plural, size};
 
 const TOP_SPACE: &str = "cairnctl top space --once";
@@ -78,20 +78,26 @@ pub(super) fn with_remedy(mut finding: Finding, cluster: &Cluster) -> Finding {
         finding = finding
             .evidence(format!("The keys and values are {live} of live data and {history} of history."));
     }
-    let report = fullest(cluster).map(|usage| usage.report);
-    let freed = report.and_then(|report| compactable_bytes(cluster, report));
-    let Some((report, freed)) = report.zip(freed) else {
+    if cluster.measuring && cluster.space.is_none() {
         return finding.advice(
-            "Reads and deletions still work. Whether history or live keys take the space is unknown. Run cairnctl doctor \
-             as root, which measures that, and prints the commands that help.",
+            "Reads and deletions still work. The member is measuring whether history or live keys take the space, so look \
+             again in a minute.",
         );
-    };
+    }
+    let revision = cluster.reports().map(|(_, report)| report.revision).max().unwrap_or(0);
+    let unknown = format!(
+        "Reads and deletions still work. Whether history or live keys take the space is unknown. For history, compact at \
+         revision {revision}, defragment, then disarm the alarm. For live keys, delete some first, or raise \
+         --quota-backend-bytes."
+    );
+    let Some(Usage { report, .. }) = fullest(cluster) else { return finding.advice(unknown) };
+    let estimate = || history_bytes(report).max(replaced_bytes(report));
+    let freed = measured_history(cluster, report).unwrap_or_else(estimate);
     let quota = report.quota as f64;
     let has_room = |bytes: u64| (bytes as f64) < ROOMY_SHARE * quota;
     // A status without metrics may lack the size in use.
     let in_use = if report.db_size_in_use > 0 { report.db_size_in_use } else { report.db_size };
     if freed as f64 >= FREED_SHARE_MIN * quota && has_room(in_use.saturating_sub(freed)) {
-        let revision = cluster.reports().map(|(_, report)| report.revision).max().unwrap_or(0);
         // A second compaction at the same revision would fail.
         if cluster.reports().all(|(_, report)| report.compacted < revision) {
             finding =
@@ -110,19 +116,18 @@ pub(super) fn with_remedy(mut finding: Finding, cluster: &Cluster) -> Finding {
                       or raise --quota-backend-bytes.";
         return finding.advice(advice).command(DISARM);
     }
-    let cause = match cluster.space {
-        Some(_) => "Live keys take the space, so a compaction alone does not help.",
-        None => "The counters show little history, so live keys probably take the space.",
-    };
-    finding.advice(format!(
-        "{cause} Stop their writer and delete the keys that you do not need, or restart one member at a time with a \
-         larger --quota-backend-bytes. Then run cairnctl doctor again."
-    ))
+    if cluster.space.is_none() {
+        return finding.advice(unknown);
+    }
+    finding.advice(
+        "Live keys take the space, so a compaction alone does not help. Stop their writer and delete the keys that you do \
+         not need, or restart one member at a time with a larger --quota-backend-bytes. Then run cairnctl doctor again.",
+    )
 }
 
-/// Returns the bytes that a compaction would free. An estimate counts only where no member can measure them.
-fn compactable_bytes(cluster: &Cluster, report: &Report) -> Option<u64> {
-    let Some(space) = cluster.space else { return (!cluster.has_top()).then(|| history_bytes(report)) };
+/// Returns the bytes that a compaction would free, if the store has been scanned.
+fn measured_history(cluster: &Cluster, report: &Report) -> Option<u64> {
+    let space = cluster.space?;
     let history = space.history_bytes as f64 + space.old_versions as f64 * VERSION_OVERHEAD;
     let live = space.live_bytes as f64 + space.keys as f64 * KEY_OVERHEAD;
     Some((report.db_size_in_use as f64 * history / (history + live).max(1.0)) as u64)
@@ -192,7 +197,7 @@ fn history(cluster: &Cluster, is_short: bool) -> Option<Finding> {
         return None;
     }
     let (_, report, _) = cluster.recent().max_by_key(|(_, report, _)| history_bytes(report))?;
-    let bytes = compactable_bytes(cluster, report).unwrap_or_else(|| history_bytes(report));
+    let bytes = measured_history(cluster, report).unwrap_or_else(|| history_bytes(report));
     let is_large = report.quota > 0 && bytes >= report.quota.unsigned_abs() / 4;
     if bytes < report.db_size_in_use / 2 || (bytes < HISTORY_BYTES_MIN && !is_large) {
         return None;
@@ -230,9 +235,18 @@ fn revisions(report: &Report) -> i64 {
 
 fn history_bytes(report: &Report) -> u64 {
     let observed = report.recent.as_ref().map_or(0, |recent| recent.history_bytes);
-    let revisions = revisions(report);
-    let share = if revisions >= REVISIONS_MIN { 1.0 - report.keys as f64 / revisions as f64 } else { 0.0 };
-    observed.max((share * report.db_size_in_use as f64) as u64).min(report.db_size_in_use)
+    let replaced = if revisions(report) >= REVISIONS_MIN { replaced_bytes(report) } else { 0 };
+    observed.max(replaced).min(report.db_size_in_use)
+}
+
+/// Estimates the history from the revisions per key, as if all values had one size.
+fn replaced_bytes(report: &Report) -> u64 {
+    // A status without metrics lacks the number of keys.
+    if report.source == Source::Status {
+        return 0;
+    }
+    let share = 1.0 - report.keys as f64 / revisions(report).max(1) as f64;
+    (share * report.db_size_in_use as f64) as u64
 }
 
 fn volume(member: &Member, report: &Report) -> Option<Finding> {

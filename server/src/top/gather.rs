@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-use super::census::{Census, Measured};
+use crate::census::{Census, Measured};
 use crate::driver::{Event, Inbox, Peers, WatcherRow, peer_calls};
 use crate::log::hex;
 

@@ -1,17 +1,14 @@
 //! `/cairn/top`, which tells `cairnctl top` and the status page who loads and who fills the cluster.
 //!
 //! Each member counts its own clients (`cairn_usage`). The member that gets the request collects the counts of all members
-//! (`gather`), and merges them (`report`). It measures the space in its own store (`scans`, `space`). Each member also counts what
-//! its clients hold (`census`), for the view `resources`.
+//! (`gather`), and merges them (`report`). It measures the space in its own store (`crate::scans`). Each member also counts what
+//! its clients hold (`crate::census`), for the view `resources`.
 //!
 //! Invariant: with authentication, only root gets keys and clients, on the client ports and through the peer port.
 
-mod census;
 mod gather;
 mod report;
 mod resources;
-mod scans;
-mod space;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,10 +27,9 @@ use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-pub(crate) use self::census::Census;
 pub(crate) use self::gather::Gatherer;
 use self::gather::{Question, ROWS_MAX};
-pub(crate) use self::scans::Scans;
+use crate::scans::Scans;
 
 const PATH: &str = "/cairn/top";
 const WINDOW_MAX: Duration = Duration::from_secs(3600);

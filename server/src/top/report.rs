@@ -3,7 +3,7 @@
 use cairn_usage::{Client, Dimension, Row, Subject, Summary, printable};
 use serde_json::{Value, json};
 
-use super::space::{Sizes, Space};
+use crate::scans::{Sizes, Space};
 
 /// Reports the first rows of a sorted summary.
 pub(super) fn requests(dimension: Dimension, summary: &Summary, rows_max: usize) -> Value {

@@ -4,7 +4,7 @@ use cairn_diagnosis::Resource;
 use cairn_usage::{Holders, Holding, Subject};
 use serde_json::{Value, json};
 
-use super::census::Measured;
+use crate::census::Measured;
 
 /// Reports the resources of all members, with the most strained first. Each comes with its member's name. `written` has the
 /// main writer, who counts as the holder of the quota.

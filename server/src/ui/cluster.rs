@@ -27,7 +27,7 @@ use crate::driver::Peers;
 use crate::driver::peer_calls::{self, ReportError};
 use crate::log::{self, hex};
 use crate::metrics::Metrics;
-use crate::top::Scans;
+use crate::scans::Scans;
 
 /// How long a description is cached.
 const CACHE_TTL: Duration = Duration::from_millis(900);

@@ -30,10 +30,10 @@ const CPU_SAMPLES: usize = 10;
 /// One resource at one member. Members exchange these values.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-pub(super) struct Measured {
-    pub(super) resource: Resource,
-    pub(super) limit: Option<u64>,
-    pub(super) holding: Holding,
+pub(crate) struct Measured {
+    pub(crate) resource: Resource,
+    pub(crate) limit: Option<u64>,
+    pub(crate) holding: Holding,
 }
 
 /// The parts of a member that have resources.
@@ -113,7 +113,7 @@ impl Census {
     }
 
     /// Adds the leases and the quota, which all members share, to a census. `None` if the member has stopped.
-    pub(super) async fn take_all(&self) -> Option<Vec<Measured>> {
+    pub(crate) async fn take_all(&self) -> Option<Vec<Measured>> {
         let mut measured = self.take().await?;
         if let Ok(reply) = self.handle.request(Request::LeaseLeases, None).await
             && let ResponseBody::LeaseLeases { leases } = &reply.response.body

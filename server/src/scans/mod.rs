@@ -2,6 +2,8 @@
 //!
 //! Invariant: the totals name no key, so any user's diagnosis may have them.
 
+mod space;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,7 +14,7 @@ use cairn_core::node::Status;
 use cairn_net::handle::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 
-use super::space::{self, Space};
+pub(crate) use self::space::{Sizes, Space};
 use crate::views::StoreViews;
 
 /// How long a diagnosis waits for the totals.
@@ -43,7 +45,7 @@ impl Scans {
     }
 
     /// Measures the keys under `prefix`. `view` is awaited after the earlier scans, so that no waiting request pins a view.
-    pub(super) async fn measure(
+    pub(crate) async fn measure(
         &self,
         view: impl Future<Output = Result<StoreView, Error>>,
         prefix: String,

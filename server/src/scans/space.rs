@@ -19,30 +19,30 @@ const PREFIXES_MAX: usize = 2048;
 const STEP_ROWS: usize = 64;
 
 /// The result of a scan.
-pub(super) struct Space {
-    pub(super) revision: i64,
-    pub(super) compact_revision: i64,
-    pub(super) total: Sizes,
+pub(crate) struct Space {
+    pub(crate) revision: i64,
+    pub(crate) compact_revision: i64,
+    pub(crate) total: Sizes,
     /// Encoded subjects with their sizes, largest first.
-    pub(super) rows: Vec<(Vec<u8>, Sizes)>,
+    pub(crate) rows: Vec<(Vec<u8>, Sizes)>,
     /// Whether every prefix has kept its own row.
-    pub(super) is_exact: bool,
+    pub(crate) is_exact: bool,
 }
 
 /// The sizes of keys and values, without the overhead of the database.
 #[derive(Default)]
-pub(super) struct Sizes {
+pub(crate) struct Sizes {
     /// All versions, including the current ones and deletions.
-    pub(super) stored_bytes: u64,
-    pub(super) versions: u64,
-    pub(super) live_bytes: u64,
-    pub(super) keys: u64,
-    pub(super) largest_key: Vote<Vec<u8>>,
+    pub(crate) stored_bytes: u64,
+    pub(crate) versions: u64,
+    pub(crate) live_bytes: u64,
+    pub(crate) keys: u64,
+    pub(crate) largest_key: Vote<Vec<u8>>,
 }
 
 /// Measures the keys under `base` by their next segment, or all keys by their prefix if `base` is empty. The result is
 /// incomplete once `is_cancelled` returns true.
-pub(super) fn measure(
+pub(crate) fn measure(
     view: &StoreView,
     base: &[u8],
     is_cancelled: &dyn Fn() -> bool,

@@ -63,7 +63,8 @@ pub enum Order {
 }
 
 impl Order {
-    pub(crate) const BESIDES_LOAD: [Self; 9] = [
+    /// The orders whose first rows may have little load. New connections always add to the load.
+    pub(crate) const BESIDES_LOAD: [Self; 8] = [
         Self::Requests,
         Self::Writes,
         Self::Failed,
@@ -72,7 +73,6 @@ impl Order {
         Self::Time,
         Self::Events,
         Self::Leases,
-        Self::Connections,
     ];
 
     pub(crate) fn of(self, counts: &Counts) -> u64 {

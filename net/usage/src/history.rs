@@ -17,6 +17,8 @@ const JOINED: [usize; 2] = [6, 5];
 const OLD_SPANS_MAX: usize = 11;
 /// The rows that a span keeps by their load.
 const ROWS_MAX: usize = 32;
+/// The same for the writers, of which only the largest can fill a database.
+const WRITERS_MAX: usize = 16;
 
 /// The [`Counts`] of all requests per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -80,7 +82,7 @@ impl History {
         self.rates.truncate(PERIODS_MAX);
         let by_dimension = Dimension::ALL.map(|dimension| {
             let mut summary = ended(dimension);
-            summary.trim(dimension, ROWS_MAX);
+            summary.trim(dimension, rows_max(dimension));
             summary
         });
         self.levels[0].push_front(Span { start, by_dimension });
@@ -113,6 +115,10 @@ impl History {
     }
 }
 
+fn rows_max(dimension: Dimension) -> usize {
+    if dimension == Dimension::Writers { WRITERS_MAX } else { ROWS_MAX }
+}
+
 fn join(newest_first: impl Iterator<Item = Span>) -> Span {
     let mut joined = Span::default();
     for span in newest_first {
@@ -122,7 +128,7 @@ fn join(newest_first: impl Iterator<Item = Span>) -> Span {
         }
     }
     for (sum, dimension) in joined.by_dimension.iter_mut().zip(Dimension::ALL) {
-        sum.trim(dimension, ROWS_MAX);
+        sum.trim(dimension, rows_max(dimension));
     }
     joined
 }

@@ -39,7 +39,7 @@ pub enum Topic {
     Request,
     /// Any other warning or error in the log.
     Warning,
-    /// A warning about one slow request or one health check, or a topic of a later release.
+    /// A warning about one slow step or one health check, or a topic of a later release.
     #[default]
     #[serde(other)]
     Remark,

@@ -127,17 +127,20 @@ pub struct Space {
 pub struct ResourceTrend(VecDeque<(f64, Vec<ResourceUse>)>);
 
 impl ResourceTrend {
-    /// Adds a census, and returns it with `lasting` and `growth`.
+    /// Adds a census, and returns it with `lasting` and `growth`. Each census must list the same resources in one order.
     pub fn add(&mut self, now: f64, mut uses: Vec<ResourceUse>) -> Vec<ResourceUse> {
-        let mut last_kept = f64::NEG_INFINITY;
-        self.0.retain(|(at, _)| {
-            let is_kept =
-                now - at <= DENSE || (at - last_kept >= DENSE && now - at <= WINDOWS[1] + 2.0 * DENSE);
-            if is_kept {
-                last_kept = *at;
+        for (at, sample) in std::mem::take(&mut self.0) {
+            match self.0.back_mut() {
+                _ if now - at > WINDOWS[1] + 2.0 * DENSE => {}
+                // The kept sample inherits the peak, or a holding that rises and falls could pass for a leak.
+                Some((kept_at, kept)) if now - at > DENSE && at - *kept_at < DENSE => {
+                    for (peak, it) in kept.iter_mut().zip(sample) {
+                        peak.held = peak.held.max(it.held);
+                    }
+                }
+                _ => self.0.push_back((at, sample)),
             }
-            is_kept
-        });
+        }
         self.0.push_back((now, uses.clone()));
         for it in &mut uses {
             let latest = self.samples(it.resource).rev().map(|(_, sample)| sample.used).chain([0]);

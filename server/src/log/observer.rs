@@ -71,7 +71,12 @@ fn topic(metadata: &Metadata<'_>) -> Option<Topic> {
         observed::REPEATED => Some(Topic::Warning),
         observed::OMITTED => None,
         _ if *metadata.level() > Level::WARN => None,
-        SAMPLED | "cairn_net::meter" | "cairn_net::http::probes" => Some(Topic::Remark),
+        // Other findings measure slowness and health, and have thresholds for them.
+        SAMPLED
+        | "cairn_net::meter"
+        | "cairn_net::http::probes"
+        | "cairn_server::driver::slowness"
+        | "cairn_server::driver::wal_writer" => Some(Topic::Remark),
         _ => Some(Topic::Warning),
     }
 }

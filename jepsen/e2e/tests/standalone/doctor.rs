@@ -143,10 +143,8 @@ fn a_peer_from_another_ca_is_named_although_it_never_had_a_quorum() {
     let title = |diagnosis: Value| diagnosis["findings"][0]["title"].as_str().unwrap().to_owned();
     let all = cluster.client_urls().join(",");
     assert!(title(await_first(&all, &tls, &["peer_connections_fail", "m2"])).contains("from a CA"));
-    assert_eq!(
-        await_first(&url, &tls, &["peer_connections_fail", "m2"])["covered"],
-        json!(["m0", "m1", "m2"])
-    );
+    // That member has never learnt the client URLs of its peers.
+    assert_eq!(await_first(&url, &tls, &["peer_connections_fail", "m2"])["covered"], json!(["m2"]));
     assert!(
         title(await_first(&url, &cacert, &["endpoint_down"])).ends_with("a client certificate is missing")
     );

@@ -264,10 +264,7 @@ fn only_root_sees_users_and_certificates() {
         assert!(try_ctl(&url, &format!("{tls} {words}")).is_err_and(|error| error.contains("the role root")));
     }
     let first = &top(&url, &format!("clients --sort leases --user root:r {tls}"))["rows"][0];
-    assert!(
-        first["user"] == "ann" && first["certificate"] == "app" && first["prefix"] == "(leases)",
-        "{first}"
-    );
+    assert!(first["user"] == "ann" && first["certificate"] == "app" && first["leases"] == 1, "{first}");
     for (text, user) in [("/by/root", "root"), ("LeaseGrant", "ann")] {
         let line = line(&mut cluster, "request stats", text);
         assert!(line["user"] == user && line["certificate"] == "app", "{line}");

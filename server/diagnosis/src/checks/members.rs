@@ -59,6 +59,7 @@ pub(super) fn works(member: &Member) -> bool {
 }
 
 fn endpoints(cluster: &Cluster) -> Vec<Finding> {
+    let owner = |url: &str| cluster.members.iter().find(|member| has_url(&member.client_urls, url));
     let mut found = Vec::new();
     for endpoint in &cluster.foreign_endpoints {
         let title = format!("{} belongs to another cluster", endpoint.url);
@@ -66,10 +67,10 @@ fn endpoints(cluster: &Cluster) -> Vec<Finding> {
             "Clients with these endpoints see two sets of data. Correct the endpoints, or stop the member if it \
              has started without its data.",
         );
-        found.push(finding.command("cairnctl endpoint status -w json"));
+        found.push(finding.on(owner(&endpoint.url)).command("cairnctl endpoint status -w json"));
     }
     for endpoint in &cluster.silent_endpoints {
-        let owner = cluster.members.iter().find(|member| has_url(&member.client_urls, &endpoint.url));
+        let owner = owner(&endpoint.url);
         if owner.is_some_and(Member::is_down) {
             continue;
         }

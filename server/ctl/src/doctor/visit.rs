@@ -55,7 +55,8 @@ impl Visit {
         access.dialer.look_up(url).await;
         let mut visit = Self { url: url.to_owned(), ..Self::default() };
         let (asked, scrape) = join(timeout(access.timeout, visit.ask(access)), access.scrape(url)).await;
-        visit.failure = asked.unwrap_or(Err(Failure::Timeout)).err();
+        let alert = visit.failure.take();
+        visit.failure = asked.unwrap_or(Err(alert.unwrap_or(Failure::Timeout))).err();
         if let Ok(scrape) = scrape {
             visit.add_scrape(scrape);
         }
@@ -114,6 +115,12 @@ impl Visit {
         if matches!(described, Err(Failure::Unsupported)) {
             let anonymous = Access { credentials: None, ..access };
             described = anonymous.description(&self.url, PAGE_PATH).await.or(described);
+        }
+        // A starting member lets the gRPC call wait, and that timeout must not hide a refused handshake.
+        if let Err(Failure::Transport(why)) = &described
+            && why.contains("tls: ")
+        {
+            self.failure = Some(Failure::Transport(why.clone()));
         }
         match described {
             Ok(cluster) => complete_for_root(access, &self.url, self.description.insert(cluster)).await,

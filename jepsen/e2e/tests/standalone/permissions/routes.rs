@@ -227,8 +227,10 @@ impl Server {
         for (method, least) in expected(path, self.v2) {
             let (status, text) = http(port, method, &example(path), &credentials, &body).await;
             let served = text != "404 page not found\n";
-            let refused =
-                status == 401 || text.contains("user name is empty") || text.contains("permission denied");
+            // A served diagnosis quotes the refusals of earlier requests.
+            let quotes = status == 200 && (path.starts_with("/diagnosis") || path == "/ui/api/status");
+            let has_error = text.contains("user name is empty") || text.contains("permission denied");
+            let refused = status == 401 || has_error && !quotes;
             if served != listed || status == 405 || listed && refused != (caller < least) {
                 wrong.push(format!("{caller:?}: {method} {path}: {status} {text:.200}"));
             }

@@ -158,7 +158,15 @@ pub(crate) fn run() {
     let refusal = browser.eval(FILL);
     assert_eq!(refusal, "etcdserver: mvcc: database space exceeded");
     browser.until_text(".verdict", "Alarm");
-    browser.until_text(".problem", "cairnctl alarm disarm");
+    browser.until_text(".problem", "Live keys take the space");
+    assert!(!browser.text("main").contains("cairnctl compact"));
+    browser.eval(
+        "fetch('/v3/kv/deleterange', { method: 'POST', \
+         body: JSON.stringify({ key: btoa('/large/'), range_end: btoa('/large0') }) }).then(it => it.status)",
+    );
+    browser.until(
+        "document.querySelector('[data-kind=no_space]')?.textContent.includes('cairnctl alarm disarm')",
+    );
     browser.until("!document.querySelector('.state.down')");
     browser.check_accessible();
     browser.screenshot("ui-alarm.png", true);

@@ -38,7 +38,7 @@ struct Strays {
 }
 
 impl Strays {
-    /// Returns the member that opens one of etcd's streams, if that cannot work.
+    /// Returns the member that opens one of etcd's streams, if that cannot work and has not been reported.
     fn find(&self, request: &Request) -> Option<MemberId> {
         // Cairn's members open such a stream too, until they have applied the end of a transition.
         let path = request.uri().path().strip_prefix("/raft/stream/");
@@ -46,18 +46,17 @@ impl Strays {
         let peer = MemberId(u64::from_str_radix(path.rsplit('/').next()?, 16).ok()?);
         let status = self.status.borrow();
         let is_stray = !status.is_in_transition && status.members.iter().any(|member| member.id == peer);
-        is_stray.then_some(peer)
+        if is_stray {
+            // The member's report counts every attempt, whereas the log has only the first.
+            crate::refusals::connection("peer", &format!("a peer runs etcd: member {peer:x}"), None);
+        }
+        (is_stray && self.reported.lock().unwrap_or_else(PoisonError::into_inner).insert(peer))
+            .then_some(peer)
     }
 }
 
 async fn report_etcd(State(strays): State<Strays>, request: Request, next: Next) -> Response {
-    let stray = strays.find(&request);
-    if let Some(peer) = stray {
-        crate::refusals::connection("peer", &format!("a peer runs etcd: member {peer:x}"), None);
-    }
-    if let Some(peer) =
-        stray.filter(|peer| strays.reported.lock().unwrap_or_else(PoisonError::into_inner).insert(*peer))
-    {
+    if let Some(peer) = strays.find(&request) {
         tracing::warn!(
             "remote-peer-id" = format!("{peer:x}"),
             "a peer runs etcd, which can share a cluster with Cairn only during a conversion; run the same program on all \

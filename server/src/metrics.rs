@@ -18,9 +18,11 @@ mod damage;
 mod grpc;
 mod grpc_proxy;
 mod health;
+mod observations;
 mod peer;
 mod process;
 mod proxy;
+mod resources;
 mod responses;
 mod shadow;
 mod stages;
@@ -40,6 +42,7 @@ use std::time::Duration;
 
 use cairn_core::node::{AppliedOps, NodeEvent, Role, Status};
 use cairn_core::types::MemberId;
+use cairn_net::auth::Authenticator;
 use cairn_net::budget::Budget;
 use cairn_net::fair::Counts;
 use cairn_net::http::probes::HealthCheck;
@@ -64,6 +67,7 @@ use certificates::Certificates;
 use damage::DamageMetrics;
 use grpc::GrpcMetrics;
 use health::HealthMetrics;
+use resources::ResourceMetrics;
 use responses::ResponseBudget;
 use shadow::ShadowMetrics;
 use stages::StageMetrics;
@@ -73,7 +77,7 @@ use trend::TrendMetrics;
 use v2_keys::KeysMetrics;
 use watch::WatchMetrics;
 
-use crate::config::{FeatureGates, Stage};
+use crate::config::{FeatureGates, Stage, Url};
 use crate::security::{CertificateExpiry, Security};
 
 /// All metrics of a member.
@@ -102,6 +106,7 @@ pub(crate) struct Metrics {
     status: Mutex<Option<Status>>,
     runtimes: Mutex<Vec<Handle>>,
     certificates: Certificates,
+    resources: ResourceMetrics,
     responses: ResponseBudget,
     held_back: Arc<Counts>,
     archive: ArchiveMetrics,
@@ -113,6 +118,8 @@ pub(crate) struct Metrics {
     ignored_variables: OnceLock<Vec<String>>,
     /// The peers that this member reaches only on connections that they have dialled.
     lenders: Mutex<Vec<MemberId>>,
+    peer_urls: OnceLock<[Vec<String>; 2]>,
+    auth: OnceLock<Arc<Authenticator>>,
 }
 
 impl Metrics {
@@ -144,6 +151,7 @@ impl Metrics {
             status: Mutex::default(),
             runtimes: Mutex::default(),
             certificates: Certificates::default(),
+            resources: ResourceMetrics::default(),
             responses: ResponseBudget::default(),
             held_back: Arc::default(),
             archive: ArchiveMetrics::default(),
@@ -154,6 +162,8 @@ impl Metrics {
             tracer: OnceLock::new(),
             ignored_variables: OnceLock::new(),
             lenders: Mutex::default(),
+            peer_urls: OnceLock::new(),
+            auth: OnceLock::new(),
         }
     }
 
@@ -166,6 +176,25 @@ impl Metrics {
     /// Exports the names of the variables that the start has ignored.
     pub(crate) fn set_ignored_variables(&self, names: &[String]) {
         self.ignored_variables.get_or_init(|| names.to_vec());
+    }
+
+    pub(crate) fn set_peer_urls(&self, advertised: &[Url], listened: &[Url]) {
+        self.peer_urls
+            .get_or_init(|| [advertised, listened].map(|urls| urls.iter().map(Url::to_string).collect()));
+    }
+
+    /// Returns the advertised peer URLs and the listen URLs, as the flags have them.
+    pub(crate) fn peer_urls(&self) -> [Vec<String>; 2] {
+        self.peer_urls.get().cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn track_auth(&self, auth: Arc<Authenticator>) {
+        self.auth.get_or_init(|| auth);
+    }
+
+    /// Returns whether any caller may learn about the clients.
+    pub(crate) fn is_auth_off(&self) -> bool {
+        self.auth.get().is_some_and(|auth| !auth.is_enabled())
     }
 
     pub(crate) fn ignored_variables(&self) -> &[String] {
@@ -183,6 +212,11 @@ impl Metrics {
     /// Exports the usage of the memory budget for large responses.
     pub(crate) fn track_response_budget(&self, budget: Budget) {
         self.responses.track(budget);
+    }
+
+    /// Returns the use of the resources that clients can exhaust.
+    pub(crate) fn resources(&self) -> &ResourceMetrics {
+        &self.resources
     }
 
     /// Returns the counters of delayed and rejected client requests.
@@ -398,6 +432,8 @@ impl Metrics {
         process::encode(&mut page, &self.runtimes.lock().unwrap_or_else(PoisonError::into_inner));
         absent::encode(&mut page);
         self.certificates.encode(&mut page);
+        self.resources.encode(&mut page);
+        observations::encode(&mut page);
         self.responses.encode(&mut page);
         throttling::encode(&mut page, &self.held_back);
         self.archive.encode(&mut page);

@@ -46,6 +46,10 @@ impl Strays {
         let peer = MemberId(u64::from_str_radix(path.rsplit('/').next()?, 16).ok()?);
         let status = self.status.borrow();
         let is_stray = !status.is_in_transition && status.members.iter().any(|member| member.id == peer);
+        if is_stray {
+            // The member's report counts every attempt, whereas the log has only the first.
+            crate::refusals::connection("peer", &format!("a peer runs etcd: member {peer:x}"), None);
+        }
         (is_stray && self.reported.lock().unwrap_or_else(PoisonError::into_inner).insert(peer))
             .then_some(peer)
     }

@@ -65,6 +65,12 @@ impl<'a> Subject<'a> {
         [&[self.kind as u8], self.bytes].concat()
     }
 
+    pub(crate) fn encode_into(self, name: &mut Vec<u8>) {
+        name.clear();
+        name.push(self.kind as u8);
+        name.extend_from_slice(self.bytes);
+    }
+
     /// Returns the prefix under which the subject is counted.
     #[inline]
     pub fn prefix(self) -> Self {
@@ -122,6 +128,19 @@ impl<'a> Client<'a> {
             Some(address) if self.port == 0 => address.to_string(),
             Some(address) => std::net::SocketAddr::new(address, self.port).to_string(),
         }
+    }
+
+    /// Returns the name of the client's row.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut name = Vec::new();
+        self.encode_into(&mut name);
+        name
+    }
+
+    pub(crate) fn encode_into(&self, name: &mut Vec<u8>) {
+        name.clear();
+        name.push(0);
+        self.write(name);
     }
 
     pub(crate) fn read(contents: &'a [u8], port: u16) -> Option<Self> {

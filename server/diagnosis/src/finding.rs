@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use serde::Serialize;
 
 use crate::report::Member;
+use crate::resource::Resource;
 use crate::text::printable;
 
 /// The command of a finding that has no better one.
@@ -48,7 +49,10 @@ macro_rules! kinds {
 kinds! {
     OtherCluster "members.md",
     OtherHistory "refusals.md#two-histories",
+    ClockSkew "troubleshooting.md#connections-or-requests-are-refused",
     CertificateExpired "troubleshooting.md#a-certificate-expires",
+    PeerUrlOutdated "members.md#change-a-members-address",
+    PeerConnectionsFail "troubleshooting.md#a-link-is-broken-or-slow",
     DiskFull "troubleshooting.md#a-disk-is-full",
     DatabaseDamaged "troubleshooting.md#damage",
     LogDamaged "troubleshooting.md#damage",
@@ -63,16 +67,21 @@ kinds! {
     SlowDisk "troubleshooting.md#a-disk-is-slow",
     SlowLink "troubleshooting.md#a-link-is-broken-or-slow",
     NoLeader "troubleshooting.md#no-quorum",
+    ConnectionsRefused "troubleshooting.md#connections-or-requests-are-refused",
     EndpointDown "doctor.md#access",
     LeaseLeak "troubleshooting.md#leases-leak",
     NoCompaction "troubleshooting.md#nobody-compacts",
     NoSpace "troubleshooting.md#disks-and-space",
     QuotaLow "troubleshooting.md#the-quota-is-reached",
     DiskLow "troubleshooting.md#a-disk-is-full",
+    ResourceLeak "troubleshooting.md#a-client-exhausts-a-resource",
+    FrequentLogins "troubleshooting.md#a-client-logs-in-too-often",
     SlowReads "troubleshooting.md#a-client-lists-everything",
+    ResourceLow "troubleshooting.md#a-client-exhausts-a-resource",
     Overloaded "troubleshooting.md#clients",
     StuckWatcher "troubleshooting.md#a-watcher-is-stuck",
     RequestsRefused "troubleshooting.md#clients",
+    RequestsFail "troubleshooting.md#connections-or-requests-are-refused",
     MemberBehind "troubleshooting.md#symptoms",
     FrequentElections "troubleshooting.md#symptoms",
     VariableIgnored "configuration.md",
@@ -90,6 +99,7 @@ kinds! {
     MemberRemoved "members.md",
     UnknownAlarm "alarms.md",
     UnknownMode "monitoring.md",
+    RepeatedWarning "troubleshooting.md#errors-and-log-lines",
     DatabaseRepaired "troubleshooting.md#damage",
     Fragmented "alarms.md",
     Conversion "conversion.md",
@@ -107,7 +117,7 @@ impl Kind {
             Self::MigrationSource => &["cairnctl alarm disarm", "cairnctl compact"],
             // It is not known yet which members have the right data, or which cluster would get the command.
             Self::Corrupt | Self::OtherHistory | Self::OtherCluster => {
-                &["cairnctl alarm disarm", "cairnctl compact", "cairnctl member replace"]
+                &["cairnctl alarm disarm", "cairnctl compact"]
             }
             _ => &[],
         }
@@ -116,6 +126,8 @@ impl Kind {
     /// Returns the critical findings that a warning of this kind can cause.
     fn consequences(self) -> &'static [Self] {
         match self {
+            Self::ClockSkew => &[Self::CertificateExpired],
+            Self::PeerUrlOutdated | Self::PeerConnectionsFail => &[Self::NoQuorum, Self::NoLeader],
             Self::DiskFull => &[Self::NoSpace, Self::NoLeader],
             Self::LogDamaged | Self::LinkDown | Self::SlowDisk | Self::SlowLink | Self::MemberDown => {
                 &[Self::NoLeader]
@@ -146,6 +158,9 @@ pub struct Finding {
     pub commands: Vec<String>,
     /// The page of the manual with the details.
     pub manual: &'static str,
+    /// The resource whose largest holder may be at fault.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resource: Option<Resource>,
 }
 
 impl Finding {
@@ -159,6 +174,7 @@ impl Finding {
             advice: String::new(),
             commands: Vec::new(),
             manual: kind.manual(),
+            resource: None,
         }
     }
 
@@ -178,7 +194,7 @@ impl Finding {
         Self { advice: advice.into(), ..self }
     }
 
-    /// Appends a command. It must not contain a name or other text from a member.
+    /// Appends a command. It must not contain a name or other unchecked text from a member.
     pub(crate) fn command(mut self, command: impl Into<String>) -> Self {
         self.commands.push(command.into());
         self

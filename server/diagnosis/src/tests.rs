@@ -32,11 +32,20 @@ fn cluster(changes: &Value) -> Cluster {
         apply(&mut report, id);
         let up = changes.get(id) != Some(&Value::Null);
         let learner = report["modes"] == json!(["learner"]);
-        json!({ "id": id, "name": id, "up": up, "learner": learner, "report": up.then_some(report) })
+        json!({ "id": id, "name": id, "up": up, "learner": learner, "peerURLs": [format!("http://{id}:2380")],
+            "clock": report["clock"], "report": up.then_some(report) })
     });
     let mut cluster = json!({ "now": NOW, "members": members });
     apply(&mut cluster, "cluster");
     serde_json::from_value(cluster).unwrap()
+}
+
+/// Returns a report with one series that has lasted for a minute.
+fn observed(topic: &str, peer: &str, reason: &str) -> Value {
+    json!({ "observations": [{
+        "topic": topic, "message": "a message", "peer": peer, "reason": reason, "count": 90, "seconds": 60,
+        "continues": true, "addresses": [[format!("http://{peer}:2380"), 90]],
+    }] })
 }
 
 fn name(kind: Kind) -> String {
@@ -57,9 +66,28 @@ fn incidents() -> Vec<(&'static str, Value)> {
     let alarm = |name, member| json!({ "alarms": [{ "alarm": name, "member": member }] });
     let certificate = |days: i64| json!({ "certificates": [{ "usage": "peer", "subject": "CN=x", "days": days }] });
     let leaderless = json!({ "leader": "0" });
+    let resource = |name: &str, mut figures: Value| {
+        figures["resource"] = json!(name);
+        json!({ "b": { "resources": [figures] } })
+    };
     let slow = json!({ "recent": { "sync": 0.4 } });
     let full = json!({ "dbSizeInUse": 2048 * MIB, "recent": { "historyBytes": 2000 * MIB } });
     vec![
+        ("other_cluster!!c member_down!c", json!({ "c": null, "a": observed("dial", "c", "cluster ID mismatch: remote 1") })),
+        ("other_cluster!!a", json!({ "a": observed("other_cluster", "", "7f") })),
+        ("peer_connections_fail!c member_down!c", json!({ "c": null, "all": observed("dial", "c", "failed to lookup address") })),
+        ("peer_connections_fail!b", json!({ "b": observed("peer_port", "", "x509: malformed certificate") })),
+        ("peer_url_outdated!c", json!({ "all": observed("dial", "c", "timed out"), "a": { "lenders": ["c"] }, "c": { "advertisedPeerURLs": ["http://d:2380"] } })),
+        ("link_down:ab", json!({ "a": { "relays": [["b", "c"]] }, "b": { "uptime": 9 } })),
+        ("link_down!c", json!({ "a": { "lenders": ["c"] }, "b": { "lenders": ["c"] } })),
+        ("link_down:c", json!({ "a": { "lenders": ["c"] }, "c": { "uptime": 9 } })),
+        ("member_down!c", json!({ "a": { "lenders": ["c"] }, "c": null })),
+        ("connections_refused:b", json!({ "b": observed("handshake", "", "tls: client didn't provide a certificate") })),
+        ("requests_fail:b", json!({ "b": observed("request", "", "etcdserver: permission denied") })),
+        ("clock_skew!b", json!({ "all": { "clock": 0 }, "b": { "clock": -60 } })),
+        ("connections_refused!b", json!({ "b": observed("client_port", "", "a new reason") })),
+        ("requests_fail!b", json!({ "b": observed("request", "", "etcdserver: request is too large") })),
+        ("repeated_warning!b", json!({ "b": observed("warning", "", "") })),
         ("member_down!c", json!({ "c": null, "a": { "relays": [["c", "b"]] } })),
         ("no_quorum!!bc", json!({ "all": leaderless, "a": modes("no_quorum"), "b": null, "c": null })),
         ("certificate_expired!!a no_quorum!!bc", json!({ "all": leaderless, "a": certificate(-1), "b": null, "c": null })),
@@ -95,6 +123,14 @@ fn incidents() -> Vec<(&'static str, Value)> {
         ("fragmented:b", json!({ "b": { "dbSize": 2040 * MIB } })),
         ("lease_leak!", json!({ "all": { "leases": 5000, "leaseTtl": 3600 } })),
         ("lease_leak!", json!({ "all": { "leases": 1500, "recent": { "surplusLeases": 1200, "leasesKeepRising": true } } })),
+        ("resource_low!!b", resource("connections", json!({ "used": 874, "limit": 874, "held": 870 }))),
+        ("resource_low!b", resource("response_memory", json!({ "used": 90, "lasting": 85, "limit": 100 }))),
+        ("", resource("requests", json!({ "used": 100, "lasting": 5, "limit": 100 }))),
+        ("resource_leak!b", resource("watchers", json!({ "used": 1100, "held": 1000, "growth": 5 }))),
+        ("resource_leak:b", resource("watchers", json!({ "used": 1100, "held": 1000 }))),
+        ("", resource("watchers", json!({ "used": 90_000, "held": 300, "growth": 5 }))),
+        ("frequent_logins!b", resource("password_cpu", json!({ "used": 500, "held": 490, "limit": 4000 }))),
+        ("", resource("of_a_later_release", json!({ "used": 9, "lasting": 9, "limit": 9 }))),
         ("stuck_watcher!b", json!({ "b": { "watchLag": 15 }, "c": { "slowWatchers": 9, "watchLag": 0 } })),
         ("stuck_watcher:b", json!({ "b": { "slowWatchers": 1 } })),
         ("slow_reads!b overloaded!b requests_refused!b", json!({ "b": { "recent": { "read": 1, "queue": 1, "refusalRate": 9 } } })),
@@ -138,7 +174,21 @@ fn each_incident_has_its_cause_first_and_every_kind_occurs() {
 #[test]
 fn healthy_clusters_have_no_warning() {
     let backup = |time: &str| format!("backup-20270101T{time}Z.db");
+    let changed = |mut report: Value, field: &str, value: Value| {
+        report["observations"][0][field] = value;
+        json!({ "a": report })
+    };
     for (what, changes) in [
+        ("ended", changed(observed("client_port", "", "x509: expired"), "continues", json!(false))),
+        ("brief", changed(observed("warning", "", ""), "seconds", json!(9))),
+        ("restarts", changed(observed("warning", "c", ""), "count", json!(6))),
+        ("former URL", changed(observed("dial", "c", "timed out"), "addresses", json!([["http://d:1", 9]]))),
+        ("just started", json!({ "a": observed("dial", "c", "Connection refused"), "c": { "uptime": 2 } })),
+        ("tokens expire", json!({ "a": observed("request", "", "etcdserver: invalid auth token") })),
+        ("ordinary errors", json!({ "a": observed("request", "", "etcdserver: requested lease not found") })),
+        ("slow calls", json!({ "a": observed("remark", "", "") })),
+        ("stale flag", json!({ "c": { "advertisedPeerURLs": ["http://d:2380"] } })),
+        ("short-lived", json!({ "all": { "certificates": [{ "days": 2, "percentLeft": 33 }] } })),
         (
             "young",
             json!({ "all": { "uptime": 0, "recent": {}, "archive": {}, "backup": { "due": 1, "overdue": false } } }),
@@ -213,7 +263,7 @@ fn the_manual_lists_every_kind_in_order_with_its_page_and_its_alerts() {
         let alerts: Vec<&str> = cells[4].split('`').skip(1).step_by(2).collect();
         assert!(alerts.iter().all(|alert| ALERTS.contains(&format!("alert: {alert}\n"))), "{row}");
         // These two concern the caller's endpoints and the caller's release.
-        let needs_none = cells[2] == "notice" || matches!(kind, Kind::OtherCluster | Kind::UnknownMode);
+        let needs_none = cells[2] == "notice" || [Kind::OtherCluster, Kind::UnknownMode].contains(kind);
         assert!(needs_none || !alerts.is_empty(), "{row}");
     }
 }
@@ -241,16 +291,64 @@ fn commands(changes: &Value) -> String {
 #[test]
 fn a_second_fault_withholds_the_commands_that_could_lose_data() {
     for (alarm, member, foreign_peers, expected) in [
-        ("7", "a", 0, [true, true, true]),
+        ("7", "a", 0, [true, true, false]),
         ("7", "a", 1, [false, false, false]),
         ("CORRUPT", "b", 0, [false, false, false]),
-        ("CORRUPT", "ca12badabcb00001", 0, [false, false, true]),
+        ("CORRUPT", "ca12badabcb00001", 0, [false, false, false]),
     ] {
         let alarms = json!([{ "alarm": "NOSPACE", "member": "a" }, { "alarm": alarm, "member": member }]);
         let report = json!({ "dbSizeInUse": 2048 * MIB, "foreignPeers": foreign_peers });
-        let text = commands(&json!({ "a": report, "c": null, "cluster": { "alarms": alarms } }));
+        let text = commands(
+            &json!({ "a": report, "c": null, "cluster": { "alarms": alarms, "space": { "historyBytes": 1 } } }),
+        );
         assert_eq!(["disarm", "compact", "replace"].map(|word| text.contains(word)), expected, "{text}");
     }
+}
+
+#[test]
+fn a_new_peer_url_is_printed_only_if_the_member_listens_there() {
+    for (advertised, listened, expected) in [
+        ("http://d:2380", "http://d:2380", "member update c --peer-urls=http://d:2380\n"),
+        ("http://d:2380", "http://0.0.0.0:2380", "--peer-urls=NEW_URL\n"),
+        ("http://$(id):2380", "http://$(id):2380", "--peer-urls=NEW_URL\n"),
+        ("http://d:2380", "http://c:2380", "PEER_URL/version\n"),
+        ("http://localhost:2380", "http://0.0.0.0:2380", "PEER_URL/version\n"),
+    ] {
+        let moved = json!({ "advertisedPeerURLs": [advertised], "listenPeerURLs": [listened] });
+        let text = commands(
+            &json!({ "all": observed("dial", "c", "timed out"), "a": { "lenders": ["c"] }, "c": moved }),
+        );
+        assert!(text.ends_with(expected), "{text}");
+    }
+}
+
+#[test]
+fn a_lone_member_speaks_only_of_its_own_view() {
+    for (reason, has_tried_clients, verdict) in [
+        ("timed out", true, "No quorum here"),
+        ("Connection refused", false, "No quorum here"),
+        ("Connection refused", true, "Quorum lost"),
+    ] {
+        let changes =
+            json!({ "all": { "leader": "0" }, "a": observed("dial", "c", reason), "b": null, "c": null });
+        let diagnosis = diagnose(&Cluster { has_tried_clients, ..cluster(&changes) });
+        assert_eq!((diagnosis.verdict, &diagnosis.covered[..]), (verdict, &["a".to_owned()][..]));
+        assert!(diagnosis.summary.ends_with("This is the view of a."), "{diagnosis:#?}");
+        assert!(
+            diagnosis.findings[0]
+                .evidence
+                .contains(&format!("c at http://c:2380 90 times in 60 s: {reason}."))
+        );
+    }
+}
+
+#[test]
+fn a_member_that_nobody_has_tried_is_unknown() {
+    let mut cluster = cluster(&json!({ "b": null, "c": null }));
+    cluster.members[1..].iter_mut().for_each(|member| member.is_unknown = true);
+    let diagnosis = diagnose(&cluster);
+    assert_eq!((diagnosis.verdict, diagnosis.findings.len()), ("Healthy as far as checked", 0));
+    assert!(diagnosis.summary.contains("The state of b and c is unknown."), "{diagnosis:#?}");
 }
 
 #[test]
@@ -294,12 +392,74 @@ fn a_full_database_rejects_writes_and_has_each_command_once() {
     for history in [0, 2000 * MIB] {
         let diagnosis = diagnose(&cluster(&json!({
             "all": { "dbSizeInUse": 2048 * MIB, "recent": { "historyBytes": history } },
-            "cluster": { "alarms": [{ "alarm": "NOSPACE", "member": "a" }] },
+            "cluster": { "alarms": [{ "alarm": "NOSPACE", "member": "a" }], "space": { "historyBytes": 2000 * MIB } },
         })));
         assert!(diagnosis.summary.ends_with("The leader is a. The cluster rejects writes."));
         let lines = diagnosis.findings.iter().flat_map(|it| &it.commands);
         let verbs: Vec<&str> = lines.filter_map(|it| it.split(' ').nth(1)).collect();
         assert_eq!(verbs, ["top", "compact", "defrag", "alarm"]);
+    }
+}
+
+#[test]
+fn a_compaction_is_printed_only_if_it_is_measured_to_help() {
+    let space = |live: u64, history: u64| json!({ "liveBytes": live * MIB, "historyBytes": history * MIB });
+    for (in_use, space, expected) in [
+        (2048, space(1000, 1000), "top compact defrag alarm"),
+        (2048, space(1990, 10), "top"),
+        (3000, space(2400, 500), "top"),
+        (1500, space(1400, 10), "top alarm"),
+    ] {
+        let text = commands(&json!({
+            // The estimate is wrong in most of these cases.
+            "all": { "dbSizeInUse": in_use * MIB, "recent": { "historyBytes": 1400 * MIB } },
+            "cluster": { "alarms": [{ "alarm": "NOSPACE", "member": "a" }], "space": space },
+        }));
+        let mut verbs: Vec<&str> = text.lines().filter_map(|line| line.split(' ').nth(1)).collect();
+        verbs.retain(|verb| *verb != "endpoint");
+        assert_eq!(verbs.join(" "), expected, "{space}");
+    }
+}
+
+#[test]
+fn without_a_measurement_the_counters_decide_unless_one_is_running() {
+    for (keys, measuring, compacts) in [(10, false, true), (10, true, false), (5000, false, false)] {
+        let diagnosis = diagnose(&cluster(&json!({
+            "all": { "dbSizeInUse": 2048 * MIB, "keys": keys },
+            "cluster": { "alarms": [{ "alarm": "NOSPACE", "member": "a" }], "measuring": measuring },
+        })));
+        let finding = &diagnosis.findings[0];
+        assert_eq!(finding.commands.concat().contains("compact"), compacts, "{finding:?}");
+        assert!(!finding.advice.contains("Live keys take"), "{finding:?}");
+    }
+}
+
+#[test]
+fn the_metric_counts_the_series_that_are_warnings() {
+    for (topic, reason) in [
+        ("client_port", "x509: expired"),
+        ("handshake", "EOF"),
+        ("request", "etcdserver: request is too large"),
+        ("request", "etcdserver: permission denied"),
+        ("warning", ""),
+    ] {
+        let cluster = cluster(&json!({ "a": observed(topic, "", reason) }));
+        let finding = diagnose(&cluster).findings.remove(0);
+        for (kind, count) in count_failures(&cluster.members[0].report.as_ref().unwrap().observations) {
+            assert_eq!(count == 1, (finding.kind, finding.severity) == (kind, Warning), "{finding:?}");
+        }
+    }
+}
+
+#[test]
+fn a_finding_names_the_holder_at_its_member_only_if_that_stands_out() {
+    for (held, expected) in [(700, "The client 10.0.0.7 holds 700."), (9, "No single client stands out.")] {
+        let row = |member, client| json!({ "name": "connections", "member": member, "used": 800, "held": held, "client": client });
+        let diagnosis = diagnose(&cluster(&json!({
+            "b": { "resources": [{ "resource": "connections", "used": 800, "limit": 874 }] },
+            "cluster": { "holders": [row("a", "10.0.0.1"), row("b", "10.0.0.7")] },
+        })));
+        assert_eq!(diagnosis.findings[0].evidence, format!("It uses 800 of 874. {expected}"));
     }
 }
 

@@ -20,10 +20,12 @@ use super::peers::Network;
 use super::status::{Publisher, scraper};
 use crate::audit::AuditLog;
 use crate::call_log::SlowCalls;
+use crate::census::Census;
 use crate::config::Config;
 use crate::driver::{Event, Inbox, Stopped};
 use crate::metrics::Metrics;
 use crate::ports::{self, ClientServices};
+use crate::scans::Scans;
 use crate::top::{Gatherer, Top};
 use crate::ui::{ClusterView, Ui};
 use crate::version::{API_VERSION, CLUSTER_VERSION};
@@ -58,7 +60,16 @@ impl Services {
         transport.service().serve_passed_calls(&passed_calls);
         let (reports, exporter) = reports(config, metrics)?;
         let (serving, serving_status) = watch::channel(true);
+        let census = Census::new(
+            meter.clone(),
+            inbox.clone(),
+            handle.clone(),
+            budget.clone(),
+            metrics.clone(),
+            config.max_concurrent_streams,
+        );
         let gatherer = Arc::new(Gatherer::new(
+            Arc::new(census),
             meter.clone(),
             inbox.clone(),
             network.peers.clone(),
@@ -66,7 +77,8 @@ impl Services {
             auth.clone(),
         ));
         network.top.get_or_init(|| gatherer.peer_handler());
-        let top = Arc::new(Top::new(gatherer, views.clone()));
+        let scans = Arc::new(Scans::new(handle.clone(), views.clone()));
+        let top = Arc::new(Top::new(gatherer, scans.clone()));
         let info = ServerInfo {
             api_version: API_VERSION.to_owned(),
             storage_version: CLUSTER_VERSION.to_owned(),
@@ -78,7 +90,8 @@ impl Services {
             auth,
             reports,
         };
-        let cluster = Arc::new(ClusterView::new(network.peers.clone(), status.clone(), metrics.clone()));
+        let cluster =
+            Arc::new(ClusterView::new(network.peers.clone(), status.clone(), metrics.clone(), scans));
         let client_services = ClientServices {
             http: ports::pages(
                 config,

@@ -1,13 +1,14 @@
 //! `/cairn/top`, which tells `cairnctl top` and the status page who loads and who fills the cluster.
 //!
 //! Each member counts its own clients (`cairn_usage`). The member that gets the request collects the counts of all members
-//! (`gather`), and merges them (`report`). It measures the space in its own store (`space`).
+//! (`gather`), and merges them (`report`). It measures the space in its own store (`crate::scans`). Each member also counts what
+//! its clients hold (`crate::census`), for the view `resources`.
 //!
 //! Invariant: with authentication, only root gets keys and clients, on the client ports and through the peer port.
 
 mod gather;
 mod report;
-mod space;
+mod resources;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,11 +26,10 @@ use cairn_usage::{Dimension, Order};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::sync::{Semaphore, oneshot};
 
 pub(crate) use self::gather::Gatherer;
 use self::gather::{Question, ROWS_MAX};
-use crate::views::StoreViews;
+use crate::scans::Scans;
 
 const PATH: &str = "/cairn/top";
 const WINDOW_MAX: Duration = Duration::from_secs(3600);
@@ -37,9 +37,7 @@ const WINDOW_MAX: Duration = Duration::from_secs(3600);
 /// The state of the route.
 pub(crate) struct Top {
     pub(crate) gatherer: Arc<Gatherer>,
-    views: StoreViews,
-    /// Has one permit, so that only one request scans the store at a time.
-    scan: Arc<Semaphore>,
+    scans: Arc<Scans>,
 }
 
 #[derive(Clone, Copy, Deserialize, Serialize)]
@@ -50,6 +48,7 @@ enum View {
     Keys,
     Watchers,
     Space,
+    Resources,
 }
 
 #[derive(Deserialize)]
@@ -79,8 +78,8 @@ impl Default for Options {
 }
 
 impl Top {
-    pub(crate) fn new(gatherer: Arc<Gatherer>, views: StoreViews) -> Self {
-        Self { gatherer, views, scan: Arc::new(Semaphore::new(1)) }
+    pub(crate) fn new(gatherer: Arc<Gatherer>, scans: Arc<Scans>) -> Self {
+        Self { gatherer, scans }
     }
 
     /// Registers the route. A port for gRPC has it too, because `cairnctl` knows only that port.
@@ -90,49 +89,46 @@ impl Top {
 
     async fn report(&self, client: &ClientHandle, options: Options) -> Result<Value, Error> {
         let Options { view, sort, seconds, limit, prefix, rates } = options;
-        let (dimension, seconds) = match view {
-            View::Prefixes => (Some(Dimension::Prefixes), seconds),
-            View::Clients => (Some(Dimension::Clients), seconds),
-            View::Keys => (Some(Dimension::Keys), seconds),
-            View::Watchers => (None, seconds),
-            View::Space => (Some(Dimension::Prefixes), WINDOW_MAX.as_secs()),
+        let dimension = match view {
+            View::Prefixes | View::Space | View::Resources => Some(Dimension::Prefixes),
+            View::Clients => Some(Dimension::Clients),
+            View::Keys => Some(Dimension::Keys),
+            View::Watchers => None,
         };
-        let mut gathered = self.gatherer.gather(Question { dimension, sort, seconds, rates }).await;
+        let resources = matches!(view, View::Resources);
+        let writers = resources || matches!(view, View::Space);
+        let seconds = if writers { WINDOW_MAX.as_secs() } else { seconds };
+        let question = Question { dimension, sort, seconds, rates, writers, resources };
+        let mut gathered = self.gatherer.gather(question).await;
+        let label = client.v2_labels().await;
         if let Some(dimension) = dimension {
-            client.conceal_v2_names(dimension, &mut gathered.counts.summary).await;
+            gathered.counts.summary.conceal(dimension, &label);
             gathered.counts.summary.sort(sort);
         }
         let mut report = match (view, dimension) {
             (View::Space, _) => {
-                report::space(self.measure(client, prefix).await?, &gathered.counts.summary, limit)
+                let all = Bytes::from_static(&[0]);
+                let space = self.scans.measure(client.view_for(all.clone(), all), prefix).await?;
+                report::space(space, &gathered.counts.summary, limit)
+            }
+            (View::Resources, _) => {
+                let written = gathered.counts.summary.main_holder(Dimension::Writers);
+                resources::report(gathered.resources, written, label, limit)
             }
             (_, Some(dimension)) => report::requests(dimension, &gathered.counts.summary, limit),
             (_, None) => json!({ "rows": gathered.counts.watchers.iter().take(limit).collect::<Vec<_>>() }),
         };
         report["view"] = json!(view);
         report["members"] = json!(gathered.members);
+        if dimension.is_some() {
+            report["seconds"] = json!(gathered.counts.summary.seconds);
+            report["askedSeconds"] = json!(seconds);
+        }
         if rates {
             report["rates"] = json!(gathered.counts.rates);
             report["periodSeconds"] = json!(cairn_usage::PERIOD.as_secs());
         }
         Ok(report)
-    }
-
-    /// Scans the store on a background thread, which stops if the client leaves.
-    async fn measure(&self, client: &ClientHandle, prefix: String) -> Result<space::Space, Error> {
-        let permit = self.scan.clone().acquire_owned().await.map_err(|_| Error::Stopped)?;
-        let all = Bytes::from_static(&[0]);
-        let view = client.view_for(all.clone(), all).await?;
-        let views = self.views.clone();
-        let (done, measured) = oneshot::channel();
-        let scan = move || {
-            let _permit = permit;
-            let space = views.read(|| space::measure(&view, prefix.as_bytes(), &|| done.is_closed()));
-            // Sending fails only if the client has disconnected.
-            let _ = done.send(space);
-        };
-        cairn_background::spawn("space", scan).map_err(|_| Error::TooManyRequests)?;
-        measured.await.unwrap_or(Err(Error::Stopped))
     }
 }
 

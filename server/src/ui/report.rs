@@ -4,16 +4,21 @@
 //! `cairn_diagnosis::Report` describes the fields that the diagnosis reads. A report never waits for the node or a disk.
 
 use std::sync::LazyLock;
-use std::time::Instant;
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
-use crate::log::hex;
+use crate::log::{self, hex};
 use crate::metrics::Metrics;
 use crate::version;
 
 /// The origin of the report's timestamp, from which the page computes rates.
 static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
+
+/// Returns the host's time in seconds.
+pub(super) fn unix_time() -> f64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
+}
 
 /// Returns this member's report; null until the member has published a status.
 pub(crate) fn report(metrics: &Metrics) -> Value {
@@ -24,11 +29,16 @@ pub(crate) fn report(metrics: &Metrics) -> Value {
         .expiring()
         .iter()
         .map(|expiring| {
-            json!({ "usage": expiring.usage, "subject": expiring.certificate.subject, "days": expiring.days })
+            let certificate = &expiring.certificate;
+            let validity = (certificate.not_after - certificate.not_before) as f64;
+            let percent_left = (100.0 * (certificate.not_after as f64 - unix_time()) / validity) as u8;
+            json!({
+                "usage": expiring.usage, "subject": certificate.subject, "days": expiring.days, "percentLeft": percent_left,
+            })
         })
         .collect();
     let (recent, surroundings) = metrics.recent();
-    json!({
+    let mut report = json!({
         "at": at,
         "version": version::CAIRN_VERSION,
         "commit": version::COMMIT,
@@ -50,6 +60,7 @@ pub(crate) fn report(metrics: &Metrics) -> Value {
         "quota": status.quota_bytes,
         "leases": status.leases,
         "watchers": status.watchers,
+        "resources": metrics.resources().report(),
         "reads": counts.ranges,
         "writes": counts.puts + counts.deletes,
         "archive": metrics.archive().report(),
@@ -66,5 +77,25 @@ pub(crate) fn report(metrics: &Metrics) -> Value {
         "volume": surroundings.volume,
         "ignoredVariables": metrics.ignored_variables(),
         "recent": recent,
-    })
+    });
+    add_evidence(&mut report, metrics);
+    report
+}
+
+/// Adds what explains failed connections and requests.
+fn add_evidence(report: &mut Value, metrics: &Metrics) {
+    let mut observations = log::observations();
+    let mut withheld = false;
+    // Any user, and any caller of a peer port without TLS, can get this report.
+    if !metrics.is_auth_off() {
+        for observation in &mut observations {
+            withheld |= observation.withhold_clients();
+        }
+    }
+    let [advertised, listened] = metrics.peer_urls();
+    report["observations"] = json!(observations);
+    report["withheld"] = json!(withheld);
+    report["advertisedPeerURLs"] = json!(advertised);
+    report["listenPeerURLs"] = json!(listened);
+    report["time"] = json!(unix_time());
 }

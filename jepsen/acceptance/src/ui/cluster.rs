@@ -149,7 +149,7 @@ pub(crate) fn run() {
     for other in (0..3).filter(|at| *at != here) {
         members.cluster.members[other].kill();
     }
-    browser.until_text(".verdict", "Quorum lost: 1 of 3 members reachable");
+    browser.until_text(".verdict", "No quorum here: 1 of 3 members reachable");
     let text = browser.text("main");
     assert!(text.contains("cairnctl recover") && !text.contains("member replace"), "{text}");
     members.start_stopped();
@@ -158,7 +158,15 @@ pub(crate) fn run() {
     let refusal = browser.eval(FILL);
     assert_eq!(refusal, "etcdserver: mvcc: database space exceeded");
     browser.until_text(".verdict", "Alarm");
-    browser.until_text(".problem", "cairnctl alarm disarm");
+    browser.until_text(".problem", "Live keys take the space");
+    assert!(!browser.text("main").contains("cairnctl compact"));
+    browser.eval(
+        "fetch('/v3/kv/deleterange', { method: 'POST', \
+         body: JSON.stringify({ key: btoa('/large/'), range_end: btoa('/large0') }) }).then(it => it.status)",
+    );
+    browser.until(
+        "document.querySelector('[data-kind=no_space]')?.textContent.includes('cairnctl alarm disarm')",
+    );
     browser.until("!document.querySelector('.state.down')");
     browser.check_accessible();
     browser.screenshot("ui-alarm.png", true);

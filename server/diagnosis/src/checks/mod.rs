@@ -4,11 +4,15 @@ mod alarms;
 mod clients;
 mod members;
 mod modes;
+mod peers;
+mod refusals;
+mod resources;
 mod space;
 mod speed;
 mod upkeep;
 
-pub(crate) use self::members::spare_voters;
+pub(crate) use self::members::{may_serve_elsewhere, spare_voters};
+pub use self::refusals::count_failures;
 use crate::finding::Finding;
 use crate::report::Cluster;
 
@@ -19,9 +23,16 @@ pub(crate) fn run(cluster: &Cluster) -> Vec<Finding> {
         clients::check,
         members::check,
         modes::check,
+        peers::check,
+        refusals::check,
         space::check,
+        resources::check,
         speed::check,
         upkeep::check,
     ];
-    checks.iter().flat_map(|check| check(cluster)).collect()
+    checks
+        .iter()
+        .flat_map(|check| check(cluster))
+        .map(|finding| resources::with_holder(finding, cluster))
+        .collect()
 }

@@ -1,7 +1,7 @@
 //! The findings about space: the quota, the volumes, the history and free blocks.
 //!
-//! Counters cannot tell history from live data, and a compaction is irreversible. The estimate of the history therefore
-//! only prompts a measurement, and only NOSPACE prints the command that compacts.
+//! Counters cannot tell history from live data, and a compaction is irreversible. Only NOSPACE therefore prints the command
+//! that compacts, if that ends the alarm. The estimate of the history decides only where nobody can measure.
 
 use cairn_core::api::AlarmKind;
 use cairn_core::node::condition::Disk;
@@ -9,10 +9,19 @@ use cairn_core::node::condition::Disk;
 use super::modes::condition;
 use crate::finding::Severity::{Critical, Notice, Warning};
 use crate::finding::{Finding, Kind, Severity};
-use crate::report::{Cluster, Member, Report};
+use crate::report::{Cluster, Member, Report, Source};
 use crate::text::{duration, list, plural, size};
 
 const TOP_SPACE: &str = "cairnctl top space --once";
+const DEFRAGMENT: &str = "cairnctl defrag --cluster --command-timeout 10m";
+const DISARM: &str = "cairnctl alarm disarm";
+/// Below this share of the quota, writes do not raise the alarm again at once.
+const ROOMY_SHARE: f64 = 0.9;
+/// A compaction that frees a smaller share of the quota is not worth the history.
+const FREED_SHARE_MIN: f64 = 0.1;
+/// The approximate bytes that the database adds to an old version, and to a live key with its index row.
+const VERSION_OVERHEAD: f64 = 30.0;
+const KEY_OVERHEAD: f64 = 90.0;
 const HOUR: f64 = 3600.0;
 /// Below this share of the quota, fast growth cannot be told from a short import.
 const IMPORT_SHARE_MAX: f64 = 0.1;
@@ -58,18 +67,70 @@ pub(super) fn fullest(cluster: &Cluster) -> Option<Usage<'_>> {
     limited.map(|(member, report)| Usage { member, report }).max_by(|a, b| a.share().total_cmp(&b.share()))
 }
 
-/// Appends the commands that end the alarm NOSPACE.
-pub(super) fn with_compaction(mut finding: Finding, cluster: &Cluster) -> Finding {
-    let revision = cluster.reports().map(|(_, report)| report.revision).max().unwrap_or(0);
+/// Adds the advice and the commands that end the alarm NOSPACE.
+pub(super) fn with_remedy(mut finding: Finding, cluster: &Cluster) -> Finding {
     // The finding about the history comes first, and has this command.
     if history(cluster, true).is_none() {
         finding = finding.command(TOP_SPACE);
     }
-    // A second compaction at the same revision would fail.
-    if cluster.reports().all(|(_, report)| report.compacted < revision) {
-        finding = finding.command(format!("cairnctl compact --physical --command-timeout 10m {revision}"));
+    if let Some(space) = cluster.space {
+        let (live, history) = (size(space.live_bytes), size(space.history_bytes));
+        finding = finding
+            .evidence(format!("The keys and values are {live} of live data and {history} of history."));
     }
-    finding.command("cairnctl defrag --cluster --command-timeout 10m").command("cairnctl alarm disarm")
+    if cluster.measuring && cluster.space.is_none() {
+        return finding.advice(
+            "Reads and deletions still work. The member is measuring whether history or live keys take the space, so look \
+             again in a minute.",
+        );
+    }
+    let revision = cluster.reports().map(|(_, report)| report.revision).max().unwrap_or(0);
+    let unknown = format!(
+        "Reads and deletions still work. Whether history or live keys take the space is unknown. For history, compact at \
+         revision {revision}, defragment, then disarm the alarm. For live keys, delete some first, or raise \
+         --quota-backend-bytes."
+    );
+    let Some(Usage { report, .. }) = fullest(cluster) else { return finding.advice(unknown) };
+    let estimate = || history_bytes(report).max(replaced_bytes(report));
+    let freed = measured_history(cluster, report).unwrap_or_else(estimate);
+    let quota = report.quota as f64;
+    let has_room = |bytes: u64| (bytes as f64) < ROOMY_SHARE * quota;
+    // A status without metrics may lack the size in use.
+    let in_use = if report.db_size_in_use > 0 { report.db_size_in_use } else { report.db_size };
+    if freed as f64 >= FREED_SHARE_MIN * quota && has_room(in_use.saturating_sub(freed)) {
+        // A second compaction at the same revision would fail.
+        if cluster.reports().all(|(_, report)| report.compacted < revision) {
+            finding =
+                finding.command(format!("cairnctl compact --physical --command-timeout 10m {revision}"));
+        }
+        let advice =
+            "Reads and deletions still work. Compact old revisions, defragment, then disarm the alarm.";
+        return finding.advice(advice).command(DEFRAGMENT).command(DISARM);
+    }
+    if has_room(in_use) && !has_room(report.charged_bytes()) {
+        let advice = "Free pages take the space. Defragment, then disarm the alarm.";
+        return finding.advice(advice).command(DEFRAGMENT).command(DISARM);
+    }
+    if has_room(in_use) {
+        let advice = "Some of the quota is free, so disarm the alarm. It returns unless you stop the writer, delete keys, \
+                      or raise --quota-backend-bytes.";
+        return finding.advice(advice).command(DISARM);
+    }
+    if cluster.space.is_none() {
+        return finding.advice(unknown);
+    }
+    finding.advice(
+        "Live keys take the space, so a compaction alone does not help. Stop their writer and delete the keys that you do \
+         not need, or restart one member at a time with a larger --quota-backend-bytes. Then run cairnctl doctor again.",
+    )
+}
+
+/// Returns the bytes that a compaction would free, if the store has been scanned.
+fn measured_history(cluster: &Cluster, report: &Report) -> Option<u64> {
+    let space = cluster.space?;
+    let history = space.history_bytes as f64 + space.old_versions as f64 * VERSION_OVERHEAD;
+    let live = space.live_bytes as f64 + space.keys as f64 * KEY_OVERHEAD;
+    Some((report.db_size_in_use as f64 * history / (history + live).max(1.0)) as u64)
 }
 
 fn has_alarm(cluster: &Cluster) -> bool {
@@ -136,7 +197,7 @@ fn history(cluster: &Cluster, is_short: bool) -> Option<Finding> {
         return None;
     }
     let (_, report, _) = cluster.recent().max_by_key(|(_, report, _)| history_bytes(report))?;
-    let bytes = history_bytes(report);
+    let bytes = measured_history(cluster, report).unwrap_or_else(|| history_bytes(report));
     let is_large = report.quota > 0 && bytes >= report.quota.unsigned_abs() / 4;
     if bytes < report.db_size_in_use / 2 || (bytes < HISTORY_BYTES_MIN && !is_large) {
         return None;
@@ -174,9 +235,18 @@ fn revisions(report: &Report) -> i64 {
 
 fn history_bytes(report: &Report) -> u64 {
     let observed = report.recent.as_ref().map_or(0, |recent| recent.history_bytes);
-    let revisions = revisions(report);
-    let share = if revisions >= REVISIONS_MIN { 1.0 - report.keys as f64 / revisions as f64 } else { 0.0 };
-    observed.max((share * report.db_size_in_use as f64) as u64).min(report.db_size_in_use)
+    let replaced = if revisions(report) >= REVISIONS_MIN { replaced_bytes(report) } else { 0 };
+    observed.max(replaced).min(report.db_size_in_use)
+}
+
+/// Estimates the history from the revisions per key, as if all values had one size.
+fn replaced_bytes(report: &Report) -> u64 {
+    // A status without metrics lacks the number of keys.
+    if report.source == Source::Status {
+        return 0;
+    }
+    let share = 1.0 - report.keys as f64 / revisions(report).max(1) as f64;
+    (share * report.db_size_in_use as f64) as u64
 }
 
 fn volume(member: &Member, report: &Report) -> Option<Finding> {
@@ -215,5 +285,5 @@ fn fragmentation(cluster: &Cluster) -> Option<Finding> {
         .on(members)
         .evidence(format!("{} of {} are free.", size(free(worst)), size(worst.db_size)))
         .advice("New data reuses that space. Defragment to return it to the file system.");
-    Some(finding.command("cairnctl defrag --cluster --command-timeout 10m"))
+    Some(finding.command(DEFRAGMENT))
 }

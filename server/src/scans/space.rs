@@ -19,34 +19,35 @@ const PREFIXES_MAX: usize = 2048;
 const STEP_ROWS: usize = 64;
 
 /// The result of a scan.
-pub(super) struct Space {
-    pub(super) revision: i64,
-    pub(super) compact_revision: i64,
-    pub(super) total: Sizes,
+pub(crate) struct Space {
+    pub(crate) revision: i64,
+    pub(crate) compact_revision: i64,
+    pub(crate) total: Sizes,
     /// Encoded subjects with their sizes, largest first.
-    pub(super) rows: Vec<(Vec<u8>, Sizes)>,
+    pub(crate) rows: Vec<(Vec<u8>, Sizes)>,
     /// Whether every prefix has kept its own row.
-    pub(super) is_exact: bool,
+    pub(crate) is_exact: bool,
 }
 
 /// The sizes of keys and values, without the overhead of the database.
 #[derive(Default)]
-pub(super) struct Sizes {
+pub(crate) struct Sizes {
     /// All versions, including the current ones and deletions.
-    pub(super) stored_bytes: u64,
-    pub(super) versions: u64,
-    pub(super) live_bytes: u64,
-    pub(super) keys: u64,
-    pub(super) largest_key: Vote<Vec<u8>>,
+    pub(crate) stored_bytes: u64,
+    pub(crate) versions: u64,
+    pub(crate) live_bytes: u64,
+    pub(crate) keys: u64,
+    pub(crate) largest_key: Vote<Vec<u8>>,
 }
 
 /// Measures the keys under `base` by their next segment, or all keys by their prefix if `base` is empty. The result is
 /// incomplete once `is_cancelled` returns true.
-pub(super) fn measure(
+pub(crate) fn measure(
     view: &StoreView,
     base: &[u8],
     is_cancelled: &dyn Fn() -> bool,
 ) -> Result<Space, Fatal> {
+    let base = resolve(view, base)?;
     let mut visited = 0_usize;
     let mut step = || {
         visited += 1;
@@ -90,6 +91,19 @@ pub(super) fn measure(
     let mut total = Sizes::default();
     rows.iter().for_each(|(_, sizes)| total.add(sizes));
     Ok(Space { revision: view.revision(), compact_revision: view.compact_revision(), total, rows, is_exact })
+}
+
+/// Removes the star of a row's name that the user has copied, unless a key has that star.
+fn resolve<'a>(view: &StoreView, base: &'a [u8]) -> Result<&'a [u8], Fatal> {
+    let Some(shorter) = base.strip_suffix(b"*") else { return Ok(base) };
+    let prefix = Bytes::copy_from_slice(base);
+    let found = view.groups(&GroupsRequest {
+        prefix,
+        groups_max: 1,
+        rows_max: STEP_ROWS,
+        ..GroupsRequest::default()
+    })?;
+    Ok(if found.groups.is_empty() { shorter } else { base })
 }
 
 #[derive(Default)]

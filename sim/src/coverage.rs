@@ -66,13 +66,14 @@ pub enum Point {
     AutoDefragmented,
     AlarmCleared,
     TransitionFinished,
+    ReturnedToEtcd,
     MajorityWithStoppedVoter,
     Audited,
 }
 
 impl Point {
     /// All variants, in order.
-    pub const ALL: [Self; 53] = [
+    pub const ALL: [Self; 54] = [
         Self::MessageLost,
         Self::MessageDuplicated,
         Self::MessageReordered,
@@ -124,6 +125,7 @@ impl Point {
         Self::AutoDefragmented,
         Self::AlarmCleared,
         Self::TransitionFinished,
+        Self::ReturnedToEtcd,
         Self::MajorityWithStoppedVoter,
         Self::Audited,
     ];

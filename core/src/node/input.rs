@@ -97,6 +97,11 @@ pub enum Input {
         /// The announced features that this version knows.
         features: BTreeSet<Feature>,
     },
+    /// In a transition, a peer that was taken for a member of Cairn spoke etcd's protocol. This precedes its messages.
+    PeerRunsEtcd {
+        /// The peer.
+        peer: MemberId,
+    },
     /// A connection from or to a peer opened, and the peer announced its capabilities. This precedes the peer's
     /// messages on that connection.
     PeerCapabilities {

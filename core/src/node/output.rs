@@ -116,6 +116,14 @@ pub enum Output {
         /// The peer.
         id: MemberId,
     },
+    /// In a transition, send the later messages for a peer in etcd's protocol, or in Cairn's. The driver may change to
+    /// Cairn's protocol by itself. It must not change to etcd's, because the node repeats its proposals to Cairn.
+    SetProtocol {
+        /// The peer.
+        peer: MemberId,
+        /// Whether the peer runs etcd.
+        is_etcd: bool,
+    },
     /// Send snapshots and calls for a peer through another member, including transfers in progress. The node
     /// routes its messages itself.
     SetRelay {

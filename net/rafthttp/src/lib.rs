@@ -1,7 +1,7 @@
 //! etcd's peer protocol, for a Cairn member in a *transition*: a cluster that has members of etcd 3.4 to 3.7.
 //!
 //! - [`Transport`] exchanges messages and snapshots with etcd, and reports what arrives through [`Events`]. The node sees
-//!   only Cairn's formats. Peers that turn out to run Cairn are handed to Cairn's own transport.
+//!   only Cairn's formats. Peers that turn out to run Cairn are handed to Cairn's own transport, until they return to etcd.
 //! - [`routes`] serves etcd's part of the peer port, and [`encode_command`] gives the node's proposals etcd's format.
 //! - [`peer`] asks a member's peer port for its release and its hash, and [`client`] asks its client port for a snapshot.
 //!
@@ -48,6 +48,9 @@ pub trait Events: Send + Sync + 'static {
     fn link(&self, peer: MemberId, is_open: bool);
     /// A peer runs Cairn, and has these URLs. The callback must not use the transport.
     fn runs_cairn(&self, peer: MemberId, urls: Vec<String>);
+    /// A peer that ran Cairn has spoken etcd's protocol. The call precedes its messages, and is repeated until
+    /// [`Transport::set_etcd`] takes the peer back.
+    fn runs_etcd(&self, peer: MemberId);
     /// A peer reports that this member was removed from the cluster.
     fn removed(&self);
     /// Returns whether this member has applied the removal of a peer.

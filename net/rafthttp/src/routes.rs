@@ -80,7 +80,12 @@ async fn check_sender(State(transport): State<Transport>, request: Request, next
         error(RUNS_CAIRN, "this member runs Cairn too")
     } else {
         match transport.mode() {
-            Mode::Open => next.run(request).await,
+            Mode::Open => {
+                if let Some(peer) = sender.filter(|peer| !transport.may_be_etcd(*peer)) {
+                    transport.events.runs_etcd(peer);
+                }
+                next.run(request).await
+            }
             Mode::Stopped => error(StatusCode::SERVICE_UNAVAILABLE, "this member has stopped"),
             Mode::Finished => {
                 error(StatusCode::SERVICE_UNAVAILABLE, "the cluster has finished its conversion to Cairn")

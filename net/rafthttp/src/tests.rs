@@ -42,6 +42,9 @@ impl Events for Recorder {
     }
     fn link(&self, _: MemberId, _: bool) {}
     fn runs_cairn(&self, _: MemberId, _: Vec<String>) {}
+    fn runs_etcd(&self, peer: MemberId) {
+        self.0.lock().unwrap().push(format!("{peer} runs etcd"));
+    }
     fn removed(&self) {}
     fn is_removed(&self, _: MemberId) -> bool {
         false
@@ -115,6 +118,41 @@ async fn the_stream_to_a_peer_ends_with_the_stream_from_that_peer() {
     socket.read_u8().await.unwrap();
     socket.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.unwrap();
     assert!(frames.take(10).count().await < 10, "the heartbeats continue");
+}
+
+#[tokio::test]
+async fn a_probe_tells_etcd_from_cairn_and_from_a_proxy() {
+    const ETCD: &str = "x-server-version: 3.7.1\r\n";
+    for (status, header, is_etcd) in
+        [(200, ETCD, true), (404, ETCD, true), (421, ETCD, false), (404, "", false)]
+    {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let options = Options { ids: IDS, urls: Vec::new(), dialer: Dialer::default(), bcrypt_cost: 4 };
+        let events = Arc::new(Recorder::default());
+        let transport = Transport::new(options, events.clone(), tokio::runtime::Handle::current());
+        transport.set_cairn(MemberId(1));
+        transport.set_peer(MemberId(1), vec![format!("http://{}", listener.local_addr().unwrap())]);
+        // The second probe starts only after the first has ended.
+        for _ in 0..2 {
+            let (mut socket, _) = loop {
+                transport.probe(MemberId(1));
+                tokio::select! {
+                    accepted = listener.accept() => break accepted.unwrap(),
+                    () = tokio::task::yield_now() => {}
+                }
+            };
+            let mut request = Vec::new();
+            while !request.ends_with(b"\r\n\r\n") {
+                request.push(socket.read_u8().await.unwrap());
+            }
+            let response = format!("HTTP/1.1 {status} Status\r\n{header}content-length: 0\r\n\r\n");
+            socket.write_all(response.as_bytes()).await.unwrap();
+        }
+        assert_eq!(events.0.lock().unwrap().contains(&"1 runs etcd".to_owned()), is_etcd, "{status}");
+        assert!(!transport.may_be_etcd(MemberId(1)), "only the node changes to etcd's protocol");
+        transport.set_etcd(MemberId(1));
+        assert!(transport.may_be_etcd(MemberId(1)));
+    }
 }
 
 #[tokio::test]

@@ -101,7 +101,8 @@ struct State {
     mode: Mode,
     /// The peers that are not known to run Cairn.
     peers: BTreeMap<MemberId, Peer>,
-    cairn: BTreeSet<MemberId>,
+    /// The peers whose last connection was one of Cairn's.
+    cairn: BTreeMap<MemberId, CairnPeer>,
     writers: BTreeMap<(MemberId, StreamKind), mpsc::Sender<Bytes>>,
     /// The calls in progress, which the node repeats while it waits.
     calls: BTreeSet<(MemberId, CommandId)>,
@@ -119,6 +120,14 @@ struct Peer {
     is_connected: bool,
     /// Dropping the tasks ends them.
     _tasks: JoinSet<()>,
+}
+
+#[derive(Default)]
+struct CairnPeer {
+    /// Empty until the node knows the member.
+    urls: Vec<String>,
+    /// At most one task, which asks whether etcd has taken the peer's place.
+    probe: JoinSet<()>,
 }
 
 impl std::fmt::Debug for Transport {
@@ -148,7 +157,7 @@ impl Transport {
     /// Returns whether a peer runs etcd, or has not shown otherwise yet.
     pub fn may_be_etcd(&self, peer: MemberId) -> bool {
         let state = self.state();
-        state.mode != Mode::Finished && !state.cairn.contains(&peer)
+        state.mode != Mode::Finished && !state.cairn.contains_key(&peer)
     }
 
     /// Returns whether a member of etcd sends this member a stream.
@@ -159,9 +168,18 @@ impl Transport {
     /// Adds a peer or changes its URLs, which are tried in rotation.
     pub fn set_peer(&self, id: MemberId, urls: Vec<String>) {
         let mut state = self.state();
-        if state.mode == Mode::Finished || state.cairn.contains(&id) {
+        if let Some(peer) = state.cairn.get_mut(&id) {
+            peer.urls.clone_from(&urls);
             self.events.runs_cairn(id, urls);
-        } else if state.mode == Mode::Open && state.peers.get(&id).is_none_or(|peer| peer.link.urls != urls) {
+        } else if state.mode == Mode::Finished {
+            self.events.runs_cairn(id, urls);
+        } else {
+            self.connect(&mut state, id, urls);
+        }
+    }
+
+    fn connect(&self, state: &mut State, id: MemberId, urls: Vec<String>) {
+        if state.mode == Mode::Open && state.peers.get(&id).is_none_or(|peer| peer.link.urls != urls) {
             let link = Arc::new(Link::new(urls, self.options.dialer.clone(), self.headers(id)));
             let ((posted, queue), mut tasks) = (mpsc::channel(POSTED_MESSAGES_MAX), JoinSet::new());
             tasks.spawn_on(self.clone().keep_reading(id, link.clone()), &self.runtime);
@@ -187,16 +205,60 @@ impl Transport {
     /// Records that a peer runs Cairn.
     pub fn set_cairn(&self, id: MemberId) {
         let mut state = self.state();
-        state.cairn.insert(id);
-        if let Some(peer) = state.peers.remove(&id) {
+        let State { peers, cairn, writers, .. } = &mut *state;
+        let known = cairn.entry(id).or_default();
+        writers.retain(|(peer, _), _| *peer != id);
+        if let Some(peer) = peers.remove(&id) {
+            known.urls.clone_from(&peer.link.urls);
             self.events.runs_cairn(id, peer.link.urls.clone());
         }
+    }
+
+    /// Takes back a peer that has returned to etcd.
+    pub fn set_etcd(&self, id: MemberId) {
+        let mut state = self.state();
+        if let Some(CairnPeer { urls, .. }) = state.cairn.remove(&id).filter(|peer| !peer.urls.is_empty()) {
+            tracing::info!(peer = format!("{id:x}"), "the peer has returned to etcd");
+            self.connect(&mut state, id, urls);
+        }
+    }
+
+    /// Asks whether etcd has taken the place of a peer that Cairn's transport cannot reach. etcd's own requests would
+    /// show that too, but it dials only the members that it knows.
+    pub fn probe(&self, id: MemberId) {
+        let mut state = self.state();
+        let is_open = state.mode == Mode::Open;
+        let Some(peer) = state.cairn.get_mut(&id).filter(|_| is_open) else { return };
+        peer.probe.try_join_next();
+        if peer.probe.is_empty() {
+            peer.probe.spawn_on(self.clone().find_etcd(id, peer.urls.clone()), &self.runtime);
+        }
+    }
+
+    async fn find_etcd(self, peer: MemberId, urls: Vec<String>) {
+        for url in urls {
+            let link = Link::new(vec![url], self.options.dialer.clone(), self.headers(peer));
+            let Ok(mut connection) = link.connect().await else { continue };
+            let path = self.stream_path();
+            let reply = limited(link.send(&mut connection, Method::GET, &path, Body::empty())).await;
+            match reply.map(|reply| (reply.status(), release_in(reply.headers()))) {
+                // etcd responds with 404 to a member that it does not know yet.
+                Ok((200 | 404, Some(_))) => return self.events.runs_etcd(peer),
+                Ok((410, Some(_))) => return self.events.removed(),
+                _ => {}
+            }
+        }
+    }
+
+    fn stream_path(&self) -> String {
+        format!("/raft/stream/message/{:x}", self.options.ids.member_id)
     }
 
     /// Closes the connections with a peer.
     pub fn remove_peer(&self, id: MemberId) {
         let mut state = self.state();
         state.peers.remove(&id);
+        state.cairn.remove(&id);
         state.writers.retain(|(peer, _), _| *peer != id);
     }
 
@@ -414,7 +476,7 @@ impl Transport {
 
     /// Opens a stream from a peer, and reads it until it breaks. Succeeds only if the peer runs Cairn.
     async fn read(&self, peer: MemberId, link: &Link) -> Result<(), String> {
-        let path = format!("/raft/stream/message/{:x}", self.options.ids.member_id);
+        let path = self.stream_path();
         let mut connection = link.connect().await?;
         let mut reply = limited(link.send(&mut connection, Method::GET, &path, Body::empty())).await?;
         match StatusCode::from_u16(reply.status()) {

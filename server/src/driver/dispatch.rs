@@ -69,6 +69,7 @@ impl Driver {
             }
             Output::SetPeer { id, urls } => self.workers.peers.set_peer(id, urls),
             Output::RemovePeer { id } => self.workers.peers.remove_peer(id),
+            Output::SetProtocol { peer, is_etcd } => self.workers.peers.set_protocol(peer, is_etcd),
             Output::SetRelay { to, via } => self.workers.peers.transport().set_relay(to, via),
             Output::Auth(update) => self.workers.auth.update(update),
             Output::Event(event) => {

@@ -452,9 +452,6 @@ impl Machine for Driver {
             Event::Input(input) => {
                 match input {
                     Input::Appended { seq } => self.timeline.appended(now, seq),
-                    Input::PeerAnnounced { peer, .. } => {
-                        self.workers.peers.etcd().into_iter().for_each(|etcd| etcd.set_cairn(peer))
-                    }
                     Input::StorageFull => self.final_flush = None,
                     Input::DatabaseSpace { has_reserve } => {
                         self.workers.log.send(WalJob::Yield(!has_reserve))

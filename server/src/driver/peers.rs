@@ -94,6 +94,17 @@ impl Peers {
         }
     }
 
+    pub(super) fn set_protocol(&self, peer: MemberId, is_etcd: bool) {
+        let Some(etcd) = &self.etcd else { return };
+        if is_etcd {
+            // This comes first, because etcd's transport may hand the peer over again at once.
+            self.transport.remove_peer(peer);
+            etcd.set_etcd(peer);
+        } else {
+            etcd.set_cairn(peer);
+        }
+    }
+
     pub(super) fn remove_peer(&self, id: MemberId) {
         self.etcd.iter().for_each(|etcd| etcd.remove_peer(id));
         self.transport.remove_peer(id);
@@ -346,6 +357,9 @@ impl PeerEvents for Receiver {
             );
         }
         self.input(Input::PeerUnreachable { peer });
+        if let Some(etcd) = self.etcd.get() {
+            etcd.probe(peer);
+        }
     }
 
     fn lost(&self, peer: MemberId) {

@@ -133,6 +133,10 @@ impl Events for Shadow {
         self.cairn.set_peer(peer, urls);
     }
 
+    fn runs_etcd(&self, peer: MemberId) {
+        self.receiver.input(Input::PeerRunsEtcd { peer });
+    }
+
     fn removed(&self) {
         self.receiver.removed();
     }

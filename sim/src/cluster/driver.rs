@@ -155,6 +155,7 @@ impl Cluster {
                     let ids: Vec<String> = ids.collect();
                     format!("{id:16x} append {seq}: {:?} {ids:?} {:?}", append.log_start, append.hard_state)
                 });
+                self.note_finish(world, &append.entries);
                 self.queue_log_job(world, id, LogJob::Append { seq, append });
             }
             Output::Repair { seq, entries } => self.queue_log_job(world, id, LogJob::Repair { seq, entries }),
@@ -232,6 +233,8 @@ impl Cluster {
                 process.peers.removed.insert(peer);
                 process.peers.connected.remove(&peer);
             }
+            Output::SetProtocol { peer, is_etcd: true } => drop(process.peers.runs_cairn.remove(&peer)),
+            Output::SetProtocol { peer, is_etcd: false } => drop(process.peers.runs_cairn.insert(peer)),
             Output::SetRelay { to, via } => {
                 process.peers.relays.remove(&to);
                 process.peers.relays.extend(via.map(|via| (to, via)));
@@ -387,5 +390,6 @@ fn trace_code(output: &Output) -> u64 {
         Output::StartJob { .. } => 18,
         Output::Auth(_) => 19,
         Output::SetRelay { .. } => 30,
+        Output::SetProtocol { .. } => 31,
     }
 }

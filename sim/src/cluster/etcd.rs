@@ -2,13 +2,17 @@
 //!
 //! Such a member is a Cairn node that announces nothing. Its links carry only what etcd's protocol can express, so its
 //! proposals have no term and no protection against duplicates. The simulator cannot run etcd itself.
+//!
+//! A member of Cairn may return to etcd with its files. Its peers then speak the wrong protocol until they notice.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cairn_core::command::Command;
+use cairn_core::command::{Command, Op};
+use cairn_core::feature::Feature;
 use cairn_core::node::{EtcdMessage, Input};
 use cairn_core::types::MemberId;
+use cairn_core::wal::LogEntry;
 
 use super::Cluster;
 use crate::coverage::Point;
@@ -20,7 +24,58 @@ pub(super) type Proposals = BTreeMap<(MemberId, MemberId, Bytes), u32>;
 
 pub(super) const STOP_REASON: &str = "the simulator has stopped this member";
 
+/// A leader accepts confirmations for a finish for fewer election timeouts than this, also on a slow clock.
+const ROLL_CALL_TIMEOUTS: u64 = 4;
+
 impl Cluster {
+    /// Notes whether a finish may be in progress. It begins with an empty entry.
+    pub(super) fn note_finish(&mut self, world: &World, entries: &[LogEntry]) {
+        for entry in entries.iter().filter(|_| world.options.transition) {
+            if entry.data.is_empty() {
+                self.finishing_until = self
+                    .finishing_until
+                    .max(world.now + ROLL_CALL_TIMEOUTS * world.options.election_timeout());
+            } else if Command::decode(&entry.data)
+                .is_ok_and(|it| it.op == Op::EnableFeature(Feature::Converted))
+            {
+                self.finishing_until = u64::MAX;
+            }
+        }
+    }
+
+    /// Kills a member of Cairn, which restarts as etcd until the time `until`. As the manual demands, the operator does
+    /// not do that during a finish.
+    pub(crate) fn return_to_etcd(&mut self, world: &mut World, id: MemberId, until: u64) {
+        if world.now < self.finishing_until {
+            return;
+        }
+        world.log(|| format!("{id:16x} returns to etcd"));
+        world.coverage.hit(Point::ReturnedToEtcd);
+        self.crash(world, id);
+        // The messages in flight have Cairn's protocol.
+        self.network.drop_held(id);
+        for peer in self.members.ids() {
+            self.network.reset((id, peer));
+            self.network.reset((peer, id));
+        }
+        if let Some(member) = self.members.get_mut(&id) {
+            member.is_etcd = true;
+            member.etcd_until = until;
+        }
+    }
+
+    /// Returns whether the transport of `id` takes a member of etcd for Cairn. If the two are in contact, it tells its node.
+    pub(super) fn is_mistaken(&mut self, world: &mut World, id: MemberId, peer: MemberId) -> bool {
+        let process = self.members.process(id).filter(|process| process.peers.runs_cairn.contains(&peer));
+        let Some(boot) = process.map(|process| process.boot).filter(|_| self.is_etcd(peer)) else {
+            return false;
+        };
+        if self.members.process(peer).is_some() && self.network.is_open((peer, id)) {
+            self.feed(world, id, boot, Input::PeerRunsEtcd { peer });
+        }
+        true
+    }
+
     /// Makes a running member stop serving. Its state stays right, so that the checks can still compare it with the model.
     pub(crate) fn stop_serving(&mut self, world: &mut World, id: MemberId) {
         let Some(member) = self.members.get_mut(&id) else { return };
@@ -44,6 +99,9 @@ impl Cluster {
     ) -> Option<Bytes> {
         if !self.is_etcd(from) && !self.is_etcd(to) {
             return Some(message);
+        }
+        if self.is_mistaken(world, from, to) {
+            return None;
         }
         let message = EtcdMessage::from_output(&message)?;
         let is_cairns = |data: &Bytes| !data.is_empty() && Command::etcd_entry(data).is_none();

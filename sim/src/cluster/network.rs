@@ -193,6 +193,13 @@ impl Network {
         self.backlog.remove(&link);
     }
 
+    /// Drops the messages from and to a member that faults hold back.
+    pub(super) fn drop_held(&mut self, member: MemberId) {
+        for held in self.held.values_mut() {
+            held.retain(|((from, to), _)| *from != member && *to != member);
+        }
+    }
+
     /// Ends fault `id`. The messages that it held back arrive in a burst.
     pub(crate) fn heal(&mut self, world: &mut World, id: u64) {
         self.faults.retain(|(_, other, _)| *other != id);

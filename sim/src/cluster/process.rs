@@ -80,6 +80,8 @@ pub(super) struct Peers {
     pub(super) announced: BTreeMap<MemberId, u64>,
     /// The peers whose features the node was given.
     pub(super) with_features: BTreeSet<MemberId>,
+    /// The peers to which the transport speaks Cairn's protocol in a transition.
+    pub(super) runs_cairn: BTreeSet<MemberId>,
     /// The member through which snapshots go to each peer that has a relay.
     pub(super) relays: BTreeMap<MemberId, MemberId>,
     /// The number of outgoing snapshot transfers.

@@ -79,6 +79,10 @@ impl Cluster {
         if !world.faults_enabled || self.members[&to].removed || self.has_removed(to, from) {
             return;
         }
+        // One of the two has returned to etcd.
+        if self.is_etcd(from) || self.is_etcd(to) {
+            return;
+        }
         if self.members.process(to).is_none() || !self.network.is_open((from, to)) {
             return world.schedule(self.network.rng.below(SECOND), Event::Straggler(Box::new(straggler)));
         }

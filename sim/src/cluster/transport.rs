@@ -123,6 +123,7 @@ impl Cluster {
             return world.fail(Rule::Compatibility.violated(problem));
         }
         let boot = process.boot;
+        self.is_mistaken(world, to, from);
         // Both ends of a connection announce their capabilities.
         self.announce_capabilities(world, from, to);
         self.announce_capabilities(world, to, from);

@@ -481,6 +481,12 @@ impl Options {
         if rng.chance(1, 3) { 0 } else { rng.below(self.fault_duration / 2 + 1) }
     }
 
+    /// Returns whether the operator leaves a cluster without etcd unfinished while the faults last. Members then keep
+    /// returning to etcd, and each request to finish must fail.
+    pub(crate) fn keeps_way_back(&self) -> bool {
+        Rng::derive(self.seed, &[0xbac4]).chance(1, 2)
+    }
+
     /// Returns when a member of a transition stops serving, if it runs Cairn by then. Half of the runs have no
     /// stop, because a stop delays the finish.
     pub(crate) fn stop_time(&self, id: MemberId) -> Option<u64> {

@@ -13,13 +13,32 @@ use crate::capability::Capability;
 use crate::cluster::quorum;
 use crate::error::Error;
 use crate::feature::Feature;
+use crate::node::Output;
+use crate::node::outbox::Outbox;
 use crate::node::peer_message::Introduction;
 use crate::node::replica::Replica;
 use crate::types::MemberId;
 
 impl Peers {
-    pub(crate) fn record_features(&mut self, peer: MemberId, features: BTreeSet<Feature>) {
+    pub(crate) fn record_features(
+        &mut self,
+        replica: &Replica,
+        outbox: &mut Outbox,
+        peer: MemberId,
+        features: BTreeSet<Feature>,
+    ) {
         self.features.insert(peer, features);
+        if replica.state.is_in_transition() {
+            outbox.emit(Output::SetProtocol { peer, is_etcd: false });
+        }
+    }
+
+    /// Records that a peer has returned to etcd, which keeps the member's ID and announces nothing.
+    pub(crate) fn record_etcd(&mut self, replica: &Replica, outbox: &mut Outbox, peer: MemberId) {
+        if replica.state.is_in_transition() {
+            self.forget_announcements(peer);
+            outbox.emit(Output::SetProtocol { peer, is_etcd: true });
+        }
     }
 
     pub(crate) fn record_capabilities(&mut self, peer: MemberId, capabilities: BTreeSet<Capability>) {

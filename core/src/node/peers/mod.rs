@@ -33,7 +33,8 @@ pub(crate) struct Peers {
     urls: BTreeMap<MemberId, Vec<String>>,
     /// The time since which each peer has been connected.
     connected: BTreeMap<MemberId, Time>,
-    /// The features that each peer last announced in this run. The entry remains while a peer is down.
+    /// The features that each peer last announced in this run. The entry remains while a peer is down, and ends when
+    /// etcd responds in its place.
     features: BTreeMap<MemberId, BTreeSet<Feature>>,
     /// The capabilities that each peer last announced in this run.
     capabilities: BTreeMap<MemberId, BTreeSet<Capability>>,
@@ -81,12 +82,10 @@ impl Peers {
     /// Tells the driver how the applied membership has changed the set of peers and their URLs.
     pub(crate) fn update(&mut self, replica: &Replica, outbox: &mut Outbox) {
         let cluster = replica.state.cluster();
-        for (id, _) in self.urls.extract_if(.., |id, _| cluster.member(*id).is_none()) {
+        let removed: Vec<_> = self.urls.extract_if(.., |id, _| cluster.member(*id).is_none()).collect();
+        for (id, _) in removed {
             self.connected.remove(&id);
-            self.features.remove(&id);
-            self.capabilities.remove(&id);
-            self.stopped.remove(&id);
-            self.identities.forget(id);
+            self.forget_announcements(id);
             outbox.emit(Output::RemovePeer { id });
         }
         for member in replica.state.members().into_iter().filter(|member| member.id != replica.id()) {
@@ -94,6 +93,14 @@ impl Peers {
                 self.set(outbox, member.id, member.peer_urls);
             }
         }
+    }
+
+    /// Forgets all that a peer has said about itself.
+    fn forget_announcements(&mut self, peer: MemberId) {
+        self.features.remove(&peer);
+        self.capabilities.remove(&peer);
+        self.stopped.remove(&peer);
+        self.identities.forget(peer);
     }
 
     /// Records that a peer is reachable, and returns whether that is news.

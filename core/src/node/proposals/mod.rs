@@ -6,7 +6,7 @@
 //!   leader.
 //! - A current leader may still append a duplicate of a message that it refused, so the command is resent to
 //!   that leader only.
-//! - A message that may have been lost is resent to the same leader, by `resend`.
+//! - A message that may have been lost is resent to the same leader, by `resend`, unless that member has returned to etcd.
 //! - After a leader change without a response, the outcome is unknown until this member applies an entry of a
 //!   later term. Terms never decrease along the log (Raft 5.4), so a command from an earlier term that is not
 //!   applied by then never will be. It is then proposed again.
@@ -17,6 +17,7 @@
 
 mod accepted;
 mod resend;
+mod roll_call;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -31,6 +32,7 @@ use crate::error::Error;
 use crate::types::{Index, LeaseId, Term};
 use crate::work;
 use accepted::AcceptedIds;
+pub(crate) use roll_call::RollCall;
 
 /// An encoded command on its way into the log.
 #[derive(Clone, Debug)]
@@ -75,6 +77,7 @@ pub(crate) struct Proposals {
     revocations: BTreeMap<LeaseId, Index>,
     next_internal: u64,
     resend: resend::Resend,
+    pub(crate) roll_calls: roll_call::RollCalls,
 }
 
 impl Proposals {
@@ -130,6 +133,11 @@ impl Proposals {
             }
         }
         PeerMessage::Propose { term: replica.term, id, kind, data }
+    }
+
+    /// Keeps a proposal in flight without sending it again.
+    pub(crate) fn keep_sent(&mut self, proposal: &Proposal) {
+        self.sent.insert(proposal.id.seq, proposal.clone());
     }
 
     /// Handles the leader's refusal of a proposal. Returns the error if the request has failed.
@@ -249,6 +257,7 @@ impl Proposals {
             in_flight.extend(self.proposed_here(replica, requests));
         }
         self.waiting.append(&mut self.refused);
+        self.roll_calls.clear();
         in_flight.retain(|proposal| !self.hidden.contains(&proposal.id.seq));
         self.unknown.extend(in_flight.into_iter().map(|proposal| (proposal.id.seq, (term, proposal))));
         if replica.is_leader() && self.led != replica.term {

@@ -77,6 +77,44 @@ fn the_transition_ends_only_if_all_members_run_cairn() {
 }
 
 #[test]
+fn an_announcement_does_not_outlast_a_return_to_etcd() {
+    let (mut cluster, leader, follower) = in_transition(true);
+    cluster.input(leader, Input::PeerRunsEtcd { peer: follower });
+    let refused = cluster.call(leader, FINISH).unwrap_err().to_string();
+    assert!(refused.contains(&format!("has none from {follower:x}")), "{refused}");
+    cluster.announce_features();
+    assert_eq!(cluster.call(leader, FINISH), Ok(ResponseBody::Done));
+}
+
+#[test]
+fn the_transition_ends_only_if_all_members_respond_to_the_request() {
+    let (mut cluster, leader, follower) = in_transition(true);
+    cluster.faults.isolated.insert(follower);
+    let refused = cluster.call(leader, FINISH).unwrap_err().to_string();
+    assert!(refused.contains(&format!("in time from {follower:x}")), "{refused}");
+    cluster.faults.isolated.clear();
+    cluster.run(Duration::from_secs(1));
+    assert!(cluster.member(leader).node.status().is_in_transition);
+    assert_eq!(cluster.call(leader, FINISH), Ok(ResponseBody::Done));
+}
+
+#[test]
+fn a_proposal_is_not_repeated_to_a_leader_that_has_returned_to_etcd() {
+    for has_returned in [false, true] {
+        let (mut cluster, leader, follower) = in_transition(true);
+        cluster.enqueue(follower, Caller::Anonymous, put("written-once", ""), None);
+        cluster.drain(follower);
+        cluster.messages.clear();
+        if has_returned {
+            cluster.input(follower, Input::PeerRunsEtcd { peer: leader });
+        }
+        cluster.input(follower, Input::PeerConnected { peer: leader });
+        cluster.run(Duration::from_secs(1));
+        assert_eq!(cluster.value(leader, "written-once").is_none(), has_returned);
+    }
+}
+
+#[test]
 fn a_learner_that_exceeds_the_limit_is_skipped_as_in_etcd() {
     let (mut cluster, leader, follower) = in_transition(true);
     for id in [7, 8] {
@@ -143,10 +181,19 @@ fn check_withheld_reads(is_finished: bool) {
         change(&mut cluster, op);
     }
     cluster.run(Duration::from_millis(200));
-    cluster.faults.isolated.insert(follower);
     if is_finished {
-        cluster.call_as(leader, &Caller::Internal, FINISH).unwrap();
+        // The follower confirms the request. The next entry after that empty one is the finish.
+        let confirmed = cluster.member(leader).node.status().last + 1;
+        cluster.enqueue(leader, Caller::Internal, FINISH, None);
+        cluster.drain(leader);
+        while cluster.member(leader).node.status().last <= confirmed {
+            assert!(cluster.deliver_next(), "the leader appends the finish");
+        }
     }
+    cluster.faults.isolated.insert(follower);
+    cluster.deliver();
+    assert_eq!(cluster.member(leader).node.status().is_in_transition, !is_finished);
+    assert!(cluster.member(follower).node.status().is_in_transition);
     change(&mut cluster, AuthOp::RoleRevokePermission { role: user(), range: range("secret") });
     cluster.faults.isolated.clear();
 

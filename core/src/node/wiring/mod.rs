@@ -179,9 +179,10 @@ impl Node {
             Input::Peer { from, message } => self.handle_peer(from, None, &message),
             Input::PeerConnected { peer } => self.handle_link_opened(peer),
             Input::PeerAnnounced { peer, features } => {
-                self.peers.record_features(peer, features);
+                self.peers.record_features(&self.replica, &mut self.outbox, peer, features);
                 self.resume_feature_requests();
             }
+            Input::PeerRunsEtcd { peer } => self.peers.record_etcd(&self.replica, &mut self.outbox, peer),
             Input::PeerCapabilities { peer, capabilities } => {
                 self.peers.record_capabilities(peer, capabilities);
             }

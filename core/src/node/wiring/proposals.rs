@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use crate::api::Request;
 use crate::caller::Caller;
 use crate::command::{Command, CommandId, Op};
@@ -9,7 +11,7 @@ use crate::error::Error;
 use crate::feature::Feature;
 use crate::node::condition::{Limit, Need, Source};
 use crate::node::peer_message::{PeerMessage, ProposalKind, Refusal};
-use crate::node::proposals::{Arrival, Proposal};
+use crate::node::proposals::{Arrival, Proposal, RollCall};
 use crate::node::requests::rules::{self, op_of, space_needed};
 use crate::node::requests::{Pending, Wait};
 use crate::node::upkeep::Admission;
@@ -183,7 +185,12 @@ impl Node {
     pub(super) fn resend(&mut self, proposals: &[Proposal]) {
         for proposal in proposals {
             assert!(!self.replica.is_leader(), "a leader would append a resent proposal twice");
-            self.route(proposal);
+            // The leader may have appended the proposal before it returned to etcd, which detects no duplicate.
+            if self.peers.may_be_etcd(&self.replica, self.replica.leader) {
+                self.proposals.keep_sent(proposal);
+            } else {
+                self.route(proposal);
+            }
         }
     }
 
@@ -231,6 +238,9 @@ impl Node {
                     }
                     return Ok(());
                 }
+                if is_finish && self.replica.state.is_in_transition() && !self.confirm_finish(proposal) {
+                    return Ok(());
+                }
                 let kind = if is_finish { EntryKind::Normal } else { EntryKind::ConfChange };
                 self.replica.consensus.propose(kind, &proposal.data)
             }
@@ -239,6 +249,22 @@ impl Node {
             self.proposals.record_appended(proposal, self.replica.consensus.last());
         }
         result
+    }
+
+    /// Returns whether all members have confirmed a request to finish. Otherwise the request waits or is refused.
+    fn confirm_finish(&mut self, proposal: &Proposal) -> bool {
+        match self.proposals.roll_calls.poll(&self.replica, proposal.id) {
+            RollCall::Due => {
+                if self.replica.consensus.propose(EntryKind::Normal, &Bytes::new()).is_ok() {
+                    self.proposals.roll_calls.start(&self.replica, proposal.id);
+                }
+                self.proposals.queue_change(proposal.clone());
+            }
+            RollCall::Open => self.proposals.queue_change(proposal.clone()),
+            RollCall::Confirmed => return true,
+            RollCall::Failed(error) => self.refuse_proposal(proposal.id, error),
+        }
+        false
     }
 
     /// Routes the waiting proposals once there is a leader, and appends the next queued membership change.

@@ -4,6 +4,7 @@
 //! both the scheduled and the finished compaction, so etcd completes the compaction at startup.
 
 pub mod auth;
+mod etcd_member;
 pub mod v2;
 
 use std::collections::BTreeMap;
@@ -19,11 +20,8 @@ use crate::cluster::decode_member;
 use crate::error::Fatal;
 use crate::lease::Lease;
 use crate::mvcc::{META_COMPACTED, StoreView};
-use crate::state::{META_ETCD_VERSION, Voters, applied_position, decode_alarms, parse_version};
+use crate::state::{META_ETCD_VERSION, applied_position, decode_alarms};
 use crate::types::{KeyValueRef, MemberId, Revision};
-
-/// The version of a cluster of etcd until all of its members have responded once.
-const UNDECIDED_VERSION: &str = "3.0.0";
 
 /// A store view as etcd rows. Small buckets are decoded once; keys and leases are read again on each pass.
 pub struct Snapshot {
@@ -103,26 +101,6 @@ impl Snapshot {
             put("alarm", &rows::alarm_key(alarm.member_id, alarm.alarm), &[]);
         }
         Ok(Self { view, small, auth_enabled: auth.is_enabled(), v2, etcd_version })
-    }
-
-    /// Adds what a running member of etcd expects in a snapshot from its leader: the version of its cluster, and since 3.5
-    /// the term and Raft's configuration.
-    ///
-    /// # Errors
-    /// A row cannot be read.
-    pub fn for_member_of_etcd(mut self, voters: &Voters) -> Result<Self, Fatal> {
-        let version = self.etcd_version.take().unwrap_or_else(|| UNDECIDED_VERSION.to_owned());
-        if parse_version(&version).is_ok_and(|version| version >= (3, 5)) {
-            let Voters { voters, learners } = voters;
-            let configuration =
-                serde_json::json!({ "voters": voters, "learners": learners, "auto_leave": false });
-            self.small.entry("meta").or_default().extend([
-                (rows::TERM.to_vec(), applied_position(&self.view)?.term.0.to_be_bytes().to_vec()),
-                (rows::CONFIGURATION.to_vec(), configuration.to_string().into()),
-            ]);
-        }
-        self.small.entry("cluster").or_default().insert(rows::CLUSTER_VERSION.to_vec(), version.into());
-        Ok(self)
     }
 
     /// Leaves the v2 data out if only the v2 API has authentication enabled, because any caller of the v3 API may

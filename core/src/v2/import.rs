@@ -82,8 +82,12 @@ struct StoreJson {
 #[serde(rename_all = "PascalCase")]
 struct NodeJson {
     path: String,
+    // A leader of Cairn up to 0.4.0 omits these three fields in a snapshot, which etcd stores as it is.
+    #[serde(default)]
     created_index: u64,
+    #[serde(default)]
     modified_index: u64,
+    #[serde(default)]
     expire_time: String,
     #[serde(default)]
     value: String,
@@ -417,5 +421,13 @@ mod tests {
         {
             assert!(read_store(JSON.replace(from, to).as_bytes()).is_err(), "{to}");
         }
+    }
+
+    #[test]
+    fn the_store_in_the_snapshot_of_an_earlier_release_is_read() {
+        let json = r#"{"CurrentIndex":9,"Root":{"Path":"/","Children":{"1":{"Path":"/1","Children":{}},"0":{"Path":"/0",
+            "Children":{"removed_members":{"Path":"/0/removed_members","Children":{
+                "ff":{"Path":"/0/removed_members/ff","Value":""}}}}}}}}"#;
+        assert_eq!(read_store(json.as_bytes()).unwrap().removed, [MemberId(0xff)]);
     }
 }

@@ -6,15 +6,12 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use cairn_core::bolt::rows::{self, decode_member};
-use cairn_core::bolt::write::{Plan, Rows, WriteError};
+use cairn_core::bolt::write::{Plan, WriteError};
 use cairn_core::error::Fatal;
 use cairn_core::export;
 use cairn_core::mvcc::StoreView;
-use cairn_core::types::Index;
 use futures::StreamExt as _;
 use http::Method;
-use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{sleep, timeout};
 
@@ -82,7 +79,7 @@ fn export(
     let rows = export::Snapshot::new(view).and_then(|rows| rows.for_member_of_etcd(&position.voters));
     let rows = rows?;
     let failed = |error: WriteError| error.to_string();
-    announced.store = store(&rows, position.index).map_err(failed)?.to_string().into();
+    announced.store = rows.member_store()?.into();
     let plan = Plan::new(&rows.buckets(), &rows).map_err(failed)?;
     let send = |chunk: Vec<u8>| {
         chunks
@@ -95,39 +92,4 @@ fn export(
         if chunk.len() < CHUNK_BYTES { Ok(()) } else { send(std::mem::take(&mut chunk)) }
     });
     written.and_then(|()| send(chunk)).map_err(failed)
-}
-
-/// Builds the v2 store, from which etcd before 3.6 reads the members and the cluster's version.
-fn store(database: &dyn Rows, index: Index) -> Result<Value, WriteError> {
-    let mut files = Vec::new();
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    database.for_each("members", &mut |id, value| {
-        let (member, id) =
-            (decode_member(value).map_err(|what| WriteError::Source(Fatal::corrupt(what)))?, text(id));
-        let raft = json!({ "peerURLs": member.peer_urls, "isLearner": member.is_learner });
-        let attributes = json!({ "name": member.name, "clientURLs": member.client_urls });
-        files.push((format!("0/members/{id}/raftAttributes"), raft.to_string()));
-        files.push((format!("0/members/{id}/attributes"), attributes.to_string()));
-        Ok(())
-    })?;
-    database.for_each("members_removed", &mut |id, _| {
-        files.push((format!("0/removed_members/{}", text(id)), String::new()));
-        Ok(())
-    })?;
-    database.for_each("cluster", &mut |key, value| {
-        files.extend((key == rows::CLUSTER_VERSION).then(|| ("0/version".to_owned(), text(value))));
-        Ok(())
-    })?;
-    // A node is a directory if it has a map of children.
-    let mut root = json!({ "Path": "/", "Children": { "1": { "Path": "/1", "Children": {} } } });
-    for (path, value) in files {
-        let (mut node, mut walked) = (&mut root, String::new());
-        for name in path.split('/') {
-            walked = format!("{walked}/{name}");
-            node = &mut node["Children"][name];
-            node["Path"] = walked.as_str().into();
-        }
-        node["Value"] = value.into();
-    }
-    Ok(json!({ "Root": root, "CurrentIndex": index, "CurrentVersion": 2 }))
 }

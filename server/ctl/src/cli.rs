@@ -134,6 +134,9 @@ pub(crate) enum Command {
     /// Commands for a data directory that was taken over from etcd
     #[command(subcommand, override_usage = "<subcommand>", display_order = BEYOND_ETCDCTL)]
     Takeover(crate::takeover::TakeoverCommand),
+    /// Turns a stopped member's data directory into one of etcd, and keeps all writes
+    #[command(display_order = BEYOND_ETCDCTL)]
+    Revert(crate::revert::RevertArgs),
     /// Checks the log of a data directory against its database
     #[command(display_order = BEYOND_ETCDCTL)]
     Verify(utl::VerifyArgs),

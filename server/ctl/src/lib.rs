@@ -41,6 +41,7 @@ mod output;
 mod parse;
 mod pod;
 mod progress;
+mod revert;
 mod role;
 mod root_password;
 mod salvage;
@@ -184,6 +185,7 @@ async fn dispatch(mut cli: Cli, line: &[OsString]) -> Outcome {
         Command::Elect(args) => concurrency::elect(&client, args).await,
         Command::Utl(args) => utl::run(&client.global.write_out, &args.locking, args.command),
         Command::Hashkv(args) => utl::hashkv(&client.global.write_out, &args),
+        Command::Revert(args) => revert::run(&args),
         Command::Verify(args) => utl::verify(&args),
         Command::Salvage(args) => salvage::run(*args),
         Command::Recover(args) => salvage::recover(*args),

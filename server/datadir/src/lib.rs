@@ -10,7 +10,7 @@
 //!   directory of them. [`unfinished`] gives each writer a temporary name of its own.
 //! - [`restore`] creates a new member from a snapshot, using [`import`]. [`salvage`] creates one from a damaged
 //!   directory, and [`recover`] from the survivor of a cluster with the best [`position`].
-//! - [`takeover`] converts a directory that etcd wrote, and can undo that. [`etcd`] reads etcd's WAL and
+//! - [`takeover`] converts a directory that etcd wrote, and can undo that or revert a member to etcd. [`etcd`] reads etcd's WAL and
 //!   snapshot files.
 //! - [`start`] collects the evidence that decides how a member starts, and [`restart`] opens the files of a member that
 //!   has a log. [`records`] has the files in which a member leaves such evidence.

@@ -94,7 +94,7 @@ async fn check_data(
             report.check_peers(dialer, &takeover::peer_urls(config, &found)).await;
         }
         TakeoverState::Interrupted => {
-            report.add(Verdict::Unchecked, "the files of an interrupted takeover, which the start completes")
+            report.add(Verdict::Unchecked, "the files of an interrupted takeover, which the start completes, or of a revert, which it undoes")
         }
         TakeoverState::Nothing if report.running => {
             report.add(Verdict::Unchecked, "the files of the running Cairn")

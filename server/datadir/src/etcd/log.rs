@@ -24,11 +24,11 @@ const FRAME_BYTES: u64 = 8;
 const SECTOR: u64 = 512;
 const BUFFER_BYTES: usize = 1 << 20;
 
-const KIND_METADATA: i64 = 1;
-const KIND_ENTRY: i64 = 2;
-const KIND_STATE: i64 = 3;
-const KIND_CRC: i64 = 4;
-const KIND_SNAPSHOT: i64 = 5;
+pub(super) const KIND_METADATA: i64 = 1;
+pub(super) const KIND_ENTRY: i64 = 2;
+pub(super) const KIND_STATE: i64 = 3;
+pub(super) const KIND_CRC: i64 = 4;
+pub(super) const KIND_SNAPSHOT: i64 = 5;
 
 /// The type of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,7 +98,8 @@ impl Record {
     }
 }
 
-fn parse_entry(data: &Bytes) -> Result<EtcdEntry, String> {
+/// Decodes the protobuf message of an entry.
+pub(crate) fn parse_entry(data: &Bytes) -> Result<EtcdEntry, String> {
     let (mut kind, mut term, mut index, mut body) = (0, 0, 0, Bytes::new());
     fields(data, |field, value| match (field, value) {
         (1, Field::Int(number)) => kind = number,

@@ -1,7 +1,8 @@
-//! Read-only access to an etcd member's files: its WAL, its snapshot files and its database.
+//! An etcd member's files: its WAL, its snapshot files and its database. Only `write` creates any.
 
 pub mod log;
 pub mod snap;
+pub(crate) mod write;
 
 use std::fs::File;
 use std::io;
@@ -46,7 +47,8 @@ pub fn has_log(dir: &DataDir) -> io::Result<bool> {
     }
 }
 
-fn is_database(path: &Path) -> io::Result<bool> {
+/// Returns whether a file is a database in etcd's format.
+pub(crate) fn is_database(path: &Path) -> io::Result<bool> {
     let mut magic = [0; 4];
     match File::open(path)?.read_exact_at(&mut magic, MAGIC_OFFSET) {
         Ok(()) => Ok(magic == MAGIC),

@@ -25,6 +25,11 @@ pub struct EtcdSnap {
     pub store: Bytes,
 }
 
+/// Returns the name of the snapshot file at a position.
+pub(crate) fn file_name(at: LogStart) -> String {
+    format!("{:016x}-{:016x}.snap", at.term, at.index)
+}
+
 impl EtcdSnap {
     /// Reads the newest snapshot that the log records as committed. Other files are incomplete or
     /// uncommitted.
@@ -36,7 +41,7 @@ impl EtcdSnap {
             known.iter().copied().filter(|at| at.index > Index::ZERO && at.index <= commit).collect();
         known.sort_unstable_by_key(|at| std::cmp::Reverse(at.index));
         for at in known {
-            let path = dir.join(format!("{:016x}-{:016x}.snap", at.term, at.index));
+            let path = dir.join(file_name(at));
             if path.exists() {
                 return Self::read(&path, at).map(Some).map_err(|what| {
                     let remedy = "rename this file, for instance to *.snap.broken, to use the older one";

@@ -138,8 +138,16 @@ fn exchange_log(log: &Path, kept: &str) -> io::Result<()> {
     fs::remove_dir(&new)
 }
 
+/// Returns the directory of the WAL that belongs to the kept files.
+pub(super) fn kept_log(layout: &Layout, kept: &Path) -> PathBuf {
+    match &layout.log {
+        Some(log) => log.join(kept_name(&version_of(&layout.database(kept)))),
+        None => kept.join("wal"),
+    }
+}
+
 /// Returns the etcd version that wrote a database, or an empty string.
-pub(super) fn version_of(database: &Path) -> String {
+fn version_of(database: &Path) -> String {
     let file = crate::snapshot::SnapshotFile::open(database);
     let version =
         file.and_then(|file| Ok(crate::import::Source::open(&file)?.version()?.unwrap_or_default()));

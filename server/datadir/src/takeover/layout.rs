@@ -15,7 +15,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::data_dir::{DataDir, create_dir, sync_dir};
-use crate::lock::Access;
+use crate::lock::{Access, try_lock};
 
 /// One of the two layouts in the module's table.
 #[derive(Clone, Debug)]
@@ -83,6 +83,21 @@ impl Layout {
 /// Locks a data directory against members, other takeovers and undos, until the result is dropped.
 pub(super) fn lock(dir: &DataDir) -> Result<Vec<File>, String> {
     Ok(dir.lock_directories(&[dir.root()], Access::Exclusive)?)
+}
+
+/// Like [`lock`], for a tool. A member of an earlier release holds only the lock file.
+pub(super) fn lock_stopped(dir: &DataDir) -> Result<Vec<File>, String> {
+    let mut locks = Vec::new();
+    if dir.lock_file().exists() {
+        locks.push(try_lock(&dir.lock_file(), Access::Exclusive)?.ok_or_else(|| {
+            format!(
+                "data directory {} is in use by another process: stop the member first",
+                dir.root().display()
+            )
+        })?);
+    }
+    locks.extend(lock(dir)?);
+    Ok(locks)
 }
 
 /// Returns the directory name for the kept files of an etcd version.

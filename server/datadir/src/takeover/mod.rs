@@ -2,7 +2,7 @@
 //!
 //! The old files are read and checked first (`plan`, `ambiguous`, `space`). The new files are then built
 //! beside them (`build`) and swapped in (`exchange`). The old files are kept unchanged under another name,
-//! until the operator removes or restores them ([`undo`]).
+//! until the operator removes or restores them ([`undo`]). [`revert`] writes current files for etcd instead.
 //!
 //! Invariant: the exchange is the commit point. After a crash, the next start either finds etcd's files
 //! unchanged or completes the takeover.
@@ -12,6 +12,7 @@ mod build;
 mod exchange;
 mod layout;
 mod plan;
+pub mod revert;
 mod space;
 pub mod undo;
 
@@ -26,6 +27,7 @@ use cairn_core::wal::Metadata;
 use self::exchange::StagingDir;
 use self::layout::Layout;
 use self::plan::Plan;
+use self::revert::exchange::Staging;
 pub use self::space::{check_shadow_space, check_writable};
 use crate::data_dir::DataDir;
 use crate::etcd::{self, log::EtcdEntry};
@@ -80,7 +82,7 @@ pub enum TakeoverState {
     Nothing,
     /// The empty database of an etcd whose first start failed. etcd would start as a new member too.
     Unused,
-    /// A takeover that was interrupted after its files were built.
+    /// A takeover that was interrupted after its files were built, or a revert that was interrupted before its commit.
     Interrupted,
     /// etcd files that can be taken over.
     Etcd(Box<Takeover>),
@@ -191,7 +193,19 @@ pub fn begin(dir: &DataDir, options: Options) -> Result<Option<LockedTakeover>, 
 
 fn finish_interrupted(dir: &DataDir) -> Result<(), String> {
     let finish = |layout| StagingDir::new(layout).finish().map(drop);
-    Layout::both(dir).into_iter().try_for_each(finish).map_err(|error| incomplete(dir.root(), &error))
+    Layout::both(dir).into_iter().try_for_each(finish).map_err(|error| incomplete(dir.root(), &error))?;
+    let settled = Staging::new(dir).settle().map(drop);
+    settled.map_err(|error| format!("cannot end the interrupted revert of {}: {error}", dir.root().display()))
+}
+
+fn refuse_interrupted_undo(dir: &DataDir) -> Result<(), String> {
+    if Layout::both(dir).iter().any(|layout| layout.beside(undo::UNDO).exists()) {
+        return Err(format!(
+            "an undo in {} was interrupted: run cairnctl takeover undo again",
+            dir.root().display()
+        ));
+    }
+    Ok(())
 }
 
 /// Reads and checks etcd's files, without locking or writing anything.
@@ -200,13 +214,11 @@ fn finish_interrupted(dir: &DataDir) -> Result<(), String> {
 /// A message with the reason why a takeover is refused, and the remedy.
 pub fn inspect(dir: &DataDir, options: Options) -> Result<TakeoverState, String> {
     let failed = |error: std::io::Error| format!("{}: {error}", dir.root().display());
+    refuse_interrupted_undo(dir)?;
+    if Staging::new(dir).needs_rollback() {
+        return Ok(TakeoverState::Interrupted);
+    }
     for layout in Layout::both(dir) {
-        if layout.beside(undo::UNDO).exists() {
-            return Err(format!(
-                "an undo in {} was interrupted: run cairnctl takeover undo again",
-                dir.root().display()
-            ));
-        }
         if StagingDir::new(layout).find_displaced().map_err(failed)?.is_some() {
             return Ok(TakeoverState::Interrupted);
         }

@@ -20,13 +20,12 @@ use cairn_core::command::{Command, Op};
 use cairn_core::mvcc::Store;
 use cairn_core::wal::Recovered;
 
-use super::exchange::version_of;
-use super::layout::{self, Layout, kept_name, move_files, rename, unused_path};
+use super::exchange::kept_log;
+use super::layout::{self, Layout, move_files, rename, unused_path};
 use super::plan;
 use crate::data_dir::{DataDir, new_private_file, sync_dir};
 use crate::etcd::log::{EtcdLog, is_segment};
 use crate::import::Source;
-use crate::lock::{Access, try_lock};
 use crate::reserve::Reserve;
 use crate::{etcd, verify};
 
@@ -72,13 +71,7 @@ impl Undo {
     /// The member is running, or has no usable etcd files.
     pub fn prepare(dir: &DataDir) -> Result<Self, String> {
         let root = dir.root().display();
-        let mut locks = Vec::new();
-        if dir.lock_file().exists() {
-            locks.push(try_lock(&dir.lock_file(), Access::Exclusive)?.ok_or_else(|| {
-                format!("data directory {root} is in use by another process: stop the member first")
-            })?);
-        }
-        locks.extend(layout::lock(dir)?);
+        let locks = layout::lock_stopped(dir)?;
         super::finish_interrupted(dir)?;
         if let Some(layout) = Layout::both(dir).into_iter().find(|layout| layout.beside(UNDO).exists()) {
             let kept = layout.beside(UNDO);
@@ -173,14 +166,6 @@ pub fn undone_at(dir: &DataDir, cluster_id: u64) -> u64 {
 
 fn unix_millis(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |elapsed| elapsed.as_millis() as u64)
-}
-
-/// Returns the directory of the WAL that belongs to the kept files.
-fn kept_log(layout: &Layout, kept: &Path) -> PathBuf {
-    match &layout.log {
-        Some(log) => log.join(kept_name(&version_of(&layout.database(kept)))),
-        None => kept.join("wal"),
-    }
 }
 
 /// Finds the files that this member's latest takeover kept.

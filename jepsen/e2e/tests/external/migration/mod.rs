@@ -11,6 +11,7 @@ mod preflight;
 mod refusals;
 mod release;
 mod restore;
+mod revert;
 mod rollback;
 mod shadow;
 mod site;

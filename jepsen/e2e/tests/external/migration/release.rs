@@ -25,6 +25,14 @@ impl Release {
         }
     }
 
+    /// Returns [`Self::all`], and also [`Self::current`] if that is another release.
+    pub(super) fn all_and_current() -> Vec<Self> {
+        let mut all = Self::all();
+        let current = Self::current().filter(|current| all.iter().all(|it| it.version != current.version));
+        all.extend(current);
+        all
+    }
+
     /// Returns the etcd on the path.
     pub(super) fn installed() -> Self {
         Self::at(Side::Etcd.binary().parent().unwrap())

@@ -1,4 +1,4 @@
-//! A power loss after every file operation of a restore, a takeover and a backup with its rotation.
+//! A power loss after every file operation of a restore, a takeover, a revert and a backup with its rotation.
 //!
 //! Each test runs itself again as a child process, which performs the procedure once while [`trace`] records it. The
 //! states that [`disk`] derives from the recording are then created and checked one by one.
@@ -15,6 +15,8 @@ use std::{env, fs, thread};
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::etcd::log::EtcdEntryKind;
 use cairn_datadir::restore::{RestoreOptions, restore};
+use cairn_datadir::snapshot::is_cairn_database;
+use cairn_datadir::takeover::revert::revert;
 use cairn_datadir::verify::{VerifySummary, verify};
 use cairn_datadir::{backups, export, takeover};
 use cairn_e2e::ctl::{ctl, output};
@@ -223,6 +225,53 @@ fn during_a_takeover_with_a_separate_log() {
 #[test]
 fn during_a_takeover_file_by_file() {
     check_takeover(Some("m0.data/member/log"));
+}
+
+fn check_revert(wal: Option<&str>) {
+    // The files that the takeover keeps lack the later keys.
+    let prepare = |root: &Path| {
+        let flag = wal.map(|wal| format!("--wal-dir={}", root.join(wal).display()));
+        start(Side::Etcd, root, flag.as_deref().as_slice()).terminate().unwrap();
+        start(Side::Cairn, root, flag.as_deref().as_slice()).terminate().unwrap();
+    };
+    let procedure = |root: &Path| revert(&data_dir(root, wal)).map(drop);
+    let is_etcd = |dir: &DataDir| !is_cairn_database(&dir.backend());
+    // The database tells which program starts. Cairn first ends the revert; etcd gets the files as they are.
+    run(prepare, procedure, |root, has_finished, uninterrupted| {
+        let (dir, expected) = (data_dir(root, wal), data_dir(uninterrupted, wal));
+        let etcd_files = |dir: &DataDir| -> std::io::Result<Vec<Vec<u8>>> {
+            let mut paths = Vec::new();
+            for directory in [&dir.snap(), dir.wal()] {
+                paths.extend(fs::read_dir(directory)?.map(|entry| entry.unwrap().path()));
+            }
+            paths.retain(|path| {
+                path.extension().is_some_and(|extension| extension == "wal" || extension == "snap")
+            });
+            paths.sort_by_key(|path| path.file_name().map(ToOwned::to_owned));
+            paths.into_iter().chain([dir.backend()]).map(fs::read).collect()
+        };
+        let is_complete = || etcd_files(&dir).ok() == Some(etcd_files(&expected).unwrap());
+        if !is_etcd(&dir) {
+            if has_finished || take_over(&dir)? {
+                return Err("the revert was lost, or Cairn has started from other files".to_owned());
+            }
+            verify(&dir)?;
+        } else if !is_complete() {
+            return Err("etcd would start on incomplete or outdated files".to_owned());
+        }
+        procedure(root)?;
+        if is_complete() { Ok(()) } else { Err("the repeated revert has other data".to_owned()) }
+    });
+}
+
+#[test]
+fn during_a_revert() {
+    check_revert(None);
+}
+
+#[test]
+fn during_a_revert_with_a_separate_log() {
+    check_revert(Some("log"));
 }
 
 #[test]

@@ -5,6 +5,7 @@
 
 mod convert;
 mod load;
+mod revert;
 mod site;
 mod successor;
 mod verdict;

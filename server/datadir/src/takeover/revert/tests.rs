@@ -1,0 +1,171 @@
+//! Reverts of directories with chosen logs. `jepsen/e2e` tests the results with etcd, and after power losses.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use bytes::Bytes;
+use cairn_core::api::PutRequest;
+use cairn_core::backend::Backend as _;
+use cairn_core::backend::tree::TreeBackend;
+use cairn_core::bolt::message::put_bytes;
+use cairn_core::caller::Caller;
+use cairn_core::command::{Command, CommandId, Op};
+use cairn_core::feature::Feature;
+use cairn_core::node::{bootstrap_batch, transition_rows};
+use cairn_core::testing::membership;
+use cairn_core::types::MemberId;
+use cairn_core::wal::{Append, EntryKind, HardState, LogEntry, LogStart, Wal};
+
+use super::*;
+use crate::backend_file::{self, BackendFile};
+use crate::etcd::log::EtcdLog;
+use crate::etcd::write::FIRST_SEGMENT;
+use crate::shadow::{Marker, Report};
+use crate::snapshot::SnapshotFile;
+use crate::wal_disk::FsDisk;
+
+const TERM: Term = Term(7);
+
+/// A stopped member that has voted for the last member, and whose database lacks all entries of its log.
+struct Stopped {
+    root: tempfile::TempDir,
+    dir: DataDir,
+    ids: Metadata,
+    start: LogStart,
+    hard_state: HardState,
+}
+
+impl Stopped {
+    /// Only the first of the `commands` is committed.
+    fn new(members: usize, is_in_transition: bool, commands: &[Bytes]) -> Self {
+        let root = tempfile::tempdir().unwrap();
+        let dir = DataDir::new(root.path().to_str().unwrap(), None);
+        drop(dir.open().unwrap());
+        let cluster = membership(members);
+        let all: Vec<MemberId> = cluster.members().map(|member| member.id).collect();
+        let ids = Metadata { cluster_id: cluster.id(), member_id: all[0] };
+        let (mut batch, start) = bootstrap_batch(&cluster);
+        if is_in_transition {
+            batch.changes.extend(transition_rows(Some("3.6.0")));
+            batch.changes.sort();
+            Marker::Following.write(&dir).unwrap();
+        }
+        let (file, _) = BackendFile::open(&dir.backend()).unwrap();
+        TreeBackend::open(file, backend_file::options(false)).unwrap().commit(&batch).unwrap();
+
+        let hard_state = HardState { term: TERM, vote: all[members - 1], commit: start.index };
+        let first = Append { log_start: Some(start), hard_state: Some(hard_state), ..Append::default() };
+        let disk = FsDisk::open(dir.wal()).unwrap();
+        let mut wal = Wal::create(disk, ids, &first, crate::miniature::wal_options()).unwrap();
+        let entry = |(offset, data): (u64, &Bytes)| LogEntry {
+            term: TERM,
+            index: start.index + offset,
+            kind: EntryKind::Normal,
+            data: data.clone(),
+        };
+        let hard_state = HardState { commit: start.index + 1, ..hard_state };
+        let entries = (1..).zip(commands).map(entry).collect();
+        wal.append(&Append { entries, hard_state: Some(hard_state), ..Append::default() }).unwrap();
+        Self { root, dir, ids, start, hard_state }
+    }
+
+    fn assert_refused(&self, reason: &str) {
+        let before = files(self.root.path());
+        let error = revert(&self.dir).unwrap_err();
+        assert!(error.contains(reason), "{error}");
+        assert!(files(self.root.path()) == before, "a refusal has changed the files");
+    }
+}
+
+fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut found = BTreeMap::new();
+    for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() {
+            found.extend(files(&path));
+        }
+        found.insert(path.clone(), fs::read(path).unwrap_or_default());
+    }
+    found
+}
+
+fn command(op: Op) -> Command {
+    Command { id: CommandId::of_etcd(1), caller: Caller::Internal, op }
+}
+
+fn put() -> Command {
+    command(Op::Put(PutRequest { key: "key".into(), ..PutRequest::default() }))
+}
+
+/// Returns a command of a transition, whose entry of etcd has this request.
+fn carrying(request: &str) -> Bytes {
+    let mut entry = Vec::new();
+    put_bytes(&mut entry, 4, request.as_bytes());
+    put().encode_with_etcd_entry(&entry)
+}
+
+fn finish() -> Bytes {
+    Command { id: CommandId::ETCD, ..command(Op::EnableFeature(Feature::Converted)) }.encode().into()
+}
+
+#[test]
+fn a_member_of_a_transition_keeps_its_vote_and_its_uncommitted_entries() {
+    let member = Stopped::new(3, true, &[carrying("committed"), Bytes::new(), carrying("last")]);
+    assert!(matches!(revert(&member.dir), Ok(Outcome::Reverted(_))));
+    let log = EtcdLog::open(member.dir.wal()).unwrap();
+    assert_eq!((log.metadata, log.hard_state), (member.ids, member.hard_state));
+    assert_eq!(log.snapshots.last(), Some(&member.start));
+    let entries = member.start.index.next().through(log.last()).map(|index| log.entry(index).unwrap());
+    let entries: Vec<_> = entries.map(|entry| (entry.term, entry.data)).collect();
+    assert_eq!(entries, ["committed", "", "last"].map(|request| (TERM, Bytes::from(request))));
+
+    let before = files(member.root.path());
+    assert_eq!(revert(&member.dir), Ok(Outcome::Etcd));
+    assert!(files(member.root.path()) == before, "etcd's files have changed");
+}
+
+#[test]
+fn the_only_member_applies_its_whole_log() {
+    let member = Stopped::new(1, true, &[carrying("committed"), finish(), carrying("last")]);
+    assert!(matches!(revert(&member.dir), Ok(Outcome::Reverted(_))));
+    let expected = HardState { commit: member.start.index + 3, ..member.hard_state };
+    assert_eq!(EtcdLog::open(member.dir.wal()).unwrap().hard_state, expected);
+    assert_eq!(SnapshotFile::open(&member.dir.backend()).unwrap().status().unwrap().revision, 3);
+}
+
+#[test]
+fn a_member_that_etcd_cannot_replace_is_refused() {
+    Stopped::new(3, true, &[Bytes::new(), finish()]).assert_refused("the finish of the conversion");
+    Stopped::new(2, false, &[Bytes::new()]).assert_refused("not in a conversion");
+    let own_format = Command { id: CommandId::ETCD, ..put() }.encode().into();
+    Stopped::new(3, true, &[Bytes::new(), own_format]).assert_refused("no form for etcd");
+
+    let member = Stopped::new(3, true, &[Bytes::new()]);
+    let running = member.dir.open().unwrap();
+    member.assert_refused("in use by another process");
+    drop(running);
+    Marker::Stopped(Report::new("a difference".to_owned())).write(&member.dir).unwrap();
+    member.assert_refused("has stopped serving");
+    Marker::Following.write(&member.dir).unwrap();
+    fs::write(member.dir.backend(), [7; 8192]).unwrap();
+    member.assert_refused("damaged");
+}
+
+#[test]
+fn a_directory_without_a_member_stays_as_it_is() {
+    let root = tempfile::tempdir().unwrap();
+    for path in [root.path().to_owned(), root.path().join("missing")] {
+        assert_eq!(revert(&DataDir::new(path.to_str().unwrap(), None)), Ok(Outcome::Empty));
+    }
+    assert!(files(root.path()).is_empty());
+}
+
+#[test]
+fn a_failed_exchange_leaves_the_files_of_cairn() {
+    let member = Stopped::new(1, false, &[Bytes::new()]);
+    // A directory takes the name of the snapshot file, which moves after the logs have changed places.
+    let snap = crate::etcd::snap::file_name(LogStart { index: member.start.index + 1, term: TERM });
+    fs::create_dir(member.dir.snap().join(snap)).unwrap();
+    member.assert_refused("Nothing was changed");
+    assert!(!member.dir.wal().join(FIRST_SEGMENT).exists());
+}

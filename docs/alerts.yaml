@@ -359,6 +359,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no recent, complete comparison with etcd."
           description: "cairnctl convert status shows the reason (docs/shadow.md)."
+      - alert: CairnConversionUnfinished
+        expr: cairn_server_mode{mode="transition"} == 1
+        for: 1d
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is in a conversion from etcd, and so repairs no damage and writes no archive."
+          description: "Run cairnctl convert finish once all members run Cairn (docs/conversion.md#finish)."
       - alert: CairnArchiveBehind
         expr: cairn_archive_lag_seconds > 60
         for: 1m

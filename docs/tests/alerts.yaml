@@ -343,6 +343,13 @@ tests:
       - { series: 'cairn_shadow_unverified{job="cairn"}', values: 1+0x90 }
     promql_expr_test:
       - { expr: *firing, eval_time: 90m, exp_samples: [{ labels: '{alertname="CairnConversionUnverified"}', value: 1 }] }
+  - name: CairnConversionUnfinished, which waits for a day
+    interval: 1m
+    input_series:
+      - { series: 'cairn_server_mode{job="cairn",mode="transition"}', values: 1+0x1500 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 90m, exp_samples: [] }
+      - { expr: *firing, eval_time: 25h, exp_samples: [{ labels: '{alertname="CairnConversionUnfinished"}', value: 1 }] }
   - name: CairnArchiveBehind
     interval: 1m
     input_series:

@@ -247,7 +247,8 @@ fn every_mode_has_a_finding_and_every_harmful_mode_has_an_alert() {
         let first = diagnose(&cluster(&json!({ "b": { "modes": [mode] } }))).findings.remove(0);
         // A metric of its own covers the damaged database.
         let has_alert = alerted.contains(mode) || first.kind == Kind::DatabaseDamaged;
-        assert_eq!(first.severity > Notice, has_alert, "{mode}");
+        // A conversion does harm only if it is forgotten, which takes an alert to tell.
+        assert_eq!(first.severity > Notice || mode == "transition", has_alert, "{mode}");
     }
     assert!(alerted.is_subset(&Condition::all_names().collect()));
 }

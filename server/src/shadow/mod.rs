@@ -9,6 +9,7 @@ mod compare;
 mod download;
 mod findings;
 mod journal;
+mod reminder;
 mod verify;
 
 use std::fs::File;
@@ -74,6 +75,7 @@ impl Shadow {
                 biased;
                 _ = async { reported.wait_for(Option::is_some).await.map(drop) } => {}
                 report = verifier.run(&self.journal, Findings::new(self.has_restarted)) => self.stop(report),
+                () = reminder::remind(verifier.status.clone(), |peer| transport.may_be_etcd(peer)) => {}
             }
             if let Some(Report { reason, details }) = self.report.borrow().clone() {
                 tracing::error!(

@@ -53,6 +53,10 @@ impl Run {
         }
         self.is_in_transition.set(false);
         let expected = self.take_over_alone().await?;
+        // A revert refuses a member with v2 keys.
+        if !self.plan.has(Setting::V2) {
+            self.revert_alone(&expected).await?;
+        }
         match self.dice.below(3) {
             0 => self.replace_alone(&expected).await,
             1 => {
@@ -237,6 +241,23 @@ impl Run {
             return Err("the takeover has not kept etcd's log".to_owned());
         }
         self.expect_dump("the takeover", ETCD, expected).await
+    }
+
+    /// Whichever program fits the files after an interrupted revert must have all data. Cairn then takes over again.
+    async fn revert_alone(&self, expected: &[Value]) -> Result<(), String> {
+        for _ in 0..4 {
+            self.revert(ETCD).await?;
+            let release = self.host(ETCD).release;
+            self.start_as(release).await;
+            self.expect_dump("a revert", ETCD, expected).await?;
+            if release == Release::Etcd {
+                self.stop(ETCD).await;
+                self.upgrade(ETCD);
+                self.start_as(Release::Current).await;
+                self.expect_dump("the takeover after a revert", ETCD, expected).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn undo_takeover(&self, expected: &[Value]) -> Result<(), String> {

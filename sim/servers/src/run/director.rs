@@ -56,6 +56,10 @@ impl Run {
         }
         let mut operator = None;
         for _ in 0..self.plan.events {
+            if self.is_in_transition.get() && self.dice.one_in(3) {
+                self.await_operator(&mut operator).await;
+                self.revert_voter().await;
+            }
             if self.is_in_transition.get() && self.dice.one_in(2) {
                 self.await_operator(&mut operator).await;
                 operator = Some(self.spawn(async |run| drop(run.convert().await)));

@@ -29,6 +29,7 @@ mod nemesis;
 mod operator;
 mod proxies;
 mod recovery;
+mod revert;
 mod space;
 mod watchers;
 

@@ -75,7 +75,8 @@ impl Publish {
             }
             return None;
         }
-        (!self.is_done && !duties.serve.has(Limit::Repair)).then(|| {
+        // Without a leader, the member is only replaying its log, and may lack writes that it has acknowledged.
+        (!self.is_done && !duties.serve.has(Limit::Repair) && !replica.leader.is_none()).then(|| {
             self.due = replica.now;
             self.finish(replica)
         })

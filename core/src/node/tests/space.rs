@@ -194,6 +194,21 @@ fn a_member_whose_log_is_full_serves_after_a_restart() {
 }
 
 #[test]
+fn the_attributes_of_an_earlier_run_do_not_make_a_member_ready() {
+    let (mut cluster, leader, follower) = cluster(|_| {});
+    cluster.run(Duration::from_secs(5));
+    cluster.restart(follower);
+    // The new attributes do not reach the database, so the next start applies them again.
+    cluster.stall(follower, Task::Flush);
+    cluster.run(Duration::from_secs(1));
+    cluster.put(leader, "a", "1").unwrap();
+    cluster.faults.isolated.insert(follower);
+    cluster.restart(follower);
+    cluster.run(Duration::from_secs(1));
+    assert!(!cluster.members[&follower].node.status().published);
+}
+
+#[test]
 fn a_silent_voter_does_not_count_as_having_space() {
     let (mut cluster, leader, full) = cluster(|_| {});
     cluster.input(full, Input::DatabaseSpace { has_reserve: false });

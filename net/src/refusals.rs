@@ -30,18 +30,19 @@ pub(crate) fn call(status: &Status, remote: Option<SocketAddr>) {
     request(&error, remote);
 }
 
-/// Announces a watcher that the member cancels, if `response` says so.
-pub(crate) fn watcher(response: &WatchResponse) {
+/// Announces a watcher that the member cancels with an error. Returns whether `response` is such a cancellation.
+pub(crate) fn watcher(response: &WatchResponse) -> bool {
     if !response.canceled {
-        return;
+        return false;
     }
     let error = match Error::from_message(response.cancel_reason.rsplit("desc = ").next().unwrap_or_default())
     {
         _ if response.compact_revision > 0 => Error::Compacted,
-        Error::Other(_) => return,
+        Error::Other(_) => return false,
         known => known,
     };
     request(&error.to_string(), current_client());
+    true
 }
 
 /// Returns the address of the client whose connection's task is running.

@@ -18,6 +18,8 @@ pub const CLIENT_PORT: &str = "observed::client_port";
 pub const HANDSHAKE: &str = "observed::handshake";
 /// A client's request has been refused.
 pub const REQUEST: &str = "observed::request";
+/// One command has delayed all later commands.
+pub const LONG_COMMAND: &str = "observed::long_command";
 /// The repetition of an ordinary warning.
 pub const REPEATED: &str = "observed::repeated";
 /// A warning that the report omits, because another event has the same fact or because nothing was refused.

@@ -100,6 +100,8 @@ kinds! {
     UnknownAlarm "alarms.md",
     UnknownMode "monitoring.md",
     RepeatedWarning "troubleshooting.md#errors-and-log-lines",
+    LongCommand "troubleshooting.md#one-command-delays-all-writes",
+    LocalClientUrl "troubleshooting.md#connections-or-requests-are-refused",
     DatabaseRepaired "troubleshooting.md#damage",
     Fragmented "alarms.md",
     Conversion "conversion.md",

@@ -37,6 +37,8 @@ pub enum Topic {
     Handshake,
     /// The member refuses requests.
     Request,
+    /// One command has delayed all later commands. The reason has its kind and its duration.
+    LongCommand,
     /// Any other warning or error in the log.
     Warning,
     /// A warning about one slow step or one health check, or a topic of a later release.
@@ -84,7 +86,7 @@ impl Observation {
     /// Removes what may name a client or a key, which only `root` may learn. Returns whether anything was removed.
     pub fn withhold_clients(&mut self) -> bool {
         let (hides_addresses, hides_reason) = match self.topic {
-            Topic::Dial | Topic::OtherCluster => (false, false),
+            Topic::Dial | Topic::OtherCluster | Topic::LongCommand => (false, false),
             Topic::PeerPort | Topic::ClientPort | Topic::Handshake | Topic::Request => (true, false),
             Topic::Warning | Topic::Remark => (true, true),
         };

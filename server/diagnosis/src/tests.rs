@@ -33,7 +33,7 @@ fn cluster(changes: &Value) -> Cluster {
         let up = changes.get(id) != Some(&Value::Null);
         let learner = report["modes"] == json!(["learner"]);
         json!({ "id": id, "name": id, "up": up, "learner": learner, "peerURLs": [format!("http://{id}:2380")],
-            "clock": report["clock"], "report": up.then_some(report) })
+            "clientURLs": report.get("clientURLs").unwrap_or(&json!([])), "clock": report["clock"], "report": up.then_some(report) })
     });
     let mut cluster = json!({ "now": NOW, "members": members });
     apply(&mut cluster, "cluster");
@@ -87,6 +87,8 @@ fn incidents() -> Vec<(&'static str, Value)> {
         ("clock_skew!b", json!({ "all": { "clock": 0 }, "b": { "clock": -60 } })),
         ("connections_refused!b", json!({ "b": observed("client_port", "", "a new reason") })),
         ("requests_fail!b", json!({ "b": observed("request", "", "etcdserver: request is too large") })),
+        ("long_command:", json!({ "all": observed("long_command", "", "the end of a lease took 1480 ms") })),
+        ("local_client_url:b", json!({ "b": { "clientURLs": ["http://localhost:2379"] } })),
         ("repeated_warning!b", json!({ "b": observed("warning", "", "") })),
         ("member_down!c", json!({ "c": null, "a": { "relays": [["c", "b"]] } })),
         ("no_quorum!!bc", json!({ "all": leaderless, "a": modes("no_quorum"), "b": null, "c": null })),

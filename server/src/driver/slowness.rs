@@ -4,7 +4,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use cairn_core::command::Command;
+use cairn_client::observed;
+use cairn_core::command::{Command, Op};
 use cairn_core::node::{AppliedOps, Node, Role, Status};
 use cairn_core::time::Time;
 use cairn_net::meter;
@@ -15,6 +16,19 @@ use cairn_usage::{Action, Kind, Ticket};
 use crate::config::Config;
 use crate::log::{SAMPLED, Sampler, timestamp};
 use crate::metrics::Metrics;
+
+/// A command that takes this long is reported by `doctor`, even if it occurs only once.
+const LONG_COMMAND: Duration = Duration::from_secs(1);
+
+/// Names a command without its keys, because any user may read the report.
+fn kind_of(op: &Op) -> &'static str {
+    match op {
+        Op::LeaseRevoke { .. } => "the end of a lease",
+        Op::DeleteRange(_) => "a deletion",
+        Op::Txn(_) => "a transaction",
+        _ => "a command",
+    }
+}
 
 /// Compares the event loop's timings with the configured thresholds.
 pub(crate) struct SlownessMonitor {
@@ -109,6 +123,12 @@ impl SlownessMonitor {
                     "request" = request().unwrap_or_default(),
                     "apply request took too long"
                 );
+            }
+            if took >= LONG_COMMAND
+                && let Ok(command) = Command::decode(&costliest.data)
+            {
+                let reason = format!("{} took {} ms", kind_of(&command.op), took.as_millis());
+                tracing::debug!(target: observed::LONG_COMMAND, reason, "applied a long command");
             }
             self.metrics.applied(&self.applied, applied, took, slow);
             self.applied = *applied;

@@ -68,6 +68,7 @@ fn topic(metadata: &Metadata<'_>) -> Option<Topic> {
         observed::CLIENT_PORT => Some(Topic::ClientPort),
         observed::HANDSHAKE => Some(Topic::Handshake),
         observed::REQUEST => Some(Topic::Request),
+        observed::LONG_COMMAND => Some(Topic::LongCommand),
         observed::REPEATED => Some(Topic::Warning),
         observed::OMITTED => None,
         _ if *metadata.level() > Level::WARN => None,

@@ -214,7 +214,9 @@ impl Responses {
                 self.partial = Some((encoded, at));
             } else {
                 self.points.record_response(&encoded.batch);
-                crate::refusals::watcher(&encoded.batch.response);
+                if crate::refusals::watcher(&encoded.batch.response) {
+                    self.member.handle.count_refusal();
+                }
             }
         }
         if !frame.is_empty() {

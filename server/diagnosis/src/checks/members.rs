@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairn_core::node::condition::{Standing, Verdict};
-use cairn_core::url::has_url;
+use cairn_core::url::{Url, has_url};
 
 use super::modes::{self, condition};
 use super::peers;
@@ -84,8 +84,10 @@ fn endpoints(cluster: &Cluster) -> Vec<Finding> {
             .on(owner)
             .evidence(format!("The request failed: {}.", endpoint.why))
             .advice(cause.map_or(
-                "Check that the member runs, and check --endpoints, its scheme, --cacert, --cert and --key. etcd and Cairn \
-                 0.4.0 answer only at their --listen-metrics-urls until they have found a quorum.",
+                "Check that the member runs, and check --endpoints, its scheme, --cacert, --cert and --key. A member \
+                 whose connections have reached the limit on open files is silent too, and its log names the client \
+                 that holds most of them. etcd and Cairn 0.4.0 answer only at their --listen-metrics-urls until they \
+                 have found a quorum.",
                 |cause| cause.advice,
             ));
         found.push(finding.command("cairnctl doctor --endpoints OTHER_URL"));
@@ -278,6 +280,23 @@ fn elections(cluster: &Cluster) -> Option<Finding> {
     })
 }
 
+/// Finds the members on several hosts whose client URLs lead each client to that client's own host.
+fn local_client_urls(cluster: &Cluster) -> Option<Finding> {
+    let is_local = |url: &String| Url::parse(url).is_ok_and(|url| url.is_local());
+    let is_affected =
+        |member: &&Member| member.client_urls.iter().any(is_local) && !member.peer_urls.iter().any(is_local);
+    let members: Vec<&Member> = cluster.members.iter().filter(is_affected).collect();
+    let first = members.first().filter(|_| cluster.members.len() > 1)?;
+    let evidence = format!("{} advertises {}.", first.label(), first.client_urls.join(","));
+    let title =
+        format!("Other hosts cannot use a client URL of {}", list(members.iter().map(|it| it.label())));
+    let finding = Finding::new(Kind::LocalClientUrl, Notice, title).on(members).evidence(evidence).advice(
+        "Clients that discover the members, such as Patroni and etcdctl --cluster, dial their own host instead. Restart \
+         each member with its host's address in --advertise-client-urls.",
+    );
+    Some(finding.command(MEMBER_LIST))
+}
+
 fn membership(cluster: &Cluster) -> Vec<Finding> {
     let mut found = Vec::new();
     for member in cluster.members.iter().filter(|member| member.learner && member.up) {
@@ -293,6 +312,7 @@ fn membership(cluster: &Cluster) -> Vec<Finding> {
             .advice("Promote the member once it has caught up.");
         found.push(finding.command(format!("cairnctl member promote {}", member.argument())));
     }
+    found.extend(local_client_urls(cluster));
     let voters = cluster.voters().count();
     if voters.is_multiple_of(2) {
         let finding = Finding::new(Kind::EvenVoters, Notice, "The number of voters is even")

@@ -1,4 +1,4 @@
-//! The findings for refused clients, and for any other warning that a member keeps logging.
+//! The findings for refused clients, for long commands, and for any other warning that a member keeps logging.
 //!
 //! Invariant: only a series that has lasted and still continues is a warning.
 
@@ -31,7 +31,23 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
         }
     }
     let findings = groups.into_iter();
-    findings.map(|((kind, subject), (cause, seen))| finding(cluster, kind, subject, cause, &seen)).collect()
+    findings
+        .map(|((kind, subject), (cause, seen))| finding(cluster, kind, subject, cause, &seen))
+        .chain(long_commands(cluster))
+        .collect()
+}
+
+/// All members apply each command, so the latest observation of one member describes it.
+fn long_commands(cluster: &Cluster) -> Option<Finding> {
+    let long = cluster.observations().filter(|(_, seen)| seen.topic == Topic::LongCommand);
+    let (member, seen) = long.min_by_key(|(_, seen)| seen.silence)?;
+    let finding = Finding::new(Kind::LongCommand, Notice, "One command has delayed all writes")
+        .evidence(sentence(&format!("{} has applied such a command", member.label()), seen))
+        .advice(
+            "Make the client delete fewer keys at once, and attach fewer keys to one lease. The log line \
+             \"apply request took too long\" has the command.",
+        );
+    Some(finding.command("journalctl -u cairn --since -5min"))
 }
 
 /// Counts the series of one member that are warnings, for each kind of finding in this file.
@@ -45,7 +61,7 @@ fn classify(seen: &Observation) -> Option<(Kind, Option<&'static Cause>)> {
         Topic::ClientPort | Topic::Handshake => (Kind::ConnectionsRefused, causes::OF_CONNECTIONS),
         Topic::Request => (Kind::RequestsFail, causes::OF_REQUESTS),
         Topic::Warning | Topic::Remark => (Kind::RepeatedWarning, causes::OF_CONNECTIONS),
-        Topic::Dial | Topic::OtherCluster | Topic::PeerPort => return None,
+        Topic::Dial | Topic::OtherCluster | Topic::PeerPort | Topic::LongCommand => return None,
     };
     Some((kind, causes::find(causes, &[reason(seen)])))
 }

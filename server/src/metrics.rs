@@ -40,6 +40,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use cairn_core::node::condition::Standing;
 use cairn_core::node::{AppliedOps, NodeEvent, Role, Status};
 use cairn_core::types::MemberId;
 use cairn_net::auth::Authenticator;
@@ -194,7 +195,12 @@ impl Metrics {
 
     /// Returns whether any caller may learn about the clients.
     pub(crate) fn is_auth_off(&self) -> bool {
-        self.auth.get().is_some_and(|auth| !auth.is_enabled())
+        self.knows_auth() && self.auth.get().is_some_and(|auth| !auth.is_enabled())
+    }
+
+    /// Returns whether the member knows if authentication is enabled. A member that waits for the cluster's data does not.
+    pub(crate) fn knows_auth(&self) -> bool {
+        self.status().is_some_and(|status| status.condition.standing != Standing::Unlisted)
     }
 
     pub(crate) fn ignored_variables(&self) -> &[String] {

@@ -8,7 +8,7 @@ use cairn_e2e::ctl::{Tool, ctl, enable_auth, restore_command, run, try_ctl};
 use cairn_e2e::doctor::{await_first, check_common_incidents};
 use cairn_e2e::servers::Side;
 use cairn_e2e::wait::eventually;
-use cairn_harness::{Cluster, Ports, Signal, free_port, loopback_url};
+use cairn_harness::{Cluster, Ports, Signal, free_port, http, loopback_url};
 use serde_json::{Value, json};
 
 #[test]
@@ -148,6 +148,32 @@ fn a_peer_from_another_ca_is_named_although_it_never_had_a_quorum() {
     assert!(
         title(await_first(&url, &cacert, &["endpoint_down"])).ends_with("a client certificate is missing")
     );
+}
+
+#[test]
+fn a_new_member_that_lacks_the_users_shows_no_client() {
+    let mut cluster = Side::Cairn.start(2, &["--bcrypt-cost=4", "--strict-reconfig-check=false"]);
+    let url = cluster.client_url(0);
+    enable_auth(&url);
+    let peer_url = cluster.add_member(Ports::free()).peer_url();
+    ctl(&url, &format!("--user root:r member add m2 --learner --peer-urls={peer_url}"));
+    cluster.members[1].kill();
+    eventually("no leader can send the users", || {
+        http::metric(&url, "etcd_server_has_leader").ok().filter(|has_leader| *has_leader < 1.0)
+    });
+    cluster.members[2].spawn().unwrap();
+
+    let get = |path: &str| http::get(&format!("{}{path}", cluster.client_url(2)));
+    let refusal = eventually("the member reports a refusal", || {
+        drop(http::get(&format!("{peer_url}/v3/kv/range")));
+        let body: Value = serde_json::from_str(&get("/diagnosis").ok()?).ok()?;
+        let reports = body["cluster"]["members"].as_array()?.iter().map(|it| &it["report"]);
+        let mut observations = reports.filter_map(|it| it["observations"].as_array()).flatten();
+        observations.find(|it| it["topic"] == "client_port").cloned()
+    });
+    assert_eq!(refusal["addresses"], json!([]), "{refusal}");
+    let error = get("/diagnosis/clients").unwrap_err().to_string();
+    assert!(error.contains("status 503"), "{error}");
 }
 
 #[test]

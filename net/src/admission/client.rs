@@ -216,10 +216,13 @@ impl ClientHandle {
     /// Returns the caller for the next request. A unary call keeps its caller, so that a wait for a lock outlasts
     /// its token. The node decides whether a change of users has revoked that caller.
     pub(super) fn current_caller(&self) -> Result<Caller, Error> {
-        if let Some(error) = &self.token_error {
+        let auth = &self.admission.0.auth;
+        // The token stops mattering when authentication is disabled.
+        if let Some(error) = &self.token_error
+            && (auth.is_enabled() || self.with_status(MemberStatus::passes_on))
+        {
             return Err((**error).clone());
         }
-        let auth = &self.admission.0.auth;
         let open = matches!(self.policy, Policy::Watch | Policy::Renewal) || self.caller == Caller::Anonymous;
         if self.policy.identifies() && open && auth.is_enabled() {
             return match auth.identify_now(&self.credentials, self.policy.needs_current_token()) {

@@ -140,9 +140,16 @@ async fn an_invalidated_token_keeps_its_watchers_but_new_requests_fail() {
     assert_eq!(next(&mut renewed).await.unwrap_err().code(), Code::Unauthenticated);
 
     // jetcd would give up a watch whose new stream ended with this error.
-    let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
-    let (at_new_stream, _) = grpc::watch(&channel, create, &root).await.unwrap();
-    assert_eq!(at_new_stream.cancel_reason, refusal.cancel_reason);
+    let (watches, watch_requests) = mpsc::unbounded_channel();
+    let send = || watches.send(pb::WatchRequest { request_union: Some(create.clone()) }).unwrap();
+    send();
+    let request = grpc::with_token(UnboundedReceiverStream::new(watch_requests), &root);
+    let mut watched = pb::watch_client::WatchClient::new(channel).watch(request).await.unwrap().into_inner();
+    assert_eq!(next(&mut watched).await.unwrap().cancel_reason, refusal.cancel_reason);
+
+    ctl(&cluster.client_url(0), "--user root:pw auth disable");
+    send();
+    assert!(!next(&mut watched).await.unwrap().canceled, "the stream needs no token any more");
 }
 
 #[tokio::test]

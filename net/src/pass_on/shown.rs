@@ -39,5 +39,11 @@ impl ShownRevision {
 
 /// Returns whether a request reads keys without asking the leader.
 pub(super) fn reads_local_keys(request: &Request) -> bool {
-    matches!(request, Request::Range(_) | Request::Txn(_)) && Need::of(request) == Some(Need::LocalRead)
+    let reads_keys = match request {
+        // No member reaches the last revision, so such a range only checks the caller's permission.
+        Request::Range(range) => range.revision != i64::MAX,
+        Request::Txn(_) => true,
+        _ => false,
+    };
+    reads_keys && Need::of(request) == Some(Need::LocalRead)
 }

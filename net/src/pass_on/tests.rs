@@ -303,6 +303,17 @@ async fn a_serializable_read_waits_for_the_revision_that_a_client_has_seen() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_check_of_permissions_does_not_wait_for_that_revision() {
+    let (dispatcher, mut sick) = cut_off_behind_its_clients().await;
+    let range = RangeRequest { serializable: true, revision: i64::MAX, ..RangeRequest::default() };
+    let response = dispatcher.request(Request::Range(range.clone()), None);
+    let (request, reply) = sick.next_request().await;
+    assert_eq!(request, Request::Range(range));
+    reply.send(Err(Error::FutureRevision).into());
+    assert_eq!(response.await.err(), Some(Error::FutureRevision));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_new_watch_stream_does_not_start_from_an_outdated_state() {
     let (dispatcher, mut sick) = cut_off_behind_its_clients().await;
     let mut stream = MovableStream::open(&dispatcher, None).unwrap();

@@ -70,6 +70,8 @@ fn incidents() -> Vec<(&'static str, Value)> {
         figures["resource"] = json!(name);
         json!({ "b": { "resources": [figures] } })
     };
+    let rejection = |peer| observed("dial", peer, "x509: certificate is valid for a")["observations"][0].clone();
+    let rejects_peers = json!({ "observations": [rejection("b"), rejection("c")] });
     let slow = json!({ "recent": { "sync": 0.4 } });
     let full = json!({ "dbSizeInUse": 2048 * MIB, "recent": { "historyBytes": 2000 * MIB } });
     vec![
@@ -87,6 +89,7 @@ fn incidents() -> Vec<(&'static str, Value)> {
         ("clock_skew!b", json!({ "all": { "clock": 0 }, "b": { "clock": -60 } })),
         ("connections_refused!b", json!({ "b": observed("client_port", "", "a new reason") })),
         ("requests_fail!b", json!({ "b": observed("request", "", "etcdserver: request is too large") })),
+        ("peer_connections_fail!!abc no_quorum!!bc", json!({ "all": leaderless, "a": rejects_peers, "b": null, "c": null })),
         ("long_command:", json!({ "all": observed("long_command", "", "the end of a lease took 1480 ms") })),
         ("local_client_url:b", json!({ "b": { "clientURLs": ["http://localhost:2379"] } })),
         ("repeated_warning!b", json!({ "b": observed("warning", "", "") })),

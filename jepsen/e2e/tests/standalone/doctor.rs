@@ -148,6 +148,8 @@ fn a_peer_from_another_ca_is_named_although_it_never_had_a_quorum() {
     assert!(
         title(await_first(&url, &cacert, &["endpoint_down"])).ends_with("a client certificate is missing")
     );
+    let stranger = format!("--cacert={}", Ca::new("third").write_own(&directory, "third").cert.display());
+    assert!(title(await_first(&url, &stranger, &["endpoint_down"])).contains("from a CA"));
 }
 
 #[test]

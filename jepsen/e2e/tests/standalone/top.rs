@@ -318,3 +318,16 @@ fn bad_requests_get_clear_errors() {
     let error = try_ctl(&cluster.members[0].peer_url(), "top").unwrap_err();
     assert!(error.contains("needs a member that runs Cairn 0.4.0"), "{error}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watcher_of_a_compacted_revision_counts_as_a_failure() {
+    let cluster = Side::Cairn.start(1, &[]);
+    let url = cluster.client_url(0);
+    for command in ["put k 1", "put k 2", "compact 3"] {
+        ctl(&url, command);
+    }
+    let create = pb::WatchCreateRequest { key: "k".into(), start_revision: 2, ..Default::default() };
+    let (_, mut responses) = grpc::watch(&grpc::connect(&url).await.unwrap(), create, "").await.unwrap();
+    assert_eq!(responses.message().await.unwrap().unwrap().compact_revision, 3);
+    assert_eq!(row(&top(&url, "prefixes"), "(refused)")["failed"], 1);
+}

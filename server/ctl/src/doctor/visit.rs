@@ -118,7 +118,7 @@ impl Visit {
         }
         // A starting member lets the gRPC call wait, and that timeout must not hide a refused handshake.
         if let Err(Failure::Transport(why)) = &described
-            && why.contains("tls: ")
+            && ["tls: ", "x509: "].iter().any(|prefix| why.contains(prefix))
         {
             self.failure = Some(Failure::Transport(why.clone()));
         }

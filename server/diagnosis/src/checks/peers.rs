@@ -211,8 +211,8 @@ fn refused(cluster: &Cluster, failures: &[Failure<'_>]) -> Option<Finding> {
         members.retain(|member| rejected.iter().any(|(it, _)| it.id == member.id));
     } else if members.len() != 1 {
         members = targets(failures);
-    } else if cluster.reports().count() == 1 {
-        // The only witness is at one end of every failure, whichever end is at fault.
+    } else if cluster.reports().count() == 1 && failures.iter().any(|it| it.seen.reason.contains("x509: ")) {
+        // The only witness rejects its peers' certificates, and either those or its own CA may be wrong.
         let is_target = |member: &Member| failures.iter().any(|it| it.to.id == member.id);
         members = cluster.members.iter().filter(|member| is_in_all(member) || is_target(member)).collect();
     }

@@ -111,3 +111,23 @@ fn an_undo_after_a_revert_finds_the_files_of_the_last_takeover() {
     start_as(&mut cluster, Side::Etcd);
     assert_eq!(value(&cluster), "second\n");
 }
+
+#[test]
+fn the_log_of_another_cluster_with_the_same_ids_is_refused() {
+    let mut cluster = Side::Cairn.start(1, &[]);
+    let (data, first) = (cluster.data_dir(0), cluster.directory().join("first"));
+    // A member's identity is among its first entries, and a stop writes them to the database.
+    ctl(&cluster.client_url(0), &["put", "key", "first"]);
+    cluster.terminate_all().unwrap();
+    std::fs::rename(&data, &first).unwrap();
+    start_as(&mut cluster, Side::Cairn);
+    for value in ["second", "longer", "than", "the", "first"] {
+        ctl(&cluster.client_url(0), &["put", "key", value]);
+    }
+    cluster.terminate_all().unwrap();
+    std::fs::rename(first.join("member/wal"), cluster.directory().join("own log")).unwrap();
+
+    let other_log = format!("--wal-dir={}", data.join("member/wal").display());
+    let error = revert(&first, &[&other_log]).unwrap_err();
+    assert!(error.contains("belongs to another data directory"), "{error}");
+}

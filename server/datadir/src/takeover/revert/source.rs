@@ -10,6 +10,7 @@ use cairn_core::backend::Table;
 use cairn_core::command::{Command, Op};
 use cairn_core::export::Snapshot;
 use cairn_core::feature::Feature;
+use cairn_core::identity::Lineage;
 use cairn_core::mvcc::StoreView;
 use cairn_core::node::{OfflineState, Recovered, check_continuity, unapplied_log};
 use cairn_core::start::Plan;
@@ -21,6 +22,7 @@ use crate::data_dir::DataDir;
 use crate::etcd::log::{EtcdEntry, parse_entry};
 use crate::etcd::write::RaftState;
 use crate::read_only::{adds_member, require_log_directory};
+use crate::records;
 use crate::restart::{Outcome, Rehearsal, rehearse};
 use crate::root_password;
 use crate::shadow::Marker;
@@ -44,6 +46,7 @@ impl Source {
         let applied = check_continuity(backend.clone(), &log)?;
         let log = unapplied_log(log, applied)?;
         let state = OfflineState::open(ids, backend)?;
+        check_same_origin(dir, ids, state.state().lineage())?;
         // The finish counts even before its commit, because another member may have committed it.
         if state.state().is_in_transition() && !log.entries.iter().any(is_finish) {
             Self::in_transition(ids, &log, state)
@@ -124,6 +127,20 @@ fn read_intact(dir: &DataDir) -> Result<Rehearsal, String> {
         Outcome::Repairs(damage) | Outcome::ServesReads(damage) | Outcome::ServesNothing(damage) => {
             Err(damage.clone())
         }
+    }
+}
+
+/// Refuses the log of another cluster. Two clusters with default flags have the same member and cluster IDs.
+fn check_same_origin(dir: &DataDir, ids: Metadata, lineage: &Lineage) -> Result<(), String> {
+    let of_log = records::identity(dir)?;
+    let of_database = lineage.directory(ids.member_id).zip(lineage.history());
+    // A forced start renames the history, so one difference proves nothing.
+    match of_log.directory.zip(of_log.history).zip(of_database) {
+        Some((log, database)) if log.0 != database.0 && log.1 != database.1 => Err(format!(
+            "the log in {} belongs to another data directory; check --wal-dir",
+            dir.wal().display()
+        )),
+        _ => Ok(()),
     }
 }
 

@@ -229,7 +229,16 @@ fn a_peer_of_another_history_does_not_confirm_an_absence() {
 
 #[test]
 fn a_committed_entry_is_never_discarded() {
-    let (logs, alone, _) = written_with_unreplicated_entry(true);
+    let (mut logs, alone, index) = written_with_unreplicated_entry(true);
+    // The other members append their attributes. A state beyond this member's commit index would repair its log.
+    let log = logs.get_mut(&alone).unwrap();
+    let (term, commit) = (log.hard_state.term, index + 10);
+    log.entries.extend((index + 1).through(commit).map(|index| LogEntry {
+        term,
+        index,
+        ..LogEntry::default()
+    }));
+    log.hard_state.commit = commit;
     let mut cluster = started(&logs);
     cluster.run(Duration::from_secs(12));
     assert_eq!(events(&cluster, is_repaired), 0);

@@ -116,7 +116,7 @@ fn an_undo_after_a_revert_finds_the_files_of_the_last_takeover() {
 fn the_log_of_another_cluster_with_the_same_ids_is_refused() {
     let mut cluster = Side::Cairn.start(1, &[]);
     let (data, first) = (cluster.data_dir(0), cluster.directory().join("first"));
-    // A member's identity is among its first entries, and a stop writes them to the database.
+    // The history's name is among the first entries, and a stop writes them to the database.
     ctl(&cluster.client_url(0), &["put", "key", "first"]);
     cluster.terminate_all().unwrap();
     std::fs::rename(&data, &first).unwrap();

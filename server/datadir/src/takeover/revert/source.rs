@@ -10,7 +10,6 @@ use cairn_core::backend::Table;
 use cairn_core::command::{Command, Op};
 use cairn_core::export::Snapshot;
 use cairn_core::feature::Feature;
-use cairn_core::identity::Lineage;
 use cairn_core::mvcc::StoreView;
 use cairn_core::node::{OfflineState, Recovered, check_continuity, unapplied_log};
 use cairn_core::start::Plan;
@@ -46,12 +45,11 @@ impl Source {
         let applied = check_continuity(backend.clone(), &log)?;
         let log = unapplied_log(log, applied)?;
         let state = OfflineState::open(ids, backend)?;
-        check_same_origin(dir, ids, state.state().lineage())?;
         // The finish counts even before its commit, because another member may have committed it.
         if state.state().is_in_transition() && !log.entries.iter().any(is_finish) {
             Self::in_transition(ids, &log, state)
         } else {
-            Self::of_only_member(ids, &log, state)
+            Self::of_only_member(dir, ids, &log, state)
         }
     }
 
@@ -73,8 +71,21 @@ impl Source {
         Ok(Self { raft, rows, revision, is_in_transition: true })
     }
 
-    fn of_only_member(ids: Metadata, log: &Recovered, mut state: OfflineState) -> Result<Self, String> {
+    fn of_only_member(
+        dir: &DataDir,
+        ids: Metadata,
+        log: &Recovered,
+        mut state: OfflineState,
+    ) -> Result<Self, String> {
+        let before = state.state().lineage().history();
         state.apply_entries(&log.entries)?;
+        // Two clusters with default flags have the same IDs, but not the same history. A forced start renames the history.
+        let histories = [before, state.state().lineage().history()];
+        let of_log = records::identity(dir)?.history;
+        if before.is_some() && of_log.is_some() && !histories.contains(&of_log) {
+            let log = dir.wal().display();
+            return Err(format!("the log in {log} belongs to another data directory; check --wal-dir"));
+        }
         let voters = Voters::of(state.state().cluster());
         if voters.voters != [ids.member_id] || !voters.learners.is_empty() {
             let reason = match state.state().uses(Feature::Converted) {
@@ -127,20 +138,6 @@ fn read_intact(dir: &DataDir) -> Result<Rehearsal, String> {
         Outcome::Repairs(damage) | Outcome::ServesReads(damage) | Outcome::ServesNothing(damage) => {
             Err(damage.clone())
         }
-    }
-}
-
-/// Refuses the log of another cluster. Two clusters with default flags have the same member and cluster IDs.
-fn check_same_origin(dir: &DataDir, ids: Metadata, lineage: &Lineage) -> Result<(), String> {
-    let of_log = records::identity(dir)?;
-    let of_database = lineage.directory(ids.member_id).zip(lineage.history());
-    // A forced start renames the history, so one difference proves nothing.
-    match of_log.directory.zip(of_log.history).zip(of_database) {
-        Some((log, database)) if log.0 != database.0 && log.1 != database.1 => Err(format!(
-            "the log in {} belongs to another data directory; check --wal-dir",
-            dir.wal().display()
-        )),
-        _ => Ok(()),
     }
 }
 

@@ -14,7 +14,7 @@ use crate::fair::Source;
 /// The paths of the HTTP APIs that a member may lack, because of its flags or because etcd has dropped them.
 const HTTP_APIS: [&str; 4] = ["/v2/", "/v3/", "/v3alpha/", "/v3beta/"];
 
-/// Announces the error of a call, unless the member's state or the client's patience has caused it.
+/// Announces the error of a call, unless the call was cancelled, has timed out, or has found the member unavailable.
 pub(crate) fn call(status: &Status, remote: Option<SocketAddr>) {
     let code = status.code();
     if matches!(code, Code::Ok | Code::Cancelled | Code::DeadlineExceeded | Code::Unavailable) {

@@ -23,6 +23,12 @@ impl EtcdRelease {
         Some(Self { minor, patch })
     }
 
+    /// Returns the last release that a cluster of this version may run, unless that version is below 3.4.
+    pub fn last_of(cluster_version: &str) -> Option<Self> {
+        let Self { minor, .. } = Self::parse(cluster_version)?;
+        (minor >= 4).then_some(Self { minor, ..Self::NEWEST })
+    }
+
     /// Returns whether the release has a change. `patches` has its first patch release in 3.4, 3.5, 3.6 and 3.7.
     fn has(self, patches: [u8; 4]) -> bool {
         patches.get(usize::from(self.minor.saturating_sub(4))).is_none_or(|first| self.patch >= *first)
@@ -85,10 +91,30 @@ impl EtcdRelease {
     }
 }
 
+/// Checks that Cairn can vote beside a release of etcd.
+///
+/// # Errors
+/// A text that continues the sentence "member X runs etcd V, ".
+pub fn check_release(version: &str, has_auth: bool) -> Result<(), String> {
+    let Some(release) = EtcdRelease::parse(version).filter(|release| (4..=7).contains(&release.minor)) else {
+        return Err("but Cairn can join only 3.4 to 3.7; upgrade the older of the two".to_owned());
+    };
+    let mut patches = (release.patch..u8::MAX).map(|patch| EtcdRelease { patch, ..release });
+    if let Some(EtcdRelease { minor, patch }) = patches.find(|it| it.checks_puts_in_transactions())
+        && has_auth
+        && patch > release.patch
+    {
+        return Err(format!(
+            "which checks fewer permissions than Cairn; upgrade it to 3.{minor}.{patch} or later"
+        ));
+    }
+    Ok(())
+}
+
 /// What is known about the origin of an entry in etcd's format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EtcdOrigin {
-    /// The release of the member that sent the entry, if that member runs etcd.
+    /// The release of the member of etcd that sent the entry, or else the one that its proposer knew.
     pub release: Option<EtcdRelease>,
     /// Whether the entry is known to be the proposal of a member of etcd.
     pub is_proposed_by_etcd: bool,

@@ -205,6 +205,8 @@ pub struct MemberStatus {
     pub stop_reason: Option<String>,
     /// Whether members of etcd may belong to the cluster.
     pub is_in_transition: bool,
+    /// See [`cairn_core::node::Status::has_native_state`].
+    pub has_native_state: bool,
     /// Whether a peer is known to run etcd or a release before 0.4.0.
     pub has_older_peers: bool,
     /// The cluster version, e.g. `3.7.0`; empty until it is decided.

@@ -120,6 +120,8 @@ pub struct ListenerOptions {
     pub throttled: Option<Arc<Counts>>,
     /// Keeps the clients waiting until the member serves them.
     pub door: Option<Door>,
+    /// If this is false, a connection that begins HTTP/2 is closed without a byte, so no gRPC client sends a call on it.
+    pub serves_http2: bool,
 }
 
 impl ListenerOptions {
@@ -146,6 +148,7 @@ impl ListenerOptions {
             threads: None,
             throttled: None,
             door: None,
+            serves_http2: true,
         }
     }
 }
@@ -427,6 +430,9 @@ impl Serve {
         };
         let Ok(Ok(stream)) = prefixed else { return };
         let is_http2 = stream.is_http2();
+        if is_http2 && !self.options.serves_http2 {
+            return;
+        }
         let Client { info, slot, is_encrypted } = client;
         if stream.ahead().first() == Some(&HANDSHAKE_FIRST_BYTE) {
             refusals::connection(

@@ -17,6 +17,7 @@ use cairn_net::connection_threads::ConnectionThreads;
 use cairn_net::handle::Handle;
 use cairn_net::http::client_port::{self, ClientHttp, Scraper};
 use cairn_net::http::gateway;
+use cairn_net::http::importing;
 use cairn_net::http::peer_port;
 use cairn_net::http::v2::{MessageStats, V2Http};
 use cairn_net::http_response::{JSON, respond};
@@ -34,7 +35,7 @@ use tonic::service::Routes;
 use crate::config::{Config, Url};
 use crate::debug_vars;
 use crate::driver::Peers;
-use crate::guards::Guards;
+use crate::guards::{Guards, Role};
 use crate::log;
 use crate::metrics::Metrics;
 use crate::profile;
@@ -139,6 +140,26 @@ pub(crate) fn serve_pages(
     for (ports, kind) in [(client, Kind::Client), (http, Kind::ClientHttp), (metrics, Kind::Metrics)] {
         for port in ports {
             serving.push(port.serve(&acceptor, table.for_port(kind), &guards.options(kind, &budget))?);
+        }
+    }
+    Ok(serving)
+}
+
+/// Serves the probes of a member that is importing etcd's files. Peers and gRPC clients find the member down.
+pub(crate) fn serve_import(config: &Config, security: &Security) -> Result<Vec<Serving>, String> {
+    let Ports { client, http, metrics, .. } =
+        Ports::bind(&Config { listen_peer_urls: Vec::new(), ..config.clone() })?;
+    let pages = if http.is_empty() { client } else { http };
+    let guards = Guards::new(Role::Member, false);
+    let table = importing::routes();
+    let mut serving = Vec::new();
+    for (ports, kind, acceptor) in
+        [(pages, Kind::ClientHttp, &security.client), (metrics, Kind::Metrics, &security.metrics)]
+    {
+        let options = ListenerOptions { serves_http2: false, ..guards.options(kind, &Budget::default()) };
+        let acceptor = acceptor.as_ref().map(Acceptor::without_http2);
+        for port in ports {
+            serving.push(port.serve(&acceptor, table.for_port(kind), &options)?);
         }
     }
     Ok(serving)

@@ -1,4 +1,4 @@
-//! Notifies the service manager that the server is ready (`sd_notify(3)`).
+//! Tells the service manager how the start proceeds (`sd_notify(3)`).
 //!
 //! `NOTIFY_SOCKET` names a datagram socket: either a path, or on Linux an abstract name after `@`.
 
@@ -6,23 +6,34 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
 
-/// Sends `READY=1` if `NOTIFY_SOCKET` is set. A failure is only logged, because the service manager has its
-/// own timeout.
+/// Reports that the server is ready.
 pub(crate) fn ready() {
+    notify("READY=1\n");
+}
+
+/// Asks for at least this much more time for the start.
+pub(crate) fn extend_timeout(time: Duration) {
+    notify(&format!("EXTEND_TIMEOUT_USEC={}\n", time.as_micros()));
+}
+
+/// Sends a message if `NOTIFY_SOCKET` is set. A failure is only logged, because the service manager has its
+/// own timeout.
+fn notify(message: &str) {
     if let Some(name) = std::env::var_os("NOTIFY_SOCKET")
-        && let Err(error) = send(&name)
+        && let Err(error) = send(&name, message)
     {
-        tracing::warn!(%error, socket = ?name, "cannot notify the service manager that the server is ready");
+        tracing::warn!(%error, socket = ?name, "cannot notify the service manager");
     }
 }
 
-fn send(name: &OsStr) -> io::Result<()> {
+fn send(name: &OsStr, message: &str) -> io::Result<()> {
     let address = match name.as_bytes().strip_prefix(b"@") {
         Some(name) => cairn_platform::abstract_address(name)?,
         None => SocketAddr::from_pathname(name)?,
     };
-    UnixDatagram::unbound()?.send_to_addr(b"READY=1\n", &address).map(drop)
+    UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address).map(drop)
 }
 
 #[cfg(test)]
@@ -39,7 +50,7 @@ mod tests {
         let address = cairn_platform::abstract_address(name.as_bytes()).unwrap();
         let with_name = (UnixDatagram::bind_addr(&address).unwrap(), format!("@{name}").into());
         for (socket, name) in [with_path, with_name] {
-            send(&name).unwrap();
+            send(&name, "READY=1\n").unwrap();
             let mut text = [0; 100];
             let len = socket.recv(&mut text).unwrap();
             assert_eq!(&text[..len], b"READY=1\n");

@@ -215,7 +215,7 @@ impl Config {
             stop_reason: None,
             founder_wait: None,
             identity: Identity::default(),
-            etcd_encoder: |_, _, _| Err(unsupported_in_transition("a write")),
+            etcd_encoder: |_, _, _, _| Err(unsupported_in_transition("a write")),
         }
     }
 

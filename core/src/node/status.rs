@@ -116,6 +116,14 @@ pub struct Status {
 }
 
 impl Status {
+    /// Returns whether the member has a state that has passed through no transition, and so cannot be shared with a member
+    /// that is in one. A member without any data has no such state.
+    pub fn has_native_state(&self) -> bool {
+        let uses = |feature| self.features.contains(&feature);
+        let has_data = self.revision > 1 || uses(Feature::V2) || self.cluster_version.is_some();
+        has_data && !uses(Feature::Transition) && !uses(Feature::Converted)
+    }
+
     /// Returns whether the member's condition puts this limit on requests.
     pub fn is_limited(&self, limit: Limit) -> bool {
         self.condition.duties().serve.has(limit)

@@ -17,6 +17,7 @@ use crate::api::{AuthOp, AuthRequest, Member, Request, RequestOp};
 use crate::caller::Caller;
 use crate::command::{Command, CommandId, MemberChange, Op};
 use crate::error::{Error, Fatal};
+use crate::etcd_release::EtcdRelease;
 use crate::feature::Feature;
 use crate::rng::Rng;
 use crate::state::is_historic_read;
@@ -28,9 +29,10 @@ const COUNTER_MASK: u64 = (1 << COUNTER_BITS) - 1;
 /// The bit of the counter that stands for [`CommandId::INTERNAL`].
 const COUNTER_INTERNAL: u64 = 1 << (COUNTER_BITS - 1);
 
-/// Encodes a command as an entry of etcd with a request ID, for a cluster of etcd 3.`minor`. The result is that of
-/// [`Command::encode_with_etcd_entry`].
-pub type EtcdEncoder = fn(command: &Command, request_id: u64, minor: u64) -> Result<Bytes, Error>;
+/// Encodes a command as an entry of etcd with a request ID, for a cluster of etcd 3.`minor`. Cairn applies the entry by the
+/// `rules` of that release. The result is that of [`Command::encode_with_etcd_entry`].
+pub type EtcdEncoder =
+    fn(command: &Command, request_id: u64, minor: u64, rules: Option<EtcdRelease>) -> Result<Bytes, Error>;
 
 /// Returns the error for a request that needs the end of the transition, or a member of etcd.
 pub fn unsupported_in_transition(what: &str) -> Error {
@@ -68,7 +70,8 @@ pub(crate) fn encode(replica: &Replica, command: &Command) -> Result<Bytes, Erro
             let counter =
                 if seq < CommandId::INTERNAL { seq } else { seq ^ CommandId::INTERNAL | COUNTER_INTERNAL };
             let counter = first_counter(replica).wrapping_add(counter) & COUNTER_MASK;
-            (replica.config.etcd_encoder)(command, replica.id().0 << COUNTER_BITS | counter, minor)
+            let request_id = replica.id().0 << COUNTER_BITS | counter;
+            (replica.config.etcd_encoder)(command, request_id, minor, replica.state.etcd_release())
         }
     }
 }

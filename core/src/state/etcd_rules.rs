@@ -1,7 +1,7 @@
 //! Decides whether etcd accepts an entry of a transition: its permissions, and the alarms.
 //!
-//! The answer depends on etcd's release. An entry that came from a member of Cairn names no release, and gets the rules of
-//! the last entry that named one.
+//! The answer depends on etcd's release. Each entry names one, because a member that has imported etcd's files knows only
+//! the minor version. A proposal of Cairn 0.4.0 names none, and gets the rules of the last entry that named one.
 
 use bytes::Bytes;
 
@@ -78,6 +78,11 @@ fn txn_needs(txn: &TxnRequest, release: EtcdRelease, checks_reads: bool, needs: 
 }
 
 impl Replicated {
+    /// Returns the release that this member's proposals name.
+    pub(crate) fn etcd_release(&self) -> Option<EtcdRelease> {
+        self.etcd_rules.release().or_else(|| EtcdRelease::last_of(self.etcd_version()?))
+    }
+
     /// Returns the rules in force. Reduced checks need their alarm, because release 0.2.0 disarms it without updating the row.
     fn current_etcd_rules(&self) -> (EtcdRelease, Checks) {
         let (release, checks) = self.etcd_rules.0.unwrap_or((EtcdRelease::NEWEST, Checks::All));

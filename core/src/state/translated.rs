@@ -126,7 +126,7 @@ impl Replay {
     }
 
     /// Returns the rows of the v2 store.
-    pub fn into_v2(self) -> Option<MemoryRows> {
-        self.v2.map(|(_, rows)| rows)
+    pub fn v2(&self) -> Option<&MemoryRows> {
+        self.v2.as_ref().map(|(_, rows)| rows)
     }
 }

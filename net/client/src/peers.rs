@@ -23,6 +23,10 @@ const BODY_BYTES_MAX: usize = 4 << 20;
 
 /// The header that carries the cluster ID, in hexadecimal.
 pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
+/// In a transition, says in the response to `/raft/probing` whether the member has yet to hear of a running etcd.
+pub const PROVISIONAL: &str = "x-cairn-provisional";
+/// Carries [`cairn_core::node::Status::has_native_state`]. Releases before 0.5.0 send neither of the two headers.
+pub const NATIVE_STATE: &str = "x-cairn-native-state";
 
 /// A member as `/members` lists it. The fields are in etcd's order, and empty fields are omitted.
 #[derive(Serialize, Deserialize)]
@@ -118,16 +122,20 @@ fn ask_all<'a>(
 /// The kind of server at a peer URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerKind {
-    /// An etcd server.
+    /// An etcd server, or a release of Cairn before 0.5.0 in a transition.
     Etcd,
-    /// Another HTTP server, such as Cairn.
+    /// Cairn in a transition that the operator ends.
+    Transition,
+    /// Cairn in a transition that may be the takeover of a stopped cluster.
+    Provisional,
+    /// Another HTTP server, such as Cairn outside a transition.
     Other,
     /// There was no HTTP response, for this reason.
     Silent(String),
 }
 
-/// Probes all `urls` concurrently. Both servers report etcd's version, but only etcd serves the paths under
-/// `/raft`.
+/// Probes all `urls` concurrently. Both servers report etcd's version, but Cairn serves the paths under
+/// `/raft` only in a transition.
 pub fn probe_peers<'a>(
     dialer: &'a Dialer,
     urls: &'a [String],
@@ -135,7 +143,11 @@ pub fn probe_peers<'a>(
 ) -> BoxFuture<'a, Vec<(&'a String, PeerKind)>> {
     let probe = move |url: &'a String| async move {
         let kind = match dialer.timeout(url, timeout, get(dialer, url, "/raft/probing")).await {
-            Ok(Ok(response)) if response.status() / 100 == 2 => PeerKind::Etcd,
+            Ok(Ok(response)) if response.status() / 100 == 2 => match response.headers().get(PROVISIONAL) {
+                None => PeerKind::Etcd,
+                Some(value) if value == "true" => PeerKind::Provisional,
+                Some(_) => PeerKind::Transition,
+            },
             Ok(Ok(_)) => PeerKind::Other,
             Ok(Err(reason)) => PeerKind::Silent(reason),
             Err(_) => PeerKind::Silent("timed out waiting for a response".to_owned()),
@@ -143,6 +155,16 @@ pub fn probe_peers<'a>(
         (url, kind)
     };
     Box::pin(futures::future::join_all(urls.iter().map(probe)))
+}
+
+/// Returns whether a server of the kind [`PeerKind::Other`] is a member of `cluster` whose state has passed through no
+/// transition. A release that does not tell counts as such a member.
+pub async fn has_native_state(dialer: &Dialer, url: &str, cluster: ClusterId, timeout: Duration) -> bool {
+    let Ok(Ok(reply)) = dialer.timeout(url, timeout, get(dialer, url, "/members")).await else {
+        return false;
+    };
+    let is_member = reply.headers().get(CLUSTER_ID).is_some_and(|id| *id == format!("{cluster:x}"));
+    is_member && reply.headers().get(NATIVE_STATE).is_none_or(|value| value == "true")
 }
 
 async fn get(dialer: &Dialer, url: &str, path: &str) -> Result<Reply, String> {

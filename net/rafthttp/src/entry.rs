@@ -49,6 +49,7 @@ pub fn encode_command(
     Command { caller, op, .. }: &Command,
     request_id: u64,
     minor: u64,
+    rules: Option<EtcdRelease>,
 ) -> Result<Bytes, Error> {
     let (kind, data) = match op {
         Op::Member(change) => (CONF_CHANGE, etcd_proposal::conf_change(change, request_id)),
@@ -56,7 +57,24 @@ pub fn encode_command(
     };
     let entry = Entry { kind, data: data.into(), ..Entry::default() };
     // The entry has no plain password to hash.
-    entry.command(None, 0).map(|command| entry.with(&command).data).map_err(|(_, why)| Error::Other(why))
+    let mut command = entry.command(None, 0).map_err(|(_, why)| Error::Other(why))?;
+    command.id = command.id.with_etcd_origin(EtcdOrigin { release: rules, is_proposed_by_etcd: false });
+    Ok(entry.with(&command).data)
+}
+
+/// Translates an entry of etcd's own log, as if a leader of this `release` had sent it.
+///
+/// # Errors
+/// Cairn cannot apply the entry beside etcd.
+pub fn import_entry(
+    stored: LogEntry,
+    release: Option<EtcdRelease>,
+    bcrypt_cost: u32,
+) -> Result<LogEntry, String> {
+    let kind = if stored.kind == EntryKind::ConfChange { CONF_CHANGE } else { NORMAL };
+    let entry = Entry { kind, term: stored.term.0, index: stored.index.0, data: stored.data };
+    let command = entry.command(release, bcrypt_cost).map_err(|(reason, why)| format!("{reason}: {why}"))?;
+    Ok(entry.with(&command))
 }
 
 /// Returns the command for an entry that changes nothing.

@@ -29,7 +29,7 @@ use cairn_core::command::Op;
 use cairn_core::node::SnapshotPosition;
 use cairn_core::types::{Index, MemberId, Term};
 
-pub use entry::encode_command;
+pub use entry::{encode_command, import_entry};
 pub use routes::routes;
 pub use transport::{Options, Transport};
 

@@ -53,7 +53,7 @@ impl Release {
     }
 }
 
-/// A member's hash of the keys' history, up to its current revision.
+/// A member's hash of the keys' history.
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub struct Hash {
     header: Header,
@@ -71,7 +71,7 @@ struct Header {
 }
 
 impl Hash {
-    /// Returns the last revision that the hash covers.
+    /// Returns the member's current revision.
     pub fn revision(&self) -> i64 {
         self.header.revision
     }
@@ -88,13 +88,14 @@ pub async fn release(dialer: &Dialer, url: &str) -> Result<Release, String> {
     Ok(Release { is_downgrading, ..release })
 }
 
-/// Has the member at a peer URL compute its hash.
+/// Has the member at a peer URL compute its hash up to `revision`, or up to its current revision for 0.
 ///
 /// # Errors
 /// The member does not respond with a hash.
-pub async fn hash(dialer: &Dialer, url: &str, cluster_id: ClusterId) -> Result<Hash, String> {
+pub async fn hash(dialer: &Dialer, url: &str, cluster_id: ClusterId, revision: i64) -> Result<Hash, String> {
     let request = get(url, "/members/hashkv").header(CLUSTER_ID, &format!("{cluster_id:x}"));
-    query(dialer, request.body("application/json", "{}"), HASH_TIMEOUT).await
+    let body = serde_json::json!({ "revision": revision }).to_string();
+    query(dialer, request.body("application/json", body), HASH_TIMEOUT).await
 }
 
 fn get(url: &str, path: &str) -> Request {

@@ -8,7 +8,7 @@ use axum::extract::{Path, Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, any, get, post};
-use cairn_client::peers::CLUSTER_ID;
+use cairn_client::peers::{CLUSTER_ID, PROVISIONAL};
 use cairn_core::types::MemberId;
 use cairn_net::admission::{Admission, Policy};
 use cairn_net::handle::Handle;
@@ -48,11 +48,11 @@ pub fn routes(
     // A joining Cairn member recognizes a transition by this route.
     let probe = async move |State(transport): State<Transport>| match transport.mode() {
         Mode::Finished => not_found().await,
-        _ => respond(
-            StatusCode::OK,
-            JSON,
-            serde_json::json!({ "OK": true, "Now": timestamp(SystemTime::now()) }).to_string(),
-        ),
+        _ => {
+            let body = serde_json::json!({ "OK": true, "Now": timestamp(SystemTime::now()) });
+            let headers = [(PROVISIONAL, transport.is_provisional().to_string())];
+            (headers, respond(StatusCode::OK, JSON, body.to_string())).into_response()
+        }
     };
     add("/raft/probing", get(probe).with_state(transport.clone()));
     add(
@@ -81,6 +81,7 @@ async fn check_sender(State(transport): State<Transport>, request: Request, next
     } else {
         match transport.mode() {
             Mode::Open => {
+                transport.set_provisional(false);
                 if let Some(peer) = sender.filter(|peer| !transport.may_be_etcd(*peer)) {
                     transport.events.runs_etcd(peer);
                 }

@@ -213,7 +213,8 @@ fn operations() -> Vec<Op> {
 }
 
 fn proposal(op: Op, minor: u64) -> Bytes {
-    encode_command(&Command { id: CommandId::ETCD, caller: Caller::user("ann", 6), op }, 77, minor).unwrap()
+    encode_command(&Command { id: CommandId::ETCD, caller: Caller::user("ann", 6), op }, 77, minor, None)
+        .unwrap()
 }
 
 #[test]

@@ -99,6 +99,7 @@ pub struct Transport {
 #[derive(Default)]
 struct State {
     mode: Mode,
+    is_provisional: bool,
     /// The peers that are not known to run Cairn.
     peers: BTreeMap<MemberId, Peer>,
     /// The peers whose last connection was one of Cairn's.
@@ -152,6 +153,16 @@ impl Transport {
 
     pub(crate) fn mode(&self) -> Mode {
         self.state().mode
+    }
+
+    /// Returns whether the transition may be the takeover of a stopped cluster. Any contact with etcd ends that state.
+    pub fn is_provisional(&self) -> bool {
+        self.state().is_provisional
+    }
+
+    /// Sets what [`Self::is_provisional`] returns.
+    pub fn set_provisional(&self, is_provisional: bool) {
+        self.state().is_provisional = is_provisional;
     }
 
     /// Returns whether a peer runs etcd, or has not shown otherwise yet.
@@ -488,6 +499,7 @@ impl Transport {
             }
             _ => return Err(format!("the peer responded with status {}", reply.status())),
         };
+        self.set_provisional(false);
         let (mut frames, release) = (Frames::default(), release_in(reply.headers()));
         let mut reversed = Reversed::default();
         loop {

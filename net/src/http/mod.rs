@@ -2,6 +2,7 @@
 //!
 //! - [`client_port`]: version and metrics, and the registration of the probes and the two APIs below.
 //! - [`probes`]: `/health`, `/livez` and `/readyz`.
+//! - [`importing`]: those probes while a takeover imports etcd's files.
 //! - [`gateway`]: the JSON gateway to the v3 API.
 //! - [`v2`]: the v2 API.
 //! - [`peer_port`]: the member list for joining members.
@@ -11,6 +12,7 @@
 mod body;
 pub mod client_port;
 pub mod gateway;
+pub mod importing;
 mod log_level;
 pub mod origin;
 pub mod peer_port;

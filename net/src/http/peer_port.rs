@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
-use cairn_client::peers::{CLUSTER_ID, MemberJson};
+use cairn_client::peers::{CLUSTER_ID, MemberJson, NATIVE_STATE};
 use cairn_core::node::condition::{Limit, Source};
 use cairn_core::types::MemberId;
 use http::{HeaderValue, Method, StatusCode};
@@ -83,7 +83,7 @@ async fn members(State(status): State<watch::Receiver<MemberStatus>>, method: Me
     let id =
         HeaderValue::try_from(format!("{:x}", status.cluster_id)).expect("digits form a valid header value");
     response.headers_mut().insert(CLUSTER_ID, id);
-    response
+    ([(NATIVE_STATE, status.has_native_state.to_string())], response).into_response()
 }
 
 async fn versions(State(status): State<watch::Receiver<MemberStatus>>, method: Method) -> Response {

@@ -95,6 +95,16 @@ pub trait PeerEvents: Send + Sync + 'static {
         let _ = to;
         false
     }
+    /// Returns [`cairn_core::node::Status::has_native_state`].
+    fn has_native_state(&self) -> bool {
+        false
+    }
+    /// Returns whether this member is in a transition that the peer has not passed through. `is_native` is the peer's
+    /// [`PeerEvents::has_native_state`], which releases before 0.5.0 do not send.
+    fn refuses_state(&self, peer: MemberId, is_native: Option<bool>) -> bool {
+        let _ = (peer, is_native);
+        false
+    }
     /// Starts receiving a snapshot that a peer offers. Unlike the other callbacks, this method may block.
     ///
     /// # Errors

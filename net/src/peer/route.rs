@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use cairn_client::observed;
+use cairn_client::peers::NATIVE_STATE;
 use cairn_core::capability::Capability;
 use cairn_core::feature::Feature;
 use cairn_core::identity::HistoryId;
@@ -249,6 +250,27 @@ fn missed_undo(stale: MemberId, undone: MemberId) -> Status {
         "member {stale:x} missed the takeover undo on member {undone:x}, so their histories differ: replace the \
          members that are in the minority"
     ))
+}
+
+/// Adds [`PeerEvents::has_native_state`] to the request that opens a message stream.
+pub(super) fn add_state(metadata: &mut MetadataMap, is_native: bool) {
+    metadata.insert(NATIVE_STATE, MetadataValue::from_static(if is_native { "true" } else { "false" }));
+}
+
+/// Rejects the message stream of a member that applies etcd's entries by other rules than this member.
+pub(super) fn check_state(
+    events: &dyn PeerEvents,
+    from: MemberId,
+    metadata: &MetadataMap,
+) -> Result<(), Status> {
+    const REASON: &str = "one member was taken over with a transition, and the other without";
+    const ADVICE: &str =
+        "on the members of the minority, run cairnctl takeover undo, and start them while the others run";
+    if !events.refuses_state(from, metadata.get(NATIVE_STATE).map(|value| value == "true")) {
+        return Ok(());
+    }
+    crate::refusals::connection("peer", &format!("member {from:x}: {REASON}: {ADVICE}"), None);
+    Err(Status::failed_precondition(format!("{REASON}: {ADVICE}")))
 }
 
 /// Returns the features that the sender supports.

@@ -167,6 +167,7 @@ impl PeerService {
     /// Checks the route of a new message stream, reports the sender's announcements, and returns the sender.
     fn accept(&self, metadata: &MetadataMap) -> Result<MemberId, Status> {
         let from = route::check(&self.config, &*self.events, metadata)?;
+        route::check_state(&*self.events, from, metadata)?;
         let ticket = metadata.get(ticket::FIELD).cloned();
         self.contacts.describe(from, metadata.contains_key(route::BORROWED), ticket);
         self.events.announced(from, route::features(metadata));

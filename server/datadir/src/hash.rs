@@ -41,7 +41,10 @@ pub fn hash_kv(source: &Source<'_>, revision: i64) -> Result<Result<HashKv, Erro
 }
 
 /// Returns the last change of each key that is live at `revision`, and the last revision in the file.
-fn live_changes(source: &Source<'_>, revision: i64) -> Result<(HashMap<Vec<u8>, Revision>, i64), Fatal> {
+pub(crate) fn live_changes(
+    source: &Source<'_>,
+    revision: i64,
+) -> Result<(HashMap<Vec<u8>, Revision>, i64), Fatal> {
     let (mut live, mut last) = (HashMap::new(), Revision::default());
     source.changes(|at, tombstone, kv| {
         Import::check(last, at, tombstone, kv).map_err(|fatal| source.damaged(fatal.message))?;

@@ -104,6 +104,12 @@ impl<'a> Source<'a> {
         Ok(version.map(|row| String::from_utf8_lossy(&row).split('.').take(2).collect::<Vec<_>>().join(".")))
     }
 
+    /// Returns the cluster's version, such as `3.5.0`, if it is recorded.
+    pub(crate) fn cluster_version(&self) -> Result<Option<String>, Fatal> {
+        let row = self.value("cluster", rows::CLUSTER_VERSION)?;
+        Ok(row.map(|row| String::from_utf8_lossy(&row).into_owned()))
+    }
+
     /// Calls `each` for every revision of every key, in revision order.
     ///
     /// # Errors

@@ -212,6 +212,8 @@ pub(crate) struct Roster {
     /// All members, if this member is the only voter. Any other peer then belongs to another history.
     complete: Option<BTreeSet<MemberId>>,
     has_leader: bool,
+    is_in_transition: bool,
+    has_native_state: bool,
     history: Option<HistoryId>,
     /// The voters besides this member, once it has applied all entries that it knows to be committed.
     other_voters: Option<Vec<MemberId>>,
@@ -229,6 +231,8 @@ impl From<&Status> for Roster {
             complete: status.knows_all_members.then(members),
             history: status.identity.history,
             has_leader: !status.leader.is_none(),
+            is_in_transition: status.is_in_transition,
+            has_native_state: status.has_native_state(),
             other_voters: is_current.then(|| other_voters.collect()),
         }
     }
@@ -411,6 +415,17 @@ impl PeerEvents for Receiver {
         // A member that is still starting counts as stranded. It dials again, whereas a founder's refusal is final.
         !roster.has_leader
             && roster.other_voters.as_ref().is_none_or(|voters| voters.iter().any(|id| *id != to))
+    }
+
+    fn has_native_state(&self) -> bool {
+        self.roster.read().unwrap_or_else(PoisonError::into_inner).has_native_state
+    }
+
+    fn refuses_state(&self, peer: MemberId, is_native: Option<bool>) -> bool {
+        let is_in_transition = self.roster.read().unwrap_or_else(PoisonError::into_inner).is_in_transition;
+        let Some(etcd) = self.etcd.get().filter(|_| is_in_transition) else { return false };
+        // An older release shows its own transition by responding to etcd's transport.
+        is_native.unwrap_or_else(|| etcd.is_provisional() && etcd.may_be_etcd(peer))
     }
 
     fn begin_snapshot(&self, from: MemberId, header: Bytes) -> Result<Box<dyn SnapshotSink>, String> {

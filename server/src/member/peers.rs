@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use cairn_datadir::miniature;
+use cairn_datadir::shadow::Marker;
 use cairn_datadir::takeover::undo;
 use cairn_net::peer::{PeerConfig, Transport};
 
@@ -65,12 +66,11 @@ impl Network {
         let urls: Vec<String> = config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect();
         transport.set_own_urls(urls.clone());
         let transition = initial_state.marker.is_in_transition().then(|| {
-            let report = initial_state.marker.report().cloned();
             let shadow = Arc::new(Shadow::new(
                 receiver.clone(),
                 transport.clone(),
                 ids.cluster_id,
-                report,
+                &initial_state.marker,
                 initial_state.restarted,
             ));
             let dialer = security.dialer.clone();
@@ -78,6 +78,7 @@ impl Network {
             let etcd = receiver
                 .etcd
                 .get_or_init(|| cairn_rafthttp::Transport::new(options, shadow.clone(), runtime));
+            etcd.set_provisional(initial_state.marker == Marker::Provisional);
             (shadow, etcd.clone())
         });
         let etcd = transition.as_ref().map(|(_, transport)| transport.clone());

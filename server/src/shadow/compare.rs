@@ -108,7 +108,7 @@ impl Verifier {
 
     async fn compare_hash(&self, member: &Member) -> Result<Verdict, String> {
         let cluster_id = self.status.borrow().cluster_id;
-        let theirs = try_urls(&member.peer_urls, |url| peer::hash(&self.dialer, url, cluster_id)).await?;
+        let theirs = try_urls(&member.peer_urls, |url| peer::hash(&self.dialer, url, cluster_id, 0)).await?;
         let (revision, ours) = (theirs.revision(), self.catch_up().await?);
         if ours < revision {
             return Ok(revisions_differ("revision", revision, ours));

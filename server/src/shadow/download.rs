@@ -10,6 +10,7 @@ use std::time::Duration;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::shadow::scratch_file;
 use cairn_datadir::snapshot::SnapshotFile;
+use cairn_datadir::takeover::check_download_space;
 use cairn_rafthttp::client::SnapshotStream;
 use tokio::time::{Instant, sleep_until};
 
@@ -32,6 +33,7 @@ pub(super) struct Download(File);
 
 impl Download {
     pub(super) async fn receive(dir: &DataDir, mut stream: SnapshotStream) -> Result<Self, String> {
+        check_download_space(dir, stream.bytes)?;
         let failed = |error: io::Error| format!("cannot store the snapshot: {error}");
         let (mut download, mut buffer) = (Self(scratch_file(dir, "to-compare")?), Vec::new());
         let (mut due, step_time) =

@@ -9,6 +9,7 @@ mod compare;
 mod download;
 mod findings;
 mod journal;
+mod provisional;
 mod reminder;
 mod verify;
 
@@ -32,6 +33,7 @@ pub(crate) use self::access::{check_access, database_bytes, try_urls};
 pub(crate) use self::compare::Verifier;
 use self::findings::Findings;
 use self::journal::Journal;
+pub(crate) use self::provisional::confirm_swap;
 use crate::driver::Receiver;
 
 /// Receives etcd's messages and snapshots for the node.
@@ -43,15 +45,16 @@ pub(crate) struct Shadow {
     journal: Journal,
     report: watch::Sender<Option<Report>>,
     has_restarted: bool,
+    /// Whether the marker was provisional at this start.
+    was_provisional: bool,
 }
 
 impl Shadow {
-    /// `report` is the stored report of a member that stopped before this start.
     pub(crate) fn new(
         receiver: Arc<Receiver>,
         cairn: cairn_net::peer::Transport,
         cluster_id: ClusterId,
-        report: Option<Report>,
+        marker: &Marker,
         has_restarted: bool,
     ) -> Self {
         receiver.metrics.shadow().enable();
@@ -60,7 +63,8 @@ impl Shadow {
             cairn,
             cluster_id,
             journal: Journal::default(),
-            report: watch::Sender::new(report),
+            report: watch::Sender::new(marker.report().cloned()),
+            was_provisional: *marker == Marker::Provisional,
             has_restarted,
         }
     }
@@ -70,11 +74,18 @@ impl Shadow {
         let transport = &verifier.transport;
         let (mut status, mut reported) = (verifier.status.clone(), self.report.subscribe());
         let finished = async { status.wait_for(|status| !status.is_in_transition).await.is_ok() };
+        let settled = async {
+            if self.was_provisional {
+                provisional::settle(&verifier).await;
+            }
+            std::future::pending().await
+        };
         let watched = async {
             tokio::select! {
                 biased;
                 _ = async { reported.wait_for(Option::is_some).await.map(drop) } => {}
                 report = verifier.run(&self.journal, Findings::new(self.has_restarted)) => self.stop(report),
+                () = settled => {}
                 () = reminder::remind(verifier.status.clone(), |peer| transport.may_be_etcd(peer)) => {}
             }
             if let Some(Report { reason, details }) = self.report.borrow().clone() {

@@ -10,12 +10,13 @@ use cairn_core::error::Fatal;
 use cairn_core::start::Plan;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::restart::{Outcome, Rehearsal, rehearse};
+use cairn_datadir::shadow::Marker;
 use cairn_datadir::start::Findings;
 use cairn_datadir::takeover::{self as files, TakeoverState};
 
 use super::peers::{self, Answer};
 use super::preflight::{Report, Verdict};
-use super::{RISK_WITHOUT_WAL, takeover};
+use super::{RISK_WITHOUT_WAL, swap, takeover};
 use crate::config::Config;
 
 /// How many times the files of a running etcd are read before the check gives up.
@@ -41,7 +42,7 @@ pub(crate) async fn dry_run(mut config: Config) -> ExitCode {
         report.add(Verdict::Unchecked, "the members behind the proxy");
     } else {
         report.check_directory("WAL directory", dir.wal());
-        let dialer = report.check_host(&config, &dir).unwrap_or_default();
+        let dialer = report.check_host(&config, &dir).map(|security| security.dialer).unwrap_or_default();
         if let Err(error) = check_data(&mut report, &config, &dir, &dialer).await {
             report.add(Verdict::Failed, error);
         }
@@ -91,7 +92,7 @@ async fn check_data(
             if report.running {
                 report.add(Verdict::Unchecked, "data that the running etcd writes until it is stopped");
             }
-            report.check_peers(dialer, &takeover::peer_urls(config, &found)).await;
+            swap::choose_mode(report, config, dialer, &found).await?;
         }
         TakeoverState::Interrupted => {
             report.add(Verdict::Unchecked, "the files of an interrupted takeover, which the start completes, or of a revert, which it undoes")
@@ -189,7 +190,7 @@ async fn check_new_member(
             Ok(())
         }
         Plan::Join => {
-            if described.runs_etcd {
+            if described.marker == Marker::Following {
                 report
                     .add(Verdict::Passed, "the cluster runs etcd, and this member can follow it as a shadow");
                 report.add(

@@ -43,10 +43,9 @@ pub(super) async fn start(
     }
     let (plan, described) =
         decide(config, findings, dialer).await.inspect_err(|_| dir.remove_empty_member())?;
-    let Described { cluster, ids, runs_etcd } = described;
+    let Described { cluster, ids, marker } = described;
     remove_leftovers(dir)?;
     // These records are durable before the WAL, whose creation ends the first start.
-    let marker = if runs_etcd { Marker::Following } else { Marker::Absent };
     marker.write(dir)?;
     records::set_founder(dir, plan == Plan::Create && cluster.members().len() == 1)?;
     if plan == Plan::Create {
@@ -55,7 +54,7 @@ pub(super) async fn start(
     }
     assert_eq!(plan, Plan::Join, "a member without files creates or joins a cluster");
     let peers = cluster.members().filter(|member| member.id != ids.member_id).cloned().collect();
-    let changes = if runs_etcd { transition_rows(None) } else { Vec::new() };
+    let changes = if marker.is_in_transition() { transition_rows(None) } else { Vec::new() };
     let backend = create_backend(config, dir, &Batch { changes })?;
     Ok(InitialState { peers, marker, ..create_wal(config, dir, ids, LogStart::default(), backend)? })
 }

@@ -9,11 +9,13 @@ mod defrag;
 mod dry_run;
 mod first_start;
 mod founder;
+mod liveness;
 mod peer_path;
 mod peers;
 mod preflight;
 mod shadow;
 mod successor;
+mod swap;
 mod takeover;
 
 use std::fs;

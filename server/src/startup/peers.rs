@@ -14,6 +14,7 @@ use cairn_core::start::Peers;
 use cairn_core::types::MemberId;
 use cairn_core::wal::Metadata;
 use cairn_datadir::peer_urls::{same_urls, same_without_lookup};
+use cairn_datadir::shadow::Marker;
 
 use super::{configured_cluster, shadow};
 use crate::config::{ClusterState, Config};
@@ -45,7 +46,7 @@ pub(super) struct Answer {
 pub(super) struct Described {
     pub(super) cluster: Cluster,
     pub(super) ids: Metadata,
-    pub(super) runs_etcd: bool,
+    pub(super) marker: Marker,
 }
 
 impl Answer {
@@ -53,13 +54,9 @@ impl Answer {
         Self { peers, detail, described: None }
     }
 
-    fn consent(peers: fn(Metadata) -> Peers, cluster: Cluster, member_id: MemberId, runs_etcd: bool) -> Self {
+    fn consent(peers: fn(Metadata) -> Peers, cluster: Cluster, member_id: MemberId, marker: Marker) -> Self {
         let ids = Metadata { cluster_id: cluster.id(), member_id };
-        Self {
-            peers: peers(ids),
-            detail: String::new(),
-            described: Some(Described { cluster, ids, runs_etcd }),
-        }
+        Self { peers: peers(ids), detail: String::new(), described: Some(Described { cluster, ids, marker }) }
     }
 
     fn has_run(ids: Metadata) -> Self {
@@ -116,9 +113,9 @@ async fn describe_cluster(cluster: &Cluster, local: &Member, dialer: &Dialer) ->
                             has_run_as = Some(Metadata { cluster_id: cluster.id(), member_id: own.id });
                             continue;
                         }
-                        let runs_etcd = shadow::joins_etcd(dialer, url, &cluster, own).await?;
+                        let marker = shadow::marker_of_joiner(dialer, url, &cluster, own).await?;
                         let own = own.id;
-                        return Ok(Answer::consent(Peers::Await, cluster, own, runs_etcd));
+                        return Ok(Answer::consent(Peers::Await, cluster, own, marker));
                     }
                     Err(error) => {
                         let listed: Vec<String> = members.iter().map(describe).collect();
@@ -175,7 +172,7 @@ async fn ask_founders(cluster: &Cluster, local: &Member, dialer: &Dialer) -> Opt
     if members().any(|member| member.id == local.id && has_run(member)) {
         return Some(Answer::has_run(ids));
     }
-    Some(Answer::consent(|_| Peers::NoObjection, cluster.clone(), local.id, false))
+    Some(Answer::consent(|_| Peers::NoObjection, cluster.clone(), local.id, Marker::Absent))
 }
 
 /// Returns whether a member has published its attributes, which it does only with a durable log.

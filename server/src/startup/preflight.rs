@@ -1,4 +1,4 @@
-//! Checks everything that a start needs besides its data: ports, certificates, output files and peers.
+//! Checks everything that a start needs besides its data: ports, certificates, output files and proxies.
 //!
 //! A takeover runs these checks before it converts anything, and `--dry-run` prints their results. They write
 //! nothing, and do not disturb a server that is running with the same flags.
@@ -6,10 +6,8 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
-use std::time::Duration;
 
 use cairn_client::dial::Dialer;
-use cairn_client::peers::{PeerKind, probe_peers};
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::takeover::check_writable;
 use cairn_net::auth::Jwt;
@@ -22,9 +20,6 @@ use crate::dns::Dns;
 use crate::log::LogOutput;
 use crate::security::Security;
 
-/// How long a peer may take to respond before it counts as unreachable.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// The result of one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -33,13 +28,6 @@ pub(super) enum Verdict {
     Warning,
     Unchecked,
     Failed,
-}
-
-/// The peer URLs of a member that is taken over, and those of each member that it will connect to.
-#[derive(Default)]
-pub(super) struct PeerUrls {
-    pub(super) own: Vec<String>,
-    pub(super) others: Vec<Vec<String>>,
 }
 
 /// The results of the checks.
@@ -71,9 +59,8 @@ impl Report {
         if failed.is_empty() { Ok(()) } else { Err(failed.join("; ")) }
     }
 
-    /// Checks the ports and files that the flags name. Returns the dialer for peers if the certificates are
-    /// usable.
-    pub(super) fn check_host(&mut self, config: &Config, dir: &DataDir) -> Option<Dialer> {
+    /// Checks the ports and files that the flags name. Returns the certificates if they are usable.
+    pub(super) fn check_host(&mut self, config: &Config, dir: &DataDir) -> Option<Security> {
         self.check_ports(config);
         for output in &config.log.outputs {
             if let LogOutput::File(path) = output {
@@ -90,31 +77,6 @@ impl Report {
             self.check("the keys for JWT tokens are usable", Jwt::open(jwt));
         }
         self.check_certificates(config, dir)
-    }
-
-    /// Checks that no peer runs etcd, and that no proxy blocks the peers. A peer that cannot be reached does not block
-    /// the start.
-    pub(super) async fn check_peers(&mut self, dialer: &Dialer, urls: &PeerUrls) {
-        if urls.others.is_empty() {
-            return;
-        }
-        let others = urls.others.concat();
-        let members = [&urls.others[..], std::slice::from_ref(&urls.own)].concat();
-        let (kinds, ()) =
-            tokio::join!(probe_peers(dialer, &others, PROBE_TIMEOUT), self.check_paths(dialer, &members));
-        for (url, kind) in kinds {
-            match kind {
-                PeerKind::Etcd => self.add(
-                    if self.running { Verdict::Warning } else { Verdict::Failed },
-                    format!(
-                        "the peer at {url} runs etcd, and this directory has etcd's data: to join the cluster as a new \
-                         member, use an empty directory; for a takeover, stop etcd on all members first"
-                    ),
-                ),
-                PeerKind::Other => self.add(Verdict::Passed, format!("the peer at {url} does not run etcd")),
-                PeerKind::Silent(why) => self.add(Verdict::Unchecked, format!("the peer at {url} cannot be reached: {why}")),
-            }
-        }
     }
 
     /// Checks that HTTP/2 can reach each of the `members`, which are given by their peer URLs.
@@ -200,7 +162,7 @@ impl Report {
         self.check(format!("{address} is free"), bound.map_err(|error| error.message))
     }
 
-    fn check_certificates(&mut self, config: &Config, dir: &DataDir) -> Option<Dialer> {
+    fn check_certificates(&mut self, config: &Config, dir: &DataDir) -> Option<Security> {
         // `Security::open` would write missing self-signed certificates, so only existing ones are checked.
         let mut config = config.clone();
         if config.peer_tls.auto || config.client_tls.auto {
@@ -232,6 +194,6 @@ impl Report {
         if security.client.is_some() || security.peer.is_some() {
             self.add(Verdict::Unchecked, "the certificates that clients and peers will present");
         }
-        Some(security.dialer)
+        Some(security)
     }
 }

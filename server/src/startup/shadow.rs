@@ -6,26 +6,29 @@ use cairn_client::dial::Dialer;
 use cairn_client::peers::{PeerKind, probe_peers};
 use cairn_core::api::Member;
 use cairn_core::cluster::Cluster;
+use cairn_datadir::shadow::Marker;
 use cairn_rafthttp::peer;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns whether `own` joins a cluster of etcd, or one in a transition. `url` is the peer that has described the cluster.
+/// Returns the part of the new member `own` in a transition. `url` is the peer that has described the cluster.
 ///
 /// # Errors
 /// The cluster runs etcd and a shadow cannot follow it.
-pub(super) async fn joins_etcd(
+pub(super) async fn marker_of_joiner(
     dialer: &Dialer,
     url: &str,
     cluster: &Cluster,
     own: &Member,
-) -> Result<bool, String> {
+) -> Result<Marker, String> {
     match probe_peers(dialer, &[url.to_owned()], PROBE_TIMEOUT).await.pop() {
-        Some((_, PeerKind::Etcd)) => {}
+        Some((_, PeerKind::Etcd | PeerKind::Transition)) => {}
+        // The member may replace the last one for which the takeover of a stopped cluster waits.
+        Some((_, PeerKind::Provisional)) => return Ok(Marker::Provisional),
         Some((_, PeerKind::Silent(why))) => {
             return Err(format!("cannot fetch cluster info from peer urls: {url}: {why}"));
         }
-        _ => return Ok(false),
+        _ => return Ok(Marker::Absent),
     }
     if !own.is_learner {
         return Err(format!(
@@ -36,5 +39,5 @@ pub(super) async fn joins_etcd(
     }
     let urls = cluster.members().filter(|member| member.id != own.id).flat_map(|member| &member.peer_urls);
     let releases = futures::future::join_all(urls.map(|url| peer::release(dialer, url))).await;
-    releases.iter().flatten().try_for_each(|release| release.check()).map(|()| true)
+    releases.iter().flatten().try_for_each(|release| release.check()).map(|()| Marker::Following)
 }

@@ -47,7 +47,7 @@ pub(super) async fn check(report: &mut Report, config: &Config, comparison: Comp
     if config.wal_dir.is_some() {
         report.check_directory("WAL directory", dir.wal());
     }
-    let Some(dialer) = report.check_host(config, &dir) else { return };
+    let Some(dialer) = report.check_host(config, &dir).map(|security| security.dialer) else { return };
     check_certificate(report, "peer", &config.peer_tls, &config.initial_advertise_peer_urls);
     check_certificate(report, "client", &config.client_tls, &config.advertise_client_urls);
     check_listeners(report, "client", &config.listen_client_urls, &config.advertise_client_urls);

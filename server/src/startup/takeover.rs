@@ -1,13 +1,20 @@
 //! Starts on a data directory that etcd wrote. The files are converted only if the preflight checks show that
 //! the member can run afterwards.
 
+use std::time::Instant;
+
+use cairn_client::dial::Dialer;
 use cairn_core::command::Command;
 use cairn_datadir::data_dir::DataDir;
+use cairn_datadir::etcd::is_etcd_data;
 use cairn_datadir::etcd::log::{EtcdEntry, EtcdEntryKind};
-use cairn_datadir::takeover::{Options, Takeover, TakeoverSummary, begin};
+use cairn_datadir::takeover::{Options, TakeoverSummary, Transition, begin};
 use cairn_net::convert::etcd_log::{self, EntryPosition};
+use futures::future::OptionFuture;
 
-use super::preflight::{PeerUrls, Report, Verdict};
+use super::liveness::Liveness;
+use super::preflight::{Report, Verdict};
+use super::swap::{Mode, choose_mode};
 use crate::config::Config;
 use crate::log::hex;
 
@@ -25,27 +32,25 @@ pub(super) fn options(config: &Config) -> Options {
     Options { translate, learners_max: usize::try_from(config.max_learners).unwrap_or(1) }
 }
 
-/// Returns the peer URLs that the members will connect to.
-pub(super) fn peer_urls(config: &Config, takeover: &Takeover) -> PeerUrls {
-    if config.force_new_cluster {
-        return PeerUrls::default();
-    }
-    PeerUrls {
-        own: takeover.own_peer_urls(),
-        others: takeover.peers().map(|member| member.peer_urls.clone()).collect(),
-    }
-}
-
 /// Takes over the data directory if etcd wrote it.
 ///
 /// # Errors
 /// A message with the problem in the files, flags or peers, and its remedy.
 pub(crate) async fn take_over(config: &Config, dir: &DataDir) -> Result<(), String> {
-    let Some(locked) = begin(dir, options(config))? else { return Ok(()) };
     let mut report = Report::default();
-    if let Some(dialer) = report.check_host(config, dir) {
-        report.check_peers(&dialer, &peer_urls(config, &locked.takeover)).await;
-    }
+    // The ports are checked before the probes occupy them, and the probes are served before the files are read.
+    let security = is_etcd_data(dir).unwrap_or(false).then(|| report.check_host(config, dir)).flatten();
+    let dialer = security.as_ref().map(|security| security.dialer.clone()).unwrap_or_default();
+    let liveness = security.map(|security| Liveness::start(config.clone(), security));
+    let result = import(config, dir, &dialer, report).await;
+    OptionFuture::from(liveness.map(Liveness::stop)).await;
+    result
+}
+
+async fn import(config: &Config, dir: &DataDir, dialer: &Dialer, mut report: Report) -> Result<(), String> {
+    let started = Instant::now();
+    let Some(locked) = begin(dir, options(config))? else { return Ok(()) };
+    let mode = choose_mode(&mut report, config, dialer, &locked.takeover).await?;
     report.result().map_err(|error| {
         format!("{error}. Nothing was changed: etcd can still start on {}", dir.root().display())
     })?;
@@ -58,7 +63,11 @@ pub(crate) async fn take_over(config: &Config, dir: &DataDir) -> Result<(), Stri
             tracing::info!(data_dir = %dir.root().display(), changes, "importing etcd's data");
         }
     };
-    let taken = locked.convert(&mut progress)?;
+    let transition = Transition {
+        import_entry: &|entry, release| cairn_rafthttp::import_entry(entry, release, config.bcrypt_cost),
+        quota_bytes: config.quota_backend_bytes.filter(|_| mode == Mode::Swap),
+    };
+    let taken = locked.convert((mode != Mode::Native).then_some(transition), &mut progress)?;
     let TakeoverSummary { version, ids, data, members, v2_nodes, applied, last, torn, kept } = taken;
     if let Some(torn) = torn {
         tracing::warn!(torn, "etcd's log ended with a torn write");
@@ -78,8 +87,12 @@ pub(crate) async fn take_over(config: &Config, dir: &DataDir) -> Result<(), Stri
         "applied-index" = applied.0,
         "last-index" = last.0,
         "old-files" = %kept.display(),
-        undo = "cairnctl takeover undo needs the old files",
+        undo = (mode != Mode::Swap).then_some("cairnctl takeover undo needs the old files"),
+        took = format!("{:.3}s", started.elapsed().as_secs_f64()),
         "took over the data directory of an etcd; its old files are kept and may be removed"
     );
+    if mode == Mode::Swap {
+        crate::shadow::confirm_swap(dir)?;
+    }
     Ok(())
 }

@@ -15,6 +15,7 @@ use cairn_core::capability::Capability;
 use cairn_core::command::{Command, CommandId};
 use cairn_core::disk::{BLOCK, SECTOR};
 use cairn_core::error::Error;
+use cairn_core::etcd_release::EtcdRelease;
 use cairn_core::node::Config;
 use cairn_core::rng::Rng;
 use cairn_core::types::MemberId;
@@ -528,7 +529,12 @@ impl Options {
 }
 
 /// The simulated entry of etcd is the command in Cairn's format, which gives the model its original ID.
-fn encode_for_etcd(command: &Command, request_id: u64, _minor: u64) -> Result<Bytes, Error> {
+fn encode_for_etcd(
+    command: &Command,
+    request_id: u64,
+    _minor: u64,
+    _rules: Option<EtcdRelease>,
+) -> Result<Bytes, Error> {
     Ok(Command { id: CommandId::of_etcd(request_id), ..command.clone() }
         .encode_with_etcd_entry(&command.encode()))
 }

@@ -3,6 +3,7 @@
 use super::*;
 use crate::api::{AuthOp, AuthRequest, Permission, PermissionKind};
 use crate::command::{Command, CommandId, MemberChange, Op};
+use crate::etcd_release::EtcdRelease;
 use crate::node::peer_message::PeerMessage;
 use crate::node::{EtcdMessage, RaftMessage, transition_rows};
 use crate::types::{KeyRange, Member};
@@ -12,7 +13,12 @@ use crate::wal::EntryKind;
 const PROPOSE: i32 = 2;
 const HEARTBEAT: i32 = 8;
 
-pub(super) fn encode(command: &Command, request_id: u64, _minor: u64) -> Result<Bytes, Error> {
+pub(super) fn encode(
+    command: &Command,
+    request_id: u64,
+    _minor: u64,
+    _rules: Option<EtcdRelease>,
+) -> Result<Bytes, Error> {
     Ok(Command { id: CommandId::of_etcd(request_id), ..command.clone() }.encode_with_etcd_entry(b"entry"))
 }
 

@@ -74,7 +74,7 @@ fn imported(cluster_id: u64, ops: &[Op]) -> Arc<MemBackend> {
     let index = ops.len() as u64;
     let mut batch =
         cluster_batch(&replay.cluster, LogStart { index: Index(index), term: Term(index.min(1)) });
-    let rows = replay.into_v2().unwrap().0.into_iter().map(|(key, value)| (Table::V2, key, Some(value)));
+    let rows = replay.v2().unwrap().0.clone().into_iter().map(|(key, value)| (Table::V2, key, Some(value)));
     batch.changes.extend(rows);
     let mut features = vec![Feature::V2];
     if auth != Auth::default() {

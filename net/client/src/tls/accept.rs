@@ -38,12 +38,13 @@ const HANDSHAKES_MAX: usize = 8192;
 #[derive(Clone, Debug)]
 pub struct Acceptor(Arc<Shared>);
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Shared {
     builder: ConfigBuilder<ServerConfig, WantsVerifier>,
     identity: Arc<Reloaded<Identity>>,
     policy: Option<Arc<Policy>>,
     check_address: bool,
+    offers_http2: bool,
     /// Each handshake in progress holds a clone.
     pending: Arc<()>,
 }
@@ -86,7 +87,20 @@ impl Acceptor {
         let builder = ServerConfig::builder_with_provider(options.provider())
             .with_protocol_versions(&options.versions())
             .map_err(|error| TlsError(format!("tls: {error}")))?;
-        Ok(Self(Arc::new(Shared { builder, identity, policy, check_address, pending: Arc::default() })))
+        Ok(Self(Arc::new(Shared {
+            builder,
+            identity,
+            policy,
+            check_address,
+            offers_http2: true,
+            pending: Arc::default(),
+        })))
+    }
+
+    /// Returns an acceptor that negotiates no protocol, so that a client with a choice uses HTTP/1.1.
+    #[must_use]
+    pub fn without_http2(&self) -> Self {
+        Self(Arc::new(Shared { offers_http2: false, ..Shared::clone(&self.0) }))
     }
 
     /// Returns the current certificate and the trusted CAs, for the metrics. Also starts a reload, whose
@@ -135,7 +149,9 @@ impl Shared {
         let mut config =
             self.builder.clone().with_client_cert_verifier(verifier).with_cert_resolver(resolver);
         // A client that offers both protocols gets HTTP/2. Without ALPN, the first bytes decide.
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        if self.offers_http2 {
+            config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        }
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Arc::new(config)

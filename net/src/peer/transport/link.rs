@@ -210,6 +210,7 @@ impl Link {
     async fn open(&self, path: &Path, lanes: [&Arc<Lane>; 2]) -> Result<Session, Status> {
         let mut request = route::routed(&self.config, self.id, ());
         route::add_urls(&mut request, &self.own_urls.read().unwrap_or_else(PoisonError::into_inner));
+        route::add_state(request.metadata_mut(), self.events.has_native_state());
         route::add_capabilities(request.metadata_mut());
         route::add_history(request.metadata_mut(), self.events.history());
         if self.events.is_stranded(self.id) {

@@ -12,6 +12,7 @@ use cairn_client::proto::migrationpb::{self, migration_client::MigrationClient};
 use cairn_client::{Pool, advertised};
 use cairn_core::api::Member;
 use cairn_core::error::Error;
+use cairn_core::etcd_release::check_release;
 use cairn_core::types::{ClusterId, MemberId, Term};
 use futures::StreamExt as _;
 use futures::future::join_all;
@@ -24,7 +25,7 @@ use serde_json::Value;
 use tonic::{Code, Response};
 
 use super::status::fetch_json;
-use super::survey::{Program, Survey, Surveyed, check_release, numbers};
+use super::survey::{Program, Survey, Surveyed, numbers};
 use super::{printable, refusal};
 use crate::client::{Client, urls};
 use crate::error::{CtlError, EXIT_BAD_ARGS, Outcome};

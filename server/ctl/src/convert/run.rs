@@ -8,6 +8,7 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use cairn_client::proto::etcdserverpb as pb;
+use cairn_core::etcd_release::check_release;
 use cairn_core::types::MemberId;
 use clap::Args;
 use pb::auth_client::AuthClient;
@@ -18,7 +19,7 @@ use super::driver::{Driver, FAILURE_TIME_MAX};
 use super::hook::Hook;
 use super::status::{Protocol, probe};
 use super::step::{Choice, Replacement, Step, choose, host};
-use super::survey::{Program, Side, Surveyed, check_release, numbers};
+use super::survey::{Program, Side, Surveyed, numbers};
 use super::{printable, refusal};
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_BAD_CONNECTION, Outcome};

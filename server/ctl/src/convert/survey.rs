@@ -4,7 +4,6 @@ use std::fmt;
 
 use cairn_core::api::Member;
 use cairn_core::error::Error;
-use cairn_core::etcd_release::EtcdRelease;
 use cairn_core::types::{ClusterId, MemberId};
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
@@ -48,23 +47,6 @@ pub(super) struct Survey {
     pub(super) members: Vec<Surveyed>,
     /// The leader that most recently claimed that role, or 0.
     pub(super) leader: MemberId,
-}
-
-/// Checks that Cairn can vote beside a release of etcd. The error continues the sentence "member X runs etcd V, ".
-pub(super) fn check_release(version: &str, has_auth: bool) -> Result<(), String> {
-    let Some(release) = EtcdRelease::parse(version).filter(|release| (4..=7).contains(&release.minor)) else {
-        return Err("but Cairn can join only 3.4 to 3.7; upgrade the older of the two".to_owned());
-    };
-    let mut patches = (release.patch..u8::MAX).map(|patch| EtcdRelease { patch, ..release });
-    if let Some(EtcdRelease { minor, patch }) = patches.find(|it| it.checks_puts_in_transactions())
-        && has_auth
-        && patch > release.patch
-    {
-        return Err(format!(
-            "which checks fewer permissions than Cairn; upgrade it to 3.{minor}.{patch} or later"
-        ));
-    }
-    Ok(())
 }
 
 /// Returns the numbers with which a version begins.

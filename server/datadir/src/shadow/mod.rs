@@ -1,4 +1,4 @@
-//! The files of a member in a transition, which has joined a cluster of etcd as a shadow.
+//! The files of a member in a transition, which has joined a cluster of etcd as a shadow or taken a member's place.
 
 pub mod compare;
 mod marker;
@@ -9,7 +9,6 @@ use bytes::Bytes;
 use cairn_core::api::AlarmMember;
 use cairn_core::backend::tree::TreeBackend;
 use cairn_core::backend::{Backend as _, Table};
-use cairn_core::bolt::rows::CLUSTER_VERSION;
 use cairn_core::cluster::Cluster;
 use cairn_core::error::Fatal;
 use cairn_core::node::{alarm_key, cluster_batch, transition_rows};
@@ -54,9 +53,7 @@ pub fn import_snapshot(
     let mut batch = cluster_batch(cluster, start);
     let row = |alarm: AlarmMember| (Table::Alarms, alarm_key(alarm), Some(Bytes::new()));
     batch.changes.extend(source.alarms()?.into_iter().map(row));
-    let version =
-        source.value("cluster", CLUSTER_VERSION)?.map(|row| String::from_utf8_lossy(&row).into_owned());
-    batch.changes.extend(transition_rows(version.as_deref()));
+    batch.changes.extend(transition_rows(source.cluster_version()?.as_deref()));
     batch.changes.sort();
     backend.commit(&batch)?;
     import::fill(backend, &source, &dir.snap(), Revisions::default(), &mut |_, _| ())

@@ -10,7 +10,7 @@
 //! first moved to `DATA/member.takeover/etcd`. `DATA/member` is then briefly missing, and after a crash the
 //! next start resumes from that state.
 //!
-//! The same two steps replace the database of a member whose files are replaced individually (see `layout`).
+//! The same steps replace the database of a member whose files are replaced individually (see `layout`).
 //! A WAL that does not move with `member` is exchanged before the table's last row. Each segment's format
 //! shows whether etcd or Cairn wrote it, so that step can be repeated.
 
@@ -20,12 +20,14 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use super::layout::{Layout, kept_name, move_files, rename, unused_path};
+use super::layout::{Layout, kept_name, move_files, rename, set_aside, unused_path};
 use crate::data_dir::{DataDir, create_dir, sync_dir};
 use crate::etcd::{self, log::is_segment};
 
 /// The name under which new files are built.
 const STAGING: &str = "takeover";
+/// The name of kept files to which no undo may return.
+const OUTDATED: &str = "outdated";
 
 /// The directory in which the new files are built.
 pub(super) struct StagingDir {
@@ -91,20 +93,27 @@ impl StagingDir {
     /// Performs the commit point, after which the takeover can only be completed by [`StagingDir::finish`]. On
     /// error, nothing has changed.
     pub(super) fn commit(&self) -> io::Result<()> {
-        let live = self.layout.live();
+        let (live, mut aside) = (self.layout.live(), self.aside_path());
         if self.layout.by_file {
-            create_dir(&self.aside_path())?;
-            return fs::rename(live, self.layout.database(&self.aside_path()));
+            create_dir(&aside)?;
+            aside = self.layout.database(&aside);
         }
         renameat_with(CWD, self.built_path(), CWD, &live, RenameFlags::EXCHANGE)
-            .or_else(|_| fs::rename(&live, self.aside_path()))
+            .or_else(|_| fs::rename(&live, aside))
     }
 
     fn complete(&self, old: &Path) -> io::Result<PathBuf> {
         let (base, live) = (&self.layout.base, self.layout.live());
         // The commit's rename is durable before the steps that depend on it. It may come from a process that crashed.
         [old, &self.path, base].into_iter().try_for_each(sync_dir)?;
-        if old == self.aside_path() && self.built_path().exists() {
+        let aside = self.aside_path();
+        if self.layout.by_file && old != aside {
+            // etcd's other files leave before its database, which shows that this step is open.
+            move_files(base, &aside, |path| Ok(path != live))?;
+            rename(old, &self.layout.database(&aside))?;
+            return self.complete(&aside);
+        }
+        if old == aside && self.built_path().exists() {
             if live.exists() {
                 // An etcd that was started between the two steps has created this path.
                 rename(&live, &unused_path(&self.layout.beside("stray")))?;
@@ -113,6 +122,10 @@ impl StagingDir {
                 move_files(base, old, |_| Ok(true))?;
             }
             rename(&self.built_path(), &live)?;
+        }
+        if self.layout.by_file {
+            // The marker of a transition follows the database, because the steps above would take it for a file of etcd.
+            move_files(&self.path.join("member/snap"), base, |_| Ok(true))?;
         }
         let name = kept_name(&version_of(&self.layout.database(old)));
         if let Some(log) = &self.layout.log {
@@ -136,6 +149,21 @@ fn exchange_log(log: &Path, kept: &str) -> io::Result<()> {
     // The old segments have left first, because the new ones may have the same names.
     move_files(&new, log, |_| Ok(true))?;
     fs::remove_dir(&new)
+}
+
+/// Renames the files that takeovers have kept, so that no undo finds them. Returns their new paths.
+pub(super) fn outdate_kept(dir: &DataDir) -> io::Result<Vec<PathBuf>> {
+    let mut outdated = Vec::new();
+    for layout in Layout::both(dir) {
+        for kept in layout.kept_directories() {
+            // The log comes first, because its name follows from the kept database.
+            if let Some(log) = &layout.log {
+                outdated.extend(set_aside(&kept_log(&layout, &kept), &log.join(OUTDATED))?);
+            }
+            outdated.extend(set_aside(&kept, &layout.beside(OUTDATED))?);
+        }
+    }
+    Ok(outdated)
 }
 
 /// Returns the directory of the WAL that belongs to the kept files.
@@ -215,6 +243,9 @@ mod tests {
     #[test]
     fn an_exchange_on_a_volume_is_completed_from_the_volume_alone() {
         let volume = between("snap/takeover/member", "");
+        for name in ["snap/takeover/member/snap/db.shadow", "snap/1.snap"] {
+            fs::write(volume.path().join(name), "").unwrap();
+        }
         let staging = || {
             let root = tempfile::tempdir().unwrap();
             std::os::unix::fs::symlink(volume.path(), root.path().join("member")).unwrap();
@@ -222,6 +253,7 @@ mod tests {
         };
         staging().0.commit().unwrap();
         staging().0.finish().unwrap();
+        assert!(["snap/db.shadow", "snap/etcd/1.snap"].iter().all(|name| volume.path().join(name).exists()));
         assert_eq!(fs::read(volume.path().join("snap/db")).unwrap(), b"new");
         assert_eq!(fs::read(volume.path().join("snap/etcd/db")).unwrap().len(), 20);
     }

@@ -112,6 +112,16 @@ pub(super) fn unused_path(path: &Path) -> PathBuf {
     names.find(|path| path.symlink_metadata().is_err()).expect("the sequence is infinite")
 }
 
+/// Renames `from` to an unused form of `to` if it exists, and returns the new path.
+pub(super) fn set_aside(from: &Path, to: &Path) -> io::Result<Option<PathBuf>> {
+    if !from.exists() {
+        return Ok(None);
+    }
+    let to = unused_path(to);
+    rename(from, &to)?;
+    Ok(Some(to))
+}
+
 /// Durably moves the regular files of a directory that `wanted` selects.
 pub(super) fn move_files(
     from: &Path,

@@ -1,7 +1,7 @@
 //! Converts a data directory that etcd 3.4 to 3.7 wrote into Cairn's format.
 //!
 //! The old files are read and checked first (`plan`, `ambiguous`, `space`). The new files are then built
-//! beside them (`build`) and swapped in (`exchange`). The old files are kept unchanged under another name,
+//! beside them (`build`, `check`) and swapped in (`exchange`). The old files are kept unchanged under another name,
 //! until the operator removes or restores them ([`undo`]). [`revert`] writes current files for etcd instead.
 //!
 //! Invariant: the exchange is the commit point. After a crash, the next start either finds etcd's files
@@ -9,6 +9,7 @@
 
 mod ambiguous;
 mod build;
+mod check;
 mod exchange;
 mod layout;
 mod plan;
@@ -16,23 +17,29 @@ pub mod revert;
 mod space;
 pub mod undo;
 
+use std::fmt::Display;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use cairn_core::api::Member;
 use cairn_core::command::Command;
+use cairn_core::error::Fatal;
+use cairn_core::etcd_release::EtcdRelease;
+use cairn_core::mvcc::HashKv;
 use cairn_core::types::Index;
-use cairn_core::wal::Metadata;
+use cairn_core::wal::{LogEntry, Metadata};
 
 use self::exchange::StagingDir;
 use self::layout::Layout;
 use self::plan::Plan;
 use self::revert::exchange::Staging;
-pub use self::space::{check_shadow_space, check_writable};
+pub use self::space::{check_download_space, check_shadow_space, check_writable};
 use crate::data_dir::DataDir;
 use crate::etcd::{self, log::EtcdEntry};
+use crate::hash;
 use crate::import::{ImportSummary, Progress, Source};
 use crate::lock::{self, Access};
+use crate::shadow::Marker;
 
 /// The advice for an operator when the files cannot be read.
 const ADVICE: &str = "Nothing was changed. If a file is damaged and other members have the data, remove this member from the \
@@ -50,6 +57,15 @@ pub struct Options {
     pub translate: Translate,
     /// `--max-learners`, which exists in etcd 3.6 and later.
     pub learners_max: usize,
+}
+
+/// The settings of a takeover after which the member can work with etcd.
+#[derive(Clone, Copy)]
+pub struct Transition<'a> {
+    /// Turns an entry with etcd's bytes into one that carries those bytes, for the rules of a release.
+    pub import_entry: &'a dyn Fn(LogEntry, Option<EtcdRelease>) -> Result<LogEntry, String>,
+    /// The size that the new database must stay below.
+    pub quota_bytes: Option<u64>,
 }
 
 /// A summary of a completed takeover.
@@ -105,6 +121,55 @@ impl Takeover {
         &self.plan.version
     }
 
+    /// Returns the member and cluster IDs.
+    pub fn ids(&self) -> Metadata {
+        self.plan.commands.log.metadata
+    }
+
+    /// Returns whether the cluster has no other member, whether or not the end of the log is committed.
+    pub fn is_alone(&self) -> bool {
+        let own = self.ids().member_id;
+        let mut members = self.plan.replay.cluster.members().chain(self.plan.latest.members());
+        self.plan.latest.member(own).is_some() && members.all(|member| member.id == own)
+    }
+
+    /// Returns whether the member has keys or users of the v2 API.
+    pub fn has_v2_data(&self) -> bool {
+        self.plan.has_v2_data
+    }
+
+    /// Returns whether the member belongs to a cluster whose version is not 3.4 or later yet.
+    pub fn lacks_cluster_version(&self) -> bool {
+        let has_version = self.plan.latest_version.as_deref().and_then(EtcdRelease::last_of).is_some();
+        !has_version && self.plan.latest.members().len() > 0
+    }
+
+    /// Returns whether etcd's database has an alarm.
+    pub fn has_alarm(&self) -> bool {
+        !self.plan.alarms.is_empty()
+    }
+
+    /// Returns whether authentication is enabled in etcd's database.
+    ///
+    /// # Errors
+    /// The database cannot be read.
+    pub fn has_auth(&self) -> Result<bool, Fatal> {
+        Ok(Source::open(&self.plan.database)?.auth()?.is_enabled())
+    }
+
+    /// Returns the hash of etcd's database. Without a live key, etcd's own hash depends on the progress of its compaction,
+    /// and the result is `None`.
+    ///
+    /// # Errors
+    /// The database cannot be read.
+    pub fn hash(&self) -> Result<Option<HashKv>, Fatal> {
+        let source = Source::open(&self.plan.database)?;
+        if source.compacted()? > 0 && hash::live_changes(&source, i64::MAX)?.0.is_empty() {
+            return Ok(None);
+        }
+        Ok(hash::hash_kv(&source, 0)?.ok())
+    }
+
     /// Returns the other members of the cluster.
     pub fn peers(&self) -> impl Iterator<Item = &Member> {
         self.plan.latest.members().filter(|member| member.id != self.plan.commands.log.metadata.member_id)
@@ -126,32 +191,54 @@ pub struct LockedTakeover {
 }
 
 impl LockedTakeover {
-    /// Builds the new files and swaps them in.
+    /// Builds the new files and swaps them in. A `transition` is [provisional](Marker::Provisional) until [`confirm_swap`].
     ///
     /// # Errors
     /// The files cannot be written. The message says whether anything was changed.
-    pub fn convert(self, progress: Progress<'_>) -> Result<TakeoverSummary, String> {
+    pub fn convert(
+        self,
+        transition: Option<Transition<'_>>,
+        progress: Progress<'_>,
+    ) -> Result<TakeoverSummary, String> {
         let Takeover { plan, layout, .. } = self.takeover;
         let (version, members, applied, last) =
             (plan.version.clone(), plan.latest.members().len(), plan.start.index, plan.last());
         let (ids, torn) = (plan.commands.log.metadata, plan.commands.log.torn.clone());
         let (base, staging) = (layout.base.clone(), StagingDir::new(layout));
-        let built = staging.prepare().map_err(|error| error.to_string()).and_then(|target| {
-            let built = build::build(plan, &target, progress)?;
-            staging.commit().map(|()| built).map_err(|error| error.to_string())
-        });
-        let (data, v2_nodes) = built.map_err(|error| {
-            staging.discard();
+        let unwritable = |error: &dyn Display| {
             format!(
                 "cannot write the new files in {}: {error}. Nothing was changed, and etcd's files are intact. Check the \
                  free space and the permissions, then start again",
                 base.display()
             )
-        })?;
+        };
+        let built = staging.prepare().map_err(|error| unwritable(&error)).and_then(|target| {
+            let built =
+                build::build(&plan, transition, &target, progress).map_err(|error| unwritable(&error))?;
+            if let Some(Transition { quota_bytes, .. }) = transition {
+                check::check(&plan, &target, quota_bytes)
+                    .map_err(|error| format!("{error}. Nothing was changed, and etcd's files are intact"))?;
+            }
+            staging.commit().map(|()| built).map_err(|error| unwritable(&error))
+        });
+        let (data, v2_nodes) = built.inspect_err(|_| staging.discard())?;
         let kept = staging.finish().map_err(|error| incomplete(&base, &error))?;
         let kept = kept.ok_or("etcd's files were moved during the takeover")?;
         Ok(TakeoverSummary { version, ids, data, members, v2_nodes, applied, last, torn, kept })
     }
+}
+
+/// Records that the cluster has worked with etcd since this member's takeover. Returns the new names of etcd's old files.
+///
+/// The members were taken over at different times, so those files do not form a cluster, and no undo may find them.
+///
+/// # Errors
+/// The directory cannot be written.
+pub fn confirm_swap(dir: &DataDir) -> Result<Vec<PathBuf>, Fatal> {
+    let outdated = exchange::outdate_kept(dir).map_err(|error| Fatal::io(dir.root().display(), &error))?;
+    // The marker changes last, so that the next start repeats an interrupted call.
+    Marker::end_provisional(dir)?;
+    Ok(outdated)
 }
 
 fn incomplete(path: &Path, error: &std::io::Error) -> String {

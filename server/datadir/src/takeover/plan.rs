@@ -23,7 +23,7 @@ use cairn_core::wal::{EntryKind, LogEntry, LogStart};
 
 use super::{Options, Translate};
 use crate::data_dir::DataDir;
-use crate::etcd::log::{EtcdLog, damaged};
+use crate::etcd::log::{EtcdEntry, EtcdEntryKind, EtcdLog, damaged};
 use crate::etcd::snap::EtcdSnap;
 use crate::import::{Source, cluster};
 use crate::snapshot::SnapshotFile;
@@ -46,6 +46,11 @@ pub(super) struct Plan {
     pub(super) alarms: BTreeSet<AlarmMember>,
     /// The members at the end of the log.
     pub(super) latest: Cluster,
+    /// The cluster's version at `start`, and at the end of the log.
+    pub(super) cluster_version: Option<String>,
+    pub(super) latest_version: Option<String>,
+    /// Whether the v2 store has keys at `start`, or a later entry writes to it.
+    pub(super) has_v2_data: bool,
 }
 
 impl Plan {
@@ -74,11 +79,17 @@ impl Plan {
         let mut replay = state_at(&mut commands, &source, snap.as_ref(), applied, has_v2)?;
         let mut start = position(&source, &commands.log, &replay.cluster, applied)?;
         let mut latest = replay.cluster.clone();
+        let mut cluster_version = source.cluster_version()?;
+        let mut latest_version = cluster_version.clone();
+        let mut has_v2_writes = false;
         for index in applied.next().through(commands.log.last()) {
             let op = commands.accepted_op(index, &latest)?;
             if let Some(Op::Member(change)) = &op {
                 // A change that fails here fails in the same way when it is applied.
                 let _ = latest.apply(change);
+            }
+            if let Some(Op::ClusterVersion(version)) = &op {
+                latest_version = Some(version.clone());
             }
             // etcd 3.4 does not store its consistent index for these entries.
             let outside_database = matches!(
@@ -88,6 +99,9 @@ impl Plan {
             if outside_database && index == start.index + 1 && index <= commit {
                 op.map_or(Ok(()), |op| replay.apply(&op))?;
                 start = position(&source, &commands.log, &replay.cluster, index)?;
+                cluster_version.clone_from(&latest_version);
+            } else {
+                has_v2_writes |= matches!(op, Some(Op::V2(_)));
             }
         }
         let own = commands.log.metadata.member_id;
@@ -98,7 +112,19 @@ impl Plan {
             return Err(damaged(dir.wal(), &what));
         }
         let alarms = source.alarms()?;
-        Ok(Self { version, database: file, commands, start, replay, alarms, latest })
+        let has_v2_data = has_v2_writes || replay.v2().is_some_and(|rows| rows.nodes() > 0);
+        Ok(Self {
+            version,
+            database: file,
+            commands,
+            start,
+            replay,
+            alarms,
+            latest,
+            cluster_version,
+            latest_version,
+            has_v2_data,
+        })
     }
 
     /// Returns the index of the last entry of the new log.
@@ -143,6 +169,16 @@ impl Commands {
             kind,
             data: command.map_or(Bytes::new(), |command| command.encode().into()),
         })
+    }
+
+    /// Returns the entry with etcd's bytes as its data.
+    pub(super) fn original(&self, index: Index) -> Result<LogEntry, String> {
+        let EtcdEntry { term, index, kind, data } = self.log.entry(index)?;
+        let kind = match kind {
+            EtcdEntryKind::Normal => EntryKind::Normal,
+            EtcdEntryKind::ConfChange => EntryKind::ConfChange,
+        };
+        Ok(LogEntry { term, index, kind, data })
     }
 
     /// Returns an entry's operation, unless the entry would exceed the learner limit of `cluster`.

@@ -43,6 +43,21 @@ pub fn check_shadow_space(dir: &DataDir, file_bytes: u64) -> Result<(), String> 
     )
 }
 
+/// Checks that a temporary copy of etcd's database leaves room for the member's own writes.
+///
+/// # Errors
+/// The volume is too small, or cannot be examined.
+pub fn check_download_space(dir: &DataDir, file_bytes: u64) -> Result<(), String> {
+    let volume = statvfs(dir.snap()).map_err(|error| error.to_string())?;
+    // Any client can read this error in the member's status, so it names no path.
+    check_free(
+        "the comparison",
+        Path::new("the data directory"),
+        &volume,
+        file_bytes.saturating_add(file_bytes / 4),
+    )
+}
+
 /// Checks that the volumes have room for a database and a log of these sizes.
 pub(super) fn check(layout: &Layout, database_bytes: u64, log_bytes: u64) -> Result<(), String> {
     // The member raises NOSPACE unless the log has room for its active segment and the next one.

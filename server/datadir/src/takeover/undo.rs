@@ -171,7 +171,10 @@ fn unix_millis(time: SystemTime) -> u64 {
 /// Finds the files that this member's latest takeover kept.
 fn newest_kept(dir: &DataDir, own: Option<&Recovered>) -> Result<(Layout, PathBuf, EtcdLog), String> {
     let mut found = Vec::new();
-    let mut refusal = format!("{} has no files that a takeover kept", dir.root().display());
+    let mut refusal = format!(
+        "{} has no files that a takeover kept; after a swap, use cairnctl revert",
+        dir.root().display()
+    );
     for layout in Layout::both(dir) {
         for kept in layout.kept_directories() {
             // The database of a first start that failed has no log.

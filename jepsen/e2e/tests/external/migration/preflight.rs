@@ -16,7 +16,7 @@ pub(crate) fn run_to_exit(cluster: &Cluster, flags: &[&str]) -> (bool, String) {
     (status.success(), member.log())
 }
 
-fn assert_refused(cluster: &Cluster, flags: &[&str], reason: &str) {
+pub(crate) fn assert_refused(cluster: &Cluster, flags: &[&str], reason: &str) {
     for dry_run in ["--dry-run=true", "--dry-run=false"] {
         let (succeeded, printed) = run_to_exit(cluster, &[flags, &[dry_run]].concat());
         assert!(!succeeded && printed.contains(reason), "{flags:?} {dry_run}: {printed}");
@@ -42,14 +42,14 @@ fn ports_certificates_and_output_files_are_checked_before_the_conversion() {
 }
 
 #[test]
-fn a_member_whose_peers_run_etcd_is_not_converted() {
+fn a_member_with_the_v2_api_is_not_swapped() {
     let mut cluster = start_etcd(3);
     let (succeeded, printed) = run_to_exit(&cluster, &["--dry-run"]);
     assert!(succeeded && printed.contains("once the running server is stopped"), "{printed}");
     assert!(printed.contains("can be taken over") && printed.contains("warning: the peer at"), "{printed}");
     assert_eq!(ctl(&cluster.client_url(0), &["put", "a", "b"]), "OK\n");
     cluster.members[0].kill();
-    assert_refused(&cluster, &[], "runs etcd");
+    assert_refused(&cluster, &[], "runs etcd, and this member cannot be swapped: --enable-v2");
     first_as(&cluster, Side::Etcd).start().unwrap();
 }
 

@@ -182,7 +182,7 @@ fn take_over(dir: &DataDir) -> Result<bool, String> {
         }
     };
     let locked = takeover::begin(dir, takeover::Options { translate, learners_max: 1 })?;
-    Ok(locked.map(|locked| locked.convert(&mut |_, _| ())).transpose()?.is_some())
+    Ok(locked.map(|locked| locked.convert(None, &mut |_, _| ())).transpose()?.is_some())
 }
 
 fn check_takeover(wal: Option<&str>) {

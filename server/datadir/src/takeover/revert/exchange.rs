@@ -22,14 +22,12 @@ use crate::data_dir::{DataDir, create_dir, new_private_file, sync_dir};
 use crate::etcd::write::FIRST_SEGMENT;
 use crate::etcd::{self, snap};
 use crate::snapshot::is_cairn_database;
-use crate::takeover::exchange::kept_log;
-use crate::takeover::layout::{Layout, move_files, rename, unused_path};
+use crate::takeover::exchange::outdate_kept;
+use crate::takeover::layout::{move_files, rename, set_aside};
 
 const STAGING: &str = "revert";
 /// The name of Cairn's files after a revert.
 const RETIRED: &str = "cairn";
-/// The name of the files that earlier takeovers have kept.
-const OUTDATED: &str = "outdated";
 
 /// The directories in which etcd's files are built, and Cairn's are collected.
 pub(in crate::takeover) struct Staging {
@@ -142,23 +140,8 @@ impl Staging {
     fn retire(&self) -> io::Result<Vec<PathBuf>> {
         // The commit is durable before the steps that depend on it. It may come from a process that crashed.
         sync_dir(&self.dir.snap())?;
-        let mut retired = Vec::new();
-        let mut set_aside = |from: &Path, to: PathBuf| {
-            if !from.exists() {
-                return Ok(());
-            }
-            let to = unused_path(&to);
-            rename(from, &to).map(|()| retired.push(to))
-        };
         // The next takeover would add its segments to those of an earlier one, and an undo must find only the new ones.
-        for layout in Layout::both(&self.dir) {
-            for kept in layout.kept_directories() {
-                if let Some(log) = &layout.log {
-                    set_aside(&kept_log(&layout, &kept), log.join(OUTDATED))?;
-                }
-                set_aside(&kept, layout.beside(OUTDATED))?;
-            }
-        }
+        let mut retired = outdate_kept(&self.dir)?;
         let is_record =
             |path: &Path| path.file_stem().is_some_and(|stem| stem == "db") && path.extension().is_some();
         move_files(&self.dir.snap(), &self.snap, |path| Ok(is_record(path)))?;
@@ -166,8 +149,8 @@ impl Staging {
         if self.dir.lock_file().exists() {
             fs::remove_file(self.dir.lock_file())?;
         }
-        set_aside(&self.log, self.dir.wal().join(RETIRED))?;
-        set_aside(&self.snap, self.dir.snap().join(RETIRED))?;
+        retired.extend(set_aside(&self.log, &self.dir.wal().join(RETIRED))?);
+        retired.extend(set_aside(&self.snap, &self.dir.snap().join(RETIRED))?);
         Ok(retired)
     }
 }

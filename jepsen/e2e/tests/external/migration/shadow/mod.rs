@@ -8,6 +8,7 @@ mod load;
 mod revert;
 mod site;
 mod successor;
+mod swap;
 mod verdict;
 mod voter;
 

@@ -150,6 +150,12 @@ const SCENARIOS: &[Scenario] = &[
         run: kubernetes::migrate,
     },
     Scenario {
+        name: "kubernetes-swap",
+        about: "three members with 1 GB are swapped, swapped back, swapped again and finished under a control plane",
+        short: false,
+        run: kubernetes::swap::run,
+    },
+    Scenario {
         name: "kubernetes-conversion",
         about: "a Kubernetes control plane moves from etcd to Cairn, back and again, one member at a time",
         short: false,

@@ -65,3 +65,8 @@ impl Programs {
         }
     }
 }
+
+/// Returns whether a database has bbolt's magic number, and therefore needs etcd or a takeover.
+pub fn is_etcd_database(database: &[u8]) -> bool {
+    database.get(16..20) == Some(&0xED0C_DAED_u32.to_le_bytes())
+}

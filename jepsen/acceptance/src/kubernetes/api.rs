@@ -21,7 +21,8 @@ pub(super) struct List {
     pub(super) versions: Versions,
 }
 
-/// The client. Its methods retry until the API server responds, except for [`Api::expect_status`].
+/// The client. Its methods retry until the API server responds, except for [`Api::expect_status`] and
+/// [`Api::try_create_widget`].
 pub(super) struct Api {
     url: String,
     _proxy: Process,
@@ -84,14 +85,21 @@ impl Api {
     }
 
     pub(super) fn create_widget(&self, name: &str) {
-        let widget =
-            json!({ "apiVersion": "example.test/v1", "kind": "Widget", "metadata": { "name": name } });
-        self.create(WIDGETS, &widget);
+        self.create(WIDGETS, &widget(name));
+    }
+
+    pub(super) fn try_create_widget(&self, name: &str) -> Result<(), String> {
+        send(&self.request("POST", WIDGETS).body("application/json", widget(name).to_string()), &[201])
+            .map(drop)
     }
 
     fn request(&self, method: &'static str, path: &str) -> Request {
         Request::new(method, &format!("{}{path}", self.url))
     }
+}
+
+fn widget(name: &str) -> Value {
+    json!({ "apiVersion": "example.test/v1", "kind": "Widget", "metadata": { "name": name } })
 }
 
 /// Returns an object's name.

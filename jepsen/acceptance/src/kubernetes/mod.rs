@@ -14,6 +14,7 @@ pub(crate) mod life_cycle;
 mod probes;
 pub(crate) mod stateful_set;
 mod store;
+pub(crate) mod swap;
 mod testbed;
 pub(crate) mod undo;
 mod wait;

@@ -89,6 +89,19 @@ impl Store {
         }
     }
 
+    /// Stops a member, and starts `release` with the same flags and directory. The client of `reverting` runs in between.
+    /// Returns the log of the start.
+    pub(super) fn swap(&mut self, index: usize, release: &Path, reverting: Option<&Path>) -> String {
+        self.processes.remove(&index).expect("the member runs").terminate().expect("the member stops");
+        if let Some(archive) = reverting {
+            let data_dir = self.kubeadm.hosts[index].data_dir();
+            output(programs::command(archive.join("etcdctl")).args(["revert", "--data-dir"]).arg(data_dir));
+        }
+        self.release = release.into();
+        self.restart(index);
+        self.processes[&index].log()
+    }
+
     /// Returns the endpoints and the certificates as flags of a client.
     pub(super) fn client_flags(&self) -> Vec<OsString> {
         self.etcdctl(&self.kubeadm.endpoints()).get_args().map(Into::into).collect()

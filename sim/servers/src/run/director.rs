@@ -60,6 +60,10 @@ impl Run {
                 self.await_operator(&mut operator).await;
                 self.revert_voter().await;
             }
+            if self.is_in_transition.get() && !self.plan.takes_over && self.dice.one_in(2) {
+                self.await_operator(&mut operator).await;
+                self.swap_voter().await;
+            }
             if self.is_in_transition.get() && self.dice.one_in(2) {
                 self.await_operator(&mut operator).await;
                 operator = Some(self.spawn(async |run| drop(run.convert().await)));

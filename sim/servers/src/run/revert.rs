@@ -3,13 +3,9 @@
 use cairn_machine::{Exit, Trigger};
 use cairn_sim::judge::Harm;
 
-use super::damage::DATABASE;
 use super::{HOME, Run};
 use crate::plan::Release;
 
-/// bbolt's magic number, and its offset in a database of etcd.
-const MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
-const MAGIC_OFFSET: usize = 16;
 /// A revert has about this many changes of names and syncs of directories.
 const NAME_CHANGES_MAX: u64 = 48;
 
@@ -54,8 +50,7 @@ impl Run {
         if finished.exit == Exit::Killed && self.dice.one_in(2) {
             finished = self.execute(host, "cairnctl", &command, None).await;
         }
-        let database = self.machines[host].volume(|volume| volume.read(DATABASE));
-        let is_etcd = database.get(MAGIC_OFFSET..).is_some_and(|rest| rest.starts_with(&MAGIC));
+        let is_etcd = self.has_files_of_etcd(host);
         if is_etcd {
             self.journal.note(format_args!("m{host} has returned to etcd"));
             let mut state = self.host(host);

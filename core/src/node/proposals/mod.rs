@@ -16,6 +16,7 @@
 //! Invariant: no command is ever in the log twice.
 
 mod accepted;
+mod from_etcd;
 mod resend;
 mod roll_call;
 
@@ -77,6 +78,7 @@ pub(crate) struct Proposals {
     revocations: BTreeMap<LeaseId, Index>,
     next_internal: u64,
     resend: resend::Resend,
+    pub(crate) from_etcd: from_etcd::FromEtcd,
     pub(crate) roll_calls: roll_call::RollCalls,
 }
 

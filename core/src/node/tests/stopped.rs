@@ -153,7 +153,7 @@ fn a_voter_counts_although_its_addition_was_skipped() {
     };
     for change in [add(7), add(8), MemberChange::Promote(MemberId(9)), MemberChange::Promote(MemberId(8))] {
         let command = Command { id: CommandId::ETCD, caller: Caller::Internal, op: Op::Member(change) };
-        let entry = encode(&command, 1, 7).unwrap();
+        let entry = encode(&command, 1, 7, None).unwrap();
         cluster.member(leader).node.replica.consensus.propose(EntryKind::ConfChange, &entry).unwrap();
         cluster.run(SECOND);
     }

@@ -121,6 +121,30 @@ fn a_proposal_is_not_repeated_to_a_leader_that_has_returned_to_etcd() {
 }
 
 #[test]
+fn a_proposal_of_etcd_is_applied_once_whichever_member_receives_it() {
+    for all_cairn in [false, true] {
+        let (mut cluster, leader, follower) = in_transition(all_cairn);
+        let propose = |cluster: &mut TestCluster, from, to, request_id| {
+            let op = Op::Put(PutRequest { key: "a".into(), ..PutRequest::default() });
+            let data =
+                encode(&Command { id: CommandId::ETCD, caller: Caller::Internal, op }, request_id, 7, None);
+            let message = EtcdMessage::Propose(data.unwrap()).into_input(from).unwrap();
+            cluster.input(to, Input::Peer { from, message });
+        };
+        propose(&mut cluster, follower, leader, 1);
+        propose(&mut cluster, leader, follower, 2);
+        cluster.run(Duration::from_millis(200));
+        // The next leader replaces this entry.
+        cluster.faults.isolated.insert(leader);
+        propose(&mut cluster, follower, leader, 3);
+        cluster.run(Duration::from_secs(4));
+        cluster.faults.isolated.clear();
+        cluster.run(Duration::from_secs(8));
+        assert_eq!(cluster.member(follower).node.status().revision, 4);
+    }
+}
+
+#[test]
 fn a_learner_that_exceeds_the_limit_is_skipped_as_in_etcd() {
     let (mut cluster, leader, follower) = in_transition(true);
     for id in [7, 8] {
@@ -131,7 +155,8 @@ fn a_learner_that_exceeds_the_limit_is_skipped_as_in_etcd() {
             is_learner: true,
             ..Member::default()
         }));
-        let command = encode(&Command { id: CommandId::ETCD, caller: Caller::Internal, op }, id, 7).unwrap();
+        let command =
+            encode(&Command { id: CommandId::ETCD, caller: Caller::Internal, op }, id, 7, None).unwrap();
         cluster.member(leader).node.replica.consensus.propose(EntryKind::ConfChange, &command).unwrap();
         cluster.run(Duration::from_secs(1));
     }
@@ -154,7 +179,7 @@ fn only_an_administrator_revokes_a_lease_with_an_old_auth_revision() {
     for (name, leases) in [("ann", 1), ("root", 0)] {
         let revoke =
             Command { id: CommandId::ETCD, caller: Caller::user(name, 1), op: Op::LeaseRevoke { id: 1 } };
-        let command = encode(&revoke, 1, 7).unwrap();
+        let command = encode(&revoke, 1, 7, None).unwrap();
         cluster.member(leader).node.replica.consensus.propose(EntryKind::Normal, &command).unwrap();
         cluster.run(Duration::from_secs(1));
         assert_eq!(cluster.member(leader).node.status().leases, leases, "{name}");

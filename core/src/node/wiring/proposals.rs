@@ -283,9 +283,29 @@ impl Node {
                 self.return_proposal(proposal, self.replica.term, Refusal::NotNow);
             }
         }
+        self.route_from_etcd();
         while let Some(proposal) = self.proposals.take_waiting() {
             if !self.route(&proposal) {
                 return self.proposals.wait(proposal);
+            }
+        }
+    }
+
+    /// Appends the proposals of etcd's members, or passes them on. They wait during an election or a handover.
+    fn route_from_etcd(&mut self) {
+        let (raft, leads) = (&self.replica.consensus, self.replica.is_leader());
+        // The node's role lags behind Raft's until the next poll.
+        let is_settled = raft.leader() == self.replica.leader && !raft.is_resigning();
+        if !is_settled || !leads && !self.replica.follows() {
+            return;
+        }
+        while let Some(entrusted) = self.proposals.from_etcd.take(&self.replica) {
+            if !leads {
+                // Cairn's transport may duplicate a message, which a leader notices only by an ID of the sender.
+                let id = self.replica.command_id(self.proposals.next_internal());
+                self.route(&Proposal { id, ..entrusted.proposal });
+            } else if self.propose_here(&entrusted.proposal).is_ok() {
+                self.proposals.from_etcd.record_appended(&self.replica, entrusted);
             }
         }
     }
@@ -302,8 +322,10 @@ impl Node {
     pub(super) fn handle_propose(&mut self, from: MemberId, term: Term, proposal: Proposal) {
         let id = proposal.id;
         if id.etcd_request().is_some() {
-            // A follower drops the proposal, because Cairn's transport may duplicate a message that it passes on.
-            if self.replica.is_leader() {
+            if proposal.kind == ProposalKind::Normal {
+                self.proposals.from_etcd.add(&self.replica, proposal);
+                self.route_from_etcd();
+            } else if self.replica.is_leader() {
                 let _ = self.propose_here(&proposal);
             }
             return;

@@ -10,21 +10,21 @@ use std::time::Duration;
 
 /// Reports that the server is ready.
 pub(crate) fn ready() {
-    notify("READY=1\n");
+    notify("READY=1\n", "ready");
 }
 
 /// Asks for at least this much more time for the start.
 pub(crate) fn extend_timeout(time: Duration) {
-    notify(&format!("EXTEND_TIMEOUT_USEC={}\n", time.as_micros()));
+    notify(&format!("EXTEND_TIMEOUT_USEC={}\n", time.as_micros()), "starting");
 }
 
 /// Sends a message if `NOTIFY_SOCKET` is set. A failure is only logged, because the service manager has its
 /// own timeout.
-fn notify(message: &str) {
+fn notify(message: &str, state: &str) {
     if let Some(name) = std::env::var_os("NOTIFY_SOCKET")
         && let Err(error) = send(&name, message)
     {
-        tracing::warn!(%error, socket = ?name, "cannot notify the service manager");
+        tracing::warn!(%error, socket = ?name, "cannot notify the service manager that the server is {state}");
     }
 }
 

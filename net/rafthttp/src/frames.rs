@@ -3,6 +3,8 @@
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use cairn_net::peer::MESSAGE_BYTES_MAX;
 
+use crate::message::Message;
+
 const LENGTH_BYTES: usize = 8;
 
 pub(crate) fn encode(message: &impl prost::Message) -> Bytes {
@@ -32,6 +34,18 @@ impl Frames {
             self.0.advance(LENGTH_BYTES);
             self.0.split_to(length).freeze()
         }))
+    }
+
+    /// Like [`Self::pop`], and decodes the message.
+    pub(crate) fn pop_message(&mut self) -> Result<Option<Message>, String> {
+        self.pop()?.map(Message::parse).transpose()
+    }
+
+    /// Returns the next bytes, which have no length before them.
+    pub(crate) fn pop_array<const N: usize>(&mut self) -> Option<[u8; N]> {
+        let bytes = *self.0.first_chunk()?;
+        self.0.advance(N);
+        Some(bytes)
     }
 
     /// Returns the bytes after the last message that was taken.

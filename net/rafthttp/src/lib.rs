@@ -7,6 +7,7 @@
 //!
 //! Invariant: a Cairn member sends etcd no hash, so that it can never cause an alarm.
 
+mod appends;
 mod calls;
 pub mod client;
 mod download;
@@ -46,7 +47,7 @@ pub trait Events: Send + Sync + 'static {
     fn cannot_follow(&self, reason: &str, detail: String);
     /// The connection with a peer opened, or lost messages.
     fn link(&self, peer: MemberId, is_open: bool);
-    /// A peer runs Cairn, and has these URLs. The callback must not use the transport.
+    /// A peer runs Cairn or may do so, and has these URLs. The callback must not use the transport.
     fn runs_cairn(&self, peer: MemberId, urls: Vec<String>);
     /// A peer that ran Cairn has spoken etcd's protocol. The call precedes its messages, and is repeated until
     /// [`Transport::set_etcd`] takes the peer back.

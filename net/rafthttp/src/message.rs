@@ -93,6 +93,10 @@ impl Snapshot {
 }
 
 impl Message {
+    pub(crate) fn parse(bytes: Bytes) -> Result<Self, String> {
+        prost::Message::decode(bytes).map_err(|error| error.to_string())
+    }
+
     /// Returns the message that keeps an idle stream open. It has no sender.
     pub(crate) fn link_heartbeat() -> Self {
         Self { kind: HEARTBEAT, ..Self::default() }

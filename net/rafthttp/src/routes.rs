@@ -18,6 +18,7 @@ use cairn_net::peer::{MESSAGE_BYTES_MAX, REMOVED_TEXT};
 use cairn_net::routes::{Port, RouteTable};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 
+use crate::message::Message;
 use crate::reversed::Reversed;
 use crate::transport::{
     FROM_CAIRN, MESSAGE_PATH, Mode, RAFT_TO, RUNS_CAIRN, SERVER_FROM, SERVER_VERSION, StreamKind, Transport,
@@ -100,9 +101,11 @@ async fn check_sender(State(transport): State<Transport>, request: Request, next
 
 async fn message(State(transport): State<Transport>, headers: HeaderMap, body: Body) -> Response {
     let body = to_bytes(body, MESSAGE_BYTES_MAX).await.map_err(|error| error.to_string());
-    match body.and_then(|body| transport.receive(vec![body], release_in(&headers), &mut Reversed::default()))
-    {
-        Ok(()) => StatusCode::NO_CONTENT.into_response(),
+    match body.and_then(Message::parse) {
+        Ok(message) => {
+            transport.receive(vec![message], release_in(&headers), &mut Reversed::default());
+            StatusCode::NO_CONTENT.into_response()
+        }
         Err(why) => error(StatusCode::BAD_REQUEST, &why),
     }
 }

@@ -80,9 +80,8 @@ fn receive(message: Vec<u8>) -> Result<Vec<String>, String> {
     let events = Arc::new(Recorder::default());
     let options = Options { ids: IDS, urls: Vec::new(), dialer: Dialer::default(), bcrypt_cost: 4 };
     let transport = Transport::new(options, events.clone(), tokio::runtime::Handle::current());
-    transport
-        .receive(vec![message.into()], None, &mut reversed::Reversed::default())
-        .map(|()| events.0.lock().unwrap().clone())
+    transport.receive(vec![Message::parse(message.into())?], None, &mut reversed::Reversed::default());
+    Ok(events.0.lock().unwrap().clone())
 }
 
 #[tokio::test]

@@ -1,8 +1,8 @@
 //! The connections with etcd's members.
 //!
 //! In etcd's protocol, the *receiver* opens a stream: it sends a GET request, and reads messages from the endless response.
-//! A member without such a stream gets each message in a POST request. Cairn opens the general stream only, so etcd
-//! sends its appends there too and never uses its second, compressed format.
+//! A member without such a stream gets each message in a POST request. Cairn also opens the second stream, for appends.
+//! Otherwise etcd would keep that stream of a swapped member's predecessor, and take its failure for the loss of the member.
 //!
 //! No method blocks. A message may be dropped, but is never sent twice.
 
@@ -14,6 +14,7 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use cairn_client::dial::Dialer;
+use cairn_client::http1::Reply;
 use cairn_client::peers::CLUSTER_ID;
 use cairn_core::api::{AlarmKind, Request};
 use cairn_core::command::{Command, CommandId, Op};
@@ -31,6 +32,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use crate::appends::Appends;
 use crate::entry::{Entry, no_change};
 use crate::frames::{self, Frames};
 use crate::link::{Link, TIMEOUT, limited};
@@ -58,7 +60,7 @@ const POSTED_MESSAGES_MAX: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StreamKind {
     Messages,
-    /// The stream for a leader's appends. Cairn only keeps it open.
+    /// The stream for a leader's appends. Cairn sends its own appends on the other stream.
     Appends,
 }
 
@@ -250,7 +252,7 @@ impl Transport {
         for url in urls {
             let link = Link::new(vec![url], self.options.dialer.clone(), self.headers(peer));
             let Ok(mut connection) = link.connect().await else { continue };
-            let path = self.stream_path();
+            let path = self.stream_path("message");
             let reply = limited(link.send(&mut connection, Method::GET, &path, Body::empty())).await;
             match reply.map(|reply| (reply.status(), release_in(reply.headers()))) {
                 // etcd responds with 404 to a member that it does not know yet.
@@ -261,8 +263,8 @@ impl Transport {
         }
     }
 
-    fn stream_path(&self) -> String {
-        format!("/raft/stream/message/{:x}", self.options.ids.member_id)
+    fn stream_path(&self, kind: &str) -> String {
+        format!("/raft/stream/{kind}/{:x}", self.options.ids.member_id)
     }
 
     /// Closes the connections with a peer.
@@ -378,16 +380,15 @@ impl Transport {
         })
     }
 
-    /// Translates encoded messages, and passes them to the node. A follower of etcd also passes on the requests of others.
+    /// Translates messages, and passes them to the node. A follower of etcd also passes on the requests of others.
     pub(crate) fn receive(
         &self,
-        encoded: Vec<Bytes>,
+        received: Vec<Message>,
         release: Option<EtcdRelease>,
         reversed: &mut Reversed,
-    ) -> Result<(), String> {
+    ) {
         let mut messages = Vec::new();
-        for message in encoded {
-            let message = Message::decode(message).map_err(|error| error.to_string())?;
+        for message in received {
             // This also skips the heartbeats of the stream itself, which may interrupt a batch.
             if MemberId(message.to) != self.options.ids.member_id {
                 continue;
@@ -399,7 +400,6 @@ impl Transport {
             messages.push(message);
         }
         self.deliver(messages, release);
-        Ok(())
     }
 
     /// Passes messages to the node, in one batch for each sender.
@@ -456,7 +456,12 @@ impl Transport {
 
     async fn keep_reading(self, peer: MemberId, link: Arc<Link>) {
         let mut logged = BTreeSet::new();
-        while let Err(error) = self.read(peer, &link).await {
+        let mut is_shared = false;
+        while let Err(error) = self.read(peer, &link, &mut is_shared).await {
+            // After the takeover of a stopped cluster, a proxy may pass only Cairn's protocol.
+            if self.is_provisional() && !std::mem::replace(&mut is_shared, true) {
+                self.events.runs_cairn(peer, link.urls.clone());
+            }
             if self.set_connected(peer, false) {
                 logged.clear();
                 // The peer's streams may be dead too, which etcd notices only through TCP's keepalives. Messages are
@@ -485,11 +490,12 @@ impl Transport {
         has_changed
     }
 
-    /// Opens a stream from a peer, and reads it until it breaks. Succeeds only if the peer runs Cairn.
-    async fn read(&self, peer: MemberId, link: &Link) -> Result<(), String> {
-        let path = self.stream_path();
+    /// Opens the streams from a peer, and reads them until one breaks. Succeeds only if the peer runs Cairn. `is_shared` says
+    /// whether Cairn's transport dials the peer too.
+    async fn read(&self, peer: MemberId, link: &Link, is_shared: &mut bool) -> Result<(), String> {
+        let path = self.stream_path("message");
         let mut connection = link.connect().await?;
-        let mut reply = limited(link.send(&mut connection, Method::GET, &path, Body::empty())).await?;
+        let reply = limited(link.send(&mut connection, Method::GET, &path, Body::empty())).await?;
         match StatusCode::from_u16(reply.status()) {
             Ok(StatusCode::OK) => self.set_connected(peer, true),
             Ok(RUNS_CAIRN) => return Ok(()),
@@ -500,15 +506,35 @@ impl Transport {
             _ => return Err(format!("the peer responded with status {}", reply.status())),
         };
         self.set_provisional(false);
+        if std::mem::take(is_shared) {
+            self.events.runs_etcd(peer);
+        }
+        tokio::try_join!(self.follow(reply, Frames::pop_message), self.read_appends(link)).map(drop)
+    }
+
+    async fn read_appends(&self, link: &Link) -> Result<Infallible, String> {
+        let path = self.stream_path("msgapp");
+        let mut connection = link.connect().await?;
+        let reply = limited(link.send(&mut connection, Method::GET, &path, Body::empty())).await?;
+        if reply.status() != 200 {
+            return Err(format!("the peer responded with status {}", reply.status()));
+        }
+        let mut appends = Appends::default();
+        self.follow(reply, |frames| appends.pop(frames)).await
+    }
+
+    /// Passes the messages of a stream to the node.
+    async fn follow(
+        &self,
+        mut reply: Reply,
+        mut pop: impl FnMut(&mut Frames) -> Result<Option<Message>, String>,
+    ) -> Result<Infallible, String> {
         let (mut frames, release) = (Frames::default(), release_in(reply.headers()));
         let mut reversed = Reversed::default();
         loop {
             frames.push(&limited(reply.part()).await?.ok_or("the peer closed the stream")?);
-            self.receive(
-                std::iter::from_fn(|| frames.pop().transpose()).collect::<Result<_, _>>()?,
-                release,
-                &mut reversed,
-            )?;
+            let messages = std::iter::from_fn(|| pop(&mut frames).transpose()).collect::<Result<_, _>>()?;
+            self.receive(messages, release, &mut reversed);
         }
     }
 }

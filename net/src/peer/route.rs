@@ -264,8 +264,7 @@ pub(super) fn check_state(
     metadata: &MetadataMap,
 ) -> Result<(), Status> {
     const REASON: &str = "one member was taken over with a transition, and the other without";
-    const ADVICE: &str =
-        "on the members of the minority, run cairnctl takeover undo, and start them while the others run";
+    const ADVICE: &str = "on the members of the minority, run cairnctl takeover undo, and start them while the others run; or replace them";
     if !events.refuses_state(from, metadata.get(NATIVE_STATE).map(|value| value == "true")) {
         return Ok(());
     }

@@ -189,8 +189,8 @@ impl ShadowMetrics {
     pub(super) fn report(&self, node: Option<&Status>) -> Value {
         let status = self.status().clone();
         let mut report = json!(status);
-        // After a restart without etcd, only the state knows the release for the way back.
-        if status.as_ref().is_some_and(|status| status.is_alone && status.etcd_version.is_empty()) {
+        // Until a member of etcd responds, only the state knows the release for the way back.
+        if status.as_ref().is_some_and(|status| status.etcd_version.is_empty()) {
             report["etcdVersion"] =
                 node.and_then(|node| node.etcd_version.as_deref()).unwrap_or_default().into();
         }

@@ -100,6 +100,9 @@ async fn check_data(
         TakeoverState::Nothing if report.running => {
             report.add(Verdict::Unchecked, "the files of the running Cairn")
         }
+        TakeoverState::Nothing if takeover::forces_provisional(config, dir) => {
+            report.add(Verdict::Unchecked, "the files of an unfinished takeover, which the forced start repeats")
+        }
         TakeoverState::Nothing => {
             check_start(report, config, &Findings::collect(dir, config.force_new_cluster)?, dialer).await?
         }

@@ -40,6 +40,7 @@ pub(super) async fn choose_mode(
     found: &Takeover,
 ) -> Result<Mode, String> {
     if config.force_new_cluster || found.is_alone() {
+        report.add(Verdict::Passed, "this member can be swapped, and needs no peer");
         return Ok(Mode::Native);
     }
     let mut members: Vec<Vec<String>> = found.peers().map(|member| member.peer_urls.clone()).collect();
@@ -76,7 +77,12 @@ pub(super) async fn choose_mode(
     };
 
     let Some(witness) = witness else {
-        return Ok(if obstacle.is_some() { Mode::Native } else { Mode::Provisional });
+        return Ok(match obstacle {
+            Some(_) => Mode::Native,
+            // A revert before each start must not turn a restart of all members into the finish.
+            None if found.was_swapped => Mode::Swap,
+            None => Mode::Provisional,
+        });
     };
     let mut reasons = Vec::from_iter(obstacle.map(str::to_owned));
     reasons.extend(check_etcd(dialer, found, &etcd).await?);
@@ -108,11 +114,11 @@ fn describe(report: &mut Report, url: &str, kind: &PeerKind) {
     }
 }
 
-/// Returns the reasons why Cairn must not vote beside the members of etcd at these URLs.
+/// Returns the reasons why Cairn must not vote in the running cluster. `urls` are those of its members of etcd.
 async fn check_etcd(dialer: &Dialer, found: &Takeover, urls: &[&str]) -> Result<Vec<String>, String> {
     let mut reasons = Vec::new();
-    // Under an alarm, etcd's own members may differ, or check permissions differently.
-    if found.has_alarm() && !urls.is_empty() {
+    // Under an alarm, the peers may have suspended their checks of permissions, which no file records.
+    if found.has_alarm() {
         reasons.push("an alarm is active".to_owned());
     }
     let has_auth = found.has_auth()?;

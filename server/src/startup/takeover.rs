@@ -8,6 +8,8 @@ use cairn_core::command::Command;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::etcd::is_etcd_data;
 use cairn_datadir::etcd::log::{EtcdEntry, EtcdEntryKind};
+use cairn_datadir::shadow::Marker;
+use cairn_datadir::takeover::revert::revert;
 use cairn_datadir::takeover::{Options, TakeoverSummary, Transition, begin};
 use cairn_net::convert::etcd_log::{self, EntryPosition};
 use futures::future::OptionFuture;
@@ -32,11 +34,20 @@ pub(super) fn options(config: &Config) -> Options {
     Options { translate, learners_max: usize::try_from(config.max_learners).unwrap_or(1) }
 }
 
+/// Returns whether the start forces a new cluster on a member whose takeover still waits for its peers. A transition rules
+/// that out, so the member is taken over again, without one.
+pub(super) fn forces_provisional(config: &Config, dir: &DataDir) -> bool {
+    config.force_new_cluster && Marker::read(dir) == Ok(Marker::Provisional)
+}
+
 /// Takes over the data directory if etcd wrote it.
 ///
 /// # Errors
 /// A message with the problem in the files, flags or peers, and its remedy.
 pub(crate) async fn take_over(config: &Config, dir: &DataDir) -> Result<(), String> {
+    if forces_provisional(config, dir) {
+        revert(dir)?;
+    }
     let mut report = Report::default();
     // The ports are checked before the probes occupy them, and the probes are served before the files are read.
     let security = is_etcd_data(dir).unwrap_or(false).then(|| report.check_host(config, dir)).flatten();

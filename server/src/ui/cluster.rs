@@ -91,7 +91,13 @@ impl ClusterView {
         }
         match self.peers.etcd_for(id) {
             Some(etcd) => {
-                Err(ReportError { responded: etcd.is_connected(id), why: "it runs etcd".to_owned() })
+                let responded = etcd.is_connected(id);
+                let why = if responded {
+                    "it runs etcd"
+                } else {
+                    "it does not respond, or is importing etcd's data"
+                };
+                Err(ReportError { responded, why: why.to_owned() })
             }
             None => peer_calls::peer_report(self.peers.transport(), id, PEER_TIMEOUT).await,
         }

@@ -113,6 +113,8 @@ pub struct Takeover {
     pub revision: i64,
     /// An estimate of the space that the new files take.
     pub bytes: u64,
+    /// Whether the member has worked beside etcd before, and was reverted.
+    pub was_swapped: bool,
 }
 
 impl Takeover {
@@ -144,9 +146,9 @@ impl Takeover {
         !has_version && self.plan.latest.members().len() > 0
     }
 
-    /// Returns whether etcd's database has an alarm.
+    /// Returns whether etcd's database or the rest of its log has an alarm.
     pub fn has_alarm(&self) -> bool {
-        !self.plan.alarms.is_empty()
+        !self.plan.alarms.is_empty() || self.plan.changes_alarms
     }
 
     /// Returns whether authentication is enabled in etcd's database.
@@ -348,7 +350,14 @@ pub fn inspect(dir: &DataDir, options: Options) -> Result<TakeoverState, String>
     check_writable(&dir.root().join("member"))
         .and_then(|()| space::check(&layout, database_bytes, log_bytes))
         .map_err(|error| format!("{error}. Nothing was changed"))?;
-    Ok(TakeoverState::Etcd(Box::new(Takeover { plan, layout, revision, bytes: database_bytes + log_bytes })))
+    let was_swapped = revert::exchange::has_retired_swap(dir);
+    Ok(TakeoverState::Etcd(Box::new(Takeover {
+        plan,
+        layout,
+        revision,
+        bytes: database_bytes + log_bytes,
+        was_swapped,
+    })))
 }
 
 /// Refuses the arrangements of volumes in which a takeover would lose writes.

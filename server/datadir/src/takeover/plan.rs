@@ -51,6 +51,8 @@ pub(super) struct Plan {
     pub(super) latest_version: Option<String>,
     /// Whether the v2 store has keys at `start`, or a later entry writes to it.
     pub(super) has_v2_data: bool,
+    /// Whether an entry after `start` raises or disarms an alarm.
+    pub(super) changes_alarms: bool,
 }
 
 impl Plan {
@@ -82,6 +84,7 @@ impl Plan {
         let mut cluster_version = source.cluster_version()?;
         let mut latest_version = cluster_version.clone();
         let mut has_v2_writes = false;
+        let mut changes_alarms = false;
         for index in applied.next().through(commands.log.last()) {
             let op = commands.accepted_op(index, &latest)?;
             if let Some(Op::Member(change)) = &op {
@@ -102,6 +105,7 @@ impl Plan {
                 cluster_version.clone_from(&latest_version);
             } else {
                 has_v2_writes |= matches!(op, Some(Op::V2(_)));
+                changes_alarms |= matches!(op, Some(Op::Alarm { .. }));
             }
         }
         let own = commands.log.metadata.member_id;
@@ -124,6 +128,7 @@ impl Plan {
             cluster_version,
             latest_version,
             has_v2_data,
+            changes_alarms,
         })
     }
 

@@ -202,7 +202,7 @@ fn of_changeover(changeover: Changeover, member: &Member) -> Option<Finding> {
         Changeover::None | Changeover::MigrationTarget => return None,
         Changeover::Transition => {
             Finding::new(Kind::Conversion, Notice, format!("{name} is in a conversion"))
-                .advice("Finish the conversion once all members run Cairn and you need no way back.")
+                .advice("Finish the conversion once all members run Cairn and you need no way back. First remove a member that will not return.")
         }
         Changeover::Shadow => Finding::new(Kind::Conversion, Notice, format!("{name} is a shadow of etcd"))
             .advice("A shadow serves no clients. Keep it out of their endpoints."),
@@ -211,7 +211,7 @@ fn of_changeover(changeover: Changeover, member: &Member) -> Option<Finding> {
                 .advice("A restart does not help. Read the reason, then remove or replace the member.")
         }
     };
-    Some(finding.command("cairnctl convert status"))
+    Some(finding.command("cairnctl convert status --endpoints MEMBER_URL"))
 }
 
 fn unknown(report: &Report, name: &str) -> Option<Finding> {

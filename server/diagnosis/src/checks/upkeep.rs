@@ -194,7 +194,7 @@ fn moves(cluster: &Cluster) -> Vec<Finding> {
             )
             .evidence("The member has no recent, complete comparison with etcd.")
             .advice("Read the reason before you convert another member.");
-            found.push(finding.on([member]).command("cairnctl convert status"));
+            found.push(finding.on([member]).command("cairnctl convert status --endpoints MEMBER_URL"));
         }
     }
     if is_migrating {

@@ -29,6 +29,14 @@ const STAGING: &str = "revert";
 /// The name of Cairn's files after a revert.
 const RETIRED: &str = "cairn";
 
+/// Returns whether a revert has left the marker of a transition that was not provisional.
+pub(in crate::takeover) fn has_retired_swap(dir: &DataDir) -> bool {
+    let entries = fs::read_dir(dir.snap()).into_iter().flatten().flatten();
+    let mut retired = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(RETIRED));
+    retired
+        .any(|entry| entry.path().join("db.shadow").exists() && !entry.path().join("db.provisional").exists())
+}
+
 /// The directories in which etcd's files are built, and Cairn's are collected.
 pub(in crate::takeover) struct Staging {
     dir: DataDir,

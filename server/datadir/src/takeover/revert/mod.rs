@@ -8,7 +8,7 @@
 
 mod build;
 pub(super) mod exchange;
-mod source;
+pub(super) mod source;
 #[cfg(test)]
 mod tests;
 

@@ -94,7 +94,7 @@ impl Source {
             };
             return Err(format!(
                 "the member is not the only one of its cluster, and {reason}, so etcd cannot work with the others; \
-                 remove them first, or {RESTORE}"
+                 remove them first, or {RESTORE}. If the others have never left etcd, run cairnctl takeover undo"
             ));
         }
         if state.state().is_migrating() {
@@ -141,7 +141,7 @@ fn read_intact(dir: &DataDir) -> Result<Rehearsal, String> {
     }
 }
 
-fn is_finish(entry: &LogEntry) -> bool {
+pub(in crate::takeover) fn is_finish(entry: &LogEntry) -> bool {
     Command::decode(&entry.data).is_ok_and(|command| command.op == Op::EnableFeature(Feature::Converted))
 }
 

@@ -57,6 +57,11 @@ fn assert_agreement(cluster: &Cluster) {
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
 }
 
+fn disable_auth(cluster: &Cluster) {
+    let disable = format!("auth disable --user {ROOT}");
+    wait_until("authentication is off", || try_ctl(&cluster.client_url(0), &disable).is_ok());
+}
+
 fn status(url: &str) -> Option<u16> {
     http::send(&Request::new("GET", url)).ok().map(|response| response.status)
 }
@@ -79,8 +84,7 @@ fn members_are_swapped_back_and_forth_between_random_requests() {
             for index in 0..3 {
                 load::run(&cluster.client_urls(), &release, &mut rng, 100, &mut load::Outcomes::default());
                 if !release.has_strict_permissions() {
-                    let disable = format!("auth disable --user {ROOT}");
-                    wait_until("authentication is off", || try_ctl(&cluster.client_url(0), &disable).is_ok());
+                    disable_auth(&cluster);
                 }
                 assert_agreement(&cluster);
                 let member = &mut cluster.members[index];
@@ -111,6 +115,21 @@ fn members_are_swapped_back_and_forth_between_random_requests() {
     }
 }
 
+/// etcd counts a peer as inactive after the failure of any stream, also of one that the peer's predecessor has opened.
+#[test]
+fn a_swapped_member_replaces_both_streams_of_its_predecessor() {
+    let mut cluster = start(&Release::installed());
+    cluster.kill_all();
+    cluster.members[1].spawn_with(&["--logger=zap"]).unwrap();
+    spawn_as(&mut cluster.members[0], &Side::Cairn.binary());
+    for kind in ["stream Message", "stream MsgApp v2"] {
+        let line = format!(
+            r#"established TCP streaming connection with remote peer","stream-writer-type":"{kind}""#
+        );
+        cluster.members[1].process().wait_for_log(&line).unwrap();
+    }
+}
+
 #[test]
 fn a_member_that_was_swapped_beside_silent_peers_works_with_etcd() {
     let mut cluster = start(&Release::installed());
@@ -131,6 +150,28 @@ fn a_member_that_was_swapped_beside_silent_peers_works_with_etcd() {
     cluster.members[2].process().wait_for_log(SWAPPED).unwrap();
     assert_agreement(&cluster);
     assert!(!cluster.members.iter().any(has_finished));
+
+    // A service that still reverts before each start does not make the cluster finish.
+    cluster.kill_all();
+    revert(&cluster.data_dir(0), &[]).unwrap();
+    cluster.members[0].spawn().unwrap().wait_for_log(SWAPPED).unwrap();
+}
+
+#[test]
+fn an_unfinished_takeover_refuses_an_undo_and_accepts_a_forced_start() {
+    let mut cluster = start(&Release::installed());
+    cluster.kill_all();
+    cluster.members.pop();
+    start_as(&mut cluster, Side::Cairn);
+    client(&cluster.members[0]).must(pb::PutRequest { key: "later".into(), ..Default::default() });
+    cluster.kill_all();
+    let survivor = &mut cluster.members[0];
+    assert!(undo(survivor).unwrap_err().contains("use cairnctl revert"));
+    survivor.spawn_with(&["--force-new-cluster"]).unwrap();
+    assert_eq!(
+        client(survivor).must(pb::RangeRequest { key: "later".into(), ..Default::default() }).count,
+        1
+    );
 }
 
 #[test]
@@ -177,7 +218,10 @@ fn members_with_and_without_a_transition_exchange_no_entry() {
     stray.kill();
     cluster.members.iter_mut().for_each(|member| member.flags.push("--enable-v2".to_owned()));
     start_as(&mut cluster, Side::Cairn);
-    stray.spawn().unwrap();
+    cluster.members[0].kill();
+    stray.spawn().unwrap().wait_for_log("now serving").unwrap();
+    // This check dials before the node runs.
+    cluster.members[0].spawn_with(&["--feature-gates=InitialCorruptCheck=true"]).unwrap();
     cluster.members[0].process().wait_for_log("taken over with a transition, and the other without").unwrap();
 
     stray.kill();
@@ -209,13 +253,21 @@ fn etcd_starts_again_after_a_refused_swap() {
         member.spawn_with(&["--quota-backend-bytes=1000"]).unwrap().wait_exit().unwrap();
         assert!(member.log().contains("would raise NOSPACE"), "{}", member.log());
     });
-    set_alarm(&cluster, pb::alarm_request::AlarmAction::Activate);
-    refuse(&mut cluster, &|cluster| assert_refused(cluster, &[], "an alarm is active"));
-    set_alarm(&cluster, pb::alarm_request::AlarmAction::Deactivate);
     if !release.has_strict_permissions() {
         enable_auth(&cluster.client_url(0));
         refuse(&mut cluster, &|cluster| assert_refused(cluster, &[], "checks fewer permissions"));
+        disable_auth(&cluster);
     }
+    // The alarm also matters when no peer runs etcd.
+    for index in 1..3 {
+        assert_agreement(&cluster);
+        cluster.members[index].terminate().unwrap();
+        spawn_as(&mut cluster.members[index], &Side::Cairn.binary());
+    }
+    assert_agreement(&cluster);
+    set_alarm(&cluster, pb::alarm_request::AlarmAction::Activate);
+    refuse(&mut cluster, &|cluster| assert_refused(cluster, &[], "an alarm is active"));
+    set_alarm(&cluster, pb::alarm_request::AlarmAction::Deactivate);
     assert_agreement(&cluster);
 }
 

@@ -11,6 +11,8 @@ else
     unset CAIRN_ETCD_DIR
 fi
 
+require_current_etcd() { [ -n "${CAIRN_ETCD_DIR:-}" ] || fail "Set CAIRN_ETCD_DIR to a directory with etcd, etcdctl and etcdutl 3.7."; }
+
 # Installs the programs of the test targets `external` and `heavy`, and exports their paths.
 provide_programs() {
     [ "$(id -u)" = 0 ] || fail "These tests mount file systems and create cgroups: run them as root."

@@ -245,12 +245,14 @@ impl<L: Log> TestCluster<L> {
             Some(&via) => self.can_reach(from, via) && self.can_reach(via, to),
             None => self.can_reach(from, to),
         };
-        let ok = self.faults.failed_snapshots == 0 && has_path;
+        // Like the server, a member refuses a transfer until it has installed or discarded the previous snapshot.
+        let is_admitted = has_path && self.members[&to].incoming_snapshot.is_none();
+        let ok = self.faults.failed_snapshots == 0 && is_admitted;
         self.faults.failed_snapshots = self.faults.failed_snapshots.saturating_sub(1);
         let sender = self.member(from);
         let snapshot = sender.node.take_view(view).expect("the node announced the view");
         sender.completions.push_back(Input::SnapshotSent { to, ok });
-        if has_path {
+        if is_admitted {
             let now = self.now;
             self.member(to).node.handle(now, Input::SnapshotStarted { from });
             if ok {

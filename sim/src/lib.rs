@@ -18,7 +18,8 @@
 //! - [`Checks`](checks::Checks), which enforces each [`Rule`](rule::Rule) with the help of a reference
 //!   [`model`].
 //!
-//! [`search`] chooses runs that reach rare states, and [`papers`] runs the published experiments.
+//! [`search`] chooses runs that reach rare states, [`exhaustive`] runs all schedules of short scripts, and
+//! [`papers`] runs the published experiments.
 //! [`accidents`], [`archive`], [`migration`] and [`ctrl`] are separate, smaller simulations. [`cli`] implements the subcommands of `cargo
 //! sim`. `README.md` explains how to add a fault, a workload, a check and an injected bug.
 
@@ -31,6 +32,7 @@ pub mod cluster;
 pub mod coverage;
 pub mod ctrl;
 pub mod disk;
+pub mod exhaustive;
 pub mod fault;
 pub mod history;
 pub mod judge;

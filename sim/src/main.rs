@@ -6,12 +6,14 @@ use std::process::{Command, ExitCode};
 
 use cairn_checkers::Violation;
 use cairn_sim::cli::budget::Budget;
+use cairn_sim::cli::exhaust::Exhaust;
 use cairn_sim::cli::explain::explain;
 use cairn_sim::cli::explore::explore;
 use cairn_sim::cli::find::{Find, Runs};
 use cairn_sim::cli::shrink::shrink;
 use cairn_sim::cli::swarm::{self, Swarm};
 use cairn_sim::cli::{arguments, report, speed, stability};
+use cairn_sim::exhaustive::{SCENARIOS, Scenario};
 use cairn_sim::options::{Route, Selection};
 use cairn_sim::planted::{self, Bug};
 use cairn_sim::{Options, accidents, archive, ctrl, migration, papers};
@@ -23,6 +25,8 @@ const USAGE: &str = "usage:
       shrink and explain.
   cargo sim explore [--minutes M] [--runs N] [--start S] [--jobs J]
       Searches for rare states and injects faults there, for 2 minutes by default. Prints a route for each failure.
+  cargo sim exhaust [--full | --deviations N] [--scenario NAME [--schedule SCHEDULE]] [--jobs J]
+      Runs every schedule of short scripts, up to a number of deviations. --schedule prints the trace of one.
   cargo sim swarm [--seeds N] [--start S] [--jobs J] [--seconds S]
       Runs many seeds and prints failures and coverage. With 1000 seeds or more, a coverage gap is a failure.
   cargo sim coverage [...]
@@ -101,6 +105,15 @@ fn main() -> ExitCode {
             None => format!("cargo sim {route}{duration}"),
         }
     };
+    let exhaust = Exhaust {
+        scenarios: option("--scenario")
+            .and_then(|name| Scenario::named(name))
+            .map_or(SCENARIOS, std::slice::from_ref),
+        is_full: args.iter().any(|arg| arg == "--full"),
+        deviations: option("--deviations").and_then(|text| text.parse().ok()),
+        bug,
+        jobs: number("--jobs", 2),
+    };
     match (args.first().map(String::as_str), route(0)) {
         (_, Some(route)) => {
             let verbose = !args.iter().any(|arg| arg == "--quiet");
@@ -126,6 +139,10 @@ fn main() -> ExitCode {
         (Some("explore"), _) => {
             explore(number("--start", 1), bug, number("--jobs", 2), budget, number("--runs", u64::MAX))
         }
+        (Some("exhaust"), _) => match option("--schedule").and_then(|text| text.parse().ok()) {
+            Some(schedule) => exhaust.replay(&schedule),
+            None => exhaust.run(),
+        },
         (Some("batch"), _) => {
             swarm::batch(number("--start", 1), number("--seeds", 1), seconds);
             ExitCode::SUCCESS
@@ -152,6 +169,7 @@ fn main() -> ExitCode {
                 (Some(bug), Some("explore")) => {
                     (bug, Runs::Explore(Budget::minutes(number("--minutes", 10))))
                 }
+                (Some(_), Some("exhaust")) => return Exhaust { is_full: true, ..exhaust }.find(),
                 _ => return usage(),
             };
             let Swarm { start, seeds, .. } = swarm(1000);

@@ -1,15 +1,17 @@
 //! Rejects a command line with a mistake. An ignored argument would start a long run, or make a failing run pass.
 
+use crate::exhaustive::{Scenario, Schedule};
 use crate::options::Route;
 use crate::planted;
 
-const COMMANDS: [&str; 15] = [
+const COMMANDS: [&str; 16] = [
     "accidents",
     "archive",
     "batch",
     "check",
     "coverage",
     "ctrl",
+    "exhaust",
     "explain",
     "explore",
     "find",
@@ -20,9 +22,10 @@ const COMMANDS: [&str; 15] = [
     "stability",
     "swarm",
 ];
-const SWITCHES: [&str; 3] = ["--hashes", "--quiet", "--report"];
+const SWITCHES: [&str; 4] = ["--full", "--hashes", "--quiet", "--report"];
 /// The options whose value is a positive number.
-const COUNTS: [&str; 6] = ["--hours", "--jobs", "--minutes", "--runs", "--seconds", "--seeds"];
+const COUNTS: [&str; 7] =
+    ["--deviations", "--hours", "--jobs", "--minutes", "--runs", "--seconds", "--seeds"];
 /// The limit of all numbers, so that sums of seeds and times in microseconds cannot overflow.
 const NUMBER_MAX: u64 = 1 << 40;
 
@@ -50,6 +53,11 @@ pub fn check(args: &[String]) -> Result<(), String> {
                 (args.next().and_then(planted::bug).is_some(), "`cargo planted`, and a name from its --list")
             }
             "--faults" | "--ops" => (args.next().is_some_and(is_selection), "a list that shrink has printed"),
+            "--scenario" => (args.next().and_then(Scenario::named).is_some(), "a name that exhaust prints"),
+            "--schedule" => (
+                args.next().is_some_and(|text| text.parse::<Schedule>().is_ok()),
+                "a schedule that exhaust has printed",
+            ),
             _ if COUNTS.contains(&arg) => {
                 (args.next().is_some_and(|value| is_number(value, 1)), "a positive whole number")
             }
@@ -75,7 +83,11 @@ mod tests {
     fn mistakes_are_rejected() {
         let check =
             |line: &str| super::check(&line.split(' ').map(str::to_owned).collect::<Vec<_>>()).is_ok();
-        let valid = ["7/5.0.0 --faults none --ops 0.1,1.2", "explore --runs 2"];
+        let valid = [
+            "7/5.0.0 --faults none --ops 0.1,1.2",
+            "explore --runs 2",
+            "exhaust --scenario read-3 --schedule 4.17",
+        ];
         assert!(valid.into_iter().all(check));
         for line in [
             "explore --help",
@@ -84,6 +96,8 @@ mod tests {
             "explore --bug",
             "explore --runs=3",
             "swarm --seeds 0",
+            "exhaust --scenario nope",
+            "exhaust --schedule 4.",
             "7/",
             "7 8",
             "swarm 7",

@@ -2,6 +2,7 @@
 
 pub mod arguments;
 pub mod budget;
+pub mod exhaust;
 pub mod explain;
 pub mod explore;
 pub mod find;
@@ -22,11 +23,14 @@ use crate::world::recording::Recording;
 
 /// Runs a simulation. Returns a violation or a panic as the error.
 fn run_catching_panics(options: Options, recording: Option<Recording>) -> Result<Report, Violation> {
-    let mut report =
-        catch_unwind(AssertUnwindSafe(|| run_recorded(options, recording))).map_err(|panic| {
-            let message = panic.downcast_ref::<String>().map(String::as_str);
-            let message = message.or_else(|| panic.downcast_ref::<&str>().copied());
-            Rule::Assertion.violated(message.unwrap_or("the panic has no message"))
-        })?;
+    let mut report = catch_panic(|| run_recorded(options, recording))?;
     report.violation.take().map_or(Ok(report), Err)
+}
+
+fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, Violation> {
+    catch_unwind(AssertUnwindSafe(run)).map_err(|panic| {
+        let message = panic.downcast_ref::<String>().map(String::as_str);
+        let message = message.or_else(|| panic.downcast_ref::<&str>().copied());
+        Rule::Assertion.violated(message.unwrap_or("the panic has no message"))
+    })
 }

@@ -41,7 +41,7 @@ impl Finder {
         let words: Vec<String> = text.split_whitespace().map(str::to_owned).collect();
         match (words.first()?.as_str(), &words[1..]) {
             (
-                method @ ("swarm" | "migration" | "archive" | "accidents" | "explore"),
+                method @ ("swarm" | "migration" | "archive" | "accidents" | "explore" | "exhaust"),
                 recorded @ ([] | [_]),
             ) => Some(Self::Simulator { method: method.to_owned(), recorded: recorded.first().cloned() }),
             ("servers", []) => Some(Self::Servers),

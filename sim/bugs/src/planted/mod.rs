@@ -17,12 +17,14 @@ const USAGE: &str = "usage:
   cargo planted --list
       Describes the injected bugs.
   cargo planted [--all | BUG...] [--seeds N] [--start S] [--seconds S] [--minutes M] [--jobs J]
-      Searches for each bug, and fails if one is missed. The default is the bugs that random seeds find.
+      Searches for each bug, and fails if one is missed. The default is the bugs that random seeds or the exhaustive search find.
       A bug gets up to 1000 seeds, or 10 minutes of the guided search. --start ignores the recorded runs.
   cargo planted [shrink|explain|migration|archive|accidents] SEED --bug BUG
       Runs, shrinks or explains one seed or route with one bug.
   cargo planted explore --bug BUG [--minutes M] [--runs N] [--start S] [--jobs J]
       Searches until the bug is found, and fails if it is not.
+  cargo planted exhaust --bug BUG [--full] [--scenario NAME [--schedule SCHEDULE]]
+      Runs the exhaustive search, or one of its schedules, with one bug.
   cargo planted COMMAND ...
       Runs any other command of `cargo sim` in the copy, with all bugs off.";
 

@@ -33,7 +33,7 @@ pub(crate) struct RaftChecks {
 
 impl RaftChecks {
     /// Returns the checks for a cluster whose log starts after index `base`.
-    pub(super) fn new(base: Index) -> Self {
+    pub(crate) fn new(base: Index) -> Self {
         Self { committed: CommittedLog::new(base), ..Self::default() }
     }
 
@@ -48,7 +48,7 @@ impl RaftChecks {
     }
 
     /// Checks an append to `log`, by a member whose commit index is `committed`.
-    pub(super) fn check_append(
+    pub(crate) fn check_append(
         &mut self,
         id: MemberId,
         progress: &Progress,
@@ -72,7 +72,7 @@ impl RaftChecks {
     }
 
     /// Checks a member that may have become the leader.
-    pub(super) fn check_leader(
+    pub(crate) fn check_leader(
         &mut self,
         id: MemberId,
         progress: &Progress,
@@ -85,7 +85,7 @@ impl RaftChecks {
     }
 
     /// Checks a member whose commit index was `before`. Returns the entries that no member had committed yet.
-    pub(super) fn check_commit(
+    pub(crate) fn check_commit(
         &mut self,
         id: MemberId,
         progress: &Progress,

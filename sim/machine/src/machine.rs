@@ -120,6 +120,12 @@ impl Machine {
         self.kernel().refusals.clone().unwrap_or_default()
     }
 
+    /// Returns the paths to which a process of this program has renamed data that it had written but not synced. A
+    /// power loss can leave a partial file under such a name.
+    pub fn unsynced_renames(&self, program: &Path) -> BTreeSet<String> {
+        self.kernel().unsynced_renames.get(program).cloned().unwrap_or_default()
+    }
+
     /// Returns what the programs do with their TCP connections from now on. The receiver must keep up.
     pub fn tap(&self) -> UnboundedReceiver<Traffic> {
         let (sender, traffic) = mpsc::unbounded();

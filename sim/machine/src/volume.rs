@@ -31,6 +31,8 @@ pub(crate) struct Inode {
     pub(crate) opens: u64,
     /// The number of allocated blocks.
     pub(crate) blocks: u64,
+    /// The process that has last written to the file, until the file is synced.
+    pub(crate) unsynced_writer: Option<u64>,
     allocated: Vec<bool>,
     is_damaged: bool,
     damaged_blocks: u64,
@@ -148,7 +150,7 @@ impl Volume {
     /// Replaces `to` with a copy of a file or a directory tree. Returns false if that source or the parent of `to` is missing.
     pub fn copy(&mut self, source: &Self, from: &str, to: &str) -> bool {
         let (Ok(id), Ok(name)) = (source.find(ROOT, from), self.name(ROOT, to)) else { return false };
-        let copy = self.add(Inode { opens: 0, ..source.inodes[&id].clone() });
+        let copy = self.add(Inode { opens: 0, unsynced_writer: None, ..source.inodes[&id].clone() });
         self.inode(copy).bytes.sync();
         self.change_durably(name, Some(copy));
         source
@@ -258,6 +260,12 @@ impl Volume {
         directory == ancestor || self.name_of(directory).is_some_and(|name| self.is_within(name.0, ancestor))
     }
 
+    /// Returns whether a process has written to a file, or to any file below a directory, since that file's last sync.
+    pub(crate) fn has_unsynced_writes(&self, id: u64, process: u64) -> bool {
+        self.inodes[&id].unsynced_writer == Some(process)
+            || self.entries(id).any(|(_, child)| self.has_unsynced_writes(child, process))
+    }
+
     fn get(&self, name: &Name) -> Option<u64> {
         self.names.get(name).copied()
     }
@@ -343,7 +351,8 @@ impl Volume {
         if self.inode(id).is_directory {
             self.commit(|name| name.0 == id);
         } else {
-            let Inode { bytes, syncs, synced_len, .. } = self.inode(id);
+            let Inode { bytes, syncs, synced_len, unsynced_writer, .. } = self.inode(id);
+            *unsynced_writer = None;
             let growth = bytes.len().saturating_sub(std::mem::replace(synced_len, bytes.len()));
             *syncs = Syncs { count: syncs.count + 1, bytes_max: syncs.bytes_max.max(growth) };
             bytes.sync();
@@ -437,6 +446,18 @@ mod tests {
         assert_eq!(outcomes(&volume), ["", "/d/c"]);
         volume.sync(ROOT);
         assert_eq!(outcomes(&volume), ["/d/c"]);
+    }
+
+    #[test]
+    fn only_the_sync_of_a_file_covers_its_writes() {
+        let mut volume = Volume::new(1 << 20);
+        let directory = volume.create((ROOT, "d".to_owned()), true, 0).unwrap();
+        let file = volume.create((directory, "a".to_owned()), false, 0).unwrap();
+        volume.inode(file).unsynced_writer = Some(7);
+        volume.sync(directory);
+        assert!(volume.has_unsynced_writes(directory, 7) && !volume.has_unsynced_writes(directory, 8));
+        volume.sync(file);
+        assert!(!volume.has_unsynced_writes(directory, 7));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The table of all cases in which a run of either simulation demands less, or leaves a fault out.
 
-/// Defines the enum and its table. A row says what is not demanded, when that ends, and where the manual allows it.
+/// Defines the enum and its table. A row says what is not demanded, when that ends, and which sentence allows it.
 macro_rules! excuses {
     ($($name:ident { waives: $waives:literal, until: $until:literal, basis: $basis:expr, })*) => {
         /// A reason to demand less.
@@ -26,12 +26,15 @@ pub struct Row {
     pub waives: &'static str,
     /// When the demand returns.
     pub until: &'static str,
-    /// A page below `docs`, and its words.
+    /// A page, by its path from `docs`, and its words.
     pub basis: (&'static str, &'static str),
 }
 
 const GUARANTEES: &str = "guarantees.md";
 const REPAIRS: &str = "internals/repairs.md";
+/// A row that cites one of these guides is a limit of the simulation. The manual promises more.
+const CORE_GUIDE: &str = "../sim/README.md";
+const SERVERS_GUIDE: &str = "../sim/servers/README.md";
 const MAJORITY: (&str, &str) = (GUARANTEES, "Writes and linearizable reads fail until a majority is back.");
 const OTHER_PROGRAM: (&str, &str) =
     (GUARANTEES, "A member that runs etcd or an earlier release has the behaviour of that program.");
@@ -85,6 +88,11 @@ excuses! {
         until: "the audit has made space on that volume",
         basis: ("alarms.md", "the full member falls behind and cannot stand in for a failed voter."),
     }
+    OutgrownVolume {
+        waives: "service on a volume that the load has filled, if its member advises a larger one",
+        until: "the operator has enlarged the volume, at once",
+        basis: ("alarms.md", "Enlarge each full volume, or remove other programs' files from it."),
+    }
     Quota {
         waives: "writes under a small quota, if they are refused for a lack of space",
         until: "the operator has compacted and disarmed the alarm, within the audit",
@@ -121,14 +129,14 @@ excuses! {
         basis: (GUARANTEES, "no request fails that begins more than three election timeouts after the fault."),
     }
     ForgottenGrace {
-        waives: "the grace period of a lease after an outage",
+        waives: "the grace period of a lease, after two further faults or actions and the end of a process",
         until: "the next outage",
-        basis: (GUARANTEES, "A lease lives for at least its TTL after each acknowledged grant or renewal"),
+        basis: (SERVERS_GUIDE, "The judge does not know which members remember a grace period."),
     }
     UnrecordedChange {
         waives: "the check of a response whose revision no watcher received before the cluster was lost",
         until: "the recovery, after which the ledger's keys are checked",
-        basis: MAJORITY,
+        basis: (SERVERS_GUIDE, "A response cannot be checked if the cluster is lost before a watcher has recorded its revision."),
     }
 
     // Exits.
@@ -220,7 +228,7 @@ excuses! {
         basis: (REPAIRS, "Only the numbers of lost entries are known, so the findings cannot list their keys."),
     }
     UnarchivedEntries {
-        waives: "the archive's points before its first base, and around a fault of a member, a membership change, a flood or the loss of the cluster",
+        waives: "the archive's points before its first base, and around faults that spare no voter, a membership change, a flood or the loss of the cluster",
         until: "the archive has a later point",
         basis: ("backup.md", "If no member still has all unarchived entries, a new timeline follows a gap"),
     }
@@ -240,6 +248,16 @@ excuses! {
         waives: "the loss of both a log's batches and their record",
         until: "the damaged file is replaced",
         basis: (GUARANTEES, "A disk that loses both the last synced batches of the log and"),
+    }
+    WarmCaches {
+        waives: "cache misses, while the core's simulation measures the costs of requests",
+        until: "that measurement has ended",
+        basis: ("internals/threads.md", "After a miss, another thread repeats the read on an immutable view."),
+    }
+    NewLearner {
+        waives: "a fault that is aimed at a learner's start, in the core's seeds with damage",
+        until: "the learner has started",
+        basis: (CORE_GUIDE, "No fault is aimed at a learner's start in a seed with damage."),
     }
     OtherProgram {
         waives: "damage, power losses, full and failing disks, and the exit after SIGTERM",

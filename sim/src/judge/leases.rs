@@ -15,6 +15,8 @@ pub struct AbandonedLeases {
     down_since: Option<u64>,
     /// The number of events since then that may have erased a member's memory.
     disturbances: u64,
+    /// Whether a process has ended since then.
+    has_lost_process: bool,
 }
 
 #[derive(Debug)]
@@ -38,6 +40,7 @@ impl AbandonedLeases {
     /// Records that the last running member has stopped.
     pub fn begin_outage(&mut self, now: u64) {
         (self.down_since, self.disturbances) = (Some(now), 0);
+        self.has_lost_process = false;
     }
 
     /// Records that a member starts.
@@ -54,9 +57,14 @@ impl AbandonedLeases {
         self.disturbances += 1;
     }
 
+    /// Records that a member's process has ended. The record of an outage that it begins comes second.
+    pub fn record_exit(&mut self) {
+        self.has_lost_process = true;
+    }
+
     /// Returns whether a lease may end at `now` only because the members may have forgotten its grace period.
     pub fn has_lost_grace(&self, id: i64, now: u64) -> bool {
-        self.disturbances > 1 && self.leases.get(&id).is_some_and(|lease| now < lease.grace_end)
+        self.may_forget_grace() && self.leases.get(&id).is_some_and(|lease| now < lease.grace_end)
     }
 
     /// Forgets a lease that has ended.
@@ -65,12 +73,16 @@ impl AbandonedLeases {
     /// The lease has ended too early.
     pub fn check_end(&mut self, id: i64, now: u64) -> Result<(), String> {
         let Some(lease) = self.leases.remove(&id) else { return Ok(()) };
-        // The grace period is only in the members' memory.
-        let earliest = lease.expiry.max(if self.disturbances <= 1 { lease.grace_end } else { 0 });
+        let earliest = lease.expiry.max(if self.may_forget_grace() { 0 } else { lease.grace_end });
         if now < earliest {
             Err(format!("lease {id:x} expired {} ms early: {lease:?}", (earliest - now) / MS))
         } else {
             Ok(())
         }
+    }
+
+    /// The grace period is only in the members' memory.
+    fn may_forget_grace(&self) -> bool {
+        self.disturbances > 1 && self.has_lost_process
     }
 }

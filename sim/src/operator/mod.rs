@@ -15,6 +15,7 @@ pub(crate) use self::membership::{add_request, change_once, change_randomly};
 use crate::clients::Requests;
 use crate::cluster::{Cluster, Members};
 use crate::coverage::{Activity, Point};
+use crate::judge::Excuse;
 use crate::model::Model;
 use crate::time::{MS, SECOND};
 use crate::world::{Event, World};
@@ -125,7 +126,9 @@ fn start_added_members(world: &mut World, cluster: &mut Cluster, model: &Model, 
             let name = format!("joined{}", cluster.members.len());
             cluster.create(world, model, member.id, name, &Batch::default(), LogStart::default());
             // Damage waits for the learner's snapshot, because the voters do not know the learner durably yet.
-            if member.is_learner && !world.options.damage {
+            if member.is_learner && world.options.damage {
+                world.coverage.excuse(Excuse::NewLearner);
+            } else if member.is_learner {
                 cluster.note_activity(world, member.id, Activity::Learning);
             }
         }

@@ -116,6 +116,7 @@ impl Audit<'_> {
             self.sim.cluster.crash(&mut self.sim.world, id);
             self.sim.cluster.members.entry(id).and_modify(|member| member.is_held_down = true);
             self.leases.disturb();
+            self.leases.record_exit();
         }
     }
 

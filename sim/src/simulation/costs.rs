@@ -25,6 +25,9 @@ pub(super) fn run(sim: &mut Simulation) -> Result<(), Violation> {
     (options.process, options.feedback, options.far_links, options.limits.unit) =
         (constant(1), constant(1), false, 0);
     // A request that needs a block from the disk must wait for that disk.
+    if usual.cache_misses > 0 {
+        sim.world.coverage.excuse(Excuse::WarmCaches);
+    }
     set_cache_misses(sim, 0);
     // The costs must not depend on how much the processes have written.
     for _ in 0..sometimes(&mut sim.world.fault_rng, 40) {

@@ -135,6 +135,12 @@ impl Kernel {
                 volume.check_removable(target, volume.is_directory(moved))?;
             }
         }
+        // A process may move aside what a killed process has left, so only its own writes count.
+        if volume.has_unsynced_writes(moved, caller.process) {
+            let path = format!("{}/{}", volume.path_of(to.0).unwrap_or_default(), to.1);
+            let program = self.process(caller.process).program.path.clone();
+            self.unsynced_renames.entry(program).or_default().insert(path);
+        }
         self.change_names(caller, vec![(from, left), (to, Some(moved))])
     }
 

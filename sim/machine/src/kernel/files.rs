@@ -134,6 +134,7 @@ impl Kernel {
         let bytes = &bytes[..len as usize];
         world::trace_bytes(bytes);
         self.volume.inode(id).bytes.write(offset, bytes);
+        self.volume.inode(id).unsynced_writer = Some(caller.process);
         for (_, address) in self.process(caller.process).mappings.iter().filter(|(inode, _)| *inode == id) {
             // The mapping may be shorter, or gone.
             let _ = caller.memory.write(address + offset, bytes);

@@ -139,6 +139,8 @@ pub(crate) struct Kernel {
     pub(crate) now: u64,
     /// What programs have needed in vain. `None` if such a need ends the process.
     pub(crate) refusals: Option<BTreeSet<String>>,
+    /// The paths to which each program has renamed its unsynced data.
+    pub(crate) unsynced_renames: BTreeMap<PathBuf, BTreeSet<String>>,
     pub(crate) tap: Option<UnboundedSender<Traffic>>,
     /// The expiries of timers that have no task yet.
     pub(crate) deadlines: Vec<u64>,
@@ -368,6 +370,7 @@ impl Kernel {
             network: None,
             now: 0,
             refusals: None,
+            unsynced_renames: BTreeMap::new(),
             tap: None,
             deadlines: Vec::new(),
             stream_wakers: BTreeMap::new(),

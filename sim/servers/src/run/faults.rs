@@ -57,6 +57,12 @@ impl Faults {
         self.silenced_at.get() >= since || self.any_since(since, hinders)
     }
 
+    /// Returns whether a fault of the network may have kept messages from a machine, at any time from `since` on.
+    pub(super) fn have_cut_off(&self, machine: usize, since: u64) -> bool {
+        let cuts_off = |fault: &Active| [Effect::CutTo(machine), Effect::Throttled].contains(&fault.effect);
+        self.silenced_at.get() >= since || self.any_since(since, cuts_off)
+    }
+
     /// Ends the matching faults, and returns them.
     pub(super) fn end(&self, has_ended: impl Fn(&Active) -> bool) -> Vec<Active> {
         let ended = Vec::from_iter(self.active().into_iter().filter(has_ended));

@@ -307,6 +307,7 @@ impl Run {
                 Output::Exited(exit) => return (exit, error),
                 Output::Restarted => {
                     self.journal.note(format_args!("m{machine} restarts itself"));
+                    self.era().leases.borrow_mut().record_exit();
                     self.host(machine).started_at = now();
                     continue;
                 }
@@ -363,6 +364,7 @@ impl Run {
 
     fn handle_exit(&self, host: usize, release: Release, exit: Exit, error: String) {
         self.journal.note(format_args!("m{host} ends: {exit:?} {error}"));
+        self.era().leases.borrow_mut().record_exit();
         // Other programs keep no grace period.
         if (0..HOSTS).all(|host| self.process(host).is_none())
             && !self.journal.excuses(self.plan.origin != Release::Current, Excuse::OtherOrigin)

@@ -116,6 +116,7 @@ pub fn run(seed: u64, programs: &Programs, verbosity: Verbosity) -> Report {
         let (alive, failed) = oneshot::channel();
         let run = Rc::new(Run::new(seed, programs.clone(), verbosity, alive));
         select(failed, Box::pin(run.direct())).await;
+        run.check_renames();
         run.machines.iter().for_each(Machine::power_off);
         run.archive.iter().for_each(|archive| archive.power_off());
         // madsim leaks the tasks that remain at its end, and they hold all volumes.
@@ -243,6 +244,23 @@ impl Run {
                 step(run, &era).await;
             }
         });
+    }
+
+    /// A power loss rarely falls between a rename and the next sync, so the rename itself fails the run.
+    fn check_renames(&self) {
+        // A takeover builds its log in a directory that a crash discards. The rename out of that directory counts.
+        let is_staged = |path: &str| path.contains("takeover/") && path.ends_with(".wal");
+        for (number, machine) in self.machines.iter().enumerate() {
+            for program in ["cairn", "cairnctl"] {
+                let paths = machine.unsynced_renames(&self.programs.directory.join(program));
+                if let Some(path) = paths.iter().find(|path| !is_staged(path)) {
+                    self.journal.fail(
+                        "durability",
+                        format_args!("m{number}: {program} renamed unsynced data to {path}"),
+                    );
+                }
+            }
+        }
     }
 
     fn any_member(&self) -> usize {

@@ -58,6 +58,7 @@ impl Run {
     pub(super) fn enlarge_volume(&self, host: usize) {
         if self.is_short_of_space(host) && !self.faults.has(host, Effect::FullDisk) {
             self.journal.note(format_args!("the operator enlarges the volume of m{host}"));
+            self.journal.excuse(Excuse::OutgrownVolume);
             self.machines[host].volume(|volume| volume.capacity = 2 * self.plan.volume_bytes);
         }
     }

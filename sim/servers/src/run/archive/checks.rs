@@ -51,11 +51,11 @@ pub(super) struct Archived {
     point: Point,
 }
 
-/// An outage of the bucket alone must leave no gap between two points of an era.
+/// Two points of an era must have no gap between them if one member has kept the entries.
 fn check_continuity(before: &Archived, after: &Archived, periods: &[Period]) -> Result<(), String> {
-    if after.point.undisturbed_since > before.point.read_at {
+    let Some(keeper) = after.point.kept_since.iter().position(|since| *since <= before.point.read_at) else {
         return Ok(());
-    }
+    };
     let is_restorable = |revision: &i64| {
         let timelines = [&before.timeline, &after.timeline];
         periods
@@ -64,7 +64,7 @@ fn check_continuity(before: &Archived, after: &Archived, periods: &[Period]) -> 
     };
     match (before.point.revision..after.point.revision).find(|revision| !is_restorable(revision)) {
         Some(revision) => {
-            Err(format!("no member had a fault, but revision {revision} is not in {periods:?}"))
+            Err(format!("m{keeper} had no fault, but revision {revision} is not in {periods:?}"))
         }
         None => Ok(()),
     }

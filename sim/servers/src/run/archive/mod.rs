@@ -37,6 +37,8 @@ pub(super) struct Archive {
     is_encrypted: bool,
     /// Whether the run's last checks have begun, which allow no further outage.
     is_spared: Cell<bool>,
+    /// For each host, the end of the last outage that has hit it and spared another host. `u64::MAX` during such an outage.
+    singled_out_until: Cell<[u64; HOSTS]>,
     /// The states that the current era has served, oldest first.
     served: RefCell<Vec<Point>>,
     /// The states of earlier eras that have reached the archive.
@@ -54,8 +56,8 @@ struct Point {
     revision: i64,
     keys: Vec<KeyValue>,
     hash: Option<HistoryHash>,
-    /// From this time until the read, no member had a reason to lose entries that the archive lacked.
-    undisturbed_since: u64,
+    /// From its time until the read, each host had no reason to lose or withhold entries that the archive lacked.
+    kept_since: [u64; HOSTS],
 }
 
 /// The hash of all changes between a compaction and a revision.
@@ -75,6 +77,7 @@ impl Archive {
             is_encrypted: rng.chance(1, 2),
             bucket: Bucket::start(programs, conditions, rng),
             is_spared: Cell::default(),
+            singled_out_until: Cell::default(),
             served: RefCell::default(),
             archived: RefCell::default(),
             earlier_periods: RefCell::default(),
@@ -146,6 +149,11 @@ impl Run {
         let duration = log_uniform(&mut self.dice.rng(), SECOND, OUTAGE_MAX);
         self.journal.note(format_args!("bucket: {outage:?} for {hosts:?} for {} ms", duration / MS));
         archive.bucket.begin_outage(outage, hosts.iter().map(|host| &self.machines[*host]));
+        if hosts.len() < HOSTS {
+            let mut ends = archive.singled_out_until.get();
+            hosts.iter().for_each(|host| ends[*host] = u64::MAX);
+            archive.singled_out_until.set(ends);
+        }
         sleep(duration).await;
         // The end of an era has ended its outage, and the next era may have begun another.
         if !era.is_over.get() {
@@ -158,6 +166,7 @@ impl Run {
             self.journal.note("bucket: the outage is over");
         }
         archive.bucket.end_outage(&self.machines[..HOSTS]);
+        archive.singled_out_until.set(archive.singled_out_until.get().map(|end| end.min(now())));
     }
 
     async fn read_point(&self, archive: &Archive) -> Result<Point, String> {
@@ -170,12 +179,14 @@ impl Run {
         let ResponseBody::Range(range) = response.body else { unreachable!("the request is a range") };
         let revision = response.header.revision;
         let hash = self.read_hash(host, revision).await;
-        let undisturbed_since = match archive.served.borrow().last() {
-            Some(previous) if self.have_kept_entries(previous.read_at) => previous.undisturbed_since,
+        let kept_since = std::array::from_fn(|host| match archive.served.borrow().last() {
+            Some(previous) if self.has_kept_entries(archive, host, previous.read_at) => {
+                previous.kept_since[host]
+            }
             _ => read_at,
-        };
+        });
         let cluster = response.header.cluster_id;
-        Ok(Point { read_at, cluster, revision, keys: range.kvs, hash, undisturbed_since })
+        Ok(Point { read_at, cluster, revision, keys: range.kvs, hash, kept_since })
     }
 
     /// Returns nothing if the revision is compacted, or the member has failed.
@@ -188,18 +199,22 @@ impl Run {
         }
     }
 
-    /// Returns whether the members must have kept their unarchived entries from `since` on. A member loses them when it
+    /// Returns whether a voter must have kept its unarchived entries from `since` on. A member loses them when it
     /// restarts, gets a snapshot or lacks space. In miniature, a flood also fills its memory before it can use its disk.
-    fn have_kept_entries(&self, since: u64) -> bool {
+    fn has_kept_entries(&self, archive: &Archive, host: usize, since: u64) -> bool {
         let era = self.era();
         let situation = self.situation();
         let has_run = |host: usize| {
             let started_at = self.host(host).started_at;
             started_at < since && self.process(host).is_some() && self.has_run_undisturbed(host, since)
         };
-        situation.is_calm()
-            && situation.members().into_iter().all(has_run)
-            && !self.faults.have_hindered(since)
+        let have_all_run = situation.members().into_iter().all(has_run);
+        // A leader that lacks the entries waits only 25 s for a follower that cannot reach the bucket.
+        let can_upload = have_all_run || archive.singled_out_until.get()[host] < since;
+        situation.voters().contains(&host)
+            && has_run(host)
+            && can_upload
+            && !self.faults.have_cut_off(host, since)
             && era.floods.get() == 0
             && era.flooded_at.get().max(era.changed_at.get()) < since
     }

@@ -95,16 +95,21 @@ fn read(text: &str) -> Vec<(&str, bool)> {
     names
 }
 
+/// Finds a mutant of the sample in the sources. Its name starts with its file.
+fn locate(name: &str) -> Result<Mutant, String> {
+    let file = name.split(' ').next().unwrap_or_default();
+    let source = tree::read(root(), file).unwrap_or_default();
+    let mutants = find::mutants(file, &source).map_err(|error| format!("{file}: {error}"))?;
+    let found = mutants.into_iter().find(|mutant| mutant.name == name);
+    found.ok_or(format!("{SAMPLE}: the code of this mutant is gone; rename or delete it: {name}"))
+}
+
 impl Trial {
     /// Selects the mutants. Returns the whole sample, and the directory of its programs.
     fn build(&mut self) -> Result<(Vec<Mutant>, PathBuf), String> {
         let text = tree::read(root(), SAMPLE)?;
-        let (all, names) = (sample::all(root(), 0)?, read(&text));
-        let find = |(name, _): &(&str, bool)| {
-            let found = all.iter().find(|mutant| mutant.name == *name).cloned();
-            found.ok_or(format!("{SAMPLE}: the code of this mutant is gone; rename or delete it: {name}"))
-        };
-        let mutants = names.iter().map(find).collect::<Result<Vec<_>, _>>()?;
+        let names = read(&text);
+        let mutants = names.iter().map(|(name, _)| locate(name)).collect::<Result<Vec<_>, _>>()?;
         if self.numbers.is_empty() {
             self.numbers.extend((1..=names.len()).filter(|number| !names[number - 1].1));
         } else if !self.numbers.iter().all(|number| (1..=names.len()).contains(number)) {
@@ -191,7 +196,14 @@ fn print_sample(count: usize, seed: u64) -> Result<bool, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::read;
+    use super::*;
+
+    #[test]
+    fn every_mutant_of_the_sample_still_applies() {
+        let text = tree::read(root(), SAMPLE).unwrap();
+        let errors = Vec::from_iter(read(&text).iter().filter_map(|(name, _)| locate(name).err()));
+        assert!(errors.is_empty(), "{}", errors.join("\n"));
+    }
 
     #[test]
     fn a_remark_belongs_to_the_mutant_above_it() {

@@ -185,6 +185,15 @@ impl Lineage {
         self.lacks(applied, other.applied()) || ends_elsewhere || has_other_command
     }
 
+    /// Returns whether two lineages record different facts about one term or one entry.
+    pub fn conflicts_with(&self, other: &Self) -> bool {
+        let ends_elsewhere =
+            |own: &(Index, Term)| other.term_ends.iter().any(|end| end.1 == own.1 && end != own);
+        let has_other_command =
+            |own: &Sample| other.samples.iter().any(|it| it.index == own.index && it != own);
+        self.term_ends.iter().any(ends_elsewhere) || self.samples.iter().any(has_other_command)
+    }
+
     /// Returns whether this history cannot have an entry at `position`.
     fn lacks(&self, applied: LogStart, position: LogStart) -> bool {
         let before_index = self.term_ends.partition_point(|(index, _)| *index < position.index);
@@ -236,7 +245,7 @@ impl Lineage {
     }
 
     /// Encodes the row: a format byte followed by bincode.
-    pub(crate) fn encode(&self) -> Bytes {
+    pub fn encode(&self) -> Bytes {
         let mut out = vec![FORMAT];
         bincode::serde::encode_into_std_write(self, &mut out, bincode::config::standard())
             .expect("a lineage always encodes into memory");
@@ -244,7 +253,7 @@ impl Lineage {
     }
 
     /// Decodes a row, unless a later release has written it.
-    pub(crate) fn decode(row: &[u8]) -> Option<Self> {
+    pub fn decode(row: &[u8]) -> Option<Self> {
         let (lineage, _) = crate::decode::from_slice(row.strip_prefix(&[FORMAT])?).ok()?;
         Some(lineage)
     }
@@ -340,5 +349,7 @@ mod tests {
         };
         let contradicts = |other: Lineage| branch(10, 7).contradicts(at(90, 3), &other.tip(at(80, 3)));
         assert_eq!([branch(10, 7), branch(20, 7), branch(10, 8)].map(contradicts), [false, true, true]);
+        let conflicts = |other: Lineage| branch(10, 7).conflicts_with(&other);
+        assert_eq!([branch(10, 7), branch(20, 7), branch(10, 8)].map(conflicts), [false, true, true]);
     }
 }

@@ -150,6 +150,12 @@ impl Evidence {
         }
     }
 
+    /// Returns the stored refusal, if it concerns the log that is in place.
+    pub fn standing_record(&self) -> Option<Record> {
+        let Files::Log { directory, .. } = self.files else { return None };
+        self.record.filter(|record| record.concerns_log(directory) && !self.has_regained)
+    }
+
     /// Adds the result of [`Plan::Examine`].
     ///
     /// # Panics
@@ -176,7 +182,7 @@ pub fn decide(evidence: &Evidence) -> Result<Plan, Refusal> {
         Files::UnusedDatabase if evidence.is_forced => Err(Refusal::ForcedWithoutDatabase),
         // The flag may be left over from a recovery, so it does not end the refusal of a member without data.
         Files::Empty | Files::UnusedDatabase => decide_first_start(evidence),
-        Files::Log { directory, health } => decide_restart(evidence, directory, health),
+        Files::Log { health, .. } => decide_restart(evidence, health),
     }
 }
 
@@ -199,20 +205,16 @@ fn decide_first_start(evidence: &Evidence) -> Result<Plan, Refusal> {
     }
 }
 
-fn decide_restart(
-    evidence: &Evidence,
-    directory: Option<DirectoryId>,
-    health: Health,
-) -> Result<Plan, Refusal> {
+fn decide_restart(evidence: &Evidence, health: Health) -> Result<Plan, Refusal> {
     if evidence.registry == Registry::Contradicts {
         return Err(Refusal::OtherCluster);
     }
     if matches!(evidence.peers, Peers::Removed(_)) {
         return Ok(Plan::SetAside);
     }
-    if let Some(record) = evidence.record.filter(|record| record.concerns_log(directory)) {
+    if let Some(record) = evidence.standing_record() {
         let is_withdrawn = record.refusal == Refusal::OtherCluster && evidence.registry == Registry::Agrees;
-        if !evidence.is_forced && !is_withdrawn && !evidence.has_regained {
+        if !evidence.is_forced && !is_withdrawn {
             return Err(record.refusal);
         }
     }

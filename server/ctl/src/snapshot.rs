@@ -88,7 +88,7 @@ pub(crate) fn export(args: &ExportArgs) -> Outcome {
         let dir = DataDir::new(&args.data_dir, Some(args.wal_dir.as_str()).filter(|dir| !dir.is_empty()));
         let position = export::from_member(&dir, path)?;
         eprintln!("exported {position}");
-        if position.promised.is_some() {
+        if position.promised.is_some() || position.has_lost_data {
             eprintln!(
                 "warning: the member lacks later entries that it may have acknowledged; export another member too"
             );

@@ -20,6 +20,7 @@ use cairn_core::wal::{EntryKind, LogStart, Metadata, TailReport};
 use crate::data_dir::DataDir;
 use crate::position::Position;
 use crate::read_only::{check_owner, open_read_only, read_log, refuse_etcd};
+use crate::records;
 
 const ATTEMPTS_MAX: u32 = 20;
 /// The delay grows by this much with each attempt, so that the member notices that the previous attempt has
@@ -36,6 +37,7 @@ pub(crate) struct MemberFiles {
     pub(crate) loss: Option<String>,
     /// The terms of the whole log; see [`Position`].
     terms: Vec<LogStart>,
+    has_lost_data: bool,
 }
 
 impl MemberFiles {
@@ -82,7 +84,11 @@ impl MemberFiles {
             true => Position::terms_of(whole.log_start, whole.entries.iter()),
             false => Position::terms_of(applied, log.entries.iter()),
         };
-        Ok(Self { ids, backend, log, loss, terms })
+        let directory = records::identity(dir)?.directory;
+        let has_lost_data = records::refusal(dir)?.is_some_and(|(record, _)| {
+            record.concerns_log(directory) && record.lacked.is_none_or(|lacked| whole.last().index < lacked)
+        });
+        Ok(Self { ids, backend, log, loss, terms, has_lost_data })
     }
 
     /// Returns the state after the last entry of the log.
@@ -114,9 +120,11 @@ impl MemberFiles {
         });
         // A state that cannot be computed is the concern of the caller that needs it.
         let state = apply_offline(self.ids, self.backend.clone(), parts.0).ok();
-        let history = state.and_then(|state| Some((lineage_of(&state).ok()?.history()?, state.revision())));
+        let lineage = state.as_ref().and_then(|state| lineage_of(state).ok()).unwrap_or_default();
         Ok(Position {
-            history,
+            history: lineage.history().zip(state.map(|state| state.revision())),
+            lineage,
+            has_lost_data: self.has_lost_data,
             ids: self.ids,
             committed,
             promised: self.log.promised,

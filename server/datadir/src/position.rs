@@ -7,7 +7,7 @@ use std::fmt;
 
 use bytes::{Buf as _, BufMut as _};
 use cairn_core::bolt::read::ReadAt as _;
-use cairn_core::identity::HistoryId;
+use cairn_core::identity::{HistoryId, Lineage};
 use cairn_core::types::{Index, MemberId, Term};
 use cairn_core::wal::{LogEntry, LogStart, Metadata};
 
@@ -35,6 +35,10 @@ pub struct Position {
     pub(crate) voters: [Vec<MemberId>; 2],
     /// The history and the revision at `committed`, if the history has a name.
     pub(crate) history: Option<(HistoryId, i64)>,
+    /// The lineage at `committed`, which tells the two branches of a rollback apart.
+    pub(crate) lineage: Lineage,
+    /// A peer has shown that the member lacks data which it once had.
+    pub has_lost_data: bool,
 }
 
 impl Position {
@@ -76,12 +80,16 @@ impl Position {
         let head = vec![self.ids.cluster_id, self.ids.member_id.0, self.committed.0];
         let [old, new] = self.voters.each_ref().map(|ids| ids.iter().map(|id| id.0).collect());
         let history = self.history.map_or(Vec::new(), |(id, revision)| vec![id.0, revision.cast_unsigned()]);
+        let lineage = words(&self.lineage.encode());
+        let loss = vec![u64::from(self.has_lost_data)];
         let mut out = MAGIC.to_le_bytes().to_vec();
-        for list in [head, pairs(self.promised.as_slice()), pairs(&self.terms), old, new, history] {
+        for list in
+            [head, pairs(self.promised.as_slice()), pairs(&self.terms), old, new, history, lineage, loss]
+        {
             out.put_u64_le(list.len() as u64);
             list.into_iter().for_each(|number| out.put_u64_le(number));
         }
-        // Only a cluster with more than a hundred voters needs more room.
+        // Only a cluster with dozens of voters needs more room.
         if out.len() <= BYTES_MAX { out } else { Vec::new() }
     }
 
@@ -110,6 +118,8 @@ impl Position {
             [id, revision] => Some((HistoryId(id), revision.cast_signed())),
             _ => None,
         };
+        let row: Vec<u8> = list().unwrap_or_default().into_iter().flat_map(u64::to_le_bytes).collect();
+        let has_lost_data = list().unwrap_or_default() == [1];
         (!terms.is_empty()).then_some(Self {
             ids,
             committed: Index(committed),
@@ -117,6 +127,8 @@ impl Position {
             terms,
             voters,
             history,
+            lineage: Lineage::decode(&row).unwrap_or_default(),
+            has_lost_data,
         })
     }
 }
@@ -130,4 +142,9 @@ impl fmt::Display for Position {
             self.committed
         )
     }
+}
+
+/// Packs bytes into little-endian numbers, with zeros after the last byte.
+fn words(bytes: &[u8]) -> Vec<u64> {
+    bytes.chunks(8).map(|mut chunk| chunk.get_uint_le(chunk.len())).collect()
 }

@@ -49,12 +49,11 @@ pub fn recover(
 ) -> Result<RecoverSummary, String> {
     let (mut survivors, mut locks) = (Vec::new(), Vec::new());
     let dirs = data_dirs(sources, wal_dirs)?;
-    let mut rollbacks = Vec::new();
     for path in sources {
         let position = match dirs.get(path.as_path()) {
             Some(dir) => {
                 locks.push(dir.lock_stopped()?);
-                rollbacks.extend(check_refusal(dir)?);
+                check_refusal(dir)?;
                 MemberFiles::read(dir, |files| files.position()).map_err(|error| {
                     format!("{error}. If the member is damaged, leave it out, or run cairnctl salvage on it")
                 })?
@@ -70,8 +69,7 @@ pub fn recover(
         survivors.push((path.as_path(), position));
     }
     check_histories(&survivors)?;
-    let (chosen, mut findings) = choose(&survivors)?;
-    findings.extend(rollbacks);
+    let (chosen, findings) = choose(&survivors)?;
     let (old, new) = (&survivors[0].1, new_cluster(options)?.0);
     if new.id() == old.ids.cluster_id && survivors.iter().any(|(_, position)| position.voters[1].len() > 1) {
         return Err(format!(
@@ -119,20 +117,14 @@ fn data_dirs<'a>(sources: &'a [PathBuf], wal_dirs: &[String]) -> Result<BTreeMap
     }
 }
 
-/// Returns the finding for a member that was rolled back. Its entries are real, but it is no witness of what is missing.
-///
-/// # Errors
-/// A peer has shown that the member has none of the cluster's data.
-fn check_refusal(dir: &DataDir) -> Result<Option<String>, Fatal> {
-    let name = dir.root().display();
-    match Findings::collect(dir, false)?.decide() {
-        Err(Refused { refusal: Refusal::RolledBack, .. }) => {
-            Ok(Some(format!("may be lost: entries that {name} had acknowledged before it was rolled back")))
+/// Refuses a member of which a peer has shown that it has none of the cluster's data. The entries of a member that was rolled
+/// back are real.
+fn check_refusal(dir: &DataDir) -> Result<(), Fatal> {
+    match Findings::collect(dir, false)?.standing_refusal() {
+        None | Some(Refused { refusal: Refusal::RolledBack, .. }) => Ok(()),
+        Some(Refused { detail, .. }) => {
+            Err(Fatal::other(format!("{}: {detail}. Leave this directory out", dir.root().display())))
         }
-        Err(Refused { refusal, detail, .. }) if refusal.stored_name().is_some() => {
-            Err(Fatal::other(format!("{name}: {detail}. Leave this directory out")))
-        }
-        _ => Ok(None),
     }
 }
 
@@ -172,9 +164,10 @@ fn choose<'a>(survivors: &[(&'a Path, Position)]) -> Result<(&'a Path, Vec<Strin
         let conflict = first_conflict(other, best);
         if other.ids.cluster_id != best.ids.cluster_id
             || conflict.is_some_and(|index| index <= other.committed)
+            || other.lineage.conflicts_with(&best.lineage)
         {
             return Err(format!(
-                "{name} ({other}) and {} ({best}) have different histories; give only the members of one cluster",
+                "{name} ({other}) and {} ({best}) have different histories; give only the members of the history that you want to keep",
                 chosen.display()
             ));
         }
@@ -186,6 +179,10 @@ fn choose<'a>(survivors: &[(&'a Path, Position)]) -> Result<(&'a Path, Vec<Strin
                 "may be lost: the writes of {name}, if it belongs to another history than the chosen member; only one of \
                  the two knows the name of its history"
             ));
+        }
+        if other.has_lost_data {
+            findings
+                .push(format!("may be lost: entries that {name} had acknowledged before it was rolled back"));
         }
         if let Some(first) = conflict {
             let verdict = if first <= committed { "never committed" } else { "left out" };
@@ -254,6 +251,7 @@ mod tests {
             history: None,
             terms: terms.collect(),
             voters: [(1..=voters).map(MemberId).collect(), (1..=voters).map(MemberId).collect()],
+            ..Position::default()
         };
         (Path::new(["", "a", "b", "c", "d"][usize::try_from(id).unwrap()]), position)
     }

@@ -148,10 +148,29 @@ fn a_rolled_back_member_stays_refused_until_its_volume_is_back() {
     cluster.kill_all();
     let member = &mut cluster.members[victim];
     expect_refusal(member, &[], Refusal::RolledBack);
+    assert!(recover(&[export(member, "db")]).contains("before it was rolled back"));
     // This copy leaves the record in place.
     output(programs::command("cp").arg("-a").arg(current.join(".")).arg(&member.data_dir));
     cluster.start_all().unwrap();
     expect_health(&mut cluster);
+}
+
+#[test]
+fn recover_refuses_the_exports_of_two_branches_that_have_the_same_terms() {
+    let mut cluster = with_data(1);
+    let member = &mut cluster.members[0];
+    member.terminate().unwrap();
+    let image = copy(&member.data_dir, "image");
+    let exports = ["first", "second"].map(|branch| {
+        member.start().unwrap();
+        ctl(&member.client_url(), &format!("put {branch} write"));
+        member.terminate().unwrap();
+        let file = export(member, branch);
+        wipe(member);
+        output(programs::command("cp").arg("-a").args([&image, &member.data_dir]));
+        file
+    });
+    assert!(recover(&exports).contains("different histories"));
 }
 
 #[test]
@@ -375,6 +394,18 @@ fn save_snapshot(cluster: &Cluster) -> PathBuf {
     let path = cluster.directory().join("snapshot.db");
     ctl(&cluster.client_url(0), &format!("snapshot save {}", path.display()));
     path
+}
+
+fn export(member: &Member, extension: &str) -> PathBuf {
+    let file = member.data_dir.with_extension(extension);
+    output(Tool::Cairnctl.command("snapshot export --data-dir").args([&member.data_dir, &file]));
+    file
+}
+
+/// Returns all that `recover` prints.
+fn recover(sources: &[PathBuf]) -> String {
+    let mut command = Tool::Cairnctl.command("recover --initial-cluster-token=recovered --data-dir");
+    programs::run(command.arg(sources[0].with_extension("recovered")).args(sources)).unwrap().text()
 }
 
 fn restore(snapshot: &Path, member: &Member) {

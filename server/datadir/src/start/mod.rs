@@ -60,6 +60,11 @@ impl Findings {
         &self.evidence
     }
 
+    /// Returns the stored refusal, if it concerns the log that is in place.
+    pub fn standing_refusal(&self) -> Option<Refused> {
+        self.evidence.standing_record().map(|record| record.refusal.because(&self.stored_detail))
+    }
+
     /// Returns the findings after a takeover has moved the files of an etcd that never ran.
     #[must_use]
     pub fn without_files(&self) -> Self {

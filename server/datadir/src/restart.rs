@@ -17,7 +17,8 @@ use cairn_core::command::{Command, MemberChange, Op};
 use cairn_core::disk::Disk;
 use cairn_core::error::{Fatal, FatalKind};
 use cairn_core::node::{
-    self, Damage, Node, Recovered, check_continuity, diagnose, force_new_cluster, open_log, unapplied_log,
+    self, BOOTSTRAP_TERM, Damage, Node, Recovered, check_continuity, diagnose, force_new_cluster, open_log,
+    unapplied_log,
 };
 use cairn_core::start::{Health, Plan};
 use cairn_core::time::Time;
@@ -124,6 +125,7 @@ fn open_database(
     let attempt = || -> Result<Database, Fatal> {
         let (backend, file) = open()?;
         check_owner(dir, ids.member_id, &backend, log)?;
+        check_restored(dir, &backend, log)?;
         check_continuity(backend.clone(), log).map_err(described)?;
         Ok((backend, file))
     };
@@ -178,6 +180,35 @@ fn check_owner(
         }
     }
     if known.into_iter().any(|id| read_only::adds_member(log, id)) { Ok(()) } else { Err(error) }
+}
+
+/// Checks that a database which has applied nothing since its restore is not paired with the log from before that restore.
+/// The two have the same IDs, and the log would repeat the writes that the restore has undone.
+fn check_restored(dir: &DataDir, backend: &Arc<TreeBackend>, log: &Recovered) -> Result<(), Fatal> {
+    let applied = check_continuity(backend.clone(), &Recovered::default())?;
+    if applied.term != BOOTSTRAP_TERM || log.last() == applied {
+        return Ok(());
+    }
+    let default = DataDir::new(&dir.root().to_string_lossy(), None);
+    let has_unused_log =
+        default.wal() != dir.wal() && read_only::read_log(&default).is_ok_and(|own| own.last() == applied);
+    let is_contradicted = applied.index <= log.hard_state.commit
+        && log.entries.iter().any(|entry| entry.index == applied.index && entry.term != applied.term);
+    if !has_unused_log && !is_contradicted {
+        return Ok(());
+    }
+    let mut text = format!(
+        "the database {} was restored, but the log in {} is from before that restore: they do not belong together",
+        dir.backend().display(),
+        dir.wal().display()
+    );
+    if has_unused_log {
+        text += &format!(
+            ". The restore has written its log to {}; repeat it with --wal-dir",
+            default.wal().display()
+        );
+    }
+    Err(Fatal::new(FatalKind::Foreign, text))
 }
 
 /// Returns whether an entry shows that the log has reached the addition of member `id`.

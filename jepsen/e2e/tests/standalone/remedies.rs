@@ -227,6 +227,28 @@ fn a_removed_member_joins_with_the_printed_flags() {
 }
 
 #[test]
+fn a_restore_that_omits_the_wal_directory_is_refused() {
+    let mut cluster = with_data(1);
+    let snapshot = save_snapshot(&cluster);
+    let wal = cluster.directory().join("wal");
+    let member = &mut cluster.members[0];
+    member.terminate().unwrap();
+    fs::rename(data_dir(member).wal(), &wal).unwrap();
+    member.flags.push(format!("--wal-dir={}", wal.display()));
+    // The second time, the old log begins exactly where the restored database ends.
+    for _ in 0..2 {
+        wipe(member);
+        restore(&snapshot, member);
+        expect_refusal(member, &[], Refusal::MismatchedFiles);
+        wipe(member);
+        fs::remove_dir_all(&wal).unwrap();
+        output(restore_command(Tool::Cairnctl.binary(), &snapshot, member).arg("--wal-dir").arg(&wal));
+        member.start().unwrap();
+        assert_eq!(ctl(&member.client_url(), "del key"), "1\n");
+    }
+}
+
+#[test]
 fn members_are_restored_one_by_one() {
     let mut cluster = with_data(3);
     let snapshot = save_snapshot(&cluster);

@@ -47,6 +47,12 @@ impl DirectoryId {
     pub fn draw(member: MemberId, boot: u64) -> Self {
         Self(Rng::derive(boot, &[member.0, 2]).next_u64())
     }
+
+    /// Returns the ID of a directory that an older release has created. It is not random, so a member that has missed its
+    /// binding as an older release proposes the same one again.
+    pub fn inherited(member: MemberId) -> Self {
+        Self::draw(member, 0)
+    }
 }
 
 /// Whose data a member has, as far as it knows.

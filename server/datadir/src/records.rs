@@ -100,13 +100,13 @@ pub fn set_founder(dir: &DataDir, is_founder: bool) -> Result<(), Fatal> {
     if is_founder { change(&path, |path| private_file(path).map(drop)) } else { remove(&path) }
 }
 
-/// Returns the identity that is stored with the log.
+/// Returns the identity that is stored with the log. A copy over another directory leaves two, of which neither counts.
 ///
 /// # Errors
 /// The WAL directory cannot be read.
 pub fn identity(dir: &DataDir) -> Result<Identity, Fatal> {
     let number = |text| u64::from_str_radix(text, 16).ok();
-    let path = identity_file(dir)?.unwrap_or_default();
+    let [path] = &identity_files(dir)?[..] else { return Ok(Identity::default()) };
     let name = path.file_stem().unwrap_or_default().to_string_lossy();
     let (directory, history) = name.split_once('-').unwrap_or_default();
     Ok(Identity { directory: number(directory).map(DirectoryId), history: number(history).map(HistoryId) })
@@ -120,11 +120,14 @@ pub fn store_identity(dir: &DataDir, identity: Identity) -> Result<(), Fatal> {
     let text = |id: Option<u64>| id.map_or(UNKNOWN.to_owned(), |id| format!("{id:016x}"));
     let directory = text(identity.directory.map(|id| id.0));
     let history = text(identity.history.map(|id| id.0));
-    let old = identity_file(dir)?;
-    change(&dir.wal().join(format!("{directory}-{history}.{IDENTITY}")), |path| match &old {
-        Some(old) => fs::rename(old, path),
-        None => private_file(path).map(drop),
-    })
+    let new = dir.wal().join(format!("{directory}-{history}.{IDENTITY}"));
+    let old = identity_files(dir)?;
+    if let [old] = &old[..] {
+        return change(&new, |path| fs::rename(old, path));
+    }
+    // The new file comes first, so that a crash never leaves a wrong identity as the only one.
+    change(&new, |path| private_file(path).map(drop))?;
+    old.iter().filter(|path| **path != new).try_for_each(|path| remove(path))
 }
 
 /// Removes the identity of an earlier log, before a new log is created.
@@ -132,16 +135,13 @@ pub fn store_identity(dir: &DataDir, identity: Identity) -> Result<(), Fatal> {
 /// # Errors
 /// The directory cannot be written.
 pub fn clear_identity(dir: &DataDir) -> Result<(), Fatal> {
-    while let Some(path) = identity_file(dir)? {
-        remove(&path)?;
-    }
-    Ok(())
+    identity_files(dir)?.iter().try_for_each(|path| remove(path))
 }
 
 /// Returns the files of a refused start that has left no data.
 pub(crate) fn of_refused_start(dir: &DataDir) -> Vec<PathBuf> {
-    let files = [Some(refusal_file(dir)), identity_file(dir).unwrap_or_default()];
-    files.into_iter().flatten().filter(|path| path.exists()).collect()
+    let identities = identity_files(dir).unwrap_or_default();
+    identities.into_iter().chain([refusal_file(dir)]).filter(|path| path.exists()).collect()
 }
 
 fn refusal_file(dir: &DataDir) -> PathBuf {
@@ -152,14 +152,14 @@ fn founder_file(dir: &DataDir) -> PathBuf {
     dir.backend_with_suffix("founded")
 }
 
-fn identity_file(dir: &DataDir) -> Result<Option<PathBuf>, Fatal> {
+fn identity_files(dir: &DataDir) -> Result<Vec<PathBuf>, Fatal> {
     let entries = match fs::read_dir(dir.wal()).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
         Ok(entries) => entries,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(Fatal::io(dir.wal().display(), &error)),
     };
     let is_identity = |path: &PathBuf| path.extension().is_some_and(|extension| extension == IDENTITY);
-    Ok(entries.iter().map(fs::DirEntry::path).find(is_identity))
+    Ok(entries.iter().map(fs::DirEntry::path).filter(is_identity).collect())
 }
 
 /// Removes a file durably, if it exists.

@@ -242,8 +242,7 @@ impl Identities {
     /// Only a peer can use the binding. An older release would miss it, and nothing repeats it.
     fn missing_binding(&self, replica: &Replica) -> Option<Change> {
         let cluster = replica.state.cluster();
-        // Without an identity, each process proposes another one. A silent peer may run an older release, and would then
-        // take a later binding for the first.
+        // A silent peer may run an older release, and would then take a later binding for the first.
         let is_known = |member: &Member| {
             member.id == replica.id() || !may_have_log(member) || self.stamping.contains_key(&member.id)
         };
@@ -252,7 +251,9 @@ impl Identities {
             && cluster.member(replica.id()).is_some()
             && cluster.members().any(|member| self.stamping.contains_key(&member.id))
             && !cluster.members().any(|member| self.is_older(member.id));
-        is_due.then(|| Change::Bind(replica.id(), self.directory.unwrap_or(drawn(&replica.config))))
+        is_due.then(|| {
+            Change::Bind(replica.id(), self.directory.unwrap_or(DirectoryId::inherited(replica.id())))
+        })
     }
 
     /// Returns the history in the leader's stamp, if both members have applied an entry of its term.

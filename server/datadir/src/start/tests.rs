@@ -65,6 +65,17 @@ fn a_new_identity_replaces_the_old_one() {
     assert_eq!(records::identity(&dir), Ok(Identity::default()));
 }
 
+#[test]
+fn two_identities_count_as_none_until_the_member_stores_its_own() {
+    let (dir, _files) = directory();
+    create_log(&dir, 7);
+    let own = records::identity(&dir).unwrap();
+    fs::write(dir.wal().join("8-9.identity"), "").unwrap();
+    assert_eq!(records::identity(&dir), Ok(Identity::default()));
+    records::store_identity(&dir, own).unwrap();
+    assert_eq!(records::identity(&dir), Ok(own));
+}
+
 /// `CAIRN_UPDATE_DOCS=1` rewrites the table.
 #[test]
 fn the_manual_has_the_table_of_refusals() {

@@ -6,7 +6,7 @@
 //! A voter that founded its cluster alone, in an empty data directory, may be the wiped first member of the stranger's
 //! cluster, and stops too. A restored or forced member continues. The stranger may also be left over from an abandoned
 //! cluster, which the founder has replaced on purpose. A stranger is *stranded* if it has no leader, and its cluster has voters
-//! besides these two members. A founder that has the only copy of some data does not stop for such a stranger. If the old
+//! besides these two members. A voter that has the only copy of some data does not stop for such a stranger. If the old
 //! cluster is alive, it elects a leader.
 
 use std::collections::BTreeSet;
@@ -99,7 +99,9 @@ fn refusal(
     is_stranded: bool,
 ) -> Option<Refused> {
     let lineage = replica.state.lineage();
-    if history.is_some() && history == lineage.history() && !lineage.may_hide_fork(replica.state.cluster()) {
+    let is_later =
+        history.is_some() && history == lineage.history() && !lineage.may_hide_fork(replica.state.cluster());
+    if is_later && !is_stranded {
         return Some(Refusal::RolledBack.because(format!(
             "member {peer:x} has joined this cluster, but the log has no record of that: the data directory was rolled \
              back to an older copy"

@@ -219,6 +219,8 @@ fn the_only_voter_stops_for_a_stranger_of_its_history_unless_an_older_release_ma
         cluster.run(Duration::from_secs(3));
         let history = cluster.members[&leader].node.status().identity.history;
         cluster.input(leader, Input::StrangerRefused { peer: MemberId(7), history, is_stranded: true });
+        assert!(!is_refused(&cluster, leader), "the stranger may have been abandoned");
+        cluster.input(leader, Input::StrangerRefused { peer: MemberId(7), history, is_stranded: false });
         assert_eq!(is_refused(&cluster, leader), !runs_older_release);
     }
 }

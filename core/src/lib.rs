@@ -33,6 +33,7 @@
 //!
 //! `ARCHITECTURE.md` in the repository follows a put and a get through these steps.
 
+mod annals;
 pub mod api;
 pub mod auth;
 pub mod backend;

@@ -133,6 +133,12 @@ pub(crate) fn log(event: &NodeEvent, member_id: MemberId, cluster_id: u64) {
             "ignoring a peer that belongs to another history of this cluster, because one side was wiped, restored, \
              forced or rolled back; both sides keep their data. Choose the side to keep, and replace the other members"
         ),
+        NodeEvent::EarlierHistory { peer } => tracing::error!(
+            "local-member-id" = local,
+            "remote-peer-id" = hex(peer),
+            "this cluster began empty, but one of its members has the data of an earlier cluster; raising CORRUPT. Are the \
+             volumes mounted? That member may have the only copy. To continue without its data, stop it and disarm the alarm"
+        ),
         NodeEvent::StrangerIgnored { peer } => tracing::warn!(
             "local-member-id" = local,
             "remote-peer-id" = hex(peer),

@@ -130,12 +130,19 @@ pub enum Input {
         /// Whether the peer says that it has no leader, and that its cluster has voters besides these two members.
         is_stranded: bool,
     },
-    /// A peer refused this member, because that peer is the only voter and does not know it.
+    /// A peer refused this member, because that peer has another history, or is the only voter and does not know it.
     RefusedAsStranger {
         /// The peer.
         peer: MemberId,
         /// The peer's history.
         history: HistoryId,
+        /// Whether clients have stored data in that history.
+        has_data: bool,
+    },
+    /// A member of a live cluster with another ID has dialled this member's peer URL.
+    DialledByOtherCluster {
+        /// The dialling member.
+        peer: MemberId,
     },
     /// A peer rejected this member because it was removed. The removal is committed but may never reach this
     /// member's log, because the leader can apply it before replicating it here.

@@ -228,6 +228,10 @@ pub enum NodeEvent {
     Refused(crate::start::Refused),
     /// The driver stores this identity with the log, for [`Config::identity`](super::Config::identity).
     Identified(crate::identity::Identity),
+    /// A founder that has never run in this cluster has the data of an earlier one, so this member raises CORRUPT.
+    EarlierHistory {
+        peer: MemberId,
+    },
     /// A peer has this cluster's ID, but belongs to another history.
     OtherHistory {
         peer: MemberId,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::condition::{Condition, Limit, Referral};
 use crate::api::{AlarmMember, Member};
 use crate::feature::Feature;
-use crate::identity::Identity;
+use crate::identity::{HistoryId, Identity};
 use crate::lease::LeaseCounts;
 use crate::mvcc::StoreCounts;
 use crate::time::Time;
@@ -105,6 +105,10 @@ pub struct Status {
     /// Whether a peer is known to run etcd or a release before 0.4.0.
     pub has_older_peers: bool,
     pub identity: Identity,
+    /// The names of this history that forced starts have replaced.
+    pub ancestors: Vec<HistoryId>,
+    /// Whether a client has stored a key, a user or a role.
+    pub has_data: bool,
     /// The peers that have this cluster's ID, but belong to another history.
     pub foreign_peers: Vec<MemberId>,
     pub removed_members: Vec<MemberId>,

@@ -162,6 +162,7 @@ impl Replicated {
         // No client's write precedes the first cluster version, so no write belongs to a history without a name.
         if matches!(effects.last(), Some(Effect::ClusterVersionSet { .. })) {
             self.change_lineage(identity::Change::Name(HistoryId::draw(id.origin, id.boot)));
+            self.record_founding();
         }
         Ok(Step::Done(Applied { result, changes: Changes::Listed(changes), events, effects }))
     }

@@ -1,8 +1,9 @@
-//! Keeps the [`Lineage`] and its row up to date.
+//! Keeps the [`Lineage`], the [`Annals`] and their rows up to date.
 
 use bytes::Bytes;
 
 use super::Replicated;
+use crate::annals::Annals;
 use crate::backend::Table;
 use crate::command::CommandId;
 use crate::error::Fatal;
@@ -11,10 +12,16 @@ use crate::mvcc::{Store, StoreView};
 use crate::wal::LogStart;
 
 const META_LINEAGE: &[u8] = b"lineage";
+const META_ANNALS: &[u8] = b"annals";
 
 pub(super) fn load(store: &Store) -> Result<Lineage, Fatal> {
     let row = store.get(Table::Meta, META_LINEAGE)?;
     Ok(row.and_then(|row| Lineage::decode(&row)).unwrap_or_default())
+}
+
+pub(super) fn load_annals(store: &Store) -> Result<Annals, Fatal> {
+    let row = store.get(Table::Meta, META_ANNALS)?;
+    Ok(row.and_then(|row| Annals::decode(&row)).unwrap_or_default())
 }
 
 /// Returns a view's lineage.
@@ -30,6 +37,23 @@ impl Replicated {
     /// Returns what the state knows about its history.
     pub fn lineage(&self) -> &Lineage {
         &self.lineage
+    }
+
+    pub(crate) fn annals(&self) -> &Annals {
+        &self.annals
+    }
+
+    /// Returns whether a client has stored a key, a user or a role.
+    pub(crate) fn has_data(&self) -> bool {
+        self.store.revision() > 1 || self.features().next().is_some()
+    }
+
+    /// Records how the history begins, at its first cluster version.
+    pub(super) fn record_founding(&mut self) {
+        if self.options.keeps_lineage && !self.has_data() {
+            self.annals.is_founded_empty = true;
+            self.write_annals();
+        }
     }
 
     /// Moves the applied position to the next entry.
@@ -56,9 +80,17 @@ impl Replicated {
 
     pub(super) fn change_lineage(&mut self, change: Change) {
         if self.options.keeps_lineage {
+            if matches!(change, Change::Fork(_)) {
+                self.annals.record_fork(self.lineage.history());
+                self.write_annals();
+            }
             self.lineage.apply(change, &self.cluster);
             self.write_lineage();
         }
+    }
+
+    fn write_annals(&mut self) {
+        self.write([(Table::Meta, Bytes::from_static(META_ANNALS), Some(self.annals.encode()))]);
     }
 
     fn write_lineage(&mut self) {

@@ -51,6 +51,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::annals::Annals;
 use crate::api::{AlarmMember, Member};
 use crate::auth::Auth;
 use crate::backend::{Backend, RowChange, Table};
@@ -128,6 +129,7 @@ pub struct Replicated {
     migration: Option<Migration>,
     switch: SwitchState,
     lineage: Lineage,
+    annals: Annals,
     applied: LogStart,
     voters: Voters,
 }
@@ -156,6 +158,7 @@ impl Replicated {
             migration: Migration::load(&store)?,
             switch: SwitchState::load(&store)?,
             lineage: lineage::load(&store)?,
+            annals: lineage::load_annals(&store)?,
             renewable: Renewable::default(),
             options,
             backend,

@@ -82,8 +82,21 @@ pub trait PeerEvents: Send + Sync + 'static {
         false
     }
     /// A peer with this history has refused this member as a stranger.
-    fn refused_as_stranger(&self, peer: MemberId, history: HistoryId) {
-        let _ = (peer, history);
+    fn refused_as_stranger(&self, peer: MemberId, history: HistoryId, has_data: bool) {
+        let _ = (peer, history, has_data);
+    }
+    /// A member of a cluster with another ID, which is not stranded, has dialled this member.
+    fn dialled_by_other_cluster(&self, peer: MemberId) {
+        let _ = peer;
+    }
+    /// Returns whether a forced start has made this member's history out of `history`.
+    fn descends_from(&self, history: HistoryId) -> bool {
+        let _ = history;
+        false
+    }
+    /// Returns whether clients have stored data in this member's history.
+    fn has_data(&self) -> bool {
+        false
     }
     /// Returns this member's history, once it has a name.
     fn history(&self) -> Option<HistoryId> {

@@ -38,6 +38,8 @@ const UNDONE_AT: &str = "x-cairn-undone-at";
 const STRANDED: &str = "x-cairn-stranded";
 /// The history of a message stream's sender, or of a member that refuses a stranger. Releases before 0.4.0 do not send it.
 const HISTORY: &str = "x-cairn-history";
+/// Present in such a refusal if clients have stored data in that history. Releases before 0.5.0 do not send it.
+pub(super) const HAS_DATA: &str = "x-cairn-has-data";
 /// Present in a message stream's response if its receiver can borrow connections. Releases before 0.5.0 do not send it.
 pub(super) const CAN_BORROW: &str = "x-cairn-can-borrow";
 /// Present if a message stream runs on a borrowed connection.
@@ -168,7 +170,12 @@ fn check_hop(
         )));
     }
     let cluster = field(CLUSTER, 16)?;
+    let (history, is_stranded) = (history(metadata), metadata.contains_key(STRANDED));
     if cluster != config.cluster_id {
+        // Only a sender that names its history also says whether it is stranded.
+        if history.is_some() && !is_stranded {
+            events.dialled_by_other_cluster(MemberId(field(FROM, 16)?));
+        }
         tracing::warn!(
             target: observed::OTHER_CLUSTER,
             {
@@ -187,11 +194,13 @@ fn check_hop(
     let (from, to) = (MemberId(field(FROM, 16)?), MemberId(field(receiver, 16)?));
     // The recipient does not matter: the peers may have replaced this member since it lost its data.
     let is_stranger = ![MemberId::NONE, config.member_id].contains(&from)
-        && events.refuses_stranger(from, history(metadata), metadata.contains_key(STRANDED));
+        && events.refuses_stranger(from, history, is_stranded);
     // Nor does it matter for a removed sender, which must learn of its removal even if all its peers were replaced.
-    let is_removed = events.is_removed(from);
-    if to != config.member_id && !is_removed {
-        // Start scripts discard this member's data when they find this line, so a removed sender must not
+    // A removal holds only in the history that has it. A forced start removes the members of the history that it leaves.
+    let other = history.filter(|history| events.history().is_some_and(|own| own != *history));
+    let is_removed = events.is_removed(from) && other.is_none_or(|other| events.descends_from(other));
+    if to != config.member_id && !is_removed && other.is_none() {
+        // Start scripts discard this member's data when they find this line, so a removed or foreign sender must not
         // cause it.
         tracing::warn!(
             "local-member-id" = format!("{:x}", config.member_id),
@@ -220,15 +229,30 @@ fn check_hop(
     if is_removed {
         return Err(removed());
     }
+    if other.is_some() {
+        let own = config.member_id;
+        let text =
+            format!("member {own:x} has another history of this cluster, and does not know member {from:x}");
+        return Err(stranger(events, text));
+    }
     if is_stranger {
-        let mut refusal = Status::failed_precondition(format!(
+        let text = format!(
             "member {to:x} is the only voter of its cluster and does not know member {from:x}: it may have been wiped \
              or restored"
-        ));
-        add_history(refusal.metadata_mut(), events.history());
-        return Err(refusal);
+        );
+        return Err(stranger(events, text));
     }
     Ok(from)
+}
+
+/// Returns the error for a sender that has no place in this member's history.
+fn stranger(events: &dyn PeerEvents, text: String) -> Status {
+    let mut refusal = Status::failed_precondition(text);
+    add_history(refusal.metadata_mut(), events.history());
+    if events.has_data() {
+        refusal.metadata_mut().insert(HAS_DATA, MetadataValue::from_static("true"));
+    }
+    refusal
 }
 
 /// Logs etcd's line if `peer` has refused this member because it belongs to another cluster. Start scripts wait

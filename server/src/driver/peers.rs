@@ -215,6 +215,8 @@ pub(crate) struct Roster {
     is_in_transition: bool,
     has_native_state: bool,
     history: Option<HistoryId>,
+    ancestors: Vec<HistoryId>,
+    has_data: bool,
     /// The voters besides this member, once it has applied all entries that it knows to be committed.
     other_voters: Option<Vec<MemberId>>,
 }
@@ -230,6 +232,8 @@ impl From<&Status> for Roster {
             removed,
             complete: status.knows_all_members.then(members),
             history: status.identity.history,
+            ancestors: status.ancestors.clone(),
+            has_data: status.has_data,
             has_leader: !status.leader.is_none(),
             is_in_transition: status.is_in_transition,
             has_native_state: status.has_native_state(),
@@ -394,7 +398,9 @@ impl PeerEvents for Receiver {
 
     fn refuses_stranger(&self, id: MemberId, history: Option<HistoryId>, is_stranded: bool) -> bool {
         let roster = self.roster.read().unwrap_or_else(PoisonError::into_inner);
-        let is_stranger = roster.complete.as_ref().is_some_and(|members| !members.contains(&id));
+        let has_other_name = roster.history.zip(history).is_some_and(|(own, other)| own != other);
+        let is_stranger =
+            has_other_name || roster.complete.as_ref().is_some_and(|members| !members.contains(&id));
         drop(roster);
         if is_stranger {
             self.input(Input::StrangerRefused { peer: id, history, is_stranded });
@@ -402,8 +408,20 @@ impl PeerEvents for Receiver {
         is_stranger
     }
 
-    fn refused_as_stranger(&self, peer: MemberId, history: HistoryId) {
-        self.input(Input::RefusedAsStranger { peer, history });
+    fn refused_as_stranger(&self, peer: MemberId, history: HistoryId, has_data: bool) {
+        self.input(Input::RefusedAsStranger { peer, history, has_data });
+    }
+
+    fn dialled_by_other_cluster(&self, peer: MemberId) {
+        self.input(Input::DialledByOtherCluster { peer });
+    }
+
+    fn descends_from(&self, history: HistoryId) -> bool {
+        self.roster.read().unwrap_or_else(PoisonError::into_inner).ancestors.contains(&history)
+    }
+
+    fn has_data(&self) -> bool {
+        self.roster.read().unwrap_or_else(PoisonError::into_inner).has_data
     }
 
     fn history(&self) -> Option<HistoryId> {

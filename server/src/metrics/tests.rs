@@ -66,6 +66,8 @@ fn status() -> Status {
         knows_all_members: false,
         has_older_peers: false,
         identity: Default::default(),
+        ancestors: Vec::new(),
+        has_data: false,
         foreign_peers: vec![MemberId(0xcd)],
         held_leases: 0,
         cluster_version: Some("3.7.0".to_owned()),

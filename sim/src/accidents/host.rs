@@ -135,7 +135,7 @@ impl Volume {
         let mut rows = self.rows();
         rows.retain(|(table, key), _| match table {
             Table::Members | Table::Removed => false,
-            Table::Meta => key != VERSION_KEY && key != "lineage",
+            Table::Meta => key != VERSION_KEY && key != "lineage" && key != "annals",
             _ => true,
         });
         let (_, mut start) = bootstrap_batch(membership);

@@ -39,6 +39,8 @@ pub(crate) struct Identities {
     /// The peers whose last message had a stamp in spite of their announcement. They would drop a message without one.
     unannounced: BTreeSet<MemberId>,
     foreign: BTreeMap<MemberId, Foreign>,
+    /// When each peer's stamp last had the name of this member's history.
+    same_name: BTreeMap<MemberId, Time>,
     /// The stamp of the latest message from a leader.
     leader: Option<(MemberId, Stamp)>,
     /// The last term in which each member has reported a history without a name.
@@ -61,7 +63,9 @@ pub(crate) enum Sender {
     Trusted,
     /// The message lacks a stamp, because it was sent before its sender knew this member's release.
     Unproven,
-    /// The sender belongs to another history.
+    /// The sender's history has another name.
+    OtherName,
+    /// The sender has applied entries that this member's history cannot have.
     Foreign,
     /// The sender has first run with another directory than this one.
     Wiped(DirectoryId),
@@ -76,6 +80,7 @@ impl Identities {
             stamping: BTreeMap::new(),
             unannounced: BTreeSet::new(),
             foreign: BTreeMap::new(),
+            same_name: BTreeMap::new(),
             leader: None,
             unnamed: BTreeMap::new(),
             next_proposal: Time(0),
@@ -116,6 +121,7 @@ impl Identities {
         self.unannounced.remove(&peer);
         self.foreign.remove(&peer);
         self.unnamed.remove(&peer);
+        self.same_name.remove(&peer);
     }
 
     /// Encodes a message, with a stamp unless its recipient is known to run an older release.
@@ -143,7 +149,10 @@ impl Identities {
             return if is_expected { Sender::Unproven } else { Sender::Trusted };
         };
         if self.differs(replica, stamp.identity.history) {
-            return Sender::Foreign;
+            return Sender::OtherName;
+        }
+        if stamp.identity.history.is_some() {
+            self.same_name.insert(from, replica.now);
         }
         // A wiped member is told so before it can begin a history. Afterwards, it may have the only copy of some writes.
         if let Some((bound, found)) = replica.state.lineage().directory(from).zip(stamp.identity.directory)
@@ -163,6 +172,11 @@ impl Identities {
     /// Returns whether this member's history and another one both have names, and different ones.
     pub(crate) fn differs(&self, replica: &Replica, other: Option<HistoryId>) -> bool {
         self.own(replica).history.zip(other).is_some_and(|(own, other)| own != other)
+    }
+
+    /// Returns whether a peer has sent the name of this member's history within an election timeout.
+    pub(crate) fn has_shown_own_name(&self, replica: &Replica, peer: MemberId) -> bool {
+        self.same_name.get(&peer).is_some_and(|at| replica.now.since(*at) < replica.config.election_timeout())
     }
 
     /// Records evidence that a peer belongs to another history. Returns whether that is news.

@@ -107,10 +107,7 @@ fn refusal(
              back to an older copy"
         )));
     }
-    // A removal may come from `--force-new-cluster`, which abandons members that this member never knew.
-    let is_founder =
-        replica.config.founder_wait.is_some() && replica.state.cluster().removed().next().is_none();
-    if !is_founder || (is_stranded && !is_unused(replica)) {
+    if !is_founder(replica) || (is_stranded && !is_unused(replica)) {
         return None;
     }
     let detail = already_bootstrapped(
@@ -124,6 +121,19 @@ fn refusal(
     })
 }
 
+/// Returns why a founder must stop for a member of a cluster with another ID, if it must. A restore changes that ID, but not
+/// the founder's flags. A founder with data never stops, so a new token keeps two clusters apart.
+pub(crate) fn refusal_for_other_cluster(replica: &Replica, peer: MemberId) -> Option<Refused> {
+    let is_new = is_founder(replica) && replica.state.cluster().members().len() == 1 && is_unused(replica);
+    let evidence = "of a running cluster with another ID expects a member at its peer URL";
+    is_new.then(|| Refusal::Wiped.because(already_bootstrapped(replica, peer, evidence)))
+}
+
+/// A removal may come from `--force-new-cluster`, which abandons members that this member never knew.
+fn is_founder(replica: &Replica) -> bool {
+    replica.config.founder_wait.is_some() && replica.state.cluster().removed().next().is_none()
+}
+
 fn is_fork(entry: &LogEntry) -> bool {
     let Ok(Command { op: Op::ClusterVersion(text), .. }) = Command::decode(&entry.data) else { return false };
     matches!(Change::decode(&text), Some(Change::Fork(_)))
@@ -131,9 +141,7 @@ fn is_fork(entry: &LogEntry) -> bool {
 
 /// Returns whether it is certain that no client has stored a key, a user or a role.
 fn is_unused(replica: &Replica) -> bool {
-    replica.unapplied().next().is_none()
-        && replica.state.store().revision() <= 1
-        && replica.state.features().next().is_none()
+    replica.unapplied().next().is_none() && !replica.state.has_data()
 }
 
 /// Describes a member that has run before with another data directory. The first clause is etcd's.

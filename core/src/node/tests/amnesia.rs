@@ -237,3 +237,15 @@ fn an_upgraded_directory_is_bound_only_when_the_releases_of_all_peers_are_known(
     }
     assert!(cluster.member(upgraded).node.status().identity.directory.is_some());
 }
+
+#[test]
+fn a_host_of_another_history_does_not_cut_off_the_member_whose_id_it_has() {
+    let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});
+    let history = Some(crate::identity::HistoryId(7));
+    for is_silent in [false, true] {
+        cluster.input(leader, Input::StrangerRefused { peer: follower, history, is_stranded: true });
+        assert_eq!(cluster.member(leader).node.status().foreign_peers == [follower], is_silent);
+        cluster.faults.isolated = [follower].into();
+        cluster.run(Duration::from_secs(2));
+    }
+}

@@ -1,5 +1,6 @@
 //! Whose data a member has: the checks of each sender, the refusal of this member, and the commands that record identities.
 
+use crate::api::{AlarmAction, AlarmKind};
 use crate::capability::Capability;
 use crate::command::Op;
 use crate::identity::{DirectoryId, HistoryId};
@@ -27,6 +28,10 @@ impl Node {
             Sender::Trusted => {}
             // Only a relayed probe shows that the peer behind a broken link runs an older release again.
             Sender::Unproven => return message.introduces_release_without(Capability::Identity),
+            Sender::OtherName => {
+                self.record_other_name(from);
+                return false;
+            }
             Sender::Foreign => {
                 self.record_foreign(from, true);
                 return false;
@@ -60,10 +65,35 @@ impl Node {
         }
     }
 
-    /// Handles the transport's report that the only voter of a history has refused this member.
-    pub(super) fn handle_refusal_as_stranger(&mut self, peer: MemberId, history: HistoryId) {
-        if self.peers.identities.differs(&self.replica, Some(history)) {
+    /// Any host can send under a member's ID, so such a sender counts only while the real member is silent.
+    fn record_other_name(&mut self, peer: MemberId) {
+        if !self.peers.identities.has_shown_own_name(&self.replica, peer) {
             self.record_foreign(peer, true);
+        }
+    }
+
+    /// Handles the transport's report that the host at a peer's URL has refused this member.
+    pub(super) fn handle_refusal_as_stranger(&mut self, peer: MemberId, history: HistoryId, has_data: bool) {
+        if !self.peers.identities.differs(&self.replica, Some(history)) {
+            return;
+        }
+        self.record_other_name(peer);
+        // A founder that has never run here has its data from before this cluster. No clock has to tell the older history.
+        let state = &self.replica.state;
+        let is_absent_founder =
+            state.cluster().member(peer).is_some_and(|it| !it.name.is_empty() && it.client_urls.is_empty());
+        let is_current = self.replica.is_leader() && self.replica.consensus.has_applied_in_term();
+        let (member_id, alarm) = (self.replica.id(), AlarmKind::Corrupt);
+        let is_stopped = state.alarms().any(|active| active.alarm == alarm);
+        if has_data && is_absent_founder && state.annals().is_founded_empty && is_current && !is_stopped {
+            self.event(NodeEvent::EarlierHistory { peer });
+            self.propose_internal(Op::Alarm { action: AlarmAction::Activate, member_id, alarm });
+        }
+    }
+
+    pub(super) fn handle_other_cluster(&mut self, peer: MemberId) {
+        if let Some(refused) = strangers::refusal_for_other_cluster(&self.replica, peer) {
+            self.refuse(refused);
         }
     }
 
@@ -125,9 +155,15 @@ impl Node {
         self.knows_all_members() && self.replica.state.cluster().member(peer).is_none()
     }
 
-    /// Handles a refused connection or message of a peer that seemed to be a stranger.
+    /// Handles a refused connection or message of a peer that seemed to be a stranger, or to have another history.
     pub(super) fn handle_stranger(&mut self, peer: MemberId, history: Option<HistoryId>, is_stranded: bool) {
-        if !self.is_stranger(peer) || self.is_removed_peer(peer) {
+        if self.is_removed_peer(peer) {
+            return;
+        }
+        if !self.is_stranger(peer) {
+            if self.peers.identities.differs(&self.replica, history) {
+                self.record_other_name(peer);
+            }
             return;
         }
         match self.leadership.strangers.judge(&self.replica, peer, history, is_stranded) {
@@ -141,14 +177,27 @@ impl Node {
 
     /// Stops a member whose directory is younger than its ID.
     fn refuse_as_new(&mut self, witness: MemberId, evidence: &str) {
-        let detail = strangers::already_bootstrapped(&self.replica, witness, evidence);
+        if self.is_restored() {
+            return self.refuse_as_restored(&format!("member {witness:x} {evidence}"));
+        }
+        self.refuse(Refusal::Wiped.because(strangers::already_bootstrapped(
+            &self.replica,
+            witness,
+            evidence,
+        )));
+    }
+
+    /// Returns whether this member has restored data, with which no history has begun yet.
+    pub(super) fn is_restored(&self) -> bool {
         let state = &self.replica.state;
-        let has_data = state.store().revision() > 1 || state.features().next().is_some();
-        let is_restored = has_data && state.cluster().version().is_none() && !state.is_in_transition();
-        self.refuse(match is_restored {
-            true => Refusal::RestoredAlone.because(format!("{detail}; this directory was restored")),
-            false => Refusal::Wiped.because(detail),
-        });
+        state.has_data() && state.cluster().version().is_none() && !state.is_in_transition()
+    }
+
+    pub(super) fn refuse_as_restored(&mut self, evidence: &str) {
+        let id = self.replica.id();
+        let detail =
+            format!("member {id:x} has already been bootstrapped: {evidence}; this directory was restored");
+        self.refuse(Refusal::RestoredAlone.because(detail));
     }
 
     fn refuse(&mut self, refused: Refused) {

@@ -191,7 +191,11 @@ impl Node {
             Input::StrangerRefused { peer, history, is_stranded } => {
                 self.handle_stranger(peer, history, is_stranded)
             }
-            Input::RefusedAsStranger { peer, history } => self.handle_refusal_as_stranger(peer, history),
+            Input::RefusedAsStranger { peer, history, has_data } => {
+                self.handle_refusal_as_stranger(peer, history, has_data)
+            }
+            Input::DialledByOtherCluster { peer } => self.handle_other_cluster(peer),
+            Input::Removed if self.is_restored() => self.refuse_as_restored("a peer knows of its removal"),
             Input::Removed => self.handle_removed(),
             Input::Appended { seq } => self.handle_appended(seq),
             Input::Flushed { size } => self.handle_flushed(size),

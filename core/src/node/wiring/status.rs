@@ -174,6 +174,8 @@ impl Node {
             knows_all_members: self.knows_all_members(),
             has_older_peers: self.peers.has_older(&self.replica),
             identity: self.peers.identities.own(&self.replica),
+            ancestors: self.replica.state.annals().ancestors.clone(),
+            has_data: self.replica.state.has_data(),
             foreign_peers: self.peers.identities.foreign().collect(),
             removed_members: self.replica.state.cluster().removed().collect(),
             relays: self.peers.relays(),

@@ -94,6 +94,9 @@ fn a_wiped_quorum_and_the_survivor_keep_their_data_and_report_each_other() {
     for url in cluster.client_urls() {
         assert!(ctl(&url, "endpoint status --write-out=json").contains("another history"));
     }
+    wait_until("the empty side stops its writes", || {
+        try_ctl(&cluster.client_url(0), "put later write").is_err_and(|error| error.contains("corrupt"))
+    });
     let replace = format!("member replace {} new --peer-urls=http://127.0.0.1:1", cluster.members[2].name);
     assert!(try_ctl(&cluster.client_url(0), &replace).unwrap_err().contains("the only good copy"));
 
@@ -107,6 +110,34 @@ fn a_wiped_quorum_and_the_survivor_keep_their_data_and_report_each_other() {
     cluster.members[2].spawn_with(FORCE).unwrap();
     cluster.members[2].wait_healthy().unwrap();
     assert_eq!(ctl(&cluster.client_url(2), "get --prefix \"\""), "key\nvalue\n");
+}
+
+#[test]
+fn a_leftover_member_does_not_stop_a_restored_member_that_it_knows_as_removed() {
+    let mut cluster = with_data(3);
+    replace(&mut cluster, 0);
+    settle(&mut cluster);
+    let snapshot = save_snapshot(&cluster);
+    cluster.kill_all();
+    for member in &mut cluster.members[..2] {
+        wipe(member);
+        restore(&snapshot, member);
+        member.spawn().unwrap();
+    }
+    cluster.members[0].wait_healthy().unwrap();
+    cluster.members[1].wait_healthy().unwrap();
+    cluster.members[2].spawn().unwrap();
+    cluster.members[0].process().wait_for_log("has another history of this cluster").unwrap();
+    wait_until("the put succeeds", || try_ctl(&cluster.client_url(0), "put later write").is_ok());
+    assert!(!cluster.members[0].log().contains("must be removed"));
+}
+
+#[test]
+fn a_wiped_founder_stops_for_its_cluster_although_its_flags_give_another_id() {
+    let mut cluster = with_data(1);
+    grow(&mut cluster);
+    wipe(&mut cluster.members[0]);
+    expect_refusal(&mut cluster.members[0], &["--initial-cluster-token=earlier"], Refusal::Wiped);
 }
 
 #[test]

@@ -142,7 +142,8 @@ impl Link {
                 return;
             }
             if let Some(history) = route::history(status.metadata()) {
-                self.events.refused_as_stranger(self.id, history);
+                let has_data = status.metadata().contains_key(route::HAS_DATA);
+                self.events.refused_as_stranger(self.id, history, has_data);
             }
             if route::is_removed_error(&status) {
                 self.events.removed();

@@ -1,0 +1,47 @@
+//! How a history began. [`Lineage`](crate::identity::Lineage) has the facts that release 0.4.0 keeps too.
+//!
+//! Invariant: the annals may lack what an older release has applied, but all that they have is true. No command's result
+//! depends on them.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::identity::HistoryId;
+
+const FORMAT: u8 = 1;
+/// The number of earlier names that are recorded.
+const ANCESTORS_MAX: usize = 32;
+
+/// The replicated record.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Annals {
+    /// The history began without data, instead of with a restore or a takeover.
+    pub(crate) is_founded_empty: bool,
+    /// The names that forced starts have replaced, oldest first.
+    pub(crate) ancestors: Vec<HistoryId>,
+}
+
+impl Annals {
+    /// Records the name that a forced start replaces.
+    pub(crate) fn record_fork(&mut self, earlier: Option<HistoryId>) {
+        self.is_founded_empty = false;
+        self.ancestors.extend(earlier);
+        if self.ancestors.len() > ANCESTORS_MAX {
+            self.ancestors.remove(0);
+        }
+    }
+
+    /// Encodes the row: a format byte followed by bincode.
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = vec![FORMAT];
+        bincode::serde::encode_into_std_write(self, &mut out, bincode::config::standard())
+            .expect("the annals always encode into memory");
+        out.into()
+    }
+
+    /// Decodes a row, unless a later release has written it.
+    pub(crate) fn decode(row: &[u8]) -> Option<Self> {
+        let (annals, _) = crate::decode::from_slice(row.strip_prefix(&[FORMAT])?).ok()?;
+        Some(annals)
+    }
+}

@@ -47,6 +47,12 @@ impl DirectoryId {
     pub fn draw(member: MemberId, boot: u64) -> Self {
         Self(Rng::derive(boot, &[member.0, 2]).next_u64())
     }
+
+    /// Returns the ID of a directory that an older release has created. It is not random, so a member that has missed its
+    /// binding as an older release proposes the same one again.
+    pub fn inherited(member: MemberId) -> Self {
+        Self::draw(member, 0)
+    }
 }
 
 /// Whose data a member has, as far as it knows.
@@ -185,6 +191,15 @@ impl Lineage {
         self.lacks(applied, other.applied()) || ends_elsewhere || has_other_command
     }
 
+    /// Returns whether two lineages record different facts about one term or one entry.
+    pub fn conflicts_with(&self, other: &Self) -> bool {
+        let ends_elsewhere =
+            |own: &(Index, Term)| other.term_ends.iter().any(|end| end.1 == own.1 && end != own);
+        let has_other_command =
+            |own: &Sample| other.samples.iter().any(|it| it.index == own.index && it != own);
+        self.term_ends.iter().any(ends_elsewhere) || self.samples.iter().any(has_other_command)
+    }
+
     /// Returns whether this history cannot have an entry at `position`.
     fn lacks(&self, applied: LogStart, position: LogStart) -> bool {
         let before_index = self.term_ends.partition_point(|(index, _)| *index < position.index);
@@ -236,7 +251,7 @@ impl Lineage {
     }
 
     /// Encodes the row: a format byte followed by bincode.
-    pub(crate) fn encode(&self) -> Bytes {
+    pub fn encode(&self) -> Bytes {
         let mut out = vec![FORMAT];
         bincode::serde::encode_into_std_write(self, &mut out, bincode::config::standard())
             .expect("a lineage always encodes into memory");
@@ -244,7 +259,7 @@ impl Lineage {
     }
 
     /// Decodes a row, unless a later release has written it.
-    pub(crate) fn decode(row: &[u8]) -> Option<Self> {
+    pub fn decode(row: &[u8]) -> Option<Self> {
         let (lineage, _) = crate::decode::from_slice(row.strip_prefix(&[FORMAT])?).ok()?;
         Some(lineage)
     }
@@ -340,5 +355,7 @@ mod tests {
         };
         let contradicts = |other: Lineage| branch(10, 7).contradicts(at(90, 3), &other.tip(at(80, 3)));
         assert_eq!([branch(10, 7), branch(20, 7), branch(10, 8)].map(contradicts), [false, true, true]);
+        let conflicts = |other: Lineage| branch(10, 7).conflicts_with(&other);
+        assert_eq!([branch(10, 7), branch(20, 7), branch(10, 8)].map(conflicts), [false, true, true]);
     }
 }

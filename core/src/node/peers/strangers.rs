@@ -6,7 +6,7 @@
 //! A voter that founded its cluster alone, in an empty data directory, may be the wiped first member of the stranger's
 //! cluster, and stops too. A restored or forced member continues. The stranger may also be left over from an abandoned
 //! cluster, which the founder has replaced on purpose. A stranger is *stranded* if it has no leader, and its cluster has voters
-//! besides these two members. A founder that has the only copy of some data does not stop for such a stranger. If the old
+//! besides these two members. A voter that has the only copy of some data does not stop for such a stranger. If the old
 //! cluster is alive, it elects a leader.
 
 use std::collections::BTreeSet;
@@ -99,16 +99,15 @@ fn refusal(
     is_stranded: bool,
 ) -> Option<Refused> {
     let lineage = replica.state.lineage();
-    if history.is_some() && history == lineage.history() && !lineage.may_hide_fork(replica.state.cluster()) {
+    let is_later =
+        history.is_some() && history == lineage.history() && !lineage.may_hide_fork(replica.state.cluster());
+    if is_later && !is_stranded {
         return Some(Refusal::RolledBack.because(format!(
             "member {peer:x} has joined this cluster, but the log has no record of that: the data directory was rolled \
              back to an older copy"
         )));
     }
-    // A removal may come from `--force-new-cluster`, which abandons members that this member never knew.
-    let is_founder =
-        replica.config.founder_wait.is_some() && replica.state.cluster().removed().next().is_none();
-    if !is_founder || (is_stranded && !is_unused(replica)) {
+    if !is_founder(replica) || (is_stranded && !is_unused(replica)) {
         return None;
     }
     let detail = already_bootstrapped(
@@ -122,6 +121,19 @@ fn refusal(
     })
 }
 
+/// Returns why a founder must stop for a member of a cluster with another ID, if it must. A restore changes that ID, but not
+/// the founder's flags. A founder with data never stops, so a new token keeps two clusters apart.
+pub(crate) fn refusal_for_other_cluster(replica: &Replica, peer: MemberId) -> Option<Refused> {
+    let is_new = is_founder(replica) && replica.state.cluster().members().len() == 1 && is_unused(replica);
+    let evidence = "of a running cluster with another ID expects a member at its peer URL";
+    is_new.then(|| Refusal::Wiped.because(already_bootstrapped(replica, peer, evidence)))
+}
+
+/// A removal may come from `--force-new-cluster`, which abandons members that this member never knew.
+fn is_founder(replica: &Replica) -> bool {
+    replica.config.founder_wait.is_some() && replica.state.cluster().removed().next().is_none()
+}
+
 fn is_fork(entry: &LogEntry) -> bool {
     let Ok(Command { op: Op::ClusterVersion(text), .. }) = Command::decode(&entry.data) else { return false };
     matches!(Change::decode(&text), Some(Change::Fork(_)))
@@ -129,9 +141,7 @@ fn is_fork(entry: &LogEntry) -> bool {
 
 /// Returns whether it is certain that no client has stored a key, a user or a role.
 fn is_unused(replica: &Replica) -> bool {
-    replica.unapplied().next().is_none()
-        && replica.state.store().revision() <= 1
-        && replica.state.features().next().is_none()
+    replica.unapplied().next().is_none() && !replica.state.has_data()
 }
 
 /// Describes a member that has run before with another data directory. The first clause is etcd's.

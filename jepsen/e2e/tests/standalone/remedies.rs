@@ -94,6 +94,9 @@ fn a_wiped_quorum_and_the_survivor_keep_their_data_and_report_each_other() {
     for url in cluster.client_urls() {
         assert!(ctl(&url, "endpoint status --write-out=json").contains("another history"));
     }
+    wait_until("the empty side stops its writes", || {
+        try_ctl(&cluster.client_url(0), "put later write").is_err_and(|error| error.contains("corrupt"))
+    });
     let replace = format!("member replace {} new --peer-urls=http://127.0.0.1:1", cluster.members[2].name);
     assert!(try_ctl(&cluster.client_url(0), &replace).unwrap_err().contains("the only good copy"));
 
@@ -107,6 +110,34 @@ fn a_wiped_quorum_and_the_survivor_keep_their_data_and_report_each_other() {
     cluster.members[2].spawn_with(FORCE).unwrap();
     cluster.members[2].wait_healthy().unwrap();
     assert_eq!(ctl(&cluster.client_url(2), "get --prefix \"\""), "key\nvalue\n");
+}
+
+#[test]
+fn a_leftover_member_does_not_stop_a_restored_member_that_it_knows_as_removed() {
+    let mut cluster = with_data(3);
+    replace(&mut cluster, 0);
+    settle(&mut cluster);
+    let snapshot = save_snapshot(&cluster);
+    cluster.kill_all();
+    for member in &mut cluster.members[..2] {
+        wipe(member);
+        restore(&snapshot, member);
+        member.spawn().unwrap();
+    }
+    cluster.members[0].wait_healthy().unwrap();
+    cluster.members[1].wait_healthy().unwrap();
+    cluster.members[2].spawn().unwrap();
+    cluster.members[0].process().wait_for_log("has another history of this cluster").unwrap();
+    wait_until("the put succeeds", || try_ctl(&cluster.client_url(0), "put later write").is_ok());
+    assert!(!cluster.members[0].log().contains("must be removed"));
+}
+
+#[test]
+fn a_wiped_founder_stops_for_its_cluster_although_its_flags_give_another_id() {
+    let mut cluster = with_data(1);
+    grow(&mut cluster);
+    wipe(&mut cluster.members[0]);
+    expect_refusal(&mut cluster.members[0], &["--initial-cluster-token=earlier"], Refusal::Wiped);
 }
 
 #[test]
@@ -148,10 +179,29 @@ fn a_rolled_back_member_stays_refused_until_its_volume_is_back() {
     cluster.kill_all();
     let member = &mut cluster.members[victim];
     expect_refusal(member, &[], Refusal::RolledBack);
+    assert!(recover(&[export(member, "db")]).contains("before it was rolled back"));
     // This copy leaves the record in place.
     output(programs::command("cp").arg("-a").arg(current.join(".")).arg(&member.data_dir));
     cluster.start_all().unwrap();
     expect_health(&mut cluster);
+}
+
+#[test]
+fn recover_refuses_the_exports_of_two_branches_that_have_the_same_terms() {
+    let mut cluster = with_data(1);
+    let member = &mut cluster.members[0];
+    member.terminate().unwrap();
+    let image = copy(&member.data_dir, "image");
+    let exports = ["first", "second"].map(|branch| {
+        member.start().unwrap();
+        ctl(&member.client_url(), &format!("put {branch} write"));
+        member.terminate().unwrap();
+        let file = export(member, branch);
+        wipe(member);
+        output(programs::command("cp").arg("-a").args([&image, &member.data_dir]));
+        file
+    });
+    assert!(recover(&exports).contains("different histories"));
 }
 
 #[test]
@@ -205,6 +255,28 @@ fn a_removed_member_joins_with_the_printed_flags() {
     // This remedy needs no empty directory.
     add_and_start(&mut cluster, 2);
     expect_health(&mut cluster);
+}
+
+#[test]
+fn a_restore_that_omits_the_wal_directory_is_refused() {
+    let mut cluster = with_data(1);
+    let snapshot = save_snapshot(&cluster);
+    let wal = cluster.directory().join("wal");
+    let member = &mut cluster.members[0];
+    member.terminate().unwrap();
+    fs::rename(data_dir(member).wal(), &wal).unwrap();
+    member.flags.push(format!("--wal-dir={}", wal.display()));
+    // The second time, the old log begins exactly where the restored database ends.
+    for _ in 0..2 {
+        wipe(member);
+        restore(&snapshot, member);
+        expect_refusal(member, &[], Refusal::MismatchedFiles);
+        wipe(member);
+        fs::remove_dir_all(&wal).unwrap();
+        output(restore_command(Tool::Cairnctl.binary(), &snapshot, member).arg("--wal-dir").arg(&wal));
+        member.start().unwrap();
+        assert_eq!(ctl(&member.client_url(), "del key"), "1\n");
+    }
 }
 
 #[test]
@@ -375,6 +447,18 @@ fn save_snapshot(cluster: &Cluster) -> PathBuf {
     let path = cluster.directory().join("snapshot.db");
     ctl(&cluster.client_url(0), &format!("snapshot save {}", path.display()));
     path
+}
+
+fn export(member: &Member, extension: &str) -> PathBuf {
+    let file = member.data_dir.with_extension(extension);
+    output(Tool::Cairnctl.command("snapshot export --data-dir").args([&member.data_dir, &file]));
+    file
+}
+
+/// Returns all that `recover` prints.
+fn recover(sources: &[PathBuf]) -> String {
+    let mut command = Tool::Cairnctl.command("recover --initial-cluster-token=recovered --data-dir");
+    programs::run(command.arg(sources[0].with_extension("recovered")).args(sources)).unwrap().text()
 }
 
 fn restore(snapshot: &Path, member: &Member) {

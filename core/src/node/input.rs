@@ -139,11 +139,6 @@ pub enum Input {
         /// Whether clients have stored data in that history.
         has_data: bool,
     },
-    /// A member of a live cluster with another ID has dialled this member's peer URL.
-    DialledByOtherCluster {
-        /// The dialling member.
-        peer: MemberId,
-    },
     /// A peer rejected this member because it was removed. The removal is committed but may never reach this
     /// member's log, because the leader can apply it before replicating it here.
     Removed,

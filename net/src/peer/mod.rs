@@ -85,10 +85,6 @@ pub trait PeerEvents: Send + Sync + 'static {
     fn refused_as_stranger(&self, peer: MemberId, history: HistoryId, has_data: bool) {
         let _ = (peer, history, has_data);
     }
-    /// A member of a cluster with another ID, which is not stranded, has dialled this member.
-    fn dialled_by_other_cluster(&self, peer: MemberId) {
-        let _ = peer;
-    }
     /// Returns whether a forced start has made this member's history out of `history`.
     fn descends_from(&self, history: HistoryId) -> bool {
         let _ = history;

@@ -172,10 +172,6 @@ fn check_hop(
     let cluster = field(CLUSTER, 16)?;
     let (history, is_stranded) = (history(metadata), metadata.contains_key(STRANDED));
     if cluster != config.cluster_id {
-        // Only a sender that names its history also says whether it is stranded.
-        if history.is_some() && !is_stranded {
-            events.dialled_by_other_cluster(MemberId(field(FROM, 16)?));
-        }
         tracing::warn!(
             target: observed::OTHER_CLUSTER,
             {

@@ -412,10 +412,6 @@ impl PeerEvents for Receiver {
         self.input(Input::RefusedAsStranger { peer, history, has_data });
     }
 
-    fn dialled_by_other_cluster(&self, peer: MemberId) {
-        self.input(Input::DialledByOtherCluster { peer });
-    }
-
     fn descends_from(&self, history: HistoryId) -> bool {
         self.roster.read().unwrap_or_else(PoisonError::into_inner).ancestors.contains(&history)
     }

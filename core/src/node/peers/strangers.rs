@@ -121,14 +121,6 @@ fn refusal(
     })
 }
 
-/// Returns why a founder must stop for a member of a cluster with another ID, if it must. A restore changes that ID, but not
-/// the founder's flags. A founder with data never stops, so a new token keeps two clusters apart.
-pub(crate) fn refusal_for_other_cluster(replica: &Replica, peer: MemberId) -> Option<Refused> {
-    let is_new = is_founder(replica) && replica.state.cluster().members().len() == 1 && is_unused(replica);
-    let evidence = "of a running cluster with another ID expects a member at its peer URL";
-    is_new.then(|| Refusal::Wiped.because(already_bootstrapped(replica, peer, evidence)))
-}
-
 /// A removal may come from `--force-new-cluster`, which abandons members that this member never knew.
 fn is_founder(replica: &Replica) -> bool {
     replica.config.founder_wait.is_some() && replica.state.cluster().removed().next().is_none()

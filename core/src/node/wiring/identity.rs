@@ -91,12 +91,6 @@ impl Node {
         }
     }
 
-    pub(super) fn handle_other_cluster(&mut self, peer: MemberId) {
-        if let Some(refused) = strangers::refusal_for_other_cluster(&self.replica, peer) {
-            self.refuse(refused);
-        }
-    }
-
     pub(super) fn handle_wrong_directory(&mut self, from: MemberId, directory: DirectoryId) {
         if self.peers.identities.own(&self.replica).directory == Some(directory) {
             self.refuse_as_new(from, "knows that it has run before, but the log is a new one");

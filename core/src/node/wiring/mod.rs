@@ -194,7 +194,6 @@ impl Node {
             Input::RefusedAsStranger { peer, history, has_data } => {
                 self.handle_refusal_as_stranger(peer, history, has_data)
             }
-            Input::DialledByOtherCluster { peer } => self.handle_other_cluster(peer),
             Input::Removed if self.is_restored() && self.is_blank() => {
                 self.refuse_as_restored("a peer knows of its removal")
             }

@@ -133,14 +133,6 @@ fn a_leftover_member_does_not_stop_a_restored_member_that_it_knows_as_removed() 
 }
 
 #[test]
-fn a_wiped_founder_stops_for_its_cluster_although_its_flags_give_another_id() {
-    let mut cluster = with_data(1);
-    grow(&mut cluster);
-    wipe(&mut cluster.members[0]);
-    expect_refusal(&mut cluster.members[0], &["--initial-cluster-token=earlier"], Refusal::Wiped);
-}
-
-#[test]
 fn a_wiped_founder_stays_refused_after_its_removal() {
     let mut cluster = with_data(1);
     grow(&mut cluster);

@@ -70,6 +70,9 @@ pub(super) async fn choose_mode(
         None
     } else if config.enable_v2 {
         Some("--enable-v2 is set, which must be off on all members")
+    } else if found.has_never_run() {
+        // The members of a restore must choose alike, whether or not they find the earlier cluster running.
+        Some("etcd has not yet run on this restored or new directory")
     } else if found.lacks_cluster_version() {
         Some("the cluster's version is undecided or below 3.4")
     } else {

@@ -26,6 +26,7 @@ use cairn_core::command::Command;
 use cairn_core::error::Fatal;
 use cairn_core::etcd_release::EtcdRelease;
 use cairn_core::mvcc::HashKv;
+use cairn_core::node::BOOTSTRAP_TERM;
 use cairn_core::types::Index;
 use cairn_core::wal::{LogEntry, Metadata};
 
@@ -144,6 +145,11 @@ impl Takeover {
     pub fn lacks_cluster_version(&self) -> bool {
         let has_version = self.plan.latest_version.as_deref().and_then(EtcdRelease::last_of).is_some();
         !has_version && self.plan.latest.members().len() > 0
+    }
+
+    /// Returns whether a restore or a bootstrap has created the files, and no election has followed.
+    pub fn has_never_run(&self) -> bool {
+        self.plan.commands.log.hard_state.term <= BOOTSTRAP_TERM && self.plan.latest.members().len() > 0
     }
 
     /// Returns whether etcd's database or the rest of its log has an alarm.

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::rng::Rng;
-use cairn_e2e::ctl::{Tool, run, try_ctl};
+use cairn_e2e::ctl::{Tool, restore_command, run, try_ctl};
 use cairn_e2e::servers::Side;
 use cairn_e2e::wait::wait_until;
 use cairn_harness::http::{self, Request};
@@ -207,6 +207,21 @@ fn a_takeover_with_a_dead_member_serves_and_finishes_once_that_member_is_replace
     first.must(pb::MemberRemoveRequest { id });
     wait_until("the takeover has finished", || cluster.members.iter().all(has_finished));
     assert_agreement(&cluster);
+}
+
+#[test]
+fn a_directory_that_etcd_has_only_restored_needs_no_transition() {
+    for release in Release::all_and_current() {
+        let mut cluster = start(&release);
+        let snapshot = cluster.directory().join("snapshot.db");
+        try_ctl(&cluster.client_url(0), &format!("snapshot save {}", snapshot.display())).unwrap();
+        cluster.kill_all();
+        let member = &mut cluster.members[0];
+        std::fs::remove_dir_all(&member.data_dir).unwrap();
+        run(&mut restore_command(&release.restore_tool, &snapshot, member)).into_result().unwrap();
+        spawn_as(member, &Side::Cairn.binary()).wait_for_log("now serving").unwrap();
+        assert!(has_finished(member), "{}", release.version);
+    }
 }
 
 #[test]

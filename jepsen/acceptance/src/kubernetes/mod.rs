@@ -128,7 +128,8 @@ pub(crate) fn convert() {
     assert!(!is_cairn(&etcd), "{} has Cairn instead of etcd", ETCD.0);
     // etcd's own compaction of this much data can stop its writes for seconds, so the interval stays at five minutes.
     let mut site = Site::start(&kubernetes, &etcd, &[]);
-    let probes = Probes::start(&site.store.plain_urls(), CONVERTED_MEGABYTES);
+    probes::fill(&site.store.plain_urls(), CONVERTED_MEGABYTES);
+    let probes = Probes::start(&site.store.plain_urls());
     site.informer.take_history();
     let (mut written, mut api_pause) = (Vec::new(), Duration::ZERO);
     let mut write = |api: &Api| {

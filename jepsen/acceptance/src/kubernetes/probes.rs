@@ -67,6 +67,17 @@ impl Shared {
     }
 }
 
+/// Writes `megabytes` of values.
+pub(super) fn fill(urls: &[String], megabytes: usize) {
+    Runtime::new().expect("a runtime").block_on(async {
+        let mut patient = Members::new(urls, TIMEOUT);
+        let value = &"x".repeat(500_000);
+        for number in 0..2 * megabytes {
+            patient.call(|client| async move { client.put(&format!("fill/{number}"), value).await }).await;
+        }
+    });
+}
+
 /// The running clients.
 pub(super) struct Probes {
     runtime: Runtime,
@@ -79,18 +90,11 @@ pub(super) struct Probes {
 }
 
 impl Probes {
-    /// Writes `megabytes` of values, and starts the clients.
-    pub(super) fn start(urls: &[String], megabytes: usize) -> Self {
+    pub(super) fn start(urls: &[String]) -> Self {
         let (runtime, shared) = (Runtime::new().expect("a runtime"), Arc::<Shared>::default());
         let _entered = runtime.enter();
         let (mut patient, members) = (Members::new(urls, TIMEOUT), Members::new(urls, ATTEMPT_TIMEOUT));
         let (first, lease) = runtime.block_on(async {
-            let value = &"x".repeat(500_000);
-            for number in 0..2 * megabytes {
-                patient
-                    .call(|client| async move { client.put(&format!("fill/{number}"), value).await })
-                    .await;
-            }
             let granted = patient.call(|client| async move { client.grant(LEASE_TTL).await }).await;
             (revision(&granted.header) + 1, granted.id)
         });

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::api::WIDGETS;
-use super::probes::Probes;
+use super::probes::{Probes, fill};
 use super::{ARCHIVE, ETCD, KUBERNETES, Site, is_cairn, locate};
 
 const MEGABYTES: usize = 1000;
@@ -22,9 +22,11 @@ pub(crate) fn run() {
     assert!(!is_cairn(&etcd), "{} has Cairn instead of etcd", ETCD.0);
     let mut site = Site::start(&kubernetes, &etcd, &[]);
     let members = site.store.member_ids();
-    let probes = Probes::start(&site.store.plain_urls(), MEGABYTES);
+    fill(&site.store.plain_urls(), MEGABYTES);
 
     let restarts = ["restart-1", "restart-2", "restart-3"].map(|name| roll(&mut site, name, &etcd, None));
+    // These clients start after the control, so that a lease which etcd alone loses does not fail the scenario.
+    let probes = Probes::start(&site.store.plain_urls());
     let swaps = [
         roll(&mut site, "swap-1", &archive, None),
         roll(&mut site, "revert", &etcd, Some(&archive)),

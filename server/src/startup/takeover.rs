@@ -45,7 +45,8 @@ pub(super) fn forces_provisional(config: &Config, dir: &DataDir) -> bool {
 /// # Errors
 /// A message with the problem in the files, flags or peers, and its remedy.
 pub(crate) async fn take_over(config: &Config, dir: &DataDir) -> Result<(), String> {
-    if forces_provisional(config, dir) {
+    let is_repeated = forces_provisional(config, dir);
+    if is_repeated {
         revert(dir)?;
     }
     let mut report = Report::default();
@@ -55,7 +56,12 @@ pub(crate) async fn take_over(config: &Config, dir: &DataDir) -> Result<(), Stri
     let liveness = security.map(|security| Liveness::start(config.clone(), security));
     let result = import(config, dir, &dialer, report).await;
     OptionFuture::from(liveness.map(Liveness::stop)).await;
-    result
+    result?;
+    if is_repeated {
+        // The kept files come from the revert, so an undo would not discard what it claims to.
+        cairn_datadir::takeover::confirm_swap(dir)?;
+    }
+    Ok(())
 }
 
 async fn import(config: &Config, dir: &DataDir, dialer: &Dialer, mut report: Report) -> Result<(), String> {

@@ -1,7 +1,7 @@
 //! The proposals that members of etcd have sent to this member. etcd never repeats a proposal, and passes on those that
 //! reach a former leader. This member therefore keeps each one until it is applied or has gone to another leader.
 //!
-//! Invariant: a proposal leaves again only if it is certainly not committed, and before its client has timed out.
+//! Invariant: a proposal leaves again only if it is certainly not committed, and within a request timeout of its arrival.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ use crate::wal::LogStart;
 /// The most proposals that wait for a leader. Further ones are dropped, as in etcd's queue of this size.
 const WAITING_MAX: usize = 4096;
 
-/// A proposal, and the time at which its client gives up.
+/// A proposal, and the time at which it is dropped.
 #[derive(Debug)]
 pub(crate) struct Entrusted {
     pub(crate) proposal: Proposal,

@@ -114,7 +114,7 @@ pub struct Takeover {
     pub revision: i64,
     /// An estimate of the space that the new files take.
     pub bytes: u64,
-    /// Whether the member has worked beside etcd before, and was reverted.
+    /// Whether the member has worked beside etcd, and etcd has not run since its revert.
     pub was_swapped: bool,
 }
 
@@ -356,7 +356,8 @@ pub fn inspect(dir: &DataDir, options: Options) -> Result<TakeoverState, String>
     check_writable(&dir.root().join("member"))
         .and_then(|()| space::check(&layout, database_bytes, log_bytes))
         .map_err(|error| format!("{error}. Nothing was changed"))?;
-    let was_swapped = revert::exchange::has_retired_swap(dir);
+    let applied = Source::open(&plan.database)?.consistent_index()?;
+    let was_swapped = revert::exchange::has_retired_swap(dir, applied);
     Ok(TakeoverState::Etcd(Box::new(Takeover {
         plan,
         layout,

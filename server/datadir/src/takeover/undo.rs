@@ -23,7 +23,7 @@ use cairn_core::wal::Recovered;
 use super::exchange::kept_log;
 use super::layout::{self, Layout, move_files, rename, unused_path};
 use super::plan;
-use super::revert::source::is_finish;
+use super::revert;
 use crate::data_dir::{DataDir, new_private_file, sync_dir};
 use crate::etcd::log::{EtcdLog, is_segment};
 use crate::import::Source;
@@ -93,8 +93,10 @@ impl Undo {
         let (layout, kept, old_log) = newest_kept(dir, log.as_ref().ok())?;
         let loss = loss(dir, &log, &layout.database(&kept), &old_log)?;
         // A peer that misses the undo would bring the discarded history to etcd, whose protocol it still speaks.
-        let is_unfinished = log.as_ref().is_ok_and(|log| !log.entries.iter().any(is_finish));
-        if loss.participated && is_unfinished && Marker::read(dir)? == Marker::Provisional {
+        if loss.participated
+            && Marker::read(dir)? == Marker::Provisional
+            && revert::is_possible_in_transition(dir)
+        {
             return Err(format!(
                 "the takeover of the cluster is not finished, so use cairnctl revert on each member, which loses nothing. If \
                  another member has been undone already, replace this member instead. Nothing was changed in {root}"

@@ -15,12 +15,16 @@ use std::io;
 use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
 
+use cairn_core::mvcc::Store;
+use cairn_core::node::applied_position;
+use cairn_core::types::Index;
 use cairn_core::wal::LogStart;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::data_dir::{DataDir, create_dir, new_private_file, sync_dir};
 use crate::etcd::write::FIRST_SEGMENT;
 use crate::etcd::{self, snap};
+use crate::read_only::open_database;
 use crate::snapshot::is_cairn_database;
 use crate::takeover::exchange::outdate_kept;
 use crate::takeover::layout::{move_files, rename, set_aside};
@@ -29,12 +33,21 @@ const STAGING: &str = "revert";
 /// The name of Cairn's files after a revert.
 const RETIRED: &str = "cairn";
 
-/// Returns whether a revert has left the marker of a transition that was not provisional.
-pub(in crate::takeover) fn has_retired_swap(dir: &DataDir) -> bool {
+/// Returns whether a revert has left the files of a transition that was not provisional, and etcd's database has not advanced
+/// since. `applied` is that database's position.
+pub(in crate::takeover) fn has_retired_swap(dir: &DataDir, applied: Index) -> bool {
+    let is_current = |database: PathBuf| {
+        let position =
+            open_database(&database).and_then(|backend| applied_position(&Store::open(backend)?.view()));
+        position.is_ok_and(|position| position.index == applied)
+    };
     let entries = fs::read_dir(dir.snap()).into_iter().flatten().flatten();
-    let mut retired = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(RETIRED));
-    retired
-        .any(|entry| entry.path().join("db.shadow").exists() && !entry.path().join("db.provisional").exists())
+    let retired = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(RETIRED));
+    retired.map(|entry| entry.path()).any(|path| {
+        path.join("db.shadow").exists()
+            && !path.join("db.provisional").exists()
+            && ["db", "db.cairn"].into_iter().any(|name| is_current(path.join(name)))
+    })
 }
 
 /// The directories in which etcd's files are built, and Cairn's are collected.

@@ -8,7 +8,7 @@
 
 mod build;
 pub(super) mod exchange;
-pub(super) mod source;
+mod source;
 #[cfg(test)]
 mod tests;
 
@@ -49,6 +49,11 @@ pub struct RevertSummary {
     pub is_in_transition: bool,
     /// The directories with outdated files.
     pub retired: Vec<PathBuf>,
+}
+
+/// Returns whether a revert would return the member to its place in a transition.
+pub(super) fn is_possible_in_transition(dir: &DataDir) -> bool {
+    Source::read(dir).is_ok_and(|source| source.is_in_transition)
 }
 
 /// Makes a directory fit for etcd.

@@ -141,7 +141,7 @@ fn read_intact(dir: &DataDir) -> Result<Rehearsal, String> {
     }
 }
 
-pub(in crate::takeover) fn is_finish(entry: &LogEntry) -> bool {
+fn is_finish(entry: &LogEntry) -> bool {
     Command::decode(&entry.data).is_ok_and(|command| command.op == Op::EnableFeature(Feature::Converted))
 }
 

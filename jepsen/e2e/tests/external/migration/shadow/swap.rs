@@ -177,6 +177,15 @@ fn an_unfinished_takeover_refuses_an_undo_and_accepts_a_forced_start() {
 #[test]
 fn the_takeover_of_a_stopped_cluster_finishes_by_itself_and_can_be_undone() {
     let mut cluster = start(&Release::installed());
+    // The remains of an earlier trial make no difference.
+    let tried = &mut cluster.members[0];
+    tried.terminate().unwrap();
+    spawn_as(tried, &Side::Cairn.binary()).wait_for_log(SWAPPED).unwrap();
+    tried.kill();
+    revert(&tried.data_dir, &[]).unwrap();
+    spawn_as(tried, &Side::Etcd.binary());
+    assert_agreement(&cluster);
+    cluster.members[0].terminate().unwrap();
     cluster.kill_all();
     start_as(&mut cluster, Side::Cairn);
     wait_until("the takeover has finished", || cluster.members.iter().all(has_finished));

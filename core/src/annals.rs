@@ -1,12 +1,17 @@
-//! How a history began. [`Lineage`](crate::identity::Lineage) has the facts that release 0.4.0 keeps too.
+//! How a history began, and where its members have returned.
+//! [`Lineage`](crate::identity::Lineage) has the facts that release 0.4.0 keeps too.
 //!
 //! Invariant: the annals may lack what an older release has applied, but all that they have is true. No command's result
 //! depends on them.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::identity::HistoryId;
+use crate::types::MemberId;
+use crate::wal::LogStart;
 
 const FORMAT: u8 = 1;
 /// The number of earlier names that are recorded.
@@ -19,6 +24,8 @@ pub(crate) struct Annals {
     pub(crate) is_founded_empty: bool,
     /// The names that forced starts have replaced, oldest first.
     pub(crate) ancestors: Vec<HistoryId>,
+    /// The entry of each member's last return after a loss of data.
+    pub(crate) returns: BTreeMap<MemberId, LogStart>,
 }
 
 impl Annals {

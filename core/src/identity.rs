@@ -2,7 +2,7 @@
 //!
 //! etcd's cluster and member IDs follow from the flags, so a wiped, restored or forced member can have the IDs of a cluster
 //! whose data it lacks. A *history* begins with the first leader after a bootstrap or a restore, and at each forced start.
-//! A *directory* begins with an empty log.
+//! A *directory* begins with an empty log. A member that returns after a wipe takes its earlier directory's identity.
 //!
 //! The commands are encoded as cluster versions, because releases before 0.4.0 apply only the first cluster version and
 //! ignore the rest. They also keep the row without reading it.
@@ -72,6 +72,9 @@ pub enum Change {
     Fork(HistoryId),
     /// Records a member's directory, unless the member has one.
     Bind(MemberId, DirectoryId),
+    /// Marks the position from which a member that has lost data takes part again, and records its directory. That
+    /// is the recorded one, unless the leader has missed the binding as an older release.
+    Return(MemberId, DirectoryId),
 }
 
 impl Change {
@@ -81,6 +84,7 @@ impl Change {
             Self::Name(history) => format!("{PREFIX}name {:x}", history.0),
             Self::Fork(history) => format!("{PREFIX}fork {:x}", history.0),
             Self::Bind(member, directory) => format!("{PREFIX}bind {member:x} {:x}", directory.0),
+            Self::Return(member, directory) => format!("{PREFIX}return {member:x} {:x}", directory.0),
         }
     }
 
@@ -91,6 +95,9 @@ impl Change {
         match words[..] {
             ["name", history] => Some(Self::Name(HistoryId(number(history)?))),
             ["fork", history] => Some(Self::Fork(HistoryId(number(history)?))),
+            ["return", member, directory] => {
+                Some(Self::Return(MemberId(number(member)?), DirectoryId(number(directory)?)))
+            }
             ["bind", member, directory] => {
                 Some(Self::Bind(MemberId(number(member)?), DirectoryId(number(directory)?)))
             }
@@ -230,6 +237,9 @@ impl Lineage {
             Change::Bind(member, directory) => {
                 self.directories.entry(member).or_insert(directory);
             }
+            Change::Return(member, directory) => {
+                self.directories.insert(member, directory);
+            }
         }
         let is_fork = matches!(change, Change::Fork(_));
         self.directories.retain(|member, _| !is_fork && cluster.member(*member).is_some());
@@ -296,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_fork_replaces_a_recorded_identity() {
+    fn only_a_fork_or_a_return_replaces_a_recorded_identity() {
         let member = MemberId(7);
         let mut lineage = Lineage::default();
         let mut apply = |change: Change| {
@@ -307,6 +317,7 @@ mod tests {
         assert_eq!(apply(Change::Name(HistoryId(2))), (Some(1), None));
         assert_eq!(apply(Change::Bind(member, DirectoryId(3))), (Some(1), Some(3)));
         assert_eq!(apply(Change::Bind(member, DirectoryId(4))), (Some(1), Some(3)));
+        assert_eq!(apply(Change::Return(member, DirectoryId(4))), (Some(1), Some(4)));
         assert_eq!(apply(Change::Fork(HistoryId(5))), (Some(5), None));
         assert_eq!(Change::decode("3.7.0"), None);
     }

@@ -121,7 +121,10 @@ async fn start(mut config: Config) -> Result<End, String> {
             tracing::info!("closing etcd server");
             member.resign(Duration::from_millis(config.election_ms)).await;
         }
-        End::Removed if has_stored_nothing && config.initial_cluster_state == ClusterState::New => {
+        End::Removed
+            if has_stored_nothing
+                && (config.initial_cluster_state == ClusterState::New || startup::awaits_data(&dir)) =>
+        {
             refuse(&dir, ids, &Refusal::Removed.because(startup::removed_detail(ids.member_id)), true)
         }
         End::Removed => tokio::time::sleep(REMOVED_LINGER).await,
@@ -135,6 +138,10 @@ async fn start(mut config: Config) -> Result<End, String> {
     member.peers.stop();
     listeners.stop_peers().await;
     member.stop().await;
+    // Without the empty files, the operator can restore into the directory, or copy the lost files back.
+    if is_first_start && startup::awaits_data(&dir) {
+        startup::discard(&dir);
+    }
     drop(locked);
     tracing::info!("closed etcd server");
     Ok(end)
@@ -230,6 +237,17 @@ async fn wait(
                 }
             }
             NodeEvent::Refused(refused) => return Ok(End::Refused(refused)),
+            NodeEvent::Withdrawn(refused) => {
+                startup::store_refusal(dir, Metadata { cluster_id, member_id }, &refused)
+            }
+            NodeEvent::Returned => {
+                if let Err(error) = records::clear_refusal(dir) {
+                    tracing::warn!(
+                        error = error.message,
+                        "cannot record the return; the next start may repeat it"
+                    );
+                }
+            }
             NodeEvent::RemovedSelf => return Ok(End::Removed),
             _ => {}
         }

@@ -161,6 +161,8 @@ pub struct Config {
     /// The last [`NodeEvent::Identified`](super::NodeEvent::Identified) of this directory. It is stored with the log, so it
     /// outlives the database.
     pub identity: Identity,
+    /// The member is known to have been wiped or rolled back, and has not [returned](super::NodeEvent::Returned) yet.
+    pub has_lost_data: bool,
     /// Encodes the proposals of a transition.
     pub etcd_encoder: EtcdEncoder,
 }
@@ -214,6 +216,7 @@ impl Config {
             undone_at: 0,
             stop_reason: None,
             founder_wait: None,
+            has_lost_data: false,
             identity: Identity::default(),
             etcd_encoder: |_, _, _, _| Err(unsupported_in_transition("a write")),
         }

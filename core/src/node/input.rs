@@ -121,7 +121,8 @@ pub enum Input {
         /// The peer.
         peer: MemberId,
     },
-    /// The transport refused a peer with this cluster's ID, because this member is the only voter and does not know it.
+    /// The transport refused a peer with this cluster's ID, because that peer has another history, or because this member is the
+    /// only voter and does not know it.
     StrangerRefused {
         /// The peer.
         peer: MemberId,

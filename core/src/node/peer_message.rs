@@ -20,7 +20,7 @@ use crate::command::CommandId;
 use crate::error::Error;
 use crate::identity::{DirectoryId, Identity, Tip};
 use crate::types::{Index, MemberId, Term};
-use crate::wal::{EntryId, LogEntry};
+use crate::wal::{EntryId, LogEntry, LogStart};
 
 const FORMAT: u8 = 1;
 /// The format with a stamp, for peers with [`Capability::Identity`].
@@ -131,6 +131,35 @@ pub(crate) enum PeerMessage {
     WrongDirectory { directory: DirectoryId },
     /// The sender has applied an entry of this term, and its history has no name.
     Unnamed { term: Term },
+    /// The sender has lost data, and takes no part in Raft. It asks the leader of `term` to commit its return.
+    Return { absence: Absence, term: Term, directory: DirectoryId },
+    /// The response to [`PeerMessage::Return`].
+    ReturnReply { absence: Absence, answer: Testimony },
+    /// A Raft message for a member whose last return is the committed entry at `position`.
+    RaftAfterReturn { position: LogStart, message: RaftMessage },
+}
+
+/// Identifies the time for which a member that has lost data stays out of Raft. It is never reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Absence {
+    pub(crate) boot: u64,
+    pub(crate) number: u64,
+}
+
+/// What a member tells an absent peer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Testimony {
+    pub(crate) term: Term,
+    /// The end of the log, or the promised position.
+    pub(crate) reach: LogStart,
+    /// The member has neither an entry of a leader nor restored data.
+    pub(crate) is_empty: bool,
+    /// The voters, if this process has led the term of `reach`, and no change of the voters is pending.
+    pub(crate) led_voters: Option<Vec<MemberId>>,
+    /// The entry of the peer's return, once it is committed.
+    pub(crate) committed: Option<LogStart>,
+    /// The identity under which the member knows the peer.
+    pub(crate) identity: Identity,
 }
 
 /// What a voter can do for the clients of other members.
@@ -184,6 +213,9 @@ pub fn required_capability(message: &[u8]) -> Option<Capability> {
         PeerMessage::OtherHistory { .. }
         | PeerMessage::WrongDirectory { .. }
         | PeerMessage::Unnamed { .. } => Some(Capability::Identity),
+        PeerMessage::Return { .. }
+        | PeerMessage::ReturnReply { .. }
+        | PeerMessage::RaftAfterReturn { .. } => Some(Capability::Return),
         _ => None,
     }
 }
@@ -192,7 +224,9 @@ pub fn required_capability(message: &[u8]) -> Option<Capability> {
 /// an append that has overtaken another, and the leader must then send both again.
 pub fn may_overtake(message: &[u8]) -> bool {
     match PeerMessage::decode(message) {
-        Some(PeerMessage::Raft(message)) => !message.is_append(),
+        Some(PeerMessage::Raft(message) | PeerMessage::RaftAfterReturn { message, .. }) => {
+            !message.is_append()
+        }
         Some(PeerMessage::Relay { message, .. } | PeerMessage::Relayed { message, .. }) => {
             may_overtake(&message)
         }

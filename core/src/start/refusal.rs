@@ -112,10 +112,12 @@ impl Refusal {
     pub fn remedy(self) -> &'static str {
         match self {
             Self::Wiped => concat!(
-                "Is the data directory mounted? If the data is lost, ",
+                "Is the data directory mounted? If the data is lost, --initial-cluster-state=existing heals this member: start \
+                 it with that flag, an empty data directory, and all members in --initial-cluster. Beside etcd or a release \
+                 before 0.5.0, ",
                 replace!(),
                 ". Without a quorum, stop all members and run \"cairnctl recover\" on the directories that have data. To \
-                 give that cluster up and create a new one, stop all members and empty all data directories"
+                 give that cluster up and create a new one, empty all data directories"
             ),
             Self::Removed => {
                 "Add its peer URLs with \"cairnctl member add\", and start it again with the flags that this command prints"
@@ -223,7 +225,8 @@ pub struct Record {
     pub ids: Option<Metadata>,
     /// The identity of the refused log, if the member had a log.
     pub log: Option<Option<DirectoryId>>,
-    /// An entry that the member had acknowledged, and that the refused log lacked.
+    /// An entry that the member had acknowledged, and that the refused log lacked; [`Index::MAX`] if no entry would
+    /// help. Only a log with this field belongs to the cluster, so that the member can return with it.
     pub lacked: Option<Index>,
 }
 
@@ -234,6 +237,11 @@ impl Record {
     /// Returns whether this log was refused. The operator may have put the right files in its place.
     pub fn concerns_log(self, directory: Option<DirectoryId>) -> bool {
         self.ids.is_none() || self.log == Some(directory)
+    }
+
+    /// Returns whether the log is the empty one with which a wiped member awaits its return.
+    pub fn awaits_data(self) -> bool {
+        self.refusal == Refusal::Wiped && self.lacked.is_some()
     }
 
     /// Encodes the record as one line.

@@ -84,6 +84,11 @@ impl Replicated {
                 self.annals.record_fork(self.lineage.history());
                 self.write_annals();
             }
+            if let Change::Return(member, _) = change {
+                self.annals.returns.insert(member, self.applied);
+                self.annals.returns.retain(|member, _| self.cluster.member(*member).is_some());
+                self.write_annals();
+            }
             self.lineage.apply(change, &self.cluster);
             self.write_lineage();
         }

@@ -63,7 +63,9 @@ pub fn store_refusal(dir: &DataDir, ids: Metadata, refused: &Refused) -> Result<
     if refused.refusal.stored_name().is_none() {
         return Ok(());
     }
-    let log = if has_log(dir)? { Some(identity(dir)?.directory) } else { None };
+    // A first start stores its identity and this record before its log.
+    let directory = identity(dir)?.directory;
+    let log = (directory.is_some() || has_log(dir)?).then_some(directory);
     let record = Record { refusal: refused.refusal, ids: Some(ids), log, lacked: refused.lacked };
     if refusal(dir)?.is_some_and(|(stored, _)| stored == record) {
         return Ok(());

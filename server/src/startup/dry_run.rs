@@ -206,6 +206,13 @@ async fn check_new_member(
             }
             Ok(())
         }
+        Plan::CreateAndReturn | Plan::JoinAndReturn => {
+            report.add(
+                Verdict::Warning,
+                "the member has run before, and waits for its data from the other members",
+            );
+            Ok(())
+        }
         _ => unreachable!("a member without files creates or joins a cluster"),
     }
 }

@@ -49,7 +49,7 @@ use crate::log::hex;
 
 pub(crate) use self::defrag::defragment_above;
 pub(crate) use self::dry_run::dry_run;
-pub(crate) use self::first_start::discard;
+pub(crate) use self::first_start::{awaits_data, discard};
 pub(crate) use self::peers::removed_detail;
 pub(crate) use self::takeover::take_over;
 
@@ -77,6 +77,8 @@ pub(crate) struct InitialState {
     pub(crate) founder_wait: Option<Duration>,
     /// The identity that is stored with the log.
     pub(crate) identity: Identity,
+    /// Whether the member must return before it takes part in Raft.
+    pub(crate) has_lost_data: bool,
 }
 
 impl InitialState {
@@ -127,7 +129,7 @@ pub(crate) async fn open_member(
         _ => unreachable!("{plan:?} needs evidence that is not collected yet"),
     };
     // A refusal ends only once the new files or the new history are durable. A member that serves only reads has neither.
-    if state.damage != Some(Damage::ReadOnly) {
+    if state.damage != Some(Damage::ReadOnly) && !state.has_lost_data {
         records::clear_refusal(dir)?;
     }
     state.identity = records::identity(dir)?;
@@ -176,13 +178,14 @@ fn restart(config: &Config, findings: &Findings) -> Result<InitialState, Fatal> 
         restarted: true,
         boot: boot_number(),
         marker: Marker::read(dir)?,
+        has_lost_data: plan == Plan::Return,
         founder_wait: None,
         identity: Identity::default(),
     };
     match plan {
         Plan::Force => state.force_new_cluster(dir)?,
         // The node learns the damage from its configuration and its log.
-        Plan::Restart | Plan::Repair | Plan::ReadOnly => {}
+        Plan::Restart | Plan::Return | Plan::Repair | Plan::ReadOnly => {}
         _ => unreachable!("{plan:?} is no plan for examined files"),
     }
     Ok(state)
@@ -236,6 +239,7 @@ fn create_wal(
         restarted: false,
         boot: boot_number(),
         marker: Marker::Absent,
+        has_lost_data: false,
         founder_wait: None,
         identity: Identity::default(),
     })

@@ -78,7 +78,8 @@ pub(super) async fn ask(config: &Config, dialer: &Dialer) -> Result<Answer, Fata
     {
         return Ok(answer);
     }
-    describe_cluster(&cluster, &local, dialer).await.map_err(Fatal::other)
+    let may_return = config.initial_cluster_state != ClusterState::New;
+    describe_cluster(&cluster, &local, dialer, may_return).await.map_err(Fatal::other)
 }
 
 /// Describes a member whose flags yield the ID of a removed member.
@@ -88,7 +89,12 @@ pub(crate) fn removed_detail(id: MemberId) -> String {
 
 /// Queries the peers in turn until one reports a running cluster that matches the flags. Retries briefly, because
 /// a peer may not have applied the latest membership change yet.
-async fn describe_cluster(cluster: &Cluster, local: &Member, dialer: &Dialer) -> Result<Answer, String> {
+async fn describe_cluster(
+    cluster: &Cluster,
+    local: &Member,
+    dialer: &Dialer,
+    may_return: bool,
+) -> Result<Answer, String> {
     let urls = &other_urls(cluster, local);
     let start = Instant::now();
     loop {
@@ -110,7 +116,14 @@ async fn describe_cluster(cluster: &Cluster, local: &Member, dialer: &Dialer) ->
                         let own = own.ok_or("this member's peer URLs are not among the cluster's members")?;
                         if has_run(own) {
                             // This peer may not have applied the member's replacement yet.
-                            has_run_as = Some(Metadata { cluster_id: cluster.id(), member_id: own.id });
+                            let ids = Metadata { cluster_id: cluster.id(), member_id: own.id };
+                            let returns = may_return
+                                && shadow::marker_of_joiner(dialer, url, &cluster, own).await
+                                    == Ok(Marker::Absent);
+                            has_run_as = Some(match returns {
+                                true => Answer::consent(Peers::Miss, cluster, ids.member_id, Marker::Absent),
+                                false => Answer::has_run(ids),
+                            });
                             continue;
                         }
                         let marker = shadow::marker_of_joiner(dialer, url, &cluster, own).await?;
@@ -124,8 +137,8 @@ async fn describe_cluster(cluster: &Cluster, local: &Member, dialer: &Dialer) ->
                 },
             }
         }
-        let objection = match (has_run_as, refused) {
-            (Some(ids), _) => Answer::has_run(ids),
+        let answer = match (has_run_as, refused) {
+            (Some(answer), _) => answer,
             (None, Some((id, listed, error))) => {
                 let listed = listed.join(" ");
                 let detail = format!(
@@ -144,7 +157,7 @@ async fn describe_cluster(cluster: &Cluster, local: &Member, dialer: &Dialer) ->
             }
         };
         if start.elapsed() >= JOIN_TIMEOUT && !(has_empty_peer && may_await_quorum) {
-            return Ok(objection);
+            return Ok(answer);
         }
         if has_empty_peer {
             tracing::info!("waiting for the peers to form their first quorum");
@@ -172,7 +185,8 @@ async fn ask_founders(cluster: &Cluster, local: &Member, dialer: &Dialer) -> Opt
     if members().any(|member| member.id == local.id && has_run(member)) {
         return Some(Answer::has_run(ids));
     }
-    Some(Answer::consent(|_| Peers::NoObjection, cluster.clone(), local.id, Marker::Absent))
+    let peers = if cluster.members().len() == 1 { |_| Peers::Alone } else { |_| Peers::NoObjection };
+    Some(Answer::consent(peers, cluster.clone(), local.id, Marker::Absent))
 }
 
 /// Returns whether a member has published its attributes, which it does only with a durable log.

@@ -6,15 +6,18 @@ fn seeds_pass_and_reach_every_situation() {
     let reached: BTreeSet<&str> = (0..300).flat_map(run).collect();
     let all = [
         "forced start",
+        "new cluster of empty members",
         "refusal that is not stored",
         "refusal without a witness",
         "repair",
+        "return",
         "rolled-back",
         "second-cluster",
         "snapshot",
         "two branches of one history",
         "two histories",
         "upgrade",
+        "volume from before a return",
         "wiped",
     ];
     assert_eq!(reached, all.into());
@@ -24,4 +27,13 @@ fn seeds_pass_and_reach_every_situation() {
 #[test]
 fn a_repair_takes_no_state_from_another_branch() {
     run(336, None, false).unwrap();
+}
+
+/// In the first seed, the leader has missed the member's binding as an older release. In the second, the member crashes between
+/// its promise and its identity.
+#[test]
+fn all_members_agree_on_the_directory_of_a_member_that_has_returned() {
+    for seed in [751, 963] {
+        run(seed, None, false).unwrap();
+    }
 }

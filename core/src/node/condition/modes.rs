@@ -3,11 +3,12 @@
 //! ```text
 //! database:   Lost --state_fetched--> CatchingUp --caught_up--> Intact
 //! log:        Incomplete --promise_met--> Intact
+//! both:       any --readmit--> CatchingUp and Incomplete
 //! standing:   any --begin_leaving--> Leaving --remove--> Removed;  any --remove--> Removed
 //! changeover: any --diverge--> Diverged
 //! ```
 //!
-//! Invariant: damage is found only at a start, so no transition leads to a damaged mode. `ReadOnly`, `Removed` and
+//! Invariant: damage is found only at a start, so only `readmit` leads to a damaged mode. `ReadOnly`, `Removed` and
 //! `Diverged` last until the process ends.
 
 use std::time::Duration;
@@ -128,6 +129,13 @@ impl Modes {
             Database::Intact | Database::ReadOnly => false,
             Database::Lost => unreachable!("a member without a state applies no entry"),
         }
+    }
+
+    /// A member that has lost data answers for `position`. Its state may be older than one that it has served.
+    pub(crate) fn readmit(&mut self, replica: &Replica, position: LogStart) {
+        let unmet = replica.last_position().unmet([self.promised(replica), Some(position)]);
+        self.promise = unmet.map(|position| Promise { position, next_report: replica.now + REPORT_INTERVAL });
+        self.database = Database::CatchingUp;
     }
 
     /// Forgets a promise that the log has met, or reports that no leader helps to meet it. Runs once per tick.

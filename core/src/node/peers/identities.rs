@@ -111,6 +111,14 @@ impl Identities {
         Some(own)
     }
 
+    /// Takes the identity under which the cluster knows this member. Returns the identity that the driver must store.
+    pub(crate) fn adopt(&mut self, replica: &Replica, known: Identity) -> Identity {
+        self.directory = known.directory.or(self.directory);
+        self.stored =
+            Identity { directory: self.directory, history: self.own(replica).history.or(known.history) };
+        self.stored
+    }
+
     pub(crate) fn record_capabilities(&mut self, peer: MemberId, capabilities: &BTreeSet<Capability>) {
         self.unannounced.remove(&peer);
         self.stamping.insert(peer, capabilities.contains(&Capability::Identity));

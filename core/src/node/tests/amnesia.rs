@@ -14,6 +14,10 @@ fn start_empty(cluster: &mut TestCluster, id: MemberId, as_founder: bool) {
     cluster.faults.allow_fatal_errors = true;
 }
 
+fn is_absent(cluster: &TestCluster, id: MemberId) -> bool {
+    cluster.members[&id].node.returns.is_absent()
+}
+
 fn is_refused(cluster: &TestCluster, id: MemberId) -> bool {
     cluster.events.iter().any(|(member, event)| *member == id && matches!(event, NodeEvent::Refused(_)))
 }
@@ -33,22 +37,79 @@ fn a_wiped_member_does_not_elect_a_lagging_member() {
         }
         cluster.run(Duration::from_secs(10));
         assert_eq!(cluster.leader(), None);
-        assert!(!cluster.members.contains_key(&wiped), "the wiped member has stopped");
+        assert!(if loses_database { is_refused(&cluster, wiped) } else { is_absent(&cluster, wiped) });
 
         cluster.faults.isolated.clear();
         cluster.run(Duration::from_secs(5));
-        assert_eq!(cluster.leader(), Some(leader));
+        assert!(cluster.leader().is_some());
         assert!(cluster.members[&lagging].node.status().applied > last);
     }
 }
 
 #[test]
-fn a_wiped_member_stops_when_its_leader_counts_on_lost_entries() {
-    let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});
-    start_empty(&mut cluster, follower, false);
-    cluster.run(Duration::from_secs(1));
-    assert!(!cluster.members.contains_key(&follower));
-    cluster.put(leader, "a", "1").unwrap();
+fn a_wiped_member_returns_and_then_stands_in_for_its_leader() {
+    for as_founder in [false, true] {
+        let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});
+        cluster.announce_capabilities();
+        cluster.put(leader, "a", "1").unwrap();
+        start_empty(&mut cluster, follower, as_founder);
+        cluster.run(Duration::from_secs(3));
+        let has_snapshot =
+            cluster.events.iter().any(|(_, event)| matches!(event, NodeEvent::SnapshotInstalled { .. }));
+        assert!(has_snapshot, "the leader's initial state may have restored data");
+        cluster.members.remove(&leader);
+        cluster.run(Duration::from_secs(5));
+        cluster.put(follower, "b", "2").unwrap();
+        assert_eq!(cluster.value(follower, "a").as_deref(), Some("1"));
+    }
+}
+
+#[test]
+fn a_wiped_quorum_waits_until_the_survivor_is_empty_too() {
+    let (mut cluster, leader, _) = TestCluster::settled(3, |_| {});
+    let wiped = cluster.others(leader);
+    wiped.iter().for_each(|id| start_empty(&mut cluster, *id, true));
+    for isolated in [None, Some(leader)] {
+        cluster.faults.isolated = isolated.into_iter().collect();
+        cluster.run(Duration::from_secs(10));
+        assert!(wiped.iter().all(|id| is_absent(&cluster, *id)));
+    }
+    cluster.faults.isolated.clear();
+    start_empty(&mut cluster, leader, true);
+    cluster.run(Duration::from_secs(6));
+    wiped.iter().for_each(|id| drop(cluster.put(*id, "a", "1").unwrap()));
+}
+
+#[test]
+fn a_rolled_back_quorum_returns_only_to_its_running_leader_and_only_if_all_voters_answer() {
+    for restarts_leader in [false, true] {
+        let (mut cluster, leader, _) =
+            TestCluster::settled(5, |config| config.initial_election_tick_advance = false);
+        // The bindings come first, because an append would refill a follower before a heartbeat exposes it.
+        cluster.announce_capabilities();
+        cluster.run(Duration::from_secs(3));
+        let followers = cluster.others(leader);
+        let logs: Vec<_> = followers[1..].iter().map(|id| (*id, cluster.members[id].log.clone())).collect();
+        cluster.put(leader, "a", "1").unwrap();
+        cluster.faults.isolated = [followers[0]].into();
+        for (id, log) in logs {
+            cluster.start(id, log, cluster.initial_backend());
+        }
+        cluster.announce_capabilities();
+        cluster.run(Duration::from_secs(10));
+        assert!(followers[1..].iter().all(|id| is_absent(&cluster, *id)));
+
+        if restarts_leader {
+            cluster.restart(leader);
+            cluster.announce_capabilities();
+        }
+        cluster.faults.isolated.clear();
+        cluster.run(Duration::from_secs(10));
+        for id in &followers[1..] {
+            assert_eq!(is_absent(&cluster, *id), restarts_leader);
+            assert!(restarts_leader || cluster.value(*id, "a").as_deref() == Some("1"));
+        }
+    }
 }
 
 #[test]
@@ -163,7 +224,7 @@ fn a_wiped_member_stays_blank_when_its_empty_log_is_rebuilt() {
     cluster.start(wiped, Recovered { promised, ..bootstrap(&cluster.membership, &*backend) }.into(), backend);
     cluster.announce_capabilities();
     cluster.run(Duration::from_secs(10));
-    assert!(is_refused(&cluster, wiped));
+    assert!(is_absent(&cluster, wiped));
 }
 
 #[test]

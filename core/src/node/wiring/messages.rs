@@ -74,6 +74,17 @@ impl Node {
             PeerMessage::OtherHistory { .. } => {}
             PeerMessage::WrongDirectory { directory } => self.handle_wrong_directory(from, directory),
             PeerMessage::Unnamed { term } => self.peers.identities.record_unnamed(&self.replica, from, term),
+            PeerMessage::Return { absence, term, directory } => {
+                self.handle_return(from, absence, term, directory)
+            }
+            PeerMessage::ReturnReply { absence, answer } => {
+                self.returns.record_answer(&self.replica, from, absence, answer)
+            }
+            PeerMessage::RaftAfterReturn { position, message } => {
+                if message.to == self.replica.id() && !self.check_last_return(from, position) {
+                    self.step(from, message);
+                }
+            }
         }
     }
 
@@ -110,6 +121,9 @@ impl Node {
             // vote, does the same.
             return self.send_messages(vec![RaftMessage::vote_refusal(self.replica.id(), from, term)]);
         }
+        if self.needs_snapshot_for(&message) {
+            return self.replica.consensus.request_snapshot_for(message);
+        }
         let is_behind_promise = || {
             let positions = message.candidate_position().zip(self.modes.promised(&self.replica));
             positions.is_some_and(|(candidate, promised)| candidate.is_behind(promised))
@@ -143,6 +157,8 @@ impl Node {
                 self.send_state(to, &header);
             } else if self.is_blank() && self.peer_supports(to, Capability::Blank) {
                 self.send(to, &PeerMessage::RaftFromBlank(message));
+            } else if let Some(position) = self.unconfirmed_return(to) {
+                self.send(to, &PeerMessage::RaftAfterReturn { position, message });
             } else {
                 self.send(to, &PeerMessage::Raft(message));
             }

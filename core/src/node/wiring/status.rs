@@ -52,7 +52,11 @@ impl Node {
     }
 
     pub(super) fn log_mode(&self) -> Log {
-        if self.repair.is_some() { Log::UnderRepair } else { self.modes.log(&self.replica) }
+        if self.repair.is_some() || self.returns.is_absent() {
+            Log::UnderRepair
+        } else {
+            self.modes.log(&self.replica)
+        }
     }
 
     fn current_step(&self) -> Step {

@@ -22,7 +22,6 @@ const _: fn(Refusal) -> fn() = |refusal| match refusal {
     Refusal::Wiped => two_wiped_members_stay_refused_while_the_survivor_is_recovered,
     Refusal::Removed | Refusal::NoPeer | Refusal::OtherUrls => a_removed_member_joins_with_the_printed_flags,
     Refusal::SecondCluster => a_wiped_founder_stays_refused_after_its_removal,
-    Refusal::RolledBack => a_rolled_back_member_stays_refused_until_its_volume_is_back,
     Refusal::OtherCluster => a_founder_in_a_pod_stops_for_a_stored_refusal,
     Refusal::RestoredAlone
     | Refusal::UnfinishedRestore
@@ -33,7 +32,7 @@ const _: fn(Refusal) -> fn() = |refusal| match refusal {
     | Refusal::NewerFormat
     | Refusal::ForcedWithoutDatabase
     | Refusal::DamagedInTransition => a_member_with_unusable_files_is_mounted_again_or_replaced,
-    Refusal::MismatchedFiles => a_rolled_back_founder_stops_although_it_leads,
+    Refusal::RolledBack | Refusal::MismatchedFiles => a_rolled_back_founder_stops_although_it_leads,
 };
 
 #[test]
@@ -49,10 +48,16 @@ fn two_wiped_members_stay_refused_while_the_survivor_is_recovered() {
     }
     survivor.kill();
     for wiped in [&mut *first, &mut *second] {
-        expect_refusal(wiped, &[], Refusal::Wiped);
-        expect_refusal(wiped, FORCE, Refusal::Wiped);
-        expect_refusal(wiped, &["--initial-cluster-token=other"], Refusal::Wiped);
+        expect_waiting(wiped, &[]);
     }
+    first.kill();
+    expect_refusal(first, FORCE, Refusal::Wiped);
+    expect_waiting(first, &[]);
+    wipe(first);
+    second.terminate().unwrap();
+    expect_waiting(second, &["--initial-cluster-token=other", "--force-new-cluster"]);
+    // This stop leaves a directory into which `recover` can write.
+    second.terminate().unwrap();
 
     let old = move_aside(&survivor.data_dir);
     for member in &mut cluster.members {
@@ -160,30 +165,37 @@ fn a_wiped_founder_stays_refused_after_its_removal() {
 }
 
 #[test]
-fn a_rolled_back_member_stays_refused_until_its_volume_is_back() {
-    let mut cluster = with_data(3);
-    // Only a leader that has counted on the member can expose it, so that leader must keep its office.
-    let leader = cluster.leader().unwrap();
-    let victim = (leader + 1) % 3;
-    let url = cluster.client_url(victim);
-    let member = &mut cluster.members[victim];
-    member.terminate().unwrap();
-    let image = copy(&member.data_dir, "image");
-    member.start().unwrap();
-    ctl(&url, "put later write");
-    member.terminate().unwrap();
-    let current = move_aside(&member.data_dir);
-    fs::rename(image, &member.data_dir).unwrap();
-    expect_refusal(member, &[], Refusal::RolledBack);
+fn a_rolled_back_member_waits_until_its_volume_or_a_quorum_is_back() {
+    for gets_volume in [false, true] {
+        // Only a leader that has counted on the member can expose it, so that leader must outlast the member's restart.
+        let mut cluster = Side::Cairn.start(3, &["--election-timeout=3000"]);
+        let leader = cluster.leader().unwrap();
+        let [victim, third] = [1, 2].map(|offset| (leader + offset) % 3);
+        cluster.members[victim].terminate().unwrap();
+        let image = copy(&cluster.members[victim].data_dir, "image");
+        cluster.members[victim].start().unwrap();
+        cluster.members[third].kill();
+        ctl(&cluster.client_url(leader), "put key value");
+        let member = &mut cluster.members[victim];
+        member.kill();
+        let current = move_aside(&member.data_dir);
+        fs::rename(image, &member.data_dir).unwrap();
+        member.spawn().unwrap().wait_for_log(Refusal::RolledBack.symptom()).unwrap();
+        member.terminate().unwrap();
 
-    cluster.kill_all();
-    let member = &mut cluster.members[victim];
-    expect_refusal(member, &[], Refusal::RolledBack);
-    assert!(recover(&[export(member, "db")]).contains("before it was rolled back"));
-    // This copy leaves the record in place.
-    output(programs::command("cp").arg("-a").arg(current.join(".")).arg(&member.data_dir));
-    cluster.start_all().unwrap();
-    expect_health(&mut cluster);
+        cluster.kill_all();
+        let member = &mut cluster.members[victim];
+        expect_waiting(member, FLAGS);
+        member.kill();
+        assert!(recover(&[export(member, "db")]).contains("before it was rolled back"));
+        if gets_volume {
+            // This copy leaves the record in place.
+            output(programs::command("cp").arg("-a").arg(current.join(".")).arg(&member.data_dir));
+            cluster.members.remove(leader);
+        }
+        cluster.start_all().unwrap();
+        expect_health(&mut cluster);
+    }
 }
 
 #[test]
@@ -249,9 +261,10 @@ fn a_removed_member_joins_with_the_printed_flags() {
     let member = &mut cluster.members[2];
     expect_refusal(member, &[], Refusal::NoPeer);
     member.existing = false;
-    expect_refusal(member, &[], Refusal::Removed);
+    expect_waiting(member, &[]);
     cluster.members[0].spawn().unwrap();
     cluster.members[1].start().unwrap();
+    expect_exit(&mut cluster.members[2], Refusal::Removed);
     // This remedy needs no empty directory.
     add_and_start(&mut cluster, 2);
     expect_health(&mut cluster);
@@ -396,6 +409,10 @@ fn expect_health(cluster: &mut Cluster) {
 fn expect_refusal(member: &mut Member, flags: &[&str], refusal: Refusal) {
     member.spawn_with(flags).unwrap();
     expect_exit(member, refusal);
+}
+
+fn expect_waiting(member: &mut Member, flags: &[&str]) {
+    member.spawn_with(flags).unwrap().wait_for_log("waits for a quorum of the other voters").unwrap();
 }
 
 fn expect_exit(member: &mut Member, refusal: Refusal) {

@@ -104,7 +104,10 @@ fn of_database(database: Database, name: &str) -> Option<Finding> {
 fn of_log(log: Log, name: &str) -> Option<Finding> {
     let (severity, effect) = match log {
         Log::Intact => return None,
-        Log::UnderRepair => (Critical, "The member does not vote until it has fetched the damaged entries."),
+        Log::UnderRepair => (
+            Critical,
+            "The member does not vote until it has fetched the entries that were damaged, wiped or rolled back.",
+        ),
         Log::Incomplete => (Warning, "The member cannot lead until it has regained the lost entries."),
     };
     let finding = Finding::new(Kind::LogDamaged, severity, format!("The log of {name} is damaged"))

@@ -1,12 +1,17 @@
-//! How a history began. [`Lineage`](crate::identity::Lineage) has the facts that release 0.4.0 keeps too.
+//! How a history began, and what protects its members after a wipe.
+//! [`Lineage`](crate::identity::Lineage) has the facts that release 0.4.0 keeps too.
 //!
 //! Invariant: the annals may lack what an older release has applied, but all that they have is true. No command's result
 //! depends on them.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::identity::HistoryId;
+use crate::cluster::Cluster;
+use crate::identity::{Absence, Change, HistoryId};
+use crate::types::{ClusterId, MemberId};
 
 const FORMAT: u8 = 1;
 /// The number of earlier names that are recorded.
@@ -19,12 +24,30 @@ pub(crate) struct Annals {
     pub(crate) is_founded_empty: bool,
     /// The names that forced starts have replaced, oldest first.
     pub(crate) ancestors: Vec<HistoryId>,
+    /// The absence that each member's last return has ended.
+    pub(crate) returns: BTreeMap<MemberId, Absence>,
+    /// The other cluster that a member's flags would found after a wipe.
+    pub(crate) flags: BTreeMap<MemberId, ClusterId>,
 }
 
 impl Annals {
+    /// Applies a change to the history with this `name`, and forgets former members. Returns whether the change concerns the annals.
+    pub(crate) fn apply(&mut self, change: Change, name: Option<HistoryId>, cluster: &Cluster) -> bool {
+        match change {
+            Change::Name(_) | Change::Bind(..) => return false,
+            Change::Fork(_) => self.record_fork(name),
+            Change::Return(returned) => _ = self.returns.insert(returned.member, returned.absence),
+            Change::Flags(member, founded) => _ = self.flags.insert(member, founded),
+        }
+        self.returns.retain(|member, _| cluster.member(*member).is_some());
+        self.flags.retain(|member, _| cluster.member(*member).is_some());
+        true
+    }
+
     /// Records the name that a forced start replaces.
-    pub(crate) fn record_fork(&mut self, earlier: Option<HistoryId>) {
+    fn record_fork(&mut self, earlier: Option<HistoryId>) {
         self.is_founded_empty = false;
+        self.returns.clear();
         self.ancestors.extend(earlier);
         if self.ancestors.len() > ANCESTORS_MAX {
             self.ancestors.remove(0);

@@ -28,6 +28,8 @@ pub enum Capability {
     Disarm,
     /// Messages that carry their sender's [identity](crate::identity). They are also sent during a transition.
     Identity,
+    /// The return of a member that has lost data.
+    Return,
 }
 
 impl Capability {
@@ -42,6 +44,7 @@ impl Capability {
         Self::Progress,
         Self::Disarm,
         Self::Identity,
+        Self::Return,
     ];
 
     /// Returns [`Capability::ALL`] as a set.
@@ -61,6 +64,7 @@ impl Capability {
             Self::Progress => "progress",
             Self::Disarm => "disarm",
             Self::Identity => "identity",
+            Self::Return => "return",
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! etcd's cluster and member IDs follow from the flags, so a wiped, restored or forced member can have the IDs of a cluster
 //! whose data it lacks. A *history* begins with the first leader after a bootstrap or a restore, and at each forced start.
-//! A *directory* begins with an empty log.
+//! A *directory* begins with an empty log, and at each return of a member that has lost data.
 //!
 //! The commands are encoded as cluster versions, because releases before 0.4.0 apply only the first cluster version and
 //! ignore the rest. They also keep the row without reading it.
@@ -16,9 +16,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
-use crate::command::{Command, CommandId};
+use crate::command::{Command, CommandId, Op};
 use crate::rng::Rng;
-use crate::types::{Index, MemberId, Term};
+use crate::types::{ClusterId, Index, MemberId, Term};
 use crate::wal::{EntryKind, LogEntry, LogStart};
 
 const FORMAT: u8 = 1;
@@ -26,6 +26,11 @@ const FORMAT: u8 = 1;
 const PREFIX: &str = "identity ";
 /// The number of recent terms that are recorded.
 const TERMS_MAX: usize = 32;
+/// A member recognizes a peer's directory although it has missed this many returns of that peer.
+const MISSED_RETURNS_MAX: u64 = 1 << 16;
+/// The start of a [`Return`]'s payload, and the length of the whole payload.
+const RETURN_PREFIX: &str = "identity return";
+const RETURN_BYTES: usize = RETURN_PREFIX.len() + 3 * 17;
 
 /// Identifies a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -53,6 +58,48 @@ impl DirectoryId {
     pub fn inherited(member: MemberId) -> Self {
         Self::draw(member, 0)
     }
+
+    /// Returns the ID that a return gives to the directory which replaces this one.
+    pub(crate) fn successor(self) -> Self {
+        Self(self.0.wrapping_add(1))
+    }
+
+    /// Returns whether this directory is `other`, or has replaced it through returns.
+    pub(crate) fn continues(self, other: Self) -> bool {
+        self.0.wrapping_sub(other.0) <= MISSED_RETURNS_MAX
+    }
+}
+
+/// Identifies the time for which a member that has lost data stays out of Raft. It is never reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Absence(u64);
+
+impl Absence {
+    /// Returns the ID of a process's absence with this number.
+    pub(crate) fn draw(member: MemberId, boot: u64, number: u64) -> Self {
+        Self(Rng::derive(boot, &[member.0, 3, number]).next_u64())
+    }
+}
+
+/// The command that ends a member's absence, and retires all of its earlier directories.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Return {
+    pub(crate) member: MemberId,
+    pub(crate) directory: DirectoryId,
+    pub(crate) absence: Absence,
+}
+
+impl Return {
+    /// Returns the command if the entry has one. Every entry passes through here, so the end of its bytes is checked first.
+    pub(crate) fn of_entry(entry: &LogEntry) -> Option<Self> {
+        let payload = entry.data.last_chunk::<RETURN_BYTES>()?;
+        if entry.kind != EntryKind::Normal || !payload.starts_with(RETURN_PREFIX.as_bytes()) {
+            return None;
+        }
+        let Op::ClusterVersion(text) = Command::decode(&entry.data).ok()?.op else { return None };
+        let Change::Return(found) = Change::decode(&text)? else { return None };
+        Some(found)
+    }
 }
 
 /// Whose data a member has, as far as it knows.
@@ -72,6 +119,10 @@ pub enum Change {
     Fork(HistoryId),
     /// Records a member's directory, unless the member has one.
     Bind(MemberId, DirectoryId),
+    /// Replaces a member's directory.
+    Return(Return),
+    /// Records the cluster that a member's flags would found after a wipe.
+    Flags(MemberId, ClusterId),
 }
 
 impl Change {
@@ -81,6 +132,10 @@ impl Change {
             Self::Name(history) => format!("{PREFIX}name {:x}", history.0),
             Self::Fork(history) => format!("{PREFIX}fork {:x}", history.0),
             Self::Bind(member, directory) => format!("{PREFIX}bind {member:x} {:x}", directory.0),
+            Self::Return(Return { member, directory, absence }) => {
+                format!("{RETURN_PREFIX} {:016x} {:016x} {:016x}", member.0, directory.0, absence.0)
+            }
+            Self::Flags(member, cluster) => format!("{PREFIX}flags {member:x} {cluster:x}"),
         }
     }
 
@@ -94,6 +149,12 @@ impl Change {
             ["bind", member, directory] => {
                 Some(Self::Bind(MemberId(number(member)?), DirectoryId(number(directory)?)))
             }
+            ["return", member, directory, absence] => Some(Self::Return(Return {
+                member: MemberId(number(member)?),
+                directory: DirectoryId(number(directory)?),
+                absence: Absence(number(absence)?),
+            })),
+            ["flags", member, cluster] => Some(Self::Flags(MemberId(number(member)?), number(cluster)?)),
             _ => None,
         }
     }
@@ -163,7 +224,7 @@ impl Lineage {
         self.history
     }
 
-    /// Returns the directory with which a member has first run.
+    /// Returns the directory with which a member has first run, or has last returned.
     pub fn directory(&self, member: MemberId) -> Option<DirectoryId> {
         self.directories.get(&member).copied()
     }
@@ -230,6 +291,10 @@ impl Lineage {
             Change::Bind(member, directory) => {
                 self.directories.entry(member).or_insert(directory);
             }
+            Change::Return(Return { member, directory, .. }) => {
+                self.directories.insert(member, directory);
+            }
+            Change::Flags(..) => {}
         }
         let is_fork = matches!(change, Change::Fork(_));
         self.directories.retain(|member, _| !is_fork && cluster.member(*member).is_some());
@@ -296,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_fork_replaces_a_recorded_identity() {
+    fn only_a_fork_or_a_return_replaces_a_recorded_identity() {
         let member = MemberId(7);
         let mut lineage = Lineage::default();
         let mut apply = |change: Change| {
@@ -307,8 +372,34 @@ mod tests {
         assert_eq!(apply(Change::Name(HistoryId(2))), (Some(1), None));
         assert_eq!(apply(Change::Bind(member, DirectoryId(3))), (Some(1), Some(3)));
         assert_eq!(apply(Change::Bind(member, DirectoryId(4))), (Some(1), Some(3)));
+        assert_eq!(apply(Change::Flags(member, 9)), (Some(1), Some(3)));
+        let returned = Return { member, directory: DirectoryId(4), absence: Absence(8) };
+        assert_eq!(apply(Change::Return(returned)), (Some(1), Some(4)));
         assert_eq!(apply(Change::Fork(HistoryId(5))), (Some(5), None));
         assert_eq!(Change::decode("3.7.0"), None);
+    }
+
+    #[test]
+    fn a_return_is_found_in_its_entry_but_not_in_a_value() {
+        let returned = Return { member: MemberId(1), directory: DirectoryId(u64::MAX), absence: Absence(2) };
+        let text = Change::Return(returned).encode();
+        let find = |op| {
+            let data = Command { id: CommandId::ETCD, caller: crate::caller::Caller::Internal, op }.encode();
+            Return::of_entry(&LogEntry { data: data.into(), ..LogEntry::default() })
+        };
+        assert_eq!(find(Op::ClusterVersion(text.clone())), Some(returned));
+        assert_eq!(
+            find(Op::Publish { member: MemberId(1), name: String::new(), client_urls: vec![text] }),
+            None
+        );
+    }
+
+    #[test]
+    fn a_directory_continues_only_its_predecessors() {
+        let first = DirectoryId(u64::MAX);
+        let third = first.successor().successor();
+        assert!(first.continues(first) && third.continues(first));
+        assert!(!first.continues(third) && !DirectoryId::draw(MemberId(1), 2).continues(first));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use cairn_core::api::AlarmMember;
 use cairn_core::node::NodeEvent;
+use cairn_core::start::Refused;
 use cairn_core::types::MemberId;
 
 use crate::log::hex;
@@ -121,6 +122,16 @@ pub(crate) fn log(event: &NodeEvent, member_id: MemberId, cluster_id: u64) {
         }
         // The fatal error has the details.
         NodeEvent::Refused(_) => {}
+        NodeEvent::Withdrawn(refused) => log_withdrawal(refused),
+        NodeEvent::ReturnAwaited => tracing::warn!(
+            "local-member-id" = local,
+            "this member has lost data, and waits for a quorum of the other voters. Is the right volume mounted? Beside etcd or \
+             a release before 0.5.0, replace this member. If that quorum is lost, stop all members and run \"cairnctl recover\" \
+             on the directories that have data"
+        ),
+        NodeEvent::Returned => {
+            tracing::info!("local-member-id" = local, "this member takes part in the cluster again")
+        }
         NodeEvent::Identified(identity) => tracing::info!(
             "local-member-id" = local,
             "directory-id" = identity.directory.map(|id| format!("{:016x}", id.0)),
@@ -238,4 +249,12 @@ pub(crate) fn log(event: &NodeEvent, member_id: MemberId, cluster_id: u64) {
         NodeEvent::PeerPublished | NodeEvent::ProposalFailed | NodeEvent::ReadIndexFailed => {}
         NodeEvent::LeaseExpired { id } => tracing::debug!("lease-id" = format!("{id:x}"), "lease expired"),
     }
+}
+
+/// Logs the proof that this member has lost data.
+pub(crate) fn log_withdrawal(proof: &Refused) {
+    tracing::warn!(
+        evidence = proof.detail,
+        "this member has lost data, and does not vote until it has returned"
+    );
 }

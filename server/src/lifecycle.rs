@@ -10,6 +10,7 @@ use cairn_core::start::{Refusal, Refused};
 use cairn_core::wal::Metadata;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::records;
+use cairn_datadir::start::unused;
 
 use crate::config::{ClusterState, Config};
 use crate::damage;
@@ -30,8 +31,9 @@ use crate::startup;
 
 /// How long a removed member keeps running, so that its peers learn the commit index from it.
 const REMOVED_LINGER: Duration = Duration::from_secs(1);
-/// How often a founder in Kubernetes looks for a refusal from `cairnctl pod sync`, which shares only its volume.
-const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a founder in Kubernetes looks for a refusal from `cairnctl pod sync`, which shares only its volume, and how often
+/// a member that has lost data looks for a volume that was mounted late.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reason for a shutdown.
 enum End {
@@ -72,10 +74,15 @@ async fn start(mut config: Config) -> Result<End, String> {
     }
     startup::defragment_above(config.bootstrap_defrag_bytes, &dir);
     let locked = dir.open()?;
+    let dir = dir.pinned(&locked);
     // Bind the ports first, so that a second server with the same flags fails before it changes any data.
     let ports = Ports::bind(&config)?;
     let dns = Dns::bind(&config.dns).map_err(|error| error.message)?;
     let security = Security::open(&config, &dir)?;
+    // The operator may have changed the flags since the member began to wait.
+    if unused::awaits_data(&dir) {
+        unused::remove(&dir)?;
+    }
     let is_new = startup::is_new(&dir)?;
     settings_log::write(&config, !is_new);
     let config = match is_new {
@@ -99,7 +106,8 @@ async fn start(mut config: Config) -> Result<End, String> {
     );
     let ids = initial_state.metadata;
     let is_first_start = !initial_state.restarted;
-    let lacks_state = matches!(initial_state.damage, Some(Damage::Lost { .. }));
+    let has_lost_data = initial_state.has_lost_data;
+    let lacks_state = has_lost_data || matches!(initial_state.damage, Some(Damage::Lost { .. }));
     let watched = (initial_state.damage != Some(Damage::ReadOnly)).then(|| initial_state.backend.clone());
     let restart_if_damaged = |error: String| match watched.as_ref().and_then(|backend| backend.damage()) {
         Some(_) => damage::restart(&dir, &Fatal::corrupt(error)),
@@ -113,15 +121,18 @@ async fn start(mut config: Config) -> Result<End, String> {
     listeners.serve_clients(&member.client_services)?;
     tracing::info!("local-member-id" = hex(member.member_id), "now serving peer/client/metrics");
     let mut gate = Gate::start(&member, &mut listeners, dns, lacks_state)?;
-    let end = wait(&mut member, &mut listeners, &mut gate, &dir).await?;
-    let has_stored_nothing = is_first_start && gate.is_closed();
+    let end = wait(&mut member, &mut listeners, &mut gate, &dir, has_lost_data).await?;
+    let awaits_data = unused::awaits_data(&dir);
+    let has_stored_nothing = awaits_data || is_first_start && gate.is_closed();
     match &end {
         End::Signal(signal) => {
             tracing::info!(signal = signals::name(*signal), "received signal; shutting down");
             tracing::info!("closing etcd server");
             member.resign(Duration::from_millis(config.election_ms)).await;
         }
-        End::Removed if has_stored_nothing && config.initial_cluster_state == ClusterState::New => {
+        End::Removed
+            if awaits_data || has_stored_nothing && config.initial_cluster_state == ClusterState::New =>
+        {
             refuse(&dir, ids, &Refusal::Removed.because(startup::removed_detail(ids.member_id)), true)
         }
         End::Removed => tokio::time::sleep(REMOVED_LINGER).await,
@@ -135,6 +146,10 @@ async fn start(mut config: Config) -> Result<End, String> {
     member.peers.stop();
     listeners.stop_peers().await;
     member.stop().await;
+    // Without the empty files, the operator can copy the lost files back. The member may have returned while it stopped.
+    if awaits_data && unused::awaits_data(&dir) {
+        startup::discard(&dir);
+    }
     drop(locked);
     tracing::info!("closed etcd server");
     Ok(end)
@@ -175,12 +190,14 @@ async fn wait(
     listeners: &mut Listeners,
     gate: &mut Gate,
     dir: &DataDir,
+    mut has_lost_data: bool,
 ) -> Result<End, String> {
     let mut signals = Signals::new()?;
     let (member_id, cluster_id) = (member.member_id, member.cluster_id);
     let mut is_founder = records::is_founder(dir);
     let is_in_pod = std::env::var_os("KUBERNETES_SERVICE_HOST").is_some();
-    let mut refusal_checks = tokio::time::interval(REFUSAL_INTERVAL);
+    let mut refusal_checks = tokio::time::interval(CHECK_INTERVAL);
+    let mut mount_checks = tokio::time::interval(CHECK_INTERVAL);
     loop {
         let event = tokio::select! {
             notice = member.notices.recv() => match notice {
@@ -202,6 +219,10 @@ async fn wait(
                     return Ok(End::Refused(record.refusal.because(detail)));
                 }
                 _ => continue,
+            },
+            _ = mount_checks.tick(), if has_lost_data => match dir.check_in_place() {
+                Ok(()) => continue,
+                Err(fatal) => return Ok(End::Fatal(fatal)),
             },
         };
         member.client_services.metrics.event(&event);
@@ -233,6 +254,19 @@ async fn wait(
                 }
             }
             NodeEvent::Refused(refused) => return Ok(End::Refused(refused)),
+            NodeEvent::Withdrawn(refused) => {
+                has_lost_data = true;
+                startup::store_refusal(dir, Metadata { cluster_id, member_id }, &refused);
+                gate.handle(Trigger::Withdrawn, member, listeners)?;
+            }
+            NodeEvent::Returned => {
+                if let Err(error) = records::clear_refusal(dir) {
+                    tracing::warn!(
+                        error = error.message,
+                        "cannot record the return; the next start may repeat it"
+                    );
+                }
+            }
             NodeEvent::RemovedSelf => return Ok(End::Removed),
             _ => {}
         }

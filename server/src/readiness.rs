@@ -47,6 +47,8 @@ pub(crate) enum Trigger {
     QuietTimeEnded,
     /// A peer belongs to another history, so this member may never find a leader.
     OtherHistory,
+    /// A peer has shown that this member has lost data, which may take long to return.
+    Withdrawn,
     /// Another [`NOT_READY_INTERVAL`] has passed.
     Reminder,
     /// The member has published its attributes through Raft, or relies on those of an earlier run.
@@ -81,7 +83,7 @@ impl Readiness {
             },
             // A service manager would otherwise kill a long repair, which would then start over.
             // A silent member of another history would pass for dead, although it may have the only good copy.
-            (Closed, Trigger::QuietTimeEnded | Trigger::OtherHistory) => {
+            (Closed, Trigger::QuietTimeEnded | Trigger::OtherHistory | Trigger::Withdrawn) => {
                 (StatusOnly, &[ServeClients, NotifyServiceManager])
             }
             (Closed, Trigger::Reminder) => (Closed, &[LogNotReady]),
@@ -90,7 +92,11 @@ impl Readiness {
             }
             (
                 StatusOnly | Serving,
-                Trigger::Started { .. } | Trigger::QuietTimeEnded | Trigger::OtherHistory | Trigger::Reminder,
+                Trigger::Started { .. }
+                | Trigger::QuietTimeEnded
+                | Trigger::OtherHistory
+                | Trigger::Withdrawn
+                | Trigger::Reminder,
             ) => (self, &[]),
         }
     }
@@ -208,7 +214,7 @@ mod tests {
         const READY: &[Step] = &[ServeClients, ServeDns, LogReady, NotifyServiceManager];
         let started = |is_shadow, in_transition| Trigger::Started { is_shadow, in_transition };
         // The trigger, its result in `Closed`, and whether it has that result in the other states too. If not, it does nothing there.
-        let table: [(Trigger, Readiness, &[Step], bool); 8] = [
+        let table: [(Trigger, Readiness, &[Step], bool); 9] = [
             (started(false, false), Closed, &[ServeDns], false),
             (started(false, true), Closed, &[], false),
             (
@@ -220,6 +226,7 @@ mod tests {
             (started(true, true), StatusOnly, &[ServeClients, LogShadow, NotifyServiceManager], false),
             (Trigger::QuietTimeEnded, StatusOnly, &[ServeClients, NotifyServiceManager], false),
             (Trigger::OtherHistory, StatusOnly, &[ServeClients, NotifyServiceManager], false),
+            (Trigger::Withdrawn, StatusOnly, &[ServeClients, NotifyServiceManager], false),
             (Trigger::Reminder, Closed, &[LogNotReady], false),
             (Trigger::Published, Serving, READY, true),
         ];

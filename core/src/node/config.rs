@@ -161,6 +161,10 @@ pub struct Config {
     /// The last [`NodeEvent::Identified`](super::NodeEvent::Identified) of this directory. It is stored with the log, so it
     /// outlives the database.
     pub identity: Identity,
+    /// The member is known to have been wiped or rolled back, and has not [returned](super::NodeEvent::Returned) yet.
+    pub has_lost_data: bool,
+    /// The cluster that the member's flags would found in an empty data directory, if they name no peer.
+    pub cluster_of_flags: Option<ClusterId>,
     /// Encodes the proposals of a transition.
     pub etcd_encoder: EtcdEncoder,
 }
@@ -214,6 +218,8 @@ impl Config {
             undone_at: 0,
             stop_reason: None,
             founder_wait: None,
+            has_lost_data: false,
+            cluster_of_flags: None,
             identity: Identity::default(),
             etcd_encoder: |_, _, _, _| Err(unsupported_in_transition("a write")),
         }

@@ -294,6 +294,22 @@ impl Consensus {
         self.change(|raw| raw.raft.become_follower(raw.raft.term, 0));
     }
 
+    /// Becomes a follower without a leader, in `term` unless the current term is later.
+    pub(crate) fn enter_term(&mut self, term: Term) {
+        self.change(|raw| raw.raft.become_follower(raw.raft.term.max(term.0), 0));
+    }
+
+    /// Makes this leader forget which entries a member has, so that it finds the end of that member's log again.
+    pub(crate) fn forget_progress(&mut self, member: MemberId) {
+        let next = self.last().next();
+        if let Some(progress) = self.raw.raft.mut_prs().get_mut(member.0) {
+            progress.matched = 0;
+            progress.pending_request_snapshot = raft::INVALID_INDEX;
+            progress.become_probe();
+            progress.next_idx = next.0;
+        }
+    }
+
     /// Treats the leader as timed out, so that this member grants pre-votes to others.
     pub(crate) fn give_up_leader(&mut self) {
         let raft = &mut self.raw.raft;
@@ -366,6 +382,13 @@ impl Consensus {
             self.raw.raft.election_elapsed = waited;
         }
         self.drop_repeated_acknowledgement(committed, queued);
+    }
+
+    /// Like [`Consensus::step`], but rejects an append with the request for a snapshot.
+    pub(crate) fn request_snapshot_for(&mut self, append: RaftMessage) {
+        self.raw.raft.pending_request_snapshot = self.last().next().0;
+        self.step(append);
+        self.raw.raft.pending_request_snapshot = raft::INVALID_INDEX;
     }
 
     /// Limits the appends in flight to a member that is far behind. The crate counts messages instead of bytes, and after

@@ -13,6 +13,7 @@
 //! - `requests`, `proposals`, `reads`, `leases`, `v2`: the requests of clients, from their arrival to their reply.
 //! - `appends`, `apply_queue`, `prefetch`: entries on their way to the disk and to [`crate::state`].
 //! - `snapshots`, `repair`: a member that is far behind or damaged.
+//! - `returns`: a member that was wiped or rolled back.
 //! - `upkeep`: flushes, compactions, defragmentations and disk space.
 //! - `feed`: applied entries on their way to the continuous archive.
 //! - `logins`: which logins in the log still yield a token.
@@ -55,6 +56,7 @@ mod recovery;
 mod repair;
 mod replica;
 mod requests;
+mod returns;
 mod snapshots;
 mod status;
 #[cfg(test)]
@@ -117,5 +119,6 @@ pub struct Node {
     snapshots: snapshots::Snapshots,
     /// Exists only until the log and the database are usable and Raft has started.
     repair: Option<repair::Repair>,
+    returns: returns::Returns,
     upkeep: upkeep::Upkeep,
 }

@@ -4,7 +4,7 @@
 //! no such peer. Until then, three inferences keep a wiped member out of quorums and repairs:
 //!
 //! - A member is *blank* until it has an entry from an elected leader. It marks its Raft messages and its requests for a
-//!   state. A peer that knows the member's published attributes ignores those messages, and tells the member to stop.
+//!   state. A peer that knows the member's published attributes ignores those messages, and tells the member so.
 //! - A member without such an entry offers no state, and reports no entry as absent.
 //! - A member under repair counts no absence from a peer that lacks a committed command, the *witness*.
 //!

@@ -226,6 +226,13 @@ pub enum NodeEvent {
     /// A peer has proved that this member lacks data that it once had. [`Output::Fatal`] follows. The driver stores a
     /// refusal that has a [name](crate::start::Refusal::stored_name).
     Refused(crate::start::Refused),
+    /// A peer has shown that this member has lost data, so the member takes no part in Raft. The driver stores the proof, for
+    /// [`Config::has_lost_data`](super::Config::has_lost_data).
+    Withdrawn(crate::start::Refused),
+    /// The peers' answers do not allow this member's return yet.
+    ReturnAwaited,
+    /// The log answers for all that this member has lost. The driver deletes the stored proof.
+    Returned,
     /// The driver stores this identity with the log, for [`Config::identity`](super::Config::identity).
     Identified(crate::identity::Identity),
     /// A founder that has never run in this cluster has the data of an earlier one, so this member raises CORRUPT.

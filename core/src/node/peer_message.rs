@@ -18,9 +18,9 @@ use crate::caller::Caller;
 use crate::capability::Capability;
 use crate::command::CommandId;
 use crate::error::Error;
-use crate::identity::{DirectoryId, Identity, Tip};
+use crate::identity::{Absence, DirectoryId, Identity, Tip};
 use crate::types::{Index, MemberId, Term};
-use crate::wal::{EntryId, LogEntry};
+use crate::wal::{EntryId, LogEntry, LogStart};
 
 const FORMAT: u8 = 1;
 /// The format with a stamp, for peers with [`Capability::Identity`].
@@ -131,6 +131,20 @@ pub(crate) enum PeerMessage {
     WrongDirectory { directory: DirectoryId },
     /// The sender has applied an entry of this term, and its history has no name.
     Unnamed { term: Term },
+    /// The sender has lost data, and takes no part in Raft. It asks the leader of `term` to commit its return.
+    Return { absence: Absence, term: Term },
+    /// The response to [`PeerMessage::Return`].
+    ReturnReply { absence: Absence, answer: ReturnAnswer },
+}
+
+/// What a member tells an absent peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReturnAnswer {
+    pub(crate) term: Term,
+    /// The member has neither an entry of a leader nor restored data.
+    pub(crate) is_empty: bool,
+    /// Once the member has applied the peer's return: its applied position, and the peer's new identity.
+    pub(crate) committed: Option<(LogStart, Identity)>,
 }
 
 /// What a voter can do for the clients of other members.
@@ -184,6 +198,7 @@ pub fn required_capability(message: &[u8]) -> Option<Capability> {
         PeerMessage::OtherHistory { .. }
         | PeerMessage::WrongDirectory { .. }
         | PeerMessage::Unnamed { .. } => Some(Capability::Identity),
+        PeerMessage::Return { .. } | PeerMessage::ReturnReply { .. } => Some(Capability::Return),
         _ => None,
     }
 }
@@ -218,6 +233,17 @@ pub(crate) enum ProposalKind {
 }
 
 impl PeerMessage {
+    /// Returns whether the recipient may count the sender in a quorum because of this message.
+    pub(crate) fn counts_sender(&self) -> bool {
+        match self {
+            Self::Raft(message) => {
+                !message.is_append() && !message.is_snapshot() && message.heartbeat_commit().is_none()
+            }
+            Self::RaftFromBlank(_) | Self::ReadIndex { .. } | Self::RepairReply { .. } => true,
+            _ => false,
+        }
+    }
+
     pub(crate) fn encode(&self) -> Bytes {
         encode(FORMAT, self)
     }

@@ -13,8 +13,9 @@ use raft::eraftpb::{Entry, HardState as RaftHardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use super::raft_types::{to_conf_state, to_raft};
+use crate::identity::Return;
 use crate::state::Voters;
-use crate::types::Index;
+use crate::types::{Index, MemberId};
 use crate::wal::{HardState, LogEntry, LogStart};
 
 /// How much of the applied log stays in memory. Entries are dropped in batches.
@@ -50,6 +51,8 @@ pub(crate) struct RaftLog {
     hard_state: HardState,
     voters: Voters,
     applied: LogStart,
+    /// The returns among the unapplied entries, in order.
+    returns: Vec<(Index, Return)>,
 }
 
 impl RaftLog {
@@ -61,7 +64,8 @@ impl RaftLog {
         applied: LogStart,
     ) -> Self {
         let bytes = entries.iter().map(LogEntry::size).sum();
-        Self { start, entries: entries.into(), bytes, hard_state, voters, applied }
+        let returns = returns_in(&entries).filter(|(index, _)| *index > applied.index).collect();
+        Self { start, entries: entries.into(), bytes, hard_state, voters, applied, returns }
     }
 
     /// Adds entries, replacing any at or after the first one's index (Raft 5.3).
@@ -80,11 +84,14 @@ impl RaftLog {
         }
         self.bytes += entries.iter().map(LogEntry::size).sum::<usize>();
         self.entries.extend(entries.iter().cloned());
+        self.returns.retain(|(index, _)| *index < first.index);
+        self.returns.extend(returns_in(entries));
     }
 
     /// Discards all entries. The log now starts after `start`, which a snapshot covers.
     pub(crate) fn reset(&mut self, start: LogStart, voters: Voters) {
         self.entries.clear();
+        self.returns.clear();
         self.bytes = 0;
         self.start = start;
         self.applied = start;
@@ -94,6 +101,12 @@ impl RaftLog {
     /// Records the applied position, which a snapshot taken now would cover.
     pub(crate) fn applied(&mut self, last: LogStart) {
         self.applied = last;
+        self.returns.retain(|(index, _)| *index > last.index);
+    }
+
+    /// Returns a member's latest return among the unapplied entries.
+    pub(crate) fn unapplied_return(&self, member: MemberId) -> Option<Return> {
+        self.returns.iter().map(|(_, logged)| *logged).rfind(|logged| logged.member == member)
     }
 
     pub(crate) fn last_applied(&self) -> LogStart {
@@ -153,6 +166,10 @@ impl RaftLog {
     fn at(&self, index: Index) -> Option<&LogEntry> {
         self.entries.get(usize::try_from(index.checked_since(self.start.index + 1)?).ok()?)
     }
+}
+
+fn returns_in(entries: &[LogEntry]) -> impl Iterator<Item = (Index, Return)> {
+    entries.iter().filter_map(|entry| Some((entry.index, Return::of_entry(entry)?)))
 }
 
 impl Storage for RaftLog {

@@ -46,6 +46,7 @@ mod relay;
 mod removed;
 mod renewals;
 mod repair;
+mod returns;
 mod slices;
 mod space;
 mod stall;

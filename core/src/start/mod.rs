@@ -4,8 +4,8 @@
 //! carries the plan out. Two kinds of evidence are costly, so a caller collects them when a plan asks for them, and decides
 //! again: the peers' member lists, and the [`Health`] of a member's files.
 //!
-//! Invariant: no plan creates a member while any file shows that a member has run here. Beside a stored refusal, the only
-//! new member is one that a running cluster has added under another ID.
+//! Invariant: no plan creates a member while any file shows that a member has run here. Beside a stored refusal, a member
+//! votes only after its return, after a forced start, or under an ID that a running cluster has added.
 
 mod refusal;
 #[cfg(test)]
@@ -38,7 +38,7 @@ pub struct Evidence {
 /// The contents of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Files {
-    /// Neither a log nor a database exists.
+    /// Neither a log nor a database exists, except for the empty ones with which a wiped member has awaited its return.
     Empty,
     /// A restore or a copy was interrupted.
     Unfinished,
@@ -86,10 +86,14 @@ pub enum Peers {
     NotAsked,
     /// The flags describe a new cluster, and no peer knows that this member has run.
     NoObjection,
+    /// The flags describe a new cluster, and name no peer.
+    Alone,
     /// A running cluster waits for the first start of the member with these IDs.
     Await(Metadata),
     /// A peer knows that the member with these IDs has run.
     KnowRun(Metadata),
+    /// The same for a member that must join, if no member runs etcd and no other process serves its peer URLs.
+    Miss(Metadata),
     /// The cluster has removed the member with these IDs.
     Removed(Metadata),
     /// The member must join, and no peer responds.
@@ -122,6 +126,12 @@ pub enum Plan {
     Create,
     /// Create an empty member, to which a leader sends the state.
     Join,
+    /// Like [`Plan::Create`], but the member takes no part in Raft until it has returned, or has found all members empty.
+    CreateAndReturn,
+    /// Like [`Plan::Join`], but the member takes no part in Raft until it has returned.
+    JoinAndReturn,
+    /// Like [`Plan::Restart`], with the same restriction.
+    Return,
     /// Continue with the files.
     Restart,
     /// Fetch the damaged entries or a state from the peers, and then continue.
@@ -174,8 +184,8 @@ impl Evidence {
 pub fn decide(evidence: &Evidence) -> Result<Plan, Refusal> {
     match evidence.files {
         Files::Unfinished => Err(Refusal::UnfinishedRestore),
-        _ if evidence.is_forced && evidence.is_in_transition => Err(Refusal::ForcedInTransition),
-        Files::EndRecord => Err(Refusal::MissingFiles),
+        _ if evidence.is_forced && evidence.is_in_transition => Err(Refusal::InTransition),
+        Files::EndRecord => Err(Refusal::MissingLog),
         Files::Database { .. } if !evidence.is_forced => Err(Refusal::MissingLog),
         Files::Database { is_intact: true } => Ok(Plan::ForceFromDatabase),
         Files::Database { is_intact: false } => Err(Refusal::ForcedWithoutDatabase),
@@ -191,12 +201,13 @@ fn decide_first_start(evidence: &Evidence) -> Result<Plan, Refusal> {
     match evidence.peers {
         Peers::NotAsked => Ok(Plan::AskPeers),
         // Other IDs prove nothing: a start script may omit the --initial-* flags once the directory has any file.
-        Peers::NoObjection => record.map_or(Ok(Plan::Create), |record| Err(record.refusal)),
+        Peers::Alone => record.map_or(Ok(Plan::Create), |record| Err(record.refusal)),
+        Peers::NoObjection if record.is_some() => Ok(Plan::CreateAndReturn),
+        Peers::NoObjection => Ok(Plan::Create),
         // A peer that has not applied the member's first start yet may still wait for it.
-        Peers::Await(ids) => match record.filter(|record| record.ids == Some(ids)) {
-            Some(record) => Err(record.refusal),
-            None => Ok(Plan::Join),
-        },
+        Peers::Await(ids) if record.is_some_and(|record| record.ids == Some(ids)) => Ok(Plan::JoinAndReturn),
+        Peers::Await(_) => Ok(Plan::Join),
+        Peers::Miss(_) => Ok(Plan::JoinAndReturn),
         Peers::KnowRun(_) => Err(Refusal::Wiped),
         Peers::Removed(_) => Err(Refusal::Removed),
         Peers::Silent => Err(Refusal::NoPeer),
@@ -214,8 +225,15 @@ fn decide_restart(evidence: &Evidence, health: Health) -> Result<Plan, Refusal> 
     }
     if let Some(record) = evidence.standing_record() {
         let is_withdrawn = record.refusal == Refusal::OtherCluster && evidence.registry == Registry::Agrees;
-        if !evidence.is_forced && !is_withdrawn {
-            return Err(record.refusal);
+        // The flag may be left over from a recovery, and must not make a cluster out of a wiped member's empty log.
+        let is_overruled = evidence.is_forced && !record.awaits_data();
+        if !is_overruled && !is_withdrawn {
+            let may_return = record.lacked.is_some() && !evidence.is_forced && !evidence.is_in_transition;
+            return match health {
+                Health::Unexamined if may_return => Ok(Plan::Examine),
+                Health::Intact if may_return => Ok(Plan::Return),
+                _ => Err(record.refusal),
+            };
         }
     }
     match health {
@@ -226,7 +244,7 @@ fn decide_restart(evidence: &Evidence, health: Health) -> Result<Plan, Refusal> 
         Health::DamagedEntries | Health::LostDatabase | Health::ReadableDatabase
             if evidence.is_in_transition =>
         {
-            Err(Refusal::DamagedInTransition)
+            Err(Refusal::InTransition)
         }
         // A member that serves only reads has no other members to remove.
         Health::ReadableDatabase => Ok(Plan::ReadOnly),

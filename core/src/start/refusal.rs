@@ -27,12 +27,10 @@ pub enum Refusal {
     RestoredAlone,
     UnfinishedRestore,
     MissingLog,
-    MissingFiles,
     MismatchedFiles,
     NewerFormat,
     ForcedWithoutDatabase,
-    ForcedInTransition,
-    DamagedInTransition,
+    InTransition,
     NoPeer,
     NoCluster,
     OtherUrls,
@@ -40,7 +38,7 @@ pub enum Refusal {
 
 impl Refusal {
     /// All refusals.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 15] = [
         Self::Wiped,
         Self::Removed,
         Self::SecondCluster,
@@ -49,12 +47,10 @@ impl Refusal {
         Self::RestoredAlone,
         Self::UnfinishedRestore,
         Self::MissingLog,
-        Self::MissingFiles,
         Self::MismatchedFiles,
         Self::NewerFormat,
         Self::ForcedWithoutDatabase,
-        Self::ForcedInTransition,
-        Self::DamagedInTransition,
+        Self::InTransition,
         Self::NoPeer,
         Self::NoCluster,
         Self::OtherUrls,
@@ -73,12 +69,10 @@ impl Refusal {
             Self::RestoredAlone
             | Self::UnfinishedRestore
             | Self::MissingLog
-            | Self::MissingFiles
             | Self::MismatchedFiles
             | Self::NewerFormat
             | Self::ForcedWithoutDatabase
-            | Self::ForcedInTransition
-            | Self::DamagedInTransition
+            | Self::InTransition
             | Self::NoPeer
             | Self::NoCluster
             | Self::OtherUrls => None,
@@ -95,13 +89,11 @@ impl Refusal {
             Self::OtherCluster => "the volume belongs to cluster",
             Self::RestoredAlone => "this directory was restored",
             Self::UnfinishedRestore => "has not finished",
-            Self::MissingLog => "holds a member's data",
-            Self::MissingFiles => "shows that a log has existed",
+            Self::MissingLog => "there is no log in",
             Self::MismatchedFiles => "they do not belong together",
             Self::NewerFormat => "a later release has written it",
             Self::ForcedWithoutDatabase => "--force-new-cluster needs an intact database",
-            Self::ForcedInTransition => "--force-new-cluster does not work before",
-            Self::DamagedInTransition => "cannot be repaired before",
+            Self::InTransition => "before \"cairnctl convert finish\"",
             Self::NoPeer => "cannot fetch cluster info from peer urls",
             Self::NoCluster => "incompatible with current running cluster",
             Self::OtherUrls => "error validating peerURLs",
@@ -112,10 +104,11 @@ impl Refusal {
     pub fn remedy(self) -> &'static str {
         match self {
             Self::Wiped => concat!(
-                "Is the data directory mounted? If the data is lost, ",
+                "Is the data directory mounted? If the data is lost, --initial-cluster-state=existing heals this member, with all \
+                 members in --initial-cluster. Beside etcd or a release before 0.5.0, ",
                 replace!(),
                 ". Without a quorum, stop all members and run \"cairnctl recover\" on the directories that have data. To \
-                 give that cluster up and create a new one, stop all members and empty all data directories"
+                 give that cluster up and create a new one, empty all data directories"
             ),
             Self::Removed => {
                 "Add its peer URLs with \"cairnctl member add\", and start it again with the flags that this command prints"
@@ -140,27 +133,24 @@ impl Refusal {
                 replace!()
             ),
             Self::UnfinishedRestore => "Run the restore again",
-            Self::MissingLog => concat!(
-                "Nothing was changed. Is the log's volume mounted, and is --wal-dir the same as at the last start? If the \
-                 log is lost, ",
-                replace!(),
-                ". A cluster of one member can continue from the database alone with --force-new-cluster or \"cairnctl \
-                 salvage\". Both may lose the last few seconds of writes, but a salvage does not reuse their revisions"
-            ),
-            Self::MissingFiles => concat!(
-                "Nothing was changed. Are the volumes mounted? If the data is lost, ",
-                replace!(),
-                ". Without a quorum, recover from another member or restore a snapshot. To start a new cluster without \
-                 data, empty the data directory and the WAL directory"
-            ),
+            Self::MissingLog => {
+                "Nothing was changed. Are the volumes mounted, and is --wal-dir the same as at the last start? If the log is \
+                 lost, move the remaining files away, and let the other members heal this one: start it with \
+                 --initial-cluster-state=existing and all members in --initial-cluster. A cluster of one member can continue \
+                 from an intact database with --force-new-cluster or \"cairnctl salvage\". Both may lose the last few seconds \
+                 of writes, but a salvage does not reuse their revisions"
+            }
             Self::MismatchedFiles => "Mount this member's own volumes, and check --data-dir and --wal-dir",
             Self::NewerFormat => "Start that release, or a later one",
             Self::ForcedWithoutDatabase => {
                 "Use another member, or run \"cairnctl salvage\". To start a new cluster without data, empty the data \
                  directory"
             }
-            Self::ForcedInTransition => "Use a member of etcd, or restore a snapshot",
-            Self::DamagedInTransition => concat!("To replace the member, ", replace!()),
+            Self::InTransition => concat!(
+                "To replace the member, ",
+                replace!(),
+                ". Without a quorum, use a member of etcd, or restore a snapshot"
+            ),
             Self::NoPeer => {
                 "Is the data directory mounted? If this member is new, start the other members, and give it the flags \
                  that \"cairnctl member add\" prints"
@@ -207,7 +197,7 @@ impl From<Refused> for Fatal {
             | Refusal::RolledBack
             | Refusal::RestoredAlone
             | Refusal::ForcedWithoutDatabase
-            | Refusal::DamagedInTransition => FatalKind::Corrupt,
+            | Refusal::InTransition => FatalKind::Corrupt,
             _ => FatalKind::Other,
         };
         Self::new(kind, refused.to_string())
@@ -223,7 +213,8 @@ pub struct Record {
     pub ids: Option<Metadata>,
     /// The identity of the refused log, if the member had a log.
     pub log: Option<Option<DirectoryId>>,
-    /// An entry that the member had acknowledged, and that the refused log lacked.
+    /// An entry that the member had acknowledged, and that the refused log lacked; [`Index::MAX`] if no entry would
+    /// help. Only a log with this field belongs to the cluster, so that the member can return with it.
     pub lacked: Option<Index>,
 }
 
@@ -234,6 +225,11 @@ impl Record {
     /// Returns whether this log was refused. The operator may have put the right files in its place.
     pub fn concerns_log(self, directory: Option<DirectoryId>) -> bool {
         self.ids.is_none() || self.log == Some(directory)
+    }
+
+    /// Returns whether the log is the empty one with which a wiped member awaits its return.
+    pub fn awaits_data(self) -> bool {
+        self.refusal == Refusal::Wiped && self.lacked.is_some()
     }
 
     /// Encodes the record as one line.

@@ -25,16 +25,23 @@ fn all_records() -> Vec<Record> {
     let logs = [None, Some(DIRECTORIES[0]), Some(DIRECTORIES[1])];
     stored
         .flat_map(|refusal| logs.map(|log| Record { refusal, ids: Some(OWN), log, lacked: Some(Index(10)) }))
+        .flat_map(|record| [record, Record { lacked: None, ..record }])
         .collect()
 }
 
 fn all_evidence() -> Vec<Evidence> {
     let records = all_records().into_iter().chain([Record::UNREADABLE]).map(Some).chain([None]);
     let records: Vec<_> = records.collect();
-    let mut answers =
-        vec![Peers::NotAsked, Peers::NoObjection, Peers::Silent, Peers::NeverRan, Peers::OtherUrls];
+    let mut answers = vec![
+        Peers::NotAsked,
+        Peers::NoObjection,
+        Peers::Alone,
+        Peers::Silent,
+        Peers::NeverRan,
+        Peers::OtherUrls,
+    ];
     for ids in [OWN, SUCCESSOR] {
-        answers.extend([Peers::Await(ids), Peers::KnowRun(ids), Peers::Removed(ids)]);
+        answers.extend([Peers::Await(ids), Peers::KnowRun(ids), Peers::Miss(ids), Peers::Removed(ids)]);
     }
     let mut all = Vec::new();
     for files in all_files() {
@@ -76,16 +83,26 @@ fn justified_plans(evidence: &Evidence) -> Vec<Plan> {
     };
     let is_removed = matches!(peers, Peers::Removed(_));
     let is_refused = record.is_some_and(|record| {
-        let has_ended = is_forced
+        let has_ended = (is_forced && (record.refusal != Refusal::Wiped || record.lacked.is_none()))
             || has_regained
             || (record.refusal, registry) == (Refusal::OtherCluster, Registry::Agrees);
         (is_unreadable || record.log == Some(directory)) && !has_ended
     });
     let has = |wanted: Health| health == Some(wanted) && !is_removed && !is_refused;
+    let may_return = is_refused
+        && record.is_some_and(|record| record.lacked.is_some())
+        && !is_removed
+        && !is_forced
+        && !is_in_transition;
     let is_repairable = has(Health::DamagedEntries) || has(Health::LostDatabase);
     let conditions = [
         (Plan::AskPeers, is_new && peers == Peers::NotAsked),
-        (Plan::Create, is_new && record.is_none() && peers == Peers::NoObjection),
+        (Plan::Create, is_new && record.is_none() && matches!(peers, Peers::NoObjection | Peers::Alone)),
+        (Plan::CreateAndReturn, is_new && record.is_some() && peers == Peers::NoObjection),
+        (Plan::JoinAndReturn, is_new && matches!(peers, Peers::Await(ids) if names(ids))),
+        (Plan::JoinAndReturn, is_new && matches!(peers, Peers::Miss(_))),
+        (Plan::Examine, may_return && health == Some(Health::Unexamined)),
+        (Plan::Return, may_return && health == Some(Health::Intact)),
         (Plan::Join, is_new && matches!(peers, Peers::Await(ids) if !names(ids))),
         (Plan::Examine, has(Health::Unexamined)),
         (Plan::Restart, has(Health::Intact) && !is_forced),
@@ -111,16 +128,16 @@ fn is_true(refusal: Refusal, evidence: &Evidence) -> bool {
         // Only a running node learns this.
         Refusal::RestoredAlone => false,
         Refusal::UnfinishedRestore => files == Files::Unfinished,
-        Refusal::MissingLog => matches!(files, Files::Database { .. }),
-        Refusal::MissingFiles => files == Files::EndRecord,
+        Refusal::MissingLog => matches!(files, Files::Database { .. } | Files::EndRecord),
         Refusal::MismatchedFiles => has(Health::Mismatched),
         Refusal::NewerFormat => has(Health::Newer),
         Refusal::ForcedWithoutDatabase => {
             let lacks_data = matches!(files, Files::UnusedDatabase | Files::Database { is_intact: false });
             is_forced && (lacks_data || has(Health::LostDatabase))
         }
-        Refusal::ForcedInTransition => is_forced && is_in_transition,
-        Refusal::DamagedInTransition => is_in_transition && !has(Health::Intact) && !has(Health::Unexamined),
+        Refusal::InTransition => {
+            is_in_transition && (is_forced || !has(Health::Intact) && !has(Health::Unexamined))
+        }
         Refusal::NoPeer => peers == Peers::Silent,
         Refusal::NoCluster => peers == Peers::NeverRan,
         Refusal::OtherUrls => peers == Peers::OtherUrls,
@@ -146,6 +163,6 @@ fn a_record_survives_its_encoding() {
     for record in all_records() {
         assert_eq!(Record::decode(&record.encode()), Some(record));
     }
-    assert_eq!(all_records()[2].encode(), "wiped 1 2 4 a");
+    assert_eq!(all_records()[4].encode(), "wiped 1 2 4 a");
     assert_eq!(["", "wiped 1 2", "later 1 2 4 a"].map(Record::decode), [None; 3]);
 }

@@ -80,8 +80,7 @@ impl Replicated {
 
     pub(super) fn change_lineage(&mut self, change: Change) {
         if self.options.keeps_lineage {
-            if matches!(change, Change::Fork(_)) {
-                self.annals.record_fork(self.lineage.history());
+            if self.annals.apply(change, self.lineage.history(), &self.cluster) {
                 self.write_annals();
             }
             self.lineage.apply(change, &self.cluster);

@@ -148,11 +148,27 @@ impl<L: Log> TestCluster<L> {
         log: L,
         backend: Arc<dyn Backend>,
     ) -> Result<(), Fatal> {
+        self.try_start_with(id, recovered, log, backend, |_| {})
+    }
+
+    /// Like [`TestCluster::try_start`], but `adjust` changes this start's configuration.
+    ///
+    /// # Errors
+    /// Fails if the node rejects the log or the backend.
+    pub fn try_start_with(
+        &mut self,
+        id: MemberId,
+        recovered: Recovered,
+        log: L,
+        backend: Arc<dyn Backend>,
+        adjust: impl FnOnce(&mut Config),
+    ) -> Result<(), Fatal> {
         self.boots += 1;
         let mut config = Config::new(id, self.membership.id(), self.boots, self.seed);
         config.name = self.membership.member(id).map_or("joined", |member| &member.name).to_owned();
         config.client_urls = vec![format!("http://client-{id:x}")];
         (self.configure)(&mut config);
+        adjust(&mut config);
         self.members.insert(id, Driver::start(config, recovered, log, backend, self.now)?);
         self.drain(id);
         Ok(())

@@ -98,7 +98,7 @@ pub struct Metadata {
 }
 
 /// A log position, typically the entry that the log starts after. (0, 0) is the start of a complete log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct LogStart {
     /// The entry's index.
     pub index: Index,

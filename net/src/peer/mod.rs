@@ -90,6 +90,11 @@ pub trait PeerEvents: Send + Sync + 'static {
         let _ = history;
         false
     }
+    /// Returns the other cluster that the peer's flags would found after a wipe.
+    fn cluster_of_flags(&self, peer: MemberId) -> Option<ClusterId> {
+        let _ = peer;
+        None
+    }
     /// Returns whether clients have stored data in this member's history.
     fn has_data(&self) -> bool {
         false

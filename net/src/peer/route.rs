@@ -10,7 +10,7 @@ use cairn_client::peers::NATIVE_STATE;
 use cairn_core::capability::Capability;
 use cairn_core::feature::Feature;
 use cairn_core::identity::HistoryId;
-use cairn_core::types::MemberId;
+use cairn_core::types::{ClusterId, MemberId};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Status};
 
@@ -40,6 +40,8 @@ const STRANDED: &str = "x-cairn-stranded";
 const HISTORY: &str = "x-cairn-history";
 /// Present in such a refusal if clients have stored data in that history. Releases before 0.5.0 do not send it.
 pub(super) const HAS_DATA: &str = "x-cairn-has-data";
+/// The other cluster that the recipient's flags would found after a wipe. Releases before 0.5.0 do not send it.
+const CLUSTER_OF_FLAGS: &str = "x-cairn-cluster-of-flags";
 /// Present in a message stream's response if its receiver can borrow connections. Releases before 0.5.0 do not send it.
 pub(super) const CAN_BORROW: &str = "x-cairn-can-borrow";
 /// Present if a message stream runs on a borrowed connection.
@@ -103,11 +105,18 @@ pub(super) fn add_stranded(metadata: &mut MetadataMap) {
 
 /// Adds this member's history, if it has a name.
 pub(super) fn add_history(metadata: &mut MetadataMap, history: Option<HistoryId>) {
-    if let Some(HistoryId(id)) = history {
-        metadata.insert(
-            HISTORY,
-            MetadataValue::try_from(format!("{id:x}")).expect("digits are valid in metadata"),
-        );
+    add_id(metadata, HISTORY, history.map(|history| history.0));
+}
+
+/// Adds [`PeerEvents::cluster_of_flags`] for the recipient.
+pub(super) fn add_cluster_of_flags(metadata: &mut MetadataMap, cluster: Option<ClusterId>) {
+    add_id(metadata, CLUSTER_OF_FLAGS, cluster);
+}
+
+fn add_id(metadata: &mut MetadataMap, name: &'static str, id: Option<u64>) {
+    if let Some(id) = id {
+        metadata
+            .insert(name, MetadataValue::try_from(format!("{id:x}")).expect("digits are valid in metadata"));
     }
 }
 
@@ -172,6 +181,10 @@ fn check_hop(
     let cluster = field(CLUSTER, 16)?;
     let (history, is_stranded) = (history(metadata), metadata.contains_key(STRANDED));
     if cluster != config.cluster_id {
+        // A restore has changed the cluster's ID, but not this member's flags. Any other cluster must not stop this member.
+        if field(CLUSTER_OF_FLAGS, 16).is_ok_and(|expected| expected == config.cluster_id) {
+            events.refuses_stranger(MemberId(field(FROM, 16)?), history, is_stranded);
+        }
         tracing::warn!(
             target: observed::OTHER_CLUSTER,
             {

@@ -7,7 +7,7 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt as _, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use cairn_core::error::Fatal;
@@ -20,7 +20,12 @@ use crate::lock::{self, Access};
 pub struct DataDir {
     root: PathBuf,
     wal: PathBuf,
+    /// The directories of the database and of the WAL that this process has locked.
+    pinned: [Option<FileId>; 2],
 }
+
+/// A device and an inode.
+pub(crate) type FileId = (u64, u64);
 
 /// The lock on a data directory, which is released on drop.
 #[derive(Debug)]
@@ -33,7 +38,25 @@ impl DataDir {
     pub fn new(root: &str, wal: Option<&str>) -> Self {
         let root = PathBuf::from(root);
         let wal = wal.map_or_else(|| root.join("member/wal"), PathBuf::from);
-        Self { root, wal }
+        Self { root, wal, pinned: [None; 2] }
+    }
+
+    /// Remembers the directories for [`DataDir::check_in_place`]. The lock keeps their inodes from being reused.
+    #[must_use]
+    pub fn pinned(self, _locked: &DirLock) -> Self {
+        Self { pinned: [file_id(&self.snap()), file_id(&self.wal)], ..self }
+    }
+
+    /// Checks that the paths still lead to the pinned directories. A volume that is mounted over a running member has other
+    /// files under the same names, so this check precedes each change by name.
+    ///
+    /// # Errors
+    /// Another directory has taken the place of one.
+    pub fn check_in_place(&self) -> Result<(), Fatal> {
+        for (path, pinned) in [&self.snap(), &self.wal].into_iter().zip(self.pinned) {
+            check_in_place(path, pinned).map_err(|error| Fatal::io(path.display(), &error))?;
+        }
+        Ok(())
     }
 
     /// Returns the top directory.
@@ -78,6 +101,7 @@ impl DataDir {
     /// The directory cannot be written.
     pub fn set_suspect(&self, suspect: bool) -> io::Result<()> {
         let path = self.backend_with_suffix("suspect");
+        check_in_place(&self.snap(), self.pinned[0])?;
         if suspect {
             private_file(&path)?;
         } else if path.exists() {
@@ -106,6 +130,9 @@ impl DataDir {
     /// Removes the empty directories of a member that has stored nothing, so that a proxy can use the data
     /// directory.
     pub fn remove_empty_member(&self) {
+        if self.check_in_place().is_err() {
+            return;
+        }
         let _ = fs::remove_file(self.lock_file());
         // A directory that is not empty is kept.
         for directory in [self.wal.clone(), self.snap(), self.root.join("member")] {
@@ -217,6 +244,21 @@ impl DataDir {
             path.display()
         ))
     }
+}
+
+/// Returns what a path leads to, if anything.
+pub(crate) fn file_id(path: &Path) -> Option<FileId> {
+    path.metadata().ok().map(|found| (found.dev(), found.ino()))
+}
+
+/// Fails if `path` leads to another directory than `pinned`. A missing directory fails the next change by itself.
+pub(crate) fn check_in_place(path: &Path, pinned: Option<FileId>) -> io::Result<()> {
+    if pinned.is_some_and(|pinned| file_id(path).is_some_and(|found| found != pinned)) {
+        return Err(io::Error::other(
+            "another directory was mounted or moved to this place while the member ran; start the member again to use it",
+        ));
+    }
+    Ok(())
 }
 
 /// Creates a directory and its parents, and makes their names durable.
@@ -332,6 +374,32 @@ mod tests {
         drop(locked);
         second.open().unwrap();
         dir("fourth", "fourth/member/snap").open().unwrap();
+    }
+
+    #[test]
+    fn a_directory_that_replaces_a_pinned_one_is_not_changed() {
+        use cairn_core::disk::Disk as _;
+
+        for replaced in ["member/snap", "member/wal"] {
+            let top = tempfile::tempdir().unwrap();
+            let dir = DataDir::new(top.path().to_str().unwrap(), None);
+            let locked = dir.open().unwrap();
+            let dir = dir.pinned(&locked);
+            let disk = crate::wal_disk::FsDisk::open(dir.wal()).unwrap();
+            dir.check_in_place().unwrap();
+
+            fs::rename(top.path().join(replaced), top.path().join("hidden")).unwrap();
+            fs::create_dir(top.path().join(replaced)).unwrap();
+            let kept = [dir.backend(), dir.wal().join("0.wal")];
+            kept.iter().for_each(|path| fs::write(path, "data").unwrap());
+            assert!(crate::start::unused::remove(&dir).unwrap_err().message.contains("was mounted"));
+            assert!(crate::records::store_identity(&dir, Default::default()).is_err());
+            if replaced == "member/wal" {
+                assert!(disk.create("0.wal").is_err() && disk.rename("0.wal", "1").is_err());
+                assert!(disk.remove("0.wal").is_err() && disk.open("0.wal").is_err());
+            }
+            assert!(kept.iter().all(|path| fs::read(path).unwrap() == b"data"));
+        }
     }
 
     #[test]

@@ -26,7 +26,9 @@ pub fn prepare(dir: &DataDir) -> Result<(), Fatal> {
     refuse_etcd(dir)?;
     let _locked = dir.open_existing()?;
     // Those releases would ignore a stored refusal.
-    Findings::collect(dir, false)?.decide()?;
+    let findings = Findings::collect(dir, false)?;
+    findings.decide()?;
+    findings.standing_refusal().map_or(Ok(()), Err)?;
     check_intact(dir)?;
 
     // The opening erases a torn write, and the release deletes the damaged files of a rebuilt log.

@@ -18,6 +18,7 @@ use crate::backend_file::BackendFile;
 use crate::data_dir::{DataDir, DirLock, private_file, sync_dir};
 use crate::read_only::read_log;
 use crate::records;
+use crate::start::unused;
 use crate::wal_disk::FsDisk;
 
 /// A locked directory that is being filled. Dropping it before [`NewMember::finish`] removes what was created.
@@ -93,7 +94,9 @@ impl Drop for NewMember {
 /// Returns the files that a refused start or an interrupted attempt has left. The error is a directory with
 /// other contents.
 fn leftovers(dir: &DataDir) -> Result<Vec<PathBuf>, PathBuf> {
-    let mut leftovers = records::of_refused_start(dir);
+    let mut leftovers = if unused::awaits_data(dir) { unused::files(dir) } else { Vec::new() };
+    // The record goes after the files that it marks as unused.
+    leftovers.extend(records::of_refused_start(dir));
     if dir.unfinished_backend().exists() {
         leftovers.extend(files(&dir.snap(), "tmp"));
         // A log with entries belongs to a member that has run.
@@ -131,7 +134,8 @@ fn lock_file(dir: &DataDir) -> PathBuf {
     dir.root().join("member/lock")
 }
 
-fn log_files(dir: &DataDir) -> Vec<PathBuf> {
+/// Returns the log's files, with the end record last.
+pub(crate) fn log_files(dir: &DataDir) -> Vec<PathBuf> {
     let end = Some(dir.wal().join(END_FILE)).filter(|path| path.exists());
     [files(dir.wal(), "wal"), files(dir.wal(), "spare"), Vec::from_iter(end)].concat()
 }

@@ -63,7 +63,10 @@ pub fn store_refusal(dir: &DataDir, ids: Metadata, refused: &Refused) -> Result<
     if refused.refusal.stored_name().is_none() {
         return Ok(());
     }
-    let log = if has_log(dir)? { Some(identity(dir)?.directory) } else { None };
+    dir.check_in_place()?;
+    // A first start stores its identity and this record before its log.
+    let directory = identity(dir)?.directory;
+    let log = (directory.is_some() || has_log(dir)?).then_some(directory);
     let record = Record { refusal: refused.refusal, ids: Some(ids), log, lacked: refused.lacked };
     if refusal(dir)?.is_some_and(|(stored, _)| stored == record) {
         return Ok(());
@@ -83,6 +86,7 @@ pub fn store_refusal(dir: &DataDir, ids: Metadata, refused: &Refused) -> Result<
 /// # Errors
 /// The directory cannot be written.
 pub fn clear_refusal(dir: &DataDir) -> Result<(), Fatal> {
+    dir.check_in_place()?;
     remove(&refusal_file(dir))
 }
 
@@ -96,6 +100,7 @@ pub fn is_founder(dir: &DataDir) -> bool {
 /// # Errors
 /// The directory cannot be written.
 pub fn set_founder(dir: &DataDir, is_founder: bool) -> Result<(), Fatal> {
+    dir.check_in_place()?;
     let path = founder_file(dir);
     if is_founder { change(&path, |path| private_file(path).map(drop)) } else { remove(&path) }
 }
@@ -117,6 +122,7 @@ pub fn identity(dir: &DataDir) -> Result<Identity, Fatal> {
 /// # Errors
 /// The directory cannot be written.
 pub fn store_identity(dir: &DataDir, identity: Identity) -> Result<(), Fatal> {
+    dir.check_in_place()?;
     let text = |id: Option<u64>| id.map_or(UNKNOWN.to_owned(), |id| format!("{id:016x}"));
     let directory = text(identity.directory.map(|id| id.0));
     let history = text(identity.history.map(|id| id.0));
@@ -135,6 +141,7 @@ pub fn store_identity(dir: &DataDir, identity: Identity) -> Result<(), Fatal> {
 /// # Errors
 /// The directory cannot be written.
 pub fn clear_identity(dir: &DataDir) -> Result<(), Fatal> {
+    dir.check_in_place()?;
     identity_files(dir)?.iter().try_for_each(|path| remove(path))
 }
 

@@ -55,7 +55,7 @@ impl Reserve {
 
     /// Like [`Reserve::new`], for a volume of the given size.
     pub fn for_volume(dir: &DataDir, volume_bytes: u64) -> Self {
-        let path = dir.backend_with_suffix("reserve");
+        let path = Self::path(dir);
         let allocate_ahead = cairn_platform::allocate_ahead;
         Self {
             path,
@@ -65,6 +65,10 @@ impl Reserve {
             is_supported: true,
             claimed_bytes: 0,
         }
+    }
+
+    pub(crate) fn path(dir: &DataDir) -> PathBuf {
+        dir.backend_with_suffix("reserve")
     }
 
     /// Returns the size of a flush that is small enough for the volume. The reserve must have room for the changes

@@ -301,6 +301,10 @@ pub fn rehearse(findings: &Findings, has_peers: bool) -> Result<Rehearsal, Fatal
         Some(Damage::ReadOnly) => {
             Outcome::ServesReads(damaged("the member serves only reads; run cairnctl salvage"))
         }
+        Some(Damage::Gone) | None if plan == Plan::Return => Outcome::Repairs(format!(
+            "{} was wiped or rolled back; the start fetches the lost data from other members",
+            dir.root().display()
+        )),
         Some(Damage::Gone) | None => log_outcome(dir, &log, &backend)?,
     };
     let mut harmless = Vec::from_iter(match tail {

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use cairn_core::disk::{Disk, DiskFile};
 
+use crate::data_dir::{FileId, check_in_place, file_id};
 use crate::reserve::quota_as_full;
 
 /// An open WAL directory.
@@ -24,6 +25,7 @@ pub struct FsDisk {
     path: PathBuf,
     /// Kept open, because the directory is synced after each change of a name.
     directory: File,
+    id: Option<FileId>,
     writable: bool,
 }
 
@@ -73,7 +75,13 @@ impl FsDisk {
     /// The directory cannot be opened.
     pub fn read_only(path: &Path) -> io::Result<Self> {
         let directory = File::open(path)?;
-        Ok(Self { path: path.to_owned(), directory, writable: false })
+        Ok(Self { path: path.to_owned(), directory, id: file_id(path), writable: false })
+    }
+
+    /// Returns a file's path, unless a volume was mounted over the directory.
+    fn path_of(&self, name: &str) -> io::Result<PathBuf> {
+        check_in_place(&self.path, self.id)?;
+        Ok(self.path.join(name))
     }
 }
 
@@ -106,22 +114,22 @@ impl Disk for FsDisk {
         OpenOptions::new()
             .read(true)
             .write(self.writable)
-            .open(self.path.join(name))
+            .open(self.path_of(name)?)
             .map(|file| FsFile { file })
     }
 
     fn create(&self, name: &str) -> io::Result<FsFile> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true).mode(0o600);
-        options.open(self.path.join(name)).map(|file| FsFile { file }).map_err(quota_as_full)
+        options.open(self.path_of(name)?).map(|file| FsFile { file }).map_err(quota_as_full)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.path.join(from), self.path.join(to))
+        fs::rename(self.path_of(from)?, self.path.join(to))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.path.join(name))
+        fs::remove_file(self.path_of(name)?)
     }
 
     fn sync_dir(&self) -> io::Result<()> {

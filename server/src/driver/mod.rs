@@ -153,6 +153,8 @@ impl Notice {
                     | NodeEvent::DatabaseRepaired { .. }
                     | NodeEvent::Identified(_)
                     | NodeEvent::Refused(_)
+                    | NodeEvent::Withdrawn(_)
+                    | NodeEvent::Returned
             ),
             Self::Missed(_) => false,
             Self::Fatal(_) => true,

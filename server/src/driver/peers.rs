@@ -15,7 +15,7 @@ use cairn_core::feature::Feature;
 use cairn_core::identity::HistoryId;
 use cairn_core::mvcc::StoreView;
 use cairn_core::node::{Input, Status, may_overtake, stored_cluster};
-use cairn_core::types::MemberId;
+use cairn_core::types::{ClusterId, MemberId};
 use cairn_core::wal::Metadata;
 use cairn_datadir::backend_file::{self, BackendFile};
 use cairn_datadir::data_dir::DataDir;
@@ -216,6 +216,7 @@ pub(crate) struct Roster {
     has_native_state: bool,
     history: Option<HistoryId>,
     ancestors: Vec<HistoryId>,
+    clusters_of_flags: Vec<(MemberId, ClusterId)>,
     has_data: bool,
     /// The voters besides this member, once it has applied all entries that it knows to be committed.
     other_voters: Option<Vec<MemberId>>,
@@ -233,6 +234,7 @@ impl From<&Status> for Roster {
             complete: status.knows_all_members.then(members),
             history: status.identity.history,
             ancestors: status.ancestors.clone(),
+            clusters_of_flags: status.clusters_of_flags.clone(),
             has_data: status.has_data,
             has_leader: !status.leader.is_none(),
             is_in_transition: status.is_in_transition,
@@ -414,6 +416,11 @@ impl PeerEvents for Receiver {
 
     fn descends_from(&self, history: HistoryId) -> bool {
         self.roster.read().unwrap_or_else(PoisonError::into_inner).ancestors.contains(&history)
+    }
+
+    fn cluster_of_flags(&self, peer: MemberId) -> Option<ClusterId> {
+        let roster = self.roster.read().unwrap_or_else(PoisonError::into_inner);
+        roster.clusters_of_flags.iter().find(|(member, _)| *member == peer).map(|(_, cluster)| *cluster)
     }
 
     fn has_data(&self) -> bool {

@@ -344,6 +344,7 @@ impl Storage {
         let place = self.dir.backend();
         let failed =
             |error: std::io::Error| Fatal::io(format!("{}: cannot be replaced", place.display()), &error);
+        self.dir.check_in_place()?;
         fs::rename(path, &place).map_err(failed)?;
         let renamed = Instant::now();
         // The name is durable before the new file takes a commit. A crash could otherwise bring the old file back

@@ -143,6 +143,8 @@ fn node_config(config: &Config, initial_state: &InitialState) -> node::Config {
         damage: initial_state.damage.clone(),
         stop_reason: initial_state.marker.report().map(|report| report.reason.clone()),
         founder_wait: initial_state.founder_wait,
+        has_lost_data: initial_state.has_lost_data,
+        cluster_of_flags: crate::startup::cluster_of_flags(config),
         identity: initial_state.identity,
         etcd_encoder: cairn_rafthttp::encode_command,
         ..node::Config::new(ids.member_id, ids.cluster_id, initial_state.boot, initial_state.boot)

@@ -57,6 +57,7 @@ pub(super) fn open(config: &Config, dir: &DataDir) -> Result<Database, Fatal> {
     let path = dir.backend();
     let (file, state) = BackendFile::open(&path)
         .map_err(|error| Fatal::io(format!("cannot open backend {}", path.display()), &error))?;
+    dir.check_in_place()?;
     if !config.unsafe_no_fsync {
         // Make the file's name durable. It may come from a snapshot that was installed just before a crash,
         // and must not disappear in another crash.

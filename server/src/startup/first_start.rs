@@ -10,18 +10,18 @@ use cairn_client::dial::Dialer;
 use cairn_core::backend::tree::TreeBackend;
 use cairn_core::backend::{Backend, Batch};
 use cairn_core::error::Fatal;
+use cairn_core::identity::{DirectoryId, Identity};
 use cairn_core::node::{bootstrap_batch, transition_rows};
-use cairn_core::start::{Files, Peers, Plan};
-use cairn_core::wal::{END_FILE, LogStart};
+use cairn_core::start::{Files, Peers, Plan, Refusal, Refused};
+use cairn_core::types::Index;
+use cairn_core::wal::{LogStart, Metadata};
 use cairn_datadir::backend_file::FileState;
-use cairn_datadir::data_dir::{DataDir, sync_parent};
+use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::records;
-use cairn_datadir::reserve::Reserve;
-use cairn_datadir::shadow::Marker;
-use cairn_datadir::start::Findings;
+use cairn_datadir::start::{Findings, unused};
 
 use super::peers::{self, Answer, Described};
-use super::{InitialState, create_wal, database, store_refusal};
+use super::{InitialState, boot_number, create_wal, database, store_refusal};
 use crate::config::Config;
 
 /// Asks the peers, and creates the member's files unless they object.
@@ -44,24 +44,47 @@ pub(super) async fn start(
     let (plan, described) =
         decide(config, findings, dialer).await.inspect_err(|_| dir.remove_empty_member())?;
     let Described { cluster, ids, marker } = described;
+    let has_lost_data = matches!(plan, Plan::CreateAndReturn | Plan::JoinAndReturn);
+    if has_lost_data && marker.is_in_transition() {
+        return Err(wiped(ids).into());
+    }
+    // The peers may have taken seconds to answer.
+    if Findings::collect(dir, config.force_new_cluster)?.evidence().files != findings.evidence().files {
+        let root = dir.root().display();
+        return Err(Fatal::other(format!(
+            "files have appeared in {root} during the start; start the member again to use them"
+        )));
+    }
     remove_leftovers(dir)?;
     // These records are durable before the WAL, whose creation ends the first start.
     marker.write(dir)?;
     records::set_founder(dir, plan == Plan::Create && cluster.members().len() == 1)?;
-    if plan == Plan::Create {
-        let (batch, start) = bootstrap_batch(&cluster);
-        return create_wal(config, dir, ids, start, create_backend(config, dir, &batch)?);
+    if has_lost_data {
+        record_loss(dir, ids)?;
     }
-    assert_eq!(plan, Plan::Join, "a member without files creates or joins a cluster");
+    if matches!(plan, Plan::Create | Plan::CreateAndReturn) {
+        let (batch, start) = bootstrap_batch(&cluster);
+        let backend = create_backend(config, dir, &batch)?;
+        return Ok(InitialState { has_lost_data, ..create_wal(config, dir, ids, start, backend)? });
+    }
+    assert!(
+        matches!(plan, Plan::Join | Plan::JoinAndReturn),
+        "a member without files creates or joins a cluster"
+    );
     let peers = cluster.members().filter(|member| member.id != ids.member_id).cloned().collect();
     let changes = if marker.is_in_transition() { transition_rows(None) } else { Vec::new() };
     let backend = create_backend(config, dir, &Batch { changes })?;
-    Ok(InitialState { peers, marker, ..create_wal(config, dir, ids, LogStart::default(), backend)? })
+    Ok(InitialState {
+        peers,
+        marker,
+        has_lost_data,
+        ..create_wal(config, dir, ids, LogStart::default(), backend)?
+    })
 }
 
 /// Decides with the peers' answer, and stores a refusal that they prove.
 async fn decide(config: &Config, findings: &Findings, dialer: &Dialer) -> Result<(Plan, Described), Fatal> {
-    let Answer { peers, detail, described } = peers::ask(config, dialer).await?;
+    let Answer { peers, detail, described } = peers::ask(config, findings, dialer).await?;
     let plan = findings.with_peers(peers, detail).decide().inspect_err(|refused| {
         if let Peers::KnowRun(ids) | Peers::Removed(ids) = peers {
             store_refusal(findings.dir(), ids, refused);
@@ -70,27 +93,30 @@ async fn decide(config: &Config, findings: &Findings, dialer: &Dialer) -> Result
     Ok((plan, described.expect("the peers describe the cluster unless they object")))
 }
 
-/// Deletes the files that this process has created, after the peers refused a member that has served no client.
+/// Records that the log which is about to be created replaces a lost one.
+fn record_loss(dir: &DataDir, ids: Metadata) -> Result<(), Fatal> {
+    let refused = Refused { lacked: Some(Index::MAX), ..wiped(ids) };
+    crate::events::log_withdrawal(&refused);
+    let directory = Some(DirectoryId::draw(ids.member_id, boot_number()));
+    records::store_identity(dir, Identity { directory, history: None })?;
+    records::store_refusal(dir, ids, &refused)
+}
+
+fn wiped(ids: Metadata) -> Refused {
+    Refusal::Wiped.because(format!("member {:x} has already been bootstrapped", ids.member_id))
+}
+
+/// Deletes the files of a member that stops before it has stored anything.
 pub(crate) fn discard(dir: &DataDir) {
-    // The WAL goes first. A database without a WAL is deleted by the next start if it was never used.
-    let log = fs::read_dir(dir.wal()).into_iter().flatten().flatten().map(|entry| entry.path());
-    let log = log.filter(|path| path.extension().is_some_and(|kind| kind == "wal" || kind == "spare"));
-    let end = Some(dir.wal().join(END_FILE)).filter(|path| path.exists());
-    for path in end.into_iter().chain(log).chain([dir.backend()]) {
-        if let Err(error) = fs::remove_file(&path).and_then(|()| sync_parent(&path)) {
-            return tracing::warn!(path = %path.display(), %error, "cannot delete a file of the refused start");
-        }
+    match unused::remove(dir) {
+        Ok(()) => dir.remove_empty_member(),
+        Err(error) => tracing::warn!(error = error.message, "cannot delete the unused files"),
     }
-    // The next start deletes these records too.
-    let _ = records::clear_identity(dir);
-    let _ = records::set_founder(dir, false);
-    let _ = Marker::Absent.write(dir);
-    Reserve::new(dir).release();
-    dir.remove_empty_member();
 }
 
 /// Removes what an interrupted or refused first start has left.
 fn remove_leftovers(dir: &DataDir) -> Result<(), Fatal> {
+    dir.check_in_place()?;
     let path = dir.backend();
     match fs::remove_file(&path) {
         Err(error) if error.kind() != ErrorKind::NotFound => {

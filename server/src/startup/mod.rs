@@ -18,9 +18,10 @@ mod successor;
 mod swap;
 mod takeover;
 
-use std::fs;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{fs, io};
 
 use bytes::Bytes;
 use cairn_client::dial::Dialer;
@@ -33,7 +34,7 @@ use cairn_core::identity::Identity;
 use cairn_core::mvcc::Store;
 use cairn_core::node::{Damage, Recovered, applied_position, force_new_cluster};
 use cairn_core::start::{Plan, Refused};
-use cairn_core::types::MemberId;
+use cairn_core::types::{ClusterId, MemberId};
 use cairn_core::wal::{Append, HardState, LogStart, Metadata, Wal, WalOptions};
 use cairn_datadir::backend_file::FileState;
 use cairn_datadir::data_dir::DataDir;
@@ -44,7 +45,7 @@ use cairn_datadir::shadow::Marker;
 use cairn_datadir::start::Findings;
 use cairn_datadir::wal_disk::FsDisk;
 
-use crate::config::{Config, Url};
+use crate::config::{ClusterState, Config, Url};
 use crate::log::hex;
 
 pub(crate) use self::defrag::defragment_above;
@@ -77,6 +78,8 @@ pub(crate) struct InitialState {
     pub(crate) founder_wait: Option<Duration>,
     /// The identity that is stored with the log.
     pub(crate) identity: Identity,
+    /// Whether the member must return before it takes part in Raft.
+    pub(crate) has_lost_data: bool,
 }
 
 impl InitialState {
@@ -127,7 +130,7 @@ pub(crate) async fn open_member(
         _ => unreachable!("{plan:?} needs evidence that is not collected yet"),
     };
     // A refusal ends only once the new files or the new history are durable. A member that serves only reads has neither.
-    if state.damage != Some(Damage::ReadOnly) {
+    if state.damage != Some(Damage::ReadOnly) && !state.has_lost_data {
         records::clear_refusal(dir)?;
     }
     state.identity = records::identity(dir)?;
@@ -176,13 +179,14 @@ fn restart(config: &Config, findings: &Findings) -> Result<InitialState, Fatal> 
         restarted: true,
         boot: boot_number(),
         marker: Marker::read(dir)?,
+        has_lost_data: plan == Plan::Return,
         founder_wait: None,
         identity: Identity::default(),
     };
     match plan {
         Plan::Force => state.force_new_cluster(dir)?,
         // The node learns the damage from its configuration and its log.
-        Plan::Restart | Plan::Repair | Plan::ReadOnly => {}
+        Plan::Restart | Plan::Return | Plan::Repair | Plan::ReadOnly => {}
         _ => unreachable!("{plan:?} is no plan for examined files"),
     }
     Ok(state)
@@ -236,13 +240,16 @@ fn create_wal(
         restarted: false,
         boot: boot_number(),
         marker: Marker::Absent,
+        has_lost_data: false,
         founder_wait: None,
         identity: Identity::default(),
     })
 }
 
 fn open_disk(dir: &DataDir) -> Result<FsDisk, Fatal> {
-    FsDisk::open(dir.wal()).map_err(|error| Fatal::io(dir.wal().display(), &error))
+    let disk = FsDisk::open(dir.wal()).map_err(|error| Fatal::io(dir.wal().display(), &error))?;
+    dir.check_in_place()?;
+    Ok(disk)
 }
 
 fn wal_options(config: &Config) -> WalOptions {
@@ -258,10 +265,27 @@ fn boot_number() -> u64 {
     (since.as_millis() as u64).wrapping_mul(1_000_000).wrapping_add(1 + random % 999_999)
 }
 
+/// Returns the cluster that the flags would found in an empty data directory, if they name no peer.
+pub(crate) fn cluster_of_flags(config: &Config) -> Option<ClusterId> {
+    if config.initial_cluster_state != ClusterState::New {
+        return None;
+    }
+    // A restart must not wait for a name server, so all hosts count as equal.
+    let (cluster, _) = cluster_with(config, &|_| Ok(vec![Ipv4Addr::LOCALHOST.into()])).ok()?;
+    (cluster.members().len() == 1).then(|| cluster.id())
+}
+
 /// Returns the cluster that the flags describe, and this member's entry in it. Host names are resolved only
 /// if the URLs differ as strings.
 fn configured_cluster(config: &Config) -> Result<(Cluster, Member), Fatal> {
-    let initial = config.bootstrap_cluster(&resolve_host).map_err(|error| {
+    cluster_with(config, &resolve_host)
+}
+
+fn cluster_with(
+    config: &Config,
+    resolve: &dyn Fn(&str) -> io::Result<Vec<IpAddr>>,
+) -> Result<(Cluster, Member), Fatal> {
+    let initial = config.bootstrap_cluster(resolve).map_err(|error| {
         let mut text = error.text;
         for note in error.notes {
             text.push_str("; ");

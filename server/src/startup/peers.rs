@@ -10,11 +10,12 @@ use cairn_client::peers::{fetch_member_lists, fetch_members};
 use cairn_core::api::Member;
 use cairn_core::cluster::Cluster;
 use cairn_core::error::Fatal;
-use cairn_core::start::Peers;
+use cairn_core::start::{Peers, Record};
 use cairn_core::types::MemberId;
 use cairn_core::wal::Metadata;
 use cairn_datadir::peer_urls::{same_urls, same_without_lookup};
 use cairn_datadir::shadow::Marker;
+use cairn_datadir::start::Findings;
 
 use super::{configured_cluster, shadow};
 use crate::config::{ClusterState, Config};
@@ -71,14 +72,26 @@ impl Answer {
 ///
 /// # Errors
 /// The flags describe no cluster, or the member cannot follow the cluster's members of etcd.
-pub(super) async fn ask(config: &Config, dialer: &Dialer) -> Result<Answer, Fatal> {
+pub(super) async fn ask(config: &Config, findings: &Findings, dialer: &Dialer) -> Result<Answer, Fatal> {
     let (cluster, local) = configured_cluster(config)?;
+    let was_waiting = findings.evidence().record.is_some_and(Record::awaits_data);
     if config.initial_cluster_state == ClusterState::New
-        && let Some(answer) = ask_founders(&cluster, &local, dialer).await
+        && let Some(answer) = ask_founders(&cluster, &local, dialer, was_waiting).await
     {
         return Ok(answer);
     }
-    describe_cluster(&cluster, &local, dialer).await.map_err(Fatal::other)
+    let may_return = config.initial_cluster_state != ClusterState::New;
+    let answer = describe_cluster(&cluster, &local, dialer, may_return).await.map_err(Fatal::other)?;
+    // This process has bound its peer ports, but does not serve them yet.
+    if let Peers::Miss(ids) = answer.peers
+        && let Ok((id, _)) = fetch_members(dialer, &local.peer_urls, CREATE_TIMEOUT).await
+        && id == ids.cluster_id
+    {
+        let mut answer = Answer::has_run(ids);
+        answer.detail.push_str(", and another process serves its peer URL; stop that process first");
+        return Ok(answer);
+    }
+    Ok(answer)
 }
 
 /// Describes a member whose flags yield the ID of a removed member.
@@ -88,7 +101,12 @@ pub(crate) fn removed_detail(id: MemberId) -> String {
 
 /// Queries the peers in turn until one reports a running cluster that matches the flags. Retries briefly, because
 /// a peer may not have applied the latest membership change yet.
-async fn describe_cluster(cluster: &Cluster, local: &Member, dialer: &Dialer) -> Result<Answer, String> {
+async fn describe_cluster(
+    cluster: &Cluster,
+    local: &Member,
+    dialer: &Dialer,
+    may_return: bool,
+) -> Result<Answer, String> {
     let urls = &other_urls(cluster, local);
     let start = Instant::now();
     loop {
@@ -110,7 +128,14 @@ async fn describe_cluster(cluster: &Cluster, local: &Member, dialer: &Dialer) ->
                         let own = own.ok_or("this member's peer URLs are not among the cluster's members")?;
                         if has_run(own) {
                             // This peer may not have applied the member's replacement yet.
-                            has_run_as = Some(Metadata { cluster_id: cluster.id(), member_id: own.id });
+                            let ids = Metadata { cluster_id: cluster.id(), member_id: own.id };
+                            let returns = may_return
+                                && shadow::marker_of_joiner(dialer, url, &cluster, own).await
+                                    == Ok(Marker::Absent);
+                            has_run_as = Some(match returns {
+                                true => Answer::consent(Peers::Miss, cluster, ids.member_id, Marker::Absent),
+                                false => Answer::has_run(ids),
+                            });
                             continue;
                         }
                         let marker = shadow::marker_of_joiner(dialer, url, &cluster, own).await?;
@@ -124,8 +149,8 @@ async fn describe_cluster(cluster: &Cluster, local: &Member, dialer: &Dialer) ->
                 },
             }
         }
-        let objection = match (has_run_as, refused) {
-            (Some(ids), _) => Answer::has_run(ids),
+        let answer = match (has_run_as, refused) {
+            (Some(answer), _) => answer,
             (None, Some((id, listed, error))) => {
                 let listed = listed.join(" ");
                 let detail = format!(
@@ -144,7 +169,7 @@ async fn describe_cluster(cluster: &Cluster, local: &Member, dialer: &Dialer) ->
             }
         };
         if start.elapsed() >= JOIN_TIMEOUT && !(has_empty_peer && may_await_quorum) {
-            return Ok(objection);
+            return Ok(answer);
         }
         if has_empty_peer {
             tracing::info!("waiting for the peers to form their first quorum");
@@ -154,8 +179,14 @@ async fn describe_cluster(cluster: &Cluster, local: &Member, dialer: &Dialer) ->
 }
 
 /// Asks the other members of the cluster that the flags describe. Returns `None` if that cluster is running, and has added this
-/// member's peer URLs under a new ID.
-async fn ask_founders(cluster: &Cluster, local: &Member, dialer: &Dialer) -> Option<Answer> {
+/// member's peer URLs under a new ID. A member that `was_waiting` for its return continues to wait, because etcd would have a log
+/// by then, and would restart from it.
+async fn ask_founders(
+    cluster: &Cluster,
+    local: &Member,
+    dialer: &Dialer,
+    was_waiting: bool,
+) -> Option<Answer> {
     let ids = Metadata { cluster_id: cluster.id(), member_id: local.id };
     // No response is the normal case: the peers have not started yet.
     let lists = fetch_member_lists(dialer, &other_urls(cluster, local), CREATE_TIMEOUT).await;
@@ -169,10 +200,11 @@ async fn ask_founders(cluster: &Cluster, local: &Member, dialer: &Dialer) -> Opt
         let removed = Answer::objection(Peers::Removed(ids), removed_detail(local.id));
         return (!members().any(is_successor)).then_some(removed);
     }
-    if members().any(|member| member.id == local.id && has_run(member)) {
+    if !was_waiting && members().any(|member| member.id == local.id && has_run(member)) {
         return Some(Answer::has_run(ids));
     }
-    Some(Answer::consent(|_| Peers::NoObjection, cluster.clone(), local.id, Marker::Absent))
+    let peers = if cluster.members().len() == 1 { |_| Peers::Alone } else { |_| Peers::NoObjection };
+    Some(Answer::consent(peers, cluster.clone(), local.id, Marker::Absent))
 }
 
 /// Returns whether a member has published its attributes, which it does only with a durable log.

@@ -4,13 +4,14 @@
 //! - A volume keeps the acknowledged entries of its log. After a rollback, the others cannot tell such an entry from one that
 //!   was never committed, until its member has applied it.
 //! - No member is refused unless its own volume was replaced. Without an accident, no member reports another history.
-//! - A refused member stays refused until the operator acts.
+//! - A refused member votes again only if the operator acts, or after its return. It returns without a log of the cluster only
+//!   if all volumes have been replaced.
 //! - In the end, two members with conflicting data report each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use cairn_core::node::{NodeEvent, Status};
+use cairn_core::node::{BOOTSTRAP_TERM, NodeEvent, Status};
 use cairn_core::start::Refusal;
 
 use super::host::Host;
@@ -19,6 +20,8 @@ use super::host::Host;
 pub(super) struct Audit {
     pub(super) has_accidents: bool,
     pub(super) has_rollbacks: bool,
+    /// Every key that a member has acknowledged.
+    pub(super) acknowledged: BTreeSet<Bytes>,
     pub(super) reached: BTreeSet<&'static str>,
     /// The revision of each key that was proposed only once, and the key before it once that is known.
     places: BTreeMap<Bytes, (i64, Option<Bytes>)>,
@@ -34,6 +37,7 @@ impl Audit {
                 host.logged.insert(key.clone());
             }
         }
+        self.acknowledged.insert(key.clone());
         self.places.extend(revision.map(|revision| (key, (revision, None))));
     }
 
@@ -81,7 +85,9 @@ impl Audit {
 
     pub(super) fn check_event(&mut self, host: &Host, event: &NodeEvent) -> Result<(), String> {
         match event {
-            NodeEvent::Refused(refused) => return self.check_refusal(host, refused.refusal),
+            NodeEvent::Refused(refused) | NodeEvent::Withdrawn(refused) => {
+                return self.check_refusal(host, refused.refusal);
+            }
             NodeEvent::OtherHistory { .. } | NodeEvent::StrangerIgnored { .. } if !self.has_accidents => {
                 return Err(format!("{:x} reports {event:?} without an accident", host.id));
             }
@@ -89,6 +95,33 @@ impl Audit {
             NodeEvent::DatabaseRepaired { .. } => _ = self.reached.insert("repair"),
             _ => {}
         }
+        Ok(())
+    }
+
+    pub(super) fn check_return(&mut self, hosts: &[Host], at: usize) -> Result<(), String> {
+        let log = hosts[at].volume.as_ref().expect("a process has a volume").log.0.borrow().recovered();
+        let is_empty = log.promised.unwrap_or(log.last()).term <= BOOTSTRAP_TERM;
+        if is_empty
+            && let Some(survivor) = hosts.iter().find(|host| !host.is_harmed && !host.applied.is_empty())
+        {
+            return Err(format!(
+                "{:x} takes part without data, although {:x} has its own",
+                hosts[at].id, survivor.id
+            ));
+        }
+        // A wiped member has no log to compare, so only a quorum can vouch for its position.
+        if let Some(promised) =
+            log.promised.filter(|_| !self.has_accidents && log.last().term <= BOOTSTRAP_TERM)
+        {
+            let logs = hosts
+                .iter()
+                .filter_map(|host| host.volume.as_ref())
+                .map(|volume| volume.log.0.borrow().recovered());
+            if logs.filter(|log| !log.last().is_behind(promised)).count() <= hosts.len() / 2 {
+                return Err(format!("{:x} returns at {promised:?}, which no quorum has", hosts[at].id));
+            }
+        }
+        self.reached.insert(if is_empty { "new cluster of empty members" } else { "return" });
         Ok(())
     }
 

@@ -34,6 +34,10 @@ pub(super) struct Host {
     pub(super) is_harmed: bool,
     /// The next start has `--force-new-cluster`.
     pub(super) is_forced: bool,
+    /// An earlier start had that flag. A member that was alone by then has removed nobody.
+    pub(super) was_forced: bool,
+    /// The flags name all members, with `--initial-cluster-state=existing`.
+    pub(super) is_existing: bool,
     pub(super) runs_older_release: bool,
     /// The time of the last start, or of the next one if no process runs.
     pub(super) start_at: Time,
@@ -79,6 +83,8 @@ impl Host {
             image: None,
             is_harmed: false,
             is_forced: false,
+            was_forced: false,
+            is_existing: false,
             runs_older_release: false,
             start_at: Time(0),
             applied: Vec::new(),
@@ -99,6 +105,7 @@ impl Host {
             volume,
             image: self.image.take(),
             is_harmed: true,
+            is_existing: self.is_existing,
             start_at: self.start_at,
             ..Self::new(self.id)
         };

@@ -2,10 +2,11 @@
 //! forced, while a supervisor restarts each process that exits. Every start takes the server's own decision.
 //!
 //! A run begins without accidents, often with members that change between this release and an older one. All members must then
-//! know their identities. `audit` has the checks of the second phase.
+//! know their identities. `audit` has the checks of the second phase. Every fourth seed has only the tolerated `losses`.
 
 mod audit;
 mod host;
+mod losses;
 mod site;
 #[cfg(test)]
 mod tests;
@@ -41,7 +42,8 @@ enum Accident {
 pub fn run(seed: u64, bug: Option<Bug>, verbose: bool) -> Result<BTreeSet<&'static str>, Violation> {
     planted::plant(bug);
     let mut site = Site::new(Rng::derive(seed, &[0x6163_6369]), verbose);
-    let result = establish(&mut site).and_then(|()| run_accidents(&mut site));
+    let second_phase = if seed % 4 == 3 { losses::run } else { run_accidents };
+    let result = establish(&mut site).and_then(|()| second_phase(&mut site));
     match result {
         Ok(()) => Ok(site.audit.reached),
         Err(problem) => Rule::History.fail(format!("{problem} at {:?}", site.elapsed())),

@@ -7,12 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::api::{PutRequest, Request, ResponseBody};
 use cairn_core::capability::Capability;
+use cairn_core::identity::DirectoryId;
 use cairn_core::node::{Config, Damage, Input, NodeEvent, Output, Status, force_new_cluster};
 use cairn_core::rng::Rng;
-use cairn_core::start::{Evidence, Peers, Plan, Record, Refusal, decide};
+use cairn_core::start::{Evidence, Peers, Plan, Record, Refusal, Refused, decide};
 use cairn_core::testing::{Driver, Log as _, TestCluster};
 use cairn_core::time::Time;
-use cairn_core::types::{MemberId, Term};
+use cairn_core::types::{Index, MemberId, Term};
 use cairn_core::wal::Metadata;
 
 use super::audit::Audit;
@@ -128,13 +129,18 @@ impl Site {
         self.hosts[host].start_at = self.hosts[host].start_at + Duration::from_millis(self.rng.below(12_000));
     }
 
+    /// Lets a member that is held down start soon.
+    pub(super) fn release(&mut self, host: usize) {
+        self.hosts[host].start_at = self.hosts[host].start_at.min(self.cluster.now + DOWNTIME_MIN);
+    }
+
     pub(super) fn has_clone(&self, host: usize) -> bool {
         self.clones.contains_key(&host)
     }
 
     pub(super) fn start_clone(&mut self, host: usize) {
         if let Some(volume) = self.hosts[host].volume.as_ref().map(Volume::copy) {
-            let driver = self.start_node(host, &volume).ok();
+            let driver = self.start_node(host, &volume, false).ok();
             self.clones.insert(host, (volume, driver));
         }
     }
@@ -157,7 +163,10 @@ impl Site {
             2 | 3 => self.draw_hosts().into_iter().for_each(|host| self.crash(host)),
             4 => self.hold_down(one),
             // The operator takes a refusal for a nuisance, and empties the directory.
-            _ if self.hosts[one].record.is_some() => self.hosts[one].replace_volume(None),
+            _ if self.hosts[one].record.is_some() => {
+                self.crash(one);
+                self.hosts[one].replace_volume(None);
+            }
             _ => {}
         }
         let duration = Duration::from_millis(500 + self.rng.below(5000));
@@ -171,9 +180,7 @@ impl Site {
         self.clones.clear();
         self.cluster.faults.isolated.clear();
         self.cluster.faults.cut.clear();
-        for host in &mut self.hosts {
-            host.start_at = host.start_at.min(self.cluster.now + DOWNTIME_MIN);
-        }
+        (0..self.hosts.len()).for_each(|host| self.release(host));
         self.run_for(HEALING_TIME)
     }
 
@@ -193,12 +200,20 @@ impl Site {
         let checked = audit.check_reports(&members);
         // A forced member has left the cluster, and a rollback may have split the intact members.
         let is_intact = |(host, status): &&(&Host, Status)| {
-            !host.is_harmed && !host.has_lost_database && status.removed_members.is_empty()
+            !host.is_harmed
+                && !host.has_lost_database
+                && !host.was_forced
+                && status.removed_members.is_empty()
         };
         let intact: Vec<_> = members.iter().filter(is_intact).collect();
         let must_serve = intact.len() > self.hosts.len() / 2 && !audit.has_rollbacks;
         let serves = intact.iter().all(|(_, status)| status.published && !status.leader.is_none());
+        let waits =
+            members.iter().any(|(host, status)| host.record.is_some() && status.foreign_peers.is_empty());
         self.audit = audit;
+        if must_serve && waits {
+            return Err("a member does not return to a quorum of intact members".to_owned());
+        }
         if must_serve && !serves {
             return Err("a quorum of intact members does not serve".to_owned());
         }
@@ -206,13 +221,13 @@ impl Site {
     }
 
     /// Returns the members that have run for several election timeouts.
-    fn statuses(&self) -> Vec<(&Host, Status)> {
+    pub(super) fn statuses(&self) -> Vec<(&Host, Status)> {
         let settled =
             self.hosts.iter().filter(|host| self.cluster.now.since(host.start_at) >= HEALING_TIME / 2);
         settled.filter_map(|host| Some((host, self.cluster.members.get(&host.id)?.node.status()))).collect()
     }
 
-    fn run_for(&mut self, duration: Duration) -> Result<(), String> {
+    pub(super) fn run_for(&mut self, duration: Duration) -> Result<(), String> {
         let end = self.cluster.now + duration;
         while self.cluster.now < end {
             self.cluster.now = self.cluster.now + STEP;
@@ -225,8 +240,19 @@ impl Site {
             self.deliver();
             self.handle_events()?;
             self.handle_replies();
+            self.check_absences()?;
             if self.rng.chance(1, 8) || self.cluster.now >= end {
                 self.hosts.iter_mut().try_for_each(|host| self.audit.check_volume(host))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A member that is known to have lost data follows no leader before its return.
+    fn check_absences(&self) -> Result<(), String> {
+        for host in self.hosts.iter().filter(|host| host.record.is_some()) {
+            if self.cluster.members.get(&host.id).is_some_and(|member| member.node.summary().has_leader) {
+                return Err(format!("{:x} takes part in Raft before its return", host.id));
             }
         }
         Ok(())
@@ -274,12 +300,15 @@ impl Site {
         let own: Vec<_> = lists.iter().flatten().filter(|member| member.id == ids.member_id).collect();
         let has_run = own.iter().any(|member| !member.client_urls.is_empty());
         match self.may_found(host) {
+            _ if has_run && self.hosts[host].is_existing => Peers::Miss(ids),
+            _ if self.hosts[host].is_existing => Peers::Silent,
             // A request may time out.
             true if has_run && self.cluster.membership.members().len() > 1 && self.rng.chance(1, 2) => {
                 Peers::KnowRun(ids)
             }
+            true if self.cluster.membership.members().len() == 1 => Peers::Alone,
             true => Peers::NoObjection,
-            false if has_run => Peers::KnowRun(ids),
+            false if has_run => Peers::Miss(ids),
             false if own.is_empty() => Peers::Silent,
             false => Peers::Await(ids),
         }
@@ -287,15 +316,16 @@ impl Site {
 
     fn start(&mut self, host: usize, plan: Plan) -> Result<(), String> {
         let ids = self.ids(host);
-        if self.hosts[host].record.is_some() && plan != Plan::Force {
+        let has_lost_data = matches!(plan, Plan::Return | Plan::CreateAndReturn | Plan::JoinAndReturn);
+        if self.hosts[host].record.is_some() && plan != Plan::Force && !has_lost_data {
             return Err(format!(
                 "{:x} starts although it was refused, and the operator has done nothing",
                 ids.member_id
             ));
         }
         let mut volume = match plan {
-            Plan::Create => Volume::create(&self.cluster.membership),
-            Plan::Join => Volume::join(),
+            Plan::Create | Plan::CreateAndReturn => Volume::create(&self.cluster.membership),
+            Plan::Join | Plan::JoinAndReturn => Volume::join(),
             _ => self.hosts[host].volume.take().expect("every other plan has a log"),
         };
         if plan == Plan::Force {
@@ -310,12 +340,21 @@ impl Site {
             volume.log.append(&append)?;
             volume.is_founder = false;
             self.hosts[host].is_harmed = false;
+            self.hosts[host].was_forced = true;
             self.audit.reached.insert("forced start");
         }
         self.hosts[host].runs_older_release = self.has_older_releases && self.rng.chance(1, 2);
-        let driver = self.start_node(host, &volume)?;
+        let is_new_loss = has_lost_data && plan != Plan::Return;
+        if is_new_loss {
+            volume.identity.directory = Some(DirectoryId(self.rng.next_u64()));
+        }
+        let driver = self.start_node(host, &volume, has_lost_data)?;
         self.hosts[host].volume = Some(volume);
-        self.hosts[host].record = None;
+        if is_new_loss {
+            self.store_refusal(host, Refusal::Wiped, Some(Index::MAX));
+        } else if !has_lost_data {
+            self.hosts[host].record = None;
+        }
         self.hosts[host].start_at = self.cluster.now;
         self.cluster.members.insert(ids.member_id, driver);
         for peer in (0..self.hosts.len()).filter(|peer| *peer != host) {
@@ -325,7 +364,12 @@ impl Site {
         Ok(())
     }
 
-    fn start_node(&mut self, host: usize, volume: &Volume) -> Result<Driver<SharedLog>, String> {
+    fn start_node(
+        &mut self,
+        host: usize,
+        volume: &Volume,
+        has_lost_data: bool,
+    ) -> Result<Driver<SharedLog>, String> {
         let ids = self.ids(host);
         self.boots += 1;
         let lost = Damage::Lost {
@@ -341,6 +385,7 @@ impl Site {
             strict_reconfig: false,
             capabilities: self.capabilities(host),
             identity: volume.identity,
+            has_lost_data,
             founder_wait: volume.is_founder.then_some(Duration::from_secs(1)),
             damage: volume.is_lost.then_some(lost),
             ..Config::new(ids.member_id, ids.cluster_id, self.boots, self.rng.next_u64())
@@ -361,6 +406,7 @@ impl Site {
         let mut capabilities = Capability::all();
         if self.hosts[host].runs_older_release {
             capabilities.remove(&Capability::Identity);
+            capabilities.remove(&Capability::Return);
         }
         capabilities
     }
@@ -371,10 +417,14 @@ impl Site {
 
     fn refuse(&mut self, host: usize, refusal: Refusal) {
         if refusal.stored_name().is_some() && self.hosts[host].record.is_none() {
-            let log = self.hosts[host].volume.as_ref().map(|volume| volume.identity.directory);
-            self.hosts[host].record = Some(Record { refusal, ids: Some(self.ids(host)), log, lacked: None });
+            self.store_refusal(host, refusal, None);
         }
         self.crash(host);
+    }
+
+    fn store_refusal(&mut self, host: usize, refusal: Refusal, lacked: Option<Index>) {
+        let log = self.hosts[host].volume.as_ref().map(|volume| volume.identity.directory);
+        self.hosts[host].record = Some(Record { refusal, ids: Some(self.ids(host)), log, lacked });
     }
 
     fn handle_events(&mut self) -> Result<(), String> {
@@ -387,6 +437,13 @@ impl Site {
                 NodeEvent::Identified(identity) => volume.identity = identity,
                 NodeEvent::MemberAdded { .. } => volume.is_founder = false,
                 NodeEvent::SnapshotInstalled { .. } => volume.is_lost = false,
+                NodeEvent::Withdrawn(Refused { refusal, lacked, .. }) => {
+                    self.store_refusal(host, refusal, lacked)
+                }
+                NodeEvent::Returned => {
+                    self.audit.check_return(&self.hosts, host)?;
+                    self.hosts[host].record = None;
+                }
                 NodeEvent::Refused(refused) => self.refuse(host, refused.refusal),
                 _ => {}
             }

@@ -6,15 +6,18 @@ fn seeds_pass_and_reach_every_situation() {
     let reached: BTreeSet<&str> = (0..300).flat_map(run).collect();
     let all = [
         "forced start",
+        "new cluster of empty members",
         "refusal that is not stored",
         "refusal without a witness",
         "repair",
+        "return",
         "rolled-back",
         "second-cluster",
         "snapshot",
         "two branches of one history",
         "two histories",
         "upgrade",
+        "volume from before a return",
         "wiped",
     ];
     assert_eq!(reached, all.into());

@@ -229,6 +229,8 @@ impl Checks {
                 observed.snapshots_installed += 1;
                 observed.witnessed_after = *index;
             }
+            // The promise of a return begins no installation.
+            Output::Event(NodeEvent::Returned) => observed.installing = false,
             Output::Auth(AuthUpdate::State { enabled, revision }) => {
                 (observed.auth_enabled, observed.auth_revision) = (*enabled, *revision);
             }

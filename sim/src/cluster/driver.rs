@@ -257,6 +257,13 @@ impl Cluster {
                     member.identity = *identity;
                 }
             }
+            NodeEvent::Withdrawn(proof)
+                if !self.members[&id].damage.is_some_and(|damage| damage.leaves_no_log) =>
+            {
+                world.fail(
+                    Rule::History.violated(format!("{id:x} has its log, but withdraws: {}", proof.detail)),
+                );
+            }
             NodeEvent::OtherHistory { peer } => {
                 world.fail(
                     Rule::History.violated(format!("{id:x} takes {peer:x} for a member of another history")),

@@ -11,7 +11,10 @@ use cairn_checkers::Violation;
 use cairn_core::api::{PutRequest, RangeRequest, Request};
 use cairn_core::backend::Backend;
 use cairn_core::backend::mem::MemBackend;
-use cairn_core::node::{Input, Role, bootstrap_batch};
+use cairn_core::capability::Capability;
+use cairn_core::identity::Identity;
+use cairn_core::node::condition::Limit;
+use cairn_core::node::{Input, NodeEvent, Role, bootstrap_batch};
 use cairn_core::testing::{MemLog, Task, TestCluster, bootstrap};
 use cairn_core::time::Time;
 use cairn_core::types::MemberId;
@@ -52,6 +55,7 @@ pub(super) struct Members {
     hosts: Vec<Host>,
     audit: Audit,
     puts: usize,
+    has_identities: bool,
     is_verbose: bool,
 }
 
@@ -62,6 +66,16 @@ struct Host {
     boot: u32,
     /// An earlier copy of the log. A member that returns to it may refuse to run.
     image: Option<MemLog>,
+    records: Records,
+    /// The volume from before a wipe.
+    unmounted: Option<(MemLog, Arc<dyn Backend>, Records)>,
+}
+
+/// What the server stores beside the log.
+#[derive(Clone, Copy, Default)]
+struct Records {
+    identity: Identity,
+    has_lost_data: bool,
 }
 
 impl Members {
@@ -71,7 +85,9 @@ impl Members {
             cluster.membership.members().map(|member| Host { id: member.id, ..Host::default() }).collect();
         let (_, base) = bootstrap_batch(&cluster.membership);
         let audit = Audit::new(base.index);
-        let mut members = Self { queue: VecDeque::new(), cluster, hosts, audit, puts: 0, is_verbose };
+        let has_identities = scenario.has_identities();
+        let mut members =
+            Self { queue: VecDeque::new(), cluster, hosts, audit, puts: 0, has_identities, is_verbose };
         for member in 0..scenario.voters {
             let (log, backend) = members.initial_files();
             members.start(member, log, backend)?;
@@ -114,6 +130,7 @@ impl Members {
                 Ok(())
             }
             Action::Retry(member) => self.advance(member, RETRY_TIME),
+            Action::Tick(member) => self.advance(member, HEARTBEAT),
             Action::TimeOut(member) => self.time_out(member),
             Action::Crash(member) => self.restart(member, |_| {}),
             Action::LoseEntry(member) => self.restart(member, lose_last_entry),
@@ -129,6 +146,20 @@ impl Members {
                 let image = self.hosts[member].image.clone().expect("the script has copied the disk");
                 let (_, backend) = self.initial_files();
                 self.start(member, image, backend)
+            }
+            Action::Wipe(member) => {
+                let host = &mut self.hosts[member];
+                let driver = self.cluster.members.remove(&host.id).expect("the member runs");
+                host.unmounted =
+                    Some((driver.log.durable, driver.backend, std::mem::take(&mut host.records)));
+                let (log, backend) = self.initial_files();
+                self.start(member, log, backend)
+            }
+            Action::MountAgain(member) => {
+                let host = &mut self.hosts[member];
+                let (log, backend, records) = host.unmounted.take().expect("the script has wiped the member");
+                host.records = records;
+                self.start(member, log, backend)
             }
         }
     }
@@ -147,6 +178,7 @@ impl Members {
         !self.audit.awaits_response()
             && nodes()
                 .all(|node| !node.is_repairing() && (node.progress().term, node.progress().applied) == end)
+            && nodes().all(|node| !node.duties().serve.has(Limit::Repair))
     }
 
     /// Checks that each member of a settled cluster has exactly the committed puts.
@@ -185,6 +217,8 @@ impl Members {
                 let leader = self.cluster.member(peer_id).node.status().leader;
                 if ![MemberId::NONE, id, peer_id].contains(&leader) {
                     self.input(peer, Input::PeerLost { peer: leader })?;
+                    // The peer has forgotten them, and the transport repeats them on its next connection.
+                    self.announce_capabilities(leader, peer)?;
                 }
             }
         }
@@ -221,7 +255,12 @@ impl Members {
         self.hosts[member].boot += 1;
         let id = self.enter(member);
         self.audit.record_start(id, &log);
-        if let Err(fatal) = self.cluster.try_start(id, log.recovered(), Disk::new(log), backend) {
+        let records = self.hosts[member].records;
+        let started = self.cluster.try_start_with(id, log.recovered(), Disk::new(log), backend, |config| {
+            config.identity = records.identity;
+            config.has_lost_data = records.has_lost_data;
+        });
+        if let Err(fatal) = started {
             return Rule::UnexpectedStop.fail(format!("member {member} does not start: {fatal}"));
         }
         self.collect(member)?;
@@ -230,7 +269,19 @@ impl Members {
             self.sync(member);
         }
         self.cluster.stall(id, Task::Append);
+        for other in (0..self.hosts.len()).filter(|other| *other != member) {
+            self.announce_capabilities(id, other)?;
+            self.announce_capabilities(self.hosts[other].id, member)?;
+        }
         Ok(())
+    }
+
+    fn announce_capabilities(&mut self, peer: MemberId, to: usize) -> Result<(), Violation> {
+        if !self.has_identities {
+            return Ok(());
+        }
+        let capabilities = [Capability::Blank, Capability::Identity, Capability::Return].into();
+        self.input(to, Input::PeerCapabilities { peer, capabilities })
     }
 
     fn request(&mut self, member: usize, request: Request) -> Result<(), Violation> {
@@ -291,6 +342,7 @@ impl Members {
         if self.is_verbose {
             self.print_outputs();
         }
+        self.store_records();
         // The responses come last, because they are compared with the commits of the same input.
         while let Some((id, result)) = self.cluster.replies.pop_first() {
             self.audit.check_response(id, result)?;
@@ -298,8 +350,20 @@ impl Members {
         Ok(())
     }
 
-    fn print_outputs(&mut self) {
-        for (id, event) in self.cluster.events.drain(..) {
+    fn store_records(&mut self) {
+        for (id, event) in self.cluster.events.drain(..).filter(|_| self.has_identities) {
+            let host = self.hosts.iter_mut().find(|host| host.id == id).expect("each member has a host");
+            match event {
+                NodeEvent::Identified(identity) => host.records.identity = identity,
+                NodeEvent::Withdrawn(_) => host.records.has_lost_data = true,
+                NodeEvent::Returned => host.records.has_lost_data = false,
+                _ => {}
+            }
+        }
+    }
+
+    fn print_outputs(&self) {
+        for (id, event) in &self.cluster.events {
             println!("        {id:x}: {event:x?}");
         }
         for (id, result) in &self.cluster.replies {

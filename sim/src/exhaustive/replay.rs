@@ -72,8 +72,13 @@ struct Run<'a> {
 
 impl Run<'_> {
     fn prepare(&mut self) -> Result<(), Violation> {
-        for action in [Action::TimeOut(0)].iter().chain(self.scenario.preparation) {
-            self.perform(*action)?;
+        // A member binds its directory in a tick.
+        let bindings =
+            (0..self.scenario.voters).filter(|_| self.scenario.has_identities()).map(Action::Retry);
+        for action in
+            [Action::TimeOut(0)].into_iter().chain(bindings).chain(self.scenario.preparation.iter().copied())
+        {
+            self.perform(action)?;
             self.drain()?;
         }
         Ok(())

@@ -8,7 +8,8 @@ use std::time::Duration;
 use cairn_core::node::Config;
 
 use self::Action::{
-    AddVoter, CopyDisk, CorruptEntry, Crash, LoseEntry, Put, Read, Retry, RollBack, Split, TimeOut,
+    AddVoter, CopyDisk, CorruptEntry, Crash, LoseEntry, MountAgain, Put, Read, Retry, RollBack, Split, Tick,
+    TimeOut, Wipe,
 };
 
 pub(super) const HEARTBEAT: Duration = Duration::from_millis(100);
@@ -28,6 +29,8 @@ pub(super) enum Action {
     Split(&'static [usize]),
     /// The timers for heartbeats and retries expire.
     Retry(usize),
+    /// One heartbeat interval passes, after which an absent member takes its next step.
+    Tick(usize),
     /// The election timer expires. The followers that the member reaches give up any other leader.
     TimeOut(usize),
     /// The member restarts without its unsynced writes.
@@ -40,6 +43,10 @@ pub(super) enum Action {
     CopyDisk(usize),
     /// The member restarts from that copy.
     RollBack(usize),
+    /// The member restarts with an empty volume, and does not know that it has run before.
+    Wipe(usize),
+    /// The member restarts with the volume that it had before the wipe.
+    MountAgain(usize),
 }
 
 /// A prepared state, and the script whose schedules the search runs.
@@ -63,6 +70,11 @@ impl Scenario {
     /// Returns the scenario with this name.
     pub fn named(name: &str) -> Option<&'static Self> {
         SCENARIOS.iter().find(|scenario| scenario.name == name)
+    }
+
+    /// Returns whether the members announce the capabilities that expose a wiped member.
+    pub(super) fn has_identities(&self) -> bool {
+        self.preparation.iter().any(|action| matches!(action, Wipe(_)))
     }
 
     /// Returns whether a run may have elections besides those of its script. A member that is rolled back can elect a leader
@@ -181,6 +193,49 @@ pub const SCENARIOS: &[Scenario] = &[
         ],
         script: &[&[Retry(1), Retry(2)], &[Retry(1), Retry(2)]],
         ..FIVE
+    },
+    Scenario {
+        name: "wipe-3",
+        preparation: &[Split(&[2]), Put(0), Split(&[0]), Wipe(1)],
+        script: &[&[TimeOut(2)], &[HEAL, Retry(0), Tick(1)]],
+        ..THREE
+    },
+    // An absent member learns the term in its first tick. The leader appends the trial after the second tick, and the return after
+    // the third. The member hears of the commit in the fourth, promises in the fifth, and takes part from the sixth.
+    Scenario {
+        name: "return-3",
+        preparation: &[Wipe(1), Tick(0), Tick(1), Tick(1)],
+        script: &[&[Tick(1), Put(0)], &[Tick(1)], &[Tick(1)], &[Tick(1), Tick(0)]],
+        ..THREE
+    },
+    Scenario {
+        name: "return-5",
+        preparation: &[Split(&[4]), Wipe(1), Tick(0), Tick(1), Tick(1)],
+        script: &[&[Tick(1)], &[Tick(1)], &[Tick(1)], &[Tick(1), Split(&[0, 2]), TimeOut(4)]],
+        ..FIVE
+    },
+    Scenario {
+        name: "mount-early-3",
+        preparation: &[Wipe(1), Tick(0), Tick(1), Tick(1)],
+        script: &[&[Tick(1), MountAgain(1)], &[Put(1)]],
+        ..THREE
+    },
+    Scenario {
+        name: "mount-late-3",
+        preparation: &[
+            Wipe(1),
+            Tick(0),
+            Tick(1),
+            Tick(1),
+            Tick(1),
+            Split(&[2]),
+            Tick(1),
+            Tick(1),
+            Tick(1),
+            Tick(0),
+        ],
+        script: &[&[Put(0)], &[Split(&[0]), MountAgain(1), TimeOut(2)]],
+        ..THREE
     },
 ];
 

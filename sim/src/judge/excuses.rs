@@ -173,7 +173,7 @@ excuses! {
     Wiped {
         waives: "a running server",
         until: "the operator has replaced the member",
-        basis: (GUARANTEES, "Each exits with `has already been bootstrapped` when it meets a peer that knows it"),
+        basis: (GUARANTEES, "each exits with `has already been bootstrapped` if a peer that knows it answers at its start."),
     }
     BeyondRepair {
         waives: "a running server, after the loss of a file of its log or after damage in a conversion",

@@ -43,7 +43,7 @@ pub enum Harm {
     Repairable,
     /// The member may refuse to start.
     Severe,
-    /// The member has lost its identity, and must not rejoin.
+    /// The member has lost its identity, and must not vote before its return.
     Wiped,
 }
 

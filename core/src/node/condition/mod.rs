@@ -66,7 +66,7 @@ modes! {
     Log {
         /// The log has every entry that this member has acknowledged.
         Intact,
-        /// Raft has not started, because the member is fetching damaged entries, or a state that its log continues.
+        /// The member takes no part in Raft. It fetches damaged entries or a state that its log continues, or awaits its return.
         UnderRepair = "log_under_repair",
         /// The log has lost entries at its end, and has not regained the promised position.
         Incomplete = "log_incomplete",

@@ -2,13 +2,14 @@
 //!
 //! ```text
 //! database:   Lost --state_fetched--> CatchingUp --caught_up--> Intact
-//! log:        Incomplete --promise_met--> Intact
+//!             Intact --lose_data--> CatchingUp
+//! log:        Intact --promise--> Incomplete --promise_met--> Intact
 //! standing:   any --begin_leaving--> Leaving --remove--> Removed;  any --remove--> Removed
 //! changeover: any --diverge--> Diverged
 //! ```
 //!
-//! Invariant: damage is found only at a start, so no transition leads to a damaged mode. `ReadOnly`, `Removed` and
-//! `Diverged` last until the process ends.
+//! Invariant: damage is found only at a start, so only a peer's proof of a loss leads to a damaged mode. `ReadOnly`,
+//! `Removed` and `Diverged` last until the process ends.
 
 use std::time::Duration;
 
@@ -128,6 +129,18 @@ impl Modes {
             Database::Intact | Database::ReadOnly => false,
             Database::Lost => unreachable!("a member without a state applies no entry"),
         }
+    }
+
+    /// The member was wiped or rolled back, so its state may be older than one that it has served.
+    pub(crate) fn lose_data(&mut self) {
+        assert_ne!(self.database, Database::Lost, "only a member with a state returns");
+        self.database = Database::CatchingUp;
+    }
+
+    /// A member that has lost data answers for `position` from here on.
+    pub(crate) fn promise(&mut self, replica: &Replica, position: LogStart) {
+        let unmet = replica.last_position().unmet([self.promised(replica), Some(position)]);
+        self.promise = unmet.map(|position| Promise { position, next_report: replica.now + REPORT_INTERVAL });
     }
 
     /// Forgets a promise that the log has met, or reports that no leader helps to meet it. Runs once per tick.

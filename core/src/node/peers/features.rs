@@ -64,9 +64,13 @@ impl Peers {
 
     /// Returns whether a peer is known to run etcd or a release before 0.4.0.
     pub(crate) fn has_older(&self, replica: &Replica) -> bool {
-        let is_older =
-            |peer| self.capabilities.get(&peer).is_some_and(|it| !it.contains(&Capability::Progress));
-        replica.state.is_in_transition() || self.ids().any(is_older)
+        self.any_lacks(replica, Capability::Progress)
+    }
+
+    /// Returns whether a peer is known to run etcd, or a release without this capability.
+    pub(crate) fn any_lacks(&self, replica: &Replica, capability: Capability) -> bool {
+        let lacks = |peer| self.capabilities.get(&peer).is_some_and(|it| !it.contains(&capability));
+        replica.state.is_in_transition() || self.ids().any(lacks)
     }
 
     /// Checks that a command of this feature may be proposed.

@@ -67,8 +67,11 @@ pub(crate) enum Sender {
     OtherName,
     /// The sender has applied entries that this member's history cannot have.
     Foreign,
-    /// The sender has first run with another directory than this one.
+    /// The sender's directory is this one, which is not the recorded one.
     Wiped(DirectoryId),
+    /// An unapplied return retires the sender's directory. That entry may be committed, so this member does not count the sender.
+    /// It may also be replaced, so this member still follows the sender as a leader.
+    Uncounted,
 }
 
 impl Identities {
@@ -109,6 +112,14 @@ impl Identities {
         }
         self.stored = own;
         Some(own)
+    }
+
+    /// Takes the identity that a return has given to this member. Returns the identity that the driver must store.
+    pub(crate) fn adopt(&mut self, replica: &Replica, known: Identity) -> Identity {
+        self.directory = known.directory.or(self.directory);
+        self.stored =
+            Identity { directory: self.directory, history: self.own(replica).history.or(known.history) };
+        self.stored
     }
 
     pub(crate) fn record_capabilities(&mut self, peer: MemberId, capabilities: &BTreeSet<Capability>) {
@@ -156,7 +167,7 @@ impl Identities {
         }
         // A wiped member is told so before it can begin a history. Afterwards, it may have the only copy of some writes.
         if let Some((bound, found)) = replica.state.lineage().directory(from).zip(stamp.identity.directory)
-            && bound != found
+            && !found.continues(bound)
         {
             return Sender::Wiped(found);
         }
@@ -165,6 +176,12 @@ impl Identities {
         }
         if from == replica.leader {
             self.leader = Some((from, stamp));
+        }
+        if let Some((logged, found)) =
+            replica.consensus.log().unapplied_return(from).zip(stamp.identity.directory)
+            && !found.continues(logged.directory)
+        {
+            return Sender::Uncounted;
         }
         Sender::Trusted
     }
@@ -226,7 +243,8 @@ impl Identities {
         if !is_enabled(replica) || !has_version || replica.now < self.next_proposal || !is_current(replica) {
             return None;
         }
-        let change = self.missing_name(replica, is_published).or_else(|| self.missing_binding(replica))?;
+        let change = self.missing_name(replica, is_published).or_else(|| self.missing_binding(replica));
+        let change = change.or_else(|| missing_flags(replica))?;
         self.next_proposal = replica.now + replica.config.election_timeout();
         Some(change)
     }
@@ -276,6 +294,16 @@ impl Identities {
         (leader == replica.leader && stamp.tip.applied().term == replica.term)
             .then_some(stamp.identity.history)
     }
+}
+
+/// Only a peer can stop a wiped founder, and it must recognize that founder although a restore has changed the cluster's ID.
+fn missing_flags(replica: &Replica) -> Option<Change> {
+    let founded = replica.config.cluster_of_flags.filter(|id| *id != replica.config.cluster_id)?;
+    let cluster = replica.state.cluster();
+    let is_due = cluster.members().len() > 1
+        && cluster.member(replica.id()).is_some()
+        && replica.state.annals().flags.get(&replica.id()) != Some(&founded);
+    is_due.then_some(Change::Flags(replica.id(), founded))
 }
 
 /// A member that was added and has never served may never start, and begins with a snapshot. A founder has its name

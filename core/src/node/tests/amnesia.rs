@@ -5,13 +5,17 @@ use crate::capability::Capability;
 use crate::node::BOOTSTRAP_TERM;
 
 /// Starts a member without data, as a founder (`--initial-cluster-state=new`) or as a member that joins.
-fn start_empty(cluster: &mut TestCluster, id: MemberId, as_founder: bool) {
+pub(super) fn start_empty(cluster: &mut TestCluster, id: MemberId, as_founder: bool) {
     let backend = Arc::new(MemBackend::new());
     let log = if as_founder { bootstrap(&cluster.membership, &*backend).into() } else { MemLog::default() };
     cluster.messages.clear();
     cluster.start(id, log, backend);
     cluster.announce_capabilities();
     cluster.faults.allow_fatal_errors = true;
+}
+
+pub(super) fn is_absent(cluster: &TestCluster, id: MemberId) -> bool {
+    cluster.members[&id].node.returns.is_absent()
 }
 
 fn is_refused(cluster: &TestCluster, id: MemberId) -> bool {
@@ -33,22 +37,13 @@ fn a_wiped_member_does_not_elect_a_lagging_member() {
         }
         cluster.run(Duration::from_secs(10));
         assert_eq!(cluster.leader(), None);
-        assert!(!cluster.members.contains_key(&wiped), "the wiped member has stopped");
+        assert!(if loses_database { is_refused(&cluster, wiped) } else { is_absent(&cluster, wiped) });
 
         cluster.faults.isolated.clear();
         cluster.run(Duration::from_secs(5));
-        assert_eq!(cluster.leader(), Some(leader));
+        assert!(cluster.leader().is_some());
         assert!(cluster.members[&lagging].node.status().applied > last);
     }
-}
-
-#[test]
-fn a_wiped_member_stops_when_its_leader_counts_on_lost_entries() {
-    let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});
-    start_empty(&mut cluster, follower, false);
-    cluster.run(Duration::from_secs(1));
-    assert!(!cluster.members.contains_key(&follower));
-    cluster.put(leader, "a", "1").unwrap();
 }
 
 #[test]
@@ -163,7 +158,7 @@ fn a_wiped_member_stays_blank_when_its_empty_log_is_rebuilt() {
     cluster.start(wiped, Recovered { promised, ..bootstrap(&cluster.membership, &*backend) }.into(), backend);
     cluster.announce_capabilities();
     cluster.run(Duration::from_secs(10));
-    assert!(is_refused(&cluster, wiped));
+    assert!(is_absent(&cluster, wiped));
 }
 
 #[test]

@@ -58,12 +58,12 @@ fn a_member_that_returns_in_the_next_term_costs_no_election_timeout() {
 }
 
 #[test]
-fn a_rolled_back_member_stops_with_advice_when_its_leader_counts_on_lost_entries() {
+fn a_rolled_back_member_withdraws_when_its_leader_counts_on_lost_entries() {
     let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});
     lose_entries(&mut cluster, follower, false);
     cluster.faults.allow_fatal_errors = true;
     cluster.run(Duration::from_secs(1));
-    assert!(!cluster.members.contains_key(&follower));
+    assert!(cluster.members[&follower].node.returns.is_absent());
     cluster.put(leader, "a", "1").unwrap();
 }
 

@@ -22,6 +22,7 @@ use crate::capability::Capability;
 use crate::cluster::quorum;
 use crate::command::{Command, CommandId, Op};
 use crate::error::Error;
+use crate::identity::Change;
 use crate::node::Shortage;
 use crate::node::condition::Disk;
 use crate::node::peers::{Peers, Silence};
@@ -270,8 +271,11 @@ fn refused_from(command: &Command) -> Option<Shortage> {
     Some(match &command.op {
         op if op.stores_data() => Shortage::Reserve,
         Op::Publish { .. } => return None,
-        // An identity can wait, and its repetitions would fill the log.
-        Op::ClusterVersion(text) if crate::identity::Change::decode(text).is_some() => Shortage::Database,
+        // An identity can wait, and its repetitions would fill the log. A return gives the cluster a member with space.
+        Op::ClusterVersion(text) if let Some(change) = Change::decode(text) => match change {
+            Change::Return(_) => Shortage::Log,
+            _ => Shortage::Database,
+        },
         Op::ClusterVersion(_) | Op::Alarm { action: AlarmAction::Activate, .. } if is_internal => {
             return None;
         }

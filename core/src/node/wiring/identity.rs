@@ -10,7 +10,7 @@ use crate::node::peers::Sender;
 use crate::node::peers::strangers::{self, Verdict};
 use crate::node::{Node, NodeEvent, RaftMessage, older_peers};
 use crate::start::{Refusal, Refused};
-use crate::types::MemberId;
+use crate::types::{Index, MemberId};
 
 impl Node {
     /// Returns whether a message or a snapshot may be handled. Otherwise its sender is told why.
@@ -25,7 +25,8 @@ impl Node {
             return false;
         }
         match self.peers.identities.judge(&self.replica, from, stamp) {
-            Sender::Trusted => {}
+            Sender::Uncounted if message.counts_sender() => return false,
+            Sender::Trusted | Sender::Uncounted => {}
             // Only a relayed probe shows that the peer behind a broken link runs an older release again.
             Sender::Unproven => return message.introduces_release_without(Capability::Identity),
             Sender::OtherName => {
@@ -36,6 +37,7 @@ impl Node {
                 self.record_foreign(from, true);
                 return false;
             }
+            Sender::Wiped(_) if matches!(message, PeerMessage::Return { .. }) => {}
             Sender::Wiped(directory) => {
                 // Two members may refuse each other, and must not answer each other's refusals.
                 if !matches!(message, PeerMessage::WrongDirectory { .. }) {
@@ -92,8 +94,25 @@ impl Node {
     }
 
     pub(super) fn handle_wrong_directory(&mut self, from: MemberId, directory: DirectoryId) {
-        if self.peers.identities.own(&self.replica).directory == Some(directory) {
-            self.refuse_as_new(from, "knows that it has run before, but the log is a new one");
+        const EVIDENCE: &str = "knows that it has run before, but the log is a new one";
+        let identities = &self.peers.identities;
+        let own = identities.own(&self.replica);
+        if own.directory != Some(directory) || self.returns.is_absent() {
+            return;
+        }
+        if self.is_blank() {
+            return self.withdraw_as_new(from, EVIDENCE);
+        }
+        // The entries of an unnamed history may have the positions of the cluster's entries.
+        if own.history.is_none() || !identities.has_shown_own_name(&self.replica, from) {
+            return self.refuse(self.refusal_as_new(from, EVIDENCE));
+        }
+        // An older release ignores returns, so it may know an outdated directory. It counts no message of this member either way.
+        if self.peer_supports(from, Capability::Return) {
+            let detail = format!(
+                "member {from:x} knows this member with another data directory: it was replaced, or rolled back to an older copy"
+            );
+            self.withdraw(Refusal::RolledBack.because(detail), Index::MAX);
         }
     }
 
@@ -119,23 +138,26 @@ impl Node {
     /// seen a delayed message.
     pub(super) fn handle_already_bootstrapped(&mut self, from: MemberId) {
         if self.is_blank() {
-            self.refuse_as_new(from, "knows that it has run before, but the log is empty");
+            self.withdraw_as_new(from, "knows that it has run before, but the log is empty");
         }
     }
 
-    /// Stops this member if a heartbeat proves that it has forgotten entries, and returns whether it does. A heartbeat
+    /// Withdraws this member if a heartbeat proves that it has forgotten entries, and returns whether it does. A heartbeat
     /// commits only entries that this member has acknowledged.
     pub(super) fn check_heartbeat(&mut self, from: MemberId, message: &RaftMessage) -> bool {
         let last = self.replica.consensus.last();
         let Some(commit) = message.heartbeat_commit().filter(|commit| *commit > last) else { return false };
-        self.handle_already_bootstrapped(from);
+        if self.is_blank() {
+            self.handle_already_bootstrapped(from);
+            return true;
+        }
         let is_current = message.term >= self.replica.consensus.term();
         if is_current {
             let refused = Refusal::RolledBack.because(format!(
                 "the log ends at entry {last}, but member {from:x} knows that this member has acknowledged later entries: \
                  the data directory was rolled back to an older copy"
             ));
-            self.refuse(Refused { lacked: Some(commit), ..refused });
+            self.withdraw(refused, commit);
         }
         is_current
     }
@@ -169,16 +191,17 @@ impl Node {
         self.peers.identities.record_foreign(peer, true);
     }
 
-    /// Stops a member whose directory is younger than its ID.
-    fn refuse_as_new(&mut self, witness: MemberId, evidence: &str) {
+    /// Withdraws a blank member whose directory is younger than its ID. A return would overwrite restored data.
+    fn withdraw_as_new(&mut self, witness: MemberId, evidence: &str) {
+        let refused = self.refusal_as_new(witness, evidence);
+        if self.replica.state.has_data() { self.refuse(refused) } else { self.withdraw(refused, Index::MAX) }
+    }
+
+    fn refusal_as_new(&self, witness: MemberId, evidence: &str) -> Refused {
         if self.is_restored() {
-            return self.refuse_as_restored(&format!("member {witness:x} {evidence}"));
+            return self.refusal_as_restored(&format!("member {witness:x} {evidence}"));
         }
-        self.refuse(Refusal::Wiped.because(strangers::already_bootstrapped(
-            &self.replica,
-            witness,
-            evidence,
-        )));
+        Refusal::Wiped.because(strangers::already_bootstrapped(&self.replica, witness, evidence))
     }
 
     /// Returns whether this member has restored data, with which no history has begun yet.
@@ -187,27 +210,35 @@ impl Node {
         state.has_data() && state.cluster().version().is_none() && !state.is_in_transition()
     }
 
-    pub(super) fn refuse_as_restored(&mut self, evidence: &str) {
+    pub(super) fn refusal_as_restored(&self, evidence: &str) -> Refused {
         let id = self.replica.id();
         let detail =
             format!("member {id:x} has already been bootstrapped: {evidence}; this directory was restored");
-        self.refuse(Refusal::RestoredAlone.because(detail));
+        Refusal::RestoredAlone.because(detail)
     }
 
-    fn refuse(&mut self, refused: Refused) {
+    pub(super) fn refuse(&mut self, refused: Refused) {
         self.outbox.fail(Some(NodeEvent::Refused(refused.clone())), refused.into());
     }
 
     /// Reports a new identity to the driver, and proposes what the lineage lacks.
     pub(super) fn drive_identity(&mut self) {
-        let is_published = self.publish.is_done();
-        if let Some(identity) = self.peers.identities.take_change(&self.replica) {
-            self.event(NodeEvent::Identified(identity));
+        // The stored proof of a loss holds only for the identity that it names.
+        if self.returns.is_absent() {
+            return;
         }
+        self.report_identity();
+        let is_published = self.publish.is_done();
         let Some(change) = self.peers.identities.take_proposal(&self.replica, is_published) else { return };
         let duties = self.duties();
         if duties.propose && !duties.serve.has(Limit::NoWrites) {
             self.propose_internal(Op::ClusterVersion(change.encode()));
+        }
+    }
+
+    pub(super) fn report_identity(&mut self) {
+        if let Some(identity) = self.peers.identities.take_change(&self.replica) {
+            self.event(NodeEvent::Identified(identity));
         }
     }
 

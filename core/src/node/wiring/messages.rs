@@ -74,6 +74,10 @@ impl Node {
             PeerMessage::OtherHistory { .. } => {}
             PeerMessage::WrongDirectory { directory } => self.handle_wrong_directory(from, directory),
             PeerMessage::Unnamed { term } => self.peers.identities.record_unnamed(&self.replica, from, term),
+            PeerMessage::Return { absence, term } => self.handle_return(from, absence, term),
+            PeerMessage::ReturnReply { absence, answer } => {
+                self.returns.record_answer(&self.replica, from, absence, answer)
+            }
         }
     }
 
@@ -109,6 +113,9 @@ impl Node {
             // pre-votes the candidate would then raise its term one by one while this member, which needs its
             // vote, does the same.
             return self.send_messages(vec![RaftMessage::vote_refusal(self.replica.id(), from, term)]);
+        }
+        if self.needs_snapshot_for(&message) {
+            return self.replica.consensus.request_snapshot_for(message);
         }
         let is_behind_promise = || {
             let positions = message.candidate_position().zip(self.modes.promised(&self.replica));

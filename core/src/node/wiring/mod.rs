@@ -9,6 +9,7 @@
 //! - `ready`, `apply`: Raft's work, and the local consequences of applied entries.
 //! - `membership`: changes of the members and of the leader.
 //! - `recovery`: snapshots, repairs, and the stop after a difference from etcd.
+//! - `returns`: the return of a member that has lost data.
 //! - `storage`: the storage thread's tasks, and disk space.
 //! - `timers`: ticks, deadlines and lease expiry.
 //! - `status`: the member's condition, its status and its invariants.
@@ -22,6 +23,7 @@ mod reads;
 mod ready;
 mod recovery;
 mod requests;
+mod returns;
 mod status;
 mod storage;
 mod timers;
@@ -47,6 +49,7 @@ use super::recovery::recover_log;
 use super::repair::Repair;
 use super::replica::Replica;
 use super::requests::Requests;
+use super::returns::Returns;
 use super::snapshots::Snapshots;
 use super::upkeep::Upkeep;
 use super::v2::V2;
@@ -56,6 +59,7 @@ use crate::auth::Auth;
 use crate::backend::Backend;
 use crate::error::Fatal;
 use crate::mvcc::StoreView;
+use crate::start::Health;
 use crate::state::Replicated;
 use crate::time::Time;
 use crate::types::MemberId;
@@ -82,6 +86,10 @@ impl Node {
         backend: Arc<dyn Backend>,
         now: Time,
     ) -> Result<Node, Fatal> {
+        assert!(
+            !config.has_lost_data || recovered.health(config.damage.as_ref()) == Health::Intact,
+            "only a member with intact files returns"
+        );
         let size = backend.size();
         let state = Replicated::open(backend, config.state_options())?;
         let (applied, voters) = (state.applied(), state.voters().clone());
@@ -128,6 +136,7 @@ impl Node {
             apply_queue: ApplyQueue::default(),
             snapshots: Snapshots::default(),
             repair,
+            returns: Returns::default(),
             upkeep: Upkeep::new(&replica, size),
             replica,
         };
@@ -140,6 +149,8 @@ impl Node {
         }
         if node.repair.is_some() {
             node.begin_repair()?;
+        } else if node.replica.config.has_lost_data {
+            node.begin_absence();
         } else {
             node.first_election();
         }
@@ -195,7 +206,7 @@ impl Node {
                 self.handle_refusal_as_stranger(peer, history, has_data)
             }
             Input::Removed if self.is_restored() && self.is_blank() => {
-                self.refuse_as_restored("a peer knows of its removal")
+                self.refuse(self.refusal_as_restored("a peer knows of its removal"))
             }
             Input::Removed => self.handle_removed(),
             Input::Appended { seq } => self.handle_appended(seq),

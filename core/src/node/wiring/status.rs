@@ -52,7 +52,7 @@ impl Node {
     }
 
     pub(super) fn log_mode(&self) -> Log {
-        if self.repair.is_some() { Log::UnderRepair } else { self.modes.log(&self.replica) }
+        if self.is_repairing() { Log::UnderRepair } else { self.modes.log(&self.replica) }
     }
 
     fn current_step(&self) -> Step {
@@ -76,9 +76,9 @@ impl Node {
         self.duties().serve.has(Limit::ReadOnly)
     }
 
-    /// Returns whether the log or the database needs a repair, in which case this member takes no part in Raft yet.
+    /// Returns whether this member takes no part in Raft yet, because it needs a repair or awaits its return.
     pub fn is_repairing(&self) -> bool {
-        self.repair.is_some()
+        self.repair.is_some() || self.returns.is_absent()
     }
 
     /// Returns a revision below which the node has emitted all events of a watch stream, if that revision is known.
@@ -175,6 +175,7 @@ impl Node {
             has_older_peers: self.peers.has_older(&self.replica),
             identity: self.peers.identities.own(&self.replica),
             ancestors: self.replica.state.annals().ancestors.clone(),
+            clusters_of_flags: self.replica.state.annals().flags.clone().into_iter().collect(),
             has_data: self.replica.state.has_data(),
             foreign_peers: self.peers.identities.foreign().collect(),
             removed_members: self.replica.state.cluster().removed().collect(),

@@ -58,7 +58,7 @@ impl Node {
     }
 
     pub(super) fn advance_time(&mut self) {
-        if self.leadership.strangers.end_listening(self.replica.now) && self.repair.is_none() {
+        if self.leadership.strangers.end_listening(self.replica.now) && self.log_mode() != Log::UnderRepair {
             self.first_election();
         }
         if self.take_tick() {
@@ -111,6 +111,7 @@ impl Node {
         self.drive_leaving();
         self.notify_last_voter();
         self.raise_damage_alarm();
+        self.drive_return();
         // Under repair, Raft does not have the real log yet.
         if self.repair.is_none()
             && let Some(event) = self.modes.promise_met(&self.replica)

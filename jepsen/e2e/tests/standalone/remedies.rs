@@ -22,18 +22,14 @@ const _: fn(Refusal) -> fn() = |refusal| match refusal {
     Refusal::Wiped => two_wiped_members_stay_refused_while_the_survivor_is_recovered,
     Refusal::Removed | Refusal::NoPeer | Refusal::OtherUrls => a_removed_member_joins_with_the_printed_flags,
     Refusal::SecondCluster => a_wiped_founder_stays_refused_after_its_removal,
-    Refusal::RolledBack => a_rolled_back_member_stays_refused_until_its_volume_is_back,
     Refusal::OtherCluster => a_founder_in_a_pod_stops_for_a_stored_refusal,
-    Refusal::RestoredAlone
-    | Refusal::UnfinishedRestore
-    | Refusal::NoCluster
-    | Refusal::ForcedInTransition => members_are_restored_one_by_one,
-    Refusal::MissingLog
-    | Refusal::MissingFiles
-    | Refusal::NewerFormat
-    | Refusal::ForcedWithoutDatabase
-    | Refusal::DamagedInTransition => a_member_with_unusable_files_is_mounted_again_or_replaced,
-    Refusal::MismatchedFiles => a_rolled_back_founder_stops_although_it_leads,
+    Refusal::RestoredAlone | Refusal::UnfinishedRestore | Refusal::NoCluster => {
+        members_are_restored_one_by_one
+    }
+    Refusal::MissingLog | Refusal::NewerFormat | Refusal::ForcedWithoutDatabase | Refusal::InTransition => {
+        a_member_with_unusable_files_is_mounted_again_or_replaced
+    }
+    Refusal::RolledBack | Refusal::MismatchedFiles => a_rolled_back_founder_stops_although_it_leads,
 };
 
 #[test]
@@ -49,10 +45,14 @@ fn two_wiped_members_stay_refused_while_the_survivor_is_recovered() {
     }
     survivor.kill();
     for wiped in [&mut *first, &mut *second] {
-        expect_refusal(wiped, &[], Refusal::Wiped);
-        expect_refusal(wiped, FORCE, Refusal::Wiped);
-        expect_refusal(wiped, &["--initial-cluster-token=other"], Refusal::Wiped);
+        expect_waiting(wiped, &[]);
     }
+    first.kill();
+    expect_waiting(first, &["--initial-cluster-token=other", "--force-new-cluster"]);
+    // Both stops leave a directory into which `recover` can write.
+    first.kill();
+    second.terminate().unwrap();
+    assert!(recover(std::slice::from_ref(&first.data_dir)).contains("Leave this directory out"));
 
     let old = move_aside(&survivor.data_dir);
     for member in &mut cluster.members {
@@ -133,6 +133,50 @@ fn a_leftover_member_does_not_stop_a_restored_member_that_it_knows_as_removed() 
 }
 
 #[test]
+fn a_wiped_founder_stops_for_its_restored_cluster_but_not_with_another_token() {
+    let mut cluster = with_data(1);
+    grow(&mut cluster);
+    let snapshot = save_snapshot(&cluster);
+    cluster.kill_all();
+    let all = cluster.members[2].initial_cluster.clone();
+    for member in &mut cluster.members {
+        wipe(member);
+        let own = std::mem::replace(&mut member.initial_cluster, all.clone());
+        output(
+            restore_command(Tool::Cairnctl.binary(), &snapshot, member)
+                .arg("--initial-cluster-token=restored"),
+        );
+        member.initial_cluster = own;
+    }
+    cluster.start_all().unwrap();
+    let founder_dir = cluster.members[0].data_dir.clone();
+    let has_logged_flags =
+        |path: PathBuf| fs::read(path).unwrap().windows(14).any(|text| text == b"identity flags");
+    wait_until("the founder's flags are recorded", || {
+        fs::read_dir(founder_dir.join("member/wal"))
+            .unwrap()
+            .any(|entry| has_logged_flags(entry.unwrap().path()))
+    });
+    settle(&mut cluster);
+
+    let founder = &mut cluster.members[0];
+    wipe(founder);
+    expect_refusal(founder, &[], Refusal::Wiped);
+    wipe(founder);
+    founder
+        .spawn_with(&["--initial-cluster-token=unrelated"])
+        .unwrap()
+        .wait_for_log("cluster ID mismatch")
+        .unwrap();
+    founder.wait_healthy().unwrap();
+
+    wipe(founder);
+    (founder.initial_cluster, founder.existing) = (all, true);
+    founder.start().unwrap();
+    expect_health(&mut cluster);
+}
+
+#[test]
 fn a_wiped_founder_stays_refused_after_its_removal() {
     let mut cluster = with_data(1);
     grow(&mut cluster);
@@ -152,30 +196,37 @@ fn a_wiped_founder_stays_refused_after_its_removal() {
 }
 
 #[test]
-fn a_rolled_back_member_stays_refused_until_its_volume_is_back() {
-    let mut cluster = with_data(3);
-    // Only a leader that has counted on the member can expose it, so that leader must keep its office.
-    let leader = cluster.leader().unwrap();
-    let victim = (leader + 1) % 3;
-    let url = cluster.client_url(victim);
-    let member = &mut cluster.members[victim];
-    member.terminate().unwrap();
-    let image = copy(&member.data_dir, "image");
-    member.start().unwrap();
-    ctl(&url, "put later write");
-    member.terminate().unwrap();
-    let current = move_aside(&member.data_dir);
-    fs::rename(image, &member.data_dir).unwrap();
-    expect_refusal(member, &[], Refusal::RolledBack);
+fn a_rolled_back_member_waits_until_its_volume_or_a_quorum_is_back() {
+    for gets_volume in [false, true] {
+        // Only a leader that has counted on the member can expose it, so that leader must outlast the member's restart.
+        let mut cluster = Side::Cairn.start(3, &["--election-timeout=3000"]);
+        let leader = cluster.leader().unwrap();
+        let [victim, third] = [1, 2].map(|offset| (leader + offset) % 3);
+        cluster.members[victim].terminate().unwrap();
+        let image = copy(&cluster.members[victim].data_dir, "image");
+        cluster.members[victim].start().unwrap();
+        cluster.members[third].kill();
+        ctl(&cluster.client_url(leader), "put key value");
+        let member = &mut cluster.members[victim];
+        member.kill();
+        let current = move_aside(&member.data_dir);
+        fs::rename(image, &member.data_dir).unwrap();
+        member.spawn().unwrap().wait_for_log(Refusal::RolledBack.symptom()).unwrap();
+        member.terminate().unwrap();
 
-    cluster.kill_all();
-    let member = &mut cluster.members[victim];
-    expect_refusal(member, &[], Refusal::RolledBack);
-    assert!(recover(&[export(member, "db")]).contains("before it was rolled back"));
-    // This copy leaves the record in place.
-    output(programs::command("cp").arg("-a").arg(current.join(".")).arg(&member.data_dir));
-    cluster.start_all().unwrap();
-    expect_health(&mut cluster);
+        cluster.kill_all();
+        let member = &mut cluster.members[victim];
+        expect_waiting(member, FLAGS);
+        member.kill();
+        assert!(recover(&[export(member, "db")]).contains("before it was rolled back"));
+        if gets_volume {
+            // This copy leaves the record in place.
+            output(programs::command("cp").arg("-a").arg(current.join(".")).arg(&member.data_dir));
+            cluster.members.remove(leader);
+        }
+        cluster.start_all().unwrap();
+        expect_health(&mut cluster);
+    }
 }
 
 #[test]
@@ -241,9 +292,10 @@ fn a_removed_member_joins_with_the_printed_flags() {
     let member = &mut cluster.members[2];
     expect_refusal(member, &[], Refusal::NoPeer);
     member.existing = false;
-    expect_refusal(member, &[], Refusal::Removed);
+    expect_waiting(member, &[]);
     cluster.members[0].spawn().unwrap();
     cluster.members[1].start().unwrap();
+    expect_exit(&mut cluster.members[2], Refusal::Removed);
     // This remedy needs no empty directory.
     add_and_start(&mut cluster, 2);
     expect_health(&mut cluster);
@@ -278,7 +330,7 @@ fn members_are_restored_one_by_one() {
     let [first, second, third] = &mut cluster.members[..] else { panic!("there are three members") };
     first.kill();
     Marker::Following.write(&data_dir(first)).unwrap();
-    expect_refusal(first, FORCE, Refusal::ForcedInTransition);
+    expect_refusal(first, FORCE, Refusal::InTransition);
     wipe(first);
     restore(&snapshot, first);
     let database = data_dir(first).backend();
@@ -309,7 +361,7 @@ fn a_member_with_unusable_files_is_mounted_again_or_replaced() {
     expect_refusal(member, &[], Refusal::MissingLog);
     let database = move_aside(&dir.backend());
     fs::copy(wal.join("log.end"), dir.wal().join("log.end")).unwrap();
-    expect_refusal(member, &[], Refusal::MissingFiles);
+    expect_refusal(member, &[], Refusal::MissingLog);
     fs::remove_dir_all(dir.wal()).unwrap();
     fs::rename(wal, dir.wal()).unwrap();
     expect_refusal(member, FORCE, Refusal::ForcedWithoutDatabase);
@@ -329,7 +381,7 @@ fn a_member_with_unusable_files_is_mounted_again_or_replaced() {
     member.kill();
     Marker::Following.write(&dir).unwrap();
     fs::remove_file(dir.backend()).unwrap();
-    expect_refusal(member, &[], Refusal::DamagedInTransition);
+    expect_refusal(member, &[], Refusal::InTransition);
     replace(&mut cluster, 2);
     expect_health(&mut cluster);
 }
@@ -388,6 +440,10 @@ fn expect_health(cluster: &mut Cluster) {
 fn expect_refusal(member: &mut Member, flags: &[&str], refusal: Refusal) {
     member.spawn_with(flags).unwrap();
     expect_exit(member, refusal);
+}
+
+fn expect_waiting(member: &mut Member, flags: &[&str]) {
+    member.spawn_with(flags).unwrap().wait_for_log("waits for a quorum of the other voters").unwrap();
 }
 
 fn expect_exit(member: &mut Member, refusal: Refusal) {

@@ -29,7 +29,7 @@ fn auto_defrag_shrinks_every_member_and_clears_nospace_after_a_compaction() {
 }
 
 #[test]
-fn a_wiped_member_stops_instead_of_electing_a_lagging_member() {
+fn a_wiped_member_waits_instead_of_electing_a_lagging_member() {
     let mut cluster = Side::Cairn.start(3, &[]);
     let (complete, wiped, lagging) = (0, 1, 2);
     block_on(cluster.wait_caught_up(lagging, wiped, TIMEOUT)).unwrap();
@@ -42,11 +42,12 @@ fn a_wiped_member_stops_instead_of_electing_a_lagging_member() {
     let process = cluster.members[wiped].spawn().unwrap();
     process.wait_for("the start", |process| process.log().contains("starting member").then_some(())).unwrap();
     cluster.members[lagging].spawn().unwrap();
-    assert!(!cluster.members[wiped].process().wait_exit().unwrap().success());
-    assert!(cluster.members[wiped].log().contains("has already been bootstrapped"));
-    assert!(!cluster.members[wiped].data_dir.join("member/snap/db").exists());
+    cluster.members[wiped].process().wait_for_log("waits for a quorum of the other voters").unwrap();
+    assert!(!cluster.members[lagging].log().contains("became leader"));
 
     cluster.members[complete].start().unwrap();
-    cluster.members[lagging].wait_healthy().unwrap();
-    assert_eq!(ctl(&cluster.client_url(lagging), "get a"), "a\n1\n");
+    for member in [wiped, lagging] {
+        cluster.members[member].wait_healthy().unwrap();
+        assert_eq!(ctl(&cluster.client_url(member), "get a"), "a\n1\n");
+    }
 }

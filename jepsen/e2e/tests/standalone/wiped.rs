@@ -1,11 +1,13 @@
 //! Members that start with an empty data directory and their old flags.
 
+use std::collections::BTreeSet;
 use std::fs;
+use std::sync::mpsc;
 
 use cairn_e2e::ctl::{ctl, try_ctl};
 use cairn_e2e::servers::Side;
-use cairn_e2e::wait::wait_until;
-use cairn_harness::{Member, Ports};
+use cairn_e2e::wait::{eventually, wait_until};
+use cairn_harness::{Member, Ports, programs};
 
 const FLAGS: &[&str] =
     &["--heartbeat-interval=50", "--election-timeout=500", "--strict-reconfig-check=false"];
@@ -85,14 +87,9 @@ fn an_initial_member_stores_no_data_until_it_is_replaced_and_then_joins() {
     let id = list.lines().find(|line| line.contains(", m2, ")).unwrap().split(',').next().unwrap();
     let member = &mut cluster.members[2];
     wipe(member);
-    for existing in [true, false] {
-        member.existing = existing;
-        member.spawn().unwrap();
-        expect_refusal(member, "has already been bootstrapped");
-        assert!(
-            !member.data_dir.join("member/wal").exists() && !member.data_dir.join("member/snap/db").exists()
-        );
-    }
+    member.spawn().unwrap();
+    expect_refusal(member, "--initial-cluster-state=existing heals");
+    assert!(!member.data_dir.join("member/wal").exists() && !member.data_dir.join("member/snap/db").exists());
 
     wait_until("the member is removed", || {
         let _ = try_ctl(&url, &format!("member remove {id}"));
@@ -105,4 +102,101 @@ fn an_initial_member_stores_no_data_until_it_is_replaced_and_then_joins() {
     ctl(&url, &format!("member add m2 --peer-urls={}", member.peer_url()));
     member.start().unwrap();
     assert_eq!(ctl(&member.client_url(), "get key"), "key\nvalue\n");
+}
+
+#[test]
+fn each_of_three_members_is_wiped_in_turn_under_load() {
+    wipe_each_under_load(3);
+}
+
+#[test]
+fn each_of_five_members_is_wiped_in_turn_under_load() {
+    wipe_each_under_load(5);
+}
+
+fn wipe_each_under_load(size: usize) {
+    let mut cluster = Side::Cairn.start(size, FLAGS);
+    let urls = cluster.client_urls();
+    let members = ctl(&urls[0], "member list");
+    let mut keys = Vec::new();
+    std::thread::scope(|scope| {
+        let (sender, acknowledged) = mpsc::channel();
+        for (writer, url) in urls.iter().enumerate() {
+            let sender = sender.clone();
+            // A writer ends when the receiver is dropped, also after a failure of the test.
+            scope.spawn(move || {
+                (0u64..).try_for_each(|number| {
+                    let key = format!("key-{writer}-{number}");
+                    sender.send(try_ctl(url, &format!("put {key} value")).ok().map(|_| key))
+                })
+            });
+        }
+        for member in &mut cluster.members {
+            keys.extend(acknowledged.try_iter().flatten());
+            let wanted = keys.len() + 20;
+            wait_until("further writes are acknowledged", || {
+                keys.extend(acknowledged.try_iter().flatten());
+                keys.len() >= wanted
+            });
+            wipe(member);
+            member.existing = true;
+            member.start().unwrap();
+        }
+        keys.extend(acknowledged.try_iter().flatten());
+    });
+    for url in &urls {
+        let stored = eventually("the get succeeds", || try_ctl(url, "get key --prefix --keys-only").ok());
+        let stored: BTreeSet<&str> = stored.lines().collect();
+        assert_eq!(keys.iter().find(|key| !stored.contains(key.as_str())), None);
+        assert_eq!(ctl(url, "member list"), members);
+    }
+}
+
+#[test]
+fn a_waiting_member_leaves_a_volume_intact_that_appears_late() {
+    let mut cluster = Side::Cairn.start(2, FLAGS);
+    ctl(&cluster.client_url(0), "put key value");
+    let member = &mut cluster.members[1];
+    member.terminate().unwrap();
+    let [volume, hidden] = ["volume", "hidden"].map(|name| member.data_dir.with_extension(name));
+    fs::rename(&member.data_dir, &volume).unwrap();
+    member.existing = true;
+    member.spawn().unwrap().wait_for_log("waits for a quorum of the other voters").unwrap();
+
+    // For the process, these renames act like a mount.
+    fs::rename(&member.data_dir, hidden).unwrap();
+    fs::rename(volume, &member.data_dir).unwrap();
+    expect_refusal(member, "another directory was mounted");
+    member.start().unwrap();
+    assert!(!member.log().contains("has lost data"));
+    assert_eq!(ctl(&member.client_url(), "get key"), "key\nvalue\n");
+}
+
+#[test]
+fn a_second_host_does_not_take_the_place_of_a_running_member() {
+    let mut cluster = Side::Cairn.start(3, FLAGS);
+    ctl(&cluster.client_url(0), "put key value");
+    let (ports, directory) = (Ports::free(), cluster.directory().join("second-host"));
+    let member = &cluster.members[2];
+    let mut second = programs::command(&member.binary);
+    second.args(["--name", &member.name, "--initial-cluster", &member.initial_cluster]);
+    second.args(["--initial-cluster-state=existing", "--initial-advertise-peer-urls", &member.peer_url()]);
+    second.args(["--listen-peer-urls", &ports.peer_url(), "--listen-client-urls", &ports.client_url()]);
+    second.args(["--advertise-client-urls", &ports.client_url()]).arg("--data-dir").arg(directory);
+    assert!(programs::run(&mut second).unwrap().text().contains("another process serves its peer URL"));
+    cluster.members[2].wait_healthy().unwrap();
+}
+
+#[test]
+fn a_cluster_that_is_emptied_host_by_host_forms_again() {
+    let mut cluster = Side::Cairn.start(3, FLAGS);
+    ctl(&cluster.client_url(2), "put key old");
+    for member in &mut cluster.members[..2] {
+        wipe(member);
+        member.spawn().unwrap();
+        expect_refusal(member, "has already been bootstrapped");
+    }
+    wipe(&mut cluster.members[2]);
+    cluster.start_all().unwrap();
+    assert_eq!(ctl(&cluster.client_url(0), "get key"), "");
 }

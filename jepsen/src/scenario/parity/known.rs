@@ -6,20 +6,6 @@ use super::tally::Harm::{self, *};
 #[rustfmt::skip]
 pub(super) const KNOWN: &[Known] = &[
     Known {
-        reason: "A member that was refused as wiped stays refused, even when all its peers are empty too.",
-        cases: &["procedure.reset-host-by-host"],
-        cells: &["cluster"],
-        harms: &[FailedStep, MembersDown],
-        than: "etcd",
-    },
-    Known {
-        reason: "A member without data cannot rejoin under its ID, because it has forgotten its votes. It must be replaced.",
-        cases: &["procedure.lose-volume-while-off"],
-        cells: &["cluster"],
-        harms: &[MembersDown],
-        than: "etcd",
-    },
-    Known {
         reason: "Behind a cut or saturated link, these clients' requests and streams wait, as on etcd. Cairn 0.4.0 \
                  moves them with errors, which harm the same clients in short faults.",
         cases: &["sick.cut", "sick.snapshot"],

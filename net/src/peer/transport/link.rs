@@ -214,6 +214,7 @@ impl Link {
         route::add_state(request.metadata_mut(), self.events.has_native_state());
         route::add_capabilities(request.metadata_mut());
         route::add_history(request.metadata_mut(), self.events.history());
+        route::add_cluster_of_flags(request.metadata_mut(), self.events.cluster_of_flags(self.id));
         if self.events.is_stranded(self.id) {
             route::add_stranded(request.metadata_mut());
         }

@@ -5,7 +5,7 @@ use cairn_core::types::{ClusterId, MemberId};
 
 use super::identity::Identity;
 
-/// The StatefulSet's annotation that lets a pod replace its member after the loss of its volume.
+/// The StatefulSet's annotation with which a pod takes a new ID after the loss of its volume.
 pub(super) const REPLACE_WIPED: &str = "cairn/replace-wiped";
 
 /// What the operator has set on the StatefulSet.
@@ -39,6 +39,8 @@ pub(super) enum Step {
     Remove(MemberId),
     /// Add a learner, and start it.
     Join,
+    /// Start this pod's member, which gets its data back under its ID.
+    Return,
 }
 
 /// Returns the next step of a pod without data, or the reason to wait. `running` is the response of a quorum.
@@ -64,10 +66,7 @@ pub(super) fn next_step(
         // A member without client URLs is left from an interrupted attempt. It may have acknowledged entries, so its
         // ID is not used again either.
         Some(old) if old.client_urls.is_empty() || spec.replaces_wiped => Ok(Step::Remove(old.id)),
-        Some(Member { id, .. }) => Err(format!(
-            "member {id:x} has already been bootstrapped, but this pod has no data. If the volume is lost, run \
-             \"cairnctl member remove {id:x}\", or annotate the StatefulSet with {REPLACE_WIPED}=true"
-        )),
+        Some(_) => Ok(Step::Return),
     }
 }
 
@@ -122,7 +121,7 @@ mod tests {
                 Some((7, &[member(1), old])),
             )
         };
-        assert!(step(member(0), false).unwrap_err().contains("already been bootstrapped"));
+        assert_eq!(step(member(0), false), Ok(Step::Return));
         assert_eq!(step(member(0), true), Ok(Step::Remove(MemberId(10))));
         assert_eq!(
             step(Member { client_urls: Vec::new(), ..member(0) }, false),

@@ -29,7 +29,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 enum Start {
     Restart,
     Found,
-    /// The server is a new learner among these members.
+    /// The server has no data, and is one of these members.
     Join(Vec<Member>),
 }
 
@@ -75,16 +75,16 @@ async fn prepare(context: &mut Context) -> Outcome<Option<Start>> {
     match findings.decide() {
         Ok(Plan::Examine) => {
             // The server does not know the ConfigMap, which may have ended a refusal.
-            records::clear_refusal(&context.dir)?;
+            if findings.standing_refusal().is_some_and(|refused| refused.refusal == Refusal::OtherCluster) {
+                records::clear_refusal(&context.dir)?;
+            }
             Ok(Some(Start::Restart))
         }
         Ok(Plan::SetAside) => volume::set_aside(&context.dir).map(|()| None),
         Ok(Plan::AskPeers) => without_data(context).await,
         Ok(plan) => unreachable!("{plan:?} needs evidence that only the server collects"),
-        // Without its log, the member is replaced like one that has lost its whole volume.
-        Err(refused) if matches!(refused.refusal, Refusal::MissingLog | Refusal::MissingFiles) => {
-            without_data(context).await
-        }
+        // Without its log, the member is treated like one that has lost its whole volume.
+        Err(refused) if refused.refusal == Refusal::MissingLog => without_data(context).await,
         Err(refused) => Err(Fatal::from(refused).into()),
     }
 }
@@ -154,6 +154,10 @@ async fn without_data(context: &mut Context) -> Outcome<Option<Start>> {
             volume::set_aside(&context.dir)?;
             let members = replace::add(&running.client, std::slice::from_ref(&context.pod.peer_url)).await?;
             Ok(Some(Start::Join(members)))
+        }
+        (Step::Return, Some(running)) => {
+            volume::set_aside(&context.dir)?;
+            Ok(Some(Start::Join(running.members)))
         }
         (_, None) => unreachable!("only a running cluster is changed"),
     }

@@ -1,10 +1,11 @@
 //! Collects the evidence for [`cairn_core::start::decide`] from a data directory, and puts its refusals into words. The
 //! server, `--dry-run`, `cairnctl verify` and `cairnctl pod start` all begin here.
 //!
-//! Invariant: collecting writes nothing. [`records`] has the writes.
+//! Invariant: collecting writes nothing. [`records`] and [`unused`] have the writes.
 
 #[cfg(test)]
 mod tests;
+pub mod unused;
 mod without_log;
 
 use cairn_core::error::Fatal;
@@ -36,6 +37,8 @@ impl Findings {
     pub fn collect(dir: &DataDir, is_forced: bool) -> Result<Self, Fatal> {
         let (files, detail) = if dir.is_unfinished() {
             (Files::Unfinished, String::new())
+        } else if unused::awaits_data(dir) {
+            (Files::Empty, String::new())
         } else if has_log(dir)? {
             let directory = records::identity(dir)?.directory;
             (Files::Log { directory, health: Health::Unexamined }, String::new())
@@ -62,7 +65,11 @@ impl Findings {
 
     /// Returns the stored refusal, if it concerns the log that is in place.
     pub fn standing_refusal(&self) -> Option<Refused> {
-        self.evidence.standing_record().map(|record| record.refusal.because(&self.stored_detail))
+        let waiting = || self.evidence.record.filter(|_| unused::awaits_data(&self.dir));
+        self.evidence
+            .standing_record()
+            .or_else(waiting)
+            .map(|record| record.refusal.because(&self.stored_detail))
     }
 
     /// Returns the findings after a takeover has moved the files of an etcd that never ran.
@@ -111,21 +118,21 @@ impl Findings {
         let database = database.display();
         match refusal {
             Refusal::UnfinishedRestore => dir.unfinished().detail,
+            Refusal::MissingLog if self.evidence.files == Files::EndRecord => format!(
+                "there is no log in {log}, and no readable data in {database}, but {END_FILE} shows that a log has existed"
+            ),
             Refusal::MissingLog => {
                 format!("there is no log in {log}, but {database} holds a member's data ({detail})")
             }
-            Refusal::MissingFiles => format!(
-                "there is no log in {log}, and no readable data in {database}, but {END_FILE} shows that a log has existed"
-            ),
             Refusal::ForcedWithoutDatabase => {
                 format!(
                     "cannot open backend {database}: {detail}; --force-new-cluster needs an intact database"
                 )
             }
-            Refusal::ForcedInTransition => {
+            Refusal::InTransition if self.evidence.is_forced => {
                 "--force-new-cluster does not work before \"cairnctl convert finish\"".to_owned()
             }
-            Refusal::DamagedInTransition => {
+            Refusal::InTransition => {
                 "the files are damaged, and cannot be repaired before \"cairnctl convert finish\"".to_owned()
             }
             _ => detail.clone(),

@@ -34,7 +34,8 @@ fn a_refusal_holds_for_its_own_log_and_for_an_empty_directory_with_the_same_ids(
     assert_eq!(decide(Peers::NotAsked), repeated);
 
     fs::remove_dir_all(dir.wal()).unwrap();
-    assert_eq!(decide(Peers::NoObjection), repeated);
+    assert_eq!(decide(Peers::Alone), repeated);
+    assert_eq!(decide(Peers::NoObjection), Ok(Plan::CreateAndReturn));
     assert_eq!(decide(Peers::Await(Metadata { member_id: MemberId(3), ..IDS })), Ok(Plan::Join));
 
     fs::create_dir(dir.wal()).unwrap();

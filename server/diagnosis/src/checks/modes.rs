@@ -90,7 +90,7 @@ fn of_database(database: Database, name: &str) -> Option<Finding> {
         Database::CatchingUp => Finding::new(
             Kind::DatabaseDamaged,
             Warning,
-            format!("{name} catches up after damage to its database"),
+            format!("{name} catches up after damage or a loss of data"),
         )
         .advice("The repair ends by itself while the cluster has a leader. Check the member's disk.")
         .command(AGAIN),
@@ -104,12 +104,14 @@ fn of_database(database: Database, name: &str) -> Option<Finding> {
 fn of_log(log: Log, name: &str) -> Option<Finding> {
     let (severity, effect) = match log {
         Log::Intact => return None,
-        Log::UnderRepair => (Critical, "The member does not vote until it has fetched the damaged entries."),
+        Log::UnderRepair => {
+            (Critical, "The member does not vote until the other members have replaced what it has lost.")
+        }
         Log::Incomplete => (Warning, "The member cannot lead until it has regained the lost entries."),
     };
-    let finding = Finding::new(Kind::LogDamaged, severity, format!("The log of {name} is damaged"))
+    let finding = Finding::new(Kind::LogDamaged, severity, format!("The log of {name} is damaged or lost"))
         .evidence(effect)
-        .advice("Start all other members, so that the repair can finish. Check this member's disk.");
+        .advice("Start all other members, so that the repair can finish. Check this member's disk, and that the right volume is mounted.");
     Some(finding.command(AGAIN))
 }
 

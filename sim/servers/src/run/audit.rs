@@ -244,8 +244,12 @@ impl Run {
         for host in situation.voters().into_iter().filter(|host| situation.harms[*host] == Harm::Wiped) {
             let is_witness = |peer: usize| situation.is_sound(peer) && situation.are_linked(host, peer);
             if situation.is_up(host) && situation.voters().into_iter().any(is_witness) {
-                let has_exited = async || self.host(host).refusal.clone().ok_or(format!("m{host} runs"));
-                self.demand("exit of a wiped member", 0, has_exited).await;
+                let is_exposed = async || {
+                    let state = self.host(host);
+                    let is_exposed = state.refusal.is_some() || state.harm != Harm::Wiped;
+                    is_exposed.then_some(()).ok_or(format!("m{host} takes part"))
+                };
+                self.demand("exit or withdrawal of a wiped member", 0, is_exposed).await;
             }
         }
     }

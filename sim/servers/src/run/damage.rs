@@ -140,6 +140,13 @@ impl Run {
         files.get(self.dice.below(files.len() as u64) as usize).cloned()
     }
 
+    /// A wiped member that has returned is like one whose log has lost its entries.
+    pub(super) fn record_return(&self, host: usize) {
+        let mut state = self.host(host);
+        state.refusal = None;
+        state.harm = state.harm.min(Harm::Severe);
+    }
+
     /// Records that a member has accepted a write. A start checks the whole log, so the harm is over if the member has
     /// restarted since, and has no damaged database.
     pub(super) fn record_service(&self, host: usize) {

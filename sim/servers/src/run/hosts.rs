@@ -64,7 +64,7 @@ pub(super) struct Host {
     pub(super) failures_at_start: u64,
     /// The size of the reserve when a fault last filled the disk.
     pub(super) reserve_bytes: u64,
-    /// The error with which the server last exited, unless it has served since then.
+    /// The error with which the server last exited, or its warning that it cannot return, unless it has served since then.
     pub(super) refusal: Option<String>,
     /// An earlier state of the volume, with `was_only_voter` of that time.
     pub(super) image: Option<(Volume, bool)>,
@@ -325,6 +325,12 @@ impl Run {
                 error += line.trim_end();
             } else if line.contains(r#""msg":"starting member""#) && self.host(machine).harm == Harm::Wiped {
                 self.stop_joining_members();
+            } else if line.contains("this member has lost data") && self.host(machine).harm < Harm::Severe {
+                self.journal.fail("damage without a cause", format_args!("m{machine}: {line}"));
+            } else if line.contains("this member has lost data, and waits") {
+                self.host(machine).refusal = Some(line.to_string());
+            } else if line.contains("this member takes part in the cluster again") {
+                self.record_return(machine);
             } else if line.contains("panicked") {
                 self.journal.fail("crash", format_args!("m{machine}: {line}"));
             } else if line.contains("this member has stopped serving") {

@@ -147,10 +147,11 @@ fn scale(set: &mut Set) {
 }
 
 fn lose_one_volume(set: &mut Set) {
-    set.wipe(1..2);
-    set.expect_waiting(1..2, "has already been bootstrapped");
-    set.ctl(0, &format!("member remove {}", set.ids[1]));
-    set.check("a lost volume that the operator confirms", 3, &[1]);
+    for pod in 0..3 {
+        set.wipe(pod..pod + 1);
+        set.resume(pod..pod + 1);
+        set.check("a lost volume that needs no operator", 3, &[]);
+    }
 
     set.testbed.kubectl(ALLOW_REPLACEMENT);
     set.fail(0..3);

@@ -178,7 +178,7 @@ groups:
           summary: "The mean sync of the log on {{ $labels.instance }} takes {{ $value | humanizeDuration }}."
           description: "Stop other users of the disk, or give --wal-dir a disk of its own (docs/troubleshooting.md#a-disk-is-slow)."
       - alert: CairnLogDamaged
-        expr: max without (mode) (cairn_server_mode{mode=~"log_under_repair|log_incomplete"}) == 1 unless cairn_backend_damaged == 1
+        expr: max without (mode) (cairn_server_mode{mode=~"log_under_repair|log_lost|log_incomplete"}) == 1 unless cairn_backend_damaged == 1
         for: 5m
         labels:
           severity: critical

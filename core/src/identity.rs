@@ -65,7 +65,7 @@ impl DirectoryId {
     }
 
     /// Returns whether this directory is `other`, or has replaced it through returns.
-    pub(crate) fn continues(self, other: Self) -> bool {
+    pub fn continues(self, other: Self) -> bool {
         self.0.wrapping_sub(other.0) <= MISSED_RETURNS_MAX
     }
 }
@@ -117,7 +117,7 @@ pub enum Change {
     Name(HistoryId),
     /// Begins another history, at a forced start.
     Fork(HistoryId),
-    /// Records a member's directory, unless the member has one.
+    /// Records a member's directory, unless the member has one that this directory does not continue.
     Bind(MemberId, DirectoryId),
     /// Replaces a member's directory.
     Return(Return),
@@ -289,7 +289,10 @@ impl Lineage {
                 self.removals = cluster.removed().count();
             }
             Change::Bind(member, directory) => {
-                self.directories.entry(member).or_insert(directory);
+                let bound = self.directories.entry(member).or_insert(directory);
+                if directory.continues(*bound) {
+                    *bound = directory;
+                }
             }
             Change::Return(Return { member, directory, .. }) => {
                 self.directories.insert(member, directory);
@@ -371,10 +374,11 @@ mod tests {
         assert_eq!(apply(Change::Name(HistoryId(1))), (Some(1), None));
         assert_eq!(apply(Change::Name(HistoryId(2))), (Some(1), None));
         assert_eq!(apply(Change::Bind(member, DirectoryId(3))), (Some(1), Some(3)));
-        assert_eq!(apply(Change::Bind(member, DirectoryId(4))), (Some(1), Some(3)));
+        assert_eq!(apply(Change::Bind(member, DirectoryId(2))), (Some(1), Some(3)));
         assert_eq!(apply(Change::Flags(member, 9)), (Some(1), Some(3)));
         let returned = Return { member, directory: DirectoryId(4), absence: Absence(8) };
         assert_eq!(apply(Change::Return(returned)), (Some(1), Some(4)));
+        assert_eq!(apply(Change::Bind(member, DirectoryId(6))), (Some(1), Some(6)));
         assert_eq!(apply(Change::Fork(HistoryId(5))), (Some(5), None));
         assert_eq!(Change::decode("3.7.0"), None);
     }

@@ -18,6 +18,7 @@ pub fn reason(mode: &str) -> &'static str {
     match mode {
         "database_lost" | "database_catching_up" => "the member's database is damaged and not repaired yet",
         "log_under_repair" => "the member's log is damaged and not repaired yet",
+        "log_lost" => "the member has lost its data, and waits for the other members",
         "disk_full" | "disk_exhausted" => "the member has no space left on device",
         "log_hangs" => "a write to the member's log hangs",
         "read_hangs" | "fetch_hangs" => "a read of the member's database hangs",

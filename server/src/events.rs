@@ -127,7 +127,11 @@ pub(crate) fn log(event: &NodeEvent, member_id: MemberId, cluster_id: u64) {
             "local-member-id" = local,
             "this member has lost data, and waits for a quorum of the other voters. Is the right volume mounted? Beside etcd or \
              a release before 0.5.0, replace this member. If that quorum is lost, stop all members and run \"cairnctl recover\" \
-             on the directories that have data"
+             on the directories that have data. To give that cluster up, stop all members and empty their data directories"
+        ),
+        NodeEvent::UnlistedMember => tracing::info!(
+            "local-member-id" = local,
+            "the cluster has members that --initial-cluster does not name; this member will not form a new cluster"
         ),
         NodeEvent::Returned => {
             tracing::info!("local-member-id" = local, "this member takes part in the cluster again")

@@ -106,7 +106,8 @@ async fn start(mut config: Config) -> Result<End, String> {
     );
     let ids = initial_state.metadata;
     let is_first_start = !initial_state.restarted;
-    let has_lost_data = initial_state.has_lost_data;
+    let has_lost_data =
+        initial_state.has_lost_data || initial_state.recovered.is_half_healed(initial_state.identity);
     let lacks_state = has_lost_data || matches!(initial_state.damage, Some(Damage::Lost { .. }));
     let watched = (initial_state.damage != Some(Damage::ReadOnly)).then(|| initial_state.backend.clone());
     let restart_if_damaged = |error: String| match watched.as_ref().and_then(|backend| backend.damage()) {
@@ -259,6 +260,7 @@ async fn wait(
                 startup::store_refusal(dir, Metadata { cluster_id, member_id }, &refused);
                 gate.handle(Trigger::Withdrawn, member, listeners)?;
             }
+            NodeEvent::UnlistedMember => startup::record_unlisted_member(dir),
             NodeEvent::Returned => {
                 if let Err(error) = records::clear_refusal(dir) {
                     tracing::warn!(

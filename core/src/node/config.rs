@@ -163,6 +163,8 @@ pub struct Config {
     pub identity: Identity,
     /// The member is known to have been wiped or rolled back, and has not [returned](super::NodeEvent::Returned) yet.
     pub has_lost_data: bool,
+    /// Since that loss, a peer has named [a member that the flags lack](super::NodeEvent::UnlistedMember).
+    pub has_unlisted_member: bool,
     /// The cluster that the member's flags would found in an empty data directory, if they name no peer.
     pub cluster_of_flags: Option<ClusterId>,
     /// Encodes the proposals of a transition.
@@ -219,6 +221,7 @@ impl Config {
             stop_reason: None,
             founder_wait: None,
             has_lost_data: false,
+            has_unlisted_member: false,
             cluster_of_flags: None,
             identity: Identity::default(),
             etcd_encoder: |_, _, _, _| Err(unsupported_in_transition("a write")),

@@ -229,6 +229,9 @@ pub enum NodeEvent {
     /// A peer has shown that this member has lost data, so the member takes no part in Raft. The driver stores the proof, for
     /// [`Config::has_lost_data`](super::Config::has_lost_data).
     Withdrawn(crate::start::Refused),
+    /// The cluster has a member that this empty member's flags lack, and that may have the data while it is silent. The driver
+    /// stores that, for [`Config::has_unlisted_member`](super::Config::has_unlisted_member).
+    UnlistedMember,
     /// The peers' answers do not allow this member's return yet.
     ReturnAwaited,
     /// The log answers for all that this member has lost. The driver deletes the stored proof.

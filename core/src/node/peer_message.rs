@@ -138,11 +138,13 @@ pub(crate) enum PeerMessage {
 }
 
 /// What a member tells an absent peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReturnAnswer {
     pub(crate) term: Term,
     /// The member has neither an entry of a leader nor restored data.
     pub(crate) is_empty: bool,
+    /// The peer URLs of all members. A member that was replaced keeps its URLs, but not its ID.
+    pub(crate) peer_urls: Vec<String>,
     /// Once the member has applied the peer's return: its applied position, and the peer's new identity.
     pub(crate) committed: Option<(LogStart, Identity)>,
 }

@@ -5,12 +5,14 @@
 //! promised. From there on, the member is like one whose log has lost its end (`recovery/lost_entries.rs`). The entry also gives
 //! it a new directory identity, so that no peer counts its earlier volume again (`peers/identities.rs`).
 //!
-//! If all members answer and all are empty, nothing is left to protect, and they form a cluster.
+//! If all members answer and all are empty, nothing is left to protect, and they form a cluster. An empty member knows only the
+//! members in its flags, so that needs a cluster which has had no others.
 //!
 //! Invariant: an answer counts only for the absence that it names.
 
 use std::collections::BTreeMap;
 
+use super::older_peers::has_history;
 use super::peer_message::{PeerMessage, ReturnAnswer};
 use super::replica::Replica;
 use crate::identity::{Absence, Identity};
@@ -27,6 +29,8 @@ pub(crate) struct Returns {
     stage: Stage,
     /// The number of this process's absences.
     absences: u64,
+    /// A peer has named a member that this member's flags lack. See [`NodeEvent::UnlistedMember`](super::NodeEvent::UnlistedMember).
+    has_unlisted_member: bool,
     /// For each absent peer: the entry whose commit shows that the other voters are a quorum.
     trials: BTreeMap<MemberId, (Absence, LogStart)>,
 }
@@ -69,25 +73,33 @@ impl Returns {
         ticks.is_multiple_of(REPORT_TIMEOUTS * replica.config.election_ticks)
     }
 
-    /// Returns the question for a peer, while this member asks. It repeats the peer's term. A second host with this member's
-    /// ID gets no answers, so no leader acts on its questions.
+    /// Returns the question for a peer, while this member asks. It repeats the peer's term. The answers go to the member's peer
+    /// URL, because an absent member lends no connection. So no leader acts for a second host with this member's ID.
     pub(crate) fn question(&self, replica: &Replica, peer: MemberId) -> Option<PeerMessage> {
         let Stage::Asking { answers, .. } = &self.stage else { return None };
         let term = answers.get(&peer).map_or(Term::ZERO, |(_, answer)| answer.term);
         Some(PeerMessage::Return { absence: self.absence(replica), term })
     }
 
+    /// Records an answer. Returns whether it is the first to show an empty member that its flags lack a member.
     pub(crate) fn record_answer(
         &mut self,
         replica: &Replica,
         from: MemberId,
         absence: Absence,
         answer: ReturnAnswer,
-    ) {
+    ) -> bool {
         let is_fresh = absence == self.absence(replica);
-        if is_fresh && let Stage::Asking { answers, .. } = &mut self.stage {
-            answers.insert(from, (replica.now, answer));
+        let Stage::Asking { answers, .. } = &mut self.stage else { return false };
+        if !is_fresh {
+            return false;
         }
+        let is_listed = |url| replica.state.cluster().members().any(|member| member.peer_urls.contains(url));
+        let is_news =
+            may_found(replica) && !self.has_unlisted_member && !answer.peer_urls.iter().all(is_listed);
+        self.has_unlisted_member |= is_news;
+        answers.insert(from, (replica.now, answer));
+        is_news
     }
 
     /// Returns how the absence ends, if the answers allow that. `is_empty` describes this member, and `peers` are the members
@@ -100,7 +112,8 @@ impl Returns {
             }
         }
         // Members that the flags do not name have had the time to connect.
-        let knows_all = *ticks >= replica.config.election_ticks && replica.voters().len() > 1;
+        let knows_all =
+            *ticks >= replica.config.election_ticks && may_found(replica) && !self.has_unlisted_member;
         let has_no_data = |peer| answers.get(peer).is_some_and(|(_, answer)| answer.is_empty);
         (is_empty && knows_all && peers.iter().all(has_no_data)).then_some(Outcome::AllEmpty)
     }
@@ -132,4 +145,11 @@ impl Returns {
     fn absence(&self, replica: &Replica) -> Absence {
         Absence::draw(replica.id(), replica.config.boot, self.absences)
     }
+}
+
+/// Returns whether the state is the one that flags with several members give, and may have to become a new cluster.
+fn may_found(replica: &Replica) -> bool {
+    replica.voters().len() > 1
+        && !has_history(replica.state.applied().term)
+        && !replica.config.has_unlisted_member
 }

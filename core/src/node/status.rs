@@ -107,6 +107,8 @@ pub struct Status {
     pub identity: Identity,
     /// The names of this history that forced starts have replaced.
     pub ancestors: Vec<HistoryId>,
+    /// Whether the member has lost data, and awaits its return.
+    pub is_absent: bool,
     /// The other cluster that a member's flags would found after a wipe.
     pub clusters_of_flags: Vec<(MemberId, ClusterId)>,
     /// Whether a client has stored a key, a user or a role.

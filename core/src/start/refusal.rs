@@ -153,14 +153,15 @@ impl Refusal {
             ),
             Self::NoPeer => {
                 "Is the data directory mounted? If this member is new, start the other members, and give it the flags \
-                 that \"cairnctl member add\" prints"
+                 that \"cairnctl member add\" prints. To create an empty cluster, give all members --initial-cluster-state=new"
             }
             Self::NoCluster => {
                 "If the cluster exists, start a member that has its data. After a restore, restore every member. To create \
                  an empty cluster, give all members --initial-cluster-state=new"
             }
             Self::OtherUrls => {
-                "Add this member with \"cairnctl member add\", and use the flags that it prints"
+                "If the message lists this member, give it all listed members in --initial-cluster. Otherwise add this member \
+                 with \"cairnctl member add\", and use the flags that it prints"
             }
         }
     }

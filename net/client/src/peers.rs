@@ -102,6 +102,17 @@ pub fn fetch_member_lists<'a>(
     )
 }
 
+/// Returns whether a member of this cluster responds at one of the URLs. Silence is the expected case, and is not logged.
+pub async fn serves_cluster(
+    dialer: &Dialer,
+    peer_urls: &[String],
+    cluster: ClusterId,
+    timeout: Duration,
+) -> bool {
+    let asked = peer_urls.iter().map(|url| tokio::time::timeout(timeout, members_at(dialer, url)));
+    futures::future::join_all(asked).await.into_iter().flatten().flatten().any(|(id, _)| id == cluster)
+}
+
 fn ask_all<'a>(
     dialer: &'a Dialer,
     peer_urls: &'a [String],

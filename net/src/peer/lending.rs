@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::contact::Contacts;
-use super::{PeerConfig, route};
+use super::{PeerConfig, PeerEvents, route};
 use crate::listener::Dialled;
 
 /// The path of the upgrade request.
@@ -36,6 +36,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 pub(super) async fn lend(
     config: &PeerConfig,
     contacts: &Contacts,
+    events: &dyn PeerEvents,
     peer: MemberId,
     url: &str,
     listener: &OnceLock<mpsc::Sender<Dialled>>,
@@ -54,6 +55,7 @@ pub(super) async fn lend(
         sleep(config.backoff_max).await;
         while let Some(listener) = listener.get()
             && (is_silent() || contacts.needs_spare(peer))
+            && events.may_lend()
         {
             let Ok(Ok(used)) = timeout(SPARE_LIFETIME, lend_one(config, peer, url)).await else { break };
             if listener.send(used).await.is_err() {

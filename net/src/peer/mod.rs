@@ -95,6 +95,11 @@ pub trait PeerEvents: Send + Sync + 'static {
         let _ = peer;
         None
     }
+    /// Returns whether this member may lend connections. A member that awaits its return must not, because only an answer at its
+    /// peer URL shows that it is no second host with the member's ID.
+    fn may_lend(&self) -> bool {
+        true
+    }
     /// Returns whether clients have stored data in this member's history.
     fn has_data(&self) -> bool {
         false

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 
 use cairn_core::error::Fatal;
 use cairn_core::identity::{DirectoryId, HistoryId, Identity};
-use cairn_core::start::{Record, Refused};
+use cairn_core::start::{Record, Refusal, Refused};
+use cairn_core::types::Index;
 use cairn_core::wal::{Metadata, Wal};
 
 use crate::data_dir::{DataDir, private_file, sync_parent};
@@ -16,6 +17,10 @@ use crate::wal_disk::FsDisk;
 
 /// The extension of the empty file in the WAL directory whose name is the member's [`Identity`].
 const IDENTITY: &str = "identity";
+/// The suffixes of the empty files that belong to a stored refusal. The first two repeat that the member may return, because a
+/// full disk leaves the refusal's own file empty.
+const MAY_RETURN: [(Refusal, &str); 2] = [(Refusal::Wiped, "wiped"), (Refusal::RolledBack, "rolled-back")];
+const UNLISTED: &str = "unlisted";
 /// Stands for an ID that is not known yet.
 const UNKNOWN: &str = "none";
 
@@ -44,6 +49,12 @@ pub fn refusal(dir: &DataDir) -> Result<Option<(Record, String)>, Fatal> {
         text.split_once('\n').and_then(|(line, detail)| Some((Record::decode(line)?, detail.trim_end())));
     Ok(Some(match decoded {
         Some((record, detail)) => (record, detail.to_owned()),
+        None if let Some((refusal, _)) =
+            MAY_RETURN.iter().find(|(_, name)| dir.backend_with_suffix(name).exists()) =>
+        {
+            let record = Record { refusal: *refusal, lacked: Some(Index::MAX), ..Record::UNREADABLE };
+            (record, format!("a peer has shown that this member has lost data ({})", refusal.symptom()))
+        }
         None => {
             let detail = format!(
                 "this member has already been bootstrapped: {} began as a new cluster, or has lost data, and a member of \
@@ -71,6 +82,9 @@ pub fn store_refusal(dir: &DataDir, ids: Metadata, refused: &Refused) -> Result<
     if refusal(dir)?.is_some_and(|(stored, _)| stored == record) {
         return Ok(());
     }
+    for (refusal, name) in MAY_RETURN {
+        set_marker(&dir.backend_with_suffix(name), refusal == record.refusal && record.lacked.is_some())?;
+    }
     change(&refusal_file(dir), |path| {
         let mut file = private_file(path)?;
         // The name is durable first, because an empty file refuses the member too.
@@ -87,7 +101,21 @@ pub fn store_refusal(dir: &DataDir, ids: Metadata, refused: &Refused) -> Result<
 /// The directory cannot be written.
 pub fn clear_refusal(dir: &DataDir) -> Result<(), Fatal> {
     dir.check_in_place()?;
-    remove(&refusal_file(dir))
+    refusal_files(dir).try_for_each(|path| remove(&path))
+}
+
+/// Returns whether a peer has named a member that this refused member's flags lack.
+pub fn has_unlisted_member(dir: &DataDir) -> bool {
+    dir.backend_with_suffix(UNLISTED).exists()
+}
+
+/// Makes [`has_unlisted_member`] true until the refusal ends.
+///
+/// # Errors
+/// The directory cannot be written.
+pub fn set_unlisted_member(dir: &DataDir) -> Result<(), Fatal> {
+    dir.check_in_place()?;
+    set_marker(&dir.backend_with_suffix(UNLISTED), true)
 }
 
 /// Returns whether the member founded its cluster alone, in an empty data directory, and has seen no other member since.
@@ -101,8 +129,7 @@ pub fn is_founder(dir: &DataDir) -> bool {
 /// The directory cannot be written.
 pub fn set_founder(dir: &DataDir, is_founder: bool) -> Result<(), Fatal> {
     dir.check_in_place()?;
-    let path = founder_file(dir);
-    if is_founder { change(&path, |path| private_file(path).map(drop)) } else { remove(&path) }
+    set_marker(&founder_file(dir), is_founder)
 }
 
 /// Returns the identity that is stored with the log. A copy over another directory leaves two, of which neither counts.
@@ -148,11 +175,21 @@ pub fn clear_identity(dir: &DataDir) -> Result<(), Fatal> {
 /// Returns the files of a refused start that has left no data.
 pub(crate) fn of_refused_start(dir: &DataDir) -> Vec<PathBuf> {
     let identities = identity_files(dir).unwrap_or_default();
-    identities.into_iter().chain([refusal_file(dir)]).filter(|path| path.exists()).collect()
+    identities.into_iter().chain(refusal_files(dir)).filter(|path| path.exists()).collect()
 }
 
 fn refusal_file(dir: &DataDir) -> PathBuf {
     dir.backend_with_suffix("refused")
+}
+
+/// Returns the refusal's own file, followed by those that belong to it.
+fn refusal_files(dir: &DataDir) -> impl Iterator<Item = PathBuf> {
+    let others = MAY_RETURN.map(|(_, name)| name).into_iter().chain([UNLISTED]);
+    [refusal_file(dir)].into_iter().chain(others.map(|name| dir.backend_with_suffix(name)))
+}
+
+fn set_marker(path: &Path, exists: bool) -> Result<(), Fatal> {
+    if exists { change(path, |path| private_file(path).map(drop)) } else { remove(path) }
 }
 
 fn founder_file(dir: &DataDir) -> PathBuf {

@@ -35,7 +35,7 @@ pub(crate) fn bytes_max(volume_bytes: u64) -> u64 {
 #[derive(Debug)]
 pub struct Reserve {
     path: PathBuf,
-    directory: PathBuf,
+    dir: DataDir,
     /// The size of the volume; 0 if it is unknown.
     volume_bytes: u64,
     /// The system call, which a test replaces.
@@ -57,14 +57,7 @@ impl Reserve {
     pub fn for_volume(dir: &DataDir, volume_bytes: u64) -> Self {
         let path = Self::path(dir);
         let allocate_ahead = cairn_platform::allocate_ahead;
-        Self {
-            path,
-            directory: dir.snap(),
-            volume_bytes,
-            allocate_ahead,
-            is_supported: true,
-            claimed_bytes: 0,
-        }
+        Self { path, dir: dir.clone(), volume_bytes, allocate_ahead, is_supported: true, claimed_bytes: 0 }
     }
 
     pub(crate) fn path(dir: &DataDir) -> PathBuf {
@@ -79,7 +72,7 @@ impl Reserve {
 
     /// Returns the space that this process can use besides the reserve.
     pub fn free_bytes(&self) -> u64 {
-        let Ok(volume) = statvfs(&self.directory) else { return u64::MAX };
+        let Ok(volume) = statvfs(self.dir.snap()) else { return u64::MAX };
         let blocks = if rustix::process::geteuid().is_root() { volume.f_bfree } else { volume.f_bavail };
         if volume.f_blocks == 0 { u64::MAX } else { blocks.saturating_mul(volume.f_frsize) }
     }
@@ -122,11 +115,15 @@ impl Reserve {
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
+        self.dir.check_in_place().map_err(|fatal| io::Error::other(fatal.message))?;
         (self.allocate_ahead)(&private_file(&self.path)?, len)
     }
 
     /// Returns the reserve to the file system. Returns false if nothing was reserved.
     pub fn release(&self) -> bool {
+        if self.dir.check_in_place().is_err() {
+            return false;
+        }
         // Some file systems free the blocks of a removed file only later.
         let _ = File::options().write(true).truncate(true).open(&self.path);
         fs::remove_file(&self.path).is_ok()

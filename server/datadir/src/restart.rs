@@ -16,11 +16,13 @@ use cairn_core::backend::{Backend as _, Table};
 use cairn_core::command::{Command, MemberChange, Op};
 use cairn_core::disk::Disk;
 use cairn_core::error::{Fatal, FatalKind};
+use cairn_core::mvcc::Store;
 use cairn_core::node::{
     self, BOOTSTRAP_TERM, Damage, Node, Recovered, check_continuity, diagnose, force_new_cluster, open_log,
     unapplied_log,
 };
 use cairn_core::start::{Health, Plan};
+use cairn_core::state::lineage_of;
 use cairn_core::time::Time;
 use cairn_core::types::{Index, MemberId};
 use cairn_core::wal::{LogEntry, Metadata, TailReport, Wal, WalOptions};
@@ -28,6 +30,7 @@ use cairn_core::wal::{LogEntry, Metadata, TailReport, Wal, WalOptions};
 use crate::backend_file::{self, BackendFile, FileState};
 use crate::data_dir::DataDir;
 use crate::read_only::{self, log_copy, open_read_only, readable_database};
+use crate::records;
 use crate::shadow::Marker;
 use crate::start::Findings;
 
@@ -126,6 +129,7 @@ fn open_database(
         let (backend, file) = open()?;
         check_owner(dir, ids.member_id, &backend, log)?;
         check_restored(dir, &backend, log)?;
+        check_retired(dir, ids.member_id, &backend, log)?;
         check_continuity(backend.clone(), log).map_err(described)?;
         Ok((backend, file))
     };
@@ -208,6 +212,31 @@ fn check_restored(dir: &DataDir, backend: &Arc<TreeBackend>, log: &Recovered) ->
             default.wal().display()
         );
     }
+    Err(Fatal::new(FatalKind::Foreign, text))
+}
+
+/// Checks that the database from before a wipe is not paired with the log on which the member has healed. The member would
+/// advance that database beyond its own log, whose volume may be mounted next.
+fn check_retired(
+    dir: &DataDir,
+    id: MemberId,
+    backend: &Arc<TreeBackend>,
+    log: &Recovered,
+) -> Result<(), Fatal> {
+    let applied = check_continuity(backend.clone(), &Recovered::default())?;
+    let is_beside_empty_log = log.awaits_first_snapshot() && log.promised != Some(applied);
+    if applied.index >= log.log_start.index && !is_beside_empty_log {
+        return Ok(());
+    }
+    let bound = lineage_of(&Store::open(backend.clone())?.view())?.directory(id);
+    if bound.zip(records::identity(dir)?.directory).is_none_or(|(bound, own)| bound.continues(own)) {
+        return Ok(());
+    }
+    let text = format!(
+        "the database {} is from before the member has healed itself with the log in {}: they do not belong together",
+        dir.backend().display(),
+        dir.wal().display()
+    );
     Err(Fatal::new(FatalKind::Foreign, text))
 }
 

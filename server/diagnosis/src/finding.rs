@@ -55,6 +55,7 @@ kinds! {
     PeerConnectionsFail "troubleshooting.md#a-link-is-broken-or-slow",
     DiskFull "troubleshooting.md#a-disk-is-full",
     DatabaseDamaged "troubleshooting.md#damage",
+    DataLost "members.md#a-lost-data-directory",
     LogDamaged "troubleshooting.md#damage",
     Diverged "shadow.md#when-it-stops",
     MigrationSource "migration.md#2-switch",

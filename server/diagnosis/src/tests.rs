@@ -108,6 +108,7 @@ fn incidents() -> Vec<(&'static str, Value)> {
         ("database_damaged!!b", json!({ "b": modes("database_lost log_under_repair unlisted") })),
         ("database_damaged!!a corrupt!!a", json!({ "a": modes("database_read_only"), "cluster": alarm("CORRUPT", "a") })),
         ("migration_source!!", json!({ "cluster": alarm("CORRUPT", "ca12badabcb00001") })),
+        ("data_lost!!b", json!({ "b": modes("database_catching_up log_lost unlisted") })),
         ("log_damaged!b", json!({ "b": modes("log_incomplete behind") })),
         ("diverged!!b", json!({ "b": { "modes": ["diverged"], "unverified": true } })),
         ("slow_disk!b member_behind!b", json!({ "b": { "modes": ["behind"], "recent": { "sync": 0.4 } } })),

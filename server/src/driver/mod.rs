@@ -154,6 +154,7 @@ impl Notice {
                     | NodeEvent::Identified(_)
                     | NodeEvent::Refused(_)
                     | NodeEvent::Withdrawn(_)
+                    | NodeEvent::UnlistedMember
                     | NodeEvent::Returned
             ),
             Self::Missed(_) => false,

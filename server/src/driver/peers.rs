@@ -218,6 +218,7 @@ pub(crate) struct Roster {
     ancestors: Vec<HistoryId>,
     clusters_of_flags: Vec<(MemberId, ClusterId)>,
     has_data: bool,
+    is_absent: bool,
     /// The voters besides this member, once it has applied all entries that it knows to be committed.
     other_voters: Option<Vec<MemberId>>,
 }
@@ -236,6 +237,7 @@ impl From<&Status> for Roster {
             ancestors: status.ancestors.clone(),
             clusters_of_flags: status.clusters_of_flags.clone(),
             has_data: status.has_data,
+            is_absent: status.is_absent,
             has_leader: !status.leader.is_none(),
             is_in_transition: status.is_in_transition,
             has_native_state: status.has_native_state(),
@@ -289,6 +291,7 @@ impl Receiver {
         if transfers.complete.is_some() {
             return Err(INSTALLING.to_owned());
         }
+        self.dir.check_in_place().map_err(|fatal| fatal.message)?;
         transfers.started_count += 1;
         let path = self.dir.backend_with_suffix("incoming");
         let _ = fs::remove_file(&path);
@@ -421,6 +424,10 @@ impl PeerEvents for Receiver {
     fn cluster_of_flags(&self, peer: MemberId) -> Option<ClusterId> {
         let roster = self.roster.read().unwrap_or_else(PoisonError::into_inner);
         roster.clusters_of_flags.iter().find(|(member, _)| *member == peer).map(|(_, cluster)| *cluster)
+    }
+
+    fn may_lend(&self) -> bool {
+        !self.roster.read().unwrap_or_else(PoisonError::into_inner).is_absent
     }
 
     fn has_data(&self) -> bool {

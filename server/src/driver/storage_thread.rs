@@ -270,6 +270,7 @@ impl Worker {
     /// Copies the live data into a new file and swaps that in. Meanwhile, writes go to the overlay and reads
     /// use the old file. After the inner error, the database is unchanged.
     fn defragment(&mut self) -> Result<Result<(), String>, Interrupt> {
+        self.storage.dir.check_in_place()?;
         let path = self.storage.dir.backend_with_suffix("defrag");
         let (copied, interrupt) = self.copy(&path);
         let result = match (copied, interrupt) {

@@ -144,6 +144,7 @@ fn node_config(config: &Config, initial_state: &InitialState) -> node::Config {
         stop_reason: initial_state.marker.report().map(|report| report.reason.clone()),
         founder_wait: initial_state.founder_wait,
         has_lost_data: initial_state.has_lost_data,
+        has_unlisted_member: initial_state.has_unlisted_member,
         cluster_of_flags: crate::startup::cluster_of_flags(config),
         identity: initial_state.identity,
         etcd_encoder: cairn_rafthttp::encode_command,

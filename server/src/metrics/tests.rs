@@ -67,6 +67,7 @@ fn status() -> Status {
         has_older_peers: false,
         identity: Default::default(),
         ancestors: Vec::new(),
+        is_absent: false,
         clusters_of_flags: Vec::new(),
         has_data: false,
         foreign_peers: vec![MemberId(0xcd)],

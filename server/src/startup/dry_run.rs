@@ -179,7 +179,7 @@ async fn check_new_member(
         report.add(Verdict::Unchecked, "the discovery of the other members");
         return Ok(());
     }
-    let Answer { peers, detail, described } = peers::ask(config, findings, dialer).await?;
+    let Answer { peers, detail, described, .. } = peers::ask(config, findings, dialer).await?;
     let plan = findings.with_peers(peers, detail).decide()?;
     let described = described.expect("the peers describe the cluster unless they object");
     match plan {

@@ -21,7 +21,7 @@ use cairn_datadir::records;
 use cairn_datadir::start::{Findings, unused};
 
 use super::peers::{self, Answer, Described};
-use super::{InitialState, boot_number, create_wal, database, store_refusal};
+use super::{InitialState, boot_number, create_wal, database, record_unlisted_member, store_refusal};
 use crate::config::Config;
 
 /// Asks the peers, and creates the member's files unless they object.
@@ -84,8 +84,13 @@ pub(super) async fn start(
 
 /// Decides with the peers' answer, and stores a refusal that they prove.
 async fn decide(config: &Config, findings: &Findings, dialer: &Dialer) -> Result<(Plan, Described), Fatal> {
-    let Answer { peers, detail, described } = peers::ask(config, findings, dialer).await?;
+    let Answer { peers, detail, described, has_unlisted_member } =
+        peers::ask(config, findings, dialer).await?;
     let plan = findings.with_peers(peers, detail).decide().inspect_err(|refused| {
+        // This record comes first, because the refusal alone would let the listed members form a cluster.
+        if has_unlisted_member {
+            record_unlisted_member(findings.dir());
+        }
         if let Peers::KnowRun(ids) | Peers::Removed(ids) = peers {
             store_refusal(findings.dir(), ids, refused);
         }

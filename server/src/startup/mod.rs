@@ -80,6 +80,8 @@ pub(crate) struct InitialState {
     pub(crate) identity: Identity,
     /// Whether the member must return before it takes part in Raft.
     pub(crate) has_lost_data: bool,
+    /// Whether a peer has named a member that the flags lack since that loss.
+    pub(crate) has_unlisted_member: bool,
 }
 
 impl InitialState {
@@ -134,6 +136,7 @@ pub(crate) async fn open_member(
         records::clear_refusal(dir)?;
     }
     state.identity = records::identity(dir)?;
+    state.has_unlisted_member = records::has_unlisted_member(dir);
     if records::is_founder(dir) {
         state.founder_wait = Some(founder::wait(config, &state.recovered, dialer).await);
     }
@@ -144,6 +147,13 @@ pub(crate) async fn open_member(
 pub(crate) fn store_refusal(dir: &DataDir, ids: Metadata, refused: &Refused) {
     if let Err(error) = records::store_refusal(dir, ids, refused) {
         tracing::warn!(error = error.message, "cannot record the refusal");
+    }
+}
+
+/// Stores that the cluster has a member which the flags lack. The peer repeats that in each start, so a failure is only logged.
+pub(crate) fn record_unlisted_member(dir: &DataDir) {
+    if let Err(error) = records::set_unlisted_member(dir) {
+        tracing::warn!(error = error.message, "cannot record that the cluster has further members");
     }
 }
 
@@ -180,6 +190,7 @@ fn restart(config: &Config, findings: &Findings) -> Result<InitialState, Fatal> 
         boot: boot_number(),
         marker: Marker::read(dir)?,
         has_lost_data: plan == Plan::Return,
+        has_unlisted_member: false,
         founder_wait: None,
         identity: Identity::default(),
     };
@@ -241,6 +252,7 @@ fn create_wal(
         boot: boot_number(),
         marker: Marker::Absent,
         has_lost_data: false,
+        has_unlisted_member: false,
         founder_wait: None,
         identity: Identity::default(),
     })

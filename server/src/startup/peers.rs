@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use cairn_client::dial::Dialer;
-use cairn_client::peers::{fetch_member_lists, fetch_members};
+use cairn_client::peers::{fetch_member_lists, fetch_members, serves_cluster};
 use cairn_core::api::Member;
 use cairn_core::cluster::Cluster;
 use cairn_core::error::Fatal;
@@ -16,6 +16,8 @@ use cairn_core::wal::Metadata;
 use cairn_datadir::peer_urls::{same_urls, same_without_lookup};
 use cairn_datadir::shadow::Marker;
 use cairn_datadir::start::Findings;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 
 use super::{configured_cluster, shadow};
 use crate::config::{ClusterState, Config};
@@ -25,6 +27,8 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same timeout when a cluster is created. It is short because the members start together: each has bound
 /// its peer port, but serves it only after it has queried the others.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same timeout for this member's own peer URL, which it spends in each start that heals.
+const OWN_URL_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// How long a joining member waits for its peers' member list to match its flags, and the delay between
 /// attempts.
@@ -41,6 +45,8 @@ pub(super) struct Answer {
     pub(super) detail: String,
     /// The member's cluster, unless the peers object.
     pub(super) described: Option<Described>,
+    /// The objecting peers know a member that the flags lack.
+    pub(super) has_unlisted_member: bool,
 }
 
 /// The cluster that a member would create or join.
@@ -52,12 +58,13 @@ pub(super) struct Described {
 
 impl Answer {
     fn objection(peers: Peers, detail: String) -> Self {
-        Self { peers, detail, described: None }
+        Self { peers, detail, described: None, has_unlisted_member: false }
     }
 
     fn consent(peers: fn(Metadata) -> Peers, cluster: Cluster, member_id: MemberId, marker: Marker) -> Self {
         let ids = Metadata { cluster_id: cluster.id(), member_id };
-        Self { peers: peers(ids), detail: String::new(), described: Some(Described { cluster, ids, marker }) }
+        let described = Some(Described { cluster, ids, marker });
+        Self { described, ..Self::objection(peers(ids), String::new()) }
     }
 
     fn has_run(ids: Metadata) -> Self {
@@ -84,8 +91,7 @@ pub(super) async fn ask(config: &Config, findings: &Findings, dialer: &Dialer) -
     let answer = describe_cluster(&cluster, &local, dialer, may_return).await.map_err(Fatal::other)?;
     // This process has bound its peer ports, but does not serve them yet.
     if let Peers::Miss(ids) = answer.peers
-        && let Ok((id, _)) = fetch_members(dialer, &local.peer_urls, CREATE_TIMEOUT).await
-        && id == ids.cluster_id
+        && serves_cluster(dialer, &local.peer_urls, ids.cluster_id, OWN_URL_TIMEOUT).await
     {
         let mut answer = Answer::has_run(ids);
         answer.detail.push_str(", and another process serves its peer URL; stop that process first");
@@ -99,7 +105,7 @@ pub(crate) fn removed_detail(id: MemberId) -> String {
     format!("member {id:x} has already been bootstrapped, and was removed from the cluster")
 }
 
-/// Queries the peers in turn until one reports a running cluster that matches the flags. Retries briefly, because
+/// Queries the peers until one reports a running cluster that matches the flags. Retries briefly, because
 /// a peer may not have applied the latest membership change yet.
 async fn describe_cluster(
     cluster: &Cluster,
@@ -113,8 +119,14 @@ async fn describe_cluster(
         let may_await_quorum = start.elapsed() < QUORUM_TIMEOUT;
         let (mut refused, mut has_run_as, mut has_empty_peer) = (None, None, false);
         let mut last_error = "--initial-cluster names no other member".to_owned();
-        for url in urls {
-            match fetch_members(dialer, std::slice::from_ref(url), FETCH_TIMEOUT).await {
+        let fetch = async |url| (url, fetch_members(dialer, std::slice::from_ref(url), FETCH_TIMEOUT).await);
+        let mut fetches: FuturesUnordered<_> = urls.iter().map(fetch).collect();
+        // Once a peer has answered, a silent one may be another wiped member, which waits for this one.
+        let wait = |is_answered| if is_answered { CREATE_TIMEOUT } else { Duration::MAX };
+        while let Ok(Some((url, fetched))) =
+            tokio::time::timeout(wait(has_run_as.is_some()), fetches.next()).await
+        {
+            match fetched {
                 Err(error) => last_error = error.to_string(),
                 // Comparing each member with each other one would take two look-ups per pair.
                 Ok((id, members)) => match cluster
@@ -150,6 +162,8 @@ async fn describe_cluster(
             }
         }
         let answer = match (has_run_as, refused) {
+            // If all responding peers have missed a replacement, the old ID learns of its removal, and the next start joins.
+            (Some(answer @ Answer { peers: Peers::Miss(_), .. }), None) => return Ok(answer),
             (Some(answer), _) => answer,
             (None, Some((id, listed, error))) => {
                 let listed = listed.join(" ");
@@ -201,7 +215,9 @@ async fn ask_founders(
         return (!members().any(is_successor)).then_some(removed);
     }
     if !was_waiting && members().any(|member| member.id == local.id && has_run(member)) {
-        return Some(Answer::has_run(ids));
+        let is_listed = |url| cluster.members().any(|member| member.peer_urls.contains(url));
+        let has_unlisted_member = !members().flat_map(|member| &member.peer_urls).all(is_listed);
+        return Some(Answer { has_unlisted_member, ..Answer::has_run(ids) });
     }
     let peers = if cluster.members().len() == 1 { |_| Peers::Alone } else { |_| Peers::NoObjection };
     Some(Answer::consent(peers, cluster.clone(), local.id, Marker::Absent))

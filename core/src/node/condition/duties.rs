@@ -124,6 +124,7 @@ impl Condition {
             Log::Intact                 => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Nothing),
             // Unless another mode limits the requests, the client ports open only after this repair.
             Log::UnderRepair            => row(&[],                Silent,    Later,     All,     YES,    NO,    NO,     YES,  YES,       NO,   Absent,     Reads),
+            Log::Lost                   => row(&[Repair],          Silent,    Later,     All,     YES,    NO,    NO,     YES,  NO,        NO,   Absent,     Everything),
             Log::Incomplete             => row(&[],                ByPromise, Never,     All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy,    Nothing),
         };
         // The quorum's space decides which commands the leader appends, so one full disk limits few duties.

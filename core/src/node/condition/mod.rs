@@ -66,8 +66,10 @@ modes! {
     Log {
         /// The log has every entry that this member has acknowledged.
         Intact,
-        /// The member takes no part in Raft. It fetches damaged entries or a state that its log continues, or awaits its return.
+        /// Raft has not started, because the member is fetching damaged entries, or a state that its log continues.
         UnderRepair = "log_under_repair",
+        /// The member was wiped or rolled back, and takes no part in Raft before its return.
+        Lost = "log_lost",
         /// The log has lost entries at its end, and has not regained the promised position.
         Incomplete = "log_incomplete",
     }
@@ -199,7 +201,7 @@ impl Condition {
                     && matches!(standing, Standing::Unlisted | Standing::Removed)
                     && matches!(changeover, Changeover::None | Changeover::Diverged)
             }
-            Database::ReadOnly => log != Log::UnderRepair,
+            Database::ReadOnly => !matches!(log, Log::UnderRepair | Log::Lost),
             Database::Intact | Database::CatchingUp => true,
         };
         let fits_changeover = match changeover {
@@ -254,6 +256,8 @@ impl Condition {
         }
         let Self { database, log, disk, pace, contact, standing, changeover, step } = self;
         let ordinary = Self::default();
+        // A member that has lost its log catches up because of that loss.
+        let database = if log == Log::Lost { ordinary.database } else { database };
         // Causes precede their consequences: a full disk makes the log hang, and the member then falls behind.
         let modes = [
             Self { standing, ..ordinary },

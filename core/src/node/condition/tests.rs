@@ -12,65 +12,74 @@ const RULES: &[Rule] = &[
     (|it| it.serve.has(Limit::Learner), "learner removed_learner shadow diverged"),
     (|it| it.serve.has(Limit::Migration), "migration_target"),
     (|it| it.serve.has(Limit::ReadOnly), "database_read_only"),
-    (|it| it.serve.has(Limit::Repair), "database_lost database_catching_up"),
+    (|it| it.serve.has(Limit::Repair), "database_lost log_lost database_catching_up"),
     (|it| it.serve.has(Limit::Shadow), "shadow diverged"),
     (|it| it.serve.has(Limit::NoWrites), "disk_exhausted"),
-    (|it| it.vote == Vote::Silent, "database_lost log_under_repair"),
-    (|it| it.vote != Vote::ByLog, "database_lost log_under_repair log_incomplete"),
+    (|it| it.vote == Vote::Silent, "database_lost log_lost log_under_repair"),
+    (|it| it.vote != Vote::ByLog, "database_lost log_lost log_under_repair log_incomplete"),
     (|it| it.campaign == Campaign::Never, "log_incomplete"),
     (
         |it| it.campaign.is_held_back(),
-        "log_incomplete database_lost log_under_repair installing_snapshot recording_snapshot \
+        "log_incomplete database_lost log_lost log_under_repair installing_snapshot recording_snapshot \
          listening_for_peers syncing_log replaying_log",
     ),
     (
         |it| it.campaign != Campaign::OnTimeout,
-        "log_incomplete diverged database_lost log_under_repair installing_snapshot recording_snapshot \
+        "log_incomplete diverged database_lost log_lost log_under_repair installing_snapshot recording_snapshot \
          listening_for_peers syncing_log replaying_log learner unlisted leaving removed removed_learner shadow",
     ),
     (|it| it.source == Source::Entries, "database_lost diverged"),
     (|it| it.source != Source::All, "database_lost diverged shadow"),
     (|it| !it.propose, "leaving removed removed_learner"),
-    (|it| !it.expire, "database_lost database_read_only log_under_repair migration_target diverged"),
-    (|it| !it.compact, "database_lost database_read_only log_under_repair migration_target diverged"),
+    (|it| !it.expire, "database_lost log_lost database_read_only log_under_repair migration_target diverged"),
+    (
+        |it| !it.compact,
+        "database_lost log_lost database_read_only log_under_repair migration_target diverged",
+    ),
     (|it| !it.flush, "database_read_only installing_snapshot"),
-    (|it| !it.defragment, "database_lost database_catching_up database_read_only disk_full disk_exhausted"),
+    (
+        |it| !it.defragment,
+        "database_lost log_lost database_catching_up database_read_only disk_full disk_exhausted",
+    ),
     (
         |it| !it.apply_ahead,
-        "database_lost database_catching_up database_read_only log_under_repair log_incomplete disk_on_reserve disk_full \
+        "database_lost log_lost database_catching_up database_read_only log_under_repair log_incomplete disk_on_reserve disk_full \
          disk_exhausted learner unlisted leaving removed removed_learner migration_target transition shadow diverged \
          installing_snapshot recording_snapshot listening_for_peers syncing_log replaying_log",
     ),
-    (|it| it.health == Health::Absent, "database_lost log_under_repair"),
+    (|it| it.health == Health::Absent, "database_lost log_lost log_under_repair"),
     (
         |it| it.health > Health::Slow,
-        "database_lost log_under_repair log_hangs apply_hangs fetch_hangs loop_blocked",
+        "database_lost log_lost log_under_repair log_hangs apply_hangs fetch_hangs loop_blocked",
     ),
     (
         |it| it.health >= Health::Slow,
-        "database_lost log_under_repair log_hangs apply_hangs fetch_hangs loop_blocked read_hangs apply_lags",
+        "database_lost log_lost log_under_repair log_hangs apply_hangs fetch_hangs loop_blocked read_hangs apply_lags",
     ),
     (
         |it| it.health != Health::Healthy,
-        "database_lost log_under_repair log_hangs apply_hangs fetch_hangs loop_blocked read_hangs apply_lags disk_on_reserve disk_full disk_exhausted",
+        "database_lost log_lost log_under_repair log_hangs apply_hangs fetch_hangs loop_blocked read_hangs apply_lags disk_on_reserve disk_full disk_exhausted",
     ),
-    (|it| it.refer == Refer::Everything, "fetch_hangs loop_blocked database_lost database_catching_up"),
+    (
+        |it| it.refer == Refer::Everything,
+        "fetch_hangs loop_blocked database_lost log_lost database_catching_up",
+    ),
     (
         |it| it.refer >= Refer::Renewals,
-        "fetch_hangs loop_blocked cut_off leaving removed removed_learner database_lost database_catching_up",
+        "fetch_hangs loop_blocked cut_off leaving removed removed_learner database_lost log_lost database_catching_up",
     ),
     (
         |it| it.refer >= Refer::Reads,
-        "fetch_hangs loop_blocked cut_off leaving removed removed_learner far_behind database_lost database_catching_up log_under_repair",
+        "fetch_hangs loop_blocked cut_off leaving removed removed_learner far_behind database_lost log_lost database_catching_up log_under_repair",
     ),
     (
         |it| it.refer >= Refer::Writes,
-        "fetch_hangs loop_blocked cut_off leaving removed removed_learner far_behind database_lost database_catching_up log_under_repair \
+        "fetch_hangs loop_blocked cut_off leaving removed removed_learner far_behind database_lost log_lost database_catching_up log_under_repair \
          disk_exhausted",
     ),
     (
         |it| it.refer != Refer::Nothing,
-        "fetch_hangs loop_blocked cut_off leaving removed removed_learner far_behind database_lost database_catching_up log_under_repair \
+        "fetch_hangs loop_blocked cut_off leaving removed removed_learner far_behind database_lost log_lost database_catching_up log_under_repair \
          disk_exhausted disk_full log_hangs apply_hangs read_hangs behind no_quorum",
     ),
 ];

@@ -4,6 +4,7 @@
 
 use super::{Condition, Contact, Disk, Health, Limit, Limits, Log, Need, Refer, Referral, Standing};
 use crate::error::Error;
+use crate::referral;
 
 /// A member's condition, and its comparison with the other voters.
 #[derive(Clone, Copy, Debug)]
@@ -26,6 +27,9 @@ impl Verdict {
         let duties = self.condition.duties();
         match duties.health {
             Health::Hung(stall) => Some(stall.to_string()),
+            Health::Absent if self.condition.log == Log::Lost => {
+                Log::Lost.name().map(|mode| referral::reason(mode).to_owned())
+            }
             Health::Absent if duties.serve.has(Limit::Repair) => Some(Error::Repairing.to_string()),
             Health::Absent => Some("the member's log is damaged and not repaired yet".to_owned()),
             Health::Healthy | Health::Cramped | Health::Slow => self.fault(),

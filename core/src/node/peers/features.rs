@@ -43,6 +43,7 @@ impl Peers {
 
     pub(crate) fn record_capabilities(&mut self, peer: MemberId, capabilities: BTreeSet<Capability>) {
         self.identities.record_capabilities(peer, &capabilities);
+        self.applies_returns.insert(peer, capabilities.contains(&Capability::Return));
         self.capabilities.insert(peer, capabilities);
     }
 
@@ -64,13 +65,14 @@ impl Peers {
 
     /// Returns whether a peer is known to run etcd or a release before 0.4.0.
     pub(crate) fn has_older(&self, replica: &Replica) -> bool {
-        self.any_lacks(replica, Capability::Progress)
+        let is_older =
+            |peer| self.capabilities.get(&peer).is_some_and(|it| !it.contains(&Capability::Progress));
+        replica.state.is_in_transition() || self.ids().any(is_older)
     }
 
-    /// Returns whether a peer is known to run etcd, or a release without this capability.
-    pub(crate) fn any_lacks(&self, replica: &Replica, capability: Capability) -> bool {
-        let lacks = |peer| self.capabilities.get(&peer).is_some_and(|it| !it.contains(&capability));
-        replica.state.is_in_transition() || self.ids().any(lacks)
+    /// Returns whether a peer would skip a return, by its last announcement. A peer that is down would skip it at its next start.
+    pub(crate) fn any_skips_returns(&self) -> bool {
+        self.ids().any(|peer| self.applies_returns.get(&peer) == Some(&false))
     }
 
     /// Checks that a command of this feature may be proposed.

@@ -45,6 +45,8 @@ pub(crate) struct Identities {
     leader: Option<(MemberId, Stamp)>,
     /// The last term in which each member has reported a history without a name.
     unnamed: BTreeMap<MemberId, Term>,
+    /// A peer's directory whose return this member has skipped as an older release.
+    missed_return: Option<(MemberId, DirectoryId)>,
     next_proposal: Time,
 }
 
@@ -86,6 +88,7 @@ impl Identities {
             same_name: BTreeMap::new(),
             leader: None,
             unnamed: BTreeMap::new(),
+            missed_return: None,
             next_proposal: Time(0),
         }
     }
@@ -165,14 +168,19 @@ impl Identities {
         if stamp.identity.history.is_some() {
             self.same_name.insert(from, replica.now);
         }
+        let directories = replica.state.lineage().directory(from).zip(stamp.identity.directory);
+        let wrong = directories.filter(|(bound, found)| !found.continues(*bound));
         // A wiped member is told so before it can begin a history. Afterwards, it may have the only copy of some writes.
-        if let Some((bound, found)) = replica.state.lineage().directory(from).zip(stamp.identity.directory)
-            && !found.continues(bound)
-        {
+        if (wrong.is_none() || stamp.identity.history.is_some()) && has_forked(replica, &stamp) {
+            return Sender::Foreign;
+        }
+        if let Some((_, found)) = wrong {
             return Sender::Wiped(found);
         }
-        if has_forked(replica, &stamp) {
-            return Sender::Foreign;
+        if let Some((bound, found)) = directories
+            && bound != found
+        {
+            self.missed_return = Some((from, found));
         }
         if from == replica.leader {
             self.leader = Some((from, stamp));
@@ -244,7 +252,8 @@ impl Identities {
             return None;
         }
         let change = self.missing_name(replica, is_published).or_else(|| self.missing_binding(replica));
-        let change = change.or_else(|| missing_flags(replica))?;
+        let change =
+            change.or_else(|| missing_flags(replica)).or_else(|| self.take_missed_return(replica))?;
         self.next_proposal = replica.now + replica.config.election_timeout();
         Some(change)
     }
@@ -265,6 +274,13 @@ impl Identities {
         let of_leader = self.history_of_leader(replica)?;
         let is_due = is_published && (!is_recorded || of_leader.is_none());
         own.or(of_leader).filter(|_| is_due).map(Change::Name)
+    }
+
+    /// A member that only lags behind has usually applied the return by this time. Otherwise the command changes nothing.
+    fn take_missed_return(&mut self, replica: &Replica) -> Option<Change> {
+        let (peer, found) = self.missed_return.take()?;
+        let is_missed = replica.state.lineage().directory(peer).is_some_and(|bound| !bound.continues(found));
+        is_missed.then_some(Change::Bind(peer, found))
     }
 
     fn is_older(&self, peer: MemberId) -> bool {

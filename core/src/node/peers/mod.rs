@@ -38,6 +38,8 @@ pub(crate) struct Peers {
     features: BTreeMap<MemberId, BTreeSet<Feature>>,
     /// The capabilities that each peer last announced in this run.
     capabilities: BTreeMap<MemberId, BTreeSet<Capability>>,
+    /// Whether that announcement had [`Capability::Return`]. The entry remains while a peer is down.
+    applies_returns: BTreeMap<MemberId, bool>,
     /// The links to the known members, and to other members while their probes arrive.
     links: BTreeMap<MemberId, link::Link>,
     /// The peers that have stopped serving, with the age of their last notice in ticks.
@@ -56,6 +58,7 @@ impl Peers {
             connected: BTreeMap::new(),
             features: BTreeMap::new(),
             capabilities: BTreeMap::new(),
+            applies_returns: BTreeMap::new(),
             links: BTreeMap::new(),
             stopped: BTreeMap::new(),
             probes_sent: 0,
@@ -99,6 +102,7 @@ impl Peers {
     fn forget_announcements(&mut self, peer: MemberId) {
         self.features.remove(&peer);
         self.capabilities.remove(&peer);
+        self.applies_returns.remove(&peer);
         self.stopped.remove(&peer);
         self.identities.forget(peer);
     }

@@ -21,6 +21,7 @@ use crate::command::{Command, CommandId, MemberChange, Op};
 use crate::error::Fatal;
 use crate::identity::{Change, HistoryId};
 use crate::node::Config;
+use crate::start::Refusal;
 use crate::state::Replicated;
 use crate::types::{Index, MemberId, Term};
 use crate::wal::{Append, EntryKind, HardState, LogEntry, Metadata};
@@ -41,6 +42,12 @@ pub fn force_new_cluster(
     let (mut log, first) = reconcile::recover_log(std::mem::take(recovered), state.applied())?;
     if let Some(damaged) = log.damaged.first() {
         return Err(damaged.error().into());
+    }
+    // The flag may be left over from a recovery. The members that have the data would exit as removed.
+    if log.awaits_first_snapshot() && !state.has_data() {
+        let detail =
+            "this member has not received its data yet; --force-new-cluster needs an intact database";
+        return Err(Refusal::ForcedWithoutDatabase.because(detail).into());
     }
     let mut cluster = state.cluster().clone();
     let kept = entries_to_keep(&log, state.applied().index, &mut cluster, ids.member_id);

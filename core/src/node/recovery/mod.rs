@@ -12,7 +12,9 @@ pub use lost_entries::open_log;
 pub use offline::{OfflineState, apply_offline, unapplied_log};
 pub(crate) use reconcile::{applied_from_etcd, recover_log};
 
+use crate::identity::Identity;
 use crate::node::Damage;
+use crate::node::older_peers::has_history;
 use crate::start::Health;
 use crate::wal::{self, Damaged, HardState, LogEntry, LogStart};
 
@@ -37,6 +39,17 @@ impl Recovered {
     /// Returns the position of the last entry.
     pub fn last(&self) -> LogStart {
         self.entries.last().map_or(self.log_start, LogEntry::position)
+    }
+
+    /// Returns whether the member has promised a position, but still has the empty log of its first start.
+    pub fn awaits_first_snapshot(&self) -> bool {
+        !has_history(self.last().term) && self.promised.is_some_and(|promised| has_history(promised.term))
+    }
+
+    /// Returns whether a wiped member has stopped between its return and its snapshot. A new member gets its history's name only
+    /// with that snapshot.
+    pub fn is_half_healed(&self, identity: Identity) -> bool {
+        self.awaits_first_snapshot() && identity.history.is_some()
     }
 
     /// Returns the health of this log beside a database that could be opened.

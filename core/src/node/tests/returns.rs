@@ -85,6 +85,59 @@ fn a_wiped_quorum_waits_until_the_survivor_is_empty_too() {
 }
 
 #[test]
+fn the_wiped_founders_of_a_grown_cluster_wait_for_its_silent_members() {
+    let (mut cluster, leader, _) = bound(3);
+    let founders = cluster.ids();
+    let later = cluster.add_learner(leader);
+    cluster.run(Duration::from_secs(3));
+    founders.iter().for_each(|id| start_empty(&mut cluster, *id, true));
+    // The transport reports the connections of a member that the flags lack.
+    founders.iter().for_each(|id| cluster.input(*id, Input::PeerConnected { peer: later }));
+    for id in &founders {
+        cluster.member(*id).node.begin_absence();
+    }
+    cluster.run(Duration::from_secs(2));
+    assert_eq!(count(&cluster, |event| matches!(event, NodeEvent::UnlistedMember)), founders.len());
+    cluster.members.remove(&later);
+    founders.iter().for_each(|id| cluster.input(*id, Input::PeerUnreachable { peer: later }));
+    cluster.run(Duration::from_secs(10));
+    assert!(founders.iter().all(|id| is_absent(&cluster, *id)));
+}
+
+#[test]
+fn a_member_that_restarts_before_its_snapshot_serves_nothing_and_cannot_be_forced() {
+    let (mut cluster, _, followers) = bound(3);
+    let wiped = followers[0];
+    cluster.faults.failed_snapshots = usize::MAX;
+    start_empty(&mut cluster, wiped, true);
+    cluster.run(Duration::from_secs(2));
+    assert!(!is_absent(&cluster, wiped));
+    let volume = unmount(&mut cluster, wiped);
+    let ids = crate::wal::Metadata { cluster_id: cluster.membership.id(), member_id: wiped };
+    let forced = crate::node::force_new_cluster(ids, 1, &mut volume.log.recovered(), volume.backend.clone());
+    assert!(forced.unwrap_err().message.contains("has not received its data"));
+
+    mount(&mut cluster, wiped, volume);
+    assert!(cluster.member(wiped).node.duties().serve.has(crate::node::condition::Limit::Repair));
+    cluster.faults.failed_snapshots = 0;
+    cluster.run(Duration::from_secs(3));
+    assert_eq!(cluster.value(wiped, "a").as_deref(), Some("1"));
+}
+
+#[test]
+fn a_member_that_has_skipped_a_return_records_the_later_directory() {
+    let (mut cluster, _, followers) = bound(3);
+    let mut volume = unmount(&mut cluster, followers[0]);
+    let later = volume.identity.directory.unwrap().successor();
+    volume.identity.directory = Some(later);
+    mount(&mut cluster, followers[0], volume);
+    cluster.run(Duration::from_secs(3));
+    for member in cluster.members.values() {
+        assert_eq!(member.node.replica.state.lineage().directory(followers[0]), Some(later));
+    }
+}
+
+#[test]
 fn a_volume_that_was_only_unmounted_restores_the_quorum() {
     let (mut cluster, leader, followers) = bound(3);
     cluster.members.remove(&followers[1]);
@@ -143,12 +196,14 @@ fn a_member_that_has_missed_a_return_votes_for_the_returned_member() {
 }
 
 #[test]
-fn no_member_returns_beside_an_older_release() {
-    let (mut cluster, leader, followers) = bound(3);
+fn no_member_returns_while_an_older_release_is_down() {
+    let (mut cluster, leader, followers) = bound(5);
     start_empty(&mut cluster, followers[0], false);
     let mut capabilities = Capability::all();
     capabilities.remove(&Capability::Return);
     cluster.input(leader, Input::PeerCapabilities { peer: followers[1], capabilities });
+    cluster.faults.isolated = [followers[1]].into();
+    cluster.input(leader, Input::PeerLost { peer: followers[1] });
     cluster.run(Duration::from_secs(6));
     assert!(is_absent(&cluster, followers[0]));
     assert_eq!(count(&cluster, |event| matches!(event, NodeEvent::ReturnAwaited)), 1);

@@ -7,7 +7,7 @@ use crate::node::leadership::failover;
 use crate::node::older_peers::BLANK_MARK;
 use crate::node::peer_message::{PeerMessage, Probe};
 use crate::node::proposals::Proposal;
-use crate::node::{Node, RaftMessage};
+use crate::node::{Node, NodeEvent, RaftMessage};
 use crate::types::MemberId;
 
 impl Node {
@@ -25,7 +25,7 @@ impl Node {
         }
         // After a send queue overflowed, only an incoming message shows that the peer is healthy again.
         self.handle_peer_connected(from);
-        if matches!(message, PeerMessage::RepairRequest { .. }) {
+        if matches!(message, PeerMessage::RepairRequest { .. } | PeerMessage::Return { .. }) {
             self.leadership.evidence.record_repair_request(from);
         }
         match message {
@@ -76,7 +76,9 @@ impl Node {
             PeerMessage::Unnamed { term } => self.peers.identities.record_unnamed(&self.replica, from, term),
             PeerMessage::Return { absence, term } => self.handle_return(from, absence, term),
             PeerMessage::ReturnReply { absence, answer } => {
-                self.returns.record_answer(&self.replica, from, absence, answer)
+                if self.returns.record_answer(&self.replica, from, absence, answer) {
+                    self.event(NodeEvent::UnlistedMember);
+                }
             }
         }
     }

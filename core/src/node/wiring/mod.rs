@@ -102,6 +102,7 @@ impl Node {
         let logins = Logins::new(&recovered.entries);
         let identities =
             Identities::new(&config, older_peers::is_blank(recovered.last().term, recovered.promised));
+        let is_half_healed = recovered.is_half_healed(config.identity);
         let modes = Modes::at_start(&config, recovered.promised);
         let (log, repair) = if lacks_state || !recovered.damaged.is_empty() {
             let repair = Repair::new(recovered, config.damage.as_ref(), now);
@@ -151,6 +152,8 @@ impl Node {
             node.begin_repair()?;
         } else if node.replica.config.has_lost_data {
             node.begin_absence();
+        } else if is_half_healed {
+            node.await_data();
         } else {
             node.first_election();
         }

@@ -34,16 +34,19 @@ impl Node {
         self.begin_absence();
     }
 
-    pub(super) fn begin_absence(&mut self) {
+    pub(in crate::node) fn begin_absence(&mut self) {
         self.returns.begin_absence();
         self.replica.consensus.step_down();
+        self.await_data();
+    }
+
+    /// Serves nothing from this member's state until that state has caught up.
+    pub(super) fn await_data(&mut self) {
         self.modes.lose_data();
         // The attributes are the command that shows that the state has caught up.
         self.publish = Publish::default();
-        if self.is_blank() {
-            // The users are unknown, so routes that need no user while authentication is off must stay closed.
-            self.emit(Output::Auth(AuthUpdate::State { enabled: true, revision: 0 }));
-        }
+        // The users are unknown, so routes that need no user while authentication is off must stay closed.
+        self.emit(Output::Auth(AuthUpdate::State { enabled: true, revision: 0 }));
     }
 
     /// Runs once per tick.
@@ -99,8 +102,13 @@ impl Node {
         let identity = Identity { directory: state.lineage().directory(from), history };
         let is_applied = state.annals().returns.get(&from) == Some(&absence);
         let committed = is_applied.then_some((state.applied(), identity));
-        let answer =
-            ReturnAnswer { term: self.replica.consensus.term(), is_empty: self.is_empty(), committed };
+        let peer_urls = state.cluster().members().flat_map(|member| member.peer_urls.clone()).collect();
+        let answer = ReturnAnswer {
+            term: self.replica.consensus.term(),
+            is_empty: self.is_empty(),
+            peer_urls,
+            committed,
+        };
         if !is_applied && term == answer.term && self.may_propose_return(from) {
             self.propose_return(from, absence);
         }
@@ -117,7 +125,7 @@ impl Node {
             // The first cluster version would otherwise be this command.
             && cluster.version().is_some()
             // An older release would count the member's earlier volume, and not its new one.
-            && !self.peers.any_lacks(&self.replica, Capability::Return)
+            && !self.peers.any_skips_returns()
     }
 
     /// Appends a trial entry first. A return that cannot commit would keep this leader from counting a volume that was only

@@ -52,7 +52,13 @@ impl Node {
     }
 
     pub(super) fn log_mode(&self) -> Log {
-        if self.is_repairing() { Log::UnderRepair } else { self.modes.log(&self.replica) }
+        if self.repair.is_some() {
+            Log::UnderRepair
+        } else if self.returns.is_absent() {
+            Log::Lost
+        } else {
+            self.modes.log(&self.replica)
+        }
     }
 
     fn current_step(&self) -> Step {
@@ -175,6 +181,7 @@ impl Node {
             has_older_peers: self.peers.has_older(&self.replica),
             identity: self.peers.identities.own(&self.replica),
             ancestors: self.replica.state.annals().ancestors.clone(),
+            is_absent: self.returns.is_absent(),
             clusters_of_flags: self.replica.state.annals().flags.clone().into_iter().collect(),
             has_data: self.replica.state.has_data(),
             foreign_peers: self.peers.identities.foreign().collect(),

@@ -4,7 +4,7 @@
 
 use crate::capability::Capability;
 use crate::command::Op;
-use crate::node::condition::{Campaign, Limit, Log};
+use crate::node::condition::{Campaign, Limit};
 use crate::node::peer_message::PeerMessage;
 use crate::node::{Node, NodeEvent, Wakeup, WakeupReason};
 use crate::time::Time;
@@ -58,7 +58,7 @@ impl Node {
     }
 
     pub(super) fn advance_time(&mut self) {
-        if self.leadership.strangers.end_listening(self.replica.now) && self.log_mode() != Log::UnderRepair {
+        if self.leadership.strangers.end_listening(self.replica.now) && !self.is_repairing() {
             self.first_election();
         }
         if self.take_tick() {
@@ -162,7 +162,7 @@ impl Node {
 
     /// Shortens the wait for the first leader (`--initial-election-tick-advance`).
     pub(super) fn first_election(&mut self) {
-        assert_ne!(self.log_mode(), Log::UnderRepair, "Raft has its log before an election");
+        assert!(!self.is_repairing(), "Raft has its log before an election");
         if self.replica.consensus.is_only_voter() && !self.duties().campaign.is_held_back() {
             self.replica.consensus.campaign();
         } else if self.replica.config.initial_election_tick_advance {

@@ -185,6 +185,43 @@ fn a_second_host_does_not_take_the_place_of_a_running_member() {
     second.args(["--advertise-client-urls", &ports.client_url()]).arg("--data-dir").arg(directory);
     assert!(programs::run(&mut second).unwrap().text().contains("another process serves its peer URL"));
     cluster.members[2].wait_healthy().unwrap();
+
+    // The peers cannot dial the second host, and it lends them no connection.
+    cluster.members[2].terminate().unwrap();
+    let member = &cluster.members[2];
+    let mut second = Member::new(&member.binary, &cluster.directory().join("second"), &member.name, ports);
+    (second.initial_cluster, second.existing) = (member.initial_cluster.clone(), true);
+    second.flags = FLAGS.iter().map(ToString::to_string).collect();
+    fs::create_dir_all(&second.data_dir).unwrap();
+    let url = format!("--initial-advertise-peer-urls={}", member.peer_url());
+    second.spawn_with(&[&url]).unwrap().wait_for_log("waits for a quorum of the other voters").unwrap();
+    second.kill();
+    cluster.members[0].kill();
+    cluster.members[2].start().unwrap();
+}
+
+#[test]
+fn two_volumes_that_are_mounted_late_one_after_the_other_need_no_operator() {
+    let mut cluster = Side::Cairn.start(3, FLAGS);
+    ctl(&cluster.client_url(0), "put key value");
+    let wal = cluster.directory().join("wal");
+    let member = &mut cluster.members[2];
+    member.terminate().unwrap();
+    let [data_volume, wal_volume] = ["data-volume", "wal-volume"].map(|name| wal.with_file_name(name));
+    fs::rename(member.data_dir.join("member/wal"), &wal_volume).unwrap();
+    fs::rename(&member.data_dir, &data_volume).unwrap();
+    member.flags.push(format!("--wal-dir={}", wal.display()));
+    member.existing = true;
+    member.start().unwrap();
+
+    wipe(member);
+    fs::rename(data_volume, &member.data_dir).unwrap();
+    member.spawn().unwrap();
+    expect_refusal(member, "do not belong together");
+    fs::remove_dir_all(&wal).unwrap();
+    fs::rename(wal_volume, wal).unwrap();
+    member.start().unwrap();
+    assert_eq!(ctl(&member.client_url(), "get key"), "key\nvalue\n");
 }
 
 #[test]

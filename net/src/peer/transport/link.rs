@@ -264,7 +264,8 @@ impl Link {
             "established TCP streaming connection with remote peer"
         );
         let lends = !path.is_borrowed && session.response.contains_key(route::CAN_BORROW);
-        let lending = lending::lend(&self.config, &self.contacts, self.id, &path.url, &self.lent);
+        let lending =
+            lending::lend(&self.config, &self.contacts, &*self.events, self.id, &path.url, &self.lent);
         let mut lending = Box::pin(lending);
         let status = loop {
             let targets = urls.borrow_and_update().clone();

@@ -4,6 +4,7 @@ use std::fs;
 
 use cairn_core::wal::{END_FILE, Metadata};
 use cairn_datadir::data_dir::{DataDir, sync_dir};
+use cairn_datadir::start::unused;
 
 use crate::error::Outcome;
 
@@ -20,6 +21,10 @@ pub(super) fn owner(dir: &DataDir) -> Outcome<Metadata> {
 /// Moves a removed member's files, if there are any, to `removed/member`. They replace those of an earlier member.
 pub(super) fn set_aside(dir: &DataDir) -> Outcome {
     if !has_log(dir)? && !dir.backend().try_exists()? && !dir.wal().join(END_FILE).try_exists()? {
+        return Ok(());
+    }
+    // The server deletes these empty files. They must not replace the data that an earlier attempt has set aside.
+    if unused::awaits_data(dir) {
         return Ok(());
     }
     let _lock = dir.open_existing()?;

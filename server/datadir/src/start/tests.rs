@@ -54,6 +54,21 @@ fn the_empty_file_of_an_earlier_release_refuses_a_start_unless_it_is_forced() {
 }
 
 #[test]
+fn a_member_returns_although_a_full_disk_has_left_its_record_empty() {
+    let (dir, _files) = directory();
+    create_log(&dir, 7);
+    let refused =
+        Refused { lacked: Some(cairn_core::types::Index(5)), ..Refusal::RolledBack.because("the proof") };
+    records::store_refusal(&dir, IDS, &refused).unwrap();
+    fs::write(dir.backend_with_suffix("refused"), "").unwrap();
+    let decide =
+        || Findings::collect(&dir, false).unwrap().with_health(Health::Intact, String::new()).decide();
+    assert_eq!(decide(), Ok(Plan::Return));
+    records::clear_refusal(&dir).unwrap();
+    assert_eq!((decide(), fs::read_dir(dir.snap()).unwrap().count()), (Ok(Plan::Restart), 0));
+}
+
+#[test]
 fn a_new_identity_replaces_the_old_one() {
     let (dir, _files) = directory();
     for (directory, history) in [(Some(1), None), (None, Some(2)), (Some(u64::MAX), Some(3))] {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_core::node::condition::{Standing, Verdict};
+use cairn_core::node::condition::{Log, Standing, Verdict};
 use cairn_core::url::{Url, has_url};
 
 use super::modes::{self, condition};
@@ -121,13 +121,23 @@ fn availability(cluster: &Cluster) -> Vec<Finding> {
     let mut found: Vec<Finding> =
         down.map(|member| member_down(cluster, member, has_quorum).evidence(&counts)).collect();
     if !cluster.has_leader() && cluster.reports().next().is_some() {
+        let has_lost_data =
+            |member: &&Member| member.report.as_ref().is_some_and(|it| condition(it).log == Log::Lost);
+        let advice = match voters - missing.len() - cluster.voters().filter(has_lost_data).count()
+            >= cluster.quorum()
+        {
+            true => {
+                "An election takes a few seconds. If this one lasts, check the routes, firewalls and peer \
+                 certificates between the members, and their disks."
+            }
+            false => {
+                "The members that have their data are no quorum. Start the others, or mount the missing volumes."
+            }
+        };
         let finding = Finding::new(Kind::NoLeader, Critical, "There is no leader, and writes fail")
             .evidence(counts)
             .evidence(peers::evidence(cluster, |_, to| to.up))
-            .advice(
-                "An election takes a few seconds. If this one lasts, check the routes, firewalls and peer \
-             certificates between the members, and their disks.",
-            );
+            .advice(advice);
         found.push(finding.command("cairnctl doctor"));
     }
     found
@@ -180,7 +190,9 @@ fn member_down(cluster: &Cluster, member: &Member, has_quorum: bool) -> Finding 
     }
     // No observation shows that a member's data is lost, so no command replaces the member.
     let otherwise = match has_quorum {
-        true => "Only if its data is lost, use cairnctl member replace.",
+        true => {
+            "Only if its data is lost, start it with --initial-cluster-state=existing, or use cairnctl member replace."
+        }
         false => "The membership cannot change without a quorum.",
     };
     Finding::new(Kind::MemberDown, Warning, format!("{name} is unreachable"))

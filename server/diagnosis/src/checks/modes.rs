@@ -104,15 +104,25 @@ fn of_database(database: Database, name: &str) -> Option<Finding> {
 fn of_log(log: Log, name: &str) -> Option<Finding> {
     let (severity, effect) = match log {
         Log::Intact => return None,
-        Log::UnderRepair => {
-            (Critical, "The member does not vote until the other members have replaced what it has lost.")
-        }
+        Log::Lost => return Some(of_lost_data(name)),
+        Log::UnderRepair => (Critical, "The member does not vote until it has fetched the damaged entries."),
         Log::Incomplete => (Warning, "The member cannot lead until it has regained the lost entries."),
     };
-    let finding = Finding::new(Kind::LogDamaged, severity, format!("The log of {name} is damaged or lost"))
+    let finding = Finding::new(Kind::LogDamaged, severity, format!("The log of {name} is damaged"))
         .evidence(effect)
-        .advice("Start all other members, so that the repair can finish. Check this member's disk, and that the right volume is mounted.");
+        .advice("Start all other members, so that the repair can finish. Check this member's disk.");
     Some(finding.command(AGAIN))
+}
+
+fn of_lost_data(name: &str) -> Finding {
+    Finding::new(Kind::DataLost, Critical, format!("{name} has lost its data, and waits for the other members"))
+        .evidence("The member's data directory was empty, or an older copy. The member does not vote.")
+        .advice(
+            "If its volume is only not mounted, mount it. Otherwise the member heals itself once a quorum of the other \
+             voters runs, and no member runs a release before 0.5.0. If that quorum has lost its data too, stop all \
+             members, and use cairnctl recover on those that have data.",
+        )
+        .command(AGAIN)
 }
 
 fn of_pace(pace: Pace, name: &str) -> Option<Finding> {

@@ -172,7 +172,7 @@ fn repairs(cluster: &Cluster) -> Vec<Finding> {
                     "The member has needed {} since its start.",
                     plural(report.repairs, "repair")
                 ))
-                .advice(format!("Check the disk on the host of {name}."));
+                .advice(format!("Check the disk on the host of {name}, and that its volume is mounted."));
         found.push(finding.on([member]).command("dmesg | tail"));
     }
     found

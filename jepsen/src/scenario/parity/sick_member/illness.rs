@@ -73,7 +73,7 @@ impl<'a> Illness<'a> {
         }
         let mut site = Site::start(testbed, Security::Tls).await?;
         // A slow link must need longer than the fault for a copy of the state.
-        let is_large = matches!(sickness, Repair | Snapshot | SnapshotRestart | ReadsHang);
+        let is_large = matches!(sickness, Repair | Wipe | Snapshot | SnapshotRestart | ReadsHang);
         site.populate(if is_large { 6000 } else { 10 }).await?;
         match sickness {
             // A restart empties the member's cache.
@@ -114,7 +114,8 @@ impl<'a> Illness<'a> {
     /// Returns the time from which no request of any client may fail, if the fault is one of the disk.
     pub(crate) fn unnoticed_from(&self) -> Option<SystemTime> {
         let sickness = self.case.sickness;
-        let hits_disk = sickness.fills_disk() || matches!(sickness, Sync | SyncBacklog | ReadsHang | Repair);
+        let hits_disk =
+            sickness.fills_disk() || matches!(sickness, Sync | SyncBacklog | ReadsHang | Repair | Wipe);
         self.onsets.last().filter(|_| hits_disk).map(|onset| *onset + GRACE)
     }
 
@@ -171,6 +172,12 @@ impl<'a> Illness<'a> {
                 programs::output(programs::command("rm").arg(&database))?;
                 self.come_back().await
             }
+            Wipe => {
+                self.fault(&Fault::Kill(SICK))?;
+                fs::remove_dir_all(&self.site.sick().data_dir)?;
+                self.site.testbed.member(SICK).existing = true;
+                self.come_back().await
+            }
             LogCut => {
                 self.fault(&Fault::Kill(SICK))?;
                 let segment = control::wal_segments(self.site.sick())?.pop();
@@ -207,7 +214,7 @@ impl<'a> Illness<'a> {
 
     /// Lets the member fetch a state, and keeps it from finishing.
     async fn come_back(&mut self) -> Result<()> {
-        let is_link_slow = matches!(self.case.sickness, Repair | Snapshot | SnapshotRestart);
+        let is_link_slow = matches!(self.case.sickness, Repair | Wipe | Snapshot | SnapshotRestart);
         if is_link_slow {
             self.set_links(Loss::Bandwidth)?;
         } else {

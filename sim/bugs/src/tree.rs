@@ -49,6 +49,11 @@ impl Tree {
         self.build(cargo).map(|()| self.programs(SIMULATIONS, "release"))
     }
 
+    /// Returns the root of the copy's sources.
+    pub(crate) fn sources(&self) -> PathBuf {
+        self.directory.join("tree")
+    }
+
     /// Returns the directory of the programs that a profile builds in the build directory `builds`.
     pub(crate) fn programs(&self, builds: &str, profile: &str) -> PathBuf {
         self.directory.join(builds).join(if profile == "dev" { "debug" } else { profile })
@@ -57,7 +62,7 @@ impl Tree {
     /// Returns a cargo command for the copy, with the build directory `builds`.
     pub(crate) fn cargo(&self, verb: &str, builds: &str) -> Command {
         let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        cargo.args([verb, "--quiet", "--manifest-path"]).arg(self.directory.join("tree/Cargo.toml"));
+        cargo.args([verb, "--quiet", "--manifest-path"]).arg(self.sources().join("Cargo.toml"));
         cargo.arg("--target-dir").arg(self.directory.join(builds));
         // The variable would override the flag that the simulations need.
         cargo.current_dir(&self.root).env_remove("RUSTFLAGS");
@@ -71,7 +76,7 @@ impl Tree {
             Ok(_) => Err(format!(
                 "The copy in {} does not compile. If the workspace does, correct the edit or the mutant in sim/bugs \
                  that changes the reported line.",
-                self.directory.join("tree").display()
+                self.sources().display()
             )),
             Err(error) => Err(format!("cargo: {error}")),
         }

@@ -1,148 +1,143 @@
-//! Runs the simulations with one mutant enabled at a time.
+//! Gives mutants to one simulation, or to the tests.
 //!
-//! Each seed first runs without a mutant, and records the mutants that would have changed a step. Only those repeat it.
-#![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "the real time only limits the runs")]
+//! Each run first has no mutant, and records the mutants that would have changed a step. Only those repeat it. A mutant is
+//! detected if its run fails twice, and the unmodified code passes before each failure. So a busy host detects nothing.
 
-use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader};
-use std::path::PathBuf;
-use std::process::{Command, Stdio};
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
-use std::{fs, thread};
+use std::sync::OnceLock;
+use std::time::Duration;
 
+use super::journal::Journal;
+use super::run::{Outcome, Record, Run};
 use crate::jobs::in_parallel;
 
 /// A run hangs if it takes this much longer than ten runs without the mutant.
 const HANG_MARGIN: Duration = Duration::from_secs(20);
-const UNMODIFIED_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A simulation, with its arguments before the seed.
-#[derive(Clone, Debug)]
-pub(crate) struct Simulation {
-    /// The executable.
-    pub(crate) program: PathBuf,
-    /// The arguments.
-    pub(crate) args: Vec<String>,
+/// The runs of one simulation, or the tests.
+#[derive(Debug)]
+pub(crate) struct Stage {
+    /// The name in the results.
+    pub(crate) name: &'static str,
+    /// The runs.
+    pub(crate) runs: Vec<Run>,
+    /// Whether a mutant gets the runs by their times, instead of in their order.
+    pub(crate) is_cheapest_first: bool,
+    /// The time limit of a run without a mutant.
+    pub(crate) limit: Duration,
+    /// The time after which a mutant gets no further run.
+    pub(crate) budget: Duration,
 }
 
-/// The result of one process.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
-    /// The process has ended without a failure.
-    Passed,
-    /// The first failure.
-    Failed(String),
-    /// The process was killed at its time limit.
-    TimedOut,
-}
-
-/// The runs of one simulation with one mutant.
-#[derive(Clone, Debug, Default)]
+/// The runs of one stage with one mutant.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Attempt {
-    /// The mutant's number.
-    pub(crate) number: usize,
-    /// The number of runs.
-    pub(crate) runs: usize,
+    /// The number of runs that reach the mutant.
+    pub(crate) reaching: usize,
+    /// The number of those that the mutant got.
+    pub(crate) tried: usize,
     /// How the mutant was detected, if it was.
     pub(crate) failure: Option<String>,
-    spent: Duration,
 }
 
-impl Simulation {
-    /// Simulated machines pass only files with this extension to the host, and only in the directory of `LLVM_PROFILE_FILE`.
-    fn reached_file(&self, seed: usize) -> PathBuf {
-        self.program.with_extension(format!("{seed}.profraw"))
-    }
-
-    /// Runs until the first failure, and returns the time that this took. Number 0 is the unmodified code.
-    pub(crate) fn run(&self, seed: usize, number: usize, limit: Duration) -> (Outcome, Duration) {
-        let (mut command, start) = (Command::new(&self.program), Instant::now());
-        command.args(&self.args).arg(seed.to_string()).env("CAIRN_MUTANT", number.to_string());
-        command.env("LLVM_PROFILE_FILE", self.reached_file(seed));
-        command.env("CAIRN_REACHED", self.reached_file(seed)).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut child = command.spawn().expect("the program was just built");
-        let (output, (sender, failures)) = (child.stdout.take().expect("stdout is piped"), mpsc::channel());
-        thread::spawn(move || {
-            let mut lines = BufReader::new(output).lines().map_while(Result::ok);
-            lines.find_map(|line| parse_failure(&line)).map(|what| sender.send(what))
-        });
-        let received = failures.recv_timeout(limit);
-        if received != Err(RecvTimeoutError::Disconnected) {
-            let _ = child.kill();
-        }
-        let outcome = match (received, child.wait().expect("the process is a child of this one")) {
-            (Ok(what), _) => Outcome::Failed(what),
-            (Err(RecvTimeoutError::Timeout), _) => Outcome::TimedOut,
-            (_, status) if status.success() => Outcome::Passed,
-            (_, status) => Outcome::Failed(status.to_string()),
-        };
-        (outcome, start.elapsed())
-    }
-
-    /// Tries the seeds from 1 on, until each mutant is detected or has spent its `budget`. Also returns the failures of the
-    /// unmodified code, whose seeds count for no mutant.
+impl Stage {
+    /// Returns an attempt for each mutant. Also returns the failures of the unmodified code, whose runs count for no mutant.
     pub(crate) fn check(
         &self,
         numbers: &[usize],
-        seeds: usize,
-        budget: Duration,
+        journal: &Journal,
         jobs: usize,
     ) -> (Vec<Attempt>, Vec<String>) {
-        let attempts = Vec::from_iter(numbers.iter().map(|&number| Attempt { number, ..Attempt::default() }));
-        let results = Mutex::new((attempts, Vec::new()));
-        let lock = || results.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_open = |attempt: &Attempt| attempt.failure.is_none() && attempt.spent < budget;
-        in_parallel(seeds, jobs, |at| {
-            let (seed, open) = (at + 1, lock().0.iter().filter(|attempt| is_open(attempt)).count());
-            if open == 0 {
-                return;
-            } else if seed.is_multiple_of(seeds.div_ceil(10)) {
-                eprintln!("seed {seed} of {seeds}: {open} mutants are open");
+        let records = map_in_parallel(&self.runs, jobs, |run| journal.execute(run, 0, 0, self.limit));
+        let (mut passed, failed): (Vec<_>, Vec<_>) =
+            self.runs.iter().zip(records).partition(|(_, record)| record.outcome == Outcome::Passed);
+        if self.is_cheapest_first {
+            passed.sort_by_key(|(_, record)| record.time);
+        }
+        let attempts = map_in_parallel(numbers, jobs, |number| self.attempt(*number, &passed, journal));
+        (attempts, failed.iter().map(|(run, record)| describe(run, &record.outcome)).collect())
+    }
+
+    fn attempt(&self, number: usize, passed: &[(&Run, Record)], journal: &Journal) -> Attempt {
+        let reaching = Vec::from_iter(passed.iter().filter(|(_, usual)| usual.reached.contains(&number)));
+        let mut attempt = Attempt { reaching: reaching.len(), ..Attempt::default() };
+        let mut spent = Duration::ZERO;
+        for (run, usual) in reaching {
+            let limit = HANG_MARGIN + 10 * usual.time;
+            let Record { outcome, time, .. } = journal.execute(run, number, 0, limit);
+            attempt.tried += 1;
+            spent += time;
+            // Each mutant has its own round of the unmodified code, which then meets the same load.
+            let passes =
+                |mutant, round| journal.execute(run, mutant, round, limit).outcome == Outcome::Passed;
+            if outcome != Outcome::Passed && passes(0, number) && !passes(number, 1) {
+                attempt.failure = Some(describe(run, &outcome));
             }
-            let (outcome, usual) = self.run(seed, 0, UNMODIFIED_TIMEOUT);
-            let reached = fs::read_to_string(self.reached_file(seed)).unwrap_or_default();
-            let reached: BTreeSet<usize> = reached.lines().flat_map(str::parse).collect();
-            let _ = fs::remove_file(self.reached_file(seed));
-            if outcome != Outcome::Passed {
-                return lock().1.push(format!("seed {seed} without a mutant: {outcome:?}"));
+            if attempt.failure.is_some() || spent >= self.budget {
+                break;
             }
-            for at in
-                (0..numbers.len()).filter(|at| reached.contains(&numbers[*at]) && is_open(&lock().0[*at]))
-            {
-                let (outcome, time) = self.run(seed, numbers[at], HANG_MARGIN + 10 * usual);
-                let attempt = &mut lock().0[at];
-                (attempt.runs, attempt.spent) = (attempt.runs + 1, attempt.spent + time);
-                match outcome {
-                    Outcome::Passed => {}
-                    Outcome::Failed(what) => attempt.failure = Some(format!("seed {seed}: {what}")),
-                    Outcome::TimedOut => attempt.failure = Some(format!("seed {seed}: hangs")),
-                }
-            }
-        });
-        std::mem::take(&mut lock())
+        }
+        attempt
     }
 }
 
-fn parse_failure(line: &str) -> Option<String> {
-    let what = line.strip_prefix("failure ").or_else(|| Some(line.split_once("FAILED: ")?.1))?;
-    Some(what.chars().take(160).collect())
+fn describe(run: &Run, outcome: &Outcome) -> String {
+    match outcome {
+        Outcome::Failed(what) => format!("{}: {what}", run.name),
+        _ => format!("{}: exceeds its time limit", run.name),
+    }
+}
+
+fn map_in_parallel<T: Sync, U: Send + Sync>(
+    items: &[T],
+    jobs: usize,
+    work: impl Fn(&T) -> U + Sync,
+) -> Vec<U> {
+    let results = Vec::from_iter(items.iter().map(|_| OnceLock::new()));
+    in_parallel(items.len(), jobs, |at| _ = results[at].set(work(&items[at])));
+    results.into_iter().filter_map(OnceLock::into_inner).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mutants::run::tests::script;
+
+    /// Checks the mutants 1 to 3 on the runs `a` to `d`, which reach 1 and 2. `cases` match the run and the mutant.
+    fn check(cases: &str, budget: Duration, journal: &str) -> (Vec<Attempt>, Vec<String>) {
+        let directory = tempfile::tempdir().unwrap();
+        let text = format!(r#"printf '1\n2\n' >"$CAIRN_REACHED"; case $0$CAIRN_MUTANT in {cases}; esac"#);
+        let runs = ["a", "b", "c", "d"].map(|name| script(directory.path(), name, &text)).into();
+        let is_cheapest_first = !journal.is_empty();
+        let path = directory.path().join("journal");
+        std::fs::write(&path, journal).unwrap();
+        let stage = Stage { name: "", runs, is_cheapest_first, limit: Duration::MAX, budget };
+        stage.check(&[1, 2, 3], &Journal::open(&path, true).unwrap(), 1)
+    }
+
+    fn attempt(reaching: usize, tried: usize, failure: Option<&str>) -> Attempt {
+        Attempt { reaching, tried, failure: failure.map(str::to_owned) }
+    }
 
     #[test]
-    fn a_mutant_repeats_only_the_passing_seeds_that_reach_it() {
-        let directory = tempfile::tempdir().unwrap();
-        let program = directory.path().join("sh");
-        std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
-        let script = r#"case $0.$CAIRN_MUTANT in 1.*) exit 1;; *.0) printf '1\n2\n' >"$CAIRN_REACHED";; 3.[13]) echo failure x;; esac"#;
-        let simulation = Simulation { program, args: vec!["-c".to_owned(), script.to_owned()] };
-        let (attempts, failures) = simulation.check(&[1, 2, 3], 4, Duration::MAX, 1);
-        let found = Vec::from_iter(attempts.iter().map(|attempt| (attempt.runs, attempt.failure.as_deref())));
-        assert_eq!((found, failures.len()), (vec![(2, Some("seed 3: x")), (3, None), (0, None)], 1));
+    fn a_mutant_repeats_only_the_passing_runs_that_reach_it() {
+        let (attempts, failures) = check("a?) exit 1;; c[13]) echo failure x;", Duration::MAX, "");
+        assert_eq!(attempts, [attempt(3, 2, Some("c: x")), attempt(3, 3, None), attempt(0, 0, None)]);
+        assert_eq!(failures, ["a: exit status: 1"]);
+    }
+
+    #[test]
+    fn a_failure_counts_only_if_it_repeats_and_needs_the_mutant() {
+        let fails_once = "a1) ! mkdir failed;";
+        let fails_from_then_on = "b2) touch broken; exit 1;; b0) [ ! -e broken ];";
+        let (attempts, _) = check(&format!("{fails_once}; {fails_from_then_on}"), Duration::MAX, "");
+        assert_eq!(attempts[..2], [attempt(4, 4, None), attempt(4, 4, None)]);
+    }
+
+    #[test]
+    fn the_budget_goes_to_the_cheapest_run() {
+        let line = |(name, secs)| format!(r#"[["{name}",0,0],false,null,{{"secs":{secs},"nanos":0}},[1,2]]"#);
+        let journal = [("a", 3), ("b", 2), ("c", 1), ("d", 4)].map(line).join("\n");
+        let (attempts, _) = check("c1|a2) echo failure x;", Duration::ZERO, &journal);
+        assert_eq!(attempts[..2], [attempt(4, 1, Some("c: x")), attempt(4, 1, None)]);
     }
 }

@@ -1,28 +1,38 @@
-//! `cargo mutated`: measures the simulations on random small mistakes in the product.
+//! `cargo mutated`: measures the simulations and the tests on random small mistakes in the product.
 //!
 //! - [`find`] lists each [`Mutant`]: a place in the source and a small change to it.
 //! - [`sample`] orders the mutants pseudo-randomly, so that a prefix is a stable sample.
 //! - [`instrument`] inserts mutants into a file. The environment variable `CAIRN_MUTANT` enables one of them.
 //! - [`build`] writes and compiles the instrumented copy of the workspace.
-//! - [`mod@check`] runs the simulations against each mutant.
+//! - [`stages`] lists the runs of the simulations and the tests, [`mod@run`] executes one, and [`journal`] keeps its result.
+//! - [`mod@check`] gives the mutants to one stage, and [`score`] collects their outcomes.
 
 mod build;
 mod check;
 mod find;
 mod instrument;
+mod journal;
+mod run;
 mod sample;
+mod score;
+mod stages;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser};
 
-use self::check::{Outcome, Simulation};
+use self::build::TestProgram;
+use self::check::Stage;
 use self::find::Mutant;
+use self::journal::Journal;
+use self::run::{Outcome, Record};
+use self::score::{Outcomes, with_interval};
+use self::stages::{Sizes, of_core};
 use crate::jobs::in_parallel;
 use crate::tree::{self, root};
 
-/// Measures the simulations on mutants. See papers/mutants.md.
+/// Measures the simulations and the tests on mutants. See papers/mutants.md.
 #[derive(Debug, Parser)]
 #[command(bin_name = "cargo mutated")]
 enum Command {
@@ -35,19 +45,19 @@ enum Command {
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },
-    /// Runs both simulations against each mutant of the sample, and fails if they detect less than 85%.
+    /// Gives each mutant of the sample to the simulations, and their survivors to the tests. Fails if the simulations detect
+    /// less than 85%. A run of the whole sample writes papers/data/mutant-outcomes.txt.
     Check {
         #[command(flatten)]
         trial: Trial,
-        /// Number of seeds of the core's simulation.
-        #[arg(long, default_value_t = 500)]
-        seeds: usize,
-        /// Number of seeds of whole servers.
-        #[arg(long, default_value_t = 100)]
-        server_seeds: usize,
-        /// Flags for the simulation of whole servers, such as --etcd.
-        #[arg(last = true)]
-        flags: Vec<String>,
+        /// Includes the test targets `external`, which need root and the programs that .ci/external provides.
+        #[arg(long)]
+        external: bool,
+        /// Reuses the results of the last command's runs. The code and the sample must be unchanged; the budgets may differ.
+        #[arg(long)]
+        resume: bool,
+        #[command(flatten)]
+        sizes: Sizes,
     },
     /// Prints the seconds in which swarm and explore detect each mutant of the core, as CSV. A miss is an empty field.
     Compare(Trial),
@@ -60,7 +70,7 @@ struct Trial {
     /// Time after which a simulation gives up on a mutant.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// Number of simulations that run at once. Each needs an idle core.
+    /// Number of simulations or tests that run at once. Each needs an idle core.
     #[arg(long, default_value = "2")]
     jobs: std::num::NonZero<usize>,
     /// Cargo's profile. With dev, the build takes half the time, and each mutant gets fewer runs.
@@ -71,6 +81,8 @@ struct Trial {
 const DETECTED_PERCENT_MIN: usize = 85;
 /// The committed sample.
 const SAMPLE: &str = "sim/bugs/mutants/sample.txt";
+/// The committed result of the last measurement. It names its mutants, so it stays valid when the sample changes.
+const OUTCOMES: &str = "papers/data/mutant-outcomes.txt";
 /// The prefix of an indented remark that marks the mutant above it as undetectable by any test.
 const EQUIVALENT: &str = "equivalent:";
 
@@ -78,7 +90,7 @@ const EQUIVALENT: &str = "equivalent:";
 pub(crate) fn run(args: &[String]) -> Result<bool, String> {
     match Command::parse_from(args) {
         Command::Sample { count, seed } => print_sample(count, seed),
-        Command::Check { trial, seeds, server_seeds, flags } => check(trial, [seeds, server_seeds], flags),
+        Command::Check { trial, external, resume, sizes } => check(trial, external, resume, &sizes),
         Command::Compare(trial) => compare(trial),
     }
 }
@@ -101,12 +113,14 @@ fn locate(name: &str) -> Result<Mutant, String> {
     let source = tree::read(root(), file).unwrap_or_default();
     let mutants = find::mutants(file, &source).map_err(|error| format!("{file}: {error}"))?;
     let found = mutants.into_iter().find(|mutant| mutant.name == name);
-    found.ok_or(format!("{SAMPLE}: the code of this mutant is gone; rename or delete it: {name}"))
+    found.ok_or(format!(
+        "{SAMPLE}: the code of this mutant is gone; delete its line, and leave {OUTCOMES} as it is: {name}"
+    ))
 }
 
 impl Trial {
-    /// Selects the mutants. Returns the whole sample, and the directory of its programs.
-    fn build(&mut self) -> Result<(Vec<Mutant>, PathBuf), String> {
+    /// Selects the mutants. Returns the whole sample, the directory of its programs, and the tests among `targets`.
+    fn build(&mut self, targets: &[&str]) -> Result<(Vec<Mutant>, PathBuf, Vec<TestProgram>), String> {
         let text = tree::read(root(), SAMPLE)?;
         let names = read(&text);
         let mutants = names.iter().map(|(name, _)| locate(name)).collect::<Result<Vec<_>, _>>()?;
@@ -115,62 +129,56 @@ impl Trial {
         } else if !self.numbers.iter().all(|number| (1..=names.len()).contains(number)) {
             return Err(format!("the sample has the numbers 1 to {}", names.len()));
         }
-        build::programs(root(), &mutants, &self.profile).map(|programs| (mutants, programs))
+        let (programs, tests) = build::programs(root(), &mutants, &self.profile, targets)?;
+        Ok((mutants, programs, tests))
     }
 }
 
-fn of_core(programs: &Path, command: &str) -> Simulation {
-    Simulation {
-        program: programs.join("cairn-sim"),
-        args: command.split(' ').chain(["--start"]).map(str::to_owned).collect(),
+fn check(mut trial: Trial, has_external: bool, is_resumed: bool, sizes: &Sizes) -> Result<bool, String> {
+    let is_whole_sample = trial.numbers.is_empty();
+    let targets: &[&str] =
+        if has_external { &["--bins --tests", "--test=external"] } else { &["--bins --tests"] };
+    let (mutants, programs, tests) = trial.build(targets)?;
+    let path = programs.join("journal");
+    let journal = Journal::open(&path, is_resumed).map_err(|error| format!("{}: {error}", path.display()))?;
+    let (mut outcomes, mut summary) = (Outcomes::new(&trial.numbers), String::new());
+    // Returns whether the unmodified code has passed, and the score so far.
+    let mut run_stage = |stage: &Stage| {
+        let (attempts, failures) = stage.check(&outcomes.survivors(), &journal, trial.jobs.get());
+        outcomes.add(stage.name, attempts);
+        let (runs, score) = (stage.runs.len(), with_interval(outcomes.score()));
+        let mut lines = format!("# After {} ({runs} runs): {score}\n", stage.name);
+        lines
+            .extend(failures.iter().map(|what| format!("#     left out, FAILED without a mutant: {what}\n")));
+        eprint!("{lines}");
+        summary += &lines;
+        (failures.is_empty(), outcomes.score())
+    };
+    let simulated =
+        sizes.simulations(&programs, Duration::from_secs(trial.seconds)).map(|stage| run_stage(&stage));
+    let (_, by_all) = run_stage(&sizes.tests(&tests)?);
+    let [.., (_, by_simulations)] = simulated;
+    let [first, second] = [by_simulations, by_all].map(with_interval);
+    let text = format!(
+        "{}{summary}# The simulations detect {first}.\n# The simulations and the tests detect {second}.\n",
+        outcomes.describe(&mutants)
+    );
+    print!("{text}");
+    if is_whole_sample {
+        std::fs::write(root().join(OUTCOMES), text).map_err(|error| format!("{OUTCOMES}: {error}"))?;
     }
-}
-
-fn check(mut trial: Trial, seeds: [usize; 2], mut flags: Vec<String>) -> Result<bool, String> {
-    let (mutants, programs) = trial.build()?;
-    flags.extend([
-        format!("--programs={}", programs.display()),
-        "run".to_owned(),
-        "--show=nothing".to_owned(),
-    ]);
-    let servers = Simulation { program: programs.join("cairn-servers"), args: flags };
-    let (mut alive, mut runs, mut is_clean) = (trial.numbers.clone(), vec![Vec::new(); mutants.len()], true);
-    for (name, simulation, seeds) in
-        [("core", of_core(&programs, "batch"), seeds[0]), ("servers", servers, seeds[1])]
-    {
-        let (attempts, failures) =
-            simulation.check(&alive, seeds, Duration::from_secs(trial.seconds), trial.jobs.get());
-        failures.iter().for_each(|failure| println!("FAILED: {name}, {failure}"));
-        is_clean &= failures.is_empty();
-        for attempt in attempts {
-            runs[attempt.number - 1].push(format!("{} seeds of {name}", attempt.runs));
-            if let Some(what) = attempt.failure {
-                println!(
-                    "detected {:3} {}\n    by {name}, {what}",
-                    attempt.number,
-                    mutants[attempt.number - 1].name
-                );
-                alive.retain(|number| *number != attempt.number);
-            }
-        }
-    }
-    for number in &alive {
-        let Mutant { name, line, .. } = &mutants[number - 1];
-        println!("SURVIVES {number:3} {name}\n    in line {line}, after {}", runs[number - 1].join(" and "));
-    }
-    let (detected, count) = (trial.numbers.len() - alive.len(), trial.numbers.len());
-    println!("{detected} of {count} mutants were detected");
-    Ok(is_clean && 100 * detected >= DETECTED_PERCENT_MIN * count)
+    let (detected, count) = by_simulations;
+    Ok(simulated.iter().all(|(is_clean, _)| *is_clean) && 100 * detected >= DETECTED_PERCENT_MIN * count)
 }
 
 fn compare(mut trial: Trial) -> Result<bool, String> {
-    let (mutants, programs) = trial.build()?;
+    let (mutants, programs, _) = trial.build(&[])?;
     trial.numbers.retain(|number| mutants[number - 1].file.starts_with("core/"));
     let methods = ["batch --seeds 1000000", "explore --jobs 1 --minutes 1000000"]
         .map(|command| of_core(&programs, command));
     let times = |number| {
-        methods.each_ref().map(|method| match method.run(1, number, Duration::from_secs(trial.seconds)) {
-            (Outcome::Failed(_), time) => format!("{:.2}", time.as_secs_f64()),
+        methods.each_ref().map(|method| match method.execute(number, Duration::from_secs(trial.seconds)) {
+            Record { outcome: Outcome::Failed(_), time, .. } => format!("{:.2}", time.as_secs_f64()),
             _ => String::new(),
         })
     };

@@ -8,6 +8,8 @@ use super::find::{self, Mutant};
 use crate::tree;
 
 const PARTS: &str = include_str!("../../../coverage/parts.txt");
+/// The test doubles of the disk and of the database. Only a salvage also uses them, as scratch space.
+const DOUBLES: [&str; 2] = ["core/src/backend/mem.rs", "core/src/disk/mem.rs"];
 
 fn hash(seed: u64, name: &str) -> u64 {
     let start = 0xcbf2_9ce4_8422_2325 ^ seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -41,6 +43,7 @@ pub(crate) fn all(root: &Path, seed: u64) -> Result<Vec<Mutant>, String> {
             None => sources(&root.join(line), &mut files)?,
         }
     }
+    files.retain(|path| !DOUBLES.iter().any(|double| path.ends_with(double)));
     let mut found = Vec::new();
     for path in files {
         let name = path.strip_prefix(root).unwrap_or(&path).display().to_string();
@@ -49,4 +52,19 @@ pub(crate) fn all(root: &Path, seed: u64) -> Result<Vec<Mutant>, String> {
     }
     found.sort_by_cached_key(|mutant| (hash(seed, &mutant.name), mutant.name.clone()));
     Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_population_has_no_test_double() {
+        let all = all(tree::root(), 1).unwrap();
+        let has = |file: &str| all.iter().any(|mutant| mutant.file == file);
+        assert!(has("core/src/backend/overlay.rs"));
+        for double in DOUBLES {
+            assert!(tree::root().join(double).is_file() && !has(double), "{double}");
+        }
+    }
 }

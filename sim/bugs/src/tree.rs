@@ -33,12 +33,15 @@ impl Tree {
         let directory = root.join("target").join(name);
         let tree = directory.join("tree");
         let mut files = BTreeMap::new();
-        for path in list_files(root)? {
+        let paths = list_files(root)?;
+        for path in &paths {
             // Git also lists a file whose deletion is not staged.
-            files.extend(fs::read(root.join(&path)).map(|bytes| (tree.join(path), bytes)));
+            files.extend(fs::read(root.join(path)).map(|bytes| (tree.join(path), bytes)));
         }
         files.extend(edited.into_iter().map(|(path, text)| (tree.join(path), text.into())));
-        synchronize(&tree, &files).map_err(|error| format!("{}: {error}", tree.display()))?;
+        let failed = |error| format!("{}: {error}", tree.display());
+        synchronize(&tree, &files).map_err(failed)?;
+        copy_permissions(root, &tree, &paths).map_err(failed)?;
         Ok(Self { root: root.to_owned(), directory })
     }
 
@@ -136,8 +139,17 @@ fn synchronize(tree: &Path, files: &BTreeMap<PathBuf, Vec<u8>>) -> io::Result<()
     Ok(())
 }
 
+/// Keeps the scripts executable, which some tests start.
+fn copy_permissions(root: &Path, tree: &Path, paths: &[String]) -> io::Result<()> {
+    for path in paths.iter().filter(|path| tree.join(path).is_file()) {
+        fs::set_permissions(tree.join(path), fs::metadata(root.join(path))?.permissions())?;
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
     use std::time::UNIX_EPOCH;
 
     use super::*;
@@ -155,5 +167,15 @@ mod tests {
         let texts = ["same", "edited", "stale", "new"].map(|name| fs::read_to_string(path(name)).ok());
         assert_eq!(texts.each_ref().map(Option::as_deref), [Some("a"), Some("B"), None, Some("d")]);
         assert_eq!(fs::metadata(path("same")).unwrap().modified().unwrap(), UNIX_EPOCH);
+    }
+
+    #[test]
+    fn a_script_stays_executable_in_the_copy() {
+        let root = tempfile::tempdir().unwrap();
+        assert!(Command::new("git").args(["init", "--quiet"]).arg(root.path()).status().unwrap().success());
+        fs::write(root.path().join("script"), "").unwrap();
+        fs::set_permissions(root.path().join("script"), fs::Permissions::from_mode(0o755)).unwrap();
+        let copy = Tree::write(root.path(), "copy", Edited::new()).unwrap();
+        assert_eq!(fs::metadata(copy.sources().join("script")).unwrap().permissions().mode() & 0o777, 0o755);
     }
 }

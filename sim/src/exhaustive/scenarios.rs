@@ -221,6 +221,23 @@ pub const SCENARIOS: &[Scenario] = &[
         ..THREE
     },
     Scenario {
+        name: "mount-uncommitted-3",
+        preparation: &[
+            Wipe(1),
+            Tick(0),
+            Tick(1),
+            Tick(1),
+            Split(&[2]),
+            Tick(1),
+            Tick(1),
+            Tick(1),
+            Tick(1),
+            Tick(0),
+        ],
+        script: &[&[Put(0)], &[Split(&[0]), MountAgain(1), TimeOut(2)]],
+        ..THREE
+    },
+    Scenario {
         name: "mount-late-3",
         preparation: &[
             Wipe(1),

@@ -155,6 +155,12 @@ impl StoreView {
         self
     }
 
+    /// Returns the view with the compact revision `previous`. The last command must be the compaction that followed it,
+    /// so that the view still has all rows.
+    pub(crate) fn before_compaction(self, previous: i64) -> Self {
+        Self { compact_revision: previous, ..self }
+    }
+
     /// Checks that `revision` is readable. 0 or less means the current revision.
     pub(super) fn check_revision(&self, revision: i64) -> Result<(), Error> {
         if revision > self.revision {

@@ -18,7 +18,7 @@ use crate::error::{Error, Fatal};
 use crate::mvcc::{CompactedHash, StoreView};
 use crate::state::{LargeCommand, LargeCommandDone};
 use crate::types::Index;
-use crate::watch::{Window, WindowTask};
+use crate::watch::{RetiredWindows, TaskResult, WindowTask};
 
 /// A self-contained piece of work that any thread can run.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub(crate) enum Work {
     /// Frees flushed rows.
     FreeRows { rows: RetiredRows },
     /// Frees history that no watcher needs any more.
-    FreeHistory { windows: Vec<Window> },
+    FreeHistory { windows: RetiredWindows },
 }
 
 /// The result of a [`Job`].
@@ -50,7 +50,7 @@ pub struct JobDone(Arc<Mutex<Option<Done>>>);
 pub(crate) enum Done {
     Applied { number: u64, done: Box<LargeCommandDone> },
     Prefetched { index: Index },
-    History { window: Box<Window> },
+    History { result: Box<TaskResult> },
     Hash { hash: CompactedHash },
     Read { id: u64, result: Box<Result<Response, Error>> },
 }
@@ -96,7 +96,7 @@ impl Job {
                 prefetch.run(&op)?;
                 Done::Prefetched { index }
             }
-            Work::History { task, view } => Done::History { window: Box::new(task.run(&view)?) },
+            Work::History { task, view } => Done::History { result: Box::new(task.run(&view)?) },
             Work::Read { id, task } => Done::Read { id, result: Box::new(task.run()?) },
             Work::Hash { previous, view } => Done::Hash { hash: view.hash_compacted(previous)? },
             Work::FreeRows { rows } => {

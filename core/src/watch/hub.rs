@@ -9,11 +9,12 @@
 
 mod behind;
 mod deliver;
+mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::catch_up::{Window, WindowTask};
+use super::catch_up::Window;
 use super::stream::{InFlightBytes, Stream};
 use super::watcher::{Groups, Interest, Watcher};
 use super::{HistoryReader, WatchOptions, WatchStats};
@@ -44,14 +45,7 @@ pub struct WatchHub {
     in_flight: InFlightBytes,
     /// The last window read, kept while an unsynced watcher may still use it.
     window: Option<Window>,
-    /// Whether another thread is reading a large revision for the parked streams. `task` holds the work until
-    /// the node takes it.
-    reading: bool,
-    task: Option<WindowTask>,
-    arrived: Option<Window>,
-    parked: Vec<u64>,
-    /// The windows to free on another thread.
-    retired: Vec<Window>,
+    tasks: tasks::Tasks,
     /// The streams that have credit and catch-up or progress work, served round-robin.
     waiting: VecDeque<u64>,
     /// The waiting streams with unsynced watchers, by their lowest position.
@@ -75,7 +69,7 @@ impl WatchHub {
             "the limits of a stream must allow a response"
         );
         assert!(
-            options.catch_up_rows_max > 0 && options.catch_up_watchers_max > 0,
+            options.catch_up_rows_max > 0 && options.catch_up_watchers_max > 0 && options.tasks_max > 0,
             "the limits of a slice must be positive"
         );
         Self {
@@ -88,11 +82,7 @@ impl WatchHub {
             pending: deliver::PendingEvents::default(),
             in_flight: InFlightBytes::default(),
             window: None,
-            reading: false,
-            task: None,
-            arrived: None,
-            parked: Vec::new(),
-            retired: Vec::new(),
+            tasks: tasks::Tasks::default(),
             waiting: VecDeque::new(),
             lagging: BTreeSet::new(),
             timers: BTreeSet::new(),
@@ -119,6 +109,7 @@ impl WatchHub {
         self.deliver();
         let Some(mut state) = self.streams.remove(&stream) else { return };
         state.release(&mut self.in_flight);
+        self.tasks.delayed.remove(&stream);
         self.slow_watchers -= state.unsynced.len();
         self.watchers -= state.watchers.len();
         for (&id, watcher) in &state.watchers {
@@ -302,6 +293,7 @@ impl WatchHub {
         {
             self.progress_tick(stream, now);
         }
+        self.release_history(store);
         let served = self.serve_parked(store)?;
         let mut streams_left = if served { 0 } else { self.options.catch_up_watchers_max };
         while streams_left > 0
@@ -321,7 +313,8 @@ impl WatchHub {
             self.discard_window();
             self.window = None;
         }
-        Ok(!self.waiting.is_empty())
+        self.start_tasks(store);
+        Ok(!self.waiting.is_empty() || self.tasks.has_results())
     }
 
     /// Returns the time at which `work` must be called even if nothing else happens.
@@ -395,10 +388,11 @@ impl WatchHub {
             assert_eq!(state.ready, self.ready.contains(&stream));
             assert_eq!(state.ready, !state.queue_is_empty());
             let will_resume = state.waiting || state.held_back && state.in_flight() > 0;
-            assert!(!state.parked || self.reading && self.parked.contains(&stream));
+            assert_eq!(state.parked, self.tasks.is_parked(stream));
             assert!(will_resume || !self.can_work(state), "a stream with work waits for its turn");
         }
         assert_eq!(slow, self.slow_watchers);
+        assert!(self.tasks.running() <= self.options.tasks_max);
         assert_eq!(self.streams.values().map(|state| state.watchers.len()).sum::<usize>(), self.watchers);
     }
 
@@ -492,6 +486,9 @@ impl WatchHub {
         let can_work = self.can_work(state);
         let held_back = !can_work && self.has_work(state) && self.in_flight.is_reached(&self.options);
         let has_future = self.has_future(state);
+        if state.unsynced.is_empty() || !state.has_room(&self.options, &self.in_flight) {
+            self.tasks.delayed.remove(&stream);
+        }
         let state = self.streams.get_mut(&stream).expect("the stream was just found");
         state.held_back = held_back;
         if can_work && !state.waiting {

@@ -54,7 +54,7 @@ pub(super) struct Stream {
     /// Whether the stream has credit of its own but is blocked by the hub's total byte limit. The stream has
     /// responses in flight, and resumes when they are credited.
     pub(super) held_back: bool,
-    /// Whether the stream waits for a revision that another thread is reading.
+    /// Whether the stream waits for history that another thread is reading.
     pub(super) parked: bool,
     /// The stream's position in the hub's `lagging` set.
     pub(super) lagging_at: Option<i64>,

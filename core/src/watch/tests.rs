@@ -180,10 +180,12 @@ impl Fixture {
     fn work(&mut self) -> bool {
         let more = self.hub.work(self.now, &self.store).unwrap();
         self.hub.take_retired();
-        let Some(task) = self.hub.take_task() else { return more };
-        self.hub.handle_window(task.run(&self.store).unwrap());
-        self.tasks += 1;
-        true
+        let before = self.tasks;
+        while let Some(task) = self.hub.take_task() {
+            self.hub.handle_result(task.run(&self.store).unwrap());
+            self.tasks += 1;
+        }
+        more || self.tasks > before
     }
 
     /// Runs the hub until it needs more credit, and returns a stream's responses.

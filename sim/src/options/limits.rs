@@ -113,6 +113,7 @@ impl Limits {
                 catch_up_rows_max: if large_values { 1_000 } else { pick(rng, &[3, 50, 1_000]) },
                 revision_rows_max: pick(rng, &[2, 4_000]),
                 catch_up_watchers_max: pick(rng, &[1, 512]),
+                tasks_max: 1 << (seed % 3),
                 ..defaults.watch
             },
             lessor: LessorOptions {

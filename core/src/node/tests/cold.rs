@@ -1,6 +1,7 @@
 //! The event loop does not wait for blocks that are not in memory.
 
 use std::io;
+use std::ops::Bound::Unbounded;
 use std::sync::Mutex;
 
 use super::*;
@@ -9,6 +10,7 @@ use crate::backend::Table;
 use crate::backend::tree::{TreeBackend, TreeOptions};
 use crate::disk::{Disk, DiskFile, MemDisk, MemFile};
 use crate::node::condition::Refer;
+use crate::types::Event;
 
 const KEYS: usize = 100;
 const LEASE: i64 = 7;
@@ -80,8 +82,11 @@ fn evict(cluster: &mut TestCluster, cache: &PageCache) {
 
 /// Returns a cluster whose keys are only on the disks, its leader, and the one cache of all disks.
 fn cold_cluster(size: usize) -> (TestCluster, MemberId, PageCache) {
-    let (mut cluster, cache) =
-        (TestCluster::stopped(size, |config| config.watch.catch_up_rows_max = 20), PageCache::default());
+    cold_cluster_with(size, |config| config.watch.catch_up_rows_max = 20)
+}
+
+fn cold_cluster_with(size: usize, configure: fn(&mut Config)) -> (TestCluster, MemberId, PageCache) {
+    let (mut cluster, cache) = (TestCluster::stopped(size, configure), PageCache::default());
     for member in cluster.membership.clone().members() {
         let file = CachedFile(MemDisk::new().create("db").unwrap(), cache.clone());
         let backend =
@@ -160,27 +165,21 @@ fn commands_prefetch_all_their_blocks_in_parallel_and_apply_in_order() {
         txn(65, CompareTarget::Value("other".into())),
         Request::LeaseRevoke { id: LEASE },
     ];
-    for is_watched in [false, true] {
-        let (mut cluster, id, cache) = cold_cluster(1);
-        if is_watched {
-            cluster.input(id, Input::WatchOpen { stream: 1 });
-            cluster.input(id, watcher(1, 0));
-        }
-        let revision = cluster.member(id).node.status().revision;
-        cluster.stall(id, Task::Background);
-        let sent = requests.clone().map(|request| cluster.send(id, request));
-        assert_eq!(cluster.member(id).delayed.len(), sent.len());
+    let (mut cluster, id, cache) = cold_cluster(1);
+    let revision = cluster.member(id).node.status().revision;
+    cluster.stall(id, Task::Background);
+    let sent = requests.map(|request| cluster.send(id, request));
+    assert_eq!(cluster.member(id).delayed.len(), sent.len());
 
-        let waits = cache.waits();
-        while let Some(last) = cluster.member(id).delayed.pop() {
-            assert_eq!(cluster.member(id).node.status().revision, revision);
-            cluster.input(id, last);
-        }
-        for (request, revision) in sent.iter().zip(revision + 1..) {
-            assert_eq!(cluster.replies[request].as_ref().unwrap().header.revision, revision);
-        }
-        assert_eq!(cache.waits(), waits);
+    let waits = cache.waits();
+    while let Some(last) = cluster.member(id).delayed.pop() {
+        assert_eq!(cluster.member(id).node.status().revision, revision);
+        cluster.input(id, last);
     }
+    for (request, revision) in sent.iter().zip(revision + 1..) {
+        assert_eq!(cluster.replies[request].as_ref().unwrap().header.revision, revision);
+    }
+    assert_eq!(cache.waits(), waits);
 }
 
 #[test]
@@ -194,8 +193,34 @@ fn a_command_whose_blocks_are_evicted_again_is_still_applied() {
     assert!(matches!(cluster.take_reply(request), Some(Ok(_))));
 }
 
+/// Returns the events that the watchers have received.
+fn events(cluster: &TestCluster) -> Vec<Event> {
+    cluster.watch_responses.iter().flat_map(|response| response.events.iter().cloned()).collect()
+}
+
+/// Ends a stall of the jobs.
+fn finish_jobs(cluster: &mut TestCluster, id: MemberId) {
+    cluster.member(id).stalled.clear();
+    for done in std::mem::take(&mut cluster.member(id).delayed) {
+        cluster.input(id, done);
+    }
+    cluster.run(Duration::from_millis(10));
+}
+
+/// Reads the index, so that only values are cold.
+fn warm_index(cluster: &mut TestCluster, id: MemberId) {
+    let view = cluster.member(id).backend.view().unwrap();
+    for table in [Table::Index, Table::LeaseKeys] {
+        for row in view.range(table, Unbounded, Unbounded).unwrap() {
+            view.get(table, &row.unwrap().0).unwrap();
+        }
+    }
+    // A read of the history opens its last leaf.
+    view.get(Table::History, &[0xff]).unwrap();
+}
+
 #[test]
-fn a_watcher_reads_cold_history_and_previous_values_on_another_thread() {
+fn a_watcher_reads_cold_history_and_previous_values_on_other_threads() {
     for is_history_cold in [false, true] {
         let (mut cluster, id, cache) = cold_cluster(1);
         let start = cluster.member(id).node.status().revision + 1;
@@ -205,39 +230,99 @@ fn a_watcher_reads_cold_history_and_previous_values_on_another_thread() {
         if is_history_cold {
             evict(&mut cluster, &cache);
         } else {
-            // A read of the history opens its last leaf.
-            let view = cluster.member(id).backend.view().unwrap();
-            view.get(Table::History, &[0xff]).unwrap();
+            warm_index(&mut cluster, id);
         }
         cluster.input(id, Input::WatchOpen { stream: 1 });
         cluster.stall(id, Task::Background);
         cluster.input(id, watcher(1, start));
-        assert!(cluster.watch_responses.iter().all(|response| response.events.is_empty()));
+        if is_history_cold {
+            let history = cluster.member(id).delayed.pop().unwrap();
+            cluster.input(id, history);
+        }
+        assert!(events(&cluster).is_empty());
 
         let (done, waits) = (cluster.member(id).delayed.pop().unwrap(), cache.waits());
         cluster.input(id, done);
-        let events = cluster.watch_responses.iter().flat_map(|response| response.events.iter());
-        assert_eq!(events.filter(|event| event.prev_kv.is_some()).count(), 10);
+        assert_eq!(events(&cluster).iter().filter(|event| event.prev_kv.is_some()).count(), 10);
         assert_eq!(cache.waits(), waits);
     }
 }
 
 #[test]
-fn cold_watchers_take_turns() {
-    let (mut cluster, id, cache) = cold_cluster(1);
+fn neither_a_writer_nor_another_watcher_waits_for_the_previous_values_of_a_watcher() {
+    let deletion = DeleteRangeRequest { key: key(0).into(), range_end: key(20).into(), prev_kv: false };
+    for (request, is_large) in [
+        (Request::LeaseRevoke { id: LEASE }, false),
+        (Request::DeleteRange(deletion.clone()), false),
+        (Request::DeleteRange(deletion), true),
+    ] {
+        let shrink = |config: &mut Config| {
+            config.apply_rows_max = 5;
+            (config.watch.revision_rows_max, config.watch.catch_up_rows_max) = (5, 5);
+        };
+        let (mut cluster, id, _) = if is_large { cold_cluster_with(1, shrink) } else { cold_cluster(1) };
+        warm_index(&mut cluster, id);
+        let other = WatchCreateRequest { key: "z".into(), prev_kv: true, ..Default::default() };
+        cluster.input(id, Input::WatchOpen { stream: 1 });
+        cluster.input(id, watcher(1, 0));
+        cluster.input(id, Input::WatchOpen { stream: 2 });
+        cluster.input(id, Input::WatchCreate { stream: 2, caller: Caller::Anonymous, request: other });
+
+        cluster.stall(id, Task::Background);
+        let sent = cluster.send(id, request);
+        // A large command and the shared read of its revision have a job each.
+        for _ in 0..2 * usize::from(is_large) {
+            let done = cluster.member(id).delayed.remove(0);
+            cluster.input(id, done);
+            cluster.run(Duration::from_millis(10));
+        }
+        assert!(matches!(cluster.take_reply(sent), Some(Ok(_))));
+        cluster.put(id, "z", "w").unwrap();
+        assert_eq!(Vec::from_iter(events(&cluster).into_iter().map(|event| event.kv.key)), ["z"]);
+
+        finish_jobs(&mut cluster, id);
+        assert_eq!(events(&cluster).iter().filter(|event| event.prev_kv.is_some()).count(), 21);
+    }
+}
+
+#[test]
+fn a_compaction_does_not_cancel_a_watcher_that_only_waits_for_the_disk() {
+    let (mut cluster, id, _) = cold_cluster(1);
+    warm_index(&mut cluster, id);
+    cluster.input(id, Input::WatchOpen { stream: 1 });
+    cluster.input(id, watcher(1, 0));
     cluster.stall(id, Task::Background);
-    for (stream, start) in [(1, 2), (2, 90)] {
+    for number in 0..3 {
+        cluster.call(id, Request::Put(write(10 * number))).unwrap();
+    }
+    let revision = cluster.member(id).node.status().revision;
+    cluster.call(id, Request::Compact { revision, physical: false }).unwrap();
+    cluster.run(Duration::from_secs(1));
+    assert!(events(&cluster).is_empty());
+
+    finish_jobs(&mut cluster, id);
+    assert_eq!(events(&cluster).iter().filter(|event| event.prev_kv.is_some()).count(), 3);
+    assert!(cluster.watch_responses.iter().all(|response| !response.canceled));
+}
+
+#[test]
+fn cold_watchers_read_in_parallel_up_to_a_limit_and_then_take_turns() {
+    let (mut cluster, id, cache) =
+        cold_cluster_with(1, |config| (config.watch.catch_up_rows_max, config.watch.tasks_max) = (20, 2));
+    cluster.stall(id, Task::Background);
+    for (stream, start) in [(1, 2), (2, 30), (3, 60)] {
         cluster.input(id, Input::WatchOpen { stream });
         cluster.input(id, watcher(stream, start));
     }
-    for _ in 0..2 {
-        let done = cluster.member(id).delayed.pop().unwrap();
+    for _ in 0..3 {
+        assert_eq!(cluster.member(id).delayed.len(), 2);
+        let done = cluster.member(id).delayed.remove(0);
         cache.clear();
         cluster.input(id, done);
         cluster.run(Duration::from_millis(10));
     }
     let first_events = cluster.watch_responses.iter().filter_map(|response| response.events.first());
-    assert_eq!(first_events.map(|event| event.kv.mod_revision).collect::<Vec<_>>(), [2, 90]);
+    assert_eq!(first_events.map(|event| event.kv.mod_revision).collect::<Vec<_>>(), [2, 30, 60]);
 }
 
 /// Reports that a fetch does not finish.

@@ -307,11 +307,10 @@ impl Node {
             Ok(more) => self.drain.has_leftover |= more,
             Err(fatal) => return self.fail(fatal),
         }
-        if let Some(task) = self.watch.take_task() {
-            self.outbox.start_job(Work::History { task: Box::new(task), view });
+        while let Some(task) = self.watch.take_task() {
+            self.outbox.start_job(Work::History { task: Box::new(task), view: view.clone() });
         }
-        let windows = self.watch.take_retired();
-        if !windows.is_empty() {
+        if let Some(windows) = self.watch.take_retired() {
             self.outbox.start_job(Work::FreeHistory { windows });
         }
         while let Some((stream, batch)) = self.watch.poll() {

@@ -30,6 +30,9 @@ use behind::compacted;
 /// The watch ID in responses that do not belong to a watcher.
 const NO_WATCHER: i64 = -1;
 
+/// Checks that a caller may watch a range.
+type Authorize<'a> = dyn Fn(&Caller, &KeyRange) -> Result<(), Error> + 'a;
+
 /// All watch streams of a member.
 #[derive(Debug)]
 pub struct WatchHub {
@@ -220,15 +223,32 @@ impl WatchHub {
     /// Sets the caller that a stream's watchers are authorized for.
     pub fn set_owner(&mut self, stream: u64, caller: Caller) {
         if let Some(state) = self.streams.get_mut(&stream) {
+            state.has_changed_owner |= !state.watchers.is_empty() && state.caller != caller;
             state.caller = caller;
         }
     }
 
     /// Cancels the watchers that `authorize` rejects. They receive the events so far and nothing later.
-    pub fn revoke(&mut self, authorize: &dyn Fn(&Caller, &KeyRange) -> Result<(), Error>) {
+    pub fn revoke(&mut self, authorize: &Authorize<'_>) {
+        self.revoke_on_streams(|_| true, authorize);
+    }
+
+    /// Like [`WatchHub::revoke`], after a change that can have taken permissions only from `users`.
+    pub fn revoke_of_users(&mut self, users: &BTreeSet<String>, authorize: &Authorize<'_>) {
+        // Adding users and roles costs nothing, however many streams are open.
+        if users.is_empty() {
+            return;
+        }
+        let is_at_risk = |state: &Stream| {
+            state.has_changed_owner || state.caller.identity().is_some_and(|(name, _)| users.contains(name))
+        };
+        self.revoke_on_streams(is_at_risk, authorize);
+    }
+
+    fn revoke_on_streams(&mut self, is_checked: impl Fn(&Stream) -> bool, authorize: &Authorize<'_>) {
         self.deliver();
         let mut refused = Vec::new();
-        for (&stream, state) in &self.streams {
+        for (&stream, state) in self.streams.iter().filter(|(_, state)| is_checked(state)) {
             for (&id, watcher) in &state.watchers {
                 if let Err(refusal) = authorize(&state.caller, &self.groups.interest(watcher.group).range) {
                     refused.push((stream, id, refusal.as_status()));

@@ -26,6 +26,8 @@ pub(super) struct Stream {
     pub(super) watchers: BTreeMap<i64, Watcher>,
     /// The caller that the watchers are authorized for.
     pub(super) caller: Caller,
+    /// Whether another caller has created some of the watchers. Any loss of a permission may then concern the stream.
+    pub(super) has_changed_owner: bool,
     next_id: i64,
     /// The unsynced watchers, as (next revision, watch ID).
     pub(super) unsynced: BTreeSet<(i64, i64)>,

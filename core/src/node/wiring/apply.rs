@@ -241,6 +241,12 @@ impl Node {
             }
             Effect::DowngradeEnabled { target } => self.event(NodeEvent::DowngradeReady { target }),
             Effect::Auth(update) => self.publish_auth(update),
+            Effect::AuthChanged { users_at_risk } => {
+                self.emit(Output::Auth(self.replica.state.auth_state()));
+                let state = &self.replica.state;
+                self.watch
+                    .revoke_of_users(&users_at_risk, &|caller, range| state.permits_watch(caller, range));
+            }
             Effect::MigrationStarted { source } => {
                 self.upkeep.hashing.forget();
                 self.watch.revoke(&|_, _| Err(Error::Migrating));

@@ -16,6 +16,7 @@ use crate::backend::overlay::RetiredRows;
 use crate::command::Op;
 use crate::error::{Error, Fatal};
 use crate::mvcc::{CompactedHash, StoreView};
+use crate::scheduler::Lane;
 use crate::state::{LargeCommand, LargeCommandDone};
 use crate::types::Index;
 use crate::watch::{RetiredWindows, TaskResult, WindowTask};
@@ -75,14 +76,15 @@ impl Job {
         matches!(self.0, Work::Hash { .. })
     }
 
-    /// Returns whether the job only waits for the disk. Many such jobs may run at once.
-    pub fn is_prefetch(&self) -> bool {
-        matches!(self.0, Work::Prefetch { .. })
-    }
-
-    /// Returns whether the job is a cold read that another member has forwarded.
-    pub fn is_cold_read(&self) -> bool {
-        matches!(&self.0, Work::Read { task, .. } if task.is_cold())
+    /// Returns the lane in which the job takes its turn. A job without a lane needs a thread at once.
+    pub fn lane(&self) -> Option<Lane> {
+        match &self.0 {
+            Work::Prefetch { .. } => Some(Lane::Command),
+            Work::History { .. } => Some(Lane::Part),
+            // A forwarded read runs in one step, without a bound on rows.
+            Work::Read { task, .. } => Some(if task.is_cold() { Lane::Small } else { Lane::List }),
+            Work::Apply { .. } | Work::Hash { .. } | Work::FreeRows { .. } | Work::FreeHistory { .. } => None,
+        }
     }
 
     /// Runs the job. The driver must pass the result, if any, to the node.

@@ -106,7 +106,7 @@ impl LoadedNode {
             meter: context.meter.clone(),
             log,
             storage,
-            reads: ReadPool::start_threads(2, config.request_timeout(), budget.clone(), inbox, metrics)?,
+            reads: ReadPool::start(config.request_timeout(), budget.clone(), inbox, metrics)?,
             peers,
             slowness: SlownessMonitor::new(metrics.clone(), config),
             notices: notice_sender,

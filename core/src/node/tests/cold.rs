@@ -1,15 +1,19 @@
 //! The event loop does not wait for blocks that are not in memory.
 
+use std::cell::Cell;
 use std::io;
 use std::ops::Bound::Unbounded;
+use std::rc::Rc;
 use std::sync::Mutex;
 
 use super::*;
-use crate::api::{Compare, CompareResult, CompareTarget, DeleteRangeRequest};
-use crate::backend::Table;
+use crate::api::{Compare, CompareResult, CompareTarget, DeleteRangeRequest, SortOrder};
 use crate::backend::tree::{TreeBackend, TreeOptions};
+use crate::backend::{Table, no_wait};
 use crate::disk::{Disk, DiskFile, MemDisk, MemFile};
 use crate::node::condition::Refer;
+use crate::node::{ReadStep, ReadTask};
+use crate::scheduler::Lane;
 use crate::types::Event;
 
 const KEYS: usize = 100;
@@ -123,12 +127,83 @@ fn a_cold_get_runs_on_another_thread_and_is_counted_once() {
         let node = &mut cluster.member(id).node;
         assert_eq!(node.poll(), Some(Output::StartRead { id: cold }));
         assert_eq!(cache.waits(), 0);
-        let result = node.take_read(cold).unwrap().run_cold().unwrap().unwrap();
+        let step = node.take_read(cold).unwrap().run_within(0).unwrap();
+        let ReadStep::Done(result) = step else { panic!("{step:?}") };
         assert_eq!(node.status().store_counts.ranges, ranges + 1);
 
         let warm = cluster.enqueue(id, Caller::Anonymous, request, None);
         assert_eq!(cluster.member(id).node.poll(), Some(Output::Reply { id: warm, result }));
     }
+}
+
+fn start_read(cluster: &mut TestCluster, id: MemberId, request: Request) -> ReadTask {
+    let read = cluster.enqueue(id, Caller::Anonymous, request, None);
+    let node = &mut cluster.member(id).node;
+    assert_eq!(node.poll(), Some(Output::StartRead { id: read }));
+    node.take_read(read).unwrap()
+}
+
+#[test]
+fn a_read_moves_to_another_lane_only_when_it_exceeds_its_bound() {
+    let (mut cluster, id, cache) = cold_cluster_with(1, |config| config.inline_rows_max = 5);
+    let list = |end| RangeRequest { range_end: key(end).into(), ..read(0) };
+    let sorted = RangeRequest { sort_order: SortOrder::Descend, ..list(50) };
+    let txn = |end| TxnRequest { success: vec![RequestOp::Range(list(end))], ..TxnRequest::default() };
+    for (request, last_lane) in [
+        (Request::Range(list(10)), Lane::Small),
+        (Request::Txn(txn(5)), Lane::Small),
+        (Request::Range(list(50)), Lane::List),
+        (Request::Range(sorted), Lane::Whole),
+        (Request::Txn(txn(50)), Lane::Whole),
+    ] {
+        cache.clear();
+        let mut task = start_read(&mut cluster, id, request);
+        while task.run_within(usize::MAX).unwrap() == ReadStep::NeedsRows {
+            assert_eq!(task.lane(), Lane::Small);
+            task = task.enlarge();
+        }
+        assert_eq!(task.lane(), last_lane);
+        assert_eq!(task.run_within(usize::MAX).unwrap(), ReadStep::Done(task.run().unwrap()));
+        assert!(matches!(task.run_within(3000).unwrap(), ReadStep::NeedsBytes(15_000..)));
+    }
+}
+
+/// A requester that leaves after some waits for the disk.
+#[derive(Default)]
+struct Impatient {
+    waits_max: usize,
+    begun: Cell<usize>,
+    ended: Cell<usize>,
+}
+
+impl no_wait::Supervisor for Impatient {
+    fn is_abandoned(&self) -> bool {
+        self.ended.get() >= self.waits_max
+    }
+
+    fn begin_wait(&self) {
+        assert_eq!(self.begun.replace(self.begun.get() + 1), self.ended.get());
+    }
+
+    fn end_wait(&self) {
+        self.ended.set(self.begun.get());
+    }
+}
+
+#[test]
+fn a_supervised_read_reports_its_waits_and_ends_when_it_is_abandoned() {
+    let (mut cluster, id, cache) = cold_cluster(1);
+    let task = start_read(&mut cluster, id, Request::Hash);
+    let run = |waits_max| {
+        let supervisor = Rc::new(Impatient { waits_max, ..Impatient::default() });
+        let result = no_wait::supervise(supervisor.clone(), || task.run()).unwrap();
+        (result, supervisor.ended.get())
+    };
+    assert_eq!(run(3), (None, 3));
+    assert_eq!(cache.waits(), 3);
+
+    let expected = task.run().unwrap();
+    assert_eq!(run(1), (Some(expected), 0));
 }
 
 #[test]
@@ -328,41 +403,6 @@ fn cold_watchers_read_in_parallel_up_to_a_limit_and_then_take_turns() {
 /// Reports that a fetch does not finish.
 fn hang(cluster: &mut TestCluster, id: MemberId) {
     (0..2).for_each(|_| cluster.member(id).node.set_read_generations(1, 1));
-}
-
-#[test]
-fn while_a_fetch_hangs_a_cold_get_waits_without_a_task_until_its_timeout() {
-    let (mut cluster, id, cache) = cold_cluster(1);
-    hang(&mut cluster, id);
-    cluster.run(Duration::from_secs(2));
-    assert_eq!(cluster.call(id, Request::Range(read(5))), Err(Error::Timeout));
-    let request = cluster.send(id, Request::Range(read(5)));
-    assert_eq!(cache.waits(), 0);
-
-    cluster.member(id).node.set_read_generations(2, 2);
-    cluster.run(Duration::from_millis(100));
-    assert!(matches!(cluster.take_reply(request), Some(Ok(ResponseBody::Range(range))) if range.count == 1));
-}
-
-#[test]
-fn an_expected_miss_is_attempted_only_while_a_fetch_hangs() {
-    let (mut cluster, member, _) = cold_cluster(1);
-    let start = |cluster: &mut TestCluster, id| {
-        let (now, caller, request) = (cluster.now, Caller::Anonymous, get("z"));
-        let node = &mut cluster.member(member).node;
-        node.handle(now, Input::Request { id, caller, request, timeout: None, expects_miss: true });
-        assert!(node.reads.expected_misses.is_empty());
-        node.poll()
-    };
-    let ranges = cluster.member(member).node.status().store_counts.ranges;
-    assert_eq!(start(&mut cluster, 1000), Some(Output::StartRead { id: 1000 }));
-    let node = &mut cluster.member(member).node;
-    let result = node.take_read(1000).unwrap().run_cold().unwrap().unwrap();
-    assert_eq!(node.status().store_counts.ranges, ranges + 1);
-
-    hang(&mut cluster, member);
-    cluster.run(Duration::from_secs(2));
-    assert_eq!(start(&mut cluster, 1001), Some(Output::Reply { id: 1001, result }));
 }
 
 #[test]

@@ -88,6 +88,11 @@ impl ReadPool {
         Ok(Self(Arc::new(Shared { threads, request_timeout, events, budget, lists, metrics })))
     }
 
+    /// Returns whether a read of many rows waits for the disk.
+    pub(crate) fn has_cold_lists(&self) -> bool {
+        [Lane::Part, Lane::List, Lane::Whole].into_iter().any(|lane| self.0.threads.waiting(lane) > 0)
+    }
+
     /// Returns the inbox that receives the ends of reads.
     pub(super) fn events(&self) -> Inbox {
         self.0.events.clone()

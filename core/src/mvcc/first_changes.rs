@@ -29,11 +29,13 @@ pub(super) struct FirstChanges<'a> {
     /// The last revision that was scanned.
     scanned: Revision,
     found: BTreeMap<Vec<u8>, (Revision, Meta)>,
+    /// The bytes that large rows have taken beyond the scans' limits. Later scans are skipped until that is made up.
+    excess_bytes: usize,
 }
 
 impl<'a> FirstChanges<'a> {
     pub(super) fn new(range: &'a KeyRange, revision: i64) -> Self {
-        Self { range, scanned: Revision::new(revision, i64::MAX), found: BTreeMap::new() }
+        Self { range, scanned: Revision::new(revision, i64::MAX), found: BTreeMap::new(), excess_bytes: 0 }
     }
 
     /// Returns a key's first change if the scans have found it. A read asks for its keys in ascending order.
@@ -41,8 +43,12 @@ impl<'a> FirstChanges<'a> {
         self.found.remove(key)
     }
 
-    /// Scans the next rows of the history for `first_key` and the following keys.
-    pub(super) fn scan(&mut self, rows: &OverlayView, first_key: &[u8]) -> Result<(), Fatal> {
+    /// Scans the next rows of the history for `first_key` and the following keys. Returns the bytes beyond its limit.
+    pub(super) fn scan(&mut self, rows: &OverlayView, first_key: &[u8]) -> Result<usize, Fatal> {
+        if let Some(left) = self.excess_bytes.checked_sub(SCAN_BYTES) {
+            self.excess_bytes = left;
+            return Ok(0);
+        }
         let (start, mut count, mut bytes) = (self.scanned.to_bytes(), 0, 0);
         rows.scan(Table::History, Bound::Excluded(&start), Bound::Unbounded, |at, row| {
             self.scanned = Revision::from_bytes(at)
@@ -55,7 +61,10 @@ impl<'a> FirstChanges<'a> {
             (count, bytes) = (count + 1, bytes + row.len());
             let is_done = count == SCAN_ROWS || bytes >= SCAN_BYTES;
             Ok(if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-        })
+        })?;
+        let excess_bytes = bytes.saturating_sub(SCAN_BYTES);
+        self.excess_bytes += excess_bytes;
+        Ok(excess_bytes)
     }
 }
 
@@ -99,6 +108,22 @@ mod tests {
         for (&revision, expected) in lists.iter().step_by(23) {
             assert_eq!(store.view().range(&list(revision), None).unwrap(), *expected, "at {revision}");
         }
+    }
+
+    #[test]
+    fn a_large_row_takes_the_place_of_as_many_scans() {
+        let mut store = Store::open(Arc::new(MemBackend::new())).unwrap();
+        for key in 0..3 {
+            let value = vec![0; 10 * SCAN_BYTES].into();
+            let put = PutRequest { key: key.to_string().into(), value, ..PutRequest::default() };
+            apply(&mut store, vec![RequestOp::Put(put)]);
+        }
+        let (view, range) = (store.view(), list(0).range());
+        let mut first = FirstChanges::new(&range, 1);
+        for _ in 0..20 {
+            first.scan(view.tables(), b"0").unwrap();
+        }
+        assert_eq!(first.found.len(), 2);
     }
 
     #[test]

@@ -228,7 +228,10 @@ impl StoreView {
     ) -> Result<Option<Version>, Fatal> {
         let change = self.walk_back(row, revision, budget, |steps, budget| {
             if steps > 0 && steps % STEPS_PER_SCAN == 0 && budget.charge_row(SCAN_CHARGE) {
-                first.scan(&self.rows, key)?;
+                let excess_bytes = first.scan(&self.rows, key)?;
+                if excess_bytes > 0 {
+                    budget.charge_row(excess_bytes);
+                }
             }
             Ok(first.take(key))
         })?;

@@ -361,7 +361,7 @@ fn neither_a_writer_nor_another_watcher_waits_for_the_previous_values_of_a_watch
 }
 
 #[test]
-fn a_compaction_does_not_cancel_a_watcher_that_only_waits_for_the_disk() {
+fn compactions_do_not_cancel_a_watcher_that_only_waits_for_the_disk() {
     let (mut cluster, id, _) = cold_cluster(1);
     warm_index(&mut cluster, id);
     cluster.input(id, Input::WatchOpen { stream: 1 });
@@ -369,9 +369,9 @@ fn a_compaction_does_not_cancel_a_watcher_that_only_waits_for_the_disk() {
     cluster.stall(id, Task::Background);
     for number in 0..3 {
         cluster.call(id, Request::Put(write(10 * number))).unwrap();
+        let revision = cluster.member(id).node.status().revision;
+        cluster.call(id, Request::Compact { revision, physical: false }).unwrap();
     }
-    let revision = cluster.member(id).node.status().revision;
-    cluster.call(id, Request::Compact { revision, physical: false }).unwrap();
     cluster.run(Duration::from_secs(1));
     assert!(events(&cluster).is_empty());
 

@@ -3,7 +3,7 @@
 //! A stream waits for one task at a time, so the streams take turns, and their number bounds the queue.
 //!
 //! A watcher that is behind only because of the member's disk must not be cancelled by a compaction that it would
-//! otherwise have survived. The hub therefore keeps the history from before the last compaction for such watchers.
+//! otherwise have survived. The hub therefore keeps the history from before the recent compactions for such watchers.
 //!
 //! Invariant: a parked stream resumes when its task finishes or is dropped.
 
@@ -18,6 +18,8 @@ use crate::mvcc::StoreView;
 
 /// The maximum number of groups that one task builds events for.
 const TASK_GROUPS_MAX: usize = 4096;
+/// A watcher survives this many compactions while it waits. The limit keeps a hung disk from pinning views without end.
+const RETAINED_MAX: usize = 64;
 
 /// The work for other threads, by stage.
 #[derive(Debug, Default)]
@@ -30,8 +32,8 @@ pub(super) struct Tasks {
     arrived: VecDeque<TaskResult>,
     /// The streams that have fallen behind at a previous value that was not in memory, and still have credit.
     pub(super) delayed: BTreeSet<u64>,
-    /// The revision of the last compaction, and the history from before it.
-    retained: Option<(i64, StoreView)>,
+    /// The revisions of the last compactions, oldest first, each with the history from before it.
+    retained: VecDeque<(i64, StoreView)>,
     pub(super) retired: RetiredWindows,
 }
 
@@ -44,15 +46,21 @@ impl Tasks {
         self.parked.values().any(|streams| streams.contains(&stream))
     }
 
-    /// Returns the retained history if the last compaction has affected revision `from`.
+    /// Returns the retained history from before the first compaction that has affected revision `from`.
     pub(super) fn retained_for(&self, from: i64) -> Option<&StoreView> {
-        let (compacted, view) = self.retained.as_ref()?;
-        (from <= *compacted).then_some(view)
+        self.retained.iter().find(|(compacted, _)| from <= *compacted).map(|(_, view)| view)
     }
 
     /// Returns the oldest position from which a watcher can continue.
     pub(super) fn oldest_position(&self, store: &dyn HistoryReader) -> i64 {
-        self.retained.as_ref().map_or(store.compact_revision(), |(_, view)| view.compact_revision())
+        self.retained.front().map_or(store.compact_revision(), |(_, view)| view.compact_revision())
+    }
+
+    /// A snapshot may have brought a later compaction, which leaves a gap after the retained history.
+    fn drop_history_unless_compacted_to(&mut self, revision: i64) {
+        if self.retained.back().is_some_and(|(compacted, _)| *compacted != revision) {
+            self.retained.clear();
+        }
     }
 
     /// Returns the number of tasks that have started, and whose streams have not been served yet.
@@ -80,17 +88,24 @@ impl WatchHub {
 
     /// Handles a compaction to `revision`. `before` has the history from before that compaction.
     pub fn handle_compaction(&mut self, revision: i64, before: StoreView) {
-        self.tasks.retained = Some((revision, before));
+        self.tasks.drop_history_unless_compacted_to(before.compact_revision());
+        if self.tasks.retained.len() == RETAINED_MAX {
+            self.tasks.retained.pop_front();
+        }
+        self.tasks.retained.push_back((revision, before));
     }
 
     /// Drops the retained history unless a delayed stream needs it.
     pub(super) fn release_history(&mut self, store: &dyn HistoryReader) {
-        let Some((compacted, _)) = self.tasks.retained else { return };
-        let needs_history =
-            |stream: &u64| self.streams[stream].unsynced.first().is_some_and(|&(next, _)| next <= compacted);
-        // A snapshot may have brought a later compaction, which leaves a gap after the retained history.
-        if compacted != store.compact_revision() || !self.tasks.delayed.iter().any(needs_history) {
-            self.tasks.retained = None;
+        self.tasks.drop_history_unless_compacted_to(store.compact_revision());
+        while let Some(&(compacted, _)) = self.tasks.retained.front() {
+            let needs_history = |stream: &u64| {
+                self.streams[stream].unsynced.first().is_some_and(|&(next, _)| next <= compacted)
+            };
+            if self.tasks.delayed.iter().any(needs_history) {
+                break;
+            }
+            self.tasks.retained.pop_front();
         }
     }
 

@@ -57,7 +57,7 @@ fn a_wiped_member_returns_without_an_election_and_then_stands_in_for_its_leader(
 }
 
 #[test]
-fn a_wiped_member_claims_authentication_until_it_has_caught_up() {
+fn a_wiped_member_claims_authentication_until_it_has_its_data() {
     let (mut cluster, _, followers) = bound(3);
     cluster.auth_updates.clear();
     start_empty(&mut cluster, followers[0], false);
@@ -66,7 +66,9 @@ fn a_wiped_member_claims_authentication_until_it_has_caught_up() {
         AuthUpdate::State { enabled, .. } => Some(*enabled),
         _ => None,
     });
-    assert!(Vec::from_iter(states).ends_with(&[true, false]));
+    let mut states = Vec::from_iter(states);
+    states.dedup();
+    assert!(states.ends_with(&[true, false]), "{states:?}");
 }
 
 #[test]

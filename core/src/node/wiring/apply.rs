@@ -163,7 +163,7 @@ impl Node {
         let Applied { mut result, changes, events, effects } = applied;
         // The repair ends first, because the same command may publish this member.
         if self.replica.is_own(origin.id) && self.modes.caught_up() {
-            // A member that had lost data has claimed that authentication is enabled.
+            // A member that had lost data has claimed that authentication is enabled, and may have needed no snapshot.
             self.emit(Output::Auth(self.replica.state.auth_state()));
             self.event(NodeEvent::DatabaseRepaired { index: self.replica.applied() });
         }

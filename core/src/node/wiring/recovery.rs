@@ -120,7 +120,8 @@ impl Node {
         self.proposals.handle_skipped_entries(&self.requests, applied.term);
         self.upkeep.flusher.reset(applied.index);
         self.upkeep.hashing.forget();
-        if auth_changed {
+        // A member that has lost data has claimed that authentication is enabled.
+        if auth_changed || self.modes.database() == Database::CatchingUp {
             self.publish_auth(self.replica.state.auth_state());
         }
         self.peers.update(&self.replica, &mut self.outbox);

@@ -294,9 +294,10 @@ fn a_member_whose_restore_was_forgotten_gets_the_data() {
 
 #[test]
 fn an_exit_on_a_full_volume_that_copies_on_write_names_the_lack_of_space() {
-    // With the right amount of space, a flush stores its nodes and then cannot overwrite the database's head.
-    let has_failed_in_head = |free_blocks: u64| {
-        simulate(1, async move |[host]| {
+    // With the right amount of space, a flush stores its nodes and then cannot overwrite the database's head. That
+    // also depends on the seed, which orders the flush and the other writes.
+    let has_failed_in_head = |seed: u64, free_blocks: u64| {
+        simulate(seed, async move |[host]| {
             let (server, log) = host.machine.spawn(host.server("--data-dir=/data"));
             host.put().await;
             host.machine.conditions(|conditions| conditions.copies_on_write = true);
@@ -313,5 +314,5 @@ fn an_exit_on_a_full_volume_that_copies_on_write_names_the_lack_of_space() {
             error.is_some_and(|error| error.contains("while writing its head"))
         })
     };
-    assert!((0..16).any(has_failed_in_head));
+    assert!((1..=8).any(|seed| (0..16).any(|free_blocks| has_failed_in_head(seed, free_blocks))));
 }

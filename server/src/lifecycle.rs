@@ -10,7 +10,7 @@ use cairn_core::start::{Refusal, Refused};
 use cairn_core::wal::Metadata;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::records;
-use cairn_datadir::start::unused;
+use cairn_datadir::unused;
 
 use crate::config::{ClusterState, Config};
 use crate::damage;

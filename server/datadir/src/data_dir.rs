@@ -392,7 +392,7 @@ mod tests {
             fs::create_dir(top.path().join(replaced)).unwrap();
             let kept = [dir.backend(), dir.wal().join("0.wal")];
             kept.iter().for_each(|path| fs::write(path, "data").unwrap());
-            assert!(crate::start::unused::remove(&dir).unwrap_err().message.contains("was mounted"));
+            assert!(crate::unused::remove(&dir).unwrap_err().message.contains("was mounted"));
             assert!(crate::records::store_identity(&dir, Default::default()).is_err());
             if replaced == "member/wal" {
                 assert!(disk.create("0.wal").is_err() && disk.rename("0.wal", "1").is_err());

@@ -13,7 +13,7 @@
 //! - [`takeover`] converts a directory that etcd wrote, and can undo that or revert a member to etcd. [`etcd`] reads etcd's WAL and
 //!   snapshot files.
 //! - [`start`] collects the evidence that decides how a member starts, and [`restart`] opens the files of a member that
-//!   has a log. [`records`] has the files in which a member leaves such evidence.
+//!   has a log. [`records`] has the files in which a member leaves such evidence. [`unused`] deletes the files of a member without data.
 //! - [`verify`] checks a directory without changing it, and [`copy`] defragments or copies one.
 //! - [`shadow`] imports and compares the snapshots of an etcd cluster that the member follows.
 //! - [`schema`] prepares etcd's directory for another etcd release, and [`downgrade`] Cairn's for an old Cairn release.
@@ -53,5 +53,6 @@ pub mod snapshot;
 pub mod start;
 pub mod takeover;
 pub mod unfinished;
+pub mod unused;
 pub mod verify;
 pub mod wal_disk;

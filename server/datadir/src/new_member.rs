@@ -12,13 +12,13 @@ use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 
 use cairn_core::error::Fatal;
-use cairn_core::wal::{Append, END_FILE, Metadata, Wal};
+use cairn_core::wal::{Append, Metadata, Wal};
 
 use crate::backend_file::BackendFile;
 use crate::data_dir::{DataDir, DirLock, private_file, sync_dir};
 use crate::read_only::read_log;
-use crate::records;
-use crate::start::unused;
+use crate::records::{self, files, log_files};
+use crate::unused;
 use crate::wal_disk::FsDisk;
 
 /// A locked directory that is being filled. Dropping it before [`NewMember::finish`] removes what was created.
@@ -132,17 +132,6 @@ fn leftovers(dir: &DataDir) -> Result<Vec<PathBuf>, PathBuf> {
 
 fn lock_file(dir: &DataDir) -> PathBuf {
     dir.root().join("member/lock")
-}
-
-/// Returns the log's files, with the end record last.
-pub(crate) fn log_files(dir: &DataDir) -> Vec<PathBuf> {
-    let end = Some(dir.wal().join(END_FILE)).filter(|path| path.exists());
-    [files(dir.wal(), "wal"), files(dir.wal(), "spare"), Vec::from_iter(end)].concat()
-}
-
-fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
-    let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
-    paths.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
 }
 
 fn remove_empty(directories: &[PathBuf]) {

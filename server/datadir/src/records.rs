@@ -10,7 +10,7 @@ use cairn_core::error::Fatal;
 use cairn_core::identity::{DirectoryId, HistoryId, Identity};
 use cairn_core::start::{Record, Refusal, Refused};
 use cairn_core::types::Index;
-use cairn_core::wal::{Metadata, Wal};
+use cairn_core::wal::{END_FILE, Metadata, Wal};
 
 use crate::data_dir::{DataDir, private_file, sync_parent};
 use crate::wal_disk::FsDisk;
@@ -176,6 +176,18 @@ pub fn clear_identity(dir: &DataDir) -> Result<(), Fatal> {
 pub(crate) fn of_refused_start(dir: &DataDir) -> Vec<PathBuf> {
     let identities = identity_files(dir).unwrap_or_default();
     identities.into_iter().chain(refusal_files(dir)).filter(|path| path.exists()).collect()
+}
+
+/// Returns the log's files, with the end record last.
+pub(crate) fn log_files(dir: &DataDir) -> Vec<PathBuf> {
+    let end = Some(dir.wal().join(END_FILE)).filter(|path| path.exists());
+    [files(dir.wal(), "wal"), files(dir.wal(), "spare"), Vec::from_iter(end)].concat()
+}
+
+/// Returns the files in a directory that have this extension.
+pub(crate) fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
+    let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    paths.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
 }
 
 fn refusal_file(dir: &DataDir) -> PathBuf {

@@ -18,7 +18,8 @@ use cairn_core::wal::{LogStart, Metadata};
 use cairn_datadir::backend_file::FileState;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::records;
-use cairn_datadir::start::{Findings, unused};
+use cairn_datadir::start::Findings;
+use cairn_datadir::unused;
 
 use super::peers::{self, Answer, Described};
 use super::{InitialState, boot_number, create_wal, database, record_unlisted_member, store_refusal};

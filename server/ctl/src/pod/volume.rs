@@ -4,7 +4,7 @@ use std::fs;
 
 use cairn_core::wal::{END_FILE, Metadata};
 use cairn_datadir::data_dir::{DataDir, sync_dir};
-use cairn_datadir::start::unused;
+use cairn_datadir::unused;
 
 use crate::error::Outcome;
 

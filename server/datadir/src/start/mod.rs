@@ -5,7 +5,6 @@
 
 #[cfg(test)]
 mod tests;
-pub mod unused;
 mod without_log;
 
 use cairn_core::error::Fatal;
@@ -16,6 +15,7 @@ use crate::data_dir::DataDir;
 use crate::read_only::read_log;
 use crate::records::{self, has_log};
 use crate::shadow::Marker;
+use crate::unused;
 
 /// The evidence about one start, with the words for its refusal.
 #[derive(Clone, Debug)]

@@ -64,7 +64,7 @@ fn verify(dir: &DataDir) -> Result<(), Fatal> {
 }
 
 /// Describes the evidence that a member has run on the database.
-pub(super) fn describe_use(dir: &DataDir) -> Result<Option<String>, Fatal> {
+fn describe_use(dir: &DataDir) -> Result<Option<String>, Fatal> {
     let backend = open_read_only(dir)?;
     let rows = backend.view()?;
     let mut members = 0;

@@ -6,12 +6,11 @@
 use std::path::PathBuf;
 
 use cairn_core::error::Fatal;
-use cairn_core::node::BOOTSTRAP_TERM;
+use cairn_core::mvcc::Store;
+use cairn_core::node::{BOOTSTRAP_TERM, applied_position};
 
-use super::without_log::describe_use;
 use crate::data_dir::DataDir;
-use crate::new_member::log_files;
-use crate::read_only::read_log;
+use crate::read_only::{open_read_only, read_log};
 use crate::records;
 use crate::reserve::Reserve;
 use crate::shadow::Marker;
@@ -22,7 +21,7 @@ pub fn awaits_data(dir: &DataDir) -> bool {
     record.awaits_data()
         && records::identity(dir).is_ok_and(|identity| record.concerns_log(identity.directory))
         && read_log(dir).is_ok_and(|log| log.last().term <= BOOTSTRAP_TERM && log.promised.is_none())
-        && describe_use(dir).is_ok_and(|used| used.is_none())
+        && has_empty_database(dir).unwrap_or(false)
 }
 
 /// Deletes the log, the database and their records, but not a stored refusal. The caller knows that they are unused.
@@ -41,5 +40,13 @@ pub fn remove(dir: &DataDir) -> Result<(), Fatal> {
 /// the log's end record remains.
 pub(crate) fn files(dir: &DataDir) -> Vec<PathBuf> {
     let others = [dir.backend(), Reserve::path(dir)];
-    log_files(dir).into_iter().rev().chain(others.into_iter().filter(|path| path.exists())).collect()
+    records::log_files(dir).into_iter().rev().chain(others.into_iter().filter(|path| path.exists())).collect()
+}
+
+/// A lost head may have recorded a later commit.
+fn has_empty_database(dir: &DataDir) -> Result<bool, Fatal> {
+    let backend = open_read_only(dir)?;
+    let has_both_heads = backend.damaged_head().is_none();
+    let view = Store::open(backend)?.view();
+    Ok(has_both_heads && applied_position(&view)?.term <= BOOTSTRAP_TERM && view.revision() <= 1)
 }

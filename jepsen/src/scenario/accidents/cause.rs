@@ -48,8 +48,6 @@ pub(super) struct Scene {
     pub(super) data: Data,
     /// The victim's files before the accident, and the damaged blocks.
     pub(super) damaged: Option<(Image, Effect)>,
-    /// The leader's term during the recent writes.
-    pub(super) term: u64,
     _disk: Option<Disk>,
 }
 
@@ -101,7 +99,6 @@ impl Accident {
         if self.victim() == Victim::Follower {
             cluster.move_leader(VICTIM + 1).await?;
         }
-        let term = cluster.leader_async().await?.term;
         data.write_recent(cluster).await?;
         // This write is an overwrite, and acknowledged writes follow it.
         let value = data.writes[data.recent + 1].text.clone();
@@ -133,7 +130,7 @@ impl Accident {
             Self::FullDisk => {}
         }
         let disk = damaged.as_ref().map(|(_, effect)| effect.apply(&mut cluster.members[VICTIM]));
-        Ok(Scene { data, damaged, term, _disk: disk.transpose()?.flatten() })
+        Ok(Scene { data, damaged, _disk: disk.transpose()?.flatten() })
     }
 }
 

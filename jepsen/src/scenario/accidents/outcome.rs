@@ -27,9 +27,6 @@ pub(super) async fn of_cairn(accident: Accident, cluster: &mut Cluster, mut scen
         (Accident::Log(..), Victim::Killed) if has_lost_a_write => Start::Refused,
         (Accident::DamagedDatabase(_) | Accident::MissingDatabase(_), Victim::Stopped) => Start::Alarm,
         (Accident::EmptyVolume | Accident::EmptyFirstVolume, _) => Start::Refused,
-        // Only the leader that received the acknowledgements can miss them.
-        (Accident::RolledBackVolume, _) if cluster.leader_async().await?.term == scene.term => Start::Refused,
-        (Accident::RolledBackVolume, _) => start,
         _ => Start::Serves,
     };
     let victim = &cluster.members[VICTIM];

@@ -56,7 +56,6 @@ pub mod node;
 pub mod record;
 pub mod referral;
 pub mod rng;
-pub mod scheduler;
 pub mod start;
 pub mod state;
 pub mod switch;

@@ -16,10 +16,9 @@ use crate::backend::overlay::RetiredRows;
 use crate::command::Op;
 use crate::error::{Error, Fatal};
 use crate::mvcc::{CompactedHash, StoreView};
-use crate::scheduler::Lane;
 use crate::state::{LargeCommand, LargeCommandDone};
 use crate::types::Index;
-use crate::watch::{RetiredWindows, TaskResult, WindowTask};
+use crate::watch::{Window, WindowTask};
 
 /// A self-contained piece of work that any thread can run.
 #[derive(Debug)]
@@ -40,7 +39,7 @@ pub(crate) enum Work {
     /// Frees flushed rows.
     FreeRows { rows: RetiredRows },
     /// Frees history that no watcher needs any more.
-    FreeHistory { windows: RetiredWindows },
+    FreeHistory { windows: Vec<Window> },
 }
 
 /// The result of a [`Job`].
@@ -51,7 +50,7 @@ pub struct JobDone(Arc<Mutex<Option<Done>>>);
 pub(crate) enum Done {
     Applied { number: u64, done: Box<LargeCommandDone> },
     Prefetched { index: Index },
-    History { result: Box<TaskResult> },
+    History { window: Box<Window> },
     Hash { hash: CompactedHash },
     Read { id: u64, result: Box<Result<Response, Error>> },
 }
@@ -76,15 +75,14 @@ impl Job {
         matches!(self.0, Work::Hash { .. })
     }
 
-    /// Returns the lane in which the job takes its turn. A job without a lane needs a thread at once.
-    pub fn lane(&self) -> Option<Lane> {
-        match &self.0 {
-            Work::Prefetch { .. } => Some(Lane::Command),
-            Work::History { .. } => Some(Lane::Part),
-            // A forwarded read runs in one step, without a bound on rows.
-            Work::Read { task, .. } => Some(if task.is_cold() { Lane::Small } else { Lane::List }),
-            Work::Apply { .. } | Work::Hash { .. } | Work::FreeRows { .. } | Work::FreeHistory { .. } => None,
-        }
+    /// Returns whether the job only waits for the disk. Many such jobs may run at once.
+    pub fn is_prefetch(&self) -> bool {
+        matches!(self.0, Work::Prefetch { .. })
+    }
+
+    /// Returns whether the job is a cold read that another member has forwarded.
+    pub fn is_cold_read(&self) -> bool {
+        matches!(&self.0, Work::Read { task, .. } if task.is_cold())
     }
 
     /// Runs the job. The driver must pass the result, if any, to the node.
@@ -98,7 +96,7 @@ impl Job {
                 prefetch.run(&op)?;
                 Done::Prefetched { index }
             }
-            Work::History { task, view } => Done::History { result: Box::new(task.run(&view)?) },
+            Work::History { task, view } => Done::History { window: Box::new(task.run(&view)?) },
             Work::Read { id, task } => Done::Read { id, result: Box::new(task.run()?) },
             Work::Hash { previous, view } => Done::Hash { hash: view.hash_compacted(previous)? },
             Work::FreeRows { rows } => {

@@ -6,16 +6,14 @@
 //!
 //! Invariant: a window, and every batch taken from it, contains whole main revisions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::stream::Part;
 use super::watcher::Interest;
 use super::{Change, HistoryLimits, HistoryReader, JOINED_BYTES_MAX, WatchOptions, event_size};
-use crate::backend::no_wait;
 use crate::error::Fatal;
 use crate::types::{Event, KeyRange, KeyValue, Revision};
 use crate::work;
@@ -76,27 +74,19 @@ impl Batch {
 
 /// A range of revisions read from the history, indexed by key.
 #[derive(Debug)]
-struct Rows {
+pub struct Window {
     changes: Vec<Change>,
-    /// The first and last main revision that the rows cover.
+    /// The first and last main revision that the window covers.
     from: i64,
     to: i64,
-    /// The compact revision when the rows were read.
+    /// The compact revision when the window was read.
     compact_revision: i64,
     by_key: BTreeMap<Bytes, Vec<u32>>,
-}
-
-/// Rows of the history, and the events that were built from them.
-#[derive(Debug)]
-pub(super) struct Window {
-    rows: Arc<Rows>,
     events: Events,
     /// The built batches, by group and position.
     batches: BTreeMap<(u64, i64), Batch>,
     /// The number of events in the batches.
     batched: usize,
-    /// The batches that need previous values from the disk.
-    cold: BTreeSet<(u64, i64)>,
 }
 
 impl Window {
@@ -114,7 +104,7 @@ impl Window {
         Self::read_within(from, limits, store)
     }
 
-    pub(super) fn read_within(
+    fn read_within(
         from: i64,
         limits: HistoryLimits,
         store: &dyn HistoryReader,
@@ -126,22 +116,21 @@ impl Window {
         for (i, change) in (0..).zip(&changes) {
             by_key.entry(change.kv.key.clone()).or_default().push(i);
         }
-        let rows = Rows { changes, from, to, compact_revision: store.compact_revision(), by_key };
-        Ok(Some(Self::of(Arc::new(rows))))
-    }
-
-    fn of(rows: Arc<Rows>) -> Self {
-        Self { rows, events: Events::default(), batches: BTreeMap::new(), batched: 0, cold: BTreeSet::new() }
-    }
-
-    /// Returns a window with the same rows and without events, for another thread.
-    pub(super) fn share(&self) -> Self {
-        Self::of(self.rows.clone())
+        Ok(Some(Self {
+            changes,
+            from,
+            to,
+            compact_revision: store.compact_revision(),
+            by_key,
+            events: Events::default(),
+            batches: BTreeMap::new(),
+            batched: 0,
+        }))
     }
 
     /// Returns whether the window contains a revision that is too large to process on the event loop.
     pub(super) fn is_large(&self, options: &WatchOptions) -> bool {
-        self.rows.changes.len() > options.catch_up_rows_max + options.revision_rows_max
+        self.changes.len() > options.catch_up_rows_max + options.revision_rows_max
     }
 
     /// Returns whether the batch for a group at position `next` is already built.
@@ -149,20 +138,19 @@ impl Window {
         self.batches.get(&(group, next)).is_some_and(|batch| !fragment || batch.fragments.is_some())
     }
 
-    /// Returns whether an attempt to build that batch has missed a previous value.
-    pub(super) fn is_cold(&self, group: u64, next: i64) -> bool {
-        self.cold.contains(&(group, next))
-    }
-
     /// Returns whether the window is still valid and contains revision `from`.
     pub(super) fn covers(&self, from: i64, store: &dyn HistoryReader) -> bool {
-        let rows = &self.rows;
-        (rows.from..=rows.to).contains(&from) && rows.compact_revision == store.compact_revision()
+        (self.from..=self.to).contains(&from) && self.compact_revision == store.compact_revision()
+    }
+
+    /// Returns the first main revision that the window covers.
+    pub(super) fn from(&self) -> i64 {
+        self.from
     }
 
     /// Returns the last main revision that the window covers.
     pub(super) fn to(&self) -> i64 {
-        self.rows.to
+        self.to
     }
 
     /// Drops the cached batches and `prev_kv`s when they grow to several times the window's own limits.
@@ -177,23 +165,6 @@ impl Window {
         if self.events.prev_bytes > 4 * options.fragment_bytes_max {
             self.events = Events::default();
         }
-    }
-
-    /// Like [`Window::batch`], but returns `None` instead of waiting for the disk.
-    pub(super) fn try_batch(
-        &mut self,
-        group: u64,
-        interest: &Interest,
-        next: i64,
-        bytes_max: usize,
-        store: &dyn HistoryReader,
-    ) -> Result<Option<(&mut Batch, usize)>, Fatal> {
-        let build = || self.batch(group, interest, next, bytes_max, store).map(|(_, built)| built);
-        let Some(built) = no_wait::attempt(build)? else {
-            self.cold.insert((group, next));
-            return Ok(None);
-        };
-        Ok(self.batches.get_mut(&(group, next)).map(|batch| (batch, built)))
     }
 
     /// Returns a group's events starting at `next`, and the cost of this call. Only a single revision exceeds
@@ -227,40 +198,32 @@ impl Window {
         bytes_max: usize,
         store: &dyn HistoryReader,
     ) -> Result<(Vec<Event>, i64), Fatal> {
-        let Rows { changes, by_key, to, .. } = &*self.rows;
-        let first = changes.partition_point(|change| change.revision.main < next);
+        let first = self.changes.partition_point(|change| change.revision.main < next);
         let mut hits: Vec<u32> = Vec::new();
         let mut take = |list: &Vec<u32>| {
             let from = list.partition_point(|&i| (i as usize) < first);
-            let wanted = |i: &&u32| interest.wants(changes[**i as usize].kind);
+            let wanted = |i: &&u32| interest.wants(self.changes[**i as usize].kind);
             hits.extend(list[from..].iter().filter(wanted));
         };
         match &interest.range {
-            KeyRange::Single(key) => by_key.get(key).into_iter().for_each(&mut take),
+            KeyRange::Single(key) => self.by_key.get(key).into_iter().for_each(&mut take),
             KeyRange::HalfOpen(start, end) => {
                 let bounds = (Bound::Included(start), Bound::Excluded(end));
-                by_key.range::<Bytes, _>(bounds).map(|(_, list)| list).for_each(&mut take);
+                self.by_key.range::<Bytes, _>(bounds).map(|(_, list)| list).for_each(&mut take);
             }
             KeyRange::From(start) => {
-                by_key.range::<Bytes, _>(start..).map(|(_, list)| list).for_each(&mut take);
+                self.by_key.range::<Bytes, _>(start..).map(|(_, list)| list).for_each(&mut take);
             }
         }
         hits.sort_unstable();
         let (mut events, mut bytes, mut main, mut earlier) = (Vec::new(), 0, 0, 0);
-        let may_overlap = interest.prev_kv && no_wait::may_wait();
-        for (position, &i) in hits.iter().enumerate() {
-            if may_overlap && position % no_wait::OVERLAP_MAX == 0 {
-                // Each miss starts a read, so the disk loads these values together.
-                for &ahead in hits[position..].iter().take(no_wait::OVERLAP_MAX) {
-                    no_wait::attempt(|| store.prev_kv(&changes[ahead as usize]))?;
-                }
-            }
-            let change_main = changes[i as usize].revision.main;
+        for i in hits {
+            let change_main = self.changes[i as usize].revision.main;
             if change_main != main {
                 earlier = events.len();
             }
             main = change_main;
-            let event = self.events.event(changes, i, interest.prev_kv, store)?;
+            let event = self.events.event(&self.changes, i, interest.prev_kv, store)?;
             bytes += event_size(&event);
             if earlier > 0 && bytes > bytes_max.min(JOINED_BYTES_MAX) {
                 events.truncate(earlier);
@@ -268,6 +231,57 @@ impl Window {
             }
             events.push(event);
         }
-        Ok((events, to + 1))
+        Ok((events, self.to + 1))
+    }
+}
+
+/// A window or a large revision to read on another thread, with the groups whose watchers wait for it.
+#[derive(Debug)]
+pub struct WindowTask {
+    from: i64,
+    options: WatchOptions,
+    /// The window that was already read, if only some groups' batches are missing.
+    window: Option<Window>,
+    /// By group and position: the group's interest, and whether any watcher wants fragments.
+    groups: BTreeMap<(u64, i64), (Interest, bool)>,
+}
+
+impl WindowTask {
+    pub(super) fn new(from: i64, window: Option<Window>, options: &WatchOptions) -> Self {
+        Self { from, options: options.clone(), window, groups: BTreeMap::new() }
+    }
+
+    pub(super) fn add(&mut self, group: u64, next: i64, interest: &Interest, fragment: bool) {
+        let wanted = self.groups.entry((group, next)).or_insert_with(|| (interest.clone(), false));
+        wanted.1 |= fragment;
+    }
+
+    pub(super) fn groups(&self) -> usize {
+        self.groups.len()
+    }
+
+    /// Reads the history and builds the events of all groups.
+    ///
+    /// # Errors
+    /// The store could not be read.
+    pub fn run(self, store: &dyn HistoryReader) -> Result<Window, Fatal> {
+        let Self { from, options, window, groups } = self;
+        let bytes_max = options.fragment_bytes_max;
+        let window = match window.filter(|window| window.covers(from, store)) {
+            None => Window::read(from, &options, store)?,
+            window => window,
+        };
+        let mut window = match window {
+            Some(window) => window,
+            None => {
+                let limits = HistoryLimits { rows: 1, bytes: 1, revision_rows: usize::MAX };
+                Window::read_within(from, limits, store)?.expect("a read without a row limit always succeeds")
+            }
+        };
+        for ((group, next), (interest, fragment)) in groups {
+            let (batch, _) = window.batch(group, &interest, next, bytes_max, store)?;
+            batch.parts(fragment, bytes_max);
+        }
+        Ok(window)
     }
 }

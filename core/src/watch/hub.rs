@@ -9,12 +9,11 @@
 
 mod behind;
 mod deliver;
-mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::catch_up::Window;
+use super::catch_up::{Window, WindowTask};
 use super::stream::{InFlightBytes, Stream};
 use super::watcher::{Groups, Interest, Watcher};
 use super::{HistoryReader, WatchOptions, WatchStats};
@@ -29,9 +28,6 @@ use behind::compacted;
 
 /// The watch ID in responses that do not belong to a watcher.
 const NO_WATCHER: i64 = -1;
-
-/// Checks that a caller may watch a range.
-type Authorize<'a> = dyn Fn(&Caller, &KeyRange) -> Result<(), Error> + 'a;
 
 /// All watch streams of a member.
 #[derive(Debug)]
@@ -48,7 +44,14 @@ pub struct WatchHub {
     in_flight: InFlightBytes,
     /// The last window read, kept while an unsynced watcher may still use it.
     window: Option<Window>,
-    tasks: tasks::Tasks,
+    /// Whether another thread is reading a large revision for the parked streams. `task` holds the work until
+    /// the node takes it.
+    reading: bool,
+    task: Option<WindowTask>,
+    arrived: Option<Window>,
+    parked: Vec<u64>,
+    /// The windows to free on another thread.
+    retired: Vec<Window>,
     /// The streams that have credit and catch-up or progress work, served round-robin.
     waiting: VecDeque<u64>,
     /// The waiting streams with unsynced watchers, by their lowest position.
@@ -72,7 +75,7 @@ impl WatchHub {
             "the limits of a stream must allow a response"
         );
         assert!(
-            options.catch_up_rows_max > 0 && options.catch_up_watchers_max > 0 && options.tasks_max > 0,
+            options.catch_up_rows_max > 0 && options.catch_up_watchers_max > 0,
             "the limits of a slice must be positive"
         );
         Self {
@@ -85,7 +88,11 @@ impl WatchHub {
             pending: deliver::PendingEvents::default(),
             in_flight: InFlightBytes::default(),
             window: None,
-            tasks: tasks::Tasks::default(),
+            reading: false,
+            task: None,
+            arrived: None,
+            parked: Vec::new(),
+            retired: Vec::new(),
             waiting: VecDeque::new(),
             lagging: BTreeSet::new(),
             timers: BTreeSet::new(),
@@ -112,7 +119,6 @@ impl WatchHub {
         self.deliver();
         let Some(mut state) = self.streams.remove(&stream) else { return };
         state.release(&mut self.in_flight);
-        self.tasks.delayed.remove(&stream);
         self.slow_watchers -= state.unsynced.len();
         self.watchers -= state.watchers.len();
         for (&id, watcher) in &state.watchers {
@@ -223,32 +229,15 @@ impl WatchHub {
     /// Sets the caller that a stream's watchers are authorized for.
     pub fn set_owner(&mut self, stream: u64, caller: Caller) {
         if let Some(state) = self.streams.get_mut(&stream) {
-            state.has_changed_owner |= !state.watchers.is_empty() && state.caller != caller;
             state.caller = caller;
         }
     }
 
     /// Cancels the watchers that `authorize` rejects. They receive the events so far and nothing later.
-    pub fn revoke(&mut self, authorize: &Authorize<'_>) {
-        self.revoke_on_streams(|_| true, authorize);
-    }
-
-    /// Like [`WatchHub::revoke`], after a change that can have taken permissions only from `users`.
-    pub fn revoke_of_users(&mut self, users: &BTreeSet<String>, authorize: &Authorize<'_>) {
-        // Adding users and roles costs nothing, however many streams are open.
-        if users.is_empty() {
-            return;
-        }
-        let is_at_risk = |state: &Stream| {
-            state.has_changed_owner || state.caller.identity().is_some_and(|(name, _)| users.contains(name))
-        };
-        self.revoke_on_streams(is_at_risk, authorize);
-    }
-
-    fn revoke_on_streams(&mut self, is_checked: impl Fn(&Stream) -> bool, authorize: &Authorize<'_>) {
+    pub fn revoke(&mut self, authorize: &dyn Fn(&Caller, &KeyRange) -> Result<(), Error>) {
         self.deliver();
         let mut refused = Vec::new();
-        for (&stream, state) in self.streams.iter().filter(|(_, state)| is_checked(state)) {
+        for (&stream, state) in &self.streams {
             for (&id, watcher) in &state.watchers {
                 if let Err(refusal) = authorize(&state.caller, &self.groups.interest(watcher.group).range) {
                     refused.push((stream, id, refusal.as_status()));
@@ -313,7 +302,6 @@ impl WatchHub {
         {
             self.progress_tick(stream, now);
         }
-        self.release_history(store);
         let served = self.serve_parked(store)?;
         let mut streams_left = if served { 0 } else { self.options.catch_up_watchers_max };
         while streams_left > 0
@@ -333,8 +321,7 @@ impl WatchHub {
             self.discard_window();
             self.window = None;
         }
-        self.start_tasks(store);
-        Ok(!self.waiting.is_empty() || self.tasks.has_results())
+        Ok(!self.waiting.is_empty())
     }
 
     /// Returns the time at which `work` must be called even if nothing else happens.
@@ -408,11 +395,10 @@ impl WatchHub {
             assert_eq!(state.ready, self.ready.contains(&stream));
             assert_eq!(state.ready, !state.queue_is_empty());
             let will_resume = state.waiting || state.held_back && state.in_flight() > 0;
-            assert_eq!(state.parked, self.tasks.is_parked(stream));
+            assert!(!state.parked || self.reading && self.parked.contains(&stream));
             assert!(will_resume || !self.can_work(state), "a stream with work waits for its turn");
         }
         assert_eq!(slow, self.slow_watchers);
-        assert!(self.tasks.running() <= self.options.tasks_max);
         assert_eq!(self.streams.values().map(|state| state.watchers.len()).sum::<usize>(), self.watchers);
     }
 
@@ -506,9 +492,6 @@ impl WatchHub {
         let can_work = self.can_work(state);
         let held_back = !can_work && self.has_work(state) && self.in_flight.is_reached(&self.options);
         let has_future = self.has_future(state);
-        if state.unsynced.is_empty() || !state.has_room(&self.options, &self.in_flight) {
-            self.tasks.delayed.remove(&stream);
-        }
         let state = self.streams.get_mut(&stream).expect("the stream was just found");
         state.held_back = held_back;
         if can_work && !state.waiting {

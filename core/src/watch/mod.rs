@@ -8,9 +8,6 @@
 //! watchers become unsynced, and catch up from the store once credit returns. A stalled reader therefore
 //! delays no other client, and holds only positions and a bounded number of responses (etcd #16839, #17529).
 //!
-//! A watcher also becomes unsynced if a previous value that it needs is not in memory, so a writer never waits
-//! for a watcher.
-//!
 //! This module does not write to the store, read a clock or know the wire format.
 //!
 //! Invariant: each watcher has been sent exactly the filtered history from its start revision to its
@@ -20,7 +17,6 @@ mod catch_up;
 mod hub;
 mod interval;
 mod stream;
-mod task;
 #[cfg(test)]
 mod tests;
 mod watcher;
@@ -35,8 +31,8 @@ pub use hub::WatchHub;
 
 pub use crate::mvcc::{Change, Changes, HistoryLimits};
 
+pub use catch_up::{Window, WindowTask};
 pub use interval::RangeIndex;
-pub use task::{RetiredWindows, TaskResult, WindowTask};
 
 /// Revisions share a response only up to this size, which is well below the 4 MiB that gRPC clients accept by default. A
 /// client that can receive each revision can therefore receive every response (etcd #19441).
@@ -101,8 +97,6 @@ pub struct WatchOptions {
     pub revision_rows_max: usize,
     /// The maximum number of watchers that one catch-up slice advances.
     pub catch_up_watchers_max: usize,
-    /// The maximum number of tasks that read history on other threads at once. Each holds one window.
-    pub tasks_max: usize,
     /// The number of unread responses at which a stream's further create requests are rejected.
     pub control_max: usize,
 }
@@ -118,7 +112,6 @@ impl Default for WatchOptions {
             catch_up_rows_max: 1000,
             revision_rows_max: 4000,
             catch_up_watchers_max: 512,
-            tasks_max: 16,
             control_max: 1 << 17,
         }
     }

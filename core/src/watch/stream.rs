@@ -26,8 +26,6 @@ pub(super) struct Stream {
     pub(super) watchers: BTreeMap<i64, Watcher>,
     /// The caller that the watchers are authorized for.
     pub(super) caller: Caller,
-    /// Whether another caller has created some of the watchers. Any loss of a permission may then concern the stream.
-    pub(super) has_changed_owner: bool,
     next_id: i64,
     /// The unsynced watchers, as (next revision, watch ID).
     pub(super) unsynced: BTreeSet<(i64, i64)>,
@@ -56,7 +54,7 @@ pub(super) struct Stream {
     /// Whether the stream has credit of its own but is blocked by the hub's total byte limit. The stream has
     /// responses in flight, and resumes when they are credited.
     pub(super) held_back: bool,
-    /// Whether the stream waits for history that another thread is reading.
+    /// Whether the stream waits for a revision that another thread is reading.
     pub(super) parked: bool,
     /// The stream's position in the hub's `lagging` set.
     pub(super) lagging_at: Option<i64>,

@@ -6,6 +6,7 @@
 //! the member.
 
 mod limits;
+mod misses;
 pub(crate) mod retries;
 mod source;
 pub mod thresholds;

@@ -10,7 +10,6 @@ mod services;
 mod status;
 mod storage;
 mod tasks;
-mod warm_up;
 mod watchdog;
 
 use std::sync::Arc;

@@ -18,7 +18,6 @@ mod space;
 pub(crate) mod stall;
 pub(crate) mod state;
 pub(crate) mod stopped;
-pub(crate) mod turns;
 mod v2;
 
 use std::collections::BTreeMap;

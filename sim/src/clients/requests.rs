@@ -123,7 +123,12 @@ impl Requests {
             authorized_at: None,
         };
         process.calls.pending.insert(id, op);
-        cluster.feed(world, member, boot, Input::Request { id, caller, request, timeout: None });
+        cluster.feed(
+            world,
+            member,
+            boot,
+            Input::Request { id, caller, request, timeout: None, expects_miss: id.is_multiple_of(8) },
+        );
         number
     }
 

@@ -98,7 +98,7 @@ impl Node {
 
     /// Starts a prefetch if the command needs one, and returns whether it does.
     fn prefetch(&mut self, index: Index, op: &Op) -> Result<bool, Fatal> {
-        let Some(prefetch) = Prefetch::needed_by(op, &self.replica)? else { return Ok(false) };
+        let Some(prefetch) = Prefetch::needed_by(op, &self.replica, &self.watch)? else { return Ok(false) };
         self.apply_queue.start_prefetch(index);
         self.outbox.start_job(Work::Prefetch { index, prefetch, op: Box::new(op.clone()) });
         Ok(true)
@@ -209,8 +209,6 @@ impl Node {
             Effect::FeatureEnabled(feature) => self.event(NodeEvent::FeatureEnabled { feature }),
             Effect::Compacted { previous, revision } => {
                 self.hash_compacted(previous, revision);
-                let before = self.replica.state.store().view().before_compaction(previous);
-                self.watch.handle_compaction(revision, before);
                 self.upkeep.flusher.request_flush();
                 self.event(NodeEvent::CompactionScheduled { revision });
             }
@@ -243,12 +241,6 @@ impl Node {
             }
             Effect::DowngradeEnabled { target } => self.event(NodeEvent::DowngradeReady { target }),
             Effect::Auth(update) => self.publish_auth(update),
-            Effect::AuthChanged { users_at_risk } => {
-                self.emit(Output::Auth(self.replica.state.auth_state()));
-                let state = &self.replica.state;
-                self.watch
-                    .revoke_of_users(&users_at_risk, &|caller, range| state.permits_watch(caller, range));
-            }
             Effect::MigrationStarted { source } => {
                 self.upkeep.hashing.forget();
                 self.watch.revoke(&|_, _| Err(Error::Migrating));

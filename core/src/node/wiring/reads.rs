@@ -6,6 +6,7 @@ use crate::command::Op;
 use crate::error::Error;
 use crate::feature::Feature;
 use crate::mvcc::CompactedHash;
+use crate::node::condition::Pace;
 use crate::node::job::Work;
 use crate::node::peer_message::{PeerMessage, ProposalKind, ReadContext};
 use crate::node::reads::{Attempt, try_read};
@@ -94,9 +95,14 @@ impl Node {
         if let Request::LeaseKeepAlive { id: lease } = request {
             return self.renew_lease(id, lease);
         }
+        // While the disk hangs, only an attempt can serve a cached key.
+        if self.reads.expected_misses.remove(&id) && !self.is_fetch_hung() {
+            return self.outbox.start_read(id, ReadTask::unattempted(&self.replica, request));
+        }
         match try_read(&self.replica, &request) {
             Ok(Attempt::Done(Ok(body))) => self.respond(id, body),
             Ok(Attempt::Done(Err(error))) => self.reply(id, Err(error)),
+            Ok(Attempt::Cold) if self.is_fetch_hung() => self.hold_read(id, caller.clone(), request),
             Ok(Attempt::Cold) => {
                 self.outbox.start_read(id, ReadTask::cold(&self.replica, request));
             }
@@ -105,6 +111,30 @@ impl Node {
                 self.outbox.start_read(id, ReadTask::new(&self.replica, request, compacted));
             }
             Err(fatal) => self.fail_read(id, fatal),
+        }
+    }
+
+    fn is_fetch_hung(&self) -> bool {
+        self.leadership.stalls.pace(&self.replica.config) == Pace::FetchHangs
+    }
+
+    /// Lets a read wait without a view. Each view would keep the overlay of its time in memory until the hang ends.
+    fn hold_read(&mut self, id: u64, caller: Caller, request: Request) {
+        let (deadline, leader) =
+            (self.replica.now + self.replica.config.request_timeout(), self.replica.leader);
+        self.requests.insert(id, Pending { caller, request, wait: Wait::Disk, deadline, leader });
+        self.reads.hold(id, &self.requests);
+    }
+
+    /// Runs once per tick.
+    pub(super) fn run_held_reads(&mut self) {
+        if self.is_fetch_hung() {
+            return;
+        }
+        for id in self.reads.release() {
+            if let Some(pending) = self.requests.remove(id) {
+                self.run_read(id, &pending.caller, pending.request);
+            }
         }
     }
 
@@ -277,10 +307,11 @@ impl Node {
             Ok(more) => self.drain.has_leftover |= more,
             Err(fatal) => return self.fail(fatal),
         }
-        while let Some(task) = self.watch.take_task() {
-            self.outbox.start_job(Work::History { task: Box::new(task), view: view.clone() });
+        if let Some(task) = self.watch.take_task() {
+            self.outbox.start_job(Work::History { task: Box::new(task), view });
         }
-        if let Some(windows) = self.watch.take_retired() {
+        let windows = self.watch.take_retired();
+        if !windows.is_empty() {
             self.outbox.start_job(Work::FreeHistory { windows });
         }
         while let Some((stream, batch)) = self.watch.poll() {

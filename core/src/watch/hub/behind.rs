@@ -2,17 +2,19 @@
 //!
 //! One call reads at most one window and serves a bounded number of the watchers positioned in it. A revision
 //! with too many changes for a window, such as a mass deletion, is read on another thread, and so is history
-//! that is not in memory. The streams that need it are parked meanwhile.
+//! that is not in memory. The hub then emits a [`WindowTask`] and parks the streams that need it.
 //!
-//! Invariant: a watcher whose events are in memory waits for no task of another stream.
+//! Invariant: a parked stream resumes when the task finishes.
 
 use super::super::HistoryReader;
-use super::super::catch_up::Window;
-use super::super::task::{TaskKey, TaskResult};
+use super::super::catch_up::{Window, WindowTask};
 use super::WatchHub;
 use crate::api::WatchResponse;
 use crate::backend::no_wait;
 use crate::error::Fatal;
+
+/// The maximum number of groups that one task builds events for.
+const TASK_GROUPS_MAX: usize = 4096;
 
 /// The result of advancing one watcher.
 enum Advance {
@@ -20,20 +22,45 @@ enum Advance {
     Built(usize),
     /// The watcher's stream has no credit.
     NoRoom,
-    /// Another thread must build the watcher's events.
-    Needs(TaskKey),
+    /// The watcher has too many events to build on the event loop, or their previous values are not in memory.
+    Large,
 }
 
 impl WatchHub {
-    /// Serves the parked streams from one task's result. Returns false if no result has arrived.
+    /// Takes the task that reads history on another thread. Pass its result to
+    /// [`WatchHub::handle_window`].
+    pub fn take_task(&mut self) -> Option<WindowTask> {
+        self.task.take()
+    }
+
+    /// Takes the windows that are expensive to free.
+    pub fn take_retired(&mut self) -> Vec<Window> {
+        std::mem::take(&mut self.retired)
+    }
+
+    /// Accepts a task's result. The next slice serves the parked streams.
+    pub fn handle_window(&mut self, window: Window) {
+        self.arrived = Some(window);
+    }
+
+    /// Serves the parked streams from a task's result. Returns false if no result has arrived.
     pub(super) fn serve_parked(&mut self, store: &dyn HistoryReader) -> Result<bool, Fatal> {
-        let Some((TaskResult { key, window }, parked)) = self.take_result() else { return Ok(false) };
-        let retained = self.tasks.retained_for(key.from);
-        if window.covers(key.from, store) || retained.is_some_and(|view| window.covers(key.from, view)) {
+        let Some(window) = self.arrived.take() else { return Ok(false) };
+        self.reading = false;
+        let parked = std::mem::take(&mut self.parked);
+        for stream in &parked {
+            if let Some(state) = self.streams.get_mut(stream) {
+                state.parked = false;
+            }
+        }
+        // The first stream has had its task, so the others go ahead of it for the next one.
+        parked.iter().skip(1).for_each(|stream| self.refresh(*stream));
+        let from = window.from();
+        if window.covers(from, store) {
             self.discard_window();
-            self.serve(&parked, key.from, window, store)?;
+            self.serve(&parked, from, window, store)?;
         } else {
-            self.tasks.retired.0.push(window);
+            self.retired.push(window);
         }
         for stream in parked {
             self.refresh(stream);
@@ -42,7 +69,7 @@ impl WatchHub {
     }
 
     pub(super) fn discard_window(&mut self) {
-        self.tasks.retired.0.extend(self.window.take().filter(|window| window.is_large(&self.options)));
+        self.retired.extend(self.window.take().filter(|window| window.is_large(&self.options)));
     }
 
     /// Reads one window for this stream, and also serves the other streams positioned in it.
@@ -55,11 +82,6 @@ impl WatchHub {
         let position = if state.highest_next { state.unsynced.last() } else { state.unsynced.first() };
         let Some(&(from, _)) = position else { return Ok(()) };
         state.highest_next = !state.highest_next;
-        let shared_task = TaskKey { from, cold_group: None };
-        if self.tasks.retained_for(from).is_some() {
-            self.park(stream, shared_task, None);
-            return Ok(());
-        }
         if !self.window.as_ref().is_some_and(|window| window.covers(from, store)) {
             self.discard_window();
             self.window = no_wait::attempt(|| Window::read(from, &self.options, store))?.flatten();
@@ -67,7 +89,7 @@ impl WatchHub {
         match self.window.take() {
             Some(window) => self.serve(&[stream], from, window, store),
             None => {
-                self.park(stream, shared_task, None);
+                self.offload_read(stream, from, None);
                 Ok(())
             }
         }
@@ -84,6 +106,7 @@ impl WatchHub {
         let (to, rows_max) = (window.to(), self.options.catch_up_rows_max);
         let mut watchers_left = self.options.catch_up_watchers_max;
         let mut events_left = 8 * rows_max;
+        let mut large = None;
         let others: Vec<u64> = self
             .lagging
             .range((from, 0)..=(to, u64::MAX))
@@ -99,7 +122,6 @@ impl WatchHub {
                 .take(watchers_left)
                 .copied()
                 .collect();
-            let mut needed = None;
             for (next, watch_id) in inside {
                 if watchers_left == 0 || events_left == 0 {
                     break;
@@ -108,17 +130,51 @@ impl WatchHub {
                 match self.advance(reader, watch_id, next, &mut window, store)? {
                     Advance::Built(events) => events_left = events_left.saturating_sub(events),
                     Advance::NoRoom => break,
-                    Advance::Needs(task) => needed = needed.or(Some(task)),
+                    Advance::Large => {
+                        large = large.or(Some((reader, next)));
+                        break;
+                    }
                 }
                 window.trim(&self.options);
             }
-            match needed {
-                Some(task) => self.park(reader, task, Some(&window)),
-                None => self.refresh(reader),
-            }
+            self.refresh(reader);
         }
-        self.window = Some(window);
+        match large {
+            Some((reader, next)) => self.offload_read(reader, next, Some(window)),
+            None => self.window = Some(window),
+        }
         Ok(())
+    }
+
+    /// Parks a stream until the history that it needs has been read. Only one such read runs at a
+    /// time.
+    fn offload_read(&mut self, stream: u64, from: i64, window: Option<Window>) {
+        if self.reading {
+            self.retired.extend(window);
+        } else {
+            let others = self.lagging.range((from, 0)..=(from, u64::MAX)).map(|&(_, other)| other);
+            let mut task = WindowTask::new(from, window, &self.options);
+            for reader in std::iter::once(stream).chain(others) {
+                let state = &self.streams[&reader];
+                for (next, id) in state.unsynced.range((from, i64::MIN)..=(from, i64::MAX)) {
+                    let watcher = &state.watchers[id];
+                    let serial = self.groups.serial(watcher.group);
+                    task.add(serial, *next, self.groups.interest(watcher.group), watcher.fragment);
+                    if task.groups() >= TASK_GROUPS_MAX {
+                        break;
+                    }
+                }
+                if task.groups() >= TASK_GROUPS_MAX {
+                    break;
+                }
+            }
+            (self.task, self.reading) = (Some(task), true);
+        }
+        if let Some(state) = self.streams.get_mut(&stream) {
+            state.parked = true;
+            self.parked.push(stream);
+            self.refresh(stream);
+        }
     }
 
     /// Advances an unsynced watcher through the window.
@@ -137,19 +193,11 @@ impl WatchHub {
         let watcher = state.watchers.get_mut(&watch_id).expect("an unsynced watcher is on its stream");
         let bytes_max = self.options.fragment_bytes_max;
         let (serial, interest) = (self.groups.serial(watcher.group), self.groups.interest(watcher.group));
-        let needs = |cold_group| Ok(Advance::Needs(TaskKey { from: next, cold_group }));
-        if !window.has_batch(serial, next, watcher.fragment) {
-            if window.is_cold(serial, next) {
-                return needs(Some(serial));
-            }
-            // The store may lack the previous values of a window from before its last compaction.
-            if window.is_large(&self.options) || !window.covers(next, store) {
-                return needs(None);
-            }
+        if window.is_large(&self.options) && !window.has_batch(serial, next, watcher.fragment) {
+            return Ok(Advance::Large);
         }
-        let Some((batch, built)) = window.try_batch(serial, interest, next, bytes_max, store)? else {
-            return needs(Some(serial));
-        };
+        let attempt = no_wait::attempt(|| window.batch(serial, interest, next, bytes_max, store))?;
+        let Some((batch, built)) = attempt else { return Ok(Advance::Large) };
         let synced = batch.next > store.revision();
         (watcher.next, watcher.synced) = (batch.next, synced);
         let (group, subgroup) = (watcher.group, watcher.subgroup(stream));
@@ -173,7 +221,7 @@ impl WatchHub {
     fn cancel_compacted(&mut self, stream: u64, store: &dyn HistoryReader) {
         while let Some(state) = self.streams.get(&stream)
             && let Some(&(next, watch_id)) = state.unsynced.first()
-            && next < self.tasks.oldest_position(store)
+            && next < store.compact_revision()
             && state.has_room(&self.options, &self.in_flight)
         {
             self.remove(stream, watch_id);

@@ -4,8 +4,6 @@
 //! together, as one response per watcher with whole revisions. All watchers of a subgroup share one message,
 //! unless one of them has not started yet.
 //!
-//! The watchers of a group whose previous values are not in memory become unsynced, and read those values later.
-//!
 //! Invariant: no events are pending when any other method reads watchers or streams.
 
 use std::collections::BTreeMap;
@@ -14,9 +12,8 @@ use super::super::catch_up::Events;
 use super::super::stream::Part;
 use super::super::{Change, HistoryReader, JOINED_BYTES_MAX, event_size};
 use super::WatchHub;
-use crate::backend::no_wait;
 use crate::error::Fatal;
-use crate::types::Event;
+use crate::types::{Event, EventKind};
 
 /// Pending events are delivered when they reach this size.
 const PENDING_BYTES_MAX: usize = 64 << 10;
@@ -54,20 +51,13 @@ impl WatchHub {
                 .matching(&change.kv.key, change.kind, |group| matched.entry(group).or_default().push(i));
         }
         let (mut source, mut built, mut bytes) = (Events::default(), Vec::new(), 0);
-        let mut cold = Vec::new();
         for (&group, hits) in &matched {
-            let (prev_kv, start) = (self.groups.interest(group).prev_kv, built.len());
-            let mut build =
-                |&i: &u32| source.event(changes, i, prev_kv, store).map(|event| built.push(event));
-            if no_wait::attempt(|| hits.iter().try_for_each(&mut build))?.is_none() {
-                built.truncate(start);
-                cold.push(group);
+            let prev_kv = self.groups.interest(group).prev_kv;
+            for &i in hits {
+                let event = source.event(changes, i, prev_kv, store)?;
+                bytes += event_size(&event);
+                built.push(event);
             }
-            bytes += built[start..].iter().map(event_size).sum::<usize>();
-        }
-        for group in cold {
-            matched.remove(&group);
-            self.delay(group, main);
         }
         if self.pending.bytes + bytes > JOINED_BYTES_MAX {
             // The header of the earlier events must not have this revision yet.
@@ -91,20 +81,18 @@ impl WatchHub {
         Ok(())
     }
 
-    /// Leaves a group's events from revision `main` on to the catch-up.
-    fn delay(&mut self, group: u32, main: i64) {
-        // The earlier events go only to synced watchers.
-        self.deliver();
-        let subgroups = self.groups.subgroups(group).map(|(&(stream, _), subgroup)| (stream, subgroup.ids()));
-        for (stream, ids) in subgroups.collect::<Vec<_>>() {
-            for &id in ids.iter() {
-                if self.streams[&stream].watchers[&id].next <= main {
-                    self.mark_unsynced(stream, id, main);
-                    self.tasks.delayed.insert(stream);
-                }
-            }
-            self.refresh(stream);
+    /// Returns whether [`WatchHub::notify`] would read the previous value for such a change.
+    pub(crate) fn needs_previous(&self, key: &[u8], kind: EventKind) -> bool {
+        let mut is_needed = false;
+        if self.needs_any_previous() {
+            self.groups.matching(key, kind, |group| is_needed |= self.groups.interest(group).prev_kv);
         }
+        is_needed
+    }
+
+    /// Returns whether it may do so for any change.
+    pub(crate) fn needs_any_previous(&self) -> bool {
+        self.groups.any_wants_prev_kv()
     }
 
     /// Sends the pending events to the synced watchers. Watchers without credit become unsynced.

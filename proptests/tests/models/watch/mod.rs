@@ -15,7 +15,7 @@ use cairn_core::api::{
 use cairn_core::backend::mem::MemBackend;
 use cairn_core::mvcc::{Change, Store};
 use cairn_core::time::Time;
-use cairn_core::watch::{TaskResult, WatchHub, WatchOptions};
+use cairn_core::watch::{WatchHub, WatchOptions, Window};
 use cairn_proptests::{Coverage, check, config, operations};
 use proptest::bool::weighted;
 use proptest::prelude::*;
@@ -128,7 +128,6 @@ fn cases() -> impl Strategy<Value = (Vec<Op>, WatchOptions, u64)> {
                 catch_up_rows_max: rows,
                 revision_rows_max: revision_rows,
                 catch_up_watchers_max: watchers,
-                tasks_max: 2,
                 control_max: 10_000,
             });
     (operations(op(), 600..=1200), options, any::<u64>())
@@ -143,8 +142,7 @@ struct Run<'a> {
     clients: Vec<(u64, Client)>,
     last_stream: u64,
     /// The result of a background read that the hub has not received yet.
-    /// The results that the hub has not received yet. The newest arrives first.
-    pending_reads: Vec<TaskResult>,
+    pending_read: Option<Window>,
     /// Every response, with its stream.
     trace: Vec<(u64, WatchResponse)>,
     coverage: &'a Coverage,
@@ -163,7 +161,7 @@ impl<'a> Run<'a> {
             now: Time(0),
             clients: Vec::new(),
             last_stream: 0,
-            pending_reads: Vec::new(),
+            pending_read: None,
             trace: Vec::new(),
             coverage,
         };
@@ -260,17 +258,17 @@ impl<'a> Run<'a> {
 
     /// Runs one slice, and returns whether the hub has more work.
     fn work(&mut self, finish_read: bool) -> bool {
-        if let Some(result) = self.pending_reads.pop_if(|_| finish_read) {
-            self.hub.handle_result(result);
+        if let Some(window) = self.pending_read.take_if(|_| finish_read) {
+            self.hub.handle_window(window);
             self.coverage.add("background read", 1);
         }
         let view = self.store.view();
         let more = self.hub.work(self.now, &view).unwrap();
         self.hub.take_retired();
-        while let Some(task) = self.hub.take_task() {
-            self.pending_reads.push(task.run(&view).unwrap());
+        if let Some(task) = self.hub.take_task() {
+            self.pending_read = Some(task.run(&view).unwrap());
         }
-        more || !self.pending_reads.is_empty()
+        more || self.pending_read.is_some()
     }
 
     fn deliver(&mut self, batches: usize) {

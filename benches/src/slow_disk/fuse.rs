@@ -1,11 +1,11 @@
-//! A FUSE mount (protocol 7.31, `linux/fuse.h`) of a single file, whose reads and syncs are delayed concurrently.
+//! A FUSE mount of a single file, whose reads and syncs are delayed concurrently.
 //!
 //! The disk of the fault tests starts a thread for each delayed call, which would take the servers' CPU time. Here
 //! one thread serves all requests, in batches when it is busy. Writes have no delay, and a sync only waits.
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{self, IoSlice, Write as _};
+use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -13,27 +13,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cairn_harness::programs;
+use cairn_harness::fuse::opcode::*;
+use cairn_harness::fuse::{
+    self, CACHE_SECONDS, REQUEST_BYTES_MAX, Request, WRITE_BYTES_MAX, encode, respond,
+};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
 use crate::error::BenchError;
 
-const FORGET: u32 = 2;
-const GETATTR: u32 = 3;
-const OPEN: u32 = 14;
-const READ: u32 = 15;
-const WRITE: u32 = 16;
-const FSYNC: u32 = 20;
-const INIT: u32 = 26;
-const INTERRUPT: u32 = 36;
-
 /// `FUSE_ASYNC_READ`, `FUSE_BIG_WRITES` and `FUSE_ASYNC_DIO`.
 const FEATURES: u32 = 1 | 1 << 5 | 1 << 15;
 /// The most requests in flight. Further requests wait in the kernel.
 const REQUESTS_MAX: u32 = 1024;
-const WRITE_BYTES_MAX: u32 = 128 << 10;
-const CACHE_SECONDS: u64 = 3600;
 const NICENESS: i32 = -10;
 /// To save wake-ups, a busy thread responds up to this much early, and accepts requests about as much late.
 const BATCH_TIME: Duration = Duration::from_micros(200);
@@ -46,22 +38,17 @@ pub(crate) struct SlowFile {
 impl SlowFile {
     /// Mounts a file over `path`, whose contents it passes through. The caller unmounts it.
     pub(super) fn cover(path: &Path) -> Result<Self, BenchError> {
-        let open = |path: &Path| {
-            let opened = File::options().read(true).write(true).open(path);
-            opened.map_err(BenchError::io(format!("opening {}", path.display())))
-        };
-        let (file, device) = (open(path)?, open(Path::new("/dev/fuse"))?);
-        let mut mount = programs::command("mount");
-        mount.args(["--internal-only", "--no-mtab", "--no-canonicalize", "--types", "fuse", "--options"]);
-        mount.args(["fd=0,rootmode=100000,user_id=0,group_id=0,allow_other", "cairn-bench"]).arg(path);
-        mount.stdin(device.try_clone().map_err(BenchError::io("sharing /dev/fuse"))?);
+        let opened = File::options().read(true).write(true).open(path);
+        let file = opened.map_err(BenchError::io(format!("opening {}", path.display())))?;
+        let device = fuse::open_device()?;
+        let mounted = device.try_clone().map_err(BenchError::io("sharing /dev/fuse"))?;
         rustix::io::ioctl_fionbio(&device, true)
             .map_err(|error| BenchError::io("configuring /dev/fuse")(error.into()))?;
         let delays = Arc::<Delays>::default();
         let server =
             Server { device, file, delays: delays.clone(), delayed: VecDeque::new(), data: Vec::new() };
         thread::spawn(move || server.run());
-        programs::output(&mut mount)?;
+        fuse::mount(mounted, path)?;
         Ok(Self { delays })
     }
 
@@ -85,7 +72,7 @@ struct Delays {
 /// A read, or a sync, which has the response of an empty read.
 struct Delayed {
     due: Instant,
-    id: [u8; 8],
+    id: u64,
     offset: u64,
     length: usize,
 }
@@ -104,10 +91,10 @@ impl Server {
     fn run(mut self) {
         // A disk does not wait for the CPU. The thread also works without the priority.
         let _ = rustix::process::setpriority_process(None, NICENESS);
-        let mut buffer = vec![0; WRITE_BYTES_MAX as usize + 4096];
+        let mut buffer = vec![0; REQUEST_BYTES_MAX];
         loop {
             match rustix::io::read(&self.device, &mut buffer[..]) {
-                Ok(length) => self.accept(&buffer[..length]),
+                Ok(length) => self.accept(&Request::parse(&buffer[..length])),
                 Err(Errno::AGAIN) => self.wait(),
                 // The file is not mounted yet, and the attempt has not failed.
                 Err(Errno::PERM) if Arc::strong_count(&self.delays) > 1 => thread::sleep(BATCH_TIME),
@@ -118,13 +105,13 @@ impl Server {
         }
     }
 
-    fn accept(&mut self, request: &[u8]) {
-        let (opcode, id, body) = (u32::from_ne_bytes(field(request, 4)), field(request, 8), &request[40..]);
-        let (delay_us, (offset, length)) = match opcode {
+    fn accept(&mut self, request: &Request<'_>) {
+        let id = request.id;
+        let (delay_us, offset, length) = match request.opcode {
             FORGET | INTERRUPT => return,
-            READ => (&self.delays.read_us, extent(body)),
-            FSYNC => (&self.delays.sync_us, (0, 0)),
-            _ => return respond(&self.device, id, handle(&self.file, opcode, body)),
+            READ => (&self.delays.read_us, request.u64(8), request.u32(16)),
+            FSYNC => (&self.delays.sync_us, 0, 0),
+            _ => return respond(&self.device, id, handle(&self.file, request)),
         };
         let due = Instant::now() + Duration::from_micros(delay_us.load(Ordering::Relaxed));
         let position = self.delayed.partition_point(|other| other.due <= due);
@@ -155,8 +142,8 @@ impl Server {
     }
 }
 
-fn handle(file: &File, opcode: u32, body: &[u8]) -> io::Result<Vec<u8>> {
-    match opcode {
+fn handle(file: &File, request: &Request<'_>) -> io::Result<Vec<u8>> {
+    match request.opcode {
         // The fifth field holds both `max_background` and `congestion_threshold`.
         INIT => Ok(encode(&[], &[7, 31, 0, FEATURES, REQUESTS_MAX << 16 | REQUESTS_MAX, WRITE_BYTES_MAX])),
         // A `fuse_attr_out` for inode 1, a regular file with one link.
@@ -166,36 +153,10 @@ fn handle(file: &File, opcode: u32, body: &[u8]) -> io::Result<Vec<u8>> {
         )),
         OPEN => Ok(encode(&[0], &[0, 0])),
         WRITE => {
-            let (offset, length) = extent(body);
-            file.write_all_at(&body[40..], offset)?;
-            Ok(encode(&[], &[length, 0]))
+            file.write_all_at(&request.body[40..], request.u64(8))?;
+            Ok(encode(&[], &[request.u32(16), 0]))
         }
         // The kernel then does without this kind of request.
         _ => Err(Errno::NOSYS.into()),
     }
-}
-
-fn respond(mut device: &File, id: [u8; 8], response: io::Result<impl AsRef<[u8]>>) {
-    let (error, body) = match &response {
-        Ok(body) => (0, body.as_ref()),
-        Err(error) => (-Errno::from_io_error(error).unwrap_or(Errno::IO).raw_os_error(), &[][..]),
-    };
-    let length = (16 + body.len() as u32).to_ne_bytes();
-    // The write fails if the request was aborted, and then nobody waits for it.
-    let _ = device.write_vectored(&[&length[..], &error.to_ne_bytes(), &id, body].map(IoSlice::new));
-}
-
-/// Returns the offset and the length of a read or a write.
-fn extent(body: &[u8]) -> (u64, u32) {
-    (u64::from_ne_bytes(field(body, 8)), u32::from_ne_bytes(field(body, 16)))
-}
-
-fn field<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
-    *bytes[offset..].first_chunk().expect("the kernel sends complete requests")
-}
-
-/// Encodes a structure whose 64-bit fields precede its 32-bit fields.
-fn encode(long: &[u64], short: &[u32]) -> Vec<u8> {
-    let long = long.iter().flat_map(|field| field.to_ne_bytes());
-    long.chain(short.iter().flat_map(|field| field.to_ne_bytes())).collect()
 }

@@ -16,6 +16,7 @@
 //!   a request whose outcome is unknown.
 //! - [`Binary`], [`usage`] and [`figures`] serve scenarios that measure Cairn and etcd side by side.
 //! - [`poll`] and [`Deadline`] wait for a condition; [`Ports`] and [`free_port`] allocate loopback ports.
+//! - [`fuse`] has the protocol for disks with delays and bad blocks.
 //! - [`diff`] formats the difference between two outputs.
 //!
 //! Failures are returned as an [`Error`] that includes the end of the relevant log. Blocking functions may be called
@@ -28,6 +29,7 @@ mod cluster;
 mod diff;
 mod error;
 pub mod figures;
+pub mod fuse;
 pub mod grpc;
 mod hosts;
 pub mod http;

@@ -11,10 +11,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use cairn_harness::{Error, Result, programs};
+use cairn_harness::fuse::{self, Request};
+use cairn_harness::{Result, programs};
 use rustix::io::Errno;
 
-use super::fuse::{self, BadBlocks, Calls, Files, Request};
+use super::fuse::{BadBlocks, Calls, Files};
 
 /// How long a blocked sync takes if the disk is never repaired.
 pub(super) const FOREVER: Duration = Duration::MAX;
@@ -53,14 +54,11 @@ impl Disk {
         fs::create_dir(&path)?;
         fs::create_dir_all(storage)?;
         let (files, device, delay) =
-            (Files::new(storage, bad_blocks)?, Arc::new(open_device()?), Arc::<Delay>::default());
-        let mut mount = programs::command("mount");
-        mount.args(["--internal-only", "--no-mtab", "--no-canonicalize", "--types", "fuse", "--options"]);
-        mount.args(["fd=0,rootmode=40000,user_id=0,group_id=0,allow_other", "cairn-jepsen"]).arg(&path);
-        mount.stdin(device.try_clone()?);
+            (Files::new(storage, bad_blocks)?, Arc::new(fuse::open_device()?), Arc::<Delay>::default());
+        let mounted = device.try_clone()?;
         let served = Arc::downgrade(&delay);
         std::thread::spawn(move || serve(&device, files, &served));
-        programs::output(&mut mount)?;
+        fuse::mount(mounted, &path)?;
         Ok(Self { path, delay })
     }
 
@@ -83,12 +81,6 @@ impl Drop for Disk {
         let mut unmount = programs::command("umount");
         let _ = programs::run(unmount.args(["--lazy", "--no-mtab", "--no-canonicalize"]).arg(&self.path));
     }
-}
-
-/// Opens a new connection to the kernel's FUSE driver.
-pub(super) fn open_device() -> Result<File> {
-    let opened = File::options().read(true).write(true).open("/dev/fuse");
-    opened.map_err(|error| Error::new(format!("this scenario needs root and FUSE: /dev/fuse: {error}")))
 }
 
 /// Responds to the kernel's requests until the disk is unmounted.

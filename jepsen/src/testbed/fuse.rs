@@ -1,12 +1,11 @@
-//! The part of the kernel's FUSE protocol (version 7.31, `linux/fuse.h`) that passes a data directory through
-//! to another directory. The kernel handles locks and memory maps itself.
+//! A FUSE file system that passes a data directory through to another directory. The kernel handles locks and memory
+//! maps itself.
 //!
 //! A node's ID is its inode number, and each node keeps its file open, so a rename needs no bookkeeping.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsStr;
 use std::fs::{self, File, Metadata, Permissions};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{
@@ -15,42 +14,13 @@ use std::os::unix::fs::{
 };
 use std::path::{Path, PathBuf};
 
+use cairn_harness::fuse::opcode::*;
+use cairn_harness::fuse::{CACHE_SECONDS, Request, WRITE_BYTES_MAX, encode};
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
-const WRITE_BYTES_MAX: u32 = 128 << 10;
-/// The size of the largest request, which is a write with its headers.
-pub(super) const REQUEST_BYTES_MAX: usize = WRITE_BYTES_MAX as usize + 4096;
-
 const BLOCK: u64 = 4096;
 const ROOT: u64 = 1;
-/// How long the kernel may cache names and attributes. All changes pass through the kernel.
-const CACHE_SECONDS: u64 = 3600;
-
-const LOOKUP: u32 = 1;
-const FORGET: u32 = 2;
-const GETATTR: u32 = 3;
-const SETATTR: u32 = 4;
-const MKDIR: u32 = 9;
-const UNLINK: u32 = 10;
-const RMDIR: u32 = 11;
-const RENAME: u32 = 12;
-const LINK: u32 = 13;
-const OPEN: u32 = 14;
-const READ: u32 = 15;
-const WRITE: u32 = 16;
-const STATFS: u32 = 17;
-const RELEASE: u32 = 18;
-const FSYNC: u32 = 20;
-const INIT: u32 = 26;
-const OPENDIR: u32 = 27;
-const READDIR: u32 = 28;
-const RELEASEDIR: u32 = 29;
-const FSYNCDIR: u32 = 30;
-const CREATE: u32 = 35;
-const INTERRUPT: u32 = 36;
-const BATCH_FORGET: u32 = 42;
-const FALLOCATE: u32 = 43;
 
 const FATTR_MODE: u32 = 1 << 0;
 const FATTR_SIZE: u32 = 1 << 3;
@@ -69,45 +39,6 @@ pub enum Calls {
     DatabaseSyncs,
     /// The reads that miss the kernel's cache.
     Reads,
-}
-
-/// A request of the kernel, whose layout is trusted.
-pub(super) struct Request<'a> {
-    pub(super) id: u64,
-    opcode: u32,
-    node: u64,
-    body: &'a [u8],
-}
-
-impl<'a> Request<'a> {
-    pub(super) fn parse(bytes: &'a [u8]) -> Self {
-        let header = Self { id: 0, opcode: 0, node: 0, body: bytes };
-        Self { opcode: header.u32(4), id: header.u64(8), node: header.u64(16), body: &bytes[40..] }
-    }
-
-    fn u32(&self, offset: usize) -> u32 {
-        u32::from_ne_bytes(std::array::from_fn(|index| self.body[offset + index]))
-    }
-
-    fn u64(&self, offset: usize) -> u64 {
-        u64::from_ne_bytes(std::array::from_fn(|index| self.body[offset + index]))
-    }
-
-    fn name(&self, offset: usize) -> &OsStr {
-        OsStr::from_bytes(self.body[offset..].split(|byte| *byte == 0).next().unwrap_or_default())
-    }
-}
-
-/// Sends the response to request `id`.
-pub(super) fn respond(mut device: &File, id: u64, response: io::Result<Vec<u8>>) {
-    let (error, body) = match response {
-        Ok(body) => (0, body),
-        Err(error) => (-Errno::from_io_error(&error).unwrap_or(Errno::IO).raw_os_error(), Vec::new()),
-    };
-    let length = 16 + body.len() as u32;
-    // The write fails if the request was aborted, and then nobody waits for it.
-    let _ =
-        device.write(&[&length.to_ne_bytes()[..], &error.to_ne_bytes(), &id.to_ne_bytes(), &body].concat());
 }
 
 /// The blocks that fail with EIO, as pairs of inode number and block number. As on a real device, a block recovers
@@ -305,12 +236,6 @@ fn attributes(file: &Metadata) -> Vec<u8> {
         &[file.ino(), file.size(), file.blocks(), accessed, modified, changed],
         &[0, 0, 0, file.mode(), file.nlink() as u32, file.uid(), file.gid(), 0, file.blksize() as u32, 0],
     )
-}
-
-/// Encodes a structure whose 64-bit fields precede its 32-bit fields.
-fn encode(long: &[u64], short: &[u32]) -> Vec<u8> {
-    let long = long.iter().flat_map(|field| field.to_ne_bytes());
-    long.chain(short.iter().flat_map(|field| field.to_ne_bytes())).collect()
 }
 
 fn path(file: &File) -> PathBuf {

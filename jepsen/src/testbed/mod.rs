@@ -66,7 +66,7 @@ impl Testbed {
     /// A privilege or a program is missing.
     pub fn check_requirements() -> Result<()> {
         namespace::check_privileges()?;
-        disk::open_device()?;
+        cairn_harness::fuse::open_device()?;
         for (program, package) in PROGRAMS {
             programs::find(program)
                 .map_err(|error| Error::new(format!("{error} (Debian package {package})")))?;

@@ -6,10 +6,16 @@ use cairn_core::api::{Request, ResponseBody};
 use cairn_machine::Process;
 use cairn_machine::world::now;
 
-use super::Run;
-use crate::judge::exits::REPLACEMENT;
-use crate::plan::Setting;
+use super::{HOME, Run};
+use crate::judge::exits::{HEALING, REPLACEMENT};
+use crate::plan::{Release, Setting};
 use cairn_sim::judge::{HOSTS, Harm, Standing};
+
+/// The manual's two ways to get back a member that has lost its data.
+enum Remedy {
+    Heal,
+    Replace,
+}
 
 /// Returns whether a command's output proves that its change has not happened.
 fn is_refusal(output: &str) -> bool {
@@ -117,19 +123,15 @@ impl Run {
         Ok(())
     }
 
-    /// Replaces the members whose error advises that, and advances all changes. Succeeds if nothing is left to do.
+    /// Heals or replaces the members whose error advises that, and advances all changes. Succeeds if nothing is left to do.
     pub(super) async fn reconcile(&self) -> Result<(), String> {
         let mut result = Ok(());
         for host in self.situation().members() {
-            let state = self.host(host).clone();
-            // The old flags of a wiped member may no longer match the cluster, and that error has no advice.
-            let is_lost = state.harm != Harm::None
-                && state
-                    .refusal
-                    .is_some_and(|error| state.harm == Harm::Wiped || advises_replacement(&error));
-            let is_replaceable = state.standing != Standing::Removing && self.contact(host) != host;
-            let step =
-                if is_lost && is_replaceable { self.replace(host).await } else { self.advance(host).await };
+            let step = match self.remedy(host) {
+                Some(Remedy::Heal) => self.heal(host).await,
+                Some(Remedy::Replace) => self.replace(host).await,
+                None => self.advance(host).await,
+            };
             result = result.and(step);
         }
         let situation = self.situation();
@@ -140,12 +142,47 @@ impl Run {
         })
     }
 
+    /// Returns what the operator must do for a member that has reported a loss of its data.
+    fn remedy(&self, host: usize) -> Option<Remedy> {
+        let state = self.host(host).clone();
+        let error = state.refusal.filter(|_| state.harm != Harm::None)?;
+        if state.standing == Standing::Removing || self.contact(host) == host {
+            return None;
+        }
+        let says = |phrases: &[&str]| phrases.iter().any(|phrase| error.contains(phrase));
+        let is_wiped = state.harm == Harm::Wiped;
+        let can_heal = self.plan.origin == Release::Current && state.standing == Standing::Voter;
+        if can_heal && is_wiped && state.founders.is_none() {
+            // This member has the flags that the manual asks for, so it must heal without help.
+            return None;
+        }
+        // The old flags of a wiped member may no longer match the cluster, and that error has no advice.
+        let has_lost_data = is_wiped || says(HEALING);
+        if can_heal && has_lost_data && !self.dice.one_in(4) {
+            return Some(Remedy::Heal);
+        }
+        let is_lost = has_lost_data || says(REPLACEMENT) || error.contains("already been bootstrapped");
+        is_lost.then_some(Remedy::Replace)
+    }
+
+    /// Starts a member on an empty data directory, with `--initial-cluster-state=existing` and all members.
+    async fn heal(&self, host: usize) -> Result<(), String> {
+        // Without a quorum, a recovery could still need the member's files.
+        self.list_members(self.contact(host)).await?;
+        self.journal.note(format_args!("m{host} gets an empty directory and the flags for healing"));
+        self.process(host).inspect(Process::kill);
+        self.machines[host].volume(|volume| volume.remove(HOME));
+        let mut state = self.host(host);
+        state.founders = None;
+        state.refusal = None;
+        state.harm = Harm::Wiped;
+        state.harmed_at = now();
+        state.killed_at = now();
+        Ok(())
+    }
+
     pub(super) async fn replace(&self, host: usize) -> Result<(), String> {
         self.remove_member(host).await?;
         self.add_member(host, true).await
     }
-}
-
-fn advises_replacement(error: &str) -> bool {
-    error.contains("already been bootstrapped") || REPLACEMENT.iter().any(|words| error.contains(words))
 }

@@ -1,7 +1,10 @@
 //! Runs the binary without a server. Its messages and exit codes match etcdctl's.
 
 use std::ffi::OsStr;
+use std::net::Shutdown;
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
 
@@ -24,6 +27,16 @@ fn prints_its_version() {
     let (code, out, err) = cairnctl(&["version"]);
     assert_eq!((code, err.as_str()), (Some(0), ""));
     assert_eq!(out, "etcdctl version: 3.4.23\nAPI version: 3.4\n");
+}
+
+#[test]
+fn a_closed_pipe_ends_a_command_without_a_message() {
+    // A write to this socket fails even if a child of another test has inherited the reader.
+    let (writer, _reader) = UnixStream::pair().unwrap();
+    writer.shutdown(Shutdown::Write).unwrap();
+    let output =
+        Command::new(PROGRAM).arg("version").env_clear().stdout(OwnedFd::from(writer)).output().unwrap();
+    assert_eq!((output.status.code(), output.stderr), (Some(1), Vec::new()));
 }
 
 #[test]

@@ -6,7 +6,7 @@ pub(crate) mod json;
 pub(crate) mod table;
 
 use std::fmt::Write as _;
-use std::io::Write as _;
+use std::io::{ErrorKind, Write as _};
 
 use cairn_client::proto::etcdserverpb::ResponseHeader;
 use cairn_client::proto::mvccpb::KeyValue;
@@ -14,7 +14,7 @@ pub(crate) use cairn_core::go::{format_size as size, quote};
 use prost::Message;
 
 use crate::compat::Compat;
-use crate::error::{CtlError, EXIT_BAD_FEATURE, Outcome};
+use crate::error::{CtlError, EXIT_BAD_FEATURE, EXIT_ERROR, Outcome};
 
 /// The value of `--write-out`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,12 +57,13 @@ impl Format {
     }
 }
 
-/// Writes to stdout and flushes.
+/// Writes to stdout and flushes. As in etcdctl, a reader that has left, such as `head`, ends the command without a message.
 pub(crate) fn print(bytes: &[u8]) -> Outcome {
     let mut out = std::io::stdout().lock();
-    out.write_all(bytes)?;
-    out.flush()?;
-    Ok(())
+    match out.write_all(bytes).and_then(|()| out.flush()) {
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(CtlError::silent(EXIT_ERROR)),
+        written => Ok(written?),
+    }
 }
 
 /// Prints a string and a newline.

@@ -153,7 +153,8 @@ impl Refusal {
             ),
             Self::NoPeer => {
                 "Is the data directory mounted? If this member is new, start the other members, and give it the flags \
-                 that \"cairnctl member add\" prints. To create an empty cluster, give all members --initial-cluster-state=new"
+                 that \"cairnctl member add\" prints. If they run, their logs may say why they reject this member. Only if no \
+                 member has data, create an empty cluster with --initial-cluster-state=new on all members"
             }
             Self::NoCluster => {
                 "If the cluster exists, start a member that has its data. After a restore, restore every member. To create \

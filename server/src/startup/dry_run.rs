@@ -81,9 +81,11 @@ async fn check_data(
     match found {
         TakeoverState::Etcd(found) => {
             let (version, revision, space) = (found.version(), found.revision, found.bytes.div_ceil(1 << 20));
+            // A young etcd has not stored its version yet.
+            let etcd = if version.is_empty() { "etcd".to_owned() } else { format!("etcd {version}") };
             report.add(
                 Verdict::Passed,
-                format!("the data of etcd {version} at revision {revision} can be taken over"),
+                format!("the data of {etcd} at revision {revision} can be taken over"),
             );
             report.add(
                 Verdict::Passed,

@@ -31,7 +31,7 @@ pub struct Row {
 }
 
 const GUARANTEES: &str = "guarantees.md";
-const REPAIRS: &str = "internals/repairs.md";
+const RECOVERY: &str = "internals/recovery.md";
 /// A row that cites one of these guides is a limit of the simulation. The manual promises more.
 const CORE_GUIDE: &str = "../sim/README.md";
 const SERVERS_GUIDE: &str = "../sim/servers/README.md";
@@ -76,7 +76,7 @@ excuses! {
     RepairPause {
         waives: "service at a damaged member",
         until: "one more minute has passed",
-        basis: (REPAIRS, "The member then pauses for 2 to 60 s, and asks another peer."),
+        basis: (RECOVERY, "The member then pauses for 2 to 60 s, and asks another peer."),
     }
     NoSpace {
         waives: "writes and logins, if they are refused for a lack of space",
@@ -121,7 +121,7 @@ excuses! {
     StoppedLeader {
         waives: "service while a member that has stopped serving leads, and its log lacks the entries that the others need",
         until: "the cut-off minority is back",
-        basis: ("internals/beside-etcd.md", "a member that is further behind must wait for another leader."),
+        basis: (RECOVERY, "a member that is further behind must wait for another leader."),
     }
     EarlyRequest {
         waives: "the success of an application's request",
@@ -148,7 +148,7 @@ excuses! {
     Joining {
         waives: "the start of a new member",
         until: "the member has served",
-        basis: (REPAIRS, "If no peer responds, it exits with `cannot fetch cluster info from peer urls`."),
+        basis: (RECOVERY, "If no peer responds, it exits with `cannot fetch cluster info from peer urls`."),
     }
     VoterBesideEtcd {
         waives: "the start of a member that was added to a conversion as a voter",
@@ -178,7 +178,7 @@ excuses! {
     BeyondRepair {
         waives: "a running server, after the loss of a file of its log or after damage in a conversion",
         until: "the operator has replaced the member",
-        basis: (REPAIRS, "A member also exits, with the advice to replace or salvage it, in these cases:"),
+        basis: (RECOVERY, "A member also exits, with the advice to replace or salvage it, in these cases:"),
     }
     DamagedAlone {
         waives: "a running server that is damaged, and may know of no other voter",
@@ -205,7 +205,7 @@ excuses! {
     UnappliedByEtcd {
         waives: "a takeover after etcd was killed, if the dry run reports a request that only etcd can apply",
         until: "etcd has started once more, and has stopped in good order",
-        basis: ("internals/releases.md", "refuses unapplied entries that only etcd can apply exactly."),
+        basis: (RECOVERY, "refuses unapplied entries that only etcd can apply exactly."),
     }
     MissingVoters {
         waives: "the keys that were acknowledged after the survivors were last known to have synced everything",
@@ -225,7 +225,7 @@ excuses! {
     DestroyedRemains {
         waives: "the keys of a member whose database is lost or outdated, or is damaged along with its log",
         until: "the new cluster has started",
-        basis: (REPAIRS, "Only the numbers of lost entries are known, so the findings cannot list their keys."),
+        basis: (RECOVERY, "Only the numbers of lost entries are known, so the findings cannot list their keys."),
     }
     UnarchivedEntries {
         waives: "the archive's points before its first base, and around faults that spare no voter, a membership change, a flood or the loss of the cluster",

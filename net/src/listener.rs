@@ -7,6 +7,18 @@
 //! Each poll of a connection's task is one *turn*, which does a bounded amount of work so that the
 //! connections of a thread are served fairly (see `throttle` and `calls`).
 //!
+//! etcd's clients rely on the limits of Go's libraries, so the listener and the modules of `http2` replace most
+//! defaults of h2 and hyper. Check them when one of those crates is upgraded. These differences from grpc-go 1.82 and
+//! Go 1.26 remain with h2 0.4.20 and hyper 1.12:
+//!
+//! - A connection is closed with 500,000 unread small DATA frames, after the frames of each read are joined. Go has no
+//!   limit.
+//! - At most 65,536 streams at a time may be cancelled before the server has accepted them. Go has no limit.
+//! - HTTP/2 headers may have 321 frames, which hold 5 MiB at grpc-go's frame size. Go allows 16 MiB, or 1 MiB over TLS.
+//! - An HTTP/1.1 request may have 1,024 header fields, and 65,534 bytes of path and query. Go limits only their sum, to
+//!   1 MiB.
+//! - A folded header is not joined in a pipelined request.
+//!
 //! Invariant: neither a connection nor a failing `accept` stops the listener, and a connection that sends
 //! nothing is closed after [`ListenerOptions::header_timeout`].
 
@@ -424,6 +436,7 @@ impl Serve {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let mut phases = self.phases.clone();
+        // hyper's own detection of the protocol would wait for the first byte without a timeout.
         let prefixed = tokio::select! {
             () = wait_for_phase(&mut phases, Phase::Draining) => return,
             prefixed = tokio::time::timeout(self.options.header_timeout, prefixed::read(stream)) => prefixed,

@@ -3,6 +3,9 @@
 //! A panic in a connection's task unwinds that task. The connection is closed, and the panic is logged and
 //! counted. Every other panic aborts, because a member that has lost a thread must not appear to be alive.
 //!
+//! A hook decides, instead of `panic = "abort"`. With that setting, tests would need a second build, in which a panic
+//! has another effect than in a release.
+//!
 //! Invariant: no panic unwinds through the node or storage. A connection's task enters them only through
 //! [`fatal`].
 

@@ -7,6 +7,8 @@
 //! The driver records through the methods of [`Metrics`], the services through [`GrpcMetricsLayer`], and the
 //! transport through [`PeerMetrics`]. [`Metrics::observe`] stores the status that the node publishes.
 //!
+//! The text is formatted here, because the usual crates rename etcd's metrics or add cost to the path of a request.
+//!
 //! Invariant: recording never blocks or fails, and [`Metrics::encode`] may be called at any time.
 
 mod absent;

@@ -218,6 +218,8 @@ impl Listeners {
         let threads = std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2));
         let threads = ConnectionThreads::start("clients", threads)
             .map_err(|error| format!("cannot start the threads for client connections: {error}"))?;
+        // Sharing the clients' thread would save a tenth of an update's CPU time, but heartbeats would wait behind the
+        // clients' TLS handshakes.
         let peer_thread = ConnectionThreads::start("peers", 1)
             .map_err(|error| format!("cannot start the thread for peer connections: {error}"))?;
         Ok(Self {

@@ -65,6 +65,8 @@ pub trait Disk: Send + Debug {
 
     /// Syncs several files, in any order or at the same time.
     ///
+    /// On a slow disk, each further sync in sequence on the log's thread would add to the p99 of writes.
+    ///
     /// # Errors
     /// As [`DiskFile::sync_data`], for all of the files.
     fn sync_together(&self, files: &[&Self::File]) -> io::Result<()> {

@@ -4,6 +4,9 @@
 //! The store therefore remembers its recent counts. A new count is derived from a remembered count with the same
 //! range end, by subtracting the keys between the two starts and applying the changes between the two revisions.
 //!
+//! Counts in the tree's nodes would need a new format, and would not serve old revisions. The first page of a list
+//! therefore still scans the index.
+//!
 //! **Invariant:** a remembered count belongs to a complete revision, whose keys never change. Results therefore do not
 //! depend on which counts are remembered. This requires a history without gaps above the compact revision, so a salvaged
 //! store must be marked as compacted.

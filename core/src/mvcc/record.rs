@@ -5,6 +5,8 @@
 //! byte. Numbers are LEB128, and fields that are usually zero are omitted. Decoding slices the row, so values
 //! are never copied.
 //!
+//! Both rows store the whole key. A format that shortens either copy would rule out downgrades.
+//!
 //! **Invariant:** decoding returns exactly what was encoded, or a [`Fatal`] that names the row.
 
 use bytes::Bytes;

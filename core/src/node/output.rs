@@ -99,7 +99,7 @@ pub enum Output {
     InstallSnapshot,
     /// Delete the received snapshot, which is not needed.
     DiscardSnapshot,
-    /// Release the log up to `index`. A restart will not need those entries.
+    /// Release the log up to `index`. A restart will not need those entries. Later appends may overtake a release.
     ReleaseLog {
         /// The last entry to release.
         index: Index,

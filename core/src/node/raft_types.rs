@@ -4,6 +4,9 @@
 //! Members exchange [`RaftMessage`], a mirror of the crate's message, so that bytes from a peer never reach a
 //! protobuf parser. A membership change is stored only as its command, from which the crate's form is
 //! derived.
+//!
+//! The crate is built with `protobuf-codec`, because its `prost-codec` needs an installed `protoc`. That codec's
+//! protobuf 2.28 has a known recursion bug.
 
 use bytes::Bytes;
 use protobuf::Message as _;

@@ -2,6 +2,14 @@
 //!
 //! The answer depends on etcd's release. Each entry names one, because a member that has imported etcd's files knows only
 //! the minor version. A proposal of Cairn 0.4.0 names none, and gets the rules of the last entry that named one.
+//!
+//! etcd's members can differ from each other, and Cairn then agrees with only some of them:
+//!
+//! - Before 3.7, only the client's member evaluates the reads of a transaction that writes. If such a read fails, Cairn
+//!   fails the transaction, as its client is told.
+//! - In 3.4 and 3.5, a member checks no permissions from an alarm until its next restart. Cairn checks none for the
+//!   requests that reach etcd, until a member of etcd restarts.
+//! - If the members run different patch releases and a request meets a corrected rule, the leader's result holds.
 
 use bytes::Bytes;
 

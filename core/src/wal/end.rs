@@ -65,7 +65,7 @@ pub(super) struct EndRecord {
 }
 
 impl EndRecord {
-    /// Returns the directory's record, unless it is missing, damaged or unreadable.
+    /// Returns the directory's record, unless it is missing, damaged, unreadable or of a later version.
     pub(super) fn read<D: Disk>(disk: &D) -> Option<Self> {
         let mut bytes = [0; LEN];
         disk.open(END_FILE).ok()?.read_at(0, &mut bytes).ok()?;

@@ -3,6 +3,14 @@
 //! The URL's scheme selects TCP or a Unix socket, and plain text or TLS; an unknown scheme is an error. A
 //! dialer without TLS options trusts the system's CAs.
 //!
+//! The settings follow Go's where the libraries allow it. Check them when h2, hyper or tonic is upgraded. These
+//! differences from grpc-go 1.82 and Go 1.26 remain:
+//!
+//! - Unread small DATA frames may cost 1 GiB, which is the full windows of about 90 streams of 40-byte events.
+//! - A connection ends after 100 empty DATA frames. h2 has no setting for that, but a gRPC message has at least five
+//!   bytes.
+//! - An HTTP/1.1 response may have 100 header fields. Members send far fewer.
+//!
 //! Invariant: a timeout for connecting starts when the host's addresses are known.
 
 mod spare;

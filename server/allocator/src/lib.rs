@@ -5,6 +5,8 @@
 //! environment variable `_RJEM_MALLOC_CONF` still overrides them at run time.
 //!
 //! This package uses `unsafe` only to export that symbol.
+//!
+//! The system's allocator keeps the memory of large responses and is slower, and mimalloc uses more memory.
 
 /// jemalloc returns unused memory to the system, whereas glibc's allocator keeps the memory of a large
 /// response.

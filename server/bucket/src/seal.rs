@@ -1,4 +1,4 @@
-//! Compresses and encrypts objects. `docs/backup.md` has the layout.
+//! Compresses and encrypts objects. `docs/internals/formats.md` has the layout.
 //!
 //! Each object has its own key, derived from a random salt, so the nonce is constant. The checksum tells damage from a
 //! wrong key. The checksum and the authentication tag both cover the object's name, so objects cannot be swapped.

@@ -2,6 +2,9 @@
 //!
 //! The proxy decodes only the methods that it rewrites, coalesces or budgets. All other methods, including those of
 //! later etcd versions, are forwarded as bytes.
+//!
+//! The proxy does not implement the server's `Handle`. Every message would then be converted twice, and the proxy
+//! cannot check tokens.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -438,6 +438,7 @@ impl Machine for Driver {
     }
 
     fn may_defer(&self) -> bool {
+        // If each credit ran the node at once, each watch response would run it a second time.
         !self.node.awaits_watch_credit()
     }
 

@@ -1,5 +1,8 @@
 //! The queue of WAL jobs, and the thread that runs them.
 //!
+//! A client's thread never writes the log, even for a lone put. That would save two thread switches, but a sync that
+//! stalls would hold up the reads and renewals of all its connections.
+//!
 //! Invariant: the WAL thread owns the WAL, so a disk that stalls blocks no thread that serves connections. While jobs
 //! are queued, the WAL thread is running them or has been woken.
 

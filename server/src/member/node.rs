@@ -154,6 +154,9 @@ fn node_config(config: &Config, initial_state: &InitialState) -> node::Config {
 
 /// Returns the number of changes after which a member flushes. It varies by member, because all members apply
 /// the same changes, and a quorum is slow if they all flush at once.
+///
+/// It does not grow with the index. With ten million keys, larger flushes save at most a tenth of a put's CPU time,
+/// need 60 MiB more memory, and would not fit in the reserve.
 fn flush_entries_max(member: MemberId) -> usize {
     50_000 - 5_000 * (member.0 % 4) as usize
 }

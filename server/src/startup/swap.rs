@@ -1,5 +1,8 @@
 //! Decides whether a takeover enters a transition, and checks what a member needs to vote beside etcd.
 //!
+//! A swapped member serves without waiting for a comparison with its peers. That comparison needs a leader of etcd and
+//! perhaps a login, and the last member has neither.
+//!
 //! Invariant: a silent peer decides nothing. A member with peers enters a transition, unless its own files or flags rule
 //! that out, or a peer shows that the cluster has left etcd without one.
 

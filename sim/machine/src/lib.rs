@@ -4,6 +4,9 @@
 //! from one call to the next. Each [`Machine`] is a madsim node, and each of its threads is a task of that node. Its TCP
 //! segments travel through madsim's network, and its files are on a [`Volume`].
 //!
+//! madsim's stand-ins for tokio and tonic would not do. They lack HTTP/2 and threads, every crate would be built twice,
+//! and earlier releases and etcd can run only as binaries.
+//!
 //! **Invariant:** the host's kernel gives a program only memory, threads, signal handlers and mappings of files. A program
 //! holds no descriptor of the host. No socket reaches the host, and no file but a coverage profile is written there.
 

@@ -2,6 +2,8 @@
 //!
 //! A detour replays its run up to the moment, so every run is a pure function of its [`Route`]. With one job, the
 //! sequence of routes depends only on the first seed.
+//!
+//! A run is replayed instead of copied, because a node, its disks and the `raft` crate cannot be cloned.
 
 mod corpus;
 mod state;

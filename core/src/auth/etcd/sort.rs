@@ -3,6 +3,8 @@
 //! etcd appends the permission, and sorts the list with Go's pattern-defeating quicksort, which is not stable. The order of
 //! permissions with the same start decides which of them a later grant replaces. For a list that was sorted, the result
 //! differs from a stable insertion only within [`UNSTABLE`] lengths, so this module has only the steps that such lists reach.
+//!
+//! Go's releases sort differently, and etcd does not tell its peers which one built it. This module follows Go 1.26.
 
 use std::ops::Range;
 

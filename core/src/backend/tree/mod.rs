@@ -64,6 +64,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[derive(Clone, Copy, Debug)]
 pub struct TreeOptions {
     /// The size of the node cache.
+    ///
+    /// The default is small. With 256 MiB, a repeated list of 100,000 scattered keys takes about 30% less time, but a
+    /// member needs 2.7 times the memory.
     pub cache_bytes: usize,
     /// Whether commits sync the file. Without syncs, a power failure may destroy the database.
     pub fsync: bool,

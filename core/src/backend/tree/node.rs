@@ -441,6 +441,8 @@ impl Split {
                 blocks == 1 && size - HEADER_BYTES + len / 2 > target
             } else {
                 // Extend the node by a block if more than a quarter of it would otherwise stay empty.
+                // Fuller leaves would make a database about 15% smaller, but each read of a 3 KB value
+                // would move 16 KiB.
                 size * 4 >= blocks * BLOCK * 3
             };
             if full && at >= first + self.items_min {

@@ -3,6 +3,8 @@
 //! A new connection or a new relay repeats them at once. Other losses, such as at a relay, show only as a proposal
 //! that makes no progress. Reads and forwarded requests have their own timers for that case.
 //!
+//! Only the oldest proposal is timed. A timer for each proposal would double the traffic of an overloaded cluster.
+//!
 //! Invariant: a proposal is resent only to the leader of the term that it was sent in. To that leader it is a
 //! duplicated message, which `accepted` detects.
 

@@ -4,6 +4,8 @@
 //! response to that report, if every member has reported in this term and none is defragmenting. A turn is valid only
 //! until the member's next report, so that report tells the leader for certain whether the turn was taken.
 //!
+//! Turns are messages instead of log entries, so they need no new format and never prevent a downgrade.
+//!
 //! Invariant: at most one member runs an automatic defragmentation at a time.
 
 use super::reports::Reports;

@@ -191,6 +191,8 @@ impl Space {
 
     /// Returns whether a command that is about to be applied may exceed the quota unnoticed. This member checked its
     /// quota only for its own commands.
+    ///
+    /// Such a command is still applied, because a refusal would make its effect differ between members.
     pub(crate) fn is_unchecked(&self, replica: &Replica, command: &Command) -> bool {
         !self.has_grown
             && command.id.origin != replica.id()

@@ -11,6 +11,15 @@
 //! authentication. A request without the extension arrived over plain text, or on a listener that does not
 //! require certificates.
 //!
+//! **Limits of rustls 0.23** that Go 1.26 lacks:
+//!
+//! - A handshake message may have 64 KiB, which hold over 1,000 names of 50 bytes. Go allows 256 KiB for a certificate
+//!   chain.
+//! - One AES-GCM key protects 2^24 records, which is a cryptographic bound. TLS 1.3 then changes keys, and TLS 1.2
+//!   closes the connection.
+//! - A server name that is neither a host name nor an address is refused, as RFC 6066 requires.
+//! - TLS 1.2 has no CBC suites.
+//!
 //! Invariant: the extension holds a certificate only if its chain, dates, usage, revocation status and names
 //! were checked when the connection was established.
 

@@ -3,6 +3,8 @@
 //! The peer has authenticated the client, and the transport has authenticated the peer. The node checks the caller's
 //! permissions, and the audit log, the counts and the budgets see the client as if it had connected to this member.
 //!
+//! The sick peer authenticates the client because a simple token expires at the members where it is not used.
+//!
 //! Invariant: a call goes only to the local node, so no call makes a second hop.
 
 mod exchange;

@@ -3,6 +3,9 @@
 //!
 //! Bodies, headers and errors match etcd 3.4 byte for byte, because scripts parse them. The semantics of keys
 //! are implemented in `cairn_core::v2`.
+//!
+//! The requests go through hyper and axum. A custom parser would save CPU time, but would be a second path of
+//! admission.
 
 mod auth;
 mod call;

@@ -6,6 +6,9 @@
 //! intercepts the calls of raft-rs and the standard library for randomness and time, rejects new threads, and
 //! notifies a plugin when a machine loses power. `cargo sim speed` prints what madsim's network and tasks
 //! would cost in addition.
+//!
+//! The run has its own event queue, because madsim's network neither duplicates messages nor has a latency for each
+//! link, its shortest sleep is 1 ms, and a task per message is slow.
 
 #[cfg(madsim)]
 mod on_madsim;

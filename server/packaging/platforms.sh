@@ -26,6 +26,8 @@ tool() { if is_native "$1"; then echo "$2"; else echo "$(machine "$1")-linux-gnu
 built() { echo "$static/$(machine "$1")-unknown-linux-gnu"; }
 
 # Usage: require_toolchain ARCH
+# Debian's rustc-web with libstd-rust-web-dev:arm64 can replace rustup's compiler; RUSTC selects it. Debian 12's cross
+# package of glibc lacks the security updates of its native package.
 require_toolchain() {
     local target program
     target=$(machine "$1")-unknown-linux-gnu

@@ -2,6 +2,10 @@
 //!
 //! A dedicated thread writes and rotates the file, so a slow disk does not delay requests. When the queue is
 //! full, records are dropped and counted.
+//!
+//! A key, name or path is cut after 512 bytes, and then ends with its full length. A line lists up to 16 keys or
+//! ranges, and counts the others in `more_keys`. For a failed request, the list also ends at 512 bytes. Users of the v2
+//! API appear as `v2:NAME`.
 
 use std::io;
 use std::path::Path;

@@ -1,5 +1,9 @@
 //! The substitutes for Linux's calls.
 //!
+//! With these substitutes, a member keeps no reserve for a full disk, and frees the database's space only by a
+//! defragmentation. It recognizes cold reads only by their duration, has no metrics from `/proc`, and may take a slow
+//! reader for a stalled one.
+//!
 //! Invariant: a hint is ignored, and a call whose effect matters to the caller fails with [`ErrorKind::Unsupported`]. No
 //! substitute changes the caller's file.
 

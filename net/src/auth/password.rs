@@ -71,6 +71,7 @@ impl Passwords {
             return Err(Error::Other("bcrypt: password length exceeds 72 bytes".to_owned()));
         }
         let cost = self.cost;
+        // In a static program, the salt needs /dev/random and /dev/urandom, so a bare chroot must provide both.
         let hash = self.run(false, move || bcrypt::hash_with_result(&password, cost)).await?;
         let hash = hash.map_err(|error| Error::Other(error.to_string()))?;
         // Use Go's version tag, so that etcd can read the hash.

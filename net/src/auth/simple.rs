@@ -3,6 +3,9 @@
 //! A token consists of 16 random letters, a dot, and the index of the entry that created it. Tokens are kept
 //! in memory only. A token expires some time after its last use, and is revoked when its user is deleted or
 //! changes the password.
+//!
+//! A member accepts only the tokens that were issued since its start. As in etcd, each member counts a token's time by
+//! itself, from the moment at which it applies the login.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -26,6 +26,7 @@ auth:
     # Turning it off later leaves authentication enabled.
     create: true
     # The pods log in with this password, also without `create`. A new value does not change the password in the cluster.
+    # A pod with a wrong password serves, but does not become ready.
     rootPassword: ""
     existingSecret: ""
     existingSecretPasswordKey: etcd-root-password
@@ -53,6 +54,7 @@ autoCompactionRetention: 1h   # a duration or a number of revisions; 0 keeps all
 logLevel: ""
 
 # Further variables of the server. extraEnvVars overrides the other two, and all three override the values above.
+# The pods refuse a configuration file, a separate WAL directory, discovery and --force-new-cluster.
 extraEnvVars: []
 extraEnvVarsCM: ""
 extraEnvVarsSecret: ""
@@ -79,7 +81,8 @@ disasterRecovery:
     storageClassName: ""   # must offer ReadWriteMany
     size: 16Gi
 
-# The continuous archive.
+# The continuous archive. In a pod, `cairnctl backup` replays it on the volume, which needs room for another copy of
+# the database.
 archive:
   url: ""              # s3://BUCKET/PREFIX, or file:///PATH on a shared volume
   # A secret with the entry "key", which is the key file. It is mounted at /archive.

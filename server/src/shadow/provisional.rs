@@ -3,6 +3,9 @@
 //! A member that hears of a running etcd, directly or from a peer, records that, and the operator then ends the transition.
 //! If every member says that it has heard of none, the cluster was stopped as a whole, and the leader ends the transition.
 //!
+//! A peer that runs Cairn 0.4.0 ignores `db.provisional`, so its cluster needs `convert finish`. Such a peer also
+//! reaches a reverted member only after its own restart.
+//!
 //! Invariant: a silent member keeps the transition open, because it may still run etcd.
 
 use std::time::Duration;

@@ -315,6 +315,7 @@ impl Conversion<'_> {
         let survey = &self.driver.survey;
         let members = survey.find(member.old).map(|_| member.initial_cluster(survey, member.old));
         let output = hook.run("check", member, &members.unwrap_or_default()).await?;
+        // A check that passes can still tell the operator something, in lines with this prefix.
         for warning in output.lines().filter_map(|line| line.strip_prefix("warning: ")) {
             if self.warnings.insert(warning.to_owned()) {
                 self.driver.report.line(&format!("Warning for {name}: {}", printable(warning)))?;

@@ -7,6 +7,9 @@
 //!
 //! `switch` drives the state machine in `cairn_core::switch`; `release` ends the hold on copied leases
 //! afterwards.
+//!
+//! v2 keys keep their indexes and remaining TTLs, and expire without a release. A `waitIndex` from before the switch
+//! gets error 401.
 
 mod release;
 mod retry;

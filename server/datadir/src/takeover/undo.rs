@@ -6,6 +6,9 @@
 //!
 //! An undo that discards votes or entries records its time. After another takeover, members compare that time
 //! with the age of each peer's data directory, which reveals a peer that still has the discarded history.
+//!
+//! That check needs synchronised clocks, and misses a directory that was copied without its timestamps. After a false
+//! rejection, the operator deletes the record (`member.undone` or `member/snap/undone`) and restarts the member.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

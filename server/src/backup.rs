@@ -5,6 +5,11 @@
 //! directory has none since the last scheduled time. A directory that all members share therefore gets each
 //! backup once; with separate directories, a new leader may write an extra backup. A file counts as a backup
 //! only after it has been read back and verified (see [`export`]). Files dated in the future are ignored.
+//!
+//! Rotation neither counts nor deletes a backup with a marker `NAME.keep`. A backup gets one if it has a higher
+//! revision, authentication revision or v2 index than the cluster, or cannot be compared. `--bump-revision` hides such
+//! a loss. While the directory has no backup of a restored cluster's revisions, each start therefore also marks the
+//! backups that are newer than every restored change.
 
 use std::path::Path;
 use std::process::Stdio;

@@ -12,6 +12,9 @@
 //!   [`Replay`] rebuilds its state, and [`verify`]
 //!   compares a replay with the next base.
 //!
+//! The number of requests to the bucket depends on the time, not on the writes. With writes in every second, three
+//! members send about 120 PUT, 130 LIST and 30 GET requests in two minutes. When idle, they send about 2, 50 and 8.
+//!
 //! **Invariant:** a member extends a timeline only if it has applied that timeline's last command. No object is ever
 //! replaced, so two leaders, a restored cluster or a clone cannot spoil a history.
 

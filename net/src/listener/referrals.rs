@@ -1,4 +1,7 @@
 //! Adapts the responses with which a member sends a client to other members.
+//!
+//! jetcd moves only with its default policy, `round_robin`. With a policy that picks the first endpoint, it stays at
+//! the sick member. Its listeners get one `onError` when their stream is referred, and then resume.
 
 use cairn_core::error::Error;
 use cairn_core::referral;

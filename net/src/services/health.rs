@@ -1,4 +1,6 @@
 //! The standard health service. It knows one service, the whole server, under the empty name.
+//!
+//! On a sick member, `Check` waits and fails like a probe, whereas `Watch` keeps its clients.
 
 use std::future::ready;
 

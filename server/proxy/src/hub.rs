@@ -5,6 +5,9 @@
 //! resumes from its position on another member. The watchers of a client that stops reading are detached from
 //! their feeds, and rejoin from their positions when the client reads again.
 //!
+//! If a token is no longer valid when its watchers move to another member, their stream ends with `UNAVAILABLE`, so
+//! that etcd's Go client logs in again and resumes.
+//!
 //! Invariant: a watcher receives every event from its start revision, exactly once and in order.
 
 mod client;

@@ -1,4 +1,7 @@
 //! A trial is a run with its verdict. The user's check runs on the host, so it can be any shell command.
+//!
+//! A system call that is not simulated fails with an error, usually `ENOSYS`. If the program then fails, there is no
+//! verdict, unless it gets the same errors in the run without faults and passes there.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,6 +1,7 @@
 //! Tests the status page in Chromium: cluster state, the key browser, permissions and CPU cost.
 //!
-//! `CAIRN_SCREENSHOTS=docs/images` saves the screenshots for the documentation.
+//! `CAIRN_SCREENSHOTS=docs/images` saves the screenshots for the documentation. The manual uses only `ui-healthy.png`
+//! and `ui-keys.png`.
 
 mod browser;
 mod cluster;

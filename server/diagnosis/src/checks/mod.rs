@@ -1,4 +1,4 @@
-//! The rules of the diagnosis, by topic. `docs/doctor.md` lists their thresholds, and `docs/alerts.yaml` has their alerts.
+//! The rules of the diagnosis, by topic. `docs/doctor.md` lists the findings, and `docs/alerts.yaml` has their alerts.
 
 mod alarms;
 mod clients;

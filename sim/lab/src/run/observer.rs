@@ -1,6 +1,9 @@
 //! Records what happens to the store: the copies' requests from their connections, the writes from a watch on each
 //! member, and the expiries by asking for each lease.
 //!
+//! A write appears some milliseconds late, when the watch reports it. The expiry of a lease without keys may appear a
+//! second late.
+//!
 //! **Invariant:** an expiry is recorded only if the cluster no longer has the lease, and no copy has asked to revoke it.
 
 use std::cell::RefCell;

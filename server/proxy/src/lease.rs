@@ -1,19 +1,18 @@
-//! Coalesces lease renewals: renewals of the same lease at about the same time share one upstream request.
+//! Coalesces lease renewals: the renewals of a lease that arrive during one upstream request share the next one.
 //!
-//! A response is reused for a twentieth of the lease's TTL, with the TTL reduced by the response's age.
+//! Invariant: a client gets only the response to a request that was sent after its own had arrived. With an earlier
+//! response, the lease would end before the TTL that the client was promised, or could already be revoked.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use axum::extract::Request as HttpRequest;
 use cairn_client::codec::MessageCodec;
 use cairn_client::proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use futures::StreamExt as _;
-use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
-use tonic::metadata::MetadataMap;
 use tonic::server::Grpc;
 use tonic::{Request, Response, Status, Streaming};
 use tower::service_fn;
@@ -24,21 +23,40 @@ use super::{Pool, credentials, token_metadata};
 const CONCURRENT_RENEWALS_MAX: usize = 32;
 /// Above this number of slots, the slots of idle leases are removed.
 const SLOT_EVICTION_THRESHOLD: usize = 4096;
-/// The maximum time for which a response is reused.
-const SHARED_MAX: Duration = Duration::from_secs(60);
 
 /// A client's credentials and a lease ID.
 type Key = (Vec<u8>, i64);
-type LastRenewal = Option<(Instant, LeaseKeepAliveResponse)>;
 
-/// The LeaseKeepAlive service, with the latest response for each lease.
+/// The LeaseKeepAlive service, with a slot for each lease that is being renewed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Renewals(Arc<Mutex<HashMap<Key, Arc<Slot>>>>);
 
 #[derive(Debug, Default)]
 struct Slot {
-    /// Locked during the upstream request.
-    last: tokio::sync::Mutex<LastRenewal>,
+    /// The number of upstream requests that have begun.
+    sent: AtomicU64,
+    /// The latest response, with its request's number. Locked during an upstream request.
+    last: tokio::sync::Mutex<Option<(u64, LeaseKeepAliveResponse)>>,
+}
+
+impl Slot {
+    /// Returns the response to an upstream request that begins after this call. Runs `send` unless another call has done so.
+    async fn renew(
+        &self,
+        send: impl Future<Output = Result<LeaseKeepAliveResponse, Status>>,
+    ) -> Result<LeaseKeepAliveResponse, Status> {
+        let earlier = self.sent.load(Ordering::SeqCst);
+        let mut last = self.last.lock().await;
+        if let Some((number, response)) = *last
+            && number > earlier
+        {
+            return Ok(response);
+        }
+        let number = self.sent.fetch_add(1, Ordering::SeqCst) + 1;
+        let response = send.await?;
+        *last = Some((number, response));
+        Ok(response)
+    }
 }
 
 impl Renewals {
@@ -57,7 +75,8 @@ impl Renewals {
                     let (renewals, pool, metadata) = (renewals.clone(), pool.clone(), metadata.clone());
                     async move {
                         let id = request?.id;
-                        renewals.renew((credentials(&metadata), id), pool, token_metadata(&metadata)).await
+                        let slot = renewals.slot((credentials(&metadata), id));
+                        slot.renew(pool.renew_lease(id, token_metadata(&metadata))).await
                     }
                 });
                 Ok::<_, Status>(Response::new(responses.buffered(CONCURRENT_RENEWALS_MAX)))
@@ -74,56 +93,40 @@ impl Renewals {
         let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         // Searching only a full table, and then leaving room for as many slots again, costs a constant time per renewal.
         if slots.len() >= SLOT_EVICTION_THRESHOLD.max(slots.capacity()) {
-            let now = Instant::now();
-            slots.retain(|_, slot| {
-                let idle = |last: &LastRenewal| last.as_ref().is_none_or(|(at, _)| now > *at + SHARED_MAX);
-                Arc::strong_count(slot) > 1 || !slot.last.try_lock().is_ok_and(|last| idle(&last))
-            });
+            slots.retain(|_, slot| Arc::strong_count(slot) > 1);
             let kept = slots.len();
             slots.reserve(kept);
         }
         slots.entry(key).or_default().clone()
     }
-
-    async fn renew(
-        &self,
-        key: Key,
-        pool: Pool,
-        metadata: MetadataMap,
-    ) -> Result<LeaseKeepAliveResponse, Status> {
-        let id = key.1;
-        let slot = self.slot(key);
-        let mut last = slot.last.lock().await;
-        if let Some((at, response)) = &*last
-            && let Some(ttl) = remaining_ttl(response.ttl, at.elapsed())
-        {
-            return Ok(LeaseKeepAliveResponse { ttl, ..*response });
-        }
-        let sent = Instant::now();
-        let response = pool.renew_lease(id, metadata).await?;
-        *last = (response.ttl > 0).then_some((sent, response));
-        Ok(response)
-    }
-}
-
-/// Returns the remaining TTL of a response of this age, or `None` if the response is too old to reuse.
-fn remaining_ttl(ttl: i64, age: Duration) -> Option<i64> {
-    let lifetime = Duration::from_secs(u64::try_from(ttl).ok()?);
-    // Members also count in whole seconds.
-    let older = i64::try_from(age.as_secs()).ok()?;
-    (age < (lifetime / 20).min(SHARED_MAX)).then_some(ttl - older)
 }
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
+    use futures::channel::oneshot;
+
     use super::*;
 
+    /// The TTL tells the responses apart.
+    async fn respond(ttl: i64) -> Result<LeaseKeepAliveResponse, Status> {
+        Ok(LeaseKeepAliveResponse { ttl, ..Default::default() })
+    }
+
+    fn ttl(renewal: impl Future<Output = Result<LeaseKeepAliveResponse, Status>>) -> Option<i64> {
+        renewal.now_or_never().map(|response| response.unwrap().ttl)
+    }
+
     #[test]
-    fn a_response_is_reused_briefly_with_a_reduced_ttl() {
-        assert_eq!(remaining_ttl(60, Duration::ZERO), Some(60));
-        assert_eq!(remaining_ttl(60, Duration::from_millis(2500)), Some(58));
-        assert_eq!(remaining_ttl(60, Duration::from_secs(3)), None);
-        assert_eq!(remaining_ttl(5, Duration::from_millis(249)), Some(5));
-        assert_eq!(remaining_ttl(0, Duration::ZERO), None);
+    fn renewals_share_only_a_request_that_begins_after_their_arrival() {
+        let slot = Slot::default();
+        let (release, released) = oneshot::channel();
+        let mut first = Box::pin(slot.renew(released.then(|_| respond(1))));
+        let mut second = Box::pin(slot.renew(respond(2)));
+        let mut third = Box::pin(slot.renew(respond(3)));
+        assert_eq!([ttl(&mut first), ttl(&mut second), ttl(&mut third)], [None; 3]);
+        release.send(()).unwrap();
+        assert_eq!([ttl(first), ttl(second), ttl(third)], [Some(1), Some(2), Some(2)]);
+        assert_eq!(ttl(slot.renew(respond(4))), Some(4));
     }
 }

@@ -37,6 +37,19 @@ fn proxies_are_listed_and_keep_namespaces_apart() {
 }
 
 #[test]
+fn a_proxy_does_not_confirm_a_renewal_with_an_earlier_response() {
+    let cluster = Side::Cairn.start(1, &[]);
+    let (member, proxy) = (cluster.client_url(0), Side::Cairn.grpc_proxy(&cluster, "proxy", &[]));
+    let granted = ctl(&member, "lease grant 3600");
+    let id = granted.split_whitespace().nth(1).unwrap();
+    let renew = format!("lease keep-alive --once {id}");
+    assert!(ctl(&proxy.address, &renew).contains("TTL(3600)"));
+    ctl(&member, &format!("lease revoke {id}"));
+    let refused = try_ctl(&proxy.address, &renew).unwrap_err();
+    assert!(refused.contains("lease not found"), "{refused}");
+}
+
+#[test]
 fn a_proxy_exports_the_clusters_metrics_and_its_own() {
     let cluster = Side::Cairn.start(1, &[]);
     let url = loopback_url(free_port());

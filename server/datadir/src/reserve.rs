@@ -70,7 +70,7 @@ impl Reserve {
         if self.volume_bytes == 0 { u64::MAX } else { self.volume_bytes / VOLUME_PARTS / FLUSHES }
     }
 
-    /// Returns the space that this process can use besides the reserve.
+    /// Returns the space that this process can use besides the reserve; `u64::MAX` if the volume does not report it.
     pub fn free_bytes(&self) -> u64 {
         let Ok(volume) = statvfs(self.dir.snap()) else { return u64::MAX };
         let blocks = if rustix::process::geteuid().is_root() { volume.f_bfree } else { volume.f_bavail };
@@ -80,6 +80,11 @@ impl Reserve {
     /// Returns the space that the reserve holds. Another thread may have released it.
     pub fn held_bytes(&self) -> u64 {
         self.path.metadata().map_or(0, |file| file.blocks() * 512)
+    }
+
+    /// Returns the free space and the reserve together.
+    pub fn usable_bytes(&self) -> u64 {
+        self.free_bytes().saturating_add(self.held_bytes())
     }
 
     /// Allocates as much of the reserve as the volume can spare, and returns whether the reserve is complete.
@@ -186,6 +191,17 @@ mod tests {
         reserve.allocate_ahead = cairn_platform::fallback::allocate_ahead;
         assert!(reserve.refill_from(4 << 20) && reserve.refill_from(0), "the member accepts writes");
         assert_eq!(reserve.held_bytes(), 0);
+    }
+
+    #[test]
+    fn a_volume_that_cannot_be_queried_counts_as_unlimited() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = DataDir::new(root.path().to_str().unwrap(), None);
+        drop(dir.open().unwrap());
+        let mut reserve = Reserve::for_volume(&dir, 8 << 20);
+        assert!(reserve.refill() && reserve.held_bytes() > 0);
+        reserve.dir = DataDir::new(root.path().join("missing").to_str().unwrap(), None);
+        assert_eq!(reserve.usable_bytes(), u64::MAX);
     }
 
     #[test]

@@ -113,7 +113,7 @@ impl Worker {
                 received => received?,
             };
             self.trim();
-            let free = self.storage.reserve.free_bytes() + self.storage.reserve.held_bytes();
+            let free = self.storage.reserve.usable_bytes();
             if free > free_max {
                 (free_max, gained_at) = (free, Instant::now());
             }

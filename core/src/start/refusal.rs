@@ -140,7 +140,10 @@ impl Refusal {
                  from an intact database with --force-new-cluster or \"cairnctl salvage\". Both may lose the last few seconds \
                  of writes, but a salvage does not reuse their revisions"
             }
-            Self::MismatchedFiles => "Mount this member's own volumes, and check --data-dir and --wal-dir",
+            Self::MismatchedFiles => {
+                "Mount this member's own volumes, and check --data-dir and --wal-dir. If one of those volumes is lost, move the \
+                 remaining files away, and let the other members heal this one"
+            }
             Self::NewerFormat => "Start that release, or a later one",
             Self::ForcedWithoutDatabase => {
                 "Use another member, or run \"cairnctl salvage\". To start a new cluster without data, empty the data \

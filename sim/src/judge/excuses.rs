@@ -176,8 +176,8 @@ excuses! {
         basis: (GUARANTEES, "each exits with `has already been bootstrapped` if a peer that knows it answers at its start."),
     }
     BeyondRepair {
-        waives: "a running server, after the loss of a file of its log or after damage in a conversion",
-        until: "the operator has replaced the member",
+        waives: "a running server, after the loss of a file of its log, after damage in a conversion, or with a database from before its healing",
+        until: "the operator has healed or replaced the member",
         basis: (RECOVERY, "A member also exits, with the advice to replace or salvage it, in these cases:"),
     }
     DamagedAlone {

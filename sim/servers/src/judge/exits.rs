@@ -12,8 +12,8 @@ const REMOVED: &[&str] = &["removed"];
 /// The words with which an error advises a replacement.
 pub(crate) const REPLACEMENT: &[&str] =
     &["emove this member", "remove member", "eplace this member", "eplace the member"];
-/// The words with which an error advises a start on an empty data directory, after which the member heals.
-pub(crate) const HEALING: &[&str] = &["heal this one", "heals this member"];
+/// The words with which an error advises to move a member's remaining files away, so that the member heals.
+pub(crate) const HEALING: &[&str] = &["heal this one"];
 const RECOVERY: &[&str] = &["cairnctl salvage", "estore a snapshot"];
 
 /// What had happened to a member when its server exited.

@@ -294,6 +294,7 @@ impl Run {
             if state.harm == Harm::None && (state.image.is_none() || self.dice.one_in(2)) {
                 state.image =
                     Some((self.machines[host].volume(|volume| volume.clone()), state.was_only_voter));
+                state.is_image_retired = false;
             }
         }
     }

@@ -79,7 +79,8 @@ impl Run {
                 self.crash(host);
                 machine.volume(|volume| volume.copy(&image, DATABASE, DATABASE)).then_some(())?;
                 self.record_hit(host, DATABASE, true);
-                Some((Harm::Repairable, "the database is an older copy".to_owned()))
+                let harm = if state.is_image_retired { Harm::Severe } else { Harm::Repairable };
+                Some((harm, "the database is an older copy".to_owned()))
             }
             Fault::FileMissing | Fault::FileRenamedBack => machine.volume(|volume| {
                 let path = self.draw_file(volume, state.damage, is_known && state.harm == Harm::None)?;
@@ -144,6 +145,7 @@ impl Run {
     pub(super) fn record_return(&self, host: usize) {
         let mut state = self.host(host);
         state.refusal = None;
+        state.is_image_retired = true;
         state.harm = state.harm.min(Harm::Severe);
     }
 

@@ -68,6 +68,8 @@ pub(super) struct Host {
     pub(super) refusal: Option<String>,
     /// An earlier state of the volume, with `was_only_voter` of that time.
     pub(super) image: Option<(Volume, bool)>,
+    /// The member has healed since that image, whose database therefore does not belong to the member's log.
+    pub(super) is_image_retired: bool,
 }
 
 impl Host {

@@ -152,7 +152,7 @@ impl Run {
         let says = |phrases: &[&str]| phrases.iter().any(|phrase| error.contains(phrase));
         let is_wiped = state.harm == Harm::Wiped;
         let can_heal = self.plan.origin == Release::Current && state.standing == Standing::Voter;
-        if can_heal && is_wiped && state.founders.is_none() {
+        if can_heal && is_wiped && state.founders.is_none() && !says(HEALING) {
             // This member has the flags that the manual asks for, so it must heal without help.
             return None;
         }

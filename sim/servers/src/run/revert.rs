@@ -17,7 +17,8 @@ impl Run {
             state.runs_cairn() && state.harm == Harm::None && state.served_at > 0
         };
         let voters: Vec<usize> = self.situation().voters().into_iter().filter(is_fit).collect();
-        if voters.is_empty() {
+        // The operator's previous step may have finished the conversion.
+        if voters.is_empty() || !self.is_in_transition.get() {
             return;
         }
         let host = self.dice.pick(&voters);

@@ -6,7 +6,7 @@
 //! for long enough.
 
 use cairn_checkers::Violation;
-use cairn_core::api::{DeleteRangeRequest, Request};
+use cairn_core::api::{DeleteRangeRequest, Request, V2Request};
 use cairn_core::capability::Capability;
 use cairn_core::rng::Rng;
 use cairn_core::types::{MemberId, Term};
@@ -23,6 +23,8 @@ use crate::time::{MS, SECOND};
 const STEP: u64 = 10 * MS;
 /// How long a scenario waits until damaged members are replaced and earlier requests have timed out.
 const SETTLE_TIMEOUT: u64 = 8 * SECOND;
+/// A member ends a long poll of the v2 API after this time.
+const LONG_POLL_TIMEOUT: u64 = 10 * SECOND;
 /// A leader remembers a report of a full disk for this long, if its withdrawal is lost or overtakes it.
 pub(super) const REPORT_LIFETIME: u64 = 3 * SECOND;
 /// The TTL of the leases in election timeouts, before it is rounded up to seconds.
@@ -133,6 +135,14 @@ pub(super) fn settle(sim: &mut Simulation) -> Result<Option<(MemberId, Vec<Membe
     while stable_voters(sim).is_none() && sim.world.now < deadline {
         sim.run_for(100 * MS)?;
     }
+    // A long poll of the v2 API rightly outlasts that deadline. Nothing else gets more time.
+    let polls_end = deadline + LONG_POLL_TIMEOUT;
+    while stable_voters(sim).is_none()
+        && stable_voters_beside(sim, is_long_poll).is_some()
+        && sim.world.now < polls_end
+    {
+        sim.run_for(100 * MS)?;
+    }
     let settled = stable_voters(sim);
     if settled.is_none() {
         excuse_unsettled(sim)?;
@@ -155,12 +165,24 @@ pub(super) fn excuse_unsettled(sim: &mut Simulation) -> Result<(), Violation> {
 /// Returns the leader and the voters, if there are at least three and all members run undamaged and can relay.
 /// No earlier request may be pending, because it could fill a small limit of requests.
 fn stable_voters(sim: &Simulation) -> Option<(MemberId, Vec<MemberId>)> {
+    stable_voters_beside(sim, |_| false)
+}
+
+fn is_long_poll(request: &Request) -> bool {
+    matches!(request, Request::V2(V2Request::Wait(_)))
+}
+
+/// Like [`stable_voters`], but the requests that `may_wait` accepts may be pending.
+fn stable_voters_beside(
+    sim: &Simulation,
+    may_wait: fn(&Request) -> bool,
+) -> Option<(MemberId, Vec<MemberId>)> {
     let members = &sim.cluster.members;
     let status = members.process(members.leader()?)?.node.status();
     let is_ready = |id| {
         members.process(id).is_some_and(|process| {
             process.capabilities.contains(&Capability::Relay)
-                && process.calls.pending.is_empty()
+                && process.calls.pending.values().all(|op| may_wait(&op.request))
                 && process.calls.unchecked.is_empty()
         }) && members[&id].is_healthy()
     };

@@ -3,7 +3,7 @@
 //! The driver returns the stages with each reply. The function that receives the reply is several calls
 //! deeper than the code that logs the request, but no `await` lies in between. The stages therefore travel
 //! through a thread-local: the last value recorded during a call's final poll belongs to that call
-//! ([`timed`]).
+//! (`timed`).
 //!
 //! Invariant: this module does not read a clock, allocate or lock.
 

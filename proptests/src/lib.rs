@@ -3,7 +3,7 @@
 //! Each property takes a list of operations, applies it to the real code and to a reference, and panics if the two
 //! disagree.
 //!
-//! - [`operations`] is the `proptest` strategy for such a list. It shrinks long lists in few steps.
+//! - [`operations()`] is the `proptest` strategy for such a list. It shrinks long lists in few steps.
 //! - [`check`] runs a property with a fixed seed, and reports a minimal input if the property fails.
 //! - [`Coverage`] counts the situations that the cases reached, so that a property cannot pass vacuously.
 //!

@@ -5,7 +5,7 @@
 //!
 //! - [`Bucket`] and [`Member`] are the only ways out of this crate. The server implements them with a network and
 //!   threads, and the simulator polls the same futures on its own clock.
-//! - [`format`] has the objects and their names, and `listing` finds them.
+//! - [`mod@format`] has the objects and their names, and `listing` finds them.
 //! - A member runs [`LogWriter`], [`BaseWriter`], [`measure_lag`] and [`spill_backlog`]. `retention` deletes the objects
 //!   before the window, which `claims` chooses and `ages` measures. `idle` records that the cluster has had no writes.
 //! - [`Catalog`] finds the restorable periods and chooses a point; `clocks` judges its time.

@@ -3,7 +3,7 @@
 //! A byte that is not part of valid UTF-8 becomes two of Unicode's noncharacters, which are reserved for a program's own use.
 //! So does each byte of such a noncharacter. All other text stays as it is.
 //!
-//! Invariant: different bytes get different texts, and [`bytes`] restores the bytes.
+//! Invariant: different bytes get different texts, and [`bytes()`] restores the bytes.
 
 use std::borrow::Cow;
 

@@ -17,7 +17,7 @@
 //! - [`Binary`], [`usage`] and [`figures`] serve scenarios that measure Cairn and etcd side by side.
 //! - [`poll`] and [`Deadline`] wait for a condition; [`Ports`] and [`free_port`] allocate loopback ports.
 //! - [`fuse`] has the protocol for disks with delays and bad blocks.
-//! - [`diff`] formats the difference between two outputs.
+//! - [`diff()`] formats the difference between two outputs.
 //!
 //! Failures are returned as an [`Error`] that includes the end of the relevant log. Blocking functions may be called
 //! from async code; those that wait for long also have an `_async` form, which lets other tasks run meanwhile.

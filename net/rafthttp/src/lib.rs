@@ -2,7 +2,7 @@
 //!
 //! - [`Transport`] exchanges messages and snapshots with etcd, and reports what arrives through [`Events`]. The node sees
 //!   only Cairn's formats. Peers that turn out to run Cairn are handed to Cairn's own transport, until they return to etcd.
-//! - [`routes`] serves etcd's part of the peer port, and [`encode_command`] gives the node's proposals etcd's format.
+//! - [`routes()`] serves etcd's part of the peer port, and [`encode_command`] gives the node's proposals etcd's format.
 //! - [`peer`] asks a member's peer port for its release and its hash, and [`client`] asks its client port for a snapshot.
 //!
 //! Invariant: a Cairn member sends etcd no hash, so that it can never cause an alarm.

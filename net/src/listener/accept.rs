@@ -40,7 +40,7 @@ impl RawListener {
     /// Binds `host:port`.
     ///
     /// # Errors
-    /// As [`Listener::bind`].
+    /// As [`Listener::bind`](super::Listener::bind).
     pub fn bind(address: &str) -> Result<Self, BindError> {
         Ok(Self { socket: bind::bind_tcp(address, &SocketOptions::default())? })
     }

@@ -1,7 +1,7 @@
 //! Counts the clients' requests for `cairnctl top`, and logs slow lists.
 //!
 //! The driver counts a request when it responds. That covers every protocol, and also requests whose client has given up. A
-//! [`Metered`] counts what the driver does not see to its end: refusals, logins, streams and deferred replies.
+//! `Metered` counts what the driver does not see to its end: refusals, logins, streams and deferred replies.
 //!
 //! Invariant: each request of a client is counted once, and the member's own requests are not counted.
 

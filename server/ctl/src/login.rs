@@ -16,6 +16,7 @@ use crate::output::print;
 #[derive(Clone, Default, Args)]
 pub(crate) struct Login {
     /// username[:password] for authentication (prompt if password is not supplied)
+    #[allow(rustdoc::broken_intra_doc_links, reason = "the brackets are part of the help")]
     #[arg(long, global = true, default_value = "")]
     pub(crate) user: String,
     /// password for authentication (if this option is used, --user option shouldn't include password)

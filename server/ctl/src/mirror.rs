@@ -60,6 +60,7 @@ pub(crate) struct MirrorArgs {
     #[arg(long, default_value = "true")]
     dest_insecure_transport: bool,
     /// Destination username[:password] for authentication (prompt if password is not supplied)
+    #[allow(rustdoc::broken_intra_doc_links, reason = "the brackets are part of the help")]
     #[arg(long, default_value = "", display_order = SINCE_3_5)]
     dest_user: String,
     /// Destination password for authentication

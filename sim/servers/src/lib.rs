@@ -1,6 +1,6 @@
 //! The deterministic simulation of whole servers.
 //!
-//! [`run`] starts the real `cairn` and `cairnctl` on the machines of [`cairn_machine`], and sees them as a user does: through
+//! [`run()`] starts the real `cairn` and `cairnctl` on the machines of [`cairn_machine`], and sees them as a user does: through
 //! responses, logs, exit codes and files. A run is a pure function of its seed and its [`Programs`]. The workloads, the kinds
 //! of faults and the checkers are those of the core's simulation.
 

@@ -2,7 +2,7 @@
 //! OSDI 2020). Everything above [`Peers::send`] still sees a fully connected cluster.
 //!
 //! Any message shows that a direct link works, so only idle links carry probes. While a link is down in either
-//! direction, both ends send a probe on every path in each tick, and [`Link`] chooses a path from the peer's probes.
+//! direction, both ends send a probe on every path in each tick, and `Link` chooses a path from the peer's probes.
 //! A relay keeps no state: its transport queues, bounds and drops relayed messages like its own.
 //!
 //! Invariant: a message passes at most one relay, and only members that announced [`Capability::Relay`] receive the

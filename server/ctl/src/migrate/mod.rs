@@ -88,6 +88,7 @@ pub(crate) struct MigrateArgs {
     #[arg(long, default_value = "")]
     to_key: String,
     /// username[:password] for the new cluster, if it has authentication enabled
+    #[allow(rustdoc::broken_intra_doc_links, reason = "the brackets are part of the help")]
     #[arg(long, default_value = "")]
     to_user: String,
     /// password for the new cluster

@@ -94,7 +94,10 @@ impl Run {
         let host = self.dice.pick(hosts);
         let bulk = DeleteRangeRequest { key: "bulk/".into(), range_end: "bulk0".into(), prev_kv: false };
         let revision = self.ask(host, Request::DeleteRange(bulk)).await?.header.revision;
-        retry(TIMEOUT, async || self.check_recorded(revision)).await?;
+        // During a recovery, the new era has no watcher yet whose events the compaction could remove.
+        if era.recording.borrow().revision > 0 {
+            retry(TIMEOUT, async || self.check_recorded(revision)).await?;
+        }
         let compacted = era.recording.borrow().compacted;
         era.recording.borrow_mut().compacted = compacted.max(revision);
         // The revision may be compacted already.

@@ -47,6 +47,11 @@ fn run(section: &str, flags: &[&str]) {
     let begin = Instant::now();
     first.kill();
     second.await_role("leader");
+    // Patroni takes the lock before PostgreSQL has finished its promotion.
+    let port = second.ports.client;
+    second.await_that("second accepts no writes", || {
+        (psql(port, "SELECT pg_is_in_recovery()").ok()?.trim() == "f").then_some(())
+    });
     println!("the standby took over after {:.1} s", begin.elapsed().as_secs_f64());
     second.sql("INSERT INTO seen VALUES ('after')");
     second.await_rows("before\nafter");

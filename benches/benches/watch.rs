@@ -96,7 +96,9 @@ impl Bench {
             ..KeyValue::default()
         };
         let prev = Some(Revision::new(revision - 1, 0));
-        let change = Change { revision: Revision::new(revision, 0), kind: EventKind::Put, kv, prev };
+        let prev_len = u32::try_from(self.value.len()).ok();
+        let change =
+            Change { revision: Revision::new(revision, 0), kind: EventKind::Put, kv, prev, prev_len };
         self.hub.notify(&[change], &self.store).expect("nothing is read");
     }
 

@@ -56,6 +56,7 @@ pub mod node;
 pub mod record;
 pub mod referral;
 pub mod rng;
+pub mod scheduler;
 pub mod start;
 pub mod state;
 pub mod switch;

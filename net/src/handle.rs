@@ -86,6 +86,11 @@ impl Responder {
         self.attribution.as_ref()
     }
 
+    /// Returns whether the caller is no longer waiting.
+    pub fn is_closed(&self) -> bool {
+        self.sender.is_closed()
+    }
+
     /// Sends the outcome. Returns false if the caller is no longer waiting.
     pub fn send(self, outcome: Outcome) -> bool {
         if let Some(entry) = self.audit {
@@ -112,7 +117,7 @@ pub(crate) struct Submission {
 /// A message from a service to the member's driver.
 #[derive(Debug)]
 pub enum Call {
-    /// A request. The driver responds exactly once, or drops the responder when it stops. A cold read may outlive the driver.
+    /// A request. The driver responds exactly once, or drops the responder when it stops. A read on another thread may outlive the driver.
     Request {
         /// The caller whose permissions apply.
         caller: Caller,

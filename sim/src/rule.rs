@@ -36,6 +36,8 @@ pub enum Rule {
     Permission,
     /// One iteration of the event loop does a bounded amount of work.
     Stall,
+    /// Reads on other threads stay within their budgets, use them, and take turns by client.
+    Scheduling,
     /// A request takes no more messages, hops and syncs than the design needs.
     Cost,
     /// A full disk affects only its member while a quorum has space, and its alarm lasts as long as its cause.
@@ -85,6 +87,7 @@ impl Rule {
             Self::Linearizability => "linearizability",
             Self::Permission => "permission",
             Self::Stall => "stall",
+            Self::Scheduling => "scheduling",
             Self::Cost => "cost",
             Self::FullDisk => "full disk",
             Self::Leadership => "leadership",

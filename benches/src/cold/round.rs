@@ -88,10 +88,13 @@ impl<'a> Round<'a> {
 
     /// Runs the loads, and returns the named figures.
     pub(super) async fn measure(mut self) -> Result<Vec<(String, f64)>, BenchError> {
-        let one = self.compare_rates("gets", Operation::Get).await?;
-        let many = self.compare_latencies().await?;
+        let (one, many) = self.compare_rates("gets", Operation::Get).await?;
+        let beside = self.compare_latencies().await?;
         // A server must not protect the probes by starving the cold gets.
-        self.add("gets beside the probes", [("RATIO of the rates", many / one)]);
+        self.add(
+            "gets beside the probes",
+            [("RATIO of the rates", beside / one), ("share of their rate alone", beside / many)],
+        );
         for index in 0..self.disks.len() {
             self.watchers.push(Watcher::open(&self.members.of(index), Class::Large, &self.objects).await?);
         }
@@ -100,15 +103,15 @@ impl<'a> Round<'a> {
         Ok(self.figures)
     }
 
-    /// Returns the rate of one client.
-    async fn compare_rates(&mut self, name: &str, operation: Operation) -> Result<f64, BenchError> {
+    /// Returns the rates of one client and of many.
+    async fn compare_rates(&mut self, name: &str, operation: Operation) -> Result<(f64, f64), BenchError> {
         let clients = self.options.clients.get();
         self.cool().await?;
         let one = self.load(&format!("{name}, one client"), operation, 1).await?;
         self.cool().await?;
         let many = self.load(&format!("{name}, {clients} clients"), operation, clients).await?;
         self.figures.push((format!("{name}: RATIO of the rates"), many / one));
-        Ok(one)
+        Ok((one, many))
     }
 
     /// Returns the rate of the cold gets beside the probes.
@@ -153,8 +156,8 @@ impl<'a> Round<'a> {
         for key in (0..warm_keys).step_by(LEAF_KEYS_MIN).map(|number| Class::Large.key(number)) {
             gets.push(get(RangeRequest { key, count_only: true, ..RangeRequest::default() }));
         }
-        for (index, disk) in self.disks.iter_mut().enumerate() {
-            disk.evict().await?;
+        for (index, (disk, pid)) in self.disks.iter_mut().zip(self.testbed.pids()).enumerate() {
+            disk.evict(pid).await?;
             for batch in gets.chunks(FILL_OPS as usize) {
                 let txn = TxnRequest { success: batch.to_vec(), ..TxnRequest::default() };
                 self.members

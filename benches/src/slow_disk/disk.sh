@@ -20,9 +20,15 @@ device=$(findmnt --noheadings --output SOURCE "$point")
 # Without direct I/O, the device would cache the image and read one block at a time.
 losetup --direct-io=on "$device"
 echo "/sys/block/${device#/dev/}/stat"
-while read -r file; do
+while read -r pid file; do
     # Only clean pages can be evicted.
     sync "$point/$file"
+    # Mapped pages, such as etcd's, must be paged out first: process_madvise(pidfd_open(pid), area, 1, MADV_PAGEOUT, 0).
+    grep "/$file\$" "/proc/$pid/maps" | perl -ne '
+        BEGIN { ($pid, $size) = splice(@ARGV) }
+        $area = pack("QQ", hex((split /-/)[0]), $size);
+        syscall(440, syscall(434, $pid + 0, 0), $area, 1, 21, 0) > 0 or die "cannot page out the database: $!\n";
+    ' "$pid" "$(stat --format=%s "$point/$file")"
     dd if="$point/$file" iflag=nocache count=0 status=none
     echo evicted
 done

@@ -42,8 +42,8 @@ impl SlowDisk {
         self.disk.path.join("data")
     }
 
-    /// Removes the database from the page cache.
-    pub(crate) async fn evict(&mut self) -> Result<(), BenchError> {
-        self.disk.request("data/member/snap/db", "cannot evict the database").await.map(drop)
+    /// Removes the database from the page cache, even if the process `pid` has mapped it.
+    pub(crate) async fn evict(&mut self, pid: u32) -> Result<(), BenchError> {
+        self.disk.request(&format!("{pid} data/member/snap/db"), "cannot evict the database").await.map(drop)
     }
 }

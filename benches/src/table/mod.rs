@@ -1,17 +1,17 @@
-//! `cairn-bench table`: measures Cairn against the best of several etcd releases with others' clients, and Cairn alone
-//! on cold disks and at saturation.
+//! `cairn-bench table`: measures Cairn against the best of several etcd releases with others' clients and on cold
+//! disks, and Cairn alone at saturation.
 //!
-//! `benchmark`, `kubernetes`, `serial` and `alone` measure the rows, and `outcome` judges their figures.
+//! `benchmark`, `kubernetes`, `serial` and `scenarios` measure the rows, and `outcome` judges their figures.
 //!
 //! Invariant: a failed run loses only its own figures.
 
-mod alone;
 mod benchmark;
 mod figure;
 mod kubernetes;
 mod options;
 mod outcome;
 mod profile;
+mod scenarios;
 mod serial;
 mod server;
 
@@ -67,11 +67,11 @@ pub async fn table(
 async fn measure(options: &TableOptions, row: Row, server: &Server) -> Result<Vec<Figure>, BenchError> {
     let run = async {
         match row {
-            Row::Cold => alone::cold(options, server).await,
+            Row::Cold => scenarios::cold(options, server).await,
             Row::Serial => serial::measure(options, server).await,
             Row::Kubernetes => kubernetes::measure(options, server).await,
             Row::Benchmark => benchmark::measure(options, server).await,
-            Row::Join => alone::join(options, server).await,
+            Row::Join => scenarios::join(options, server).await,
         }
     };
     let timeout = if row == Row::Join { Duration::MAX } else { RUN_TIMEOUT + 2 * options.duration };

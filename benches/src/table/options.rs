@@ -81,7 +81,7 @@ impl TableOptions {
 /// A workload of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Row {
-    /// Cairn alone: requests that miss all caches; requires root.
+    /// Requests that miss all caches; requires root.
     Cold,
     /// Cairn alone: the event loop's share of the leader's CPU time.
     Serial,
@@ -95,7 +95,7 @@ pub enum Row {
 
 impl Row {
     pub(super) fn runs_etcd(self) -> bool {
-        matches!(self, Self::Kubernetes | Self::Benchmark)
+        matches!(self, Self::Cold | Self::Kubernetes | Self::Benchmark)
     }
 }
 

@@ -104,6 +104,26 @@ impl Auth {
         }
     }
 
+    /// Returns the users who may lose a permission if `op` is applied next, or `None` if any caller may.
+    pub fn users_at_risk(&self, op: &AuthOp) -> Option<BTreeSet<String>> {
+        match op {
+            AuthOp::Enable => None,
+            AuthOp::UserDelete { name: user } | AuthOp::UserRevokeRole { user, .. } => {
+                Some(BTreeSet::from([user.clone()]))
+            }
+            // A grant replaces the kind of an existing permission, for example reading by writing.
+            AuthOp::RoleDelete { name: role }
+            | AuthOp::RoleGrantPermission { role, .. }
+            | AuthOp::RoleRevokePermission { role, .. } => Some(self.holders(role).collect()),
+            AuthOp::Disable
+            | AuthOp::UserAdd { .. }
+            | AuthOp::UserChangePassword { .. }
+            | AuthOp::UserGrantRole { .. }
+            | AuthOp::RoleAdd { .. }
+            | AuthOp::IssueToken { .. } => Some(BTreeSet::new()),
+        }
+    }
+
     /// Invalidates all credentials verified so far, as every auth change does in etcd. Returns the rows to
     /// store.
     pub fn revoke_tokens(&mut self) -> Vec<AuthRow> {
@@ -260,10 +280,14 @@ impl Auth {
     /// Advances the revision after a role changed, and returns the rows to store.
     fn changed_role(&mut self, role: &str) -> Vec<AuthRow> {
         self.revision += 1;
-        let holders = self.users.iter().filter(|(_, user)| user.roles.contains(role));
-        let users: Vec<String> = holders.map(|(name, _)| name.clone()).collect();
+        let users: Vec<String> = self.holders(role).collect();
         users.iter().for_each(|name| self.derive_grants(name));
         vec![self.status_row(), self.role_row(role)]
+    }
+
+    /// Returns the names of the users who have a role.
+    fn holders(&self, role: &str) -> impl Iterator<Item = String> {
+        self.users.iter().filter(move |(_, user)| user.roles.contains(role)).map(|(name, _)| name.clone())
     }
 
     fn derive_grants(&mut self, name: &str) {

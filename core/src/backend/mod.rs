@@ -151,6 +151,20 @@ pub trait View: Send + Sync + Debug {
         Ok(())
     }
 
+    /// Like [`View::scan`] from after `start`, but may omit the rows that take a read of more than `bytes_max`.
+    ///
+    /// # Errors
+    /// As [`View::scan`].
+    fn scan_small(
+        &self,
+        table: Table,
+        start: &[u8],
+        _bytes_max: usize,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), Fatal> {
+        self.scan(table, Bound::Excluded(start), Bound::Unbounded, visit)
+    }
+
     /// A yield point for lengthy work on this view; see [`tree::TreeOptions::pause`].
     fn pause(&self) {}
 }

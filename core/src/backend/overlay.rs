@@ -137,6 +137,30 @@ impl OverlayView {
         table: Table,
         start: Bound<&[u8]>,
         end: Bound<&[u8]>,
+        visit: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, Fatal>,
+    ) -> Result<(), Fatal> {
+        self.scan_over(table, start, end, |below| self.base.scan(table, start, end, below), visit)
+    }
+
+    /// Like [`OverlayView::scan`], with the rows of [`View::scan_small`].
+    pub(crate) fn scan_small(
+        &self,
+        table: Table,
+        start: &[u8],
+        bytes_max: usize,
+        visit: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, Fatal>,
+    ) -> Result<(), Fatal> {
+        let scan_base = |below: &mut Visit<'_>| self.base.scan_small(table, start, bytes_max, below);
+        self.scan_over(table, Bound::Excluded(start), Bound::Unbounded, scan_base, visit)
+    }
+
+    /// Merges the layers' changes in a range with the rows of `scan_base`.
+    fn scan_over(
+        &self,
+        table: Table,
+        start: Bound<&[u8]>,
+        end: Bound<&[u8]>,
+        scan_base: impl FnOnce(&mut Visit<'_>) -> Result<(), Fatal>,
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, Fatal>,
     ) -> Result<(), Fatal> {
         if no_keys_between(start, end) {
@@ -167,7 +191,7 @@ impl OverlayView {
                     }
                 }
             }
-            None => self.base.scan(table, start, end, &mut below)?,
+            None => scan_base(&mut below)?,
         }
         while flow.is_continue() && changes.key().is_some() {
             flow = changes.visit_next(&mut visit)?;

@@ -8,6 +8,7 @@
 //! - `large`: detection of commands that visit very many rows.
 //! - `prefetch`: the reads of a command, ahead of applying it.
 //! - `select`: row selection and value reads for a range.
+//! - `first_changes`: a shortcut to old versions.
 //! - `key_count`: the number of keys that a page does not return.
 //! - `slices`: responses too large to hold in memory.
 //! - `browse`, `scan`: queries for the key browser, and scans of the whole store.
@@ -25,6 +26,7 @@ mod check;
 mod compact;
 mod counts;
 mod external_sort;
+mod first_changes;
 mod fragments;
 mod hash;
 mod import;

@@ -73,7 +73,7 @@ pub struct Measured {
 
 impl RangeRequest {
     /// Returns whether the response is a contiguous part of the range in ascending key order.
-    pub(super) fn is_key_ordered(&self) -> bool {
+    pub(crate) fn is_key_ordered(&self) -> bool {
         let filters = [
             self.min_mod_revision,
             self.max_mod_revision,
@@ -219,6 +219,15 @@ impl StoreView {
         budget.used += (0..selected.len()).map(|row| bytes(&selected.row(row))).sum::<usize>();
         let fits = budget.used <= budget.bytes_max;
         if fits { selected.response().map(Ok) } else { Ok(Ok(RangeResponse::default())) }
+    }
+}
+
+impl Selected<'_> {
+    /// Builds the response if its keys and values fit in `bytes_max`. Otherwise it returns only their size.
+    pub(crate) fn response_within(self, bytes_max: usize) -> Result<Bounded<RangeResponse>, Fatal> {
+        let rows = (0..self.len()).map(|position| self.row(position));
+        let bytes = rows.map(|row| row.key.len() + row.value_len).sum();
+        if bytes > bytes_max { Ok(Bounded::TooLarge(bytes)) } else { self.response().map(Bounded::Complete) }
     }
 }
 

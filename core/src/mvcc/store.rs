@@ -80,6 +80,17 @@ impl WriteSet {
     fn next(&self) -> Revision {
         Revision::new(self.main, self.changes.len() as i64)
     }
+
+    /// Records the next change, which replaces the row `live`.
+    fn push(&mut self, kind: EventKind, kv: KeyValue, live: Option<IndexRow>) {
+        let prev_len = live.map(|row| {
+            // A transaction may change a key twice.
+            let own = self.changes.get(row.latest.sub as usize).filter(|_| row.latest.main == self.main);
+            own.map_or(row.value_len, |change| change.prev_len.unwrap_or(0))
+        });
+        let prev = live.map(|row| row.latest);
+        self.changes.push(Change { revision: self.next(), kind, kv, prev, prev_len });
+    }
 }
 
 impl Store {
@@ -248,8 +259,7 @@ impl Store {
             }
         }
         let kv = KeyValue { key, create_revision, mod_revision: at.main, version, value, lease };
-        let prev = live.map(|row| row.latest);
-        writing.changes.push(Change { revision: at, kind: EventKind::Put, kv, prev });
+        writing.push(EventKind::Put, kv, live);
         Ok(PutResponse { prev_kv: prev_kv.filter(|_| request.prev_kv) })
     }
 
@@ -331,7 +341,7 @@ impl Store {
         self.keys -= 1;
         self.detach(row.meta.lease, &key);
         let kv = KeyValue { key, mod_revision: at.main, ..KeyValue::default() };
-        writing.changes.push(Change { revision: at, kind: EventKind::Delete, kv, prev: Some(row.latest) });
+        writing.push(EventKind::Delete, kv, Some(row));
     }
 
     /// Deletes the keys attached to a lease, in ascending order and at one revision. The caller removes the

@@ -13,6 +13,7 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 
 use super::counts::ReadCounts;
+use super::first_changes::{FirstChanges, STEPS_PER_SCAN};
 use super::meta::{META_COMPACT_REVISION, META_KEYS, META_REVISION};
 use super::recent_counts::KeyCounts;
 use super::record::{IndexRow, Meta, Record, corrupt, to_u32};
@@ -23,6 +24,9 @@ use crate::backend::overlay::OverlayView;
 use crate::error::{Error, Fatal};
 use crate::types::{EventKind, KeyRange, KeyValue, LeaseId, Revision};
 use crate::work;
+
+/// The bytes that one scan for first changes is charged as.
+const SCAN_CHARGE: usize = STEPS_PER_SCAN / 2 * RowBudget::ROW_BYTES;
 
 /// An immutable snapshot of the store.
 #[derive(Clone, Debug)]
@@ -55,6 +59,8 @@ pub struct Change {
     pub kv: KeyValue,
     /// The key's previous live version; `None` for a creation.
     pub prev: Option<Revision>,
+    /// The length of the value before this main revision. It is set with `prev`, except in changes from the history.
+    pub prev_len: Option<u32>,
 }
 
 /// A page of changes, and the start of the next page if there is one.
@@ -204,8 +210,43 @@ impl StoreView {
         revision: i64,
         budget: &mut RowBudget,
     ) -> Result<Option<Version>, Fatal> {
+        self.walk_back(row, revision, budget, |_, _| Ok(None))
+    }
+
+    /// Like [`StoreView::version_at`], but takes the shortcut through `first`, which belongs to `revision`.
+    fn version_by_shortcut(
+        &self,
+        key: &[u8],
+        row: IndexRow,
+        revision: i64,
+        first: &mut FirstChanges<'_>,
+        budget: &mut RowBudget,
+    ) -> Result<Option<Version>, Fatal> {
+        let change = self.walk_back(row, revision, budget, |steps, budget| {
+            if steps > 0 && steps % STEPS_PER_SCAN == 0 && budget.charge_row(SCAN_CHARGE) {
+                first.scan(&self.rows, key)?;
+            }
+            Ok(first.take(key))
+        })?;
+        Ok(change.filter(|version| !version.meta.tombstone))
+    }
+
+    /// Follows a key's pointers to its last change up to `revision`. Before each step, `shortcut` gets the number of
+    /// steps so far, and may return the key's first change after `revision`.
+    fn walk_back(
+        &self,
+        row: IndexRow,
+        revision: i64,
+        budget: &mut RowBudget,
+        mut shortcut: impl FnMut(usize, &mut RowBudget) -> Result<Option<(Revision, Meta)>, Fatal>,
+    ) -> Result<Option<Version>, Fatal> {
         let mut version = Version { at: row.latest, meta: row.meta, value: None, value_len: row.value_len };
+        let mut steps = 0;
         while version.at.main > revision {
+            if let Some((at, meta)) = shortcut(steps, budget)? {
+                (version.at, version.meta) = (at, meta);
+            }
+            steps += 1;
             let Some(prev) = version.meta.prev else { return Ok(None) };
             if prev >= version.at {
                 return Err(corrupt(
@@ -282,9 +323,10 @@ impl StoreView {
         budget: &mut RowBudget,
         mut visit: impl FnMut(&[u8], Version) -> Result<ControlFlow<()>, Fatal>,
     ) -> Result<(), Fatal> {
+        let mut first = FirstChanges::new(range, revision);
         if let KeyRange::Single(key) = range {
             if let Some(row) = self.index(key)?
-                && let Some(version) = self.version_at(row, revision, budget)?
+                && let Some(version) = self.version_by_shortcut(key, row, revision, &mut first, budget)?
             {
                 let _ = visit(key, version)?;
             }
@@ -305,7 +347,7 @@ impl StoreView {
                 let IndexRow { latest: at, meta, value_len } = row;
                 return visit(key, Version { at, meta, value: None, value_len });
             }
-            match self.version_at(row, revision, budget)? {
+            match self.version_by_shortcut(key, row, revision, &mut first, budget)? {
                 Some(version) => visit(key, version),
                 None => Ok(ControlFlow::Continue(())),
             }
@@ -361,6 +403,7 @@ impl StoreView {
                 revision,
                 kind: if record.meta.tombstone { EventKind::Delete } else { EventKind::Put },
                 prev: record.meta.prev_live(),
+                prev_len: None,
                 kv: record.into_key_value(revision.main),
             });
         }

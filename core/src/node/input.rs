@@ -30,8 +30,6 @@ pub enum Input {
         request: Request,
         /// The client's timeout. It applies only if it is shorter than the node's own.
         timeout: Option<Duration>,
-        /// Whether the client's gets tend to wait for the disk. A get then runs on another thread without an attempt.
-        expects_miss: bool,
     },
     /// A client opened a watch stream.
     WatchOpen {

@@ -16,9 +16,10 @@ use crate::backend::overlay::RetiredRows;
 use crate::command::Op;
 use crate::error::{Error, Fatal};
 use crate::mvcc::{CompactedHash, StoreView};
+use crate::scheduler::Lane;
 use crate::state::{LargeCommand, LargeCommandDone};
 use crate::types::Index;
-use crate::watch::{Window, WindowTask};
+use crate::watch::{self, RetiredWindows, TaskResult};
 
 /// A self-contained piece of work that any thread can run.
 #[derive(Debug)]
@@ -31,7 +32,7 @@ pub(crate) enum Work {
     /// Reads the rows that the entry at `index` will read.
     Prefetch { index: Index, prefetch: Prefetch, op: Box<Op> },
     /// Reads history for watchers that are catching up.
-    History { task: Box<WindowTask>, view: StoreView },
+    History { task: Box<watch::Task>, view: StoreView },
     /// Runs a large or cold read that another member forwarded.
     Read { id: u64, task: Box<ReadTask> },
     /// Hashes the history between the compact revision `previous` and the view's compact revision.
@@ -39,7 +40,7 @@ pub(crate) enum Work {
     /// Frees flushed rows.
     FreeRows { rows: RetiredRows },
     /// Frees history that no watcher needs any more.
-    FreeHistory { windows: Vec<Window> },
+    FreeHistory { windows: RetiredWindows },
 }
 
 /// The result of a [`Job`].
@@ -50,7 +51,7 @@ pub struct JobDone(Arc<Mutex<Option<Done>>>);
 pub(crate) enum Done {
     Applied { number: u64, done: Box<LargeCommandDone> },
     Prefetched { index: Index },
-    History { window: Box<Window> },
+    History { result: Box<TaskResult> },
     Hash { hash: CompactedHash },
     Read { id: u64, result: Box<Result<Response, Error>> },
 }
@@ -75,14 +76,15 @@ impl Job {
         matches!(self.0, Work::Hash { .. })
     }
 
-    /// Returns whether the job only waits for the disk. Many such jobs may run at once.
-    pub fn is_prefetch(&self) -> bool {
-        matches!(self.0, Work::Prefetch { .. })
-    }
-
-    /// Returns whether the job is a cold read that another member has forwarded.
-    pub fn is_cold_read(&self) -> bool {
-        matches!(&self.0, Work::Read { task, .. } if task.is_cold())
+    /// Returns the lane in which the job takes its turn. A job without a lane needs a thread at once.
+    pub fn lane(&self) -> Option<Lane> {
+        match &self.0 {
+            Work::Prefetch { .. } => Some(Lane::Command),
+            Work::History { task, .. } => Some(task.lane()),
+            // A forwarded read runs in one step, without a bound on rows.
+            Work::Read { task, .. } => Some(if task.is_cold() { Lane::Small } else { Lane::List }),
+            Work::Apply { .. } | Work::Hash { .. } | Work::FreeRows { .. } | Work::FreeHistory { .. } => None,
+        }
     }
 
     /// Runs the job. The driver must pass the result, if any, to the node.
@@ -96,7 +98,7 @@ impl Job {
                 prefetch.run(&op)?;
                 Done::Prefetched { index }
             }
-            Work::History { task, view } => Done::History { window: Box::new(task.run(&view)?) },
+            Work::History { task, view } => Done::History { result: Box::new(task.run(&view)?) },
             Work::Read { id, task } => Done::Read { id, result: Box::new(task.run()?) },
             Work::Hash { previous, view } => Done::Hash { hash: view.hash_compacted(previous)? },
             Work::FreeRows { rows } => {

@@ -80,7 +80,7 @@ pub use job::{Job, JobDone};
 pub use output::{NodeEvent, Output};
 pub use peer_message::{Shortage, may_overtake, required_capability};
 pub use raft_types::{RaftMessage, SnapshotPosition};
-pub use reads::ReadTask;
+pub use reads::{ReadStep, ReadTask};
 pub use recovery::{
     OfflineState, Recovered, apply_offline, check_continuity, diagnose, force_new_cluster, open_log,
     unapplied_log,

@@ -51,8 +51,8 @@ pub enum Output {
         /// The response.
         result: Result<Response, Error>,
     },
-    /// Take a read with [`super::Node::take_read`], run it on another thread, and send its result to the
-    /// client.
+    /// Take a read with [`super::Node::take_read`], run it on another thread in its lane's turn, and send its
+    /// result to the client.
     StartRead {
         /// The request ID, which also identifies the read.
         id: u64,

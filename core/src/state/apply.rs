@@ -1,5 +1,7 @@
 //! Applies a command and describes its consequences.
 
+use std::collections::BTreeSet;
+
 use super::{AuthUpdate, LargeCommand, Replicated};
 use crate::api::{
     AlarmAction, AlarmMember, AuthOp, AuthResponse, ResponseBody, Secret, V2Op, V2Response, V2Result,
@@ -104,6 +106,11 @@ pub enum Effect {
     },
     /// Users, tokens or permissions changed.
     Auth(AuthUpdate),
+    /// Users or roles changed, and at most these users have lost a permission.
+    AuthChanged {
+        /// The users' names.
+        users_at_risk: BTreeSet<String>,
+    },
     /// The cluster became a migration target and stops serving clients.
     MigrationStarted {
         /// The source's cluster ID.
@@ -285,6 +292,8 @@ impl Replicated {
         release: Option<EtcdRelease>,
         effects: &mut Vec<Effect>,
     ) -> Result<ResponseBody, Error> {
+        // By etcd's rules, a change may affect further users.
+        let users_at_risk = self.auth.users_at_risk(op).filter(|_| release.is_none());
         let rows = match release {
             Some(release) => self.auth.apply_as_etcd(op, release)?,
             None => self.auth.apply(op)?,
@@ -303,7 +312,10 @@ impl Replicated {
             _ => {}
         }
         if changed {
-            effects.push(Effect::Auth(self.auth_state()));
+            effects.push(match users_at_risk {
+                Some(users_at_risk) => Effect::AuthChanged { users_at_risk },
+                None => Effect::Auth(self.auth_state()),
+            });
         }
         Ok(ResponseBody::Auth(AuthResponse::Changed))
     }

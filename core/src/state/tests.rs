@@ -280,7 +280,7 @@ fn the_first_command_of_a_feature_enables_the_feature() {
     let (mut state, _) = bootstrapped();
     let add = |name: &str| Op::Auth(AuthOp::RoleAdd { name: name.to_owned() });
     let first = apply(&mut state, add("r"));
-    let changed = Effect::Auth(AuthUpdate::State { enabled: false, revision: 2 });
+    let changed = Effect::AuthChanged { users_at_risk: BTreeSet::new() };
     assert_eq!(first.effects, [Effect::FeatureEnabled(Feature::Auth), changed]);
     assert_eq!(apply(&mut state, add("s")).effects.len(), 1);
     assert!(state.uses(Feature::Auth) && !state.uses(Feature::V2));

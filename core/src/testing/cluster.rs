@@ -352,9 +352,7 @@ impl<L: Log> TestCluster<L> {
     ) -> u64 {
         self.last_request_id += 1;
         let (id, now) = (self.last_request_id, self.now);
-        self.member(at)
-            .node
-            .handle(now, Input::Request { id, caller, request, timeout, expects_miss: false });
+        self.member(at).node.handle(now, Input::Request { id, caller, request, timeout });
         id
     }
 

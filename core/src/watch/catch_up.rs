@@ -6,14 +6,17 @@
 //!
 //! Invariant: a window, and every batch taken from it, contains whole main revisions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::stream::Part;
+use super::part::Part;
+use super::previous::{Draft, Gaps, PreviousTask, RecentLengths, request_values};
 use super::watcher::Interest;
-use super::{Change, HistoryLimits, HistoryReader, JOINED_BYTES_MAX, WatchOptions, event_size};
+use super::{Change, HistoryLimits, HistoryReader, JOINED_BYTES_MAX, WatchOptions};
+use crate::backend::no_wait;
 use crate::error::Fatal;
 use crate::types::{Event, KeyRange, KeyValue, Revision};
 use crate::work;
@@ -26,28 +29,31 @@ pub(super) struct Events {
 }
 
 impl Events {
-    pub(super) fn event(
+    pub(super) fn draft(
         &mut self,
         changes: &[Change],
         at: u32,
         prev_kv: bool,
+        gaps: &mut Gaps<'_>,
         store: &dyn HistoryReader,
-    ) -> Result<Event, Fatal> {
+    ) -> Result<Draft, Fatal> {
         let change = &changes[at as usize];
         work::add(2);
-        let prev_kv = match (prev_kv, change.prev) {
+        let (prev_kv, gap) = match (prev_kv, change.prev) {
             (true, Some(_)) => match self.prev.get(&at) {
-                Some(kv) => kv.clone(),
-                None => {
-                    let kv = store.prev_kv(change)?;
-                    self.prev_bytes += kv.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len());
-                    self.prev.insert(at, kv.clone());
-                    kv
-                }
+                Some(kv) => (kv.clone(), None),
+                None => match gaps.read(change, store)? {
+                    Ok(kv) => {
+                        self.prev_bytes += kv.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len());
+                        self.prev.insert(at, kv.clone());
+                        (kv, None)
+                    }
+                    Err(gap) => (None, Some(gap)),
+                },
             },
-            _ => None,
+            _ => (None, None),
         };
-        Ok(Event { kind: change.kind, kv: change.kv.clone(), prev_kv })
+        Ok(Draft { event: Event { kind: change.kind, kv: change.kv.clone(), prev_kv }, gap })
     }
 }
 
@@ -60,6 +66,8 @@ pub(super) struct Batch {
     fragments: Option<Vec<Part>>,
     /// The watchers' position after this batch.
     pub(super) next: i64,
+    /// The task that reads the missing previous values. The first user of the batch starts that task.
+    pub(super) task: Option<PreviousTask>,
 }
 
 impl Batch {
@@ -74,19 +82,27 @@ impl Batch {
 
 /// A range of revisions read from the history, indexed by key.
 #[derive(Debug)]
-pub struct Window {
+struct Rows {
     changes: Vec<Change>,
-    /// The first and last main revision that the window covers.
+    /// The first and last main revision that the rows cover.
     from: i64,
     to: i64,
-    /// The compact revision when the window was read.
+    /// The compact revision when the rows were read.
     compact_revision: i64,
     by_key: BTreeMap<Bytes, Vec<u32>>,
+}
+
+/// Rows of the history, and the events that were built from them.
+#[derive(Debug)]
+pub(super) struct Window {
+    rows: Arc<Rows>,
     events: Events,
     /// The built batches, by group and position.
     batches: BTreeMap<(u64, i64), Batch>,
     /// The number of events in the batches.
     batched: usize,
+    /// The batches that need previous values from the disk.
+    cold: BTreeSet<(u64, i64)>,
 }
 
 impl Window {
@@ -104,7 +120,7 @@ impl Window {
         Self::read_within(from, limits, store)
     }
 
-    fn read_within(
+    pub(super) fn read_within(
         from: i64,
         limits: HistoryLimits,
         store: &dyn HistoryReader,
@@ -116,21 +132,22 @@ impl Window {
         for (i, change) in (0..).zip(&changes) {
             by_key.entry(change.kv.key.clone()).or_default().push(i);
         }
-        Ok(Some(Self {
-            changes,
-            from,
-            to,
-            compact_revision: store.compact_revision(),
-            by_key,
-            events: Events::default(),
-            batches: BTreeMap::new(),
-            batched: 0,
-        }))
+        let rows = Rows { changes, from, to, compact_revision: store.compact_revision(), by_key };
+        Ok(Some(Self::of(Arc::new(rows))))
+    }
+
+    fn of(rows: Arc<Rows>) -> Self {
+        Self { rows, events: Events::default(), batches: BTreeMap::new(), batched: 0, cold: BTreeSet::new() }
+    }
+
+    /// Returns a window with the same rows and without events, for another thread.
+    pub(super) fn share(&self) -> Self {
+        Self::of(self.rows.clone())
     }
 
     /// Returns whether the window contains a revision that is too large to process on the event loop.
     pub(super) fn is_large(&self, options: &WatchOptions) -> bool {
-        self.changes.len() > options.catch_up_rows_max + options.revision_rows_max
+        self.rows.changes.len() > options.catch_up_rows_max + options.revision_rows_max
     }
 
     /// Returns whether the batch for a group at position `next` is already built.
@@ -138,19 +155,20 @@ impl Window {
         self.batches.get(&(group, next)).is_some_and(|batch| !fragment || batch.fragments.is_some())
     }
 
-    /// Returns whether the window is still valid and contains revision `from`.
-    pub(super) fn covers(&self, from: i64, store: &dyn HistoryReader) -> bool {
-        (self.from..=self.to).contains(&from) && self.compact_revision == store.compact_revision()
+    /// Returns whether an attempt to build that batch has missed a previous value.
+    pub(super) fn is_cold(&self, group: u64, next: i64) -> bool {
+        self.cold.contains(&(group, next))
     }
 
-    /// Returns the first main revision that the window covers.
-    pub(super) fn from(&self) -> i64 {
-        self.from
+    /// Returns whether the window is still valid and contains revision `from`.
+    pub(super) fn covers(&self, from: i64, store: &dyn HistoryReader) -> bool {
+        let rows = &self.rows;
+        (rows.from..=rows.to).contains(&from) && rows.compact_revision == store.compact_revision()
     }
 
     /// Returns the last main revision that the window covers.
     pub(super) fn to(&self) -> i64 {
-        self.to
+        self.rows.to
     }
 
     /// Drops the cached batches and `prev_kv`s when they grow to several times the window's own limits.
@@ -167,6 +185,24 @@ impl Window {
         }
     }
 
+    /// Like [`Window::batch`], but returns `None` instead of waiting for the disk.
+    pub(super) fn try_batch(
+        &mut self,
+        group: u64,
+        interest: &Interest,
+        next: i64,
+        bytes_max: usize,
+        lengths: &RecentLengths,
+        store: &dyn HistoryReader,
+    ) -> Result<Option<(&mut Batch, usize)>, Fatal> {
+        let build = || self.batch(group, interest, next, bytes_max, lengths, store).map(|(_, built)| built);
+        let Some(built) = no_wait::attempt(build)? else {
+            self.cold.insert((group, next));
+            return Ok(None);
+        };
+        Ok(self.batches.get_mut(&(group, next)).map(|batch| (batch, built)))
+    }
+
     /// Returns a group's events starting at `next`, and the cost of this call. Only a single revision exceeds
     /// `bytes_max`. The cost is one per event built plus one per KiB.
     pub(super) fn batch(
@@ -175,16 +211,18 @@ impl Window {
         interest: &Interest,
         next: i64,
         bytes_max: usize,
+        lengths: &RecentLengths,
         store: &dyn HistoryReader,
     ) -> Result<(&mut Batch, usize), Fatal> {
         let mut built = 0;
         if !self.batches.contains_key(&(group, next)) {
-            let (events, next_after) = self.build(interest, next, bytes_max, store)?;
+            let mut gaps = Gaps::new(lengths);
+            let (events, next_after) = self.build(interest, next, bytes_max, &mut gaps, store)?;
             self.batched += events.len();
             built = events.len();
             let whole = Part::from(events);
             built += whole.bytes / 1024;
-            let batch = Batch { whole: [whole], fragments: None, next: next_after };
+            let batch = Batch { whole: [whole], fragments: None, next: next_after, task: gaps.into_task() };
             self.batches.insert((group, next), batch);
         }
         let batch = self.batches.get_mut(&(group, next)).expect("the window exists or was just inserted");
@@ -196,92 +234,48 @@ impl Window {
         interest: &Interest,
         next: i64,
         bytes_max: usize,
+        gaps: &mut Gaps<'_>,
         store: &dyn HistoryReader,
-    ) -> Result<(Vec<Event>, i64), Fatal> {
-        let first = self.changes.partition_point(|change| change.revision.main < next);
+    ) -> Result<(Vec<Draft>, i64), Fatal> {
+        let Rows { changes, by_key, to, .. } = &*self.rows;
+        let first = changes.partition_point(|change| change.revision.main < next);
         let mut hits: Vec<u32> = Vec::new();
         let mut take = |list: &Vec<u32>| {
             let from = list.partition_point(|&i| (i as usize) < first);
-            let wanted = |i: &&u32| interest.wants(self.changes[**i as usize].kind);
+            let wanted = |i: &&u32| interest.wants(changes[**i as usize].kind);
             hits.extend(list[from..].iter().filter(wanted));
         };
         match &interest.range {
-            KeyRange::Single(key) => self.by_key.get(key).into_iter().for_each(&mut take),
+            KeyRange::Single(key) => by_key.get(key).into_iter().for_each(&mut take),
             KeyRange::HalfOpen(start, end) => {
                 let bounds = (Bound::Included(start), Bound::Excluded(end));
-                self.by_key.range::<Bytes, _>(bounds).map(|(_, list)| list).for_each(&mut take);
+                by_key.range::<Bytes, _>(bounds).map(|(_, list)| list).for_each(&mut take);
             }
             KeyRange::From(start) => {
-                self.by_key.range::<Bytes, _>(start..).map(|(_, list)| list).for_each(&mut take);
+                by_key.range::<Bytes, _>(start..).map(|(_, list)| list).for_each(&mut take);
             }
         }
         hits.sort_unstable();
         let (mut events, mut bytes, mut main, mut earlier) = (Vec::new(), 0, 0, 0);
-        for i in hits {
-            let change_main = self.changes[i as usize].revision.main;
+        let may_overlap = interest.prev_kv && no_wait::may_wait();
+        for (position, &i) in hits.iter().enumerate() {
+            if may_overlap && position % no_wait::OVERLAP_MAX == 0 {
+                let ahead = hits[position..].iter().take(no_wait::OVERLAP_MAX);
+                request_values(ahead.map(|&at| &changes[at as usize]), store)?;
+            }
+            let change_main = changes[i as usize].revision.main;
             if change_main != main {
                 earlier = events.len();
             }
             main = change_main;
-            let event = self.events.event(&self.changes, i, interest.prev_kv, store)?;
-            bytes += event_size(&event);
+            let event = self.events.draft(changes, i, interest.prev_kv, gaps, store)?;
+            bytes += event.size();
             if earlier > 0 && bytes > bytes_max.min(JOINED_BYTES_MAX) {
                 events.truncate(earlier);
                 return Ok((events, main));
             }
             events.push(event);
         }
-        Ok((events, self.to + 1))
-    }
-}
-
-/// A window or a large revision to read on another thread, with the groups whose watchers wait for it.
-#[derive(Debug)]
-pub struct WindowTask {
-    from: i64,
-    options: WatchOptions,
-    /// The window that was already read, if only some groups' batches are missing.
-    window: Option<Window>,
-    /// By group and position: the group's interest, and whether any watcher wants fragments.
-    groups: BTreeMap<(u64, i64), (Interest, bool)>,
-}
-
-impl WindowTask {
-    pub(super) fn new(from: i64, window: Option<Window>, options: &WatchOptions) -> Self {
-        Self { from, options: options.clone(), window, groups: BTreeMap::new() }
-    }
-
-    pub(super) fn add(&mut self, group: u64, next: i64, interest: &Interest, fragment: bool) {
-        let wanted = self.groups.entry((group, next)).or_insert_with(|| (interest.clone(), false));
-        wanted.1 |= fragment;
-    }
-
-    pub(super) fn groups(&self) -> usize {
-        self.groups.len()
-    }
-
-    /// Reads the history and builds the events of all groups.
-    ///
-    /// # Errors
-    /// The store could not be read.
-    pub fn run(self, store: &dyn HistoryReader) -> Result<Window, Fatal> {
-        let Self { from, options, window, groups } = self;
-        let bytes_max = options.fragment_bytes_max;
-        let window = match window.filter(|window| window.covers(from, store)) {
-            None => Window::read(from, &options, store)?,
-            window => window,
-        };
-        let mut window = match window {
-            Some(window) => window,
-            None => {
-                let limits = HistoryLimits { rows: 1, bytes: 1, revision_rows: usize::MAX };
-                Window::read_within(from, limits, store)?.expect("a read without a row limit always succeeds")
-            }
-        };
-        for ((group, next), (interest, fragment)) in groups {
-            let (batch, _) = window.batch(group, &interest, next, bytes_max, store)?;
-            batch.parts(fragment, bytes_max);
-        }
-        Ok(window)
+        Ok((events, to + 1))
     }
 }

@@ -9,11 +9,13 @@
 
 mod behind;
 mod deliver;
+mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::catch_up::{Window, WindowTask};
+use super::catch_up::Window;
+use super::previous::RecentLengths;
 use super::stream::{InFlightBytes, Stream};
 use super::watcher::{Groups, Interest, Watcher};
 use super::{HistoryReader, WatchOptions, WatchStats};
@@ -28,6 +30,9 @@ use behind::compacted;
 
 /// The watch ID in responses that do not belong to a watcher.
 const NO_WATCHER: i64 = -1;
+
+/// Checks that a caller may watch a range.
+type Authorize<'a> = dyn Fn(&Caller, &KeyRange) -> Result<(), Error> + 'a;
 
 /// All watch streams of a member.
 #[derive(Debug)]
@@ -44,14 +49,9 @@ pub struct WatchHub {
     in_flight: InFlightBytes,
     /// The last window read, kept while an unsynced watcher may still use it.
     window: Option<Window>,
-    /// Whether another thread is reading a large revision for the parked streams. `task` holds the work until
-    /// the node takes it.
-    reading: bool,
-    task: Option<WindowTask>,
-    arrived: Option<Window>,
-    parked: Vec<u64>,
-    /// The windows to free on another thread.
-    retired: Vec<Window>,
+    tasks: tasks::Tasks,
+    /// With these lengths, a watcher becomes synced even if each new event needs a value from the disk.
+    lengths: RecentLengths,
     /// The streams that have credit and catch-up or progress work, served round-robin.
     waiting: VecDeque<u64>,
     /// The waiting streams with unsynced watchers, by their lowest position.
@@ -60,7 +60,7 @@ pub struct WatchHub {
     timers: BTreeSet<(Time, u64)>,
     /// The streams whose progress request waits for a future watcher to start, by start revision.
     waiting_for: BTreeSet<(i64, u64)>,
-    /// The streams with queued responses, served round-robin.
+    /// The streams whose first queued response is complete, served round-robin.
     ready: VecDeque<u64>,
     watchers: usize,
     slow_watchers: usize,
@@ -75,7 +75,7 @@ impl WatchHub {
             "the limits of a stream must allow a response"
         );
         assert!(
-            options.catch_up_rows_max > 0 && options.catch_up_watchers_max > 0,
+            options.catch_up_rows_max > 0 && options.catch_up_watchers_max > 0 && options.tasks_max > 0,
             "the limits of a slice must be positive"
         );
         Self {
@@ -88,11 +88,8 @@ impl WatchHub {
             pending: deliver::PendingEvents::default(),
             in_flight: InFlightBytes::default(),
             window: None,
-            reading: false,
-            task: None,
-            arrived: None,
-            parked: Vec::new(),
-            retired: Vec::new(),
+            tasks: tasks::Tasks::default(),
+            lengths: RecentLengths::default(),
             waiting: VecDeque::new(),
             lagging: BTreeSet::new(),
             timers: BTreeSet::new(),
@@ -229,15 +226,32 @@ impl WatchHub {
     /// Sets the caller that a stream's watchers are authorized for.
     pub fn set_owner(&mut self, stream: u64, caller: Caller) {
         if let Some(state) = self.streams.get_mut(&stream) {
+            state.has_changed_owner |= !state.watchers.is_empty() && state.caller != caller;
             state.caller = caller;
         }
     }
 
     /// Cancels the watchers that `authorize` rejects. They receive the events so far and nothing later.
-    pub fn revoke(&mut self, authorize: &dyn Fn(&Caller, &KeyRange) -> Result<(), Error>) {
+    pub fn revoke(&mut self, authorize: &Authorize<'_>) {
+        self.revoke_on_streams(|_| true, authorize);
+    }
+
+    /// Like [`WatchHub::revoke`], after a change that can have taken permissions only from `users`.
+    pub fn revoke_of_users(&mut self, users: &BTreeSet<String>, authorize: &Authorize<'_>) {
+        // Adding users and roles costs nothing, however many streams are open.
+        if users.is_empty() {
+            return;
+        }
+        let is_at_risk = |state: &Stream| {
+            state.has_changed_owner || state.caller.identity().is_some_and(|(name, _)| users.contains(name))
+        };
+        self.revoke_on_streams(is_at_risk, authorize);
+    }
+
+    fn revoke_on_streams(&mut self, is_checked: impl Fn(&Stream) -> bool, authorize: &Authorize<'_>) {
         self.deliver();
         let mut refused = Vec::new();
-        for (&stream, state) in &self.streams {
+        for (&stream, state) in self.streams.iter().filter(|(_, state)| is_checked(state)) {
             for (&id, watcher) in &state.watchers {
                 if let Err(refusal) = authorize(&state.caller, &self.groups.interest(watcher.group).range) {
                     refused.push((stream, id, refusal.as_status()));
@@ -321,7 +335,8 @@ impl WatchHub {
             self.discard_window();
             self.window = None;
         }
-        Ok(!self.waiting.is_empty())
+        self.start_tasks(store);
+        Ok(!self.waiting.is_empty() || self.tasks.has_results())
     }
 
     /// Returns the time at which `work` must be called even if nothing else happens.
@@ -334,10 +349,9 @@ impl WatchHub {
         self.deliver();
         let stream = self.ready.pop_front()?;
         let state = self.streams.get_mut(&stream).expect("a closed stream is not ready");
-        let batch = state.pop().expect("a ready stream has a response");
-        if state.queue_is_empty() {
-            state.ready = false;
-        } else {
+        let batch = state.pop();
+        state.ready = state.prepare_pop(stream);
+        if state.ready {
             self.ready.push_back(stream);
         }
         Some((stream, batch))
@@ -393,12 +407,13 @@ impl WatchHub {
             }
             assert_eq!(state.waiting, self.waiting.contains(&stream));
             assert_eq!(state.ready, self.ready.contains(&stream));
-            assert_eq!(state.ready, !state.queue_is_empty());
+            assert_eq!(state.ready, state.can_pop());
             let will_resume = state.waiting || state.held_back && state.in_flight() > 0;
-            assert!(!state.parked || self.reading && self.parked.contains(&stream));
+            assert_eq!(state.parked, self.tasks.is_parked(stream));
             assert!(will_resume || !self.can_work(state), "a stream with work waits for its turn");
         }
         assert_eq!(slow, self.slow_watchers);
+        assert!(self.tasks.running() <= self.options.tasks_max);
         assert_eq!(self.streams.values().map(|state| state.watchers.len()).sum::<usize>(), self.watchers);
     }
 
@@ -427,6 +442,7 @@ impl WatchHub {
     fn mark_ready(&mut self, stream: u64) {
         if let Some(state) = self.streams.get_mut(&stream)
             && !state.ready
+            && state.prepare_pop(stream)
         {
             state.ready = true;
             self.ready.push_back(stream);
@@ -574,9 +590,7 @@ impl WatchHub {
                 state.progress_requested = false;
                 state.push(WatchResponse { revision, watch_id: NO_WATCHER, ..WatchResponse::default() });
             }
-            if !state.queue_is_empty() {
-                self.mark_ready(stream);
-            }
+            self.mark_ready(stream);
         }
     }
 }

@@ -8,6 +8,9 @@
 //! watchers become unsynced, and catch up from the store once credit returns. A stalled reader therefore
 //! delays no other client, and holds only positions and a bounded number of responses (etcd #16839, #17529).
 //!
+//! A previous value that is not in memory is read by a task, and only the streams that need it wait. A writer therefore
+//! never waits for a watcher.
+//!
 //! This module does not write to the store, read a clock or know the wire format.
 //!
 //! Invariant: each watcher has been sent exactly the filtered history from its start revision to its
@@ -16,7 +19,10 @@
 mod catch_up;
 mod hub;
 mod interval;
+mod part;
+mod previous;
 mod stream;
+mod task;
 #[cfg(test)]
 mod tests;
 mod watcher;
@@ -31,12 +37,15 @@ pub use hub::WatchHub;
 
 pub use crate::mvcc::{Change, Changes, HistoryLimits};
 
-pub use catch_up::{Window, WindowTask};
 pub use interval::RangeIndex;
+pub use task::{RetiredWindows, Task, TaskResult};
 
 /// Revisions share a response only up to this size, which is well below the 4 MiB that gRPC clients accept by default. A
 /// client that can receive each revision can therefore receive every response (etcd #19441).
 const JOINED_BYTES_MAX: usize = 2 << 20;
+
+/// The tags, lengths and five varints of an encoded key rarely take more than this.
+const KEY_VALUE_OVERHEAD_BYTES: usize = 40;
 
 /// The part of the store that the hub reads.
 pub trait HistoryReader {
@@ -97,6 +106,8 @@ pub struct WatchOptions {
     pub revision_rows_max: usize,
     /// The maximum number of watchers that one catch-up slice advances.
     pub catch_up_watchers_max: usize,
+    /// The maximum number of tasks that read history on other threads at once. Each holds one window.
+    pub tasks_max: usize,
     /// The number of unread responses at which a stream's further create requests are rejected.
     pub control_max: usize,
 }
@@ -112,6 +123,7 @@ impl Default for WatchOptions {
             catch_up_rows_max: 1000,
             revision_rows_max: 4000,
             catch_up_watchers_max: 512,
+            tasks_max: 16,
             control_max: 1 << 17,
         }
     }
@@ -134,8 +146,6 @@ pub struct WatchStats {
 
 /// Estimates the event's size in a protobuf message. The estimate is never less than the payload.
 fn event_size(event: &Event) -> usize {
-    // Tags, lengths and five varints rarely take more than this.
-    const OVERHEAD_BYTES: usize = 40;
-    let kv = |kv: &KeyValue| kv.key.len() + kv.value.len() + OVERHEAD_BYTES;
+    let kv = |kv: &KeyValue| kv.key.len() + kv.value.len() + KEY_VALUE_OVERHEAD_BYTES;
     kv(&event.kv) + event.prev_kv.as_ref().map_or(0, kv)
 }

@@ -11,14 +11,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use super::WatchOptions;
+use super::part::{Holders, Incomplete, Part};
 use super::watcher::Watcher;
-use super::{WatchOptions, event_size};
-use crate::api::{WatchBatch, WatchEvents, WatchResponse};
+use crate::api::{WatchBatch, WatchResponse};
 use crate::caller::Caller;
 use crate::time::Time;
-use crate::types::Event;
 use crate::work;
 
 #[derive(Debug, Default)]
@@ -26,6 +25,8 @@ pub(super) struct Stream {
     pub(super) watchers: BTreeMap<i64, Watcher>,
     /// The caller that the watchers are authorized for.
     pub(super) caller: Caller,
+    /// Whether another caller has created some of the watchers. Any loss of a permission may then concern the stream.
+    pub(super) has_changed_owner: bool,
     next_id: i64,
     /// The unsynced watchers, as (next revision, watch ID).
     pub(super) unsynced: BTreeSet<(i64, i64)>,
@@ -41,7 +42,7 @@ pub(super) struct Stream {
     /// Whether the next catch-up starts at the highest position. Alternating keeps a slightly lagging watcher
     /// from waiting for a watcher that replays the whole history.
     pub(super) highest_next: bool,
-    queue: VecDeque<WatchBatch>,
+    queue: VecDeque<(WatchBatch, Option<Arc<Incomplete>>)>,
     /// The number of queued responses.
     queued: usize,
     /// The messages whose responses are in flight, oldest first.
@@ -54,7 +55,7 @@ pub(super) struct Stream {
     /// Whether the stream has credit of its own but is blocked by the hub's total byte limit. The stream has
     /// responses in flight, and resumes when they are credited.
     pub(super) held_back: bool,
-    /// Whether the stream waits for a revision that another thread is reading.
+    /// Whether the stream waits for history that another thread is reading.
     pub(super) parked: bool,
     /// The stream's position in the hub's `lagging` set.
     pub(super) lagging_at: Option<i64>,
@@ -73,23 +74,6 @@ struct Message {
     holders: Holders,
 }
 
-/// The number of in-flight messages that share the same events. Only the hub updates the count, so it is
-/// deterministic.
-#[derive(Clone, Debug, Default)]
-struct Holders(Option<Arc<AtomicUsize>>);
-
-impl Holders {
-    /// Adds a holder and returns whether it is the first.
-    fn join(&self) -> bool {
-        self.0.as_ref().is_some_and(|holders| holders.fetch_add(1, Relaxed) == 0)
-    }
-
-    /// Removes a holder and returns whether it was the last.
-    fn leave(&self) -> bool {
-        self.0.as_ref().is_some_and(|holders| holders.fetch_sub(1, Relaxed) == 1)
-    }
-}
-
 /// The size of the events in flight on all streams.
 #[derive(Debug, Default)]
 pub(super) struct InFlightBytes(usize);
@@ -103,54 +87,6 @@ impl InFlightBytes {
     #[cfg(test)]
     pub(super) fn bytes(&self) -> usize {
         self.0
-    }
-}
-
-/// The events of one response, with their estimated encoded size.
-#[derive(Debug)]
-pub(super) struct Part {
-    pub(super) events: WatchEvents,
-    pub(super) bytes: usize,
-    holders: Holders,
-}
-
-impl From<Vec<Event>> for Part {
-    fn from(events: Vec<Event>) -> Self {
-        let bytes = events.iter().map(event_size).sum();
-        Self { bytes, events: events.into(), holders: Holders(Some(Arc::default())) }
-    }
-}
-
-impl Part {
-    /// Returns the events at or after a revision.
-    pub(super) fn since(&self, revision: i64) -> Self {
-        self.events
-            .iter()
-            .filter(|event| event.kv.mod_revision >= revision)
-            .cloned()
-            .collect::<Vec<_>>()
-            .into()
-    }
-
-    /// Splits the events into at least one part of at most `bytes_max`. A single larger event gets its own
-    /// part.
-    pub(super) fn split(&self, bytes_max: usize) -> Vec<Self> {
-        if self.bytes <= bytes_max {
-            let Self { events, bytes, holders } = self;
-            return vec![Self { events: events.clone(), bytes: *bytes, holders: holders.clone() }];
-        }
-        let mut parts = vec![Vec::new()];
-        let mut bytes = 0;
-        for event in &self.events {
-            let size = event_size(event);
-            if bytes + size > bytes_max && bytes > 0 {
-                parts.push(Vec::new());
-                bytes = 0;
-            }
-            bytes += size;
-            parts.last_mut().expect("there is at least one part").push(event.clone());
-        }
-        parts.into_iter().map(Self::from).collect()
     }
 }
 
@@ -190,28 +126,47 @@ impl Stream {
 
     /// Queues a response without events.
     pub(super) fn push(&mut self, response: WatchResponse) {
-        self.push_batch(response.into(), 0, Holders::default());
+        self.push_batch(response.into(), None);
     }
 
-    fn push_batch(&mut self, batch: WatchBatch, bytes: usize, holders: Holders) {
+    fn push_batch(&mut self, batch: WatchBatch, part: Option<&Part>) {
         work::add(4);
+        let (bytes, holders) = part.map(|part| (part.bytes, part.holders.clone())).unwrap_or_default();
         let (responses, events) = (batch.watch_ids.len(), batch.response.events.len());
         self.messages.push_back(Message { responses, bytes, events, holders });
         self.in_flight += responses;
         self.in_flight_bytes += responses * bytes;
         self.in_flight_events += responses * events;
         self.queued += responses;
-        self.queue.push_back(batch);
+        self.queue.push_back((batch, part.and_then(|part| part.incomplete.clone())));
     }
 
-    pub(super) fn pop(&mut self) -> Option<WatchBatch> {
-        let batch = self.queue.pop_front()?;
+    /// Returns whether the first queued response can be sent. If previous values are missing, their task will name
+    /// `stream`, which is this stream's ID.
+    pub(super) fn prepare_pop(&mut self, stream: u64) -> bool {
+        let Some((batch, slot)) = self.queue.front_mut() else { return false };
+        let Some(incomplete) = slot else { return true };
+        match incomplete.complete(&batch.response.events) {
+            Ok(events) => (batch.response.events, *slot) = (events, None),
+            Err(gap) => gap.block(stream),
+        }
+        self.can_pop()
+    }
+
+    pub(super) fn can_pop(&self) -> bool {
+        self.queue.front().is_some_and(|(_, incomplete)| incomplete.is_none())
+    }
+
+    /// Takes the first response, which [`Self::prepare_pop`] must have accepted.
+    pub(super) fn pop(&mut self) -> WatchBatch {
+        let (batch, incomplete) = self.queue.pop_front().expect("a ready stream has a response");
+        assert!(incomplete.is_none(), "a response is sent with all its previous values");
         self.queued -= batch.watch_ids.len();
-        Some(batch)
+        batch
     }
 
-    pub(super) fn queue_is_empty(&self) -> bool {
-        self.queue.is_empty()
+    pub(super) fn queued_responses(&self) -> impl Iterator<Item = &WatchResponse> {
+        self.queue.iter().map(|(batch, _)| &batch.response)
     }
 
     /// Returns the number of events in flight.
@@ -285,6 +240,6 @@ impl Stream {
             ..WatchResponse::default()
         };
         total.0 += if part.holders.join() { part.bytes } else { 0 };
-        self.push_batch(WatchBatch { watch_ids, response }, part.bytes, part.holders.clone());
+        self.push_batch(WatchBatch { watch_ids, response }, Some(part));
     }
 }

@@ -9,8 +9,9 @@ use bytes::Bytes;
 
 use super::*;
 use crate::api::{WatchCreateRequest, WatchFilter, WatchResponse};
+use crate::caller::Caller;
 use crate::time::Time;
-use crate::types::EventKind;
+use crate::types::{EventKind, KeyRange};
 
 /// An in-memory history that compacts as the store does and counts the bytes that are read.
 #[derive(Clone, Debug)]
@@ -47,6 +48,7 @@ impl History {
             let revision = Revision::new(main, changes.len() as i64);
             let before = self.live.get(&key).cloned();
             let prev = before.as_ref().map(|(revision, _)| *revision);
+            let prev_len = before.as_ref().map(|(_, kv)| kv.value.len() as u32);
             let (kind, kv) = match value {
                 Some(value) => {
                     let (create_revision, version) =
@@ -69,7 +71,7 @@ impl History {
                     (EventKind::Delete, KeyValue { key, mod_revision: main, ..KeyValue::default() })
                 }
             };
-            changes.push(Change { revision, kind, kv, prev });
+            changes.push(Change { revision, kind, kv, prev, prev_len });
         }
         if !changes.is_empty() {
             self.revision = main;
@@ -180,10 +182,12 @@ impl Fixture {
     fn work(&mut self) -> bool {
         let more = self.hub.work(self.now, &self.store).unwrap();
         self.hub.take_retired();
-        let Some(task) = self.hub.take_task() else { return more };
-        self.hub.handle_window(task.run(&self.store).unwrap());
-        self.tasks += 1;
-        true
+        let before = self.tasks;
+        while let Some(task) = self.hub.take_task() {
+            self.hub.handle_result(task.run(&self.store).unwrap());
+            self.tasks += 1;
+        }
+        more || self.tasks > before
     }
 
     /// Runs the hub until it needs more credit, and returns a stream's responses.
@@ -730,4 +734,25 @@ fn a_client_that_creates_watchers_and_never_reads_is_rejected() {
 #[test]
 fn an_idle_watcher_is_small() {
     assert!(size_of::<super::watcher::Watcher>() <= 32);
+}
+
+#[test]
+fn a_loss_of_permissions_rechecks_only_the_streams_that_it_may_concern() {
+    let mut fixture = Fixture::new(options());
+    for (stream, owners) in [(2, ["ann", "ann"]), (3, ["bob", "bob"]), (4, ["ann", "bob"])] {
+        fixture.hub.open(stream);
+        for owner in owners {
+            fixture.hub.set_owner(stream, Caller::user(owner, 1));
+            fixture.create(stream, &on("a"));
+        }
+    }
+    let checks = Cell::new(0);
+    let count = |_: &Caller, _: &KeyRange| {
+        checks.set(checks.get() + 1);
+        Ok(())
+    };
+    for (users, expected) in [(vec![], 0), (vec!["ann"], 4), (vec!["eve"], 2)] {
+        fixture.hub.revoke_of_users(&users.into_iter().map(str::to_owned).collect(), &count);
+        assert_eq!(checks.take(), expected);
+    }
 }

@@ -107,8 +107,6 @@ pub(super) struct Groups {
     by_interest: BTreeMap<Interest, u32>,
     index: RangeIndex,
     last_serial: u64,
-    /// The number of groups that want `prev_kv`.
-    with_prev_kv: usize,
 }
 
 impl Groups {
@@ -119,7 +117,6 @@ impl Groups {
             by_interest: BTreeMap::new(),
             index: RangeIndex::new(seed),
             last_serial: 0,
-            with_prev_kv: 0,
         }
     }
 
@@ -131,7 +128,6 @@ impl Groups {
             return id;
         }
         self.last_serial += 1;
-        self.with_prev_kv += usize::from(interest.prev_kv);
         let serial = self.last_serial;
         let group = Group { serial, interest: interest.clone(), members: 1, synced: BTreeMap::new() };
         let id = if let Some(id) = self.free.pop() {
@@ -155,7 +151,6 @@ impl Groups {
             && let Some(group) = self.slots[id as usize].take()
         {
             self.free.push(id);
-            self.with_prev_kv -= usize::from(group.interest.prev_kv);
             self.index.remove(&group.interest.range, id);
             self.by_interest.remove(&group.interest);
         }
@@ -180,10 +175,6 @@ impl Groups {
                 group.synced.remove(&key);
             }
         }
-    }
-
-    pub(super) fn any_wants_prev_kv(&self) -> bool {
-        self.with_prev_kv > 0
     }
 
     pub(super) fn interest(&self, id: u32) -> &Interest {

@@ -52,6 +52,9 @@ pub fn start_writing(_file: &File, _offset: u64) {}
 /// Leaves the cached pages as they are.
 pub fn reload_pages(_file: &File, _offset: u64, _len: NonZeroU64) {}
 
+/// Leaves the pages to their next reader.
+pub fn load_pages(_file: &File, _offset: u64, _len: NonZeroU64) {}
+
 /// Leaves the timers as they are.
 ///
 /// # Errors

@@ -56,6 +56,12 @@ pub fn reload_pages(file: &File, offset: u64, len: NonZeroU64) {
     }
 }
 
+/// Starts to read the pages of a range that are not cached, up to the size of the device's read-ahead.
+pub fn load_pages(file: &File, offset: u64, len: NonZeroU64) {
+    // After a failure, the pages' next reader loads them.
+    let _ = fadvise(file, offset, Some(len), Advice::WillNeed);
+}
+
 /// Makes this thread's timers punctual. By default, Linux lets a timer fire up to 50 us late to save wake-ups.
 ///
 /// # Errors

@@ -19,7 +19,6 @@ use std::time::{Duration, Instant};
 use cairn_usage::{Client, Overhead};
 use futures::task::AtomicWaker;
 
-use super::misses::Misses;
 use super::retries::Retries;
 use super::thresholds::HEAVY_MIN;
 use crate::panics;
@@ -52,7 +51,6 @@ struct Connection {
     /// The number of calls in flight that the reader is waiting for; `usize::MAX` if it is not waiting.
     awaited: AtomicUsize,
     waiting: AtomicWaker,
-    misses: Misses,
     closed: AtomicBool,
     draining: AtomicBool,
     retries: Mutex<Retries>,
@@ -80,7 +78,6 @@ impl Source {
             in_flight: AtomicUsize::new(0),
             awaited: AtomicUsize::new(usize::MAX),
             waiting: AtomicWaker::new(),
-            misses: Misses::default(),
             closed: AtomicBool::new(false),
             draining: AtomicBool::new(false),
             retries: Mutex::new(Retries::new(now)),
@@ -276,16 +273,6 @@ impl Source {
         (chunks > 0).then(|| since.elapsed())
     }
 
-    /// Records that a read of this connection has waited for the disk.
-    pub fn record_miss(&self) {
-        self.0.misses.record_miss();
-    }
-
-    /// Returns whether many of the recent requests have waited for the disk.
-    pub fn is_cold(&self) -> bool {
-        self.0.misses.is_cold()
-    }
-
     /// Returns the number of calls in flight.
     pub(crate) fn in_flight(&self) -> usize {
         self.0.in_flight.load(Ordering::SeqCst)
@@ -331,11 +318,10 @@ impl InFlight {
     /// Counts a call of the current connection.
     pub(crate) fn start() -> Self {
         let source = Source::current();
-        if let Some(source) = &source {
-            source.0.misses.record_request();
-            if source.0.in_flight.fetch_add(1, Ordering::SeqCst) == HEAVY_MIN {
-                HEAVY_CONNECTIONS.fetch_add(1, Ordering::Relaxed);
-            }
+        if let Some(source) = &source
+            && source.0.in_flight.fetch_add(1, Ordering::SeqCst) == HEAVY_MIN
+        {
+            HEAVY_CONNECTIONS.fetch_add(1, Ordering::Relaxed);
         }
         Self(source)
     }

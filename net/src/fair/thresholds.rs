@@ -30,24 +30,7 @@ pub(crate) const BUSY_IN_FLIGHT_MAX: usize = 96;
 /// That pause is short, so that the connection still gets many writes into each sync of a slow disk.
 pub(crate) const BUSY_PAUSE_MAX: Duration = Duration::from_millis(2);
 /// How long after their last request other clients count as active.
-pub const ACTIVE_FOR: Duration = Duration::from_millis(50);
-
-// Cold connections. `cairn-bench cold` bounds the p99 of other clients beside one.
-
-/// A read that takes this long on a `fetch` thread counts as a miss.
-pub const MISS_TIME_MIN: Duration = Duration::from_millis(1);
-/// A miss adds this much to its connection's score, and each request subtracts one.
-pub(crate) const MISS_SCORE: usize = 4;
-/// A connection with this score is *cold*.
-pub(crate) const COLD_SCORE_MIN: usize = 64;
-/// The score stops rising here, so that a connection whose keys are cached again soon stops being cold.
-pub(crate) const COLD_SCORE_MAX: usize = 256;
-/// How long after its last miss a connection can be cold.
-pub(crate) const COLD_FOR: Duration = Duration::from_secs(1);
-/// While other clients are active, cold connections get this many responses to misses per second and core.
-pub const PACED_RATE_PER_CORE: u32 = 1500;
-/// The paced responses of this time are sent together, so that they share a write.
-pub const PACE_INTERVAL: Duration = Duration::from_millis(1);
+pub(crate) const ACTIVE_FOR: Duration = Duration::from_millis(50);
 
 // The backlog of any connection. These limits save memory, not time: `overload` does not depend on them.
 

@@ -145,18 +145,16 @@ impl<S> ThrottledStream<S> {
     }
 
     /// Records whether the connection is busy, and moves it to the matching thread once that state has
-    /// persisted. A cold connection counts as busy, because its responses come in bursts.
+    /// persisted.
     fn set_busy(&mut self, busy: bool) {
         self.busy = busy;
-        let needs_busy_thread = busy || self.source.is_cold();
-        if needs_busy_thread == self.moved {
+        if busy == self.moved {
             self.since = None;
             return;
         }
-        let (limit, kind) =
-            if needs_busy_thread { (BUSY_MIN, Kind::Busy) } else { (NOT_BUSY_MIN, Kind::Ordinary) };
+        let (limit, kind) = if busy { (BUSY_MIN, Kind::Busy) } else { (NOT_BUSY_MIN, Kind::Ordinary) };
         if self.since.get_or_insert_with(Instant::now).elapsed() >= limit {
-            (self.moved, self.since) = (needs_busy_thread, None);
+            (self.moved, self.since) = (busy, None);
             connection_threads::move_to(kind);
         }
     }

@@ -23,11 +23,11 @@ impl Driver {
             let Some(ticket) = &waiter.ticket else { continue };
             let holders = match ticket.operations().next() {
                 Some(first) if first.action == Action::Notify => &mut long_polls,
-                _ if waiter.is_large_read => &mut large_reads,
                 _ => &mut requests,
             };
             holders.add_request(ticket);
         }
+        self.large_reads.values().flatten().for_each(|ticket| large_reads.add_request(ticket));
         let [watchers, unsent_events] = self.streams.holdings(now);
         LoopHoldings {
             watchers,

@@ -3,10 +3,17 @@
 use cairn_core::api::ResponseBody;
 use cairn_core::error::Error;
 use cairn_core::node::{NodeEvent, Output, ReadTask};
+use cairn_core::scheduler::DISK_SLOTS;
 use cairn_net::reply::Reply;
 
-use super::reads::ReadJob;
+use super::reads::Read;
+use super::requester::{EndedRead, Recipient, Requester};
 use super::{Driver, Notice, StorageJob, WalJob};
+
+/// The maximum number of queued large reads. Further reads are rejected with "too many requests".
+pub(crate) const LARGE_READS_MAX: usize = 1024;
+/// The same limit for cold reads, each of which is small as far as the node knows.
+const COLD_READS_MAX: usize = 50_000;
 
 impl Driver {
     pub(super) fn dispatch(&mut self, output: Output) {
@@ -33,15 +40,8 @@ impl Driver {
                 self.respond(id, result);
             }
             Output::StartRead { id } => {
-                let batch = self.batch();
-                if let Some(waiter) = self.waiters.get_mut(&id) {
-                    waiter.times.start_read(batch);
-                    waiter.fetcher = None;
-                }
-                match self.node.take_read(id) {
-                    Some(task) if task.is_cold() => self.start_cold_read(id, task),
-                    Some(task) => self.start_large_read(id, task),
-                    None => {}
+                if let Some(task) = self.node.take_read(id) {
+                    self.start_read(id, task);
                 }
             }
             Output::StartJob { id } => {
@@ -85,12 +85,36 @@ impl Driver {
         }
     }
 
-    pub(super) fn start_large_read(&mut self, id: u64, task: ReadTask) {
-        let Some(waiter) = self.waiters.get_mut(&id) else { return };
-        waiter.is_large_read = true;
-        if !self.workers.reads.start(ReadJob::new(id, task, waiter.in_frames, waiter.source.clone())) {
-            self.respond(id, Err(Error::TooManyRequests));
+    fn start_read(&mut self, id: u64, task: ReadTask) {
+        let (unfinished, queued_max) = if task.is_cold() {
+            (self.cold_reads, COLD_READS_MAX)
+        } else {
+            (self.large_reads.len(), LARGE_READS_MAX)
+        };
+        // The running reads do not count as queued.
+        if unfinished >= queued_max + DISK_SLOTS {
+            return self.respond(id, Err(Error::TooManyRequests));
         }
+        let Some(mut waiter) = self.waiters.remove(&id).map(Box::new) else { return };
+        waiter.times.start_read(self.batch());
+        if task.is_cold() {
+            self.cold_reads += 1;
+        } else {
+            self.large_reads.insert(id, waiter.ticket.clone());
+        }
+        let (in_frames, source) = (waiter.in_frames, waiter.source.take());
+        let (started, meter, events) =
+            (self.started, self.workers.meter.clone(), self.workers.reads.events());
+        let requester = Requester::new(Recipient::Request { id, waiter, started, meter, events });
+        self.workers.reads.submit(Read { task, in_frames, source, requester }, None);
+    }
+
+    pub(super) fn end_read(&mut self, EndedRead { id, ticket, stages, is_awaited }: EndedRead) {
+        if self.large_reads.remove(&id).is_none() {
+            self.cold_reads -= 1;
+        }
+        self.timeline.count_read(stages);
+        self.retire(ticket, stages, is_awaited);
     }
 
     fn to_wal(&self, job: WalJob) {

@@ -15,7 +15,7 @@ use super::Event;
 use super::inbox::QueueKey;
 
 /// A client for the purpose of fair scheduling.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Client {
     User(String),
     Address(Option<IpAddr>),

@@ -17,15 +17,14 @@
 //! or is handed to the dedicated thread.
 
 use std::cell::Cell;
-use std::hash::Hash;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use cairn_core::scheduler::RoundRobin;
 use cairn_net::fair::thresholds::{BATCH_MAX, CALLER_BUDGET, EVEN_BATCH_MAX, URGENT_MAX};
 use cairn_net::panics;
 
-use super::round_robin::RoundRobin;
 use super::sync::{
     AtomicBool, AtomicUsize, Condvar, Instant, Mutex, MutexGuard, Receiver, Sender, thread, thread_local,
     unbounded,
@@ -42,7 +41,7 @@ pub(crate) trait Machine: Send + 'static {
     /// The machine's input.
     type Event: Send + 'static;
     /// Identifies a client for fair scheduling.
-    type Client: Clone + Eq + Hash + Send + 'static;
+    type Client: Clone + Ord + Send + 'static;
     /// Returns the event that is due at [`Machine::next_wakeup`].
     fn wakeup() -> Self::Event;
     /// Returns the queue for an event, or `None` if the event is accepted immediately under any load.

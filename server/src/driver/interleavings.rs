@@ -9,7 +9,6 @@ use shuttle::{Config, FailurePersistence, Runner, thread};
 
 use self::inbox::{Inbox, Machine, QueueKey};
 use self::sync::{Instant, Receiver, Sender, unbounded};
-use super::round_robin;
 
 #[expect(clippy::duplicate_mod, reason = "this copy uses the `sync` module below")]
 #[allow(dead_code)]

@@ -9,22 +9,20 @@
 //! The core's simulation has its own implementation of the same steps.
 
 mod census;
-mod cold_read;
 mod dispatch;
 mod fairness;
-mod fetch_pool;
 mod inbox;
 #[cfg(test)]
 mod inbox_tests;
 #[cfg(test)]
 mod interleavings;
-mod pacer;
 #[cfg(test)]
 mod panic_tests;
 pub(crate) mod peer_calls;
 mod peers;
+mod read_threads;
 mod reads;
-mod round_robin;
+mod requester;
 mod slowness;
 mod storage_thread;
 mod streams;
@@ -47,11 +45,10 @@ use cairn_core::types::MemberId;
 use cairn_datadir::open_reads::{OPEN_FETCHES, OPEN_READS, hand_over_misses};
 use cairn_net::auth::Authenticator;
 
-use cairn_net::fair::thresholds::ACTIVE_FOR;
 use cairn_net::fair::{Counts, InFlight, Source};
 use cairn_net::handle::{Call, Outcome, Responder};
 use cairn_net::meter::{self, Attribution, Meter};
-use cairn_net::reply::{LargeReply, Reply};
+use cairn_net::reply::Reply;
 use cairn_net::stages::Stages;
 use cairn_usage::{Ticket, Tickets};
 use crossbeam_channel::Sender;
@@ -59,13 +56,13 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::metrics::Metrics;
 pub(crate) use census::LoopHoldings;
-use cold_read::ColdOutcome;
+pub(crate) use dispatch::LARGE_READS_MAX;
 use fairness::Client;
-use fetch_pool::Reservation;
 pub(crate) use inbox::Stopped;
 use inbox::{Machine, QueueKey};
 pub(crate) use peers::{Peers, Receiver, Roster};
-pub(crate) use reads::{QUEUE_MAX as LARGE_READS_MAX, ReadPool};
+pub(crate) use reads::ReadPool;
+use requester::{EndedRead, Requester};
 pub(crate) use slowness::SlownessMonitor;
 pub(crate) use storage_thread::{ReceivedSnapshot, Storage, StorageJob, Transfers, spawn as spawn_storage};
 use streams::Streams;
@@ -82,6 +79,9 @@ const NOTICES_RESERVED: usize = 64;
 /// How often the published status is refreshed if no event forces a refresh.
 pub(crate) const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 
+/// How often the queued reads are checked for clients that have left.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
+
 /// The node's event queue.
 pub(crate) type Inbox = inbox::Inbox<Driver>;
 
@@ -90,16 +90,11 @@ pub(crate) type Inbox = inbox::Inbox<Driver>;
 pub(crate) enum Event {
     Call(Call),
     Input(Input),
-    /// A read has completed on the read pool.
-    ReadDone {
-        id: u64,
-        result: Result<Reply, Error>,
-    },
-    /// A cold read has left its thread.
-    ColdRead(Box<ColdOutcome>),
-    /// A read for a client has failed. `id` is its request, unless the reader ends the response itself.
+    /// A read on another thread has sent its reply.
+    ReadEnded(Box<EndedRead>),
+    /// A read for a client has failed. A response that has begun ends by itself.
     ReadFailed {
-        id: Option<u64>,
+        requester: Option<Arc<Requester>>,
         fatal: Fatal,
     },
     /// A worker has hit a fatal error.
@@ -183,12 +178,8 @@ pub(crate) struct Workers {
 pub(crate) struct Waiter {
     reply: Responder,
     in_frames: bool,
-    /// Whether the request has been passed to the threads for large reads.
-    is_large_read: bool,
-    /// The connection that a cold read or a large response is charged to.
+    /// The connection that a read on another thread is charged to.
     source: Option<Source>,
-    /// Held by a read that skips its attempt, until it starts.
-    fetcher: Option<Reservation>,
     times: RequestTimes,
     /// The client and the keys; `None` if the request is not counted.
     ticket: Option<Ticket>,
@@ -204,6 +195,10 @@ pub(crate) struct Driver {
     workers: Workers,
     next_id: u64,
     waiters: HashMap<u64, Waiter>,
+    /// The reads that run or wait on other threads: the tickets of the large ones, and the number of the cold ones.
+    large_reads: HashMap<u64, Option<Ticket>>,
+    cold_reads: usize,
+    swept_at: Time,
     streams: Streams,
     tickets: Tickets,
     resigning: Option<oneshot::Sender<()>>,
@@ -215,8 +210,6 @@ pub(crate) struct Driver {
     timeline: Timeline,
     metrics: Arc<Metrics>,
     held_back: Arc<Counts>,
-    /// Until when cold connections are paced, because another connection has sent a request.
-    others_active_until: Time,
     status_at: Time,
     status_due: bool,
     /// Whether the current batch has queued messages for peers.
@@ -233,6 +226,9 @@ impl Driver {
             workers,
             next_id: 0,
             waiters: HashMap::new(),
+            large_reads: HashMap::new(),
+            cold_reads: 0,
+            swept_at: Time(0),
             tickets: Tickets::default(),
             resigning: None,
             final_flush: None,
@@ -241,7 +237,6 @@ impl Driver {
             held_back: metrics.held_back().clone(),
             timeline: Timeline::new(metrics.clone()),
             metrics,
-            others_active_until: Time(0),
             status_at: Time(0),
             status_due: true,
             has_sent: false,
@@ -275,17 +270,8 @@ impl Driver {
                 self.next_id += 1;
                 let times = RequestTimes::new(self.started, submitted_at, batch, &request);
                 let writes = matches!(request, Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_));
-                let may_read = matches!(request, Request::Range(_) | Request::Txn(_) | Request::V2(_));
+                let may_read = !matches!(request, Request::Put(_) | Request::DeleteRange(_));
                 let source = in_flight.source().filter(|_| may_read).cloned();
-                let is_cold = in_flight.source().map(Source::is_cold);
-                if is_cold == Some(false) {
-                    self.others_active_until = batch.started_at + ACTIVE_FOR;
-                }
-                let fetcher = match request {
-                    Request::Range(_) if is_cold == Some(true) => self.workers.reads.reserve_fetcher(),
-                    _ => None,
-                };
-                let expects_miss = fetcher.is_some();
                 let ticket = reply
                     .attribution()
                     .map(|attribution| self.ticket(attribution, &caller, in_flight.source(), &request));
@@ -293,14 +279,12 @@ impl Driver {
                     reply,
                     source,
                     in_frames,
-                    is_large_read: false,
-                    fetcher,
                     times,
                     ticket,
                     _in_flight: writes.then_some(in_flight),
                 };
                 self.waiters.insert(self.next_id, waiter);
-                Input::Request { id: self.next_id, caller, request, timeout, expects_miss }
+                Input::Request { id: self.next_id, caller, request, timeout }
             }
             Call::WatchOpen { stream, out, position, source } => {
                 self.streams.open(stream, out, position, source);
@@ -350,17 +334,12 @@ impl Driver {
         ticket
     }
 
-    fn respond(&mut self, id: u64, mut result: Result<Reply, Error>) {
+    fn respond(&mut self, id: u64, result: Result<Reply, Error>) {
         let Some(Waiter { reply, times, ticket, _in_flight, .. }) = self.waiters.remove(&id) else { return };
         let batch = self.batch();
         let stages = self.timeline.complete(times, batch);
-        let took = stages.total();
-        if let Ok(Reply { large: Some(LargeReply::Deferred(deferred)), .. }) = &mut result
-            && let Some(ticket) = &ticket
-        {
-            self.workers.meter.count_later(ticket.clone(), deferred, took);
-        } else if let Some(ticket) = &ticket {
-            self.workers.meter.count(ticket, &result, took);
+        if let Some(ticket) = &ticket {
+            self.workers.meter.count(ticket, &result, stages.total());
         }
         let is_awaited = reply.send(Outcome { result, stages });
         self.retire(ticket, stages, is_awaited);
@@ -465,10 +444,9 @@ impl Machine for Driver {
                 self.node.handle(now, input);
             }
             Event::Call(call) => self.accept_call(batch, call),
-            Event::ColdRead(outcome) => self.finish_cold_read(*outcome),
-            Event::ReadDone { id, result } => self.respond(id, result),
-            Event::ReadFailed { id, .. } if self.node.is_read_only() => {
-                id.into_iter().for_each(|id| self.respond(id, Err(Error::Corrupt)));
+            Event::ReadEnded(ended) => self.end_read(*ended),
+            Event::ReadFailed { requester, .. } if self.node.is_read_only() => {
+                requester.into_iter().for_each(|requester| requester.respond(Err(Error::Corrupt)));
             }
             Event::ReadFailed { fatal, .. } | Event::Fatal(fatal) => self.fail(fatal),
             Event::Resign(done) => {
@@ -515,6 +493,10 @@ impl Machine for Driver {
         self.batch = None;
         self.timeline.end(|| self.node.progress().applied);
         self.workers.slowness.batch(&mut self.node, started_at, now);
+        if now.since(self.swept_at) >= SWEEP_INTERVAL {
+            self.swept_at = now;
+            self.workers.reads.sweep();
+        }
         if self.status_due || now.since(self.status_at) >= STATUS_INTERVAL {
             self.timeline.publish();
             self.publish_status(now);

@@ -1,21 +1,21 @@
-//! Runs large and cold reads on thread pools over immutable views, so that they never block the node.
-//!
-//! Large reads use the CPU, and share a few threads. Cold reads wait for the disk, and get a thread each.
+//! Turns the node's reads and jobs into jobs of the scheduler, and builds the replies within the budget of response bytes.
 //!
 //! A response that can be sent in frames reserves its memory from a [`Budget`] until the client has read it.
 //! A response that is too large, or does not fit into the remaining budget, is read in slices while it is
-//! sent. The threads that read slices pause often, to leave the CPU to other work.
+//! sent. Each slice is a job. Long reads pause often, to leave the CPU to other work.
 //!
-//! Invariant: these threads never wait for a client.
+//! Invariant: a job never waits for a client.
 
-use std::sync::{Arc, Weak};
+use std::num::NonZero;
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cairn_core::api::{Header, RangeResponse, Response, ResponseBody, V2Result};
-use cairn_core::error::{Error, Fatal};
-use cairn_core::mvcc::{Bounded, Planned};
-use cairn_core::node::{Input, Job, ReadTask};
+use cairn_core::api::{Header, RangeRequest, RangeResponse, Response, ResponseBody, V2Result};
+use cairn_core::error::Fatal;
+use cairn_core::mvcc::{Planned, StoreView};
+use cairn_core::node::{Input, Job, JobDone, ReadStep, ReadTask};
+use cairn_core::scheduler::{Budgets, Lane};
 use cairn_core::v2::KeyNode;
 use cairn_datadir::open_reads::mark_thread_as_fetching;
 use cairn_net::budget::{Budget, Claim, UNCLAIMED_BYTES_MAX};
@@ -23,58 +23,309 @@ use cairn_net::fair::Source;
 use cairn_net::fair::thresholds::READ_PAUSE_AFTER;
 use cairn_net::reply::{DeferredReply, LargeReply, Reply, ReplySender};
 use cairn_net::row_frames::{self as rows, Lists, RowSlices, SharedRows, Slice};
-use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 
-use super::fetch_pool::{self, FetchPool, Reservation};
-use super::pacer::Pacer;
-use super::{Event, Inbox, Stopped};
+use super::read_threads::{Awaited, Queued, ReadThreads, Turn};
+use super::requester::{Recipient, Requester};
+use super::{Event, Inbox};
 use crate::metrics::Metrics;
 
-/// The maximum number of queued reads. Further reads are rejected with "too many requests".
-pub(crate) const QUEUE_MAX: usize = 1024;
-/// The same limit for cold reads, each of which is small.
-const COLD_QUEUE_MAX: usize = 50_000;
 /// A larger response is read in slices.
 const WHOLE_BYTES_MAX: usize = 8 << 20;
-/// The same limit while no other response holds memory. Slices can be shared, but they take up to twice the CPU time,
+/// The same limit while no other list holds memory. Slices can be shared, but they take up to twice the CPU time,
 /// because few values of one slice are neighbours in the history.
 const LONE_WHOLE_BYTES_MAX: usize = 16 << 20;
 /// The memory per byte of a response that is not sent in frames: the response and its encoding.
 const BODY_COPIES: usize = 2;
 
-/// A read and the ID of its request.
-pub(super) struct ReadJob {
-    id: u64,
-    task: ReadTask,
+/// A client's read.
+pub(super) struct Read {
+    pub(super) task: ReadTask,
     /// Whether a large range may be sent in frames.
-    in_frames: bool,
+    pub(super) in_frames: bool,
     /// The connection that the read and its frames are charged to.
-    source: Option<Source>,
-    /// The reserved memory and the reply channel, if the read had to wait for memory.
-    granted: Option<(Claim, ReplySender)>,
+    pub(super) source: Option<Source>,
+    pub(super) requester: Arc<Requester>,
 }
 
-/// A small thread pool for reads. Clones share the threads.
+/// What remains of a read after one job.
+enum Next {
+    /// The requester has its reply.
+    Nothing,
+    /// The read starts again with a larger bound on rows.
+    Enlarge,
+    /// The read starts again when it has claimed this many bytes.
+    Claim(usize),
+    /// The rows are sent in slices.
+    Slices(Arc<SharedRows>),
+}
+
+/// Runs reads and jobs on other threads. Clones share the threads, which exit when the last clone is dropped.
 #[derive(Clone)]
 pub(crate) struct ReadPool(Arc<Shared>);
 
 struct Shared {
-    jobs: Sender<ReadJob>,
-    /// A hash can take minutes, so it must not occupy a thread that lists need.
-    hashes: Sender<ReadJob>,
-    slices: Sender<RowSlices>,
-    cold_reads: FetchPool,
-    pacer: Pacer,
-    /// Commands have their own pool, because every write and every linearizable read waits for them.
-    prefetches: FetchPool,
-    /// The longest time that a cold read waits for a thread.
+    threads: ReadThreads,
+    /// The longest time that a cold read waits for its turn.
     request_timeout: Duration,
     events: Inbox,
     budget: Budget,
     lists: Lists,
+    metrics: Arc<Metrics>,
 }
 
-pub(super) fn whole_reply(response: Response) -> Reply {
+impl ReadPool {
+    /// Starts the first thread. Large responses reserve memory from `budget`.
+    pub(crate) fn start(
+        request_timeout: Duration,
+        budget: Budget,
+        events: &Inbox,
+        metrics: &Arc<Metrics>,
+    ) -> std::io::Result<Self> {
+        let cores = thread::available_parallelism().map_or(1, NonZero::get);
+        let threads = ReadThreads::start(Budgets::for_cores(cores))?;
+        metrics.track_response_budget(budget.clone());
+        let (events, lists, metrics) = (events.clone(), Lists::default(), metrics.clone());
+        Ok(Self(Arc::new(Shared { threads, request_timeout, events, budget, lists, metrics })))
+    }
+
+    /// Returns whether a read of many rows waits for the disk.
+    pub(crate) fn has_cold_lists(&self) -> bool {
+        [Lane::Part, Lane::List, Lane::Whole].into_iter().any(|lane| self.0.threads.waiting(lane) > 0)
+    }
+
+    /// Returns the inbox that receives the ends of reads.
+    pub(super) fn events(&self) -> Inbox {
+        self.0.events.clone()
+    }
+
+    /// Ends the queued reads that no client waits for any more.
+    pub(super) fn sweep(&self) {
+        self.0.threads.sweep(Instant::now());
+    }
+
+    /// Runs a job of the node, in its lane or else on a thread of its own.
+    pub(super) fn run_job(&self, job: Job) {
+        let events = self.events();
+        if let Some(lane) = job.lane() {
+            let run = move |turn: &Turn| report(&events, turn.read(|| job.run()).map(Option::flatten));
+            return self
+                .0
+                .threads
+                .submit(None, Queued { is_cold: lane == Lane::Command, ..Queued::new(lane, run) });
+        }
+        let run = move || {
+            let done = if job.is_background() {
+                cairn_background::run(READ_PAUSE_AFTER, || job.run())
+            } else {
+                mark_thread_as_fetching();
+                job.run()
+            };
+            report(&events, done);
+        };
+        if let Err(error) = thread::Builder::new().name("job".to_owned()).spawn(run) {
+            let fatal = Fatal::io("cannot start a thread for a large command", &error);
+            let _ = self.0.events.send_without_running(Event::Fatal(fatal));
+        }
+    }
+
+    /// Queues a read. `claim` is the memory that it has waited for.
+    pub(super) fn submit(&self, read: Read, claim: Option<Claim>) {
+        let (pool, source, is_cold) = (self.clone(), read.source.clone(), read.task.is_cold());
+        let job = Queued {
+            lane: read.task.lane(),
+            is_cold,
+            requester: Some(read.requester.clone()),
+            deadline: is_cold.then(|| Instant::now() + self.0.request_timeout),
+            run: Box::new(move |turn| pool.run(read, claim, turn)),
+        };
+        self.0.threads.submit(source.as_ref(), job);
+    }
+
+    fn run(&self, read: Read, mut claim: Option<Claim>, turn: &Turn) {
+        let _open = self.0.metrics.view_opened();
+        let next = if read.task.is_cold() {
+            turn.read(|| self.read_whole(&read, &mut claim))
+        } else {
+            let step = || match read.task.as_range().filter(|_| read.in_frames) {
+                Some((range, view)) => self.read_in_frames(&read, range, view, &mut claim),
+                None => self.read_whole(&read, &mut claim),
+            };
+            cairn_background::run(READ_PAUSE_AFTER, || turn.read(step))
+        };
+        match next {
+            Ok(Some(Next::Nothing)) => {}
+            // The claim stays with the read, because a reply can be deferred only once.
+            Ok(Some(Next::Enlarge)) => self.submit(Read { task: read.task.enlarge(), ..read }, claim),
+            Ok(Some(Next::Claim(bytes))) => self.wait_for_memory(read, bytes),
+            Ok(Some(Next::Slices(rows))) => self.start_slices(read, rows),
+            Ok(None) => read.requester.give_up(),
+            Err(fatal) => self.fail(Some(read.requester), fatal),
+        }
+    }
+
+    /// Reads a range whose frames are sent while its values are read.
+    fn read_in_frames(
+        &self,
+        read: &Read,
+        range: &RangeRequest,
+        view: &StoreView,
+        claim: &mut Option<Claim>,
+    ) -> Result<Next, Fatal> {
+        let Shared { budget, lists, threads, .. } = &*self.0;
+        let planned = if let Some(rows_max) = read.task.rows_max() {
+            let Some(selected) = view.select(range, Some(rows_max))?.transpose() else {
+                return Ok(Next::Enlarge);
+            };
+            selected.map(|selected| Planned::Selected(selected, None))
+        } else if let Some(rows) = lists.find(range, view)? {
+            return Ok(Next::Slices(rows));
+        } else {
+            let is_alone = budget.is_unused() && threads.running(Lane::List) <= 1;
+            let bytes_max = if is_alone { LONE_WHOLE_BYTES_MAX } else { WHOLE_BYTES_MAX };
+            view.plan_range(range, bytes_max, rows::row_bytes)?
+        };
+        let in_slices = |measured| Ok(Next::Slices(lists.add(range, view, measured)));
+        let (selected, measured) = match planned {
+            Ok(Planned::Selected(selected, measured)) => (selected, measured),
+            Ok(Planned::Measured(measured)) => return in_slices(measured),
+            Err(error) => {
+                read.requester.respond(Err(error));
+                return Ok(Next::Nothing);
+            }
+        };
+        // Another list may have started during the selection.
+        if let Some(measured) = measured
+            && measured.bytes > WHOLE_BYTES_MAX
+            && !budget.is_unused()
+        {
+            return in_slices(measured);
+        }
+        let header = read.task.header();
+        let bytes = || (0..selected.len()).map(|row| rows::row_bytes(&selected.row(row))).sum::<usize>();
+        if selected.len() < rows::ROWS_MIN && bytes() <= UNCLAIMED_BYTES_MAX {
+            let body = ResponseBody::Range(selected.response()?);
+            read.requester.respond(Ok(whole_reply(Response { header, body })));
+            return Ok(Next::Nothing);
+        }
+        let (frames, mut writer) = rows::lay_out(header, &selected);
+        let bytes = frames.message_len();
+        match (claim.take().or_else(|| budget.try_claim(read.source.as_ref(), bytes)), measured) {
+            (Some(claim), _) => writer.claim(claim),
+            (None, Some(measured)) => return in_slices(measured),
+            // Only a large read measures its rows for slices.
+            (None, None) if read.task.rows_max().is_some() => return Ok(Next::Enlarge),
+            // The rows are not sorted by key, so they cannot be read in slices.
+            (None, None) => return Ok(Next::Claim(bytes)),
+        }
+        read.requester.respond(Ok(large_reply(header, LargeReply::Frames(Box::new(frames)))));
+        writer.write()?;
+        Ok(Next::Nothing)
+    }
+
+    /// Runs a read whose response is built in one piece. A large response first waits for its memory.
+    fn read_whole(&self, read: &Read, claim: &mut Option<Claim>) -> Result<Next, Fatal> {
+        let bytes_max = if claim.is_some() { usize::MAX } else { UNCLAIMED_BYTES_MAX };
+        let result = match read.task.run_within(bytes_max)? {
+            ReadStep::NeedsRows => return Ok(Next::Enlarge),
+            ReadStep::NeedsBytes(bytes) => return Ok(Next::Claim(BODY_COPIES * bytes)),
+            ReadStep::Done(result) => result,
+        };
+        // The size of a v2 listing is known only after the read.
+        if let Ok(Response { body: ResponseBody::V2(found), .. }) = &result
+            && let V2Result::Event(event) = &found.result
+            && let bytes = listing_bytes(&event.node)
+            && bytes > bytes_max
+            && read.source.is_some()
+        {
+            *claim = self.0.budget.try_claim(read.source.as_ref(), BODY_COPIES * bytes);
+            if claim.is_none() {
+                return Ok(Next::Claim(BODY_COPIES * bytes));
+            }
+        }
+        let large = claim.take().map(LargeReply::Claimed);
+        read.requester.respond(result.map(|response| Reply { large, ..whole_reply(response) }));
+        Ok(Next::Nothing)
+    }
+
+    /// Starts a sliced response as soon as memory for its slices is available.
+    fn start_slices(&self, read: Read, rows: Arc<SharedRows>) {
+        let (pool, header, source) = (self.clone(), read.task.header(), read.source.clone());
+        let begin = move |claim| {
+            let (mut frames, slices) = rows::start_sliced(header, rows);
+            frames.claim(claim);
+            pool.slice(slices, source);
+            large_reply(header, LargeReply::Frames(Box::new(frames)))
+        };
+        match self.0.budget.try_claim(read.source.as_ref(), rows::SLICED_BYTES) {
+            Some(claim) => read.requester.respond(Ok(begin(claim))),
+            None => self.defer(&read.requester, header, rows::SLICED_BYTES, move |claim, sender| {
+                let _ = sender.send(Ok(begin(claim)));
+            }),
+        }
+    }
+
+    /// Reruns a read when memory for its whole response is available.
+    fn wait_for_memory(&self, read: Read, bytes: usize) {
+        let (pool, requester, header) = (self.clone(), read.requester.clone(), read.task.header());
+        self.defer(&requester, header, bytes, move |claim, sender| {
+            let requester = Requester::new(Recipient::Deferred(sender));
+            pool.submit(Read { requester, ..read }, Some(claim));
+        });
+    }
+
+    /// Defers the reply, so that the client's task waits for the memory. That task knows the deadline, and is
+    /// dropped if the client goes away.
+    fn defer(
+        &self,
+        requester: &Requester,
+        header: Header,
+        bytes: usize,
+        begin: impl FnOnce(Claim, ReplySender) + Send + 'static,
+    ) {
+        let deferred = DeferredReply::new(self.0.budget.clone(), bytes, begin);
+        requester.respond(Ok(large_reply(header, LargeReply::Deferred(deferred))));
+    }
+
+    /// Sends the next slice immediately if it is cached, and otherwise queues its job. The budget bounds these jobs,
+    /// because a response has one at a time.
+    fn slice(&self, rows: RowSlices, source: Option<Source>) {
+        if let Some(slice) = rows.recent() {
+            return self.send_slice(rows, slice, source);
+        }
+        let (pool, client) = (self.clone(), source.clone());
+        let run = move |turn: &Turn| {
+            let _open = pool.0.metrics.view_opened();
+            // A list has many slices, so they pause from their start.
+            match cairn_background::run(Duration::ZERO, || turn.read(|| rows.read())) {
+                Ok(slice) => pool.send_slice(rows, slice.expect("a slice has no requester"), source),
+                Err(fatal) => pool.fail(None, fatal),
+            }
+        };
+        self.0.threads.submit(client.as_ref(), Queued::new(Lane::Part, run));
+    }
+
+    fn send_slice(&self, rows: RowSlices, slice: Slice, source: Option<Source>) {
+        let pool = self.clone();
+        rows.send(slice, move |remaining| pool.slice(remaining, source));
+    }
+
+    fn fail(&self, requester: Option<Arc<Requester>>, fatal: Fatal) {
+        // A send error means that the node has stopped.
+        let _ = self.0.events.send_without_running(Event::ReadFailed { requester, fatal });
+    }
+}
+
+/// Passes the result of a job to the node.
+fn report(events: &Inbox, done: Result<Option<JobDone>, Fatal>) {
+    let event = match done {
+        Ok(done) => done.map(|done| Event::Input(Input::JobDone { done })),
+        Err(fatal) => Some(Event::Fatal(fatal)),
+    };
+    // A send error means that the node has stopped.
+    let _ = event.map(|event| events.send(event));
+}
+
+fn whole_reply(response: Response) -> Reply {
     Reply { response, view: None, large: None }
 }
 
@@ -89,306 +340,4 @@ fn listing_bytes(node: &KeyNode) -> usize {
     let own =
         size_of::<KeyNode>() + node.key.as_bytes().len() + node.value.as_ref().map_or(0, |value| value.len());
     own + node.nodes.iter().map(listing_bytes).sum::<usize>()
-}
-
-impl ReadJob {
-    pub(super) fn new(id: u64, task: ReadTask, in_frames: bool, source: Option<Source>) -> Self {
-        Self { id, task, in_frames, source, granted: None }
-    }
-}
-
-/// Runs reads until the pool is dropped or the node stops.
-fn run_reads(queue: Receiver<ReadJob>, shared: &Weak<Shared>, metrics: &Metrics) {
-    mark_thread_as_fetching();
-    for job in queue {
-        let Some(pool) = shared.upgrade().map(ReadPool) else { return };
-        let _open = metrics.view_opened();
-        let id = Some(job.id);
-        let done = cairn_background::run(READ_PAUSE_AFTER, || pool.run(job));
-        if done.unwrap_or_else(|fatal| pool.0.events.send(Event::ReadFailed { id, fatal })).is_err() {
-            return;
-        }
-    }
-}
-
-/// Reads slices until the pool is dropped or the node stops.
-fn run_slices(queue: Receiver<RowSlices>, shared: &Weak<Shared>, metrics: &Metrics) {
-    mark_thread_as_fetching();
-    for rows in queue {
-        let Some(pool) = shared.upgrade().map(ReadPool) else { return };
-        let _open = metrics.view_opened();
-        match rows.read() {
-            Ok(slice) => pool.send_slice(rows, slice),
-            Err(fatal) => {
-                if pool.0.events.send(Event::ReadFailed { id: None, fatal }).is_err() {
-                    return;
-                }
-            }
-        }
-        cairn_background::pause();
-    }
-}
-
-impl ReadPool {
-    /// Starts the threads, which exit when the last clone is dropped. Large responses reserve memory from
-    /// `budget`.
-    pub(crate) fn start_threads(
-        threads: usize,
-        request_timeout: Duration,
-        budget: Budget,
-        events: &Inbox,
-        metrics: &Arc<Metrics>,
-    ) -> std::io::Result<Self> {
-        let (jobs, queue) = bounded::<ReadJob>(QUEUE_MAX);
-        let (hashes, hash_queue) = bounded::<ReadJob>(QUEUE_MAX);
-        // Each response queues at most one slice at a time, and the budget bounds the number of responses.
-        let (slices, slice_queue) = unbounded::<RowSlices>();
-        metrics.track_response_budget(budget.clone());
-        let (events, lists) = (events.clone(), Lists::default());
-        let (cold_reads, prefetches) = (FetchPool::start("fetch")?, FetchPool::start("prefetch")?);
-        let pool = Self(Arc::new(Shared {
-            jobs,
-            hashes,
-            slices,
-            cold_reads,
-            pacer: Pacer::start(metrics.held_back().clone())?,
-            prefetches,
-            request_timeout,
-            events,
-            budget,
-            lists,
-        }));
-        for number in 0..threads {
-            for (kind, queue) in [("read", &queue), ("hash", &hash_queue)] {
-                let (jobs, shared, count) = (queue.clone(), Arc::downgrade(&pool.0), metrics.clone());
-                let name = format!("{kind}-{number}");
-                thread::Builder::new().name(name).spawn(move || run_reads(jobs, &shared, &count))?;
-            }
-            let (jobs, shared, count) = (slice_queue.clone(), Arc::downgrade(&pool.0), metrics.clone());
-            // These threads keep the normal priority. Otherwise a client would wait for every slice on a busy
-            // machine.
-            let run = move || cairn_background::run(Duration::ZERO, || run_slices(jobs, &shared, &count));
-            thread::Builder::new().name(format!("slice-{number}")).spawn(run)?;
-        }
-        Ok(pool)
-    }
-
-    /// Runs a job of the node on a thread of its own. It must not queue behind reads, because the node applies
-    /// nothing until the job is done.
-    pub(super) fn run_job(&self, job: Job) {
-        let events = self.0.events.clone();
-        let pool = if job.is_prefetch() {
-            Some(&self.0.prefetches)
-        } else {
-            job.is_cold_read().then_some(&self.0.cold_reads)
-        };
-        let run = move || {
-            let done = if job.is_background() {
-                cairn_background::run(READ_PAUSE_AFTER, || job.run())
-            } else {
-                mark_thread_as_fetching();
-                job.run()
-            };
-            let event = match done {
-                Ok(done) => done.map(|done| Event::Input(Input::JobDone { done })),
-                Err(fatal) => Some(Event::Fatal(fatal)),
-            };
-            // A send error means that the node has stopped.
-            let _ = event.map(|event| events.send(event));
-        };
-        if let Some(pool) = pool {
-            pool.run(None, run);
-        } else if let Err(error) = thread::Builder::new().name("job".to_owned()).spawn(run) {
-            let fatal = Fatal::io("cannot start a thread for a large command", &error);
-            let _ = self.0.events.send_without_running(Event::Fatal(fatal));
-        }
-    }
-
-    /// Queues a large read. Returns false if the queue is full.
-    pub(super) fn start(&self, job: ReadJob) -> bool {
-        let queue = if job.task.is_hash() { &self.0.hashes } else { &self.0.jobs };
-        queue.try_send(job).is_ok()
-    }
-
-    /// Returns whether a cold read may be queued.
-    pub(super) fn has_room_for_fetch(&self) -> bool {
-        self.0.cold_reads.unfinished() < fetch_pool::THREADS_MAX + COLD_QUEUE_MAX
-    }
-
-    pub(super) fn reserve_fetcher(&self) -> Option<Reservation> {
-        self.0.cold_reads.reserve()
-    }
-
-    pub(super) fn pacer(&self) -> Pacer {
-        self.0.pacer.clone()
-    }
-
-    /// Queues a cold read. `read` receives the deadline for its start.
-    pub(super) fn fetch(&self, source: Option<&Source>, read: impl FnOnce(Instant, &Inbox) + Send + 'static) {
-        let (deadline, events) = (Instant::now() + self.0.request_timeout, self.0.events.clone());
-        self.0.cold_reads.run(source, move || {
-            mark_thread_as_fetching();
-            read(deadline, &events);
-        });
-    }
-
-    fn run(&self, job: ReadJob) -> Result<Result<(), Stopped>, Fatal> {
-        let Some((range, view)) = job.task.as_range().filter(|_| job.in_frames) else {
-            return self.run_whole(job);
-        };
-        if let Some(rows) = self.0.lists.find(range, view)? {
-            return Ok(self.start_slices(job, rows));
-        }
-        let bytes_max = if self.0.budget.is_unused() { LONE_WHOLE_BYTES_MAX } else { WHOLE_BYTES_MAX };
-        let (selected, measured) = match view.plan_range(range, bytes_max, rows::row_bytes)? {
-            Err(error) => {
-                return Ok(self.respond(job.id, job.granted.map(|(_, sender)| sender), Err(error)));
-            }
-            Ok(Planned::Measured(measured)) => {
-                let rows = self.0.lists.add(range, view, measured);
-                return Ok(self.start_slices(job, rows));
-            }
-            Ok(Planned::Selected(selected, measured)) => (selected, measured),
-        };
-        // Another list may have started during the selection.
-        if let Some(measured) = measured
-            && measured.bytes > WHOLE_BYTES_MAX
-            && !self.0.budget.is_unused()
-        {
-            let rows = self.0.lists.add(range, view, measured);
-            return Ok(self.start_slices(job, rows));
-        }
-        let header = job.task.header();
-        let bytes = || (0..selected.len()).map(|row| rows::row_bytes(&selected.row(row))).sum::<usize>();
-        if selected.len() < rows::ROWS_MIN && bytes() <= UNCLAIMED_BYTES_MAX {
-            let body = ResponseBody::Range(selected.response()?);
-            let sender = job.granted.map(|(_, sender)| sender);
-            return Ok(self.respond(job.id, sender, Ok(whole_reply(Response { header, body }))));
-        }
-        let (frames, mut writer) = rows::lay_out(header, &selected);
-        let bytes = frames.message_len();
-        let (claim, sender) = match job.granted {
-            Some((claim, sender)) => (claim, Some(sender)),
-            None => match (self.0.budget.try_claim(job.source.as_ref(), bytes), measured) {
-                (Some(claim), _) => (claim, None),
-                (None, Some(measured)) => {
-                    let rows = self.0.lists.add(range, view, measured);
-                    return Ok(self.start_slices(job, rows));
-                }
-                // The rows are not sorted by key, so they cannot be read in slices.
-                (None, None) => return Ok(self.wait_for_memory(job, bytes)),
-            },
-        };
-        writer.claim(claim);
-        let sent =
-            self.respond(job.id, sender, Ok(large_reply(header, LargeReply::Frames(Box::new(frames)))));
-        writer.write()?;
-        Ok(sent)
-    }
-
-    /// Runs a read whose response is built in one piece. A large response first waits for its memory.
-    fn run_whole(&self, job: ReadJob) -> Result<Result<(), Stopped>, Fatal> {
-        let (mut claim, sender) =
-            job.granted.map(|(claim, sender)| (Some(claim), Some(sender))).unwrap_or_default();
-        let bytes_max = if claim.is_some() { usize::MAX } else { UNCLAIMED_BYTES_MAX };
-        let result = match job.task.run_within(bytes_max)? {
-            Ok(Bounded::TooLarge(bytes)) => {
-                let job = ReadJob { granted: None, ..job };
-                return Ok(self.wait_for_memory(job, BODY_COPIES * bytes));
-            }
-            Ok(Bounded::Complete(response)) => {
-                // The size of a v2 listing is known only after the read.
-                if let ResponseBody::V2(found) = &response.body
-                    && let V2Result::Event(event) = &found.result
-                    && let bytes = listing_bytes(&event.node)
-                    && bytes > bytes_max
-                    && job.source.is_some()
-                {
-                    claim = self.0.budget.try_claim(job.source.as_ref(), BODY_COPIES * bytes);
-                    if claim.is_none() {
-                        return Ok(
-                            self.wait_for_memory(ReadJob { granted: None, ..job }, BODY_COPIES * bytes)
-                        );
-                    }
-                }
-                Ok(Reply { large: claim.map(LargeReply::Claimed), ..whole_reply(response) })
-            }
-            Err(error) => Err(error),
-        };
-        Ok(self.respond(job.id, sender, result))
-    }
-
-    /// Sends a result: through the node, or directly if the node has already returned a deferred reply.
-    fn respond(
-        &self,
-        id: u64,
-        sender: Option<ReplySender>,
-        result: Result<Reply, Error>,
-    ) -> Result<(), Stopped> {
-        match sender {
-            None => self.0.events.send(Event::ReadDone { id, result }),
-            Some(sender) => {
-                // A send error means that the client has gone away.
-                let _ = sender.send(result);
-                Ok(())
-            }
-        }
-    }
-
-    /// Starts a sliced response as soon as memory for its slices is available.
-    fn start_slices(&self, job: ReadJob, rows: Arc<SharedRows>) -> Result<(), Stopped> {
-        let (pool, header) = (self.clone(), job.task.header());
-        let begin = move |claim| {
-            let (mut frames, slices) = rows::start_sliced(header, rows);
-            frames.claim(claim);
-            pool.slice(slices);
-            large_reply(header, LargeReply::Frames(Box::new(frames)))
-        };
-        match self.0.budget.try_claim(job.source.as_ref(), rows::SLICED_BYTES) {
-            Some(claim) => self.respond(job.id, None, Ok(begin(claim))),
-            None => self.defer(job.id, header, rows::SLICED_BYTES, move |claim, sender| {
-                let _ = sender.send(Ok(begin(claim)));
-            }),
-        }
-    }
-
-    /// Reruns a read when memory for its whole response is available.
-    fn wait_for_memory(&self, job: ReadJob, bytes: usize) -> Result<(), Stopped> {
-        let (pool, id, header) = (self.clone(), job.id, job.task.header());
-        self.defer(id, header, bytes, move |claim, sender| {
-            let job = ReadJob { granted: Some((claim, sender)), ..job };
-            if let Err(full) = pool.0.jobs.try_send(job)
-                && let Some((_, sender)) = full.into_inner().granted
-            {
-                let _ = sender.send(Err(Error::TooManyRequests));
-            }
-        })
-    }
-
-    /// Defers the reply, so that the client's task waits for the memory. That task knows the deadline, and is
-    /// dropped if the client goes away.
-    fn defer(
-        &self,
-        id: u64,
-        header: Header,
-        bytes: usize,
-        begin: impl FnOnce(Claim, ReplySender) + Send + 'static,
-    ) -> Result<(), Stopped> {
-        let deferred = DeferredReply::new(self.0.budget.clone(), bytes, begin);
-        self.respond(id, None, Ok(large_reply(header, LargeReply::Deferred(deferred))))
-    }
-
-    /// Sends the next slice immediately if it is cached, and otherwise queues it for a reader thread.
-    fn slice(&self, rows: RowSlices) {
-        match rows.recent() {
-            Some(slice) => self.send_slice(rows, slice),
-            // The threads are gone only when the process is exiting.
-            None => drop(self.0.slices.send(rows)),
-        }
-    }
-
-    fn send_slice(&self, rows: RowSlices, slice: Slice) {
-        let pool = self.clone();
-        rows.send(slice, move |remaining| pool.slice(remaining));
-    }
 }

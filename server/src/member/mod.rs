@@ -10,6 +10,7 @@ mod services;
 mod status;
 mod storage;
 mod tasks;
+mod warm_up;
 mod watchdog;
 
 use std::sync::Arc;

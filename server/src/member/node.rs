@@ -101,12 +101,14 @@ impl LoadedNode {
     ) -> io::Result<(mpsc::Receiver<Notice>, thread::JoinHandle<()>)> {
         let Context { config, metrics, inbox, budget, .. } = context;
         let (notice_sender, notices) = mpsc::channel(driver::NOTICES_MAX);
+        let reads = ReadPool::start(config.request_timeout(), budget.clone(), inbox, metrics)?;
+        super::warm_up::spawn(context.dir.backend(), reads.clone());
         let workers = Workers {
             auth,
             meter: context.meter.clone(),
             log,
             storage,
-            reads: ReadPool::start_threads(2, config.request_timeout(), budget.clone(), inbox, metrics)?,
+            reads,
             peers,
             slowness: SlownessMonitor::new(metrics.clone(), config),
             notices: notice_sender,

@@ -161,7 +161,7 @@ fn reports(config: &Config, metrics: &Arc<Metrics>) -> Result<(Reports, Option<E
 fn store_views(inbox: &Inbox, metrics: &Arc<Metrics>) -> StoreViews {
     let inbox = inbox.clone();
     let on_fatal = Arc::new(move |fatal| {
-        let _ = inbox.send(Event::ReadFailed { id: None, fatal });
+        let _ = inbox.send(Event::ReadFailed { requester: None, fatal });
     });
     StoreViews::new(on_fatal, metrics.clone())
 }

@@ -18,6 +18,7 @@ mod space;
 pub(crate) mod stall;
 pub(crate) mod state;
 pub(crate) mod stopped;
+pub(crate) mod turns;
 mod v2;
 
 use std::collections::BTreeMap;

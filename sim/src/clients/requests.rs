@@ -123,12 +123,7 @@ impl Requests {
             authorized_at: None,
         };
         process.calls.pending.insert(id, op);
-        cluster.feed(
-            world,
-            member,
-            boot,
-            Input::Request { id, caller, request, timeout: None, expects_miss: id.is_multiple_of(8) },
-        );
+        cluster.feed(world, member, boot, Input::Request { id, caller, request, timeout: None });
         number
     }
 

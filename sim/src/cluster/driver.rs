@@ -2,9 +2,8 @@
 //! decisions of its own.
 
 use cairn_core::api::{ResponseBody, WatchBatch};
-use cairn_core::error::Error;
 use cairn_core::mvcc::Compaction;
-use cairn_core::node::{Input, Job, NodeEvent, Output, ReadTask, Role};
+use cairn_core::node::{Input, NodeEvent, Output, Role};
 use cairn_core::types::MemberId;
 use cairn_core::work;
 
@@ -91,6 +90,8 @@ impl Cluster {
         let (local, inputs) = (process.clock.local(now), event_loop.inbox.len() as u64);
         world.trace.step(Tag::Iteration, &[now, id.0, local.0, inputs]);
         node.set_wall_clock(local, unix(now));
+        let generation = process.reads.generation();
+        node.set_read_generations(generation, generation);
         let (work_before, applied_before) = (work::done(), node.progress().applied);
         let had_stopped = member.has_stopped
             && !event_loop.inbox.iter().any(|input| matches!(input, Input::Diverged { .. }));
@@ -192,19 +193,12 @@ impl Cluster {
                     if let Some(op) = process.calls.pending.get_mut(&request) {
                         op.authorized_at = Some(process.observed.applied_range);
                     }
-                    let delay = self.slowdowns.disk_delay(world, id, world.options.flush);
-                    world
-                        .schedule(delay, Event::ReadDone { member: id, boot, request, task: Box::new(task) });
+                    self.queue_read(world, id, request, task);
                 }
                 None => world.fail(missing("read task")),
             },
             Output::StartJob { id: job } => match process.node.take_job(job) {
-                Some(job) => {
-                    world.coverage.add(Point::Prefetched, u64::from(job.is_prefetch()));
-                    let latency = if job.is_prefetch() { world.options.append } else { world.options.flush };
-                    let delay = self.slowdowns.disk_delay(world, id, latency);
-                    world.schedule(delay, Event::JobDone { member: id, boot, job: Box::new(job) });
-                }
+                Some(job) => self.queue_job(world, id, boot, job),
                 None => world.fail(missing("job")),
             },
 
@@ -340,35 +334,6 @@ impl Cluster {
         let in_use = self.members.process(id).map_or(0, |process| process.node.status().db_size_in_use);
         if world.options.quota_bytes.is_some_and(|quota| in_use > quota - quota / 20) {
             world.fail(Rule::Upkeep.violated(format!("{id:x} clears NOSPACE with {in_use} bytes in use")));
-        }
-    }
-
-    /// Runs a background read and returns its reply, unless the process has ended.
-    pub(crate) fn finish_read(
-        &mut self,
-        world: &mut World,
-        id: MemberId,
-        boot: u64,
-        task: &ReadTask,
-    ) -> Option<Reply> {
-        let is_damaged = self.members.get(&id)?.damage.is_some();
-        let process = self.members.process_of_boot(id, boot)?;
-        process.calls.background_reads -= 1;
-        match task.run_cold().transpose().unwrap_or_else(|| task.run()) {
-            Err(_) if is_damaged && process.node.is_read_only() => Some(Err(Error::Corrupt)),
-            result => result.map_err(|fatal| self.exit(world, id, &fatal)).ok(),
-        }
-    }
-
-    /// Runs a background job and passes its result to the node, unless the process has ended.
-    pub(crate) fn finish_job(&mut self, world: &mut World, id: MemberId, boot: u64, job: Job) {
-        if self.members.process_of_boot(id, boot).is_none() {
-            return;
-        }
-        match job.run() {
-            Ok(Some(done)) => self.feed(world, id, boot, Input::JobDone { done }),
-            Ok(None) => {}
-            Err(fatal) => self.exit(world, id, &fatal),
         }
     }
 }

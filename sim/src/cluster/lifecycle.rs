@@ -20,6 +20,7 @@ use cairn_core::wal::{Append, HardState, LogStart, Metadata, TailReport, Wal};
 
 use super::etcd::STOP_REASON;
 use super::process::{Calls, Clock, EventLoop, Peers};
+use super::reads::Reads;
 use super::storage::Storage;
 use super::{Cluster, Member, Process, disk_rng};
 use crate::checks::durability::DurableState;
@@ -240,6 +241,7 @@ impl Cluster {
             clock,
             event_loop: EventLoop::default(),
             storage: Storage::new(wal, store),
+            reads: Reads::new(world.options.limits.reads),
             peers: Peers { known, ..Peers::default() },
             calls: Calls::default(),
             observed: ObservedProcess::new(log, promised, status.applied),

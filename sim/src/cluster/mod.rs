@@ -6,6 +6,7 @@
 //! - `lifecycle` creates members, and starts and crashes their processes.
 //! - `driver` runs a node's event loop and performs its outputs.
 //! - `storage` simulates the log thread and the storage thread.
+//! - `reads` simulates the threads for reads and jobs.
 //! - `transport` connects the processes to the network.
 //! - `stragglers` holds messages across restarts and elections.
 //! - `etcd` makes members simulate etcd.
@@ -18,6 +19,7 @@ mod lifecycle;
 mod member;
 mod network;
 mod process;
+mod reads;
 mod slowdowns;
 mod storage;
 mod stragglers;

@@ -8,6 +8,7 @@ use cairn_core::node::{Input, Node, Role};
 use cairn_core::time::Time;
 use cairn_core::types::MemberId;
 
+use super::reads::Reads;
 use super::storage::Storage;
 use super::tripwire::RECENT_NANOS;
 use crate::checks::ObservedProcess;
@@ -120,6 +121,7 @@ pub(crate) struct Process {
     pub(super) clock: Clock,
     pub(crate) event_loop: EventLoop,
     pub(super) storage: Storage,
+    pub(super) reads: Reads,
     pub(super) peers: Peers,
     pub(crate) calls: Calls,
     pub(crate) observed: ObservedProcess,

@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, DiskSpeed, LinkFault};
 use crate::coverage::Point;
 use crate::model::Model;
 use crate::random::pick;
-use crate::world::{Event, World};
+use crate::world::World;
 
 /// The scenarios, named by their coverage points. The first three are those of Omni-Paxos (EuroSys 2023, section 2).
 const SCENARIOS: [Point; 8] = [
@@ -113,7 +113,5 @@ pub(crate) fn end(world: &mut World, cluster: &mut Cluster, id: u64) {
         cluster.resume(world, member);
     }
     cluster.redial(world);
-    world.queue.expedite(world.now, |event| {
-        matches!(event, Event::LogDone { .. } | Event::StorageDone { .. } | Event::JobDone { .. })
-    });
+    world.queue.expedite(world.now, |event| event.disk_owner().is_some());
 }

@@ -93,7 +93,6 @@ fn flood(world: &mut World, cluster: &mut Cluster, member: MemberId) {
         let (id, request) = (process.calls.next_id(), Request::LeaseRevoke { id: i64::MAX });
         process.calls.unchecked.insert(id);
         process.event_loop.inbox.push_back(Input::Request {
-            expects_miss: false,
             id,
             caller: Caller::Anonymous,
             request,

@@ -271,7 +271,9 @@ pub(crate) fn end_faults(world: &mut World, cluster: &mut Cluster, model: &Model
     });
     world.options.disable_latency_outliers();
     // A job that started on a slow disk must not prolong the fault.
-    world.queue.expedite(world.now + MS, |event| matches!(event, Event::JobDone { .. }));
+    world
+        .queue
+        .expedite(world.now + MS, |event| matches!(event, Event::JobDone { .. } | Event::ReadDone { .. }));
     // Nor must a delayed message: each late heartbeat of a dead leader restarts a follower's election
     // timeout.
     world

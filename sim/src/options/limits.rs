@@ -6,6 +6,7 @@ use std::time::Duration;
 use cairn_core::lease::LessorOptions;
 use cairn_core::node::{AutoCompaction, AutoDefrag, Config};
 use cairn_core::rng::Rng;
+use cairn_core::scheduler::{Budgets, DISK_SLOTS};
 use cairn_core::types::MemberId;
 use cairn_core::watch::WatchOptions;
 
@@ -40,6 +41,8 @@ pub struct Limits {
     pub auto_compaction: Option<AutoCompaction>,
     pub watch: WatchOptions,
     pub lessor: LessorOptions,
+    /// The budgets of each process's scheduler.
+    pub reads: Budgets,
     /// Values have tens of kilobytes, and watchers start at the oldest revision.
     pub large_values: bool,
     /// A crash may destroy the newer of the database's two heads.
@@ -70,6 +73,7 @@ impl Limits {
             strict_reconfig: config.strict_reconfig,
             watch: config.watch,
             lessor: config.lessor,
+            reads: Budgets::for_cores(2),
             large_values: false,
             lost_heads: false,
         }
@@ -113,6 +117,7 @@ impl Limits {
                 catch_up_rows_max: if large_values { 1_000 } else { pick(rng, &[3, 50, 1_000]) },
                 revision_rows_max: pick(rng, &[2, 4_000]),
                 catch_up_watchers_max: pick(rng, &[1, 512]),
+                tasks_max: 1 << (seed % 3),
                 ..defaults.watch
             },
             lessor: LessorOptions {
@@ -125,6 +130,10 @@ impl Limits {
             large_values,
             lost_heads: rng.chance(1, 3),
             strict_reconfig: rng.chance(2, 3),
+            reads: Budgets {
+                cpu_slots: pick(rng, &[1, 2]),
+                small_disk_slots: pick(rng, &[1, 3, DISK_SLOTS]),
+            },
             ..Self::server_defaults().with_backlog(backlog)
         }
     }

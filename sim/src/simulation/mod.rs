@@ -192,12 +192,14 @@ impl Simulation {
             }
             Event::LogDone { member, boot } => cluster.finish_log_job(world, member, boot),
             Event::StorageDone { member, boot } => cluster.finish_storage_job(world, member, boot),
-            Event::ReadDone { member, boot, request, task } => {
-                if let Some(reply) = cluster.finish_read(world, member, boot, &task) {
+            Event::ReadDone { member, boot, running, request, task } => {
+                if let Some(reply) = cluster.finish_read(world, (member, boot), running, request, *task) {
                     self.deliver_reply(member, request, reply);
                 }
             }
-            Event::JobDone { member, boot, job } => cluster.finish_job(world, member, boot, *job),
+            Event::JobDone { member, boot, running, job } => {
+                cluster.finish_job(world, (member, boot), running, *job)
+            }
             Event::Restart { member } => cluster.start(world, &checks.model, member),
             Event::Stop { member, boot } => cluster.stop_removed(world, member, boot),
 

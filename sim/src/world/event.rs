@@ -7,6 +7,7 @@ use bytes::Bytes;
 use cairn_core::api::Request;
 use cairn_core::mvcc::StoreView;
 use cairn_core::node::{Input, Job, ReadTask};
+use cairn_core::scheduler::{Lane, Slot};
 use cairn_core::types::MemberId;
 
 use crate::options::Detour;
@@ -25,9 +26,9 @@ pub(crate) enum Event {
     /// The storage thread finishes a job, or one batch of a compaction.
     StorageDone { member: MemberId, boot: u64 },
     /// A background read finishes.
-    ReadDone { member: MemberId, boot: u64, request: u64, task: Box<ReadTask> },
+    ReadDone { member: MemberId, boot: u64, running: RunningJob, request: u64, task: Box<ReadTask> },
     /// A background job finishes.
-    JobDone { member: MemberId, boot: u64, job: Box<Job> },
+    JobDone { member: MemberId, boot: u64, running: Option<RunningJob>, job: Box<Job> },
     /// A member's process starts again.
     Restart { member: MemberId },
     /// A removed member's process exits.
@@ -110,6 +111,14 @@ impl From<FaultEvent> for Event {
     fn from(event: FaultEvent) -> Self {
         Self::Fault(event)
     }
+}
+
+/// A job that the scheduler of a process has started.
+#[derive(Debug)]
+pub(crate) struct RunningJob {
+    pub(crate) number: u64,
+    pub(crate) lane: Lane,
+    pub(crate) slot: Slot,
 }
 
 /// A message that a link holds across restarts and elections.

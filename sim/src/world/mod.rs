@@ -13,7 +13,7 @@ use cairn_core::node::Input;
 use cairn_core::rng::Rng;
 use cairn_core::types::MemberId;
 
-pub(crate) use self::event::{Age, Event, FaultEvent, Straggler};
+pub(crate) use self::event::{Age, Event, FaultEvent, RunningJob, Straggler};
 use self::queue::Queue;
 use self::recording::Recording;
 use self::runtime::Runtime;

@@ -42,13 +42,20 @@ pub(super) struct Cursor<'a> {
     /// The last leaf that the scan moved to. Leaves must ascend, or shared subtrees could make a scan endless.
     previous: Option<Node>,
     ahead: ReadAhead,
+    leaf_blocks_max: u32,
 }
 
 impl<'a> Cursor<'a> {
-    /// Creates a cursor positioned before the first row in the range that begins at `start`.
-    pub(super) fn new(pages: &'a Pages, root: Option<&Node>, start: Bound<&[u8]>) -> io::Result<Self> {
-        let mut cursor =
-            Self { pages, above: Vec::new(), next: None, previous: None, ahead: ReadAhead::default() };
+    /// Creates a cursor positioned before the first row in the range that begins at `start`. The cursor skips the leaves
+    /// of more than `leaf_blocks_max` blocks without reading them.
+    pub(super) fn new(
+        pages: &'a Pages,
+        root: Option<&Node>,
+        start: Bound<&[u8]>,
+        leaf_blocks_max: u32,
+    ) -> io::Result<Self> {
+        let (above, ahead) = (Vec::new(), ReadAhead::default());
+        let mut cursor = Self { pages, above, next: None, previous: None, ahead, leaf_blocks_max };
         let Some(mut node) = root.cloned() else { return Ok(cursor) };
         let (key, after) = match start {
             Bound::Included(key) => (key, false),
@@ -57,6 +64,10 @@ impl<'a> Cursor<'a> {
         };
         while node.level() > 0 {
             let at = node.child_of(key);
+            if node.level() == 1 && node.pointer(at).blocks > leaf_blocks_max {
+                cursor.above.push((node, at + 1));
+                return Ok(cursor);
+            }
             let child = pages.node(node.pointer(at))?;
             check_level(node.pointer(at), child.level(), node.level() - 1)?;
             cursor.above.push((node, at + 1));
@@ -79,8 +90,12 @@ impl<'a> Cursor<'a> {
                 self.above.pop();
                 continue;
             }
-            let child = self.ahead.child(self.pages, branch, *at)?;
             let pointer = branch.pointer(*at);
+            if branch.level() == 1 && pointer.blocks > self.leaf_blocks_max {
+                *at += 1;
+                continue;
+            }
+            let child = self.ahead.child(self.pages, branch, *at)?;
             check_level(pointer, child.level(), branch.level() - 1)?;
             *at += 1;
             if child.level() == 0 {

@@ -92,9 +92,41 @@ impl TreeView {
             .map_err(|error| unreadable(table, "key", key, &error))
     }
 
-    fn cursor(&self, table: Table, start: Bound<&[u8]>) -> Result<Cursor<'_>, Fatal> {
-        let cursor = Cursor::new(&self.database.pages, self.roots[table as usize].as_ref(), start);
+    fn cursor(&self, table: Table, start: Bound<&[u8]>, leaf_blocks_max: u32) -> Result<Cursor<'_>, Fatal> {
+        let root = self.roots[table as usize].as_ref();
+        let cursor = Cursor::new(&self.database.pages, root, start, leaf_blocks_max);
         cursor.map_err(|error| unreadable(table, "from key", key_of(start), &error))
+    }
+
+    /// Passes the rows of a cursor that begins at `start` to `visit`.
+    fn visit_rows(
+        &self,
+        table: Table,
+        mut cursor: Cursor<'_>,
+        start: Bound<&[u8]>,
+        end: Bound<&[u8]>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), Fatal> {
+        let mut last: Option<Node> = None;
+        loop {
+            (self.database.options.pause)();
+            let next = cursor.leaf().map_err(|error| {
+                let last = last.as_ref().map_or(key_of(start), |leaf| leaf.key(leaf.len() - 1));
+                unreadable(table, "after key", last, &error)
+            })?;
+            let Some((leaf, at)) = next else { return Ok(()) };
+            let until = rows_until(&leaf, end);
+            for at in at..until {
+                let (key, value) = leaf.row(at);
+                if let ControlFlow::Break(()) = visit(key, value)? {
+                    return Ok(());
+                }
+            }
+            if until < leaf.len() {
+                return Ok(());
+            }
+            last = Some(leaf);
+        }
     }
 }
 
@@ -166,7 +198,7 @@ impl View for TreeView {
         if no_keys_between(start, end) {
             return Ok(Box::new(std::iter::empty()));
         }
-        let cursor = self.cursor(table, start)?;
+        let cursor = self.cursor(table, start, u32::MAX)?;
         let pause = self.database.options.pause;
         let mut rows = Rows { table, cursor, end: end.map(Bytes::copy_from_slice), leaf: None, pause };
         rows.next_leaf()?;
@@ -183,27 +215,19 @@ impl View for TreeView {
         if no_keys_between(start, end) {
             return Ok(());
         }
-        let mut cursor = self.cursor(table, start)?;
-        let mut last: Option<Node> = None;
-        loop {
-            (self.database.options.pause)();
-            let next = cursor.leaf().map_err(|error| {
-                let last = last.as_ref().map_or(key_of(start), |leaf| leaf.key(leaf.len() - 1));
-                unreadable(table, "after key", last, &error)
-            })?;
-            let Some((leaf, at)) = next else { return Ok(()) };
-            let until = rows_until(&leaf, end);
-            for at in at..until {
-                let (key, value) = leaf.row(at);
-                if let ControlFlow::Break(()) = visit(key, value)? {
-                    return Ok(());
-                }
-            }
-            if until < leaf.len() {
-                return Ok(());
-            }
-            last = Some(leaf);
-        }
+        self.visit_rows(table, self.cursor(table, start, u32::MAX)?, start, end, visit)
+    }
+
+    fn scan_small(
+        &self,
+        table: Table,
+        start: &[u8],
+        bytes_max: usize,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), Fatal> {
+        let (start, blocks_max) =
+            (Bound::Excluded(start), u32::try_from(bytes_max / BLOCK).unwrap_or(u32::MAX));
+        self.visit_rows(table, self.cursor(table, start, blocks_max)?, start, Bound::Unbounded, visit)
     }
 
     fn pause(&self) {

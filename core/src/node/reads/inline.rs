@@ -93,7 +93,7 @@ fn read_small(replica: &Replica, request: &Request) -> Result<Small, Fatal> {
 }
 
 /// Returns whether a range continues a list whose pages have more than `rows_max` rows. An attempt would mostly fail.
-fn is_later_page(range: &RangeRequest, rows_max: usize) -> bool {
+pub(super) fn is_later_page(range: &RangeRequest, rows_max: usize) -> bool {
     range.key.ends_with(&[0])
         && range.key.len() > 1
         && usize::try_from(range.limit).is_ok_and(|limit| limit > rows_max)

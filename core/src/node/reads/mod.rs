@@ -15,9 +15,9 @@ mod inline;
 mod task;
 
 pub(crate) use inline::{Attempt, try_read};
-pub use task::ReadTask;
+pub use task::{ReadStep, ReadTask};
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::peer_message::{PeerMessage, ReadContext};
@@ -30,8 +30,6 @@ use crate::types::{Index, MemberId};
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of follower requests that a leader queues.
 const REMOTE_MAX: usize = 1024;
-/// The maximum number of held reads that start in one tick.
-const RELEASED_MAX: usize = 2000;
 
 #[derive(Debug)]
 struct Round {
@@ -53,10 +51,6 @@ pub(crate) struct Reads {
     confirmed: BTreeMap<Index, Vec<u64>>,
     /// The boot of each follower for which this leader has completed a round. Any other boot may have lost a vote with its disk.
     witnesses: BTreeMap<MemberId, u64>,
-    /// The pending gets that need no attempt on the node's thread.
-    pub(crate) expected_misses: BTreeSet<u64>,
-    /// The cold reads that wait for a hung disk, oldest first.
-    held: VecDeque<u64>,
 }
 
 impl Reads {
@@ -146,17 +140,6 @@ impl Reads {
     pub(crate) fn take_applied(&mut self, applied: Index) -> Option<Vec<u64>> {
         let entry = self.confirmed.first_entry()?;
         (*entry.key() <= applied).then(|| entry.remove())
-    }
-
-    /// Keeps a pending cold read until the disk responds, and forgets those that have timed out.
-    pub(crate) fn hold(&mut self, id: u64, requests: &Requests) {
-        while self.held.pop_front_if(|id| requests.get(*id).is_none()).is_some() {}
-        self.held.push_back(id);
-    }
-
-    /// Returns the held reads that start in this tick.
-    pub(crate) fn release(&mut self) -> Vec<u64> {
-        self.held.drain(..self.held.len().min(RELEASED_MAX)).collect()
     }
 
     /// Lets another round start, and abandons the rounds that are older than a request's timeout.

@@ -1,14 +1,20 @@
 //! A read that runs on another thread.
+//!
+//! The cost of a read shows only while it runs. It therefore starts with a bound on its rows, and starts again in another
+//! lane if it exceeds that bound. The wasted work is at most that of a small read.
 
-use super::inline::read_keys;
+use super::inline::{is_later_page, read_keys};
 use crate::api::{Header, RangeRequest, Request, Response, ResponseBody};
 use crate::error::{Error, Fatal};
 use crate::mvcc::{Bounded, CompactedHash, HashKv, RangeOutcome, StoreView};
 use crate::node::replica::Replica;
 use crate::node::v2;
+use crate::scheduler::Lane;
 use crate::types::Index;
 
-const UNBOUNDED: &str = "a range without a bound on rows always finishes";
+/// A read in [`Lane::Small`] may visit this many times as many rows as a read on the event loop.
+const SMALL_ROWS_FACTOR: usize = 4;
+const UNBOUNDED: &str = "a read without a bound on rows always finishes";
 
 /// A self-contained read of an immutable view, which any thread can run.
 #[derive(Clone, Debug)]
@@ -22,57 +28,102 @@ pub struct ReadTask {
     ttl: (i64, i64),
     /// Set if the request is for the hash from before the last compaction.
     compacted: Option<CompactedHash>,
-    /// For a cold read: the number of rows up to which the read is small.
-    cold_rows_max: Option<usize>,
+    inline_rows_max: usize,
+    size: Size,
+}
+
+/// What is known about the size of a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Size {
+    /// The event loop would have served the read from memory, as far as it got.
+    Inline,
+    /// The read has not exceeded the bound of [`Lane::Small`] yet.
+    Small,
+    Large,
+}
+
+/// The result of [`ReadTask::run_within`].
+#[derive(Debug, PartialEq, Eq)]
+pub enum ReadStep {
+    /// The response, or the client's error.
+    Done(Result<Response, Error>),
+    /// The response has this many bytes of keys and values, which exceeds the limit.
+    NeedsBytes(usize),
+    /// The read has exceeded its bound on rows. Queue the result of [`ReadTask::enlarge`].
+    NeedsRows,
 }
 
 impl ReadTask {
+    /// Creates the task for a read that is too large for the event loop.
     pub(crate) fn new(replica: &Replica, request: Request, compacted: Option<CompactedHash>) -> Self {
         let ttl = match &request {
             Request::LeaseTimeToLive { id, .. } => replica.state.lessor().time_to_live(*id, replica.now),
             _ => None,
         };
-        let (committed, view) = (replica.consensus.committed(), replica.state.store().view());
+        let inline_rows_max = replica.config.inline_rows_max;
+        let size = match &request {
+            Request::Range(range) if is_later_page(range, SMALL_ROWS_FACTOR * inline_rows_max) => Size::Large,
+            Request::Range(_) | Request::Txn(_) | Request::LeaseTimeToLive { .. } => Size::Small,
+            _ => Size::Large,
+        };
         Self {
             header: replica.header(),
-            committed,
+            committed: replica.consensus.committed(),
             request,
-            view,
+            view: replica.state.store().view(),
             ttl: ttl.unwrap_or_default(),
             compacted,
-            cold_rows_max: None,
+            inline_rows_max,
+            size,
         }
-    }
-
-    /// Creates the task for a get that is expected to wait for the disk.
-    pub(crate) fn unattempted(replica: &Replica, request: Request) -> Self {
-        Self { cold_rows_max: Some(replica.config.inline_rows_max), ..Self::new(replica, request, None) }
     }
 
     /// Creates the task for a read that the node has begun, counted, and abandoned at a block that is not in memory.
     pub(crate) fn cold(replica: &Replica, request: Request) -> Self {
-        let task = Self::unattempted(replica, request);
-        Self { view: task.view.uncounted(), ..task }
+        let task = Self::new(replica, request, None);
+        let size = if task.size == Size::Small { Size::Inline } else { task.size };
+        Self { view: task.view.uncounted(), size, ..task }
     }
 
-    /// Returns whether the read computes a hash, for which it may read the whole database.
-    pub fn is_hash(&self) -> bool {
-        matches!(self.request, Request::Hash | Request::HashKv { .. })
+    /// Returns the task with the next larger bound on rows.
+    #[must_use]
+    pub fn enlarge(self) -> Self {
+        let size = match self.size {
+            Size::Inline => Size::Small,
+            Size::Small => Size::Large,
+            Size::Large => unreachable!("a large read has no bound on rows"),
+        };
+        // A range is counted when it begins, and a transaction only after the check of its size.
+        let view = if self.as_range().is_some() { self.view.uncounted() } else { self.view };
+        Self { view, size, ..self }
     }
 
-    /// Returns whether the read waits for the disk, and is small as far as the node knows.
+    /// Returns the lane in which the read runs.
+    pub fn lane(&self) -> Lane {
+        match &self.request {
+            _ if self.size != Size::Large => Lane::Small,
+            Request::Hash | Request::HashKv { .. } => Lane::Hash,
+            Request::Range(range)
+                if range.is_key_ordered() || range.count_only || range.range_end.is_empty() =>
+            {
+                Lane::List
+            }
+            _ => Lane::Whole,
+        }
+    }
+
+    /// Returns whether the read starts with a wait for the disk. Its response then needs no claim, as on the event loop.
     pub fn is_cold(&self) -> bool {
-        self.cold_rows_max.is_some()
+        self.size == Size::Inline
     }
 
-    /// Runs a cold range or transaction. Returns `None` for another read, and for a read that proves to be large.
-    ///
-    /// # Errors
-    /// The backend could not be read; the process must stop.
-    pub fn run_cold(&self) -> Result<Option<Result<Response, Error>>, Fatal> {
-        let Some(rows_max) = self.cold_rows_max else { return Ok(None) };
-        let result = read_keys(&self.view, &self.request, rows_max)?;
-        Ok(result.map(|result| result.map(|body| Response { header: self.header, body })))
+    /// Returns the number of rows that the read may visit.
+    pub fn rows_max(&self) -> Option<usize> {
+        match self.size {
+            Size::Inline => Some(self.inline_rows_max),
+            Size::Small => Some(SMALL_ROWS_FACTOR * self.inline_rows_max),
+            Size::Large => None,
+        }
     }
 
     /// Returns the request and the view if this is a range read.
@@ -88,23 +139,47 @@ impl ReadTask {
         self.header
     }
 
-    /// Runs the read if the response's keys and values fit in `bytes_max`. Otherwise it returns only their
-    /// size. Only ranges and transactions can exceed the limit.
+    /// Runs the read if it stays within [`Self::rows_max`], and the response's keys and values fit in `bytes_max`. Only
+    /// ranges and transactions that are not cold can exceed `bytes_max`.
     ///
     /// # Errors
     /// The backend could not be read; the process must stop.
-    pub fn run_within(&self, bytes_max: usize) -> Result<Result<Bounded<Response>, Error>, Fatal> {
-        let result = match &self.request {
-            Request::Range(range) => {
-                self.view.range_within(range, bytes_max)?.map(|it| it.map(ResponseBody::Range))
+    pub fn run_within(&self, bytes_max: usize) -> Result<ReadStep, Fatal> {
+        let view = &self.view;
+        let result = match (&self.request, self.rows_max()) {
+            (Request::Range(_) | Request::Txn(_), Some(rows_max)) if self.is_cold() => {
+                read_keys(view, &self.request, rows_max)?.map(|it| it.map(Bounded::Complete))
             }
-            Request::Txn(txn) => self.view.txn_within(txn, bytes_max)?.map(|it| it.map(ResponseBody::Txn)),
-            _ => return Ok(self.run()?.map(Bounded::Complete)),
+            (Request::Range(range), Some(rows_max)) => {
+                match view.select(range, Some(rows_max))?.transpose() {
+                    Some(Ok(selected)) => {
+                        Some(Ok(selected.response_within(bytes_max)?.map(ResponseBody::Range)))
+                    }
+                    Some(Err(error)) => Some(Err(error)),
+                    None => None,
+                }
+            }
+            (Request::Range(range), None) => {
+                Some(view.range_within(range, bytes_max)?.map(|it| it.map(ResponseBody::Range)))
+            }
+            (Request::Txn(txn), Some(rows_max)) if view.is_large_txn(txn, rows_max)? => None,
+            (Request::Txn(txn), _) => {
+                Some(view.txn_within(txn, bytes_max)?.map(|it| it.map(ResponseBody::Txn)))
+            }
+            (&Request::LeaseTimeToLive { id, .. }, keys_max) => {
+                self.time_to_live(id, keys_max)?.map(|body| Ok(Bounded::Complete(body)))
+            }
+            _ => return self.run().map(ReadStep::Done),
         };
-        Ok(result.map(|result| result.map(|body| Response { header: self.header, body })))
+        Ok(match result {
+            Some(Ok(Bounded::Complete(body))) => ReadStep::Done(Ok(Response { header: self.header, body })),
+            Some(Ok(Bounded::TooLarge(bytes))) => ReadStep::NeedsBytes(bytes),
+            Some(Err(error)) => ReadStep::Done(Err(error)),
+            None => ReadStep::NeedsRows,
+        })
     }
 
-    /// Runs the read.
+    /// Runs the read without any bound.
     ///
     /// # Errors
     /// The backend could not be read; the process must stop.
@@ -127,14 +202,17 @@ impl ReadTask {
                 })
             }
             Request::Hash => Ok(ResponseBody::Hash { hash: self.view.hash()? }),
-            Request::LeaseTimeToLive { id, .. } => {
-                let (granted_ttl, ttl) = self.ttl;
-                let keys = self.view.lease_keys(*id, None)?.unwrap_or_default();
-                Ok(ResponseBody::LeaseTimeToLive { id: *id, ttl, granted_ttl, keys })
-            }
+            Request::LeaseTimeToLive { id, .. } => Ok(self.time_to_live(*id, None)?.expect(UNBOUNDED)),
             Request::V2(get) => Ok(v2::run_get(self.view.tables(), get, self.committed)?),
             other => unreachable!("{other:?} is not a read that runs over a view"),
         };
         Ok(body.map(|body| Response { header: self.header, body }))
+    }
+
+    /// Returns `None` if the lease has more than `keys_max` keys.
+    fn time_to_live(&self, id: i64, keys_max: Option<usize>) -> Result<Option<ResponseBody>, Fatal> {
+        let (granted_ttl, ttl) = self.ttl;
+        let keys = self.view.lease_keys(id, keys_max)?;
+        Ok(keys.map(|keys| ResponseBody::LeaseTimeToLive { id, ttl, granted_ttl, keys }))
     }
 }

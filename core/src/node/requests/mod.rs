@@ -35,8 +35,6 @@ pub(crate) enum Wait {
     Compaction(i64),
     /// No physical compaction is pending, so that a hash can be computed.
     CompactionIdle,
-    /// The database's disk responds again, so that a cold read can start.
-    Disk,
     /// The defragmentation finishes.
     Defragment,
     /// This member ID becomes the leader.

@@ -1,21 +1,27 @@
 //! The event loop does not wait for blocks that are not in memory.
 
+use std::cell::Cell;
 use std::io;
+use std::ops::Bound::Unbounded;
+use std::rc::Rc;
 use std::sync::Mutex;
 
 use super::*;
-use crate::api::{Compare, CompareResult, CompareTarget, DeleteRangeRequest};
-use crate::backend::Table;
+use crate::api::{Compare, CompareResult, CompareTarget, DeleteRangeRequest, SortOrder};
 use crate::backend::tree::{TreeBackend, TreeOptions};
+use crate::backend::{Table, no_wait};
 use crate::disk::{Disk, DiskFile, MemDisk, MemFile};
 use crate::node::condition::Refer;
+use crate::node::{ReadStep, ReadTask};
+use crate::scheduler::Lane;
+use crate::types::Event;
 
 const KEYS: usize = 100;
 const LEASE: i64 = 7;
 
-/// The offsets of the reads that have waited for the disk, whose blocks have been cached since.
+/// The offsets and lengths of the reads that have waited for the disk, whose blocks have been cached since.
 #[derive(Clone, Debug, Default)]
-struct PageCache(Arc<Mutex<BTreeSet<u64>>>);
+struct PageCache(Arc<Mutex<BTreeMap<u64, usize>>>);
 
 impl PageCache {
     fn clear(&self) {
@@ -24,6 +30,10 @@ impl PageCache {
 
     fn waits(&self) -> usize {
         self.0.lock().unwrap().len()
+    }
+
+    fn largest_read(&self) -> usize {
+        self.0.lock().unwrap().values().copied().max().unwrap_or(0)
     }
 }
 
@@ -36,12 +46,12 @@ impl DiskFile for CachedFile {
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
-        self.1.0.lock().unwrap().insert(offset);
+        self.1.0.lock().unwrap().insert(offset, buf.len());
         self.0.read_at(offset, buf)
     }
 
     fn read_cached_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<Option<usize>> {
-        self.1.0.lock().unwrap().contains(&offset).then(|| self.0.read_at(offset, buf)).transpose()
+        self.1.0.lock().unwrap().contains_key(&offset).then(|| self.0.read_at(offset, buf)).transpose()
     }
 
     fn write_all_at(&self, offset: u64, buf: &[u8]) -> io::Result<()> {
@@ -80,8 +90,11 @@ fn evict(cluster: &mut TestCluster, cache: &PageCache) {
 
 /// Returns a cluster whose keys are only on the disks, its leader, and the one cache of all disks.
 fn cold_cluster(size: usize) -> (TestCluster, MemberId, PageCache) {
-    let (mut cluster, cache) =
-        (TestCluster::stopped(size, |config| config.watch.catch_up_rows_max = 20), PageCache::default());
+    cold_cluster_with(size, |config| config.watch.catch_up_rows_max = 20)
+}
+
+fn cold_cluster_with(size: usize, configure: fn(&mut Config)) -> (TestCluster, MemberId, PageCache) {
+    let (mut cluster, cache) = (TestCluster::stopped(size, configure), PageCache::default());
     for member in cluster.membership.clone().members() {
         let file = CachedFile(MemDisk::new().create("db").unwrap(), cache.clone());
         let backend =
@@ -118,12 +131,83 @@ fn a_cold_get_runs_on_another_thread_and_is_counted_once() {
         let node = &mut cluster.member(id).node;
         assert_eq!(node.poll(), Some(Output::StartRead { id: cold }));
         assert_eq!(cache.waits(), 0);
-        let result = node.take_read(cold).unwrap().run_cold().unwrap().unwrap();
+        let step = node.take_read(cold).unwrap().run_within(0).unwrap();
+        let ReadStep::Done(result) = step else { panic!("{step:?}") };
         assert_eq!(node.status().store_counts.ranges, ranges + 1);
 
         let warm = cluster.enqueue(id, Caller::Anonymous, request, None);
         assert_eq!(cluster.member(id).node.poll(), Some(Output::Reply { id: warm, result }));
     }
+}
+
+fn start_read(cluster: &mut TestCluster, id: MemberId, request: Request) -> ReadTask {
+    let read = cluster.enqueue(id, Caller::Anonymous, request, None);
+    let node = &mut cluster.member(id).node;
+    assert_eq!(node.poll(), Some(Output::StartRead { id: read }));
+    node.take_read(read).unwrap()
+}
+
+#[test]
+fn a_read_moves_to_another_lane_only_when_it_exceeds_its_bound() {
+    let (mut cluster, id, cache) = cold_cluster_with(1, |config| config.inline_rows_max = 5);
+    let list = |end| RangeRequest { range_end: key(end).into(), ..read(0) };
+    let sorted = RangeRequest { sort_order: SortOrder::Descend, ..list(50) };
+    let txn = |end| TxnRequest { success: vec![RequestOp::Range(list(end))], ..TxnRequest::default() };
+    for (request, last_lane) in [
+        (Request::Range(list(10)), Lane::Small),
+        (Request::Txn(txn(5)), Lane::Small),
+        (Request::Range(list(50)), Lane::List),
+        (Request::Range(sorted), Lane::Whole),
+        (Request::Txn(txn(50)), Lane::Whole),
+    ] {
+        cache.clear();
+        let mut task = start_read(&mut cluster, id, request);
+        while task.run_within(usize::MAX).unwrap() == ReadStep::NeedsRows {
+            assert_eq!(task.lane(), Lane::Small);
+            task = task.enlarge();
+        }
+        assert_eq!(task.lane(), last_lane);
+        assert_eq!(task.run_within(usize::MAX).unwrap(), ReadStep::Done(task.run().unwrap()));
+        assert!(matches!(task.run_within(3000).unwrap(), ReadStep::NeedsBytes(15_000..)));
+    }
+}
+
+/// A requester that leaves after some waits for the disk.
+#[derive(Default)]
+struct Impatient {
+    waits_max: usize,
+    begun: Cell<usize>,
+    ended: Cell<usize>,
+}
+
+impl no_wait::Supervisor for Impatient {
+    fn is_abandoned(&self) -> bool {
+        self.ended.get() >= self.waits_max
+    }
+
+    fn begin_wait(&self) {
+        assert_eq!(self.begun.replace(self.begun.get() + 1), self.ended.get());
+    }
+
+    fn end_wait(&self) {
+        self.ended.set(self.begun.get());
+    }
+}
+
+#[test]
+fn a_supervised_read_reports_its_waits_and_ends_when_it_is_abandoned() {
+    let (mut cluster, id, cache) = cold_cluster(1);
+    let task = start_read(&mut cluster, id, Request::Hash);
+    let run = |waits_max| {
+        let supervisor = Rc::new(Impatient { waits_max, ..Impatient::default() });
+        let result = no_wait::supervise(supervisor.clone(), || task.run()).unwrap();
+        (result, supervisor.ended.get())
+    };
+    assert_eq!(run(3), (None, 3));
+    assert_eq!(cache.waits(), 3);
+
+    let expected = task.run().unwrap();
+    assert_eq!(run(1), (Some(expected), 0));
 }
 
 #[test]
@@ -160,27 +244,21 @@ fn commands_prefetch_all_their_blocks_in_parallel_and_apply_in_order() {
         txn(65, CompareTarget::Value("other".into())),
         Request::LeaseRevoke { id: LEASE },
     ];
-    for is_watched in [false, true] {
-        let (mut cluster, id, cache) = cold_cluster(1);
-        if is_watched {
-            cluster.input(id, Input::WatchOpen { stream: 1 });
-            cluster.input(id, watcher(1, 0));
-        }
-        let revision = cluster.member(id).node.status().revision;
-        cluster.stall(id, Task::Background);
-        let sent = requests.clone().map(|request| cluster.send(id, request));
-        assert_eq!(cluster.member(id).delayed.len(), sent.len());
+    let (mut cluster, id, cache) = cold_cluster(1);
+    let revision = cluster.member(id).node.status().revision;
+    cluster.stall(id, Task::Background);
+    let sent = requests.map(|request| cluster.send(id, request));
+    assert_eq!(cluster.member(id).delayed.len(), sent.len());
 
-        let waits = cache.waits();
-        while let Some(last) = cluster.member(id).delayed.pop() {
-            assert_eq!(cluster.member(id).node.status().revision, revision);
-            cluster.input(id, last);
-        }
-        for (request, revision) in sent.iter().zip(revision + 1..) {
-            assert_eq!(cluster.replies[request].as_ref().unwrap().header.revision, revision);
-        }
-        assert_eq!(cache.waits(), waits);
+    let waits = cache.waits();
+    while let Some(last) = cluster.member(id).delayed.pop() {
+        assert_eq!(cluster.member(id).node.status().revision, revision);
+        cluster.input(id, last);
     }
+    for (request, revision) in sent.iter().zip(revision + 1..) {
+        assert_eq!(cluster.replies[request].as_ref().unwrap().header.revision, revision);
+    }
+    assert_eq!(cache.waits(), waits);
 }
 
 #[test]
@@ -194,8 +272,34 @@ fn a_command_whose_blocks_are_evicted_again_is_still_applied() {
     assert!(matches!(cluster.take_reply(request), Some(Ok(_))));
 }
 
+/// Returns the events that the watchers have received.
+fn events(cluster: &TestCluster) -> Vec<Event> {
+    cluster.watch_responses.iter().flat_map(|response| response.events.iter().cloned()).collect()
+}
+
+/// Ends a stall of the jobs.
+fn finish_jobs(cluster: &mut TestCluster, id: MemberId) {
+    cluster.member(id).stalled.clear();
+    for done in std::mem::take(&mut cluster.member(id).delayed) {
+        cluster.input(id, done);
+    }
+    cluster.run(Duration::from_millis(10));
+}
+
+/// Reads the index, so that only values are cold.
+fn warm_index(cluster: &mut TestCluster, id: MemberId) {
+    let view = cluster.member(id).backend.view().unwrap();
+    for table in [Table::Index, Table::LeaseKeys] {
+        for row in view.range(table, Unbounded, Unbounded).unwrap() {
+            view.get(table, &row.unwrap().0).unwrap();
+        }
+    }
+    // A read of the history opens its last leaf.
+    view.get(Table::History, &[0xff]).unwrap();
+}
+
 #[test]
-fn a_watcher_reads_cold_history_and_previous_values_on_another_thread() {
+fn a_watcher_reads_cold_history_and_previous_values_on_other_threads() {
     for is_history_cold in [false, true] {
         let (mut cluster, id, cache) = cold_cluster(1);
         let start = cluster.member(id).node.status().revision + 1;
@@ -205,79 +309,168 @@ fn a_watcher_reads_cold_history_and_previous_values_on_another_thread() {
         if is_history_cold {
             evict(&mut cluster, &cache);
         } else {
-            // A read of the history opens its last leaf.
-            let view = cluster.member(id).backend.view().unwrap();
-            view.get(Table::History, &[0xff]).unwrap();
+            warm_index(&mut cluster, id);
         }
         cluster.input(id, Input::WatchOpen { stream: 1 });
         cluster.stall(id, Task::Background);
         cluster.input(id, watcher(1, start));
-        assert!(cluster.watch_responses.iter().all(|response| response.events.is_empty()));
+        if is_history_cold {
+            let history = cluster.member(id).delayed.pop().unwrap();
+            cluster.input(id, history);
+        }
+        assert!(events(&cluster).is_empty());
 
         let (done, waits) = (cluster.member(id).delayed.pop().unwrap(), cache.waits());
         cluster.input(id, done);
-        let events = cluster.watch_responses.iter().flat_map(|response| response.events.iter());
-        assert_eq!(events.filter(|event| event.prev_kv.is_some()).count(), 10);
+        assert_eq!(events(&cluster).iter().filter(|event| event.prev_kv.is_some()).count(), 10);
         assert_eq!(cache.waits(), waits);
     }
 }
 
 #[test]
-fn cold_watchers_take_turns() {
-    let (mut cluster, id, cache) = cold_cluster(1);
+fn neither_a_writer_nor_another_watcher_waits_for_the_previous_values_of_a_watcher() {
+    let deletion = DeleteRangeRequest { key: key(0).into(), range_end: key(20).into(), prev_kv: false };
+    for (request, is_large) in [
+        (Request::LeaseRevoke { id: LEASE }, false),
+        (Request::DeleteRange(deletion.clone()), false),
+        (Request::DeleteRange(deletion), true),
+    ] {
+        let shrink = |config: &mut Config| {
+            config.apply_rows_max = 5;
+            (config.watch.revision_rows_max, config.watch.catch_up_rows_max) = (5, 5);
+        };
+        let (mut cluster, id, _) = if is_large { cold_cluster_with(1, shrink) } else { cold_cluster(1) };
+        warm_index(&mut cluster, id);
+        let other = WatchCreateRequest { key: "z".into(), prev_kv: true, ..Default::default() };
+        cluster.input(id, Input::WatchOpen { stream: 1 });
+        cluster.input(id, watcher(1, 0));
+        cluster.input(id, Input::WatchOpen { stream: 2 });
+        cluster.input(id, Input::WatchCreate { stream: 2, caller: Caller::Anonymous, request: other });
+
+        cluster.stall(id, Task::Background);
+        let sent = cluster.send(id, request);
+        // A large command and the shared read of its revision have a job each.
+        for _ in 0..2 * usize::from(is_large) {
+            let done = cluster.member(id).delayed.remove(0);
+            cluster.input(id, done);
+            cluster.run(Duration::from_millis(10));
+        }
+        assert!(matches!(cluster.take_reply(sent), Some(Ok(_))));
+        cluster.put(id, "z", "w").unwrap();
+        assert_eq!(Vec::from_iter(events(&cluster).into_iter().map(|event| event.kv.key)), ["z"]);
+
+        finish_jobs(&mut cluster, id);
+        assert_eq!(events(&cluster).iter().filter(|event| event.prev_kv.is_some()).count(), 21);
+    }
+}
+
+#[test]
+fn compactions_do_not_cancel_a_watcher_that_only_waits_for_the_disk() {
+    let (mut cluster, id, _) = cold_cluster(1);
+    warm_index(&mut cluster, id);
+    cluster.input(id, Input::WatchOpen { stream: 1 });
+    cluster.input(id, watcher(1, 0));
     cluster.stall(id, Task::Background);
-    for (stream, start) in [(1, 2), (2, 90)] {
+    for number in 0..3 {
+        cluster.call(id, Request::Put(write(10 * number))).unwrap();
+        let revision = cluster.member(id).node.status().revision;
+        cluster.call(id, Request::Compact { revision, physical: false }).unwrap();
+    }
+    cluster.run(Duration::from_secs(1));
+    assert!(events(&cluster).is_empty());
+
+    finish_jobs(&mut cluster, id);
+    assert_eq!(events(&cluster).iter().filter(|event| event.prev_kv.is_some()).count(), 3);
+    assert!(cluster.watch_responses.iter().all(|response| !response.canceled));
+}
+
+#[test]
+fn steady_cold_writes_delay_a_progress_notification_only_by_the_reads_before_it() {
+    // With a backlog, the watcher starts beyond the changes whose previous lengths the hub knows.
+    for backlog in [0, 30] {
+        let (mut cluster, id, _) = cold_cluster(1);
+        warm_index(&mut cluster, id);
+        let start = cluster.member(id).node.status().revision + 1;
+        for number in 0..backlog {
+            cluster.call(id, Request::Put(write(number))).unwrap();
+        }
+        cluster.stall(id, Task::Background);
+        cluster.input(id, Input::WatchOpen { stream: 1 });
+        cluster.input(id, watcher(1, start));
+        cluster.input(id, Input::WatchProgress { stream: 1 });
+        for number in backlog..backlog + 4 {
+            // A further write arrives during each read.
+            let reads = std::mem::take(&mut cluster.member(id).delayed);
+            cluster.call(id, Request::Put(write(number))).unwrap();
+            reads.into_iter().for_each(|done| cluster.input(id, done));
+        }
+        let responses = &cluster.watch_responses;
+        let position = responses.iter().position(|response| response.watch_id == -1).unwrap();
+        let earlier = responses[..position].iter().flat_map(|response| response.events.iter());
+        assert!(earlier.map(|event| event.kv.mod_revision).eq(start..=responses[position].revision));
+    }
+}
+
+#[test]
+fn a_stream_that_waits_for_the_disk_has_the_position_of_its_first_missing_event() {
+    let (mut cluster, id, _) = cold_cluster(1);
+    warm_index(&mut cluster, id);
+    cluster.input(id, Input::WatchOpen { stream: 1 });
+    cluster.input(id, watcher(1, 0));
+    cluster.stall(id, Task::Background);
+    cluster.put(id, "z", "w").unwrap();
+    cluster.call(id, Request::Put(write(0))).unwrap();
+    let cold = cluster.member(id).node.status().revision;
+    cluster.put(id, "z", "w").unwrap();
+    assert_eq!(cluster.member(id).node.watch_position(1), Some(cold));
+
+    finish_jobs(&mut cluster, id);
+    assert_eq!(cluster.member(id).node.watch_position(1), Some(cold + 2));
+}
+
+#[test]
+fn an_old_get_reads_no_large_value_of_another_key() {
+    let (mut cluster, id, cache) = cold_cluster(1);
+    let put =
+        |key: &str, len| PutRequest { key: key.to_owned().into(), value: vec![0; len].into(), ..write(0) };
+    cluster.call(id, Request::Put(put("hot", 1))).unwrap();
+    let revision = cluster.member(id).node.status().revision;
+    for (key, len, count) in [("large", 200_000, 3), ("hot", 10, 200)] {
+        for _ in 0..count {
+            cluster.call(id, Request::Put(put(key, len))).unwrap();
+        }
+    }
+    evict(&mut cluster, &cache);
+    let get = RangeRequest { key: "hot".into(), revision, ..read(0) };
+    let task = start_read(&mut cluster, id, Request::Range(get));
+    let ResponseBody::Range(found) = task.run().unwrap().unwrap().body else { panic!("not a range") };
+    assert_eq!(found.kvs[0].mod_revision, revision);
+    assert!(cache.largest_read() < 100_000);
+}
+
+#[test]
+fn cold_watchers_read_in_parallel_up_to_a_limit_and_then_take_turns() {
+    let (mut cluster, id, cache) =
+        cold_cluster_with(1, |config| (config.watch.catch_up_rows_max, config.watch.tasks_max) = (20, 2));
+    cluster.stall(id, Task::Background);
+    for (stream, start) in [(1, 2), (2, 30), (3, 60)] {
         cluster.input(id, Input::WatchOpen { stream });
         cluster.input(id, watcher(stream, start));
     }
-    for _ in 0..2 {
-        let done = cluster.member(id).delayed.pop().unwrap();
+    for _ in 0..3 {
+        assert_eq!(cluster.member(id).delayed.len(), 2);
+        let done = cluster.member(id).delayed.remove(0);
         cache.clear();
         cluster.input(id, done);
         cluster.run(Duration::from_millis(10));
     }
     let first_events = cluster.watch_responses.iter().filter_map(|response| response.events.first());
-    assert_eq!(first_events.map(|event| event.kv.mod_revision).collect::<Vec<_>>(), [2, 90]);
+    assert_eq!(first_events.map(|event| event.kv.mod_revision).collect::<Vec<_>>(), [2, 30, 60]);
 }
 
 /// Reports that a fetch does not finish.
 fn hang(cluster: &mut TestCluster, id: MemberId) {
     (0..2).for_each(|_| cluster.member(id).node.set_read_generations(1, 1));
-}
-
-#[test]
-fn while_a_fetch_hangs_a_cold_get_waits_without_a_task_until_its_timeout() {
-    let (mut cluster, id, cache) = cold_cluster(1);
-    hang(&mut cluster, id);
-    cluster.run(Duration::from_secs(2));
-    assert_eq!(cluster.call(id, Request::Range(read(5))), Err(Error::Timeout));
-    let request = cluster.send(id, Request::Range(read(5)));
-    assert_eq!(cache.waits(), 0);
-
-    cluster.member(id).node.set_read_generations(2, 2);
-    cluster.run(Duration::from_millis(100));
-    assert!(matches!(cluster.take_reply(request), Some(Ok(ResponseBody::Range(range))) if range.count == 1));
-}
-
-#[test]
-fn an_expected_miss_is_attempted_only_while_a_fetch_hangs() {
-    let (mut cluster, member, _) = cold_cluster(1);
-    let start = |cluster: &mut TestCluster, id| {
-        let (now, caller, request) = (cluster.now, Caller::Anonymous, get("z"));
-        let node = &mut cluster.member(member).node;
-        node.handle(now, Input::Request { id, caller, request, timeout: None, expects_miss: true });
-        assert!(node.reads.expected_misses.is_empty());
-        node.poll()
-    };
-    let ranges = cluster.member(member).node.status().store_counts.ranges;
-    assert_eq!(start(&mut cluster, 1000), Some(Output::StartRead { id: 1000 }));
-    let node = &mut cluster.member(member).node;
-    let result = node.take_read(1000).unwrap().run_cold().unwrap().unwrap();
-    assert_eq!(node.status().store_counts.ranges, ranges + 1);
-
-    hang(&mut cluster, member);
-    cluster.run(Duration::from_secs(2));
-    assert_eq!(start(&mut cluster, 1001), Some(Output::Reply { id: 1001, result }));
 }
 
 #[test]

@@ -98,7 +98,7 @@ impl Node {
 
     /// Starts a prefetch if the command needs one, and returns whether it does.
     fn prefetch(&mut self, index: Index, op: &Op) -> Result<bool, Fatal> {
-        let Some(prefetch) = Prefetch::needed_by(op, &self.replica, &self.watch)? else { return Ok(false) };
+        let Some(prefetch) = Prefetch::needed_by(op, &self.replica)? else { return Ok(false) };
         self.apply_queue.start_prefetch(index);
         self.outbox.start_job(Work::Prefetch { index, prefetch, op: Box::new(op.clone()) });
         Ok(true)
@@ -170,7 +170,11 @@ impl Node {
         self.apply_queue.count(origin, result.is_ok());
         match changes {
             Changes::Listed(changes) if changes.is_empty() => {}
-            Changes::Listed(changes) => self.watch.notify(&changes, &self.replica.state.store().view())?,
+            Changes::Listed(changes) => {
+                let view = self.replica.state.store().view();
+                self.watch.notify(&changes, &view)?;
+                self.start_watch_tasks(&view);
+            }
             Changes::InHistory => self.watch.handle_restore(&self.replica.state.store().view()),
         }
         for effect in effects {
@@ -241,6 +245,12 @@ impl Node {
             }
             Effect::DowngradeEnabled { target } => self.event(NodeEvent::DowngradeReady { target }),
             Effect::Auth(update) => self.publish_auth(update),
+            Effect::AuthChanged { users_at_risk } => {
+                self.emit(Output::Auth(self.replica.state.auth_state()));
+                let state = &self.replica.state;
+                self.watch
+                    .revoke_of_users(&users_at_risk, &|caller, range| state.permits_watch(caller, range));
+            }
             Effect::MigrationStarted { source } => {
                 self.upkeep.hashing.forget();
                 self.watch.revoke(&|_, _| Err(Error::Migrating));

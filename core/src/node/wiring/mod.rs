@@ -54,7 +54,6 @@ use super::snapshots::Snapshots;
 use super::upkeep::Upkeep;
 use super::v2::V2;
 use super::{Config, Damage, Input, Job, JobDone, Node, NodeEvent, Output, ReadTask, Recovered, older_peers};
-use crate::api::Request;
 use crate::auth::Auth;
 use crate::backend::Backend;
 use crate::error::Fatal;
@@ -169,11 +168,8 @@ impl Node {
         self.drain.is_due = true;
         match input {
             Input::Wakeup => {}
-            Input::Request { id, caller, request, timeout, expects_miss } => {
-                if expects_miss && matches!(&request, Request::Range(range) if range.range_end.is_empty()) {
-                    self.reads.expected_misses.insert(id);
-                }
-                self.handle_request(id, caller, request, timeout);
+            Input::Request { id, caller, request, timeout } => {
+                self.handle_request(id, caller, request, timeout)
             }
 
             Input::WatchOpen { stream } if self.duties().serve.close_watch_streams() => {
@@ -273,7 +269,7 @@ impl Node {
                 }
             }
             Some(Done::Prefetched { index }) => self.apply_queue.finish_prefetch(index),
-            Some(Done::History { window }) => self.watch.handle_window(*window),
+            Some(Done::History { result }) => self.watch.handle_result(*result),
             Some(Done::Read { id, result }) => self.reply(id, *result),
             Some(Done::Hash { hash }) => self.handle_compacted_hash(hash),
             None => {}

@@ -5,8 +5,7 @@ use crate::caller::Caller;
 use crate::command::Op;
 use crate::error::Error;
 use crate::feature::Feature;
-use crate::mvcc::CompactedHash;
-use crate::node::condition::Pace;
+use crate::mvcc::{CompactedHash, StoreView};
 use crate::node::job::Work;
 use crate::node::peer_message::{PeerMessage, ProposalKind, ReadContext};
 use crate::node::reads::{Attempt, try_read};
@@ -95,14 +94,9 @@ impl Node {
         if let Request::LeaseKeepAlive { id: lease } = request {
             return self.renew_lease(id, lease);
         }
-        // While the disk hangs, only an attempt can serve a cached key.
-        if self.reads.expected_misses.remove(&id) && !self.is_fetch_hung() {
-            return self.outbox.start_read(id, ReadTask::unattempted(&self.replica, request));
-        }
         match try_read(&self.replica, &request) {
             Ok(Attempt::Done(Ok(body))) => self.respond(id, body),
             Ok(Attempt::Done(Err(error))) => self.reply(id, Err(error)),
-            Ok(Attempt::Cold) if self.is_fetch_hung() => self.hold_read(id, caller.clone(), request),
             Ok(Attempt::Cold) => {
                 self.outbox.start_read(id, ReadTask::cold(&self.replica, request));
             }
@@ -114,27 +108,10 @@ impl Node {
         }
     }
 
-    fn is_fetch_hung(&self) -> bool {
-        self.leadership.stalls.pace(&self.replica.config) == Pace::FetchHangs
-    }
-
-    /// Lets a read wait without a view. Each view would keep the overlay of its time in memory until the hang ends.
-    fn hold_read(&mut self, id: u64, caller: Caller, request: Request) {
-        let (deadline, leader) =
-            (self.replica.now + self.replica.config.request_timeout(), self.replica.leader);
-        self.requests.insert(id, Pending { caller, request, wait: Wait::Disk, deadline, leader });
-        self.reads.hold(id, &self.requests);
-    }
-
-    /// Runs once per tick.
-    pub(super) fn run_held_reads(&mut self) {
-        if self.is_fetch_hung() {
-            return;
-        }
-        for id in self.reads.release() {
-            if let Some(pending) = self.requests.remove(id) {
-                self.run_read(id, &pending.caller, pending.request);
-            }
+    /// `view` must be the store of the hub's last call.
+    pub(super) fn start_watch_tasks(&mut self, view: &StoreView) {
+        while let Some(task) = self.watch.take_task() {
+            self.outbox.start_job(Work::History { task: Box::new(task), view: view.clone() });
         }
     }
 
@@ -307,11 +284,8 @@ impl Node {
             Ok(more) => self.drain.has_leftover |= more,
             Err(fatal) => return self.fail(fatal),
         }
-        if let Some(task) = self.watch.take_task() {
-            self.outbox.start_job(Work::History { task: Box::new(task), view });
-        }
-        let windows = self.watch.take_retired();
-        if !windows.is_empty() {
+        self.start_watch_tasks(&view);
+        if let Some(windows) = self.watch.take_retired() {
             self.outbox.start_job(Work::FreeHistory { windows });
         }
         while let Some((stream, batch)) = self.watch.poll() {

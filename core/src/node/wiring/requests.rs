@@ -177,7 +177,6 @@ impl Node {
     /// Replies to a request that is not, or no longer, in the table. The reply to a forwarded request goes back to
     /// the follower.
     pub(super) fn reply(&mut self, id: u64, result: Result<Response, Error>) {
-        self.reads.expected_misses.remove(&id);
         if id < CommandId::INTERNAL {
             self.emit(Output::Reply { id, result });
         } else if let Some(origin) = self.requests.forwards.take_origin(id) {

@@ -119,7 +119,6 @@ impl Node {
             self.event(event);
         }
         self.resign_if_stalled();
-        self.run_held_reads();
         self.compare_with_voters();
         self.peers.age_stops(&self.replica);
         self.announce_stop();

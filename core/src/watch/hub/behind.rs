@@ -2,19 +2,17 @@
 //!
 //! One call reads at most one window and serves a bounded number of the watchers positioned in it. A revision
 //! with too many changes for a window, such as a mass deletion, is read on another thread, and so is history
-//! that is not in memory. The hub then emits a [`WindowTask`] and parks the streams that need it.
+//! that is not in memory. The streams that need it are parked meanwhile.
 //!
-//! Invariant: a parked stream resumes when the task finishes.
+//! Invariant: a watcher whose events are in memory waits for no task of another stream.
 
 use super::super::HistoryReader;
-use super::super::catch_up::{Window, WindowTask};
+use super::super::catch_up::Window;
+use super::super::task::{TaskKey, WindowResult};
 use super::WatchHub;
 use crate::api::WatchResponse;
 use crate::backend::no_wait;
 use crate::error::Fatal;
-
-/// The maximum number of groups that one task builds events for.
-const TASK_GROUPS_MAX: usize = 4096;
 
 /// The result of advancing one watcher.
 enum Advance {
@@ -22,45 +20,19 @@ enum Advance {
     Built(usize),
     /// The watcher's stream has no credit.
     NoRoom,
-    /// The watcher has too many events to build on the event loop, or their previous values are not in memory.
-    Large,
+    /// Another thread must build the watcher's events.
+    Needs(TaskKey),
 }
 
 impl WatchHub {
-    /// Takes the task that reads history on another thread. Pass its result to
-    /// [`WatchHub::handle_window`].
-    pub fn take_task(&mut self) -> Option<WindowTask> {
-        self.task.take()
-    }
-
-    /// Takes the windows that are expensive to free.
-    pub fn take_retired(&mut self) -> Vec<Window> {
-        std::mem::take(&mut self.retired)
-    }
-
-    /// Accepts a task's result. The next slice serves the parked streams.
-    pub fn handle_window(&mut self, window: Window) {
-        self.arrived = Some(window);
-    }
-
-    /// Serves the parked streams from a task's result. Returns false if no result has arrived.
+    /// Serves the parked streams from one task's result. Returns false if no result has arrived.
     pub(super) fn serve_parked(&mut self, store: &dyn HistoryReader) -> Result<bool, Fatal> {
-        let Some(window) = self.arrived.take() else { return Ok(false) };
-        self.reading = false;
-        let parked = std::mem::take(&mut self.parked);
-        for stream in &parked {
-            if let Some(state) = self.streams.get_mut(stream) {
-                state.parked = false;
-            }
-        }
-        // The first stream has had its task, so the others go ahead of it for the next one.
-        parked.iter().skip(1).for_each(|stream| self.refresh(*stream));
-        let from = window.from();
-        if window.covers(from, store) {
+        let Some((WindowResult { key, window }, parked)) = self.take_result() else { return Ok(false) };
+        if window.covers(key.from, store) {
             self.discard_window();
-            self.serve(&parked, from, window, store)?;
+            self.serve(&parked, key.from, window, store)?;
         } else {
-            self.retired.push(window);
+            self.tasks.retired.0.push(window);
         }
         for stream in parked {
             self.refresh(stream);
@@ -69,7 +41,7 @@ impl WatchHub {
     }
 
     pub(super) fn discard_window(&mut self) {
-        self.retired.extend(self.window.take().filter(|window| window.is_large(&self.options)));
+        self.tasks.retired.0.extend(self.window.take().filter(|window| window.is_large(&self.options)));
     }
 
     /// Reads one window for this stream, and also serves the other streams positioned in it.
@@ -89,7 +61,7 @@ impl WatchHub {
         match self.window.take() {
             Some(window) => self.serve(&[stream], from, window, store),
             None => {
-                self.offload_read(stream, from, None);
+                self.park(stream, TaskKey { from, cold_group: None }, None);
                 Ok(())
             }
         }
@@ -106,7 +78,6 @@ impl WatchHub {
         let (to, rows_max) = (window.to(), self.options.catch_up_rows_max);
         let mut watchers_left = self.options.catch_up_watchers_max;
         let mut events_left = 8 * rows_max;
-        let mut large = None;
         let others: Vec<u64> = self
             .lagging
             .range((from, 0)..=(to, u64::MAX))
@@ -122,6 +93,7 @@ impl WatchHub {
                 .take(watchers_left)
                 .copied()
                 .collect();
+            let mut needed = None;
             for (next, watch_id) in inside {
                 if watchers_left == 0 || events_left == 0 {
                     break;
@@ -130,51 +102,17 @@ impl WatchHub {
                 match self.advance(reader, watch_id, next, &mut window, store)? {
                     Advance::Built(events) => events_left = events_left.saturating_sub(events),
                     Advance::NoRoom => break,
-                    Advance::Large => {
-                        large = large.or(Some((reader, next)));
-                        break;
-                    }
+                    Advance::Needs(task) => needed = needed.or(Some(task)),
                 }
                 window.trim(&self.options);
             }
-            self.refresh(reader);
-        }
-        match large {
-            Some((reader, next)) => self.offload_read(reader, next, Some(window)),
-            None => self.window = Some(window),
-        }
-        Ok(())
-    }
-
-    /// Parks a stream until the history that it needs has been read. Only one such read runs at a
-    /// time.
-    fn offload_read(&mut self, stream: u64, from: i64, window: Option<Window>) {
-        if self.reading {
-            self.retired.extend(window);
-        } else {
-            let others = self.lagging.range((from, 0)..=(from, u64::MAX)).map(|&(_, other)| other);
-            let mut task = WindowTask::new(from, window, &self.options);
-            for reader in std::iter::once(stream).chain(others) {
-                let state = &self.streams[&reader];
-                for (next, id) in state.unsynced.range((from, i64::MIN)..=(from, i64::MAX)) {
-                    let watcher = &state.watchers[id];
-                    let serial = self.groups.serial(watcher.group);
-                    task.add(serial, *next, self.groups.interest(watcher.group), watcher.fragment);
-                    if task.groups() >= TASK_GROUPS_MAX {
-                        break;
-                    }
-                }
-                if task.groups() >= TASK_GROUPS_MAX {
-                    break;
-                }
+            match needed {
+                Some(task) => self.park(reader, task, Some(&window)),
+                None => self.refresh(reader),
             }
-            (self.task, self.reading) = (Some(task), true);
         }
-        if let Some(state) = self.streams.get_mut(&stream) {
-            state.parked = true;
-            self.parked.push(stream);
-            self.refresh(stream);
-        }
+        self.window = Some(window);
+        Ok(())
     }
 
     /// Advances an unsynced watcher through the window.
@@ -193,11 +131,18 @@ impl WatchHub {
         let watcher = state.watchers.get_mut(&watch_id).expect("an unsynced watcher is on its stream");
         let bytes_max = self.options.fragment_bytes_max;
         let (serial, interest) = (self.groups.serial(watcher.group), self.groups.interest(watcher.group));
-        if window.is_large(&self.options) && !window.has_batch(serial, next, watcher.fragment) {
-            return Ok(Advance::Large);
+        let needs = |cold_group| Ok(Advance::Needs(TaskKey { from: next, cold_group }));
+        if !window.has_batch(serial, next, watcher.fragment) {
+            if window.is_cold(serial, next) {
+                return needs(Some(serial));
+            }
+            if window.is_large(&self.options) {
+                return needs(None);
+            }
         }
-        let attempt = no_wait::attempt(|| window.batch(serial, interest, next, bytes_max, store))?;
-        let Some((batch, built)) = attempt else { return Ok(Advance::Large) };
+        let built = window.try_batch(serial, interest, next, bytes_max, &self.lengths, store)?;
+        let Some((batch, built)) = built else { return needs(Some(serial)) };
+        self.tasks.start_previous(batch.task.take());
         let synced = batch.next > store.revision();
         (watcher.next, watcher.synced) = (batch.next, synced);
         let (group, subgroup) = (watcher.group, watcher.subgroup(stream));

@@ -9,11 +9,11 @@
 use std::collections::BTreeMap;
 
 use super::super::catch_up::Events;
-use super::super::stream::Part;
-use super::super::{Change, HistoryReader, JOINED_BYTES_MAX, event_size};
+use super::super::part::Part;
+use super::super::previous::{Draft, Gaps};
+use super::super::{Change, HistoryReader, JOINED_BYTES_MAX};
 use super::WatchHub;
 use crate::error::Fatal;
-use crate::types::{Event, EventKind};
 
 /// Pending events are delivered when they reach this size.
 const PENDING_BYTES_MAX: usize = 64 << 10;
@@ -21,17 +21,21 @@ const PENDING_BYTES_MAX: usize = 64 << 10;
 /// Undelivered events of whole revisions, by group.
 #[derive(Debug, Default)]
 pub(super) struct PendingEvents {
-    by_group: BTreeMap<u32, Vec<Event>>,
+    by_group: BTreeMap<u32, Vec<Draft>>,
     bytes: usize,
 }
 
 impl WatchHub {
     /// Returns a revision below which [`WatchHub::poll`] has returned all events for all watchers of a stream. Returns
-    /// `None` while responses are queued.
+    /// `None` while events are pending, or the end of a watcher is queued.
     pub fn position(&self, stream: u64) -> Option<i64> {
         let state = self.streams.get(&stream)?;
-        let is_drained = self.pending.by_group.is_empty() && state.queue_is_empty();
-        is_drained.then(|| state.unsynced.first().map_or(self.revision + 1, |&(next, _)| next))
+        if !self.pending.by_group.is_empty() || state.queued_responses().any(|response| response.canceled) {
+            return None;
+        }
+        let first_events = state.queued_responses().filter_map(|response| response.events.first());
+        let unsynced = state.unsynced.first().map_or(self.revision + 1, |&(next, _)| next);
+        Some(first_events.map(|event| event.kv.mod_revision).fold(unsynced, i64::min))
     }
 
     /// Notifies the hub of all changes of one applied main revision. Revisions and changes must arrive in
@@ -51,13 +55,15 @@ impl WatchHub {
                 .matching(&change.kv.key, change.kind, |group| matched.entry(group).or_default().push(i));
         }
         let (mut source, mut built, mut bytes) = (Events::default(), Vec::new(), 0);
+        self.lengths.record(changes, self.options.catch_up_rows_max);
         for (&group, hits) in &matched {
-            let prev_kv = self.groups.interest(group).prev_kv;
+            let (prev_kv, mut gaps) = (self.groups.interest(group).prev_kv, Gaps::new(&self.lengths));
             for &i in hits {
-                let event = source.event(changes, i, prev_kv, store)?;
-                bytes += event_size(&event);
-                built.push(event);
+                let draft = source.draft(changes, i, prev_kv, &mut gaps, store)?;
+                bytes += draft.size();
+                built.push(draft);
             }
+            self.tasks.start_previous(gaps.into_task());
         }
         if self.pending.bytes + bytes > JOINED_BYTES_MAX {
             // The header of the earlier events must not have this revision yet.
@@ -81,20 +87,6 @@ impl WatchHub {
         Ok(())
     }
 
-    /// Returns whether [`WatchHub::notify`] would read the previous value for such a change.
-    pub(crate) fn needs_previous(&self, key: &[u8], kind: EventKind) -> bool {
-        let mut is_needed = false;
-        if self.needs_any_previous() {
-            self.groups.matching(key, kind, |group| is_needed |= self.groups.interest(group).prev_kv);
-        }
-        is_needed
-    }
-
-    /// Returns whether it may do so for any change.
-    pub(crate) fn needs_any_previous(&self) -> bool {
-        self.groups.any_wants_prev_kv()
-    }
-
     /// Sends the pending events to the synced watchers. Watchers without credit become unsynced.
     pub(super) fn deliver(&mut self) {
         let pending = std::mem::take(&mut self.pending);
@@ -103,8 +95,8 @@ impl WatchHub {
         }
     }
 
-    fn deliver_to(&mut self, group: u32, events: Vec<Event>) {
-        let (first, revision) = (events[0].kv.mod_revision, self.revision);
+    fn deliver_to(&mut self, group: u32, events: Vec<Draft>) {
+        let (first, revision) = (events[0].event.kv.mod_revision, self.revision);
         let bytes_max = self.options.fragment_bytes_max;
         let whole = [Part::from(events)];
         let mut split = None;
@@ -145,7 +137,7 @@ impl WatchHub {
                     }
                 }
             }
-            if !state.ready && !state.queue_is_empty() {
+            if !state.ready && state.prepare_pop(stream) {
                 state.ready = true;
                 self.ready.push_back(stream);
             }

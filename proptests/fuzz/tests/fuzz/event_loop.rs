@@ -56,13 +56,7 @@ impl EventLoop {
             Call::Request { caller, request, timeout, reply, .. } => {
                 self.next_id += 1;
                 self.replies.insert(self.next_id, reply);
-                Input::Request {
-                    id: self.next_id,
-                    caller,
-                    request,
-                    timeout,
-                    expects_miss: self.next_id.is_multiple_of(4),
-                }
+                Input::Request { id: self.next_id, caller, request, timeout }
             }
             Call::WatchOpen { stream, out, .. } => {
                 self.streams.insert(stream, out);

@@ -74,7 +74,8 @@ impl Model {
         }
         let prev = self.last_change(pending, &kv.key).filter(|_| old.is_some()).map(|change| change.revision);
         let revision = Revision::new(main, pending.len() as i64);
-        pending.push(Change { revision, kind: EventKind::Put, kv: kv.clone(), prev });
+        let prev_len = prev.map(|_| self.committed_len(&kv.key));
+        pending.push(Change { revision, kind: EventKind::Put, kv: kv.clone(), prev, prev_len });
         state.insert(kv.key.clone(), kv);
         Ok(PutResponse { prev_kv: old.filter(|_| request.prev_kv) })
     }
@@ -93,7 +94,8 @@ impl Model {
             state.remove(&kv.key);
             let revision = Revision::new(main, pending.len() as i64);
             let kv = KeyValue { key: kv.key.clone(), mod_revision: main, ..KeyValue::default() };
-            pending.push(Change { revision, kind: EventKind::Delete, kv, prev });
+            let prev_len = Some(self.committed_len(&kv.key));
+            pending.push(Change { revision, kind: EventKind::Delete, kv, prev, prev_len });
         }
         let deleted = removed.len() as i64;
         DeleteRangeResponse { deleted, prev_kvs: if request.prev_kv { removed } else { Vec::new() } }
@@ -193,11 +195,16 @@ impl Model {
         Ok(TxnResponse { revision: 0, succeeded, responses })
     }
 
+    /// Returns the length of a key's value before the running transaction.
+    fn committed_len(&self, key: &[u8]) -> u32 {
+        self.latest().get(key).map_or(0, |kv| kv.value.len() as u32)
+    }
+
     /// Makes the working copy the next revision, unless nothing changed.
     pub(super) fn commit(&mut self, state: State, pending: &[Change]) {
         if !pending.is_empty() {
             self.states.push(state);
-            self.changes.extend_from_slice(pending);
+            self.changes.extend(pending.iter().map(|change| Change { prev_len: None, ..change.clone() }));
         }
     }
 

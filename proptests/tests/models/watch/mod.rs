@@ -13,9 +13,13 @@ use cairn_core::api::{
     DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchFilter, WatchResponse,
 };
 use cairn_core::backend::mem::MemBackend;
-use cairn_core::mvcc::{Change, Store};
+use cairn_core::backend::no_wait;
+use cairn_core::error::Fatal;
+use cairn_core::mvcc::{Change, Changes, HistoryLimits, Store, StoreView};
+use cairn_core::scheduler::Lane;
 use cairn_core::time::Time;
-use cairn_core::watch::{WatchHub, WatchOptions, Window};
+use cairn_core::types::{KeyValue, Revision};
+use cairn_core::watch::{HistoryReader, TaskResult, WatchHub, WatchOptions};
 use cairn_proptests::{Coverage, check, config, operations};
 use proptest::bool::weighted;
 use proptest::prelude::*;
@@ -128,6 +132,7 @@ fn cases() -> impl Strategy<Value = (Vec<Op>, WatchOptions, u64)> {
                 catch_up_rows_max: rows,
                 revision_rows_max: revision_rows,
                 catch_up_watchers_max: watchers,
+                tasks_max: 2,
                 control_max: 10_000,
             });
     (operations(op(), 600..=1200), options, any::<u64>())
@@ -141,11 +146,35 @@ struct Run<'a> {
     /// The open streams, with their IDs.
     clients: Vec<(u64, Client)>,
     last_stream: u64,
-    /// The result of a background read that the hub has not received yet.
-    pending_read: Option<Window>,
+    /// The results that the hub has not received yet. The newest arrives first.
+    pending_reads: Vec<TaskResult>,
     /// Every response, with its stream.
     trace: Vec<(u64, WatchResponse)>,
     coverage: &'a Coverage,
+}
+
+/// A store in which the previous values of every third revision are not in memory.
+struct PartlyCold(StoreView);
+
+impl HistoryReader for PartlyCold {
+    fn revision(&self) -> i64 {
+        self.0.revision()
+    }
+
+    fn compact_revision(&self) -> i64 {
+        self.0.compact_revision()
+    }
+
+    fn changes(&self, from: Revision, limits: HistoryLimits) -> Result<Option<Changes>, Fatal> {
+        self.0.changes(from, limits)
+    }
+
+    fn prev_kv(&self, change: &Change) -> Result<Option<KeyValue>, Fatal> {
+        if change.revision.main % 3 == 0 {
+            no_wait::permit_wait().map_err(|error| Fatal::io("cold value", &error))?;
+        }
+        self.0.prev_kv(change)
+    }
 }
 
 impl<'a> Run<'a> {
@@ -161,7 +190,7 @@ impl<'a> Run<'a> {
             now: Time(0),
             clients: Vec::new(),
             last_stream: 0,
-            pending_read: None,
+            pending_reads: Vec::new(),
             trace: Vec::new(),
             coverage,
         };
@@ -178,7 +207,8 @@ impl<'a> Run<'a> {
         match op {
             Op::Write(writes) => {
                 let changes = self.write(writes);
-                self.hub.notify(&changes, &self.store.view()).unwrap();
+                self.hub.notify(&changes, &PartlyCold(self.store.view())).unwrap();
+                self.start_tasks();
             }
             Op::Open => {
                 self.last_stream += 1;
@@ -258,17 +288,21 @@ impl<'a> Run<'a> {
 
     /// Runs one slice, and returns whether the hub has more work.
     fn work(&mut self, finish_read: bool) -> bool {
-        if let Some(window) = self.pending_read.take_if(|_| finish_read) {
-            self.hub.handle_window(window);
+        if let Some(result) = self.pending_reads.pop_if(|_| finish_read) {
+            self.hub.handle_result(result);
             self.coverage.add("background read", 1);
         }
-        let view = self.store.view();
-        let more = self.hub.work(self.now, &view).unwrap();
+        let more = self.hub.work(self.now, &PartlyCold(self.store.view())).unwrap();
         self.hub.take_retired();
-        if let Some(task) = self.hub.take_task() {
-            self.pending_read = Some(task.run(&view).unwrap());
+        self.start_tasks();
+        more || !self.pending_reads.is_empty()
+    }
+
+    fn start_tasks(&mut self) {
+        while let Some(task) = self.hub.take_task() {
+            self.coverage.add("cold previous value", usize::from(task.lane() == Lane::Small));
+            self.pending_reads.push(task.run(&PartlyCold(self.store.view())).unwrap());
         }
-        more || self.pending_read.is_some()
     }
 
     fn deliver(&mut self, batches: usize) {
@@ -315,7 +349,7 @@ fn the_nine_guarantees_hold_under_random_schedules() {
     check(config(200), cases(), |case| drop(Run::play(case, &coverage)));
     coverage.require(30_000, &["event"]);
     coverage.require(6_000, &["previous value"]);
-    coverage.require(150, &["fragment", "slow watcher", "restore", "background read"]);
+    coverage.require(150, &["fragment", "slow watcher", "restore", "background read", "cold previous value"]);
     coverage.require(150, &["canceled by the client", "canceled by a compaction"]);
     coverage.require(150, &["requested progress", "periodic progress"]);
 }

@@ -22,6 +22,7 @@ fn changes_of(main: i64) -> [Change; 2] {
         kind: EventKind::Put,
         kv: kv.clone(),
         prev: None,
+        prev_len: None,
     })
 }
 

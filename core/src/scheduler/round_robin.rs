@@ -6,12 +6,11 @@
 //! Invariant: the items of one connection leave in FIFO order, and an empty queue retains no client or
 //! connection.
 
-use std::collections::{HashMap, VecDeque};
-use std::hash::Hash;
+use std::collections::{BTreeMap, VecDeque};
 
 /// A fair queue of items `T`, where `Client` identifies a client and `Connection` one of its connections.
 #[derive(Debug)]
-pub(super) struct RoundRobin<Client, Connection, T> {
+pub struct RoundRobin<Client, Connection, T> {
     clients: Rotation<Client, Rotation<Connection, VecDeque<T>>>,
     len: usize,
 }
@@ -20,16 +19,16 @@ pub(super) struct RoundRobin<Client, Connection, T> {
 #[derive(Debug)]
 struct Rotation<K, V> {
     order: VecDeque<K>,
-    queues: HashMap<K, V>,
+    queues: BTreeMap<K, V>,
 }
 
 impl<K, V> Default for Rotation<K, V> {
     fn default() -> Self {
-        Self { order: VecDeque::new(), queues: HashMap::new() }
+        Self { order: VecDeque::new(), queues: BTreeMap::new() }
     }
 }
 
-impl<K: Clone + Eq + Hash, V: Default> Rotation<K, V> {
+impl<K: Clone + Ord, V: Default> Rotation<K, V> {
     fn queue(&mut self, key: K) -> &mut V {
         self.queues.entry(key).or_insert_with_key(|key| {
             self.order.push_back(key.clone());
@@ -48,6 +47,12 @@ impl<K: Clone + Eq + Hash, V: Default> Rotation<K, V> {
         }
         taken
     }
+
+    /// Keeps the queues for which `has_items` returns true.
+    fn retain(&mut self, mut has_items: impl FnMut(&mut V) -> bool) {
+        self.queues.retain(|_, queue| has_items(queue));
+        self.order.retain(|key| self.queues.contains_key(key));
+    }
 }
 
 impl<Client, Connection, T> Default for RoundRobin<Client, Connection, T> {
@@ -56,21 +61,25 @@ impl<Client, Connection, T> Default for RoundRobin<Client, Connection, T> {
     }
 }
 
-impl<Client: Clone + Eq + Hash, Connection: Clone + Eq + Hash, T> RoundRobin<Client, Connection, T> {
-    pub(super) fn len(&self) -> usize {
+impl<Client: Clone + Ord, Connection: Clone + Ord, T> RoundRobin<Client, Connection, T> {
+    /// Returns the number of items.
+    pub fn len(&self) -> usize {
         self.len
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    /// Returns whether there are no items.
+    pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    pub(super) fn push(&mut self, client: Client, connection: Connection, item: T) {
+    /// Appends an item to its connection's queue.
+    pub fn push(&mut self, client: Client, connection: Connection, item: T) {
         self.len += 1;
         self.clients.queue(client).queue(connection).push_back(item);
     }
 
-    pub(super) fn pop(&mut self) -> Option<T> {
+    /// Removes the item whose turn it is.
+    pub fn pop(&mut self) -> Option<T> {
         let item = self.clients.next(|client| {
             let item = client.next(|items| {
                 let item = items.pop_front();
@@ -80,6 +89,25 @@ impl<Client: Clone + Eq + Hash, Connection: Clone + Eq + Hash, T> RoundRobin<Cli
         })?;
         self.len -= 1;
         Some(item)
+    }
+
+    /// Removes the items that `is_removed` selects. The others keep their turns.
+    pub fn remove(&mut self, mut is_removed: impl FnMut(&T) -> bool) -> Vec<T> {
+        let mut removed = Vec::new();
+        self.clients.retain(|client| {
+            client.retain(|items| {
+                for _ in 0..items.len() {
+                    match items.pop_front_if(|item| is_removed(item)) {
+                        Some(item) => removed.push(item),
+                        None => items.rotate_left(1),
+                    }
+                }
+                !items.is_empty()
+            });
+            !client.order.is_empty()
+        });
+        self.len -= removed.len();
+        removed
     }
 }
 
@@ -106,6 +134,17 @@ mod tests {
     }
 
     #[test]
+    fn the_items_that_are_not_removed_keep_their_turns() {
+        let mut queue = RoundRobin::default();
+        for (client, item) in [("c", 1), ("c", 2), ("c", 3), ("b", 4), ("a", 5), ("a", 7)] {
+            queue.push(client, 1, item);
+        }
+        assert_eq!(queue.remove(|item| item % 2 == 0), [4, 2]);
+        assert_eq!(queue.len(), 4);
+        assert_eq!(all(&mut queue), [1, 5, 3, 7]);
+    }
+
+    #[test]
     fn a_late_client_waits_for_one_round_only() {
         let mut queue = RoundRobin::default();
         (0..1000).for_each(|number| queue.push("greedy", 1, number));
@@ -118,7 +157,7 @@ mod tests {
     #[test]
     fn nothing_is_lost_and_each_connection_keeps_its_order() {
         let mut queue = RoundRobin::default();
-        let (mut seed, mut sent, mut served) = (1u64, HashMap::new(), HashMap::new());
+        let (mut seed, mut sent, mut served) = (1u64, BTreeMap::new(), BTreeMap::new());
         let clients = ["a", "b", "c"];
         let mut take = |queue: &mut RoundRobin<&str, u64, (u64, u32)>| {
             let Some((connection, number)) = queue.pop() else { return false };

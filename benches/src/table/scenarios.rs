@@ -14,10 +14,11 @@ pub(super) async fn cold(options: &TableOptions, server: &Server) -> Result<Vec<
     let scenario = Cold { keys: options.cold_keys, dir: Some(options.dir.clone()), ..defaults() };
     let mut figures = Vec::new();
     for (name, value) in scenario.round(&server.binary).await? {
-        let figure = Figure::new(&name, value);
+        let (figure, rate) = (Figure::new(&name, value), Figure::rate(&name, value));
         figures.push(match name.as_str() {
-            name if name.ends_with("RATIO of the rates") => figure.bounded(Bound::Above, 16.0, 50.0),
-            "renewals, p99: RATIO" | "cached gets, p99: RATIO" => figure.bounded(Bound::Below, 2.0, 1.2),
+            name if name.ends_with("RATIO of the rates") => rate.bounded(Bound::Above, 16.0, 50.0),
+            name if name.ends_with("per second") || name.ends_with("share of their rate alone") => rate,
+            name if name.ends_with("p99: ms beside cold gets") => figure.bounded(Bound::AtMost, 1.0, 0.5),
             _ => figure,
         });
     }

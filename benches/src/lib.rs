@@ -2,9 +2,8 @@
 //!
 //! - [`load::run`] runs one load, described by [`options::LoadOptions`], and returns a [`report::Report`].
 //!   [`drive`] schedules the operations of [`drive::Worker`]s in a closed or an open loop.
-//! - [`compare`] runs a table of loads on etcd and on Cairn and checks the ratios. [`testbed::Testbed`] starts the
-//!   servers for it.
-//! - [`table`] compares Cairn with several etcd releases under kube-apiserver and etcd's own benchmark tool.
+//! - [`runner`] runs rows on etcd and on Cairn and checks the ratios. [`compare`] has the rows of this crate's loads, and
+//!   [`table`] those of kube-apiserver and etcd's own benchmark tool. [`testbed::Testbed`] starts their servers.
 //! - [`steady`] is a load with the shape of Kubernetes' requests, with a soak test and a test of a large database.
 //! - [`cold`] measures requests that miss all caches, on disks with slow reads.
 //! - [`scenario`] has the stress scenarios, such as a greedy client or a million keys.
@@ -27,12 +26,14 @@ pub mod error;
 mod frames;
 pub mod http1;
 pub mod load;
+mod log_syncs;
 mod machine;
 mod maintenance;
 mod median;
 pub mod options;
 mod range_rows;
 pub mod report;
+pub mod runner;
 pub mod scenario;
 pub mod security;
 pub mod session;

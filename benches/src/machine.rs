@@ -14,27 +14,27 @@ use crate::median::median;
 const SYNCS: usize = 200;
 
 /// The machine and the server versions.
-#[derive(Clone, Debug, Serialize)]
-pub struct Machine {
+#[derive(Clone, Debug, Default, Serialize)]
+pub(crate) struct Machine {
     /// The date in UTC.
-    pub date: String,
+    pub(crate) date: String,
     /// The time of day in UTC.
-    pub time: String,
+    pub(crate) time: String,
     /// The commit of the working directory, with `-dirty` if there are uncommitted changes.
-    pub commit: String,
+    pub(crate) commit: String,
     /// The processor model and the number of cores.
-    pub processor: String,
+    pub(crate) processor: String,
     /// Memory in GiB.
-    pub memory_gib: u64,
+    pub(crate) memory_gib: u64,
     /// The kernel release.
-    pub kernel: String,
+    pub(crate) kernel: String,
     /// The versions of etcd, of the etcd for the v2 rows, and of Cairn.
-    pub versions: [String; 3],
+    pub(crate) versions: [String; 3],
 }
 
 impl Machine {
     /// Inspects the machine. Values that cannot be determined are `unknown`.
-    pub fn inspect(etcd: [&Path; 2], cairn: &Path) -> Self {
+    pub(crate) fn inspect(etcd: [&Path; 2], cairn: &Path) -> Self {
         let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
         let field = |text: &str, name: &str| {
             let line = text.lines().find(|line| line.starts_with(name))?;

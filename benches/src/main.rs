@@ -207,16 +207,13 @@ async fn run_steady(options: &SteadyOptions) -> Result<u64, BenchError> {
 async fn run_comparison(options: &CompareOptions) -> Result<u64, BenchError> {
     let outcome = compare(options, |step| eprintln!("{step}")).await?;
     print!("{}", outcome.table());
-    if let Some(directory) = &options.results {
-        eprintln!("written: {}.*", outcome.write(directory)?.display());
-    }
     // A quick run only shows that all rows work, so its figures are not checked.
     Ok(if options.quick { outcome.failed_runs() } else { outcome.failures() } as u64)
 }
 
 async fn run_table(options: &TableOptions) -> Result<u64, BenchError> {
     let cairn = Binary::under_test()?;
-    let outcome = table(options, &cairn, |run| eprint!("{run}")).await?;
+    let outcome = table(options, &cairn, |step| eprintln!("{step}")).await?;
     print!("{}", outcome.table());
     Ok(outcome.failures() as u64)
 }

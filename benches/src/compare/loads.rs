@@ -13,6 +13,7 @@ use crate::error::BenchError;
 use crate::load;
 use crate::options::{Consistency, HttpCall, Kind, LoadOptions};
 use crate::report::{Report, Summary, mebibytes};
+use crate::runner::Server;
 use crate::security::Security;
 use crate::testbed::Testbed;
 
@@ -58,7 +59,11 @@ pub(super) struct Target<'a> {
     pub(super) options: &'a CompareOptions,
 }
 
-impl Target<'_> {
+impl<'a> Target<'a> {
+    pub(super) fn new(server: &'a Server, parent: &'a Path, options: &'a CompareOptions) -> Self {
+        Self { server: server.binary.label(), binary: &server.binary.path, parent, options }
+    }
+
     pub(super) async fn start(&self, members: usize) -> Result<Testbed, BenchError> {
         Testbed::start(self.binary, self.parent, members, Security::Open).await
     }
@@ -76,8 +81,8 @@ impl Target<'_> {
         }
     }
 
-    /// Writes the keys that the load needs, then runs the load. Returns the report and the columns of the
-    /// second table. Writing the keys is not measured.
+    /// Writes the keys that the load needs, then runs the load. Returns the report and its columns.
+    /// Writing the keys is not measured.
     pub(super) async fn measure(
         &self,
         kind: Kind,

@@ -1,21 +1,12 @@
-//! `cairn-bench compare`: runs etcd and Cairn alternately on the same disk and checks the results against the
-//! bounds in [`ROWS`].
+//! `cairn-bench compare`: the flags and the rows that compare Cairn with one etcd under this crate's own loads.
 //!
-//! In each round, every row runs etcd and then Cairn, so that a slowdown of the machine affects both. Every
-//! run starts with an empty directory. A figure is the median over the rounds, and the ratio of Cairn's
-//! median to etcd's is checked against the row's bounds. The disk's sync time is recorded too, because
-//! results from a disk that ignores syncs are meaningless. A run that other processes disturbed is repeated,
-//! and is flagged if the disturbance persists.
-//!
-//! Invariant: a failed run fails its own row only.
+//! `rows` lists the rows with their bounds, and [`crate::runner`] runs them.
 
-mod background;
 mod busy;
 mod disk;
 mod footprint;
 mod lifecycle;
 mod loads;
-mod outcome;
 mod plot;
 mod rows;
 mod secured;
@@ -23,26 +14,23 @@ mod slow_syncs;
 mod stall;
 mod steady;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use cairn_harness::Binary;
 use clap::Args;
 
+use self::loads::Target;
+pub(crate) use self::loads::check_measurements;
+use self::rows::{ROWS, Row};
+pub use crate::disk::Disk;
 use crate::error::BenchError;
-use crate::machine;
+use crate::machine::Machine;
 use crate::options::{minutes, seconds};
+use crate::runner::{self, Job, Outcome, Plot, Schedule, Server};
 
 /// A run that takes longer is considered hung. Loading ten million keys takes minutes.
 const RUN_TIMEOUT: Duration = Duration::from_secs(1_800);
-
-pub use crate::disk::Disk;
-pub use crate::machine::Machine;
-pub(crate) use background::{BackgroundCpu, SHARE_MAX};
-pub(crate) use loads::check_measurements;
-pub use outcome::Outcome;
-pub(crate) use outcome::{number, spread};
-pub use rows::{Bound, Figure, ROWS, Row};
 
 /// The flags of `compare`.
 #[derive(Args, Clone, Debug)]
@@ -93,8 +81,7 @@ pub struct CompareOptions {
     /// Also measure latency against offered load and plot it.
     #[arg(long)]
     pub plot: bool,
-    /// Directory for the results (text, JSON and plot), named by date and commit. The files are updated after
-    /// each round.
+    /// Directory for the results (text, JSON and plot), which are updated after each run.
     #[arg(long)]
     pub results: Option<PathBuf>,
 }
@@ -138,135 +125,43 @@ impl CompareOptions {
 /// # Errors
 /// A row name is unknown, or the results cannot be written. Failed runs are reported in the outcome instead.
 pub async fn compare(options: &CompareOptions, progress: impl Fn(&str)) -> Result<Outcome, BenchError> {
-    let options = options.effective();
-    let rows = options.rows()?;
-    let parent = options.dir.clone().unwrap_or_else(std::env::temp_dir);
-    let machine = Machine::inspect([&options.etcd, &options.etcd_v2], &options.cairn);
-    let targets = [("etcd", &options.etcd), ("cairn", &options.cairn)]
-        .map(|(server, binary)| loads::Target { server, binary, parent: &parent, options: &options });
-    let mut comparison = Comparison {
-        options: &options,
-        outcome: Outcome::new(machine, options.clone()),
-        started: Instant::now(),
-        last: BTreeMap::new(),
-        repeating: Duration::ZERO,
-        progress,
+    let options = &options.effective();
+    let parent = &options.dir.clone().unwrap_or_else(std::env::temp_dir);
+    let servers = [(&options.etcd, false), (&options.cairn, true)]
+        .map(|(path, cairn)| Server::new(Binary { path: path.clone(), cairn }));
+    let job = |row: &'static Row| Job {
+        row: row.name.to_owned(),
+        work: row.work.to_owned(),
+        runs_etcd: row.runs_etcd(),
+        once: row.long && !options.steady && options.rows.is_empty(),
+        long: row.long,
+        timeout: RUN_TIMEOUT,
+        measure: Box::new(move |server| Box::pin(row.run(Target::new(server, parent, options)))),
     };
-    for round in 1..=options.rounds {
-        let sync = machine::sync_time(&parent).map_err(BenchError::io("measuring the disk"))?;
-        comparison.outcome.sync_us.push(sync);
-        for row in
-            rows.iter().filter(|row| round == 1 || !row.long || options.steady || !options.rows.is_empty())
-        {
-            if !comparison.has_time_for(row.name) {
-                comparison.log(&format!("round {round} {:12} skipped: over budget", row.name));
-                continue;
-            }
-            let began = Instant::now();
-            for target in targets {
-                if target.server != "etcd" || row.runs_etcd() {
-                    comparison.run(round, row, target).await;
-                }
-            }
-            comparison.last.insert(row.name, began.elapsed());
-        }
-        if options.plot && round == 1 {
-            comparison.plot(targets).await;
-        }
-        if let Some(directory) = &options.results {
-            let stem = comparison.outcome.write(directory)?;
-            comparison.log(&format!("round {round} written: {}.*", stem.display()));
-        }
-    }
-    Ok(comparison.outcome)
-}
-
-struct Comparison<'a, P> {
-    options: &'a CompareOptions,
-    outcome: Outcome,
-    started: Instant,
-    /// The last duration of each row, for both servers together.
-    last: BTreeMap<&'static str, Duration>,
-    /// The total duration of the runs that were discarded and repeated.
-    repeating: Duration,
-    progress: P,
-}
-
-impl<P: Fn(&str)> Comparison<'_, P> {
-    fn log(&self, step: &str) {
-        let seconds = self.started.elapsed().as_secs();
-        (self.progress)(&format!("{:3}:{:02} {step}", seconds / 60, seconds % 60));
-    }
-
-    /// Returns whether a step of this duration would finish within the budget.
-    fn fits(&self, time: Duration) -> bool {
-        self.options.budget.is_none_or(|budget| self.started.elapsed() + time <= budget)
-    }
-
-    fn has_time_for(&self, row: &str) -> bool {
-        self.fits(self.last.get(row).copied().unwrap_or_default())
-    }
-
-    /// Runs a row on one server, and repeats the run up to `--repeats` times while other processes disturb
-    /// it.
-    async fn run(&mut self, round: usize, row: &'static Row, target: loads::Target<'_>) {
-        let server = target.server;
-        for repeat in 0..=self.options.repeats {
-            let began = Instant::now();
-            let watch = background::BackgroundCpu::start();
-            let sample = match tokio::time::timeout(RUN_TIMEOUT, (row.measure)(target)).await {
-                Ok(sample) => sample,
-                Err(_) => Err(BenchError::Failed(format!("timed out after {} s", RUN_TIMEOUT.as_secs()))),
-            };
-            let (others, took) = (watch.share(), began.elapsed());
-            let head = format!("round {round} {:12} {server:5} {:5.1} s", row.name, took.as_secs_f64());
-            let sample = match sample {
-                Ok(sample) => sample,
-                Err(error) => {
-                    self.log(&format!("{head} FAILED: {error}"));
-                    self.outcome.fail(row, server, error.to_string());
-                    return;
-                }
-            };
-            let disturbed = others > background::SHARE_MAX;
-            let note =
-                if disturbed { format!("; other processes used {others:.2} cores") } else { String::new() };
-            if disturbed && repeat < self.options.repeats && self.may_repeat(round, row, took) {
-                self.log(&format!("{head} {:.1?}{note}: repeating", sample.values));
-                self.outcome.repeated += 1;
-                continue;
-            }
-            self.log(&format!("{head} {:.1?}{note}", sample.values));
-            self.outcome.add(row, server, &sample, others);
-            return;
-        }
-    }
-
-    /// Returns whether a run may be repeated. Repetitions may use a fifth of the budget, so that enough
-    /// rounds remain for a median.
-    fn may_repeat(&mut self, round: usize, row: &Row, took: Duration) -> bool {
-        let Some(budget) = self.options.budget else { return true };
-        let spent = self.repeating + took;
-        let may = spent <= budget / 5 && self.fits(took) && !(round == 1 && row.long);
-        if may {
-            self.repeating = spent;
-        }
-        may
-    }
-
-    async fn plot(&mut self, targets: [loads::Target<'_>; 2]) {
-        let watch = background::BackgroundCpu::start();
-        match loads::offered(targets).await {
-            Ok([etcd, cairn]) => {
-                let counts = (etcd.len(), cairn.len());
-                self.log(&format!("latency against offered load: {} and {} points", counts.0, counts.1));
-                self.outcome.offered = vec![("etcd", etcd), ("cairn", cairn)];
-                self.outcome.offered_others = watch.share();
-            }
-            Err(error) => {
-                self.log(&format!("latency against offered load FAILED: {error}"));
-                self.outcome.failed.push(("plot", "both", error.to_string()));
-            }
-        }
-    }
+    let plot = async {
+        let targets = servers.each_ref().map(|server| Target::new(server, parent, options));
+        let [etcd, cairn] = loads::offered(targets).await?;
+        let points = [("etcd", etcd), ("cairn", cairn)];
+        Ok(Plot { svg: plot::svg(&points), points: serde_json::json!(points) })
+    };
+    let machine = Machine::inspect([&options.etcd, &options.etcd_v2], &options.cairn);
+    let CompareOptions { duration, compaction_interval, keys, .. } = options;
+    let schedule = Schedule {
+        command: "compare",
+        setting: format!(
+            "--duration {duration:?} --compaction-interval {compaction_interval:?} --keys {keys}; etcd {} for v2{}",
+            machine.versions[1],
+            if options.quick { "; QUICK: smoke test only" } else { "" },
+        ),
+        machine,
+        servers: &servers,
+        jobs: options.rows()?.into_iter().map(job).collect(),
+        plot: if options.plot { Some(Box::pin(plot)) } else { None },
+        rounds: options.rounds,
+        repeats: options.repeats,
+        budget: options.budget,
+        dir: parent,
+        results: options.results.as_deref(),
+    };
+    runner::run(schedule, progress).await
 }

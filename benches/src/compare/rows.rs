@@ -1,124 +1,68 @@
 //! The rows of the comparison: each row's workload, its figures, and their required and target bounds
 //! relative to etcd 3.7.
 
-use std::pin::Pin;
-
 use super::loads::{self, Sample, Target};
 use super::{busy, footprint, lifecycle, secured, slow_syncs, stall, steady};
 use crate::error::BenchError;
 use crate::options::HttpCall;
+use crate::runner::{Bound, Figure, Measurement};
 use crate::security::Security;
 
-/// A run of one row on one server.
-pub(super) type RowFuture<'a> = Pin<Box<dyn Future<Output = Result<Sample, BenchError>> + Send + 'a>>;
-
-/// A bound on a figure.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Bound {
-    /// Cairn's value is at most this multiple of etcd's.
-    AtMost(f64),
-    /// Cairn's value is at least this multiple of etcd's.
-    AtLeast(f64),
-    /// Cairn's value is below this limit.
-    Below(f64),
-    /// Cairn's value is above this limit.
-    Above(f64),
-    /// Cairn's count is zero in every round. etcd's count is shown beside it.
-    Zero,
-    /// The figure is informational.
-    Free,
-}
-
-impl Bound {
-    /// Returns whether the bound needs etcd's value.
-    pub fn is_ratio(self) -> bool {
-        matches!(self, Self::AtMost(_) | Self::AtLeast(_))
-    }
-
-    /// Returns whether the bound holds.
-    pub fn holds(self, etcd: f64, cairn: f64) -> bool {
-        match self {
-            Self::AtMost(ratio) => cairn <= etcd * ratio,
-            Self::AtLeast(ratio) => cairn >= etcd * ratio,
-            Self::Below(limit) => cairn < limit,
-            Self::Above(limit) => cairn > limit,
-            Self::Zero => cairn == 0.0,
-            Self::Free => true,
-        }
-    }
-}
-
-impl std::fmt::Display for Bound {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::AtMost(ratio) => write!(f, "<= {ratio:.3}x"),
-            Self::AtLeast(ratio) => write!(f, ">= {ratio:.2}x"),
-            Self::Below(limit) => write!(f, "< {limit:.2}"),
-            Self::Above(limit) => write!(f, "> {limit:.2}"),
-            Self::Zero => f.write_str("none"),
-            Self::Free => Ok(()),
-        }
-    }
-}
-
-/// One measured quantity of a row.
-#[derive(Debug)]
-pub struct Figure {
-    /// The figure's name, including its unit.
-    pub name: &'static str,
-    /// The required bound.
-    pub must: Bound,
-    /// The target bound.
-    pub aim: Bound,
-}
-
 /// A workload with its figures.
-pub struct Row {
+pub(super) struct Row {
     /// The name that `--rows` accepts.
-    pub name: &'static str,
+    pub(super) name: &'static str,
     /// A description of the workload.
-    pub work: &'static str,
+    pub(super) work: &'static str,
     /// The measured figures.
-    pub figures: &'static [Figure],
+    pub(super) figures: &'static [Figure],
     /// Whether the row takes minutes. Such a row runs only on request. `--long` alone runs it only in the first round.
-    pub long: bool,
-    pub(super) measure: for<'a> fn(Target<'a>) -> RowFuture<'a>,
+    pub(super) long: bool,
+    pub(super) measure: for<'a> fn(Target<'a>) -> Measurement<'a, Sample>,
 }
 
 impl Row {
     pub(super) fn runs_etcd(&self) -> bool {
         self.figures.iter().any(|figure| figure.aim.is_ratio() || figure.must == Bound::Zero)
     }
-}
 
-impl std::fmt::Debug for Row {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.name)
+    /// Runs the row on one server, and returns its own figures followed by those of its loads.
+    pub(super) async fn run(&self, target: Target<'_>) -> Result<Vec<Figure>, BenchError> {
+        let Sample { values, loads } = (self.measure)(target).await?;
+        let mut figures: Vec<_> =
+            self.figures.iter().zip(values).map(|(figure, value)| figure.with(value)).collect();
+        for (load, columns) in loads {
+            let measured = loads::COLUMNS.iter().zip(columns);
+            figures.extend(
+                measured.filter_map(|(name, value)| Some(Figure::new(format!("{load}: {name}"), value?))),
+            );
+        }
+        Ok(figures)
     }
 }
 
 const fn at_most(name: &'static str, must: f64, aim: f64) -> Figure {
-    Figure { name, must: Bound::AtMost(must), aim: Bound::AtMost(aim) }
+    Figure::declare(name, Bound::AtMost(must), Bound::AtMost(aim))
 }
 
 const fn at_least(name: &'static str, must: f64, aim: f64) -> Figure {
-    Figure { name, must: Bound::AtLeast(must), aim: Bound::AtLeast(aim) }
+    Figure::declare(name, Bound::AtLeast(must), Bound::AtLeast(aim))
 }
 
 const fn below(name: &'static str, must: f64, aim: f64) -> Figure {
-    Figure { name, must: Bound::Below(must), aim: Bound::Below(aim) }
+    Figure::declare(name, Bound::Below(must), Bound::Below(aim))
 }
 
 const fn aim(name: &'static str, aim: f64) -> Figure {
-    Figure { name, must: Bound::Free, aim: Bound::AtMost(aim) }
+    Figure::declare(name, Bound::Free, Bound::AtMost(aim))
 }
 
 const fn zero(name: &'static str) -> Figure {
-    Figure { name, must: Bound::Zero, aim: Bound::Zero }
+    Figure::declare(name, Bound::Zero, Bound::Zero)
 }
 
 const fn free(name: &'static str) -> Figure {
-    Figure { name, must: Bound::Free, aim: Bound::Free }
+    Figure::declare(name, Bound::Free, Bound::Free)
 }
 
 const SLOW_SYNC_FIGURES: &[Figure] = &[
@@ -138,7 +82,7 @@ pub(super) const STEADY_LONG: [&str; 5] =
     ["steady-tenth", "steady-2ms", "busy-backup", "busy-defrag", "list-growth"];
 
 /// All rows, in the order of the table.
-pub const ROWS: [Row; 39] = [
+pub(super) const ROWS: [Row; 39] = [
     Row {
         name: "put",
         work: "1 member, puts of 256 bytes, 100 connections / 1,000 clients",
@@ -458,15 +402,3 @@ pub const ROWS: [Row; 39] = [
         measure: |target| Box::pin(steady::list_growth(target)),
     },
 ];
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn bounds_compare_cairn_with_etcd() {
-        assert!(Bound::AtMost(0.5).holds(10.0, 5.0) && !Bound::AtMost(0.5).holds(10.0, 5.1));
-        assert!(Bound::AtLeast(2.0).holds(10.0, 20.0) && !Bound::AtLeast(2.0).holds(10.0, 19.9));
-        assert!(Bound::Below(2.0).holds(100.0, 1.9) && !Bound::Below(2.0).holds(0.1, 2.0));
-    }
-}

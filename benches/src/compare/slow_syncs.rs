@@ -6,10 +6,11 @@
 
 use std::time::Duration;
 
-use cairn_harness::{Member, http};
+use cairn_harness::Member;
 
 use super::loads::{Sample, Target, columns};
 use crate::error::BenchError;
+use crate::log_syncs::LogSyncs;
 use crate::report::Report;
 use crate::security::Security;
 use crate::slow_disk::SlowDisk;
@@ -27,7 +28,7 @@ pub(super) async fn latency(target: Target<'_>, delay_ms: u64) -> Result<Sample,
     let mut load = SteadyLoad::create(&cluster.testbed, keys, interval).await?;
     load.build_history(UPDATE_RATE).await?;
     cluster.testbed.settle().await?;
-    let before = cluster.delay_syncs(delay_ms)?;
+    let before = cluster.delay_syncs(delay_ms).await?;
 
     let gets = load.gets(GET_RATE, INTERVALS * interval);
     let (run, gets) = tokio::join!(load.run(UPDATE_RATE, INTERVALS * interval), gets);
@@ -38,7 +39,7 @@ pub(super) async fn latency(target: Target<'_>, delay_ms: u64) -> Result<Sample,
         gets.latency.value_at_quantile(0.99) as f64 / 1e3,
         list(&load.member(), keys, 0).await?.as_secs_f64() * 1e3,
         (report.failures() + gets.errors.values().sum::<u64>()) as f64,
-        cluster.sync_ms_since(before)?,
+        LogSyncs::read(&cluster.testbed).await?.mean_ms_since(&before),
     ];
     Ok(Sample { values, loads: vec![("update", columns(&report))] })
 }
@@ -49,10 +50,10 @@ pub(super) async fn rate(target: Target<'_>, delay_ms: u64) -> Result<Sample, Be
     let cluster = SlowCluster::start(target).await?;
     let mut load =
         SteadyLoad::create(&cluster.testbed, options.keys as usize / 10, options.compaction_interval).await?;
-    let before = cluster.delay_syncs(delay_ms)?;
+    let before = cluster.delay_syncs(delay_ms).await?;
     // The first updates compete with the deferred work of writing the keys, and would end the search too early.
     check_delay(load.run(RATE, options.duration).await?, delay_ms)?;
-    let sync_ms = cluster.sync_ms_since(before)?;
+    let sync_ms = LogSyncs::read(&cluster.testbed).await?.mean_ms_since(&before);
     let rate = highest_rate(&mut load, options.duration).await?;
     Ok(vec![rate, sync_ms].into())
 }
@@ -61,13 +62,6 @@ struct SlowCluster {
     /// The members are dropped before their disks.
     testbed: Testbed,
     disks: Vec<SlowDisk>,
-}
-
-/// The totals of all members' log syncs, by their own metrics.
-#[derive(Default)]
-struct Syncs {
-    count: f64,
-    seconds: f64,
 }
 
 impl SlowCluster {
@@ -90,23 +84,9 @@ impl SlowCluster {
     }
 
     /// Starts the delay, and returns the syncs before it.
-    fn delay_syncs(&self, delay_ms: u64) -> Result<Syncs, BenchError> {
+    async fn delay_syncs(&self, delay_ms: u64) -> Result<LogSyncs, BenchError> {
         self.disks.iter().for_each(|disk| disk.image.delay_syncs(Duration::from_millis(delay_ms)));
-        self.syncs()
-    }
-
-    fn sync_ms_since(&self, before: Syncs) -> Result<f64, BenchError> {
-        let after = self.syncs()?;
-        Ok((after.seconds - before.seconds) * 1e3 / (after.count - before.count))
-    }
-
-    fn syncs(&self) -> Result<Syncs, BenchError> {
-        let mut syncs = Syncs::default();
-        for url in self.testbed.cluster.client_urls() {
-            syncs.count += http::metric(&url, "etcd_disk_wal_fsync_duration_seconds_count")?;
-            syncs.seconds += http::metric(&url, "etcd_disk_wal_fsync_duration_seconds_sum")?;
-        }
-        Ok(syncs)
+        LogSyncs::read(&self.testbed).await
     }
 }
 

@@ -4,11 +4,10 @@
 
 use cairn_harness::programs;
 
-use super::figure::Figure;
+use super::MEMBERS;
 use super::options::TableOptions;
-use super::server::{MEMBERS, Server};
-use crate::compare::Bound;
 use crate::error::BenchError;
+use crate::runner::{Bound, Figure, Server};
 use crate::security::Security;
 use crate::testbed::Testbed;
 

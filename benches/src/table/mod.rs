@@ -1,33 +1,27 @@
 //! `cairn-bench table`: measures Cairn against the best of several etcd releases with others' clients and on cold
 //! disks, and Cairn alone at saturation.
 //!
-//! `benchmark`, `kubernetes`, `serial` and `scenarios` measure the rows, and `outcome` judges their figures.
-//!
-//! Invariant: a failed run loses only its own figures.
+//! `benchmark`, `kubernetes`, `serial` and `scenarios` measure the rows, and [`crate::runner`] runs them.
 
 mod benchmark;
-mod figure;
 mod kubernetes;
 mod options;
-mod outcome;
 mod profile;
 mod scenarios;
 mod serial;
-mod server;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cairn_harness::Binary;
+use clap::ValueEnum as _;
 
-use self::figure::Figure;
 pub use self::options::{Row, TableOptions};
-pub use self::outcome::Outcome;
-use self::outcome::Run;
-use self::server::Server;
-use crate::compare::BackgroundCpu;
 use crate::error::BenchError;
 use crate::machine::Machine;
+use crate::runner::{self, Job, Outcome, Schedule, Server};
 
+/// The size of the clusters.
+const MEMBERS: usize = 3;
 /// A run that takes longer is considered hung. `join` has timeouts of its own.
 const RUN_TIMEOUT: Duration = Duration::from_secs(900);
 
@@ -42,39 +36,42 @@ pub async fn table(
 ) -> Result<Outcome, BenchError> {
     options.check()?;
     let paths = options.etcd.iter().chain([&cairn.path]);
-    let servers = paths.map(|path| Server::at(path)).collect::<Result<Vec<_>, _>>()?;
-    let machine = Machine::inspect([&servers[0].binary.path; 2], &cairn.path);
-    let mut outcome = Outcome::new(&machine, options, &servers);
-    for round in 1..=options.rounds.get() {
-        for &row in options.rows.iter().filter(|row| round == 1 || **row != Row::Join) {
-            let first = if row.runs_etcd() { 0 } else { options.etcd.len() };
-            for (index, server) in servers.iter().enumerate().skip(first) {
-                let (started, background) = (Instant::now(), BackgroundCpu::start());
-                let figures = measure(options, row, server).await.map_err(|error| error.to_string());
-                let (seconds, other_cores) = (started.elapsed().as_secs(), background.share());
-                let run = Run { round, row, server: index, seconds, other_cores, figures };
-                progress(&outcome.describe(&run));
-                outcome.add(run);
-                if let Some(directory) = &options.results {
-                    outcome.write(directory, &machine)?;
-                }
-            }
-        }
-    }
-    Ok(outcome)
+    let servers =
+        paths.map(|path| Binary::at(path.clone()).map(Server::new)).collect::<Result<Vec<_>, _>>()?;
+    let TableOptions { duration, compaction_interval, nodes, requests, cold_keys, gigabytes, .. } = options;
+    let schedule = Schedule {
+        command: "table",
+        setting: format!(
+            "--duration {duration:?} --compaction-interval {compaction_interval:?} --nodes {nodes} \
+             --requests {requests} --cold-keys {cold_keys} --gigabytes {gigabytes}"
+        ),
+        machine: Machine::inspect([&servers[0].binary.path; 2], &cairn.path),
+        servers: &servers,
+        jobs: options.rows.iter().map(|row| job(options, *row)).collect(),
+        plot: None,
+        rounds: options.rounds.get(),
+        repeats: 0,
+        budget: None,
+        dir: &options.dir,
+        results: options.results.as_deref(),
+    };
+    runner::run(schedule, progress).await
 }
 
-async fn measure(options: &TableOptions, row: Row, server: &Server) -> Result<Vec<Figure>, BenchError> {
-    let run = async {
-        match row {
-            Row::Cold => scenarios::cold(options, server).await,
-            Row::Serial => serial::measure(options, server).await,
-            Row::Kubernetes => kubernetes::measure(options, server).await,
-            Row::Benchmark => benchmark::measure(options, server).await,
-            Row::Join => scenarios::join(options, server).await,
-        }
-    };
-    let timeout = if row == Row::Join { Duration::MAX } else { RUN_TIMEOUT + 2 * options.duration };
-    let result = tokio::time::timeout(timeout, run).await;
-    result.map_err(|_| BenchError::Failed(format!("timed out after {timeout:?}")))?
+fn job(options: &TableOptions, row: Row) -> Job<'_> {
+    Job {
+        row: row.to_string(),
+        work: row.to_possible_value().and_then(|row| row.get_help().cloned()).unwrap_or_default().to_string(),
+        runs_etcd: row.runs_etcd(),
+        once: row == Row::Join,
+        long: row == Row::Join,
+        timeout: if row == Row::Join { Duration::MAX } else { RUN_TIMEOUT + 2 * options.duration },
+        measure: Box::new(move |server| match row {
+            Row::Cold => Box::pin(scenarios::cold(options, server)),
+            Row::Serial => Box::pin(serial::measure(options, server)),
+            Row::Kubernetes => Box::pin(kubernetes::measure(options, server)),
+            Row::Benchmark => Box::pin(benchmark::measure(options, server)),
+            Row::Join => Box::pin(scenarios::join(options, server)),
+        }),
+    }
 }

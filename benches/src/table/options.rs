@@ -29,7 +29,7 @@ pub struct TableOptions {
     /// The rows to run.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "cold,serial,kubernetes,benchmark")]
     pub rows: Vec<Row>,
-    /// Directory for a file with the table and all runs, which is updated after each run.
+    /// Directory for the results (text and JSON), which are updated after each run.
     #[arg(long)]
     pub results: Option<PathBuf>,
     /// Parent of the data directories.

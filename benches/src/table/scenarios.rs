@@ -2,19 +2,17 @@
 
 use clap::{Args, Command};
 
-use super::figure::Figure;
 use super::options::TableOptions;
-use super::server::Server;
 use crate::cold::Cold;
-use crate::compare::Bound;
 use crate::error::BenchError;
+use crate::runner::{Bound, Figure, Server};
 use crate::steady::{INTERVALS, Scale};
 
 pub(super) async fn cold(options: &TableOptions, server: &Server) -> Result<Vec<Figure>, BenchError> {
     let scenario = Cold { keys: options.cold_keys, dir: Some(options.dir.clone()), ..defaults() };
     let mut figures = Vec::new();
     for (name, value) in scenario.round(&server.binary).await? {
-        let (figure, rate) = (Figure::new(&name, value), Figure::rate(&name, value));
+        let (figure, rate) = (Figure::new(name.clone(), value), Figure::rate(name.clone(), value));
         figures.push(match name.as_str() {
             name if name.ends_with("RATIO of the rates") => rate.bounded(Bound::Above, 16.0, 50.0),
             name if name.ends_with("per second") || name.ends_with("share of their rate alone") => rate,

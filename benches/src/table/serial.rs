@@ -9,13 +9,12 @@ use std::time::{Duration, Instant};
 use cairn_harness::Member;
 use cairn_harness::usage::TICKS;
 
+use super::MEMBERS;
 use super::benchmark::{Load, Tool};
-use super::figure::Figure;
 use super::options::TableOptions;
 use super::profile::Profile;
-use super::server::{MEMBERS, Server};
-use crate::compare::Bound;
 use crate::error::BenchError;
+use crate::runner::{Bound, Figure, Server};
 use crate::security::Security;
 use crate::testbed::Testbed;
 

@@ -12,25 +12,25 @@ use std::time::{Duration, Instant};
 use cairn_harness::usage::TICKS;
 
 /// A run counts as disturbed if other processes used more than this fraction of a core.
-pub(crate) const SHARE_MAX: f64 = 0.15;
+pub(super) const SHARE_MAX: f64 = 0.15;
 /// The pid of `kthreadd`, the parent of all other kernel threads.
 const KTHREADD: u32 = 2;
 
 /// A reading of the CPU time of all other processes.
 #[derive(Debug)]
-pub(crate) struct BackgroundCpu {
+pub(super) struct BackgroundCpu {
     since: Instant,
     cpu: Duration,
 }
 
 impl BackgroundCpu {
     /// Takes the initial reading.
-    pub(crate) fn start() -> Self {
+    pub(super) fn start() -> Self {
         Self { since: Instant::now(), cpu: cpu_of_others() }
     }
 
     /// Returns the average number of cores that other processes have used since the initial reading.
-    pub(crate) fn share(&self) -> f64 {
+    pub(super) fn share(&self) -> f64 {
         let cpu = cpu_of_others().saturating_sub(self.cpu);
         cpu.as_secs_f64() / self.since.elapsed().as_secs_f64().max(1e-3)
     }

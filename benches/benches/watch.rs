@@ -23,6 +23,7 @@ const CHANGES: u64 = 100;
 const STREAMS: u64 = 10;
 
 /// A store that has only a revision. No watcher here replays history or requests previous values.
+#[derive(Clone, Debug)]
 struct Newest(i64);
 
 impl HistoryReader for Newest {
@@ -40,6 +41,10 @@ impl HistoryReader for Newest {
 
     fn prev_kv(&self, _: &Change) -> Result<Option<KeyValue>, Fatal> {
         Ok(None)
+    }
+
+    fn pin(&self) -> Box<dyn HistoryReader + Send> {
+        Box::new(self.clone())
     }
 }
 

@@ -4,7 +4,7 @@
 //! revision points directly to the version at that revision, and a scan of the history finds the first changes of many
 //! keys at once. Either way may be the long one, so a read alternates between them.
 //!
-//! A scan skips large rows instead of reading them. It may then find a later change of a key, which still saves steps.
+//! A scan skips large rows instead of reading them. It may then find a later change of a key, from which the read follows the pointers.
 //!
 //! **Invariant:** the shortcut leads to a change that the pointers also lead to, so it never changes a result.
 

@@ -222,17 +222,21 @@ impl StoreView {
         first: &mut FirstChanges<'_>,
         budget: &mut RowBudget,
     ) -> Result<Option<Version>, Fatal> {
+        // Further scans could only find later changes.
+        let mut has_found = false;
         let change = self.walk_back(row, revision, budget, |steps, budget| {
-            if steps > 0 && steps % STEPS_PER_SCAN == 0 && budget.charge_row(SCAN_CHARGE) {
+            if !has_found && steps > 0 && steps % STEPS_PER_SCAN == 0 && budget.charge_row(SCAN_CHARGE) {
                 first.scan(&self.rows, key)?;
             }
-            Ok(first.take(key))
+            let found = first.take(key);
+            has_found |= found.is_some();
+            Ok(found)
         })?;
         Ok(change.filter(|version| !version.meta.tombstone))
     }
 
     /// Follows a key's pointers to its last change up to `revision`. Before each step, `shortcut` gets the number of
-    /// steps so far, and may return the key's first change after `revision`.
+    /// steps so far, and may return a change of the key after `revision`. The walk continues there if that change is earlier.
     fn walk_back(
         &self,
         row: IndexRow,
@@ -243,7 +247,7 @@ impl StoreView {
         let mut version = Version { at: row.latest, meta: row.meta, value: None, value_len: row.value_len };
         let mut steps = 0;
         while version.at.main > revision {
-            if let Some((at, meta)) = shortcut(steps, budget)? {
+            if let Some((at, meta)) = shortcut(steps, budget)?.filter(|(at, _)| *at < version.at) {
                 (version.at, version.meta) = (at, meta);
             }
             steps += 1;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::part::Part;
-use super::previous::{Draft, Gaps, PreviousTask, RecentLengths, request_values};
+use super::previous::{Draft, Gaps, MissingValues, SharedValue};
 use super::watcher::Interest;
 use super::{Change, HistoryLimits, HistoryReader, JOINED_BYTES_MAX, WatchOptions};
 use crate::backend::no_wait;
@@ -25,6 +25,8 @@ use crate::work;
 #[derive(Debug, Default)]
 pub(super) struct Events {
     prev: BTreeMap<u32, Option<KeyValue>>,
+    /// The values for which events have gaps.
+    missing: BTreeMap<u32, SharedValue>,
     prev_bytes: usize,
 }
 
@@ -42,13 +44,17 @@ impl Events {
         let (prev_kv, gap) = match (prev_kv, change.prev) {
             (true, Some(_)) => match self.prev.get(&at) {
                 Some(kv) => (kv.clone(), None),
-                None => match gaps.read(change, store)? {
-                    Ok(kv) => {
+                None => match gaps.try_read(change, store)? {
+                    Some(kv) => {
                         self.prev_bytes += kv.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len());
                         self.prev.insert(at, kv.clone());
                         (kv, None)
                     }
-                    Err(gap) => (None, Some(gap)),
+                    None => {
+                        let gap = gaps.leave(change, self.missing.entry(at).or_default().clone());
+                        self.prev_bytes += gap.bytes;
+                        (None, Some(gap))
+                    }
                 },
             },
             _ => (None, None),
@@ -66,8 +72,8 @@ pub(super) struct Batch {
     fragments: Option<Vec<Part>>,
     /// The watchers' position after this batch.
     pub(super) next: i64,
-    /// The task that reads the missing previous values. The first user of the batch starts that task.
-    pub(super) task: Option<PreviousTask>,
+    /// The previous values that the events lack. The first user of the batch queues them.
+    pub(super) missing: Option<MissingValues>,
 }
 
 impl Batch {
@@ -192,10 +198,10 @@ impl Window {
         interest: &Interest,
         next: i64,
         bytes_max: usize,
-        lengths: &RecentLengths,
+        gaps: Gaps<'_>,
         store: &dyn HistoryReader,
     ) -> Result<Option<(&mut Batch, usize)>, Fatal> {
-        let build = || self.batch(group, interest, next, bytes_max, lengths, store).map(|(_, built)| built);
+        let build = || self.batch(group, interest, next, bytes_max, gaps, store).map(|(_, built)| built);
         let Some(built) = no_wait::attempt(build)? else {
             self.cold.insert((group, next));
             return Ok(None);
@@ -211,18 +217,18 @@ impl Window {
         interest: &Interest,
         next: i64,
         bytes_max: usize,
-        lengths: &RecentLengths,
+        mut gaps: Gaps<'_>,
         store: &dyn HistoryReader,
     ) -> Result<(&mut Batch, usize), Fatal> {
         let mut built = 0;
         if !self.batches.contains_key(&(group, next)) {
-            let mut gaps = Gaps::new(lengths);
             let (events, next_after) = self.build(interest, next, bytes_max, &mut gaps, store)?;
             self.batched += events.len();
             built = events.len();
             let whole = Part::from(events);
             built += whole.bytes / 1024;
-            let batch = Batch { whole: [whole], fragments: None, next: next_after, task: gaps.into_task() };
+            let batch =
+                Batch { whole: [whole], fragments: None, next: next_after, missing: gaps.into_missing() };
             self.batches.insert((group, next), batch);
         }
         let batch = self.batches.get_mut(&(group, next)).expect("the window exists or was just inserted");
@@ -260,8 +266,10 @@ impl Window {
         let may_overlap = interest.prev_kv && no_wait::may_wait();
         for (position, &i) in hits.iter().enumerate() {
             if may_overlap && position % no_wait::OVERLAP_MAX == 0 {
-                let ahead = hits[position..].iter().take(no_wait::OVERLAP_MAX);
-                request_values(ahead.map(|&at| &changes[at as usize]), store)?;
+                // Each miss starts a read, so the disk loads these values together.
+                for &ahead in hits[position..].iter().take(no_wait::OVERLAP_MAX) {
+                    no_wait::attempt(|| store.prev_kv(&changes[ahead as usize]))?;
+                }
             }
             let change_main = changes[i as usize].revision.main;
             if change_main != main {

@@ -7,6 +7,7 @@
 //!
 //! Invariant: the responses depend only on the sequence of calls and the seed.
 
+mod backlog;
 mod behind;
 mod deliver;
 mod tasks;
@@ -50,6 +51,7 @@ pub struct WatchHub {
     /// The last window read, kept while an unsynced watcher may still use it.
     window: Option<Window>,
     tasks: tasks::Tasks,
+    backlog: backlog::Backlog,
     /// With these lengths, a watcher becomes synced even if each new event needs a value from the disk.
     lengths: RecentLengths,
     /// The streams that have credit and catch-up or progress work, served round-robin.
@@ -89,6 +91,7 @@ impl WatchHub {
             in_flight: InFlightBytes::default(),
             window: None,
             tasks: tasks::Tasks::default(),
+            backlog: backlog::Backlog::default(),
             lengths: RecentLengths::default(),
             waiting: VecDeque::new(),
             lagging: BTreeSet::new(),

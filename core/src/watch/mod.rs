@@ -48,7 +48,7 @@ const JOINED_BYTES_MAX: usize = 2 << 20;
 const KEY_VALUE_OVERHEAD_BYTES: usize = 40;
 
 /// The part of the store that the hub reads.
-pub trait HistoryReader {
+pub trait HistoryReader: std::fmt::Debug {
     /// Returns the current main revision.
     fn revision(&self) -> i64;
 
@@ -66,6 +66,9 @@ pub trait HistoryReader {
     /// # Errors
     /// As [`HistoryReader::changes`].
     fn prev_kv(&self, change: &Change) -> Result<Option<KeyValue>, Fatal>;
+
+    /// Returns a reader of the present history, which later changes and compactions do not affect.
+    fn pin(&self) -> Box<dyn HistoryReader + Send>;
 }
 
 impl HistoryReader for StoreView {
@@ -83,6 +86,10 @@ impl HistoryReader for StoreView {
 
     fn prev_kv(&self, change: &Change) -> Result<Option<KeyValue>, Fatal> {
         StoreView::prev_kv(self, change)
+    }
+
+    fn pin(&self) -> Box<dyn HistoryReader + Send> {
+        Box::new(self.clone())
     }
 }
 
@@ -106,7 +113,7 @@ pub struct WatchOptions {
     pub revision_rows_max: usize,
     /// The maximum number of watchers that one catch-up slice advances.
     pub catch_up_watchers_max: usize,
-    /// The maximum number of tasks that read history on other threads at once. Each holds one window.
+    /// The maximum number of tasks that read a window on other threads at once, and of those that read previous values.
     pub tasks_max: usize,
     /// The number of unread responses at which a stream's further create requests are rejected.
     pub control_max: usize,

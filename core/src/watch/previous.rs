@@ -1,10 +1,9 @@
 //! Previous values that are not in memory when their events are built.
 //!
 //! The length of such a value is known, so its event gets the same response, credit and place in the queue as any other
-//! event. Only the stream's output waits until a task has read the value. The watcher stays synced, and the task's view
-//! keeps the value through later compactions.
+//! event. Only the stream's output waits until a task has read the value, and the watcher stays synced.
 //!
-//! Invariant: the hub alone publishes the values, when it receives the task's result.
+//! Invariant: an event is complete only after the hub has received the result of its own group's task.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -13,6 +12,9 @@ use super::{Change, HistoryReader, KEY_VALUE_OVERHEAD_BYTES, event_size};
 use crate::backend::no_wait;
 use crate::error::Fatal;
 use crate::types::{Event, KeyValue, Revision};
+
+/// The value before one change. All groups share it, and the first reader sets it.
+pub(super) type SharedValue = Arc<OnceLock<Option<KeyValue>>>;
 
 /// The lengths of the values that the latest changes have replaced. The history does not store these lengths.
 #[derive(Debug, Default)]
@@ -45,116 +47,121 @@ impl Draft {
     }
 }
 
-/// The place of a missing value among the values of a task.
+/// A missing value of one event.
 #[derive(Clone, Debug)]
 pub(super) struct Gap {
-    values: Arc<Values>,
-    position: usize,
-    bytes: usize,
+    value: SharedValue,
+    waiters: Arc<Waiters>,
+    pub(super) bytes: usize,
 }
 
 impl Gap {
     /// Returns the value if its task has finished.
     pub(super) fn value(&self) -> Option<&Option<KeyValue>> {
-        self.values.read.get().map(|values| &values[self.position])
+        let has_finished = self.waiters.lock().is_none();
+        has_finished.then(|| self.value.get().expect("a task reads all its values"))
     }
 
     /// Registers a stream that must be checked again when the task has finished.
     pub(super) fn block(&self, stream: u64) {
-        self.values.blocked().insert(stream);
+        self.waiters.lock().as_mut().expect("only an open gap blocks a stream").insert(stream);
     }
 }
 
-#[derive(Debug, Default)]
-struct Values {
-    read: OnceLock<Vec<Option<KeyValue>>>,
-    blocked: Mutex<BTreeSet<u64>>,
-}
+/// The streams that wait for some gaps; `None` once the gaps are filled. Only the hub takes the lock.
+#[derive(Debug)]
+struct Waiters(Mutex<Option<BTreeSet<u64>>>);
 
-impl Values {
-    fn blocked(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.blocked.lock().unwrap_or_else(PoisonError::into_inner)
+impl Waiters {
+    fn lock(&self) -> MutexGuard<'_, Option<BTreeSet<u64>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Collects the missing values of one group's events.
+/// Finds the missing values of one group's events.
 #[derive(Debug)]
 pub(super) struct Gaps<'a> {
     lengths: &'a RecentLengths,
-    task: Option<PreviousTask>,
+    /// Whether values of the group wait for their turn. Each miss starts a read, which would fill the device's queue.
+    has_backlog: bool,
+    missing: Option<MissingValues>,
 }
 
 impl<'a> Gaps<'a> {
-    pub(super) fn new(lengths: &'a RecentLengths) -> Self {
-        Self { lengths, task: None }
+    pub(super) fn new(lengths: &'a RecentLengths, has_backlog: bool) -> Self {
+        Self { lengths, has_backlog, missing: None }
     }
 
-    /// Reads the value before `change` from memory, or else leaves a gap. A value of unknown length is read in the
-    /// thread's own mode.
-    pub(super) fn read(
-        &mut self,
+    /// Returns the value before `change`, or `None` if it needs a gap. A value of unknown length is read in the thread's
+    /// own mode.
+    pub(super) fn try_read(
+        &self,
         change: &Change,
         store: &dyn HistoryReader,
-    ) -> Result<Result<Option<KeyValue>, Gap>, Fatal> {
-        let Some(len) = self.lengths.get(change.revision) else { return store.prev_kv(change).map(Ok) };
-        // Each miss starts a read, and the event loop must not fill the device's queue.
-        if self.task.is_none()
-            && let Some(value) = no_wait::attempt(|| store.prev_kv(change))?
-        {
-            return Ok(Ok(value));
+    ) -> Result<Option<Option<KeyValue>>, Fatal> {
+        if self.lengths.get(change.revision).is_none() {
+            return store.prev_kv(change).map(Some);
         }
-        let task = self.task.get_or_insert_default();
+        if self.has_backlog || self.missing.is_some() {
+            return Ok(None);
+        }
+        no_wait::attempt(|| store.prev_kv(change))
+    }
+
+    /// Leaves a gap for a value that [`Self::try_read`] has not returned.
+    pub(super) fn leave(&mut self, change: &Change, value: SharedValue) -> Gap {
+        let len = self.lengths.get(change.revision).expect("a gap has a known length");
+        let missing = self.missing.get_or_insert_with(|| MissingValues {
+            values: Vec::new(),
+            waiters: Arc::new(Waiters(Mutex::new(Some(BTreeSet::new())))),
+        });
+        missing.values.push((change.clone(), value.clone()));
         let bytes = change.kv.key.len() + len + KEY_VALUE_OVERHEAD_BYTES;
-        let gap = Gap { values: task.values.clone(), position: task.changes.len(), bytes };
-        task.changes.push(change.clone());
-        Ok(Err(gap))
+        Gap { value, waiters: missing.waiters.clone(), bytes }
     }
 
-    /// Returns the task that fills the gaps, if there are any.
-    pub(super) fn into_task(self) -> Option<PreviousTask> {
-        self.task
+    pub(super) fn into_missing(self) -> Option<MissingValues> {
+        self.missing
     }
 }
 
-/// The values before some changes, to be read on another thread.
-#[derive(Debug, Default)]
-pub(super) struct PreviousTask {
-    changes: Vec<Change>,
-    values: Arc<Values>,
+/// The values that one revision or one batch of a group lacks.
+#[derive(Debug)]
+pub(super) struct MissingValues {
+    values: Vec<(Change, SharedValue)>,
+    waiters: Arc<Waiters>,
 }
 
-impl PreviousTask {
-    pub(super) fn run(self, store: &dyn HistoryReader) -> Result<PreviousResult, Fatal> {
-        let mut read = Vec::with_capacity(self.changes.len());
-        for changes in self.changes.chunks(no_wait::OVERLAP_MAX) {
-            request_values(changes, store)?;
-            for change in changes {
-                read.push(store.prev_kv(change)?);
+impl MissingValues {
+    pub(super) fn len(&self) -> usize {
+        self.values.len()
+    }
+
+    /// Returns whether an event still has one of these gaps.
+    pub(super) fn is_awaited(&self) -> bool {
+        Arc::strong_count(&self.waiters) > 1
+    }
+
+    /// Fills the gaps after [`read_values`], and returns the streams that they have blocked.
+    pub(super) fn publish(self) -> BTreeSet<u64> {
+        self.waiters.lock().take().expect("each task ends once")
+    }
+}
+
+/// Reads the values that no other task has read.
+pub(super) fn read_values(missing: &[MissingValues], store: &dyn HistoryReader) -> Result<(), Fatal> {
+    let values: Vec<_> = missing.iter().flat_map(|missing| &missing.values).collect();
+    for values in values.chunks(no_wait::OVERLAP_MAX) {
+        // Each miss starts a read, so the disk loads these values together.
+        for (change, value) in values.iter().filter(|(_, value)| value.get().is_none()) {
+            if let Some(read) = no_wait::attempt(|| store.prev_kv(change))? {
+                value.get_or_init(|| read);
             }
         }
-        Ok(PreviousResult { read, values: self.values })
+        for (change, value) in values.iter().filter(|(_, value)| value.get().is_none()) {
+            let read = store.prev_kv(change)?;
+            value.get_or_init(|| read);
+        }
     }
-}
-
-/// Lets the disk load the values before `changes` together. Each miss starts a read.
-pub(super) fn request_values<'a>(
-    changes: impl IntoIterator<Item = &'a Change>,
-    store: &dyn HistoryReader,
-) -> Result<(), Fatal> {
-    changes.into_iter().try_for_each(|change| no_wait::attempt(|| store.prev_kv(change)).map(drop))
-}
-
-/// The result of a [`PreviousTask`].
-#[derive(Debug)]
-pub(super) struct PreviousResult {
-    read: Vec<Option<KeyValue>>,
-    values: Arc<Values>,
-}
-
-impl PreviousResult {
-    /// Fills the gaps, and returns the streams that they have blocked.
-    pub(super) fn publish(self) -> BTreeSet<u64> {
-        self.values.read.set(self.read).expect("each task ends once");
-        std::mem::take(&mut self.values.blocked())
-    }
+    Ok(())
 }

@@ -43,6 +43,8 @@ pub(super) struct Stream {
     /// from waiting for a watcher that replays the whole history.
     pub(super) highest_next: bool,
     queue: VecDeque<(WatchBatch, Option<Arc<Incomplete>>)>,
+    /// Whether the last response that the transport has taken continues in a further fragment.
+    pub(super) is_amid_fragments: bool,
     /// The number of queued responses.
     queued: usize,
     /// The messages whose responses are in flight, oldest first.
@@ -162,6 +164,7 @@ impl Stream {
         let (batch, incomplete) = self.queue.pop_front().expect("a ready stream has a response");
         assert!(incomplete.is_none(), "a response is sent with all its previous values");
         self.queued -= batch.watch_ids.len();
+        self.is_amid_fragments = batch.response.fragment;
         batch
     }
 

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::catch_up::Window;
-use super::previous::{PreviousResult, PreviousTask, RecentLengths};
+use super::previous::{Gaps, MissingValues, RecentLengths, read_values};
 use super::watcher::Interest;
 use super::{HistoryLimits, HistoryReader, WatchOptions};
 use crate::error::Fatal;
@@ -20,7 +20,7 @@ pub struct Task(pub(super) Read);
 
 #[derive(Debug)]
 pub(super) enum Read {
-    Window(WindowTask),
+    Window(Box<WindowTask>),
     Previous(PreviousTask),
 }
 
@@ -31,7 +31,7 @@ pub struct TaskResult(pub(super) Found);
 #[derive(Debug)]
 pub(super) enum Found {
     Window(WindowResult),
-    Previous(PreviousResult),
+    Previous { group: u64, missing: Vec<MissingValues> },
 }
 
 impl Task {
@@ -50,12 +50,23 @@ impl Task {
     pub fn run(self, store: &dyn HistoryReader) -> Result<TaskResult, Fatal> {
         Ok(TaskResult(match self.0 {
             Read::Window(task) => Found::Window(task.run(store)?),
-            Read::Previous(task) => Found::Previous(task.run(store)?),
+            Read::Previous(PreviousTask { group, missing, view }) => {
+                read_values(&missing, &*view)?;
+                Found::Previous { group, missing }
+            }
         }))
     }
 }
 
-/// Identifies a task. All streams that need the same key wait for one task.
+/// Previous values of one group, by its serial number.
+#[derive(Debug)]
+pub(super) struct PreviousTask {
+    pub(super) group: u64,
+    pub(super) missing: Vec<MissingValues>,
+    pub(super) view: Box<dyn HistoryReader + Send>,
+}
+
+/// Identifies a [`WindowTask`]. All streams that need the same key wait for one task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TaskKey {
     /// The position of the task's watchers.
@@ -97,9 +108,10 @@ impl WindowTask {
         // Without lengths, the events have no gaps.
         let (bytes_max, lengths) = (options.fragment_bytes_max, RecentLengths::default());
         for (group, (interest, fragment)) in groups {
+            let gaps = Gaps::new(&lengths, false);
             let built = match key.cold_group {
-                Some(_) => Some(window.batch(group, &interest, key.from, bytes_max, &lengths, store)?),
-                None => window.try_batch(group, &interest, key.from, bytes_max, &lengths, store)?,
+                Some(_) => Some(window.batch(group, &interest, key.from, bytes_max, gaps, store)?),
+                None => window.try_batch(group, &interest, key.from, bytes_max, gaps, store)?,
             };
             if let Some((batch, _)) = built {
                 batch.parts(fragment, bytes_max);

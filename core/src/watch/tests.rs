@@ -128,6 +128,10 @@ impl HistoryReader for History {
     fn prev_kv(&self, change: &Change) -> Result<Option<KeyValue>, Fatal> {
         Ok(change.prev.and_then(|prev| self.kept.get(&prev)).map(|change| change.kv.clone()))
     }
+
+    fn pin(&self) -> Box<dyn HistoryReader + Send> {
+        Box::new(self.clone())
+    }
 }
 
 fn options() -> WatchOptions {
@@ -401,6 +405,21 @@ fn one_revision_is_one_response_unless_fragmented() {
     assert_eq!(shape(0), [(2, true), (1, false)]);
     assert_eq!(shape(1), [(3, false)]);
     assert_eq!(shape(2), [(2, true), (1, false)]);
+}
+
+#[test]
+fn a_stream_has_no_position_between_two_fragments() {
+    let big = "x".repeat(200);
+    let mut fixture = Fixture::new(WatchOptions { fragment_bytes_max: 300, ..options() });
+    fixture.create(1, &WatchCreateRequest { range_end: "z".into(), fragment: true, ..on("a") });
+    fixture.drain(1);
+    fixture.txn_in_batch(&[("a", Some(&big))]);
+    fixture.txn(&[("b", Some(&big))]);
+    assert_eq!(fixture.hub.position(1), Some(2));
+    for position in [None, Some(4)] {
+        fixture.hub.poll().unwrap();
+        assert_eq!(fixture.hub.position(1), position);
+    }
 }
 
 #[test]

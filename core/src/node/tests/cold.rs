@@ -429,6 +429,44 @@ fn a_stream_that_waits_for_the_disk_has_the_position_of_its_first_missing_event(
 }
 
 #[test]
+fn a_group_has_one_task_at_a_time_and_groups_share_their_values() {
+    let (mut cluster, id, _) = cold_cluster(1);
+    warm_index(&mut cluster, id);
+    for (stream, range_end) in [(1, "l"), (2, "m")] {
+        let (key, range_end) = ("k".into(), range_end.into());
+        let request = WatchCreateRequest { key, range_end, prev_kv: true, ..Default::default() };
+        cluster.input(id, Input::WatchOpen { stream });
+        cluster.input(id, Input::WatchCreate { stream, caller: Caller::Anonymous, request });
+    }
+    cluster.stall(id, Task::Background);
+    for number in 0..10 {
+        cluster.call(id, Request::Put(write(number))).unwrap();
+    }
+    assert_eq!(cluster.member(id).delayed.len(), 2);
+
+    finish_jobs(&mut cluster, id);
+    let values = events(&cluster).into_iter().map(|event| event.prev_kv.unwrap().value);
+    let values: Vec<_> = values.collect();
+    let copies: BTreeSet<_> = values.iter().map(|value| value.as_ptr()).collect();
+    assert_eq!((values.len(), copies.len()), (20, 10));
+}
+
+#[test]
+fn an_old_get_keeps_its_shortcut_when_the_scan_has_skipped_large_versions() {
+    let (mut cluster, id, cache) = cold_cluster(1);
+    let revision = cluster.member(id).node.status().revision;
+    for (len, count) in [(70_000, 20), (10_000, 200)] {
+        for _ in 0..count {
+            cluster.call(id, Request::Put(PutRequest { value: vec![0; len].into(), ..write(0) })).unwrap();
+        }
+    }
+    evict(&mut cluster, &cache);
+    let task = start_read(&mut cluster, id, Request::Range(RangeRequest { revision, ..read(0) }));
+    task.run().unwrap().unwrap();
+    assert!(cache.waits() < 70, "{} reads", cache.waits());
+}
+
+#[test]
 fn an_old_get_reads_no_large_value_of_another_key() {
     let (mut cluster, id, cache) = cold_cluster(1);
     let put =

@@ -170,11 +170,7 @@ impl Node {
         self.apply_queue.count(origin, result.is_ok());
         match changes {
             Changes::Listed(changes) if changes.is_empty() => {}
-            Changes::Listed(changes) => {
-                let view = self.replica.state.store().view();
-                self.watch.notify(&changes, &view)?;
-                self.start_watch_tasks(&view);
-            }
+            Changes::Listed(changes) => self.watch.notify(&changes, &self.replica.state.store().view())?,
             Changes::InHistory => self.watch.handle_restore(&self.replica.state.store().view()),
         }
         for effect in effects {

@@ -5,7 +5,7 @@ use crate::caller::Caller;
 use crate::command::Op;
 use crate::error::Error;
 use crate::feature::Feature;
-use crate::mvcc::{CompactedHash, StoreView};
+use crate::mvcc::CompactedHash;
 use crate::node::job::Work;
 use crate::node::peer_message::{PeerMessage, ProposalKind, ReadContext};
 use crate::node::reads::{Attempt, try_read};
@@ -105,13 +105,6 @@ impl Node {
                 self.outbox.start_read(id, ReadTask::new(&self.replica, request, compacted));
             }
             Err(fatal) => self.fail_read(id, fatal),
-        }
-    }
-
-    /// `view` must be the store of the hub's last call.
-    pub(super) fn start_watch_tasks(&mut self, view: &StoreView) {
-        while let Some(task) = self.watch.take_task() {
-            self.outbox.start_job(Work::History { task: Box::new(task), view: view.clone() });
         }
     }
 
@@ -284,7 +277,9 @@ impl Node {
             Ok(more) => self.drain.has_leftover |= more,
             Err(fatal) => return self.fail(fatal),
         }
-        self.start_watch_tasks(&view);
+        while let Some(task) = self.watch.take_task() {
+            self.outbox.start_job(Work::History { task: Box::new(task), view: view.clone() });
+        }
         if let Some(windows) = self.watch.take_retired() {
             self.outbox.start_job(Work::FreeHistory { windows });
         }

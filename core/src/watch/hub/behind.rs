@@ -8,6 +8,7 @@
 
 use super::super::HistoryReader;
 use super::super::catch_up::Window;
+use super::super::previous::Gaps;
 use super::super::task::{TaskKey, WindowResult};
 use super::WatchHub;
 use crate::api::WatchResponse;
@@ -140,9 +141,10 @@ impl WatchHub {
                 return needs(None);
             }
         }
-        let built = window.try_batch(serial, interest, next, bytes_max, &self.lengths, store)?;
+        let gaps = Gaps::new(&self.lengths, self.backlog.has_queued(serial));
+        let built = window.try_batch(serial, interest, next, bytes_max, gaps, store)?;
         let Some((batch, built)) = built else { return needs(Some(serial)) };
-        self.tasks.start_previous(batch.task.take());
+        self.backlog.push(serial, batch.missing.take(), store);
         let synced = batch.next > store.revision();
         (watcher.next, watcher.synced) = (batch.next, synced);
         let (group, subgroup) = (watcher.group, watcher.subgroup(stream));

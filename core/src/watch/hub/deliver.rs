@@ -27,10 +27,11 @@ pub(super) struct PendingEvents {
 
 impl WatchHub {
     /// Returns a revision below which [`WatchHub::poll`] has returned all events for all watchers of a stream. Returns
-    /// `None` while events are pending, or the end of a watcher is queued.
+    /// `None` while events are pending, or the rest of a fragmented response or the end of a watcher is queued.
     pub fn position(&self, stream: u64) -> Option<i64> {
         let state = self.streams.get(&stream)?;
-        if !self.pending.by_group.is_empty() || state.queued_responses().any(|response| response.canceled) {
+        let has_queued_end = state.queued_responses().any(|response| response.canceled);
+        if !self.pending.by_group.is_empty() || state.is_amid_fragments || has_queued_end {
             return None;
         }
         let first_events = state.queued_responses().filter_map(|response| response.events.first());
@@ -57,13 +58,14 @@ impl WatchHub {
         let (mut source, mut built, mut bytes) = (Events::default(), Vec::new(), 0);
         self.lengths.record(changes, self.options.catch_up_rows_max);
         for (&group, hits) in &matched {
-            let (prev_kv, mut gaps) = (self.groups.interest(group).prev_kv, Gaps::new(&self.lengths));
+            let (serial, prev_kv) = (self.groups.serial(group), self.groups.interest(group).prev_kv);
+            let mut gaps = Gaps::new(&self.lengths, self.backlog.has_queued(serial));
             for &i in hits {
                 let draft = source.draft(changes, i, prev_kv, &mut gaps, store)?;
                 bytes += draft.size();
                 built.push(draft);
             }
-            self.tasks.start_previous(gaps.into_task());
+            self.backlog.push(serial, gaps.into_missing(), store);
         }
         if self.pending.bytes + bytes > JOINED_BYTES_MAX {
             // The header of the earlier events must not have this revision yet.

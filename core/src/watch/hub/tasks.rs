@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::super::HistoryReader;
 use super::super::catch_up::Window;
-use super::super::previous::PreviousTask;
+use super::super::previous::MissingValues;
 use super::super::task::{Found, Read, RetiredWindows, Task, TaskKey, TaskResult, WindowResult, WindowTask};
 use super::super::watcher::Interest;
 use super::WatchHub;
@@ -37,11 +37,6 @@ impl Tasks {
         self.parked.values().any(|streams| streams.contains(&stream))
     }
 
-    /// Starts the task that fills a group's gaps, if there is one. The credit of the streams bounds these tasks.
-    pub(super) fn start_previous(&mut self, task: Option<PreviousTask>) {
-        self.started.extend(task.map(|task| Task(Read::Previous(task))));
-    }
-
     /// Returns the number of tasks that have started, and whose streams have not been served yet.
     pub(super) fn running(&self) -> usize {
         self.parked.len() - self.queued.len()
@@ -49,8 +44,8 @@ impl Tasks {
 }
 
 impl WatchHub {
-    /// Takes a task for another thread. Take all tasks after each call to [`WatchHub::notify`] or [`WatchHub::work`], run
-    /// them on the store of that call, and pass their results to [`WatchHub::handle_result`].
+    /// Takes a task for another thread. Run it on the store of the last call to [`WatchHub::work`], and pass its result to
+    /// [`WatchHub::handle_result`].
     pub fn take_task(&mut self) -> Option<Task> {
         self.tasks.started.pop_front()
     }
@@ -64,8 +59,11 @@ impl WatchHub {
     pub fn handle_result(&mut self, result: TaskResult) {
         match result.0 {
             Found::Window(result) => self.tasks.arrived.push_back(result),
-            Found::Previous(result) => {
-                result.publish().into_iter().for_each(|stream| self.mark_ready(stream))
+            Found::Previous { group, missing } => {
+                self.backlog.finish(group);
+                for stream in missing.into_iter().flat_map(MissingValues::publish) {
+                    self.mark_ready(stream);
+                }
             }
         }
     }
@@ -89,12 +87,15 @@ impl WatchHub {
 
     /// Starts the queued tasks that fit. A task whose streams are closed, or whose position is compacted, is dropped.
     pub(super) fn start_tasks(&mut self, store: &dyn HistoryReader) {
+        while let Some(task) = self.backlog.start(&self.options) {
+            self.tasks.started.push_back(Task(Read::Previous(task)));
+        }
         while self.tasks.running() < self.options.tasks_max
             && let Some(task) = self.tasks.queued.pop_front()
         {
             let is_awaited = self.tasks.parked[&task.key].iter().any(|id| self.streams.contains_key(id));
             if is_awaited && task.key.from >= store.compact_revision() {
-                self.tasks.started.push_back(Task(Read::Window(task)));
+                self.tasks.started.push_back(Task(Read::Window(Box::new(task))));
             } else {
                 self.tasks.retired.0.extend(task.window);
                 self.unpark(task.key).into_iter().for_each(|stream| self.refresh(stream));

@@ -154,6 +154,7 @@ struct Run<'a> {
 }
 
 /// A store in which the previous values of every third revision are not in memory.
+#[derive(Debug)]
 struct PartlyCold(StoreView);
 
 impl HistoryReader for PartlyCold {
@@ -174,6 +175,10 @@ impl HistoryReader for PartlyCold {
             no_wait::permit_wait().map_err(|error| Fatal::io("cold value", &error))?;
         }
         self.0.prev_kv(change)
+    }
+
+    fn pin(&self) -> Box<dyn HistoryReader + Send> {
+        Box::new(Self(self.0.clone()))
     }
 }
 
@@ -208,7 +213,6 @@ impl<'a> Run<'a> {
             Op::Write(writes) => {
                 let changes = self.write(writes);
                 self.hub.notify(&changes, &PartlyCold(self.store.view())).unwrap();
-                self.start_tasks();
             }
             Op::Open => {
                 self.last_stream += 1;
@@ -294,15 +298,11 @@ impl<'a> Run<'a> {
         }
         let more = self.hub.work(self.now, &PartlyCold(self.store.view())).unwrap();
         self.hub.take_retired();
-        self.start_tasks();
-        more || !self.pending_reads.is_empty()
-    }
-
-    fn start_tasks(&mut self) {
         while let Some(task) = self.hub.take_task() {
             self.coverage.add("cold previous value", usize::from(task.lane() == Lane::Small));
             self.pending_reads.push(task.run(&PartlyCold(self.store.view())).unwrap());
         }
+        more || !self.pending_reads.is_empty()
     }
 
     fn deliver(&mut self, batches: usize) {

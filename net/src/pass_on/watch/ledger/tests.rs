@@ -13,6 +13,7 @@ const STREAM: u64 = 1;
 const KEYS: i64 = 7;
 
 /// A store at this revision.
+#[derive(Debug)]
 struct History(i64);
 
 fn changes_of(main: i64) -> [Change; 2] {
@@ -43,6 +44,10 @@ impl HistoryReader for History {
 
     fn prev_kv(&self, _: &Change) -> Result<Option<KeyValue>, Fatal> {
         Ok(None)
+    }
+
+    fn pin(&self) -> Box<dyn HistoryReader + Send> {
+        Box::new(Self(self.0))
     }
 }
 

@@ -68,11 +68,18 @@ pub(crate) trait Machine: Send + 'static {
     fn note_delayed(&mut self, count: usize);
     /// Dispatches the outputs of the accepted events.
     fn drain(&mut self);
+    /// Takes the sends that `drain` has left. They need no ownership, so the last batch's sends overlap the next batch.
+    fn take_sends(&mut self) -> Option<Sends> {
+        None
+    }
     /// Returns when the next timer is due.
     fn next_wakeup(&self) -> Option<Instant>;
     /// Returns whether the machine has stopped. The inbox then drops it.
     fn has_stopped(&self) -> bool;
 }
+
+/// Performs the system calls that pass a batch's messages and replies on.
+pub(crate) type Sends = Box<dyn FnOnce()>;
 
 /// Selects the queue in which an event waits under load.
 #[derive(Debug)]
@@ -241,26 +248,37 @@ impl<M: Machine> Shared<M> {
     }
 
     fn run_on_caller(&self, may_block: bool) {
-        panics::fatal(|| self.run(Some(CALLER_BUDGET), may_block));
+        panics::fatal(|| self.run_and_send(Some(CALLER_BUDGET), may_block));
+    }
+
+    fn run_and_send(&self, budget: Option<Duration>, may_block: bool) {
+        if let Some(sends) = self.run(budget, may_block) {
+            sends();
+        }
     }
 
     /// Runs the loop until no event is pending. With a `budget`, hands the loop over when that time is used
     /// up. `cairn-bench table` finds the loop's share of a profile by this function.
     #[inline(never)]
-    fn run(&self, budget: Option<Duration>, may_block: bool) {
+    fn run(&self, budget: Option<Duration>, may_block: bool) -> Option<Sends> {
         let started = Instant::now();
         loop {
             let pending = self.pending.load(Ordering::Acquire);
             if !may_block && self.needs_own_thread(pending) {
-                return self.hand_over();
+                self.hand_over();
+                return None;
             }
-            let done = self.work(pending);
+            let (done, sends) = self.work(pending);
             if self.pending.fetch_sub(done, Ordering::AcqRel) == done {
-                return;
+                return sends;
             }
             // A calling thread does not work through a backlog of other threads' events.
             if budget.is_some_and(|budget| done < pending || started.elapsed() >= budget) {
-                return self.hand_over();
+                self.hand_over();
+                return sends;
+            }
+            if let Some(sends) = sends {
+                sends();
             }
         }
     }
@@ -274,13 +292,13 @@ impl<M: Machine> Shared<M> {
     }
 
     /// Runs one batch out of the `pending` events, and returns how many events it handled.
-    fn work(&self, pending: usize) -> usize {
+    fn work(&self, pending: usize) -> (usize, Option<Sends>) {
         let mut slot = lock(&self.machine);
         let Some(running) = slot.as_mut() else {
             // The machine has stopped. Dropping the events closes their reply channels, which notifies the
             // callers.
             self.events.iter().take(pending).for_each(drop);
-            return pending;
+            return (pending, None);
         };
         let deferred = lock(&self.deferred).replace(Vec::new());
         deferred.into_iter().flatten().for_each(|event| running.machine.accept(event));
@@ -295,6 +313,7 @@ impl<M: Machine> Shared<M> {
                 machine.drain();
             }
         }
+        let sends = machine.take_sends();
         let wakeup = machine.next_wakeup();
         let stopped = machine.has_stopped();
         if stopped {
@@ -309,7 +328,7 @@ impl<M: Machine> Shared<M> {
         if earlier || stopped {
             self.wake.notify_one();
         }
-        done
+        (done, sends)
     }
 
     fn hand_over(&self) {
@@ -317,7 +336,7 @@ impl<M: Machine> Shared<M> {
         if dedicated.stopped {
             // The dedicated thread may have exited. The loop only drops the remaining events.
             drop(dedicated);
-            return self.run(None, true);
+            return self.run_and_send(None, true);
         }
         dedicated.handed_over = true;
         drop(dedicated);
@@ -329,7 +348,7 @@ impl<M: Machine> Shared<M> {
         while !dedicated.stopped || dedicated.handed_over {
             if std::mem::take(&mut dedicated.handed_over) {
                 drop(dedicated);
-                self.run(None, true);
+                self.run_and_send(None, true);
                 dedicated = lock(&self.dedicated);
                 continue;
             }
@@ -344,7 +363,7 @@ impl<M: Machine> Shared<M> {
                     dedicated.wakeup = None;
                     drop(dedicated);
                     if let Ok(true) = self.push(M::wakeup()) {
-                        self.run(None, true);
+                        self.run_and_send(None, true);
                     }
                     lock(&self.dedicated)
                 }

@@ -59,7 +59,7 @@ pub(crate) use census::LoopHoldings;
 pub(crate) use dispatch::LARGE_READS_MAX;
 use fairness::Client;
 pub(crate) use inbox::Stopped;
-use inbox::{Machine, QueueKey};
+use inbox::{Machine, QueueKey, Sends};
 pub(crate) use peers::{Peers, Receiver, Roster};
 pub(crate) use reads::ReadPool;
 use requester::{EndedRead, Requester};
@@ -214,6 +214,8 @@ pub(crate) struct Driver {
     status_due: bool,
     /// Whether the current batch has queued messages for peers.
     has_sent: bool,
+    /// The replies of the current batch.
+    replies: Vec<(Responder, Outcome)>,
     stopped: bool,
 }
 
@@ -240,6 +242,7 @@ impl Driver {
             status_at: Time(0),
             status_due: true,
             has_sent: false,
+            replies: Vec::new(),
             stopped: false,
         }
     }
@@ -341,7 +344,8 @@ impl Driver {
         if let Some(ticket) = &ticket {
             self.workers.meter.count(ticket, &result, stages.total());
         }
-        let is_awaited = reply.send(Outcome { result, stages });
+        let is_awaited = !reply.is_closed();
+        self.replies.push((reply, Outcome { result, stages }));
         self.retire(ticket, stages, is_awaited);
     }
 
@@ -483,9 +487,6 @@ impl Machine for Driver {
             output = self.node.poll();
         }
         hand_over_misses();
-        if std::mem::take(&mut self.has_sent) {
-            self.workers.peers.transport().flush();
-        }
         if let Some(done) = self.final_flush.take_if(|_| !self.node.is_final_flush_pending()) {
             let _ = done.send(());
         }
@@ -503,6 +504,22 @@ impl Machine for Driver {
             // Only here has every output of the node been dispatched.
             self.streams.publish_positions(|stream| self.node.watch_position(stream));
         }
+    }
+
+    fn take_sends(&mut self) -> Option<Sends> {
+        let peers = std::mem::take(&mut self.has_sent).then(|| self.workers.peers.clone());
+        let replies = std::mem::take(&mut self.replies);
+        if peers.is_none() && replies.is_empty() {
+            return None;
+        }
+        Some(Box::new(move || {
+            for (reply, outcome) in replies {
+                reply.send(outcome);
+            }
+            if let Some(peers) = peers {
+                peers.transport().flush();
+            }
+        }))
     }
 
     fn next_wakeup(&self) -> Option<Instant> {

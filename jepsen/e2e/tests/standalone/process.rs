@@ -174,7 +174,7 @@ fn the_allocator_has_its_settings() {
     let report = settings("");
     for line in [
         "opt.background_thread: true",
-        "opt.narenas: 4\n",
+        "opt.narenas: 1\n",
         "opt.dirty_decay_ms: 2000 ",
         "opt.muzzy_decay_ms: 0 ",
     ] {

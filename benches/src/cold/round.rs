@@ -88,7 +88,8 @@ impl<'a> Round<'a> {
 
     /// Runs the loads, and returns the named figures.
     pub(super) async fn measure(mut self) -> Result<Vec<(String, f64)>, BenchError> {
-        let (one, many) = self.compare_rates("gets", Operation::Get).await?;
+        let (one, many) = self.measure_rates("gets", Operation::Get).await?;
+        self.add("gets", [("RATIO of the rates", many / one)]);
         let beside = self.compare_latencies().await?;
         // A server must not protect the probes by starving the cold gets.
         self.add(
@@ -99,18 +100,19 @@ impl<'a> Round<'a> {
             self.watchers.push(Watcher::open(&self.members.of(index), Class::Large, &self.objects).await?);
         }
         // The updates come last, because they bring values into memory.
-        self.compare_rates("updates", Operation::Update).await?;
+        let (_, updates) = self.measure_rates("updates", Operation::Update).await?;
+        // One client's updates do not wait for the previous values, so only its gets show the rate without overlap.
+        self.add("updates", [("RATIO of the rates", updates / one)]);
         Ok(self.figures)
     }
 
     /// Returns the rates of one client and of many.
-    async fn compare_rates(&mut self, name: &str, operation: Operation) -> Result<(f64, f64), BenchError> {
+    async fn measure_rates(&mut self, name: &str, operation: Operation) -> Result<(f64, f64), BenchError> {
         let clients = self.options.clients.get();
         self.cool().await?;
         let one = self.load(&format!("{name}, one client"), operation, 1).await?;
         self.cool().await?;
         let many = self.load(&format!("{name}, {clients} clients"), operation, clients).await?;
-        self.figures.push((format!("{name}: RATIO of the rates"), many / one));
         Ok((one, many))
     }
 

@@ -3,7 +3,7 @@
 //!
 //! When a process exits, its CPU time is added to the parent that waits for it. Summing each process's own
 //! time and its children's time therefore includes short-lived processes. Kernel threads are excluded because
-//! they work on behalf of the servers.
+//! they work on behalf of the servers. In a virtual machine, the time that the host gave to other guests counts too.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -47,8 +47,14 @@ fn cpu_of_others() -> Duration {
             Some((pid, Process::parse(&stat)?))
         })
         .collect();
-    let ticks = others(&processes, std::process::id());
+    let stolen = fs::read_to_string("/proc/stat").ok().and_then(|stat| stolen_ticks(&stat));
+    let ticks = others(&processes, std::process::id()) + stolen.unwrap_or(0);
     Duration::from_millis(ticks * (1000 / TICKS))
+}
+
+/// Returns the column `steal` of the first line of `/proc/stat`, which sums all cores.
+fn stolen_ticks(stat: &str) -> Option<u64> {
+    stat.lines().next()?.split_whitespace().nth(8)?.parse().ok()
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -90,6 +96,12 @@ fn others(processes: &BTreeMap<u32, Process>, own: u32) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_stolen_time_is_that_of_all_cores() {
+        assert_eq!(stolen_ticks("cpu  1 2 3 4 5 6 7 80 9 10\ncpu0 1 2 3 4 5 6 7 30 9 10\n"), Some(80));
+        assert_eq!(stolen_ticks("cpu  1 2 3 4\ncpu0 1 2 3 4\n"), None);
+    }
 
     #[test]
     fn this_process_its_descendants_and_kernel_threads_are_excluded() {

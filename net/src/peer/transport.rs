@@ -246,7 +246,9 @@ impl Transport {
 
     /// Starts sending the queued messages. A small batch is written on this thread, without blocking.
     pub fn flush(&self) {
-        for peer in self.shared.peers().values() {
+        // Another thread may queue messages meanwhile, so the writes must not hold the lock of the peers.
+        let peers: Vec<_> = self.shared.peers().values().cloned().collect();
+        for peer in peers {
             peer.urgent.flush();
             peer.bulk.flush();
         }

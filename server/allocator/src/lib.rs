@@ -19,9 +19,9 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// There is one arena, because each arena would keep the pages of its own last large response for that time. The
 /// threads share four locks for each small size, as they would with four arenas.
 const TEXT: &[u8] = if cfg!(all(target_os = "linux", target_env = "gnu")) {
-    b"background_thread:true,narenas:1,bin_shards:1-14336:4,dirty_decay_ms:2000,muzzy_decay_ms:0\0"
+    b"background_thread:true,narenas:1,bin_shards:1-262144:4,dirty_decay_ms:2000,muzzy_decay_ms:0\0"
 } else {
-    b"narenas:1,bin_shards:1-14336:4,dirty_decay_ms:2000,muzzy_decay_ms:0\0"
+    b"narenas:1,bin_shards:1-262144:4,dirty_decay_ms:2000,muzzy_decay_ms:0\0"
 };
 
 /// jemalloc's settings as a C string. A reference to an array has the layout of a C pointer.

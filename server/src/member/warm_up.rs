@@ -59,15 +59,16 @@ fn available_memory(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
         summary.lines().find_map(|line| line.strip_prefix("MemAvailable:")?.strip_suffix("kB"))?;
     let mut bytes = available.trim().parse::<u64>().ok()? << 10;
     for line in read(Path::new("/proc/self/cgroup")).unwrap_or_default().lines() {
-        let (root, limit_file, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            [_, "", group] => ("/sys/fs/cgroup", "memory.max", group),
-            [_, "memory", group] => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes", group),
+        let (root, limit_files, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            [_, "", group] => ("/sys/fs/cgroup", &["memory.max", "memory.high"][..], group),
+            [_, "memory", group] => ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"][..], group),
             _ => continue,
         };
         // A container may see its own group as the root, which is among the ancestors.
         for ancestor in Path::new(group.trim_start_matches('/')).ancestors() {
-            let limit = read(&Path::new(root).join(ancestor).join(limit_file));
-            bytes = limit.and_then(|limit| limit.trim().parse().ok()).map_or(bytes, |limit| bytes.min(limit));
+            let limits =
+                limit_files.iter().filter_map(|file| read(&Path::new(root).join(ancestor).join(file)));
+            bytes = limits.filter_map(|limit| limit.trim().parse().ok()).fold(bytes, u64::min);
         }
     }
     Some(bytes)
@@ -96,6 +97,9 @@ mod tests {
             memory(&[host, unified, unlimited, ("/sys/fs/cgroup/pods/memory.max", "5000\n")]),
             Some(5000)
         );
+
+        let throttled = ("/sys/fs/cgroup/pods/one/memory.high", "6000\n");
+        assert_eq!(memory(&[host, unified, unlimited, throttled]), Some(6000));
 
         let legacy = ("/proc/self/cgroup", "5:cpu,cpuacct:/docker/one\n4:memory:/docker/one\n");
         assert_eq!(

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::part::Part;
-use super::previous::{Draft, Gaps, MissingValues, SharedValue};
+use super::previous::{ColdValue, Draft, Gaps};
 use super::watcher::Interest;
 use super::{Change, HistoryLimits, HistoryReader, JOINED_BYTES_MAX, WatchOptions};
 use crate::backend::no_wait;
@@ -26,7 +26,7 @@ use crate::work;
 pub(super) struct Events {
     prev: BTreeMap<u32, Option<KeyValue>>,
     /// The values for which events have gaps.
-    missing: BTreeMap<u32, SharedValue>,
+    missing: BTreeMap<u32, Arc<ColdValue>>,
     prev_bytes: usize,
 }
 
@@ -51,7 +51,8 @@ impl Events {
                         (kv, None)
                     }
                     None => {
-                        let gap = gaps.leave(change, self.missing.entry(at).or_default().clone());
+                        let value = self.missing.entry(at).or_insert_with(|| ColdValue::new(change, store));
+                        let gap = gaps.leave(value.clone());
                         self.prev_bytes += gap.bytes;
                         (None, Some(gap))
                     }
@@ -72,8 +73,6 @@ pub(super) struct Batch {
     fragments: Option<Vec<Part>>,
     /// The watchers' position after this batch.
     pub(super) next: i64,
-    /// The previous values that the events lack. The first user of the batch queues them.
-    pub(super) missing: Option<MissingValues>,
 }
 
 impl Batch {
@@ -227,8 +226,7 @@ impl Window {
             built = events.len();
             let whole = Part::from(events);
             built += whole.bytes / 1024;
-            let batch =
-                Batch { whole: [whole], fragments: None, next: next_after, missing: gaps.into_missing() };
+            let batch = Batch { whole: [whole], fragments: None, next: next_after };
             self.batches.insert((group, next), batch);
         }
         let batch = self.batches.get_mut(&(group, next)).expect("the window exists or was just inserted");

@@ -119,6 +119,7 @@ impl WatchHub {
         self.deliver();
         let Some(mut state) = self.streams.remove(&stream) else { return };
         state.release(&mut self.in_flight);
+        self.backlog.leave(stream);
         self.slow_watchers -= state.unsynced.len();
         self.watchers -= state.watchers.len();
         for (&id, watcher) in &state.watchers {
@@ -353,7 +354,7 @@ impl WatchHub {
         let stream = self.ready.pop_front()?;
         let state = self.streams.get_mut(&stream).expect("a closed stream is not ready");
         let batch = state.pop();
-        state.ready = state.prepare_pop(stream);
+        state.ready = state.prepare_pop();
         if state.ready {
             self.ready.push_back(stream);
         }
@@ -413,10 +414,12 @@ impl WatchHub {
             assert_eq!(state.ready, state.can_pop());
             let will_resume = state.waiting || state.held_back && state.in_flight() > 0;
             assert_eq!(state.parked, self.tasks.is_parked(stream));
+            let is_blocked = !state.ready && state.queued_responses().next().is_some();
+            assert!(!is_blocked || self.backlog.contains(stream), "a blocked stream has a task or a turn");
             assert!(will_resume || !self.can_work(state), "a stream with work waits for its turn");
         }
         assert_eq!(slow, self.slow_watchers);
-        assert!(self.tasks.running() <= self.options.tasks_max);
+        assert!(self.tasks.running().max(self.backlog.running()) <= self.options.tasks_max);
         assert_eq!(self.streams.values().map(|state| state.watchers.len()).sum::<usize>(), self.watchers);
     }
 
@@ -445,7 +448,7 @@ impl WatchHub {
     fn mark_ready(&mut self, stream: u64) {
         if let Some(state) = self.streams.get_mut(&stream)
             && !state.ready
-            && state.prepare_pop(stream)
+            && state.prepare_pop()
         {
             state.ready = true;
             self.ready.push_back(stream);

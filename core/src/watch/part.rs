@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
-use super::previous::{Draft, Gap};
+use super::previous::{ColdValue, Draft, Gap};
 use crate::api::WatchEvents;
 use crate::types::Event;
 
@@ -73,20 +73,27 @@ pub(super) struct Incomplete {
 }
 
 impl Incomplete {
-    /// Returns the part's `events` with their previous values, or else a gap that is still open.
-    pub(super) fn complete(&self, events: &WatchEvents) -> Result<WatchEvents, &Gap> {
+    /// Returns the values of all gaps, in the order of their events.
+    pub(super) fn values(&self) -> impl DoubleEndedIterator<Item = &Arc<ColdValue>> {
+        self.gaps.iter().flatten().map(|gap| &gap.value)
+    }
+
+    /// Returns the part's `events` with their previous values, or `None` while a gap is open.
+    pub(super) fn complete(&self, events: &WatchEvents) -> Option<WatchEvents> {
         if let Some(completed) = self.completed.get() {
-            return Ok(completed.clone());
+            return Some(completed.clone());
         }
-        if let Some(open) = self.gaps.iter().flatten().find(|gap| gap.value().is_none()) {
-            return Err(open);
+        // The last gap is usually filled last.
+        if self.values().rev().any(|value| value.get().is_none()) {
+            return None;
         }
-        let complete = |(event, gap): (&Event, &Option<Gap>)| match gap.as_ref().and_then(Gap::value) {
-            Some(prev_kv) => Event { prev_kv: prev_kv.clone(), ..event.clone() },
-            None => event.clone(),
-        };
+        let complete =
+            |(event, gap): (&Event, &Option<Gap>)| match gap.as_ref().and_then(|gap| gap.value.get()) {
+                Some(prev_kv) => Event { prev_kv: prev_kv.clone(), ..event.clone() },
+                None => event.clone(),
+            };
         let completed: Vec<Event> = events.iter().zip(&self.gaps).map(complete).collect();
-        Ok(self.completed.get_or_init(|| completed.into()).clone())
+        Some(self.completed.get_or_init(|| completed.into()).clone())
     }
 }
 

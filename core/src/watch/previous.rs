@@ -3,18 +3,16 @@
 //! The length of such a value is known, so its event gets the same response, credit and place in the queue as any other
 //! event. Only the stream's output waits until a task has read the value, and the watcher stays synced.
 //!
-//! Invariant: an event is complete only after the hub has received the result of its own group's task.
+//! Invariant: an event is complete only after the hub has received its value in the result of a task.
 
-use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
 use super::{Change, HistoryReader, KEY_VALUE_OVERHEAD_BYTES, event_size};
 use crate::backend::no_wait;
 use crate::error::Fatal;
 use crate::types::{Event, KeyValue, Revision};
-
-/// The value before one change. All groups share it, and the first reader sets it.
-pub(super) type SharedValue = Arc<OnceLock<Option<KeyValue>>>;
 
 /// The lengths of the values that the latest changes have replaced. The history does not store these lengths.
 #[derive(Debug, Default)]
@@ -50,31 +48,39 @@ impl Draft {
 /// A missing value of one event.
 #[derive(Clone, Debug)]
 pub(super) struct Gap {
-    value: SharedValue,
-    waiters: Arc<Waiters>,
+    pub(super) value: Arc<ColdValue>,
     pub(super) bytes: usize,
 }
 
-impl Gap {
-    /// Returns the value if its task has finished.
-    pub(super) fn value(&self) -> Option<&Option<KeyValue>> {
-        let has_finished = self.waiters.lock().is_none();
-        has_finished.then(|| self.value.get().expect("a task reads all its values"))
-    }
-
-    /// Registers a stream that must be checked again when the task has finished.
-    pub(super) fn block(&self, stream: u64) {
-        self.waiters.lock().as_mut().expect("only an open gap blocks a stream").insert(stream);
-    }
+/// The value before one change. All events of that change share it.
+#[derive(Debug)]
+pub(super) struct ColdValue {
+    change: Change,
+    /// The compact revision of the view that has the value.
+    pub(super) compact_revision: i64,
+    /// Whether a task has asked the disk for the value.
+    is_requested: AtomicBool,
+    /// The first reader sets the value.
+    read: OnceLock<Option<KeyValue>>,
+    /// Only the hub sets and reads this flag, so that its responses do not depend on the speed of other threads.
+    is_published: AtomicBool,
 }
 
-/// The streams that wait for some gaps; `None` once the gaps are filled. Only the hub takes the lock.
-#[derive(Debug)]
-struct Waiters(Mutex<Option<BTreeSet<u64>>>);
+impl ColdValue {
+    pub(super) fn new(change: &Change, store: &dyn HistoryReader) -> Arc<Self> {
+        let (is_requested, read, is_published) = Default::default();
+        let (change, compact_revision) = (change.clone(), store.compact_revision());
+        Arc::new(Self { change, compact_revision, is_requested, read, is_published })
+    }
 
-impl Waiters {
-    fn lock(&self) -> MutexGuard<'_, Option<BTreeSet<u64>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Returns the value if the hub has received it.
+    pub(super) fn get(&self) -> Option<&Option<KeyValue>> {
+        self.is_published.load(Relaxed).then(|| self.read.get().expect("a published value has been read"))
+    }
+
+    /// Fills the gaps after [`read_values`].
+    pub(super) fn publish(&self) {
+        self.is_published.store(true, Relaxed);
     }
 }
 
@@ -82,14 +88,13 @@ impl Waiters {
 #[derive(Debug)]
 pub(super) struct Gaps<'a> {
     lengths: &'a RecentLengths,
-    /// Whether values of the group wait for their turn. Each miss starts a read, which would fill the device's queue.
-    has_backlog: bool,
-    missing: Option<MissingValues>,
+    /// Whether an earlier value of the group is missing. Each miss starts a read, which would fill the device's queue.
+    is_behind: bool,
 }
 
 impl<'a> Gaps<'a> {
-    pub(super) fn new(lengths: &'a RecentLengths, has_backlog: bool) -> Self {
-        Self { lengths, has_backlog, missing: None }
+    pub(super) fn new(lengths: &'a RecentLengths, is_behind: bool) -> Self {
+        Self { lengths, is_behind }
     }
 
     /// Returns the value before `change`, or `None` if it needs a gap. A value of unknown length is read in the thread's
@@ -102,66 +107,41 @@ impl<'a> Gaps<'a> {
         if self.lengths.get(change.revision).is_none() {
             return store.prev_kv(change).map(Some);
         }
-        if self.has_backlog || self.missing.is_some() {
+        if self.is_behind {
             return Ok(None);
         }
         no_wait::attempt(|| store.prev_kv(change))
     }
 
     /// Leaves a gap for a value that [`Self::try_read`] has not returned.
-    pub(super) fn leave(&mut self, change: &Change, value: SharedValue) -> Gap {
-        let len = self.lengths.get(change.revision).expect("a gap has a known length");
-        let missing = self.missing.get_or_insert_with(|| MissingValues {
-            values: Vec::new(),
-            waiters: Arc::new(Waiters(Mutex::new(Some(BTreeSet::new())))),
-        });
-        missing.values.push((change.clone(), value.clone()));
-        let bytes = change.kv.key.len() + len + KEY_VALUE_OVERHEAD_BYTES;
-        Gap { value, waiters: missing.waiters.clone(), bytes }
-    }
-
-    pub(super) fn into_missing(self) -> Option<MissingValues> {
-        self.missing
+    pub(super) fn leave(&mut self, value: Arc<ColdValue>) -> Gap {
+        self.is_behind = true;
+        let len = self.lengths.get(value.change.revision).expect("a gap has a known length");
+        Gap { bytes: value.change.kv.key.len() + len + KEY_VALUE_OVERHEAD_BYTES, value }
     }
 }
 
-/// The values that one revision or one batch of a group lacks.
-#[derive(Debug)]
-pub(super) struct MissingValues {
-    values: Vec<(Change, SharedValue)>,
-    waiters: Arc<Waiters>,
-}
-
-impl MissingValues {
-    pub(super) fn len(&self) -> usize {
-        self.values.len()
-    }
-
-    /// Returns whether an event still has one of these gaps.
-    pub(super) fn is_awaited(&self) -> bool {
-        Arc::strong_count(&self.waiters) > 1
-    }
-
-    /// Fills the gaps after [`read_values`], and returns the streams that they have blocked.
-    pub(super) fn publish(self) -> BTreeSet<u64> {
-        self.waiters.lock().take().expect("each task ends once")
-    }
-}
-
-/// Reads the values that no other task has read.
-pub(super) fn read_values(missing: &[MissingValues], store: &dyn HistoryReader) -> Result<(), Fatal> {
-    let values: Vec<_> = missing.iter().flat_map(|missing| &missing.values).collect();
-    for values in values.chunks(no_wait::OVERLAP_MAX) {
-        // Each miss starts a read, so the disk loads these values together.
-        for (change, value) in values.iter().filter(|(_, value)| value.get().is_none()) {
-            if let Some(read) = no_wait::attempt(|| store.prev_kv(change))? {
-                value.get_or_init(|| read);
+/// Reads the first values, until it has asked the disk for `overlap` of them. Returns the number of values that it has read.
+pub(super) fn read_values(
+    values: &[Arc<ColdValue>],
+    overlap: usize,
+    store: &dyn HistoryReader,
+) -> Result<usize, Fatal> {
+    let (mut count, mut misses) = (0, 0);
+    // Each miss starts a read, so the disk loads these values together. Streams with the same values add up their shares.
+    while misses < overlap
+        && let Some(value) = values.get(count)
+    {
+        count += 1;
+        if !value.is_requested.swap(true, Relaxed) {
+            match no_wait::attempt(|| store.prev_kv(&value.change))? {
+                Some(read) => _ = value.read.set(read),
+                None => misses += 1,
             }
         }
-        for (change, value) in values.iter().filter(|(_, value)| value.get().is_none()) {
-            let read = store.prev_kv(change)?;
-            value.get_or_init(|| read);
-        }
     }
-    Ok(())
+    for value in values[..count].iter().filter(|value| value.read.get().is_none()) {
+        _ = value.read.set(store.prev_kv(&value.change)?);
+    }
+    Ok(count)
 }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use super::WatchOptions;
 use super::part::{Holders, Incomplete, Part};
+use super::previous::ColdValue;
 use super::watcher::Watcher;
 use crate::api::{WatchBatch, WatchResponse};
 use crate::caller::Caller;
@@ -143,14 +144,17 @@ impl Stream {
         self.queue.push_back((batch, part.and_then(|part| part.incomplete.clone())));
     }
 
-    /// Returns whether the first queued response can be sent. If previous values are missing, their task will name
-    /// `stream`, which is this stream's ID.
-    pub(super) fn prepare_pop(&mut self, stream: u64) -> bool {
+    /// Returns the values for which the queued responses have gaps, in order. Some may have been read already.
+    pub(super) fn gaps(&self) -> impl Iterator<Item = &Arc<ColdValue>> {
+        self.queue.iter().flat_map(|(_, incomplete)| incomplete).flat_map(|incomplete| incomplete.values())
+    }
+
+    /// Returns whether the first queued response can be sent, because it lacks no previous value.
+    pub(super) fn prepare_pop(&mut self) -> bool {
         let Some((batch, slot)) = self.queue.front_mut() else { return false };
         let Some(incomplete) = slot else { return true };
-        match incomplete.complete(&batch.response.events) {
-            Ok(events) => (batch.response.events, *slot) = (events, None),
-            Err(gap) => gap.block(stream),
+        if let Some(events) = incomplete.complete(&batch.response.events) {
+            (batch.response.events, *slot) = (events, None);
         }
         self.can_pop()
     }

@@ -6,9 +6,10 @@
 //! Invariant: a task's result has the events of each of its groups, or marks that group as cold.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::catch_up::Window;
-use super::previous::{Gaps, MissingValues, RecentLengths, read_values};
+use super::previous::{ColdValue, Gaps, RecentLengths, read_values};
 use super::watcher::Interest;
 use super::{HistoryLimits, HistoryReader, WatchOptions};
 use crate::error::Fatal;
@@ -31,7 +32,7 @@ pub struct TaskResult(pub(super) Found);
 #[derive(Debug)]
 pub(super) enum Found {
     Window(WindowResult),
-    Previous { group: u64, missing: Vec<MissingValues> },
+    Previous { stream: u64, values: Vec<Arc<ColdValue>> },
 }
 
 impl Task {
@@ -50,19 +51,21 @@ impl Task {
     pub fn run(self, store: &dyn HistoryReader) -> Result<TaskResult, Fatal> {
         Ok(TaskResult(match self.0 {
             Read::Window(task) => Found::Window(task.run(store)?),
-            Read::Previous(PreviousTask { group, missing, view }) => {
-                read_values(&missing, &*view)?;
-                Found::Previous { group, missing }
+            Read::Previous(PreviousTask { stream, mut values, overlap, view }) => {
+                values.truncate(read_values(&values, overlap, &*view)?);
+                Found::Previous { stream, values }
             }
         }))
     }
 }
 
-/// Previous values of one group, by its serial number.
+/// The first previous values that one stream lacks.
 #[derive(Debug)]
 pub(super) struct PreviousTask {
-    pub(super) group: u64,
-    pub(super) missing: Vec<MissingValues>,
+    pub(super) stream: u64,
+    pub(super) values: Vec<Arc<ColdValue>>,
+    /// The number of reads that the task may start.
+    pub(super) overlap: usize,
     pub(super) view: Box<dyn HistoryReader + Send>,
 }
 

@@ -429,7 +429,7 @@ fn a_stream_that_waits_for_the_disk_has_the_position_of_its_first_missing_event(
 }
 
 #[test]
-fn a_group_has_one_task_at_a_time_and_groups_share_their_values() {
+fn a_stream_has_one_task_at_a_time_and_streams_share_their_values() {
     let (mut cluster, id, _) = cold_cluster(1);
     warm_index(&mut cluster, id);
     for (stream, range_end) in [(1, "l"), (2, "m")] {
@@ -449,6 +449,59 @@ fn a_group_has_one_task_at_a_time_and_groups_share_their_values() {
     let values: Vec<_> = values.collect();
     let copies: BTreeSet<_> = values.iter().map(|value| value.as_ptr()).collect();
     assert_eq!((values.len(), copies.len()), (20, 10));
+}
+
+/// Opens a stream with a watcher of `prev_kv` for each range of keys.
+fn watch_ranges(cluster: &mut TestCluster, id: MemberId, stream: u64, ranges: &[(usize, usize)]) {
+    cluster.input(id, Input::WatchOpen { stream });
+    for &(start, end) in ranges {
+        let (key, range_end) = (key(start).into(), key(end).into());
+        let request = WatchCreateRequest { key, range_end, prev_kv: true, ..Default::default() };
+        cluster.input(id, Input::WatchCreate { stream, caller: Caller::Anonymous, request });
+    }
+}
+
+#[test]
+fn a_stream_does_not_wait_for_the_backlog_of_another_stream() {
+    // The first stream has the same range as the second one, or more ranges than there are tasks.
+    let many: Vec<_> = (0..20).map(|number| (3 * number, 3 * number + 3)).collect();
+    for ranges in [&[(0, 80)], &many[..]] {
+        let (mut cluster, id, cache) = cold_cluster(1);
+        warm_index(&mut cluster, id);
+        watch_ranges(&mut cluster, id, 1, ranges);
+        cluster.stall(id, Task::Background);
+        for number in 0..60 {
+            cluster.call(id, Request::Put(write(number))).unwrap();
+        }
+        watch_ranges(&mut cluster, id, 2, &[(0, 80)]);
+        let waits = cache.waits();
+        cluster.call(id, Request::Put(write(70))).unwrap();
+        assert_eq!((cluster.member(id).delayed.len(), cache.waits() - waits), (2, 1));
+
+        let done = cluster.member(id).delayed.pop().unwrap();
+        cluster.input(id, done);
+        assert_eq!(Vec::from_iter(events(&cluster).into_iter().map(|event| event.kv.key)), [key(70)]);
+    }
+}
+
+#[test]
+fn streams_share_the_overlapping_reads() {
+    let (mut cluster, id, _) = cold_cluster(1);
+    warm_index(&mut cluster, id);
+    watch_ranges(&mut cluster, id, 1, &[(0, 40)]);
+    watch_ranges(&mut cluster, id, 2, &[(40, 80)]);
+    cluster.stall(id, Task::Background);
+    for number in 0..80 {
+        cluster.call(id, Request::Put(write(number))).unwrap();
+    }
+    let mut received = Vec::new();
+    while !cluster.member(id).delayed.is_empty() {
+        for done in std::mem::take(&mut cluster.member(id).delayed) {
+            cluster.input(id, done);
+        }
+        received.push(events(&cluster).len());
+    }
+    assert_eq!(received, [2, 34, 66, 80]);
 }
 
 #[test]

@@ -1,75 +1,108 @@
-//! The missing previous values that wait for a task.
+//! Starts the tasks that read the previous values for which streams wait.
 //!
-//! A group has one task at a time, and the groups take turns. One watcher therefore cannot fill the disk's queue, and a
-//! hung disk does not collect views. The credit of the streams bounds the backlog.
+//! A stream has one task at a time, which reads only what that stream lacks, and waits for the disk once. The streams take
+//! turns and share one budget of overlapping reads. No stream therefore waits for another stream's backlog, the watchers
+//! cannot fill the disk's queue, and a hung disk does not collect views.
 //!
 //! Invariant: the values are read from a view with the compact revision that their events had.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Weak};
 
-use super::super::previous::MissingValues;
+use super::super::HistoryReader;
+use super::super::previous::ColdValue;
 use super::super::task::PreviousTask;
-use super::super::{HistoryReader, WatchOptions};
+use super::WatchHub;
+use crate::backend::no_wait::OVERLAP_MAX;
 
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    /// By the serial number of their group, each with its compact revision.
-    queued: BTreeMap<u64, VecDeque<(i64, MissingValues)>>,
-    /// The groups that have queued values and no task.
+    /// The streams that have a task or a place in `turns`.
+    streams: BTreeSet<u64>,
     turns: VecDeque<u64>,
-    running: BTreeSet<u64>,
-    /// The latest view for each compact revision of the queued values. It has all rows of the earlier views.
+    /// The value of each group's latest gap.
+    latest: BTreeMap<u32, Weak<ColdValue>>,
+    /// The latest view for each compact revision of the missing values. It has all rows of the earlier views.
     views: BTreeMap<i64, Box<dyn HistoryReader + Send>>,
 }
 
 impl Backlog {
-    pub(super) fn has_queued(&self, group: u64) -> bool {
-        self.queued.contains_key(&group)
+    /// Returns whether a group's latest gap is still open.
+    pub(super) fn is_behind(&self, group: u32) -> bool {
+        self.latest.get(&group).and_then(Weak::upgrade).is_some_and(|value| value.get().is_none())
     }
 
-    /// Queues the values that a group's events lack, if there are any.
-    pub(super) fn push(&mut self, group: u64, missing: Option<MissingValues>, store: &dyn HistoryReader) {
-        let Some(missing) = missing else { return };
-        if !self.has_queued(group) && !self.running.contains(&group) {
-            self.turns.push_back(group);
-        }
-        self.queued.entry(group).or_default().push_back((store.compact_revision(), missing));
+    /// Keeps a view for a group's events, whose last gap lacks `latest`.
+    pub(super) fn record(&mut self, group: u32, latest: &Arc<ColdValue>, store: &dyn HistoryReader) {
+        assert_eq!(latest.compact_revision, store.compact_revision(), "a gap is not older than its view");
+        self.latest.insert(group, Arc::downgrade(latest));
         self.views.insert(store.compact_revision(), store.pin());
     }
 
-    /// Returns the next task that may start. Values that no event needs any more are dropped.
-    pub(super) fn start(&mut self, options: &WatchOptions) -> Option<PreviousTask> {
-        while self.running.len() < options.tasks_max
-            && let Some(group) = self.turns.pop_front()
+    /// Gives a turn to a stream that has queued a response with gaps.
+    pub(super) fn join(&mut self, stream: u64) {
+        if self.streams.insert(stream) {
+            self.turns.push_back(stream);
+        }
+    }
+
+    /// Removes the turn of a closed stream. A running task ends by itself.
+    pub(super) fn leave(&mut self, stream: u64) {
+        if self.streams.contains(&stream)
+            && let Some(position) = self.turns.iter().position(|&other| other == stream)
         {
-            let mut queue = self.queued.remove(&group).expect("a group with a turn has queued values");
-            queue.retain(|(_, missing)| missing.is_awaited());
-            let Some(&(compacted, _)) = queue.front() else { continue };
-            let (mut missing, mut count) = (Vec::new(), 0);
-            while count < options.catch_up_rows_max
-                && let Some((_, next)) = queue.pop_front_if(|(other, _)| *other == compacted)
-            {
-                count += next.len();
-                missing.push(next);
-            }
-            if !queue.is_empty() {
-                self.queued.insert(group, queue);
-            }
-            self.running.insert(group);
-            return Some(PreviousTask { group, missing, view: self.views[&compacted].pin() });
+            self.turns.remove(position);
+            self.streams.remove(&stream);
         }
-        if self.queued.is_empty() || self.views.len() > 1 {
-            let oldest = self.queued.values().map(|queue| queue[0].0).min();
-            self.views.retain(|&compacted, _| oldest.is_some_and(|oldest| compacted >= oldest));
+    }
+
+    pub(super) fn contains(&self, stream: u64) -> bool {
+        self.streams.contains(&stream)
+    }
+
+    pub(super) fn running(&self) -> usize {
+        self.streams.len() - self.turns.len()
+    }
+}
+
+impl WatchHub {
+    /// Returns the next task that may start. A stream that lacks no value leaves the backlog.
+    pub(super) fn start_previous_task(&mut self) -> Option<PreviousTask> {
+        while self.backlog.running() < self.options.tasks_max
+            && let Some(stream) = self.backlog.turns.pop_front()
+        {
+            // The tasks of other streams may have read this stream's first values.
+            self.mark_ready(stream);
+            let gaps = self.streams.get(&stream).into_iter().flat_map(|state| state.gaps());
+            let mut missing = gaps.filter(|value| value.get().is_none()).peekable();
+            let Some(compacted) = missing.peek().map(|value| value.compact_revision) else {
+                self.backlog.streams.remove(&stream);
+                continue;
+            };
+            let missing = missing.take_while(|value| value.compact_revision == compacted);
+            let values = missing.take(self.options.catch_up_rows_max).cloned().collect();
+            let readers = self.backlog.streams.len().min(self.options.tasks_max);
+            let (overlap, view) = (OVERLAP_MAX.div_ceil(readers), self.backlog.views[&compacted].pin());
+            return Some(PreviousTask { stream, values, overlap, view });
         }
+        self.drop_unused_views();
         None
     }
 
-    /// Records the end of a group's task.
-    pub(super) fn finish(&mut self, group: u64) {
-        assert!(self.running.remove(&group), "each task ends once");
-        if self.has_queued(group) {
-            self.turns.push_back(group);
+    /// Fills the gaps that a stream's task has read, and gives the stream its next turn.
+    pub(super) fn finish_previous_task(&mut self, stream: u64, values: &[Arc<ColdValue>]) {
+        assert!(self.backlog.contains(stream), "each task ends once");
+        values.iter().for_each(|value| value.publish());
+        self.mark_ready(stream);
+        self.backlog.turns.push_back(stream);
+    }
+
+    fn drop_unused_views(&mut self) {
+        let Backlog { streams, views, .. } = &mut self.backlog;
+        if streams.is_empty() || views.len() > 1 {
+            let first_gaps = streams.iter().filter_map(|stream| self.streams.get(stream)?.gaps().next());
+            let oldest = first_gaps.map(|value| value.compact_revision).min();
+            views.retain(|&compacted, _| oldest.is_some_and(|oldest| compacted >= oldest));
         }
     }
 }

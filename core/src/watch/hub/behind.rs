@@ -141,10 +141,13 @@ impl WatchHub {
                 return needs(None);
             }
         }
-        let gaps = Gaps::new(&self.lengths, self.backlog.has_queued(serial));
+        let gaps = Gaps::new(&self.lengths, self.backlog.is_behind(watcher.group));
         let built = window.try_batch(serial, interest, next, bytes_max, gaps, store)?;
         let Some((batch, built)) = built else { return needs(Some(serial)) };
-        self.backlog.push(serial, batch.missing.take(), store);
+        if let Some(latest) = batch.whole[0].incomplete.as_ref().and_then(|part| part.values().next_back()) {
+            self.backlog.record(watcher.group, latest, store);
+            self.backlog.join(stream);
+        }
         let synced = batch.next > store.revision();
         (watcher.next, watcher.synced) = (batch.next, synced);
         let (group, subgroup) = (watcher.group, watcher.subgroup(stream));

@@ -58,14 +58,16 @@ impl WatchHub {
         let (mut source, mut built, mut bytes) = (Events::default(), Vec::new(), 0);
         self.lengths.record(changes, self.options.catch_up_rows_max);
         for (&group, hits) in &matched {
-            let (serial, prev_kv) = (self.groups.serial(group), self.groups.interest(group).prev_kv);
-            let mut gaps = Gaps::new(&self.lengths, self.backlog.has_queued(serial));
+            let (prev_kv, first) = (self.groups.interest(group).prev_kv, built.len());
+            let mut gaps = Gaps::new(&self.lengths, self.backlog.is_behind(group));
             for &i in hits {
                 let draft = source.draft(changes, i, prev_kv, &mut gaps, store)?;
                 bytes += draft.size();
                 built.push(draft);
             }
-            self.backlog.push(serial, gaps.into_missing(), store);
+            if let Some(gap) = built[first..].iter().rev().find_map(|draft| draft.gap.as_ref()) {
+                self.backlog.record(group, &gap.value, store);
+            }
         }
         if self.pending.bytes + bytes > JOINED_BYTES_MAX {
             // The header of the earlier events must not have this revision yet.
@@ -139,7 +141,10 @@ impl WatchHub {
                     }
                 }
             }
-            if !state.ready && state.prepare_pop(stream) {
+            if whole[0].incomplete.is_some() {
+                self.backlog.join(stream);
+            }
+            if !state.ready && state.prepare_pop() {
                 state.ready = true;
                 self.ready.push_back(stream);
             }

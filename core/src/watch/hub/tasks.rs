@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::super::HistoryReader;
 use super::super::catch_up::Window;
-use super::super::previous::MissingValues;
 use super::super::task::{Found, Read, RetiredWindows, Task, TaskKey, TaskResult, WindowResult, WindowTask};
 use super::super::watcher::Interest;
 use super::WatchHub;
@@ -59,12 +58,7 @@ impl WatchHub {
     pub fn handle_result(&mut self, result: TaskResult) {
         match result.0 {
             Found::Window(result) => self.tasks.arrived.push_back(result),
-            Found::Previous { group, missing } => {
-                self.backlog.finish(group);
-                for stream in missing.into_iter().flat_map(MissingValues::publish) {
-                    self.mark_ready(stream);
-                }
-            }
+            Found::Previous { stream, values } => self.finish_previous_task(stream, &values),
         }
     }
 
@@ -87,7 +81,7 @@ impl WatchHub {
 
     /// Starts the queued tasks that fit. A task whose streams are closed, or whose position is compacted, is dropped.
     pub(super) fn start_tasks(&mut self, store: &dyn HistoryReader) {
-        while let Some(task) = self.backlog.start(&self.options) {
+        while let Some(task) = self.start_previous_task() {
             self.tasks.started.push_back(Task(Read::Previous(task)));
         }
         while self.tasks.running() < self.options.tasks_max

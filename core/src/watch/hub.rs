@@ -3,13 +3,14 @@
 //! Each call does a bounded amount of work: a notification is linear in the streams that receive it, and
 //! `work` reads one window of history. The caller must notify every applied revision before it passes a store
 //! at that revision to any other call. After a snapshot has replaced the store, it must call `handle_restore`
-//! first.
+//! first. After a compaction, it should call `handle_compaction`.
 //!
 //! Invariant: the responses depend only on the sequence of calls and the seed.
 
 mod backlog;
 mod behind;
 mod deliver;
+mod kept;
 mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -50,6 +51,8 @@ pub struct WatchHub {
     in_flight: InFlightBytes,
     /// The last window read, kept while an unsynced watcher may still use it.
     window: Option<Window>,
+    /// The history before the last compaction, while an unsynced watcher needs it.
+    kept: Option<Box<dyn HistoryReader + Send>>,
     tasks: tasks::Tasks,
     backlog: backlog::Backlog,
     /// With these lengths, a watcher becomes synced even if each new event needs a value from the disk.
@@ -90,6 +93,7 @@ impl WatchHub {
             pending: deliver::PendingEvents::default(),
             in_flight: InFlightBytes::default(),
             window: None,
+            kept: None,
             tasks: tasks::Tasks::default(),
             backlog: backlog::Backlog::default(),
             lengths: RecentLengths::default(),
@@ -339,6 +343,7 @@ impl WatchHub {
             self.discard_window();
             self.window = None;
         }
+        self.release_history(store);
         self.start_tasks(store);
         Ok(!self.waiting.is_empty() || self.tasks.has_results())
     }

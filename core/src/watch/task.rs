@@ -87,6 +87,8 @@ pub(super) struct WindowTask {
     pub(super) window: Option<Window>,
     /// By serial number: a group's interest, and whether to build its fragments.
     pub(super) groups: BTreeMap<u64, (Interest, bool)>,
+    /// The history to read if the store has compacted the position.
+    pub(super) kept: Option<Box<dyn HistoryReader + Send>>,
 }
 
 /// The result of a [`WindowTask`].
@@ -103,7 +105,8 @@ pub struct RetiredWindows(pub(super) Vec<Window>);
 impl WindowTask {
     /// Reads the history and builds the events of the groups.
     fn run(self, store: &dyn HistoryReader) -> Result<WindowResult, Fatal> {
-        let Self { key, options, window, groups } = self;
+        let Self { key, options, window, groups, kept } = self;
+        let store = kept.as_deref().map_or(store, |kept| kept);
         let mut window = match window.filter(|window| window.covers(key.from, store)) {
             Some(window) => window,
             None => read_window(key.from, &options, store)?,

@@ -486,7 +486,10 @@ fn a_slow_watcher_that_a_compaction_overtakes_is_canceled() {
     }
     let out = fixture.take(1);
     assert_eq!(revisions(&out), [2, 3, 4]);
+    let before = fixture.store.clone();
     fixture.store.compact(8);
+    fixture.hub.handle_compaction(&before);
+    fixture.work();
     fixture.hub.credit(1, out.len() as u32);
     let rest = fixture.drain(1);
     let cancel = WatchResponse { watch_id: 0, canceled: true, compact_revision: 8, ..Default::default() };

@@ -384,6 +384,52 @@ fn compactions_do_not_cancel_a_watcher_that_only_waits_for_the_disk() {
     assert!(cluster.watch_responses.iter().all(|response| !response.canceled));
 }
 
+fn compact(cluster: &mut TestCluster, id: MemberId) {
+    cluster.put(id, "z", "w").unwrap();
+    let revision = cluster.member(id).node.status().revision;
+    cluster.call(id, Request::Compact { revision, physical: false }).unwrap();
+}
+
+#[test]
+fn a_watcher_behind_a_large_deletion_survives_one_compaction() {
+    for compactions in [1, 2] {
+        let (mut cluster, id, _) = cold_cluster_with(1, |config| {
+            (config.watch.revision_rows_max, config.watch.catch_up_rows_max) = (5, 5);
+            config.apply_rows_max = 5;
+        });
+        warm_index(&mut cluster, id);
+        watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
+        cluster.stall(id, Task::Background);
+        let deletion = DeleteRangeRequest { key: key(0).into(), range_end: key(20).into(), prev_kv: false };
+        let sent = cluster.send(id, Request::DeleteRange(deletion));
+        let done = cluster.member(id).delayed.remove(0);
+        cluster.input(id, done);
+        assert!(matches!(cluster.take_reply(sent), Some(Ok(_))));
+        (0..compactions).for_each(|_| compact(&mut cluster, id));
+
+        finish_jobs(&mut cluster, id);
+        let complete = events(&cluster).iter().filter(|event| event.prev_kv.is_some()).count();
+        let is_canceled = cluster.watch_responses.iter().any(|response| response.canceled);
+        assert_eq!((complete, is_canceled), if compactions == 1 { (20, false) } else { (0, true) });
+    }
+}
+
+#[test]
+fn a_watcher_whose_credit_waits_for_the_disk_survives_a_compaction() {
+    let (mut cluster, id, _) = cold_cluster_with(1, |config| config.watch.stream_credit = 4);
+    warm_index(&mut cluster, id);
+    watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
+    cluster.stall(id, Task::Background);
+    for number in 0..20 {
+        cluster.call(id, Request::Put(write(number))).unwrap();
+    }
+    compact(&mut cluster, id);
+
+    finish_jobs(&mut cluster, id);
+    assert_eq!(events(&cluster).iter().filter(|event| event.prev_kv.is_some()).count(), 20);
+    assert!(cluster.watch_responses.iter().all(|response| !response.canceled));
+}
+
 #[test]
 fn steady_cold_writes_delay_a_progress_notification_only_by_the_reads_before_it() {
     // With a backlog, the watcher starts beyond the changes whose previous lengths the hub knows.

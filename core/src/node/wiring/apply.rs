@@ -136,7 +136,14 @@ impl Node {
         let command = transition::keep_quorum(&self.replica, command);
         let has_etcd_entry = command.id.etcd_request().is_some();
         let origin = Origin { id, has_etcd_entry, counter_index: apply_counts::counter_index(&command.op) };
-        match self.replica.state.apply(at, command, self.replica.now)? {
+        let uncompacted = matches!(command.op, Op::Compact { .. }).then(|| self.replica.state.store().view());
+        let step = self.replica.state.apply(at, command, self.replica.now)?;
+        if let Some(before) = uncompacted
+            && before.compact_revision() < self.replica.state.store().view().compact_revision()
+        {
+            self.watch.handle_compaction(&before);
+        }
+        match step {
             Step::Done(applied) => self.handle_applied(origin, applied),
             Step::Large(command) => {
                 let number = self.apply_queue.offload(origin);

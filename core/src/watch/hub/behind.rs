@@ -8,7 +8,7 @@
 
 use super::super::HistoryReader;
 use super::super::catch_up::Window;
-use super::super::previous::Gaps;
+use super::super::previous::{Gaps, RecentLengths};
 use super::super::task::{TaskKey, WindowResult};
 use super::WatchHub;
 use crate::api::WatchResponse;
@@ -29,6 +29,8 @@ impl WatchHub {
     /// Serves the parked streams from one task's result. Returns false if no result has arrived.
     pub(super) fn serve_parked(&mut self, store: &dyn HistoryReader) -> Result<bool, Fatal> {
         let Some((WindowResult { key, window }, parked)) = self.take_result() else { return Ok(false) };
+        let kept = self.kept_history(key.from, store).map(HistoryReader::pin);
+        let store = kept.as_deref().map_or(store, |kept| kept);
         if window.covers(key.from, store) {
             self.discard_window();
             self.serve(&parked, key.from, window, store)?;
@@ -55,6 +57,8 @@ impl WatchHub {
         let position = if state.highest_next { state.unsynced.last() } else { state.unsynced.first() };
         let Some(&(from, _)) = position else { return Ok(()) };
         state.highest_next = !state.highest_next;
+        let kept = self.kept_history(from, store).map(HistoryReader::pin);
+        let store = kept.as_deref().map_or(store, |kept| kept);
         if !self.window.as_ref().is_some_and(|window| window.covers(from, store)) {
             self.discard_window();
             self.window = no_wait::attempt(|| Window::read(from, &self.options, store))?.flatten();
@@ -141,14 +145,18 @@ impl WatchHub {
                 return needs(None);
             }
         }
-        let gaps = Gaps::new(&self.lengths, self.backlog.is_behind(watcher.group));
+        // The events of the kept history get no gaps, because a stream's gaps must be in the order of their views.
+        let is_kept =
+            self.kept.as_ref().is_some_and(|kept| kept.compact_revision() == store.compact_revision());
+        let lengths = if is_kept { &RecentLengths::default() } else { &self.lengths };
+        let gaps = Gaps::new(lengths, self.backlog.is_behind(watcher.group));
         let built = window.try_batch(serial, interest, next, bytes_max, gaps, store)?;
         let Some((batch, built)) = built else { return needs(Some(serial)) };
         if let Some(latest) = batch.whole[0].incomplete.as_ref().and_then(|part| part.values().next_back()) {
             self.backlog.record(watcher.group, latest, store);
             self.backlog.join(stream);
         }
-        let synced = batch.next > store.revision();
+        let synced = batch.next > self.revision;
         (watcher.next, watcher.synced) = (batch.next, synced);
         let (group, subgroup) = (watcher.group, watcher.subgroup(stream));
         state.unsynced.remove(&(next, watch_id));
@@ -160,7 +168,7 @@ impl WatchHub {
         }
         if !batch.whole[0].events.is_empty() {
             // As in etcd, the header has the store's revision, so a client can tell that it is still behind.
-            let revision = store.revision();
+            let revision = self.revision;
             state.push_events(watch_id, revision, batch.parts(subgroup.1, bytes_max), &mut self.in_flight);
             self.mark_ready(stream);
         }
@@ -172,6 +180,7 @@ impl WatchHub {
         while let Some(state) = self.streams.get(&stream)
             && let Some(&(next, watch_id)) = state.unsynced.first()
             && next < store.compact_revision()
+            && self.kept_history(next, store).is_none()
             && state.has_room(&self.options, &self.in_flight)
         {
             self.remove(stream, watch_id);

@@ -69,7 +69,7 @@ impl WatchHub {
             let has_to_queue = self.tasks.parked.len() >= self.options.tasks_max;
             let window = window.filter(|window| !has_to_queue || window.is_large(&self.options));
             let (options, groups) = (self.options.clone(), self.groups_of_task(stream, key));
-            let task = WindowTask { key, options, window: window.map(Window::share), groups };
+            let task = WindowTask { key, options, window: window.map(Window::share), groups, kept: None };
             self.tasks.queued.push_back(task);
         }
         self.tasks.parked.entry(key).or_default().push(stream);
@@ -85,10 +85,11 @@ impl WatchHub {
             self.tasks.started.push_back(Task(Read::Previous(task)));
         }
         while self.tasks.running() < self.options.tasks_max
-            && let Some(task) = self.tasks.queued.pop_front()
+            && let Some(mut task) = self.tasks.queued.pop_front()
         {
             let is_awaited = self.tasks.parked[&task.key].iter().any(|id| self.streams.contains_key(id));
-            if is_awaited && task.key.from >= store.compact_revision() {
+            task.kept = self.kept_history(task.key.from, store).map(HistoryReader::pin);
+            if is_awaited && (task.key.from >= store.compact_revision() || task.kept.is_some()) {
                 self.tasks.started.push_back(Task(Read::Window(Box::new(task))));
             } else {
                 self.tasks.retired.0.extend(task.window);

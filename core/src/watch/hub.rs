@@ -52,7 +52,7 @@ pub struct WatchHub {
     /// The last window read, kept while an unsynced watcher may still use it.
     window: Option<Window>,
     /// The history before the last compaction, while an unsynced watcher needs it.
-    kept: Option<Box<dyn HistoryReader + Send>>,
+    kept: Option<kept::KeptHistory>,
     tasks: tasks::Tasks,
     backlog: backlog::Backlog,
     /// With these lengths, a watcher becomes synced even if each new event needs a value from the disk.
@@ -324,6 +324,8 @@ impl WatchHub {
         {
             self.progress_tick(stream, now);
         }
+        // This comes first, because it must see the streams whose tasks have just ended.
+        self.release_history(now, store);
         let served = self.serve_parked(store)?;
         let mut streams_left = if served { 0 } else { self.options.catch_up_watchers_max };
         while streams_left > 0
@@ -343,14 +345,14 @@ impl WatchHub {
             self.discard_window();
             self.window = None;
         }
-        self.release_history(store);
         self.start_tasks(store);
         Ok(!self.waiting.is_empty() || self.tasks.has_results())
     }
 
     /// Returns the time at which `work` must be called even if nothing else happens.
     pub fn next_deadline(&self) -> Option<Time> {
-        self.timers.first().map(|&(at, _)| at)
+        let progress = self.timers.first().map(|&(at, _)| at);
+        progress.into_iter().chain(self.kept.as_ref().map(|kept| kept.until)).min()
     }
 
     /// Returns the next responses for the transport. Streams are served round-robin.

@@ -488,13 +488,36 @@ fn a_slow_watcher_that_a_compaction_overtakes_is_canceled() {
     assert_eq!(revisions(&out), [2, 3, 4]);
     let before = fixture.store.clone();
     fixture.store.compact(8);
-    fixture.hub.handle_compaction(&before);
+    fixture.hub.handle_compaction(fixture.now, &before);
+    fixture.now = fixture.hub.next_deadline().unwrap();
     fixture.work();
     fixture.hub.credit(1, out.len() as u32);
     let rest = fixture.drain(1);
     let cancel = WatchResponse { watch_id: 0, canceled: true, compact_revision: 8, ..Default::default() };
     assert_eq!(rest, [cancel]);
     assert_eq!(fixture.hub.stats().watchers, 0);
+}
+
+#[test]
+fn a_watcher_whose_credit_returns_in_time_gets_the_compacted_events_and_values() {
+    // The watcher's position is 5.
+    for compacted in [5, 8] {
+        let mut fixture = Fixture::new(options());
+        fixture.create(1, &WatchCreateRequest { prev_kv: true, ..on("a") });
+        for i in 0..10 {
+            fixture.put("a", &i.to_string());
+        }
+        let out = fixture.take(1);
+        let before = fixture.store.clone();
+        fixture.store.compact(compacted);
+        fixture.hub.handle_compaction(fixture.now, &before);
+        fixture.work();
+        fixture.hub.credit(1, out.len() as u32);
+        let rest = fixture.drain(1);
+        assert_eq!(revisions(&rest), Vec::from_iter(5..=11));
+        assert!(rest.iter().flat_map(|response| response.events.iter()).all(|event| event.prev_kv.is_some()));
+        assert_eq!(fixture.hub.next_deadline(), None, "the view is dropped");
+    }
 }
 
 #[test]

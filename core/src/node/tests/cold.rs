@@ -424,6 +424,7 @@ fn a_watcher_whose_credit_waits_for_the_disk_survives_a_compaction() {
         cluster.call(id, Request::Put(write(number))).unwrap();
     }
     compact(&mut cluster, id);
+    cluster.run(Duration::from_secs(6));
 
     finish_jobs(&mut cluster, id);
     assert_eq!(events(&cluster).iter().filter(|event| event.prev_kv.is_some()).count(), 20);

@@ -141,7 +141,7 @@ impl Node {
         if let Some(before) = uncompacted
             && before.compact_revision() < self.replica.state.store().view().compact_revision()
         {
-            self.watch.handle_compaction(&before);
+            self.watch.handle_compaction(self.replica.now, &before);
         }
         match step {
             Step::Done(applied) => self.handle_applied(origin, applied),

@@ -252,7 +252,7 @@ excuses! {
     WarmCaches {
         waives: "cache misses, while the core's simulation measures the costs of requests",
         until: "that measurement has ended",
-        basis: ("internals/threads.md", "After a miss, another thread repeats the read on an immutable view."),
+        basis: ("internals/threads.md", "Every other read is a *job*, which runs on an immutable view"),
     }
     NewLearner {
         waives: "a fault that is aimed at a learner's start, in the core's seeds with damage",

@@ -129,6 +129,17 @@ fn revisions_and_versions_count_as_in_etcd() {
 }
 
 #[test]
+fn a_page_of_changes_ends_at_its_limit_in_bytes() {
+    let mut fixture = Fixture::new();
+    for _ in 0..10 {
+        fixture.put("a", &"v".repeat(1000));
+    }
+    let limits = HistoryLimits { bytes: 2500, ..up_to(100) };
+    let (changes, next) = fixture.store.view().changes(Revision::new(2, 0), limits).unwrap().unwrap();
+    assert_eq!((changes.len(), next), (3, Some(Revision::new(5, 0))));
+}
+
+#[test]
 fn ranges_name_keys_by_etcd_conventions() {
     let mut fixture = Fixture::new();
     for key in ["a", "aa", "ab", "b", "c"] {

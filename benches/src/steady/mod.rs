@@ -14,7 +14,6 @@ mod archive;
 mod list;
 mod load;
 mod objects;
-mod plot;
 mod scale;
 mod search;
 mod soak;

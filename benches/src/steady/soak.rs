@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use cairn_harness::Binary;
 use cairn_harness::figures::Figures;
+use cairn_harness::plot::{self, GROWTH_MAX, Series, late_peaks};
 use clap::Args;
 use serde::Serialize;
 use serde_json::json;
 
 use super::load::{Run, SteadyLoad, connect, describe};
-use super::plot::{self, Series};
 use super::search::highest_rate;
 use crate::error::BenchError;
 use crate::machine::Machine;
@@ -23,8 +23,6 @@ use crate::report::mebibytes;
 use crate::security::Security;
 use crate::testbed::Testbed;
 
-/// The largest ratio of the last third's peak to the middle third's peak.
-const GROWTH_MAX: f64 = 1.1;
 const SAMPLES_PER_INTERVAL: u32 = 6;
 
 /// The flags of `soak`.
@@ -184,23 +182,4 @@ fn panels(run: &Run, readings: &[Reading]) -> [Series; 4] {
         ("compaction, ms", run.compactions.iter().map(|one| (one.at, one.seconds * 1e3)).collect()),
         ("updates/s", seconds.iter().enumerate().map(|(at, done)| (at as f64, *done as f64)).collect()),
     ]
-}
-
-/// Returns the peaks in the middle third and in the last third of `seconds`.
-fn late_peaks(points: &[(f64, f64)], seconds: f64) -> [f64; 2] {
-    [1, 2].map(|third| {
-        let within = points.iter().filter(|(at, _)| ((3.0 * at / seconds) as u32).min(2) == third);
-        within.map(|(_, value)| *value).fold(0.0, f64::max)
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_peaks_exclude_the_first_third_and_include_late_readings() {
-        let points = [(0.0, 9.0), (3.0, 4.0), (5.0, 2.0), (6.0, 3.0), (9.5, 5.0)];
-        assert_eq!(late_peaks(&points, 9.0), [4.0, 5.0]);
-    }
 }

@@ -162,6 +162,12 @@ const SCENARIOS: &[Scenario] = &[
         run: kubernetes::convert,
     },
     Scenario {
+        name: "kubernetes-soak",
+        about: "memory, descriptors and disk use level off under a control plane, with the archive and faults",
+        short: false,
+        run: kubernetes::soak::run,
+    },
+    Scenario {
         name: "kubeadm",
         about: "kubeadm on the image: init, joins, upgrade, certificate renewal, reset",
         short: false,

@@ -15,6 +15,7 @@
 //! - [`grpc`] and [`http`] are the test clients. [`client::Client`] adds timeouts and tells a rejected request from
 //!   a request whose outcome is unknown.
 //! - [`Binary`], [`usage`] and [`figures`] serve scenarios that measure Cairn and etcd side by side.
+//! - [`plot`] draws the readings of a long run.
 //! - [`poll`] and [`Deadline`] wait for a condition; [`Ports`] and [`free_port`] allocate loopback ports.
 //! - [`fuse`] has the protocol for disks with delays and bad blocks.
 //! - [`diff()`] formats the difference between two outputs.
@@ -34,6 +35,7 @@ pub mod grpc;
 mod hosts;
 pub mod http;
 mod member;
+pub mod plot;
 mod ports;
 mod process;
 pub mod programs;

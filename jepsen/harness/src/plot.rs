@@ -1,6 +1,10 @@
-//! Plots quantities against time, in panels that share the time axis and start at zero.
+//! Plots quantities against time, in panels that share the time axis and start at zero. Also tells whether a
+//! quantity levels off.
 
 use std::fmt::Write;
+
+/// The largest ratio between the [`late_peaks`] of a quantity that levels off.
+pub const GROWTH_MAX: f64 = 1.1;
 
 const WIDTH: f64 = 760.0;
 const LEFT: f64 = 70.0;
@@ -11,10 +15,10 @@ const TITLE: f64 = 40.0;
 const BOTTOM: f64 = 40.0;
 
 /// A title, and pairs of seconds and value.
-pub(super) type Series = (&'static str, Vec<(f64, f64)>);
+pub type Series = (&'static str, Vec<(f64, f64)>);
 
 /// Renders one panel per series as SVG.
-pub(super) fn svg(panels: &[Series], seconds: f64) -> String {
+pub fn svg(panels: &[Series], seconds: f64) -> String {
     let height = PANEL * panels.len() as f64 + BOTTOM;
     let end = panels.iter().flat_map(|(_, points)| points).map(|point| point.0).fold(seconds, f64::max);
     let x = |at: f64| LEFT + at / end * (WIDTH - LEFT - RIGHT);
@@ -48,4 +52,23 @@ pub(super) fn svg(panels: &[Series], seconds: f64) -> String {
         out += &text(x(at), height - BOTTOM + 20.0, "middle", &format!("{:.1} min", at / 60.0));
     }
     out + "</svg>\n"
+}
+
+/// Returns the peaks in the middle third and in the last third of `seconds`.
+pub fn late_peaks(points: &[(f64, f64)], seconds: f64) -> [f64; 2] {
+    [1, 2].map(|third| {
+        let within = points.iter().filter(|(at, _)| ((3.0 * at / seconds) as u32).min(2) == third);
+        within.map(|(_, value)| *value).fold(0.0, f64::max)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_peaks_exclude_the_first_third_and_include_late_readings() {
+        let points = [(0.0, 9.0), (3.0, 4.0), (5.0, 2.0), (6.0, 3.0), (9.5, 5.0)];
+        assert_eq!(late_peaks(&points, 9.0), [4.0, 5.0]);
+    }
 }

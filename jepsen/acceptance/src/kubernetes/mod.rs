@@ -12,6 +12,7 @@ mod informer;
 mod kubeadm;
 pub(crate) mod life_cycle;
 mod probes;
+pub(crate) mod soak;
 pub(crate) mod stateful_set;
 mod store;
 pub(crate) mod swap;

@@ -71,6 +71,14 @@ impl Store {
         }
     }
 
+    pub(super) fn pid(&self, index: usize) -> u32 {
+        self.processes[&index].pid()
+    }
+
+    pub(super) fn data_dir(&self, index: usize) -> PathBuf {
+        self.kubeadm.hosts[index].data_dir()
+    }
+
     pub(super) fn kill(&mut self, index: usize) {
         self.processes.remove(&index).expect("the member runs").kill();
     }

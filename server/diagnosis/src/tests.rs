@@ -482,3 +482,15 @@ fn no_claim_is_made_about_the_links_between_followers_of_etcd() {
     assert!(diagnosis.unchecked[0].contains("links that drop packets between followers"));
     assert!(!cluster.has_top());
 }
+
+#[test]
+fn a_member_that_has_never_started_is_shown_with_a_single_refusal_of_a_caller() {
+    let reason = "client certificate authentication failed";
+    let refusal = json!({ "topic": "peer_port", "reason": reason, "count": 1, "silence": 40 });
+    let mut cluster = cluster(&json!({ "a": { "observations": [refusal] }, "c": null }));
+    cluster.members[2].name.clear();
+    let diagnosis = diagnose(&cluster);
+    assert_eq!(diagnosis.findings[0].title, "Member c at http://c:2380 has never started");
+    assert!(diagnosis.findings[0].evidence.contains(reason));
+    assert!(diagnosis.findings[0].advice.contains("correct its peer certificate"));
+}

@@ -179,10 +179,18 @@ fn member_down(cluster: &Cluster, member: &Member, has_quorum: bool) -> Finding 
     let mut evidence = peers::evidence(cluster, |_, to| to.id == member.id);
     if member.name.is_empty() {
         let title = format!("Member {name} at {} has never started", member.peer_urls.join(","));
+        let refused = peers::refused_callers(cluster);
+        let advice = if refused.is_empty() {
+            "Start the member at that URL, or remove it if it was added by mistake."
+        } else {
+            "If the refused caller is that member, correct its peer certificate or its peer TLS flags. Then start the \
+             member at that URL."
+        };
         return Finding::new(Kind::MemberDown, Warning, title)
             .on([member])
+            .evidence(refused)
             .evidence(evidence)
-            .advice("Start the member at that URL, or remove it if it was added by mistake.")
+            .advice(advice)
             .command(MEMBER_LIST);
     }
     if evidence.is_empty() {

@@ -77,6 +77,18 @@ pub(super) fn evidence(cluster: &Cluster, selects: impl Fn(&Member, &Member) -> 
     describe(failures(cluster).iter().filter(|it| selects(it.from, it.to) && !has_finding(it)))
 }
 
+/// Describes the callers that the peer ports have refused, however briefly. A new member exits at such a refusal.
+pub(super) fn refused_callers(cluster: &Cluster) -> String {
+    let refused = cluster.observations().filter(|(_, seen)| seen.topic == Topic::PeerPort);
+    let sentences = refused.take(SENTENCES_MAX).map(|(member, seen)| describe_rejection(member, seen));
+    sentences.collect::<Vec<_>>().join(" ")
+}
+
+fn describe_rejection(member: &Member, seen: &Observation) -> String {
+    let seen = Observation { reason: reason(seen).to_owned(), ..seen.clone() };
+    sentence(&format!("The peer port of {} has refused a caller", member.label()), &seen)
+}
+
 /// Returns whether a detour to this member may be left from its start.
 pub(super) fn has_just_started(member: &Member) -> bool {
     member.report.as_ref().is_some_and(|it| it.source == Source::Member && it.uptime < DETOUR_LINGER)
@@ -220,9 +232,7 @@ fn refused(cluster: &Cluster, failures: &[Failure<'_>]) -> Option<Finding> {
     let mut finding =
         Finding::new(Kind::PeerConnectionsFail, Warning, title).on(members).evidence(describe(failures));
     for (member, seen) in rejected.into_iter().take(SENTENCES_MAX) {
-        let seen = Observation { reason: reason(seen).to_owned(), ..seen.clone() };
-        finding = finding
-            .evidence(sentence(&format!("The peer port of {} has refused a caller", member.label()), &seen));
+        finding = finding.evidence(describe_rejection(member, seen));
     }
     let advice = cause.map_or("Compare the peer URLs and the peer TLS flags of the members.", |it| it.advice);
     Some(finding.advice(advice).command(MEMBER_LIST))

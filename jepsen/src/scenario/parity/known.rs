@@ -21,6 +21,14 @@ pub(super) const KNOWN: &[Known] = &[
         harms: &[EndedWatch],
         than: "Cairn 0.4.0",
     },
+    Known {
+        reason: "A leader of etcd that is cut off acknowledges renewals for two more seconds, so Patroni starts to wait \
+                 later. Cairn asks a quorum first, because another leader may have ended the lease.",
+        cases: &["sick.cut.leader.3"],
+        cells: &["patroni/one"],
+        harms: &[LostLease],
+        than: "etcd",
+    },
 ];
 
 /// An entry excuses only these kinds of harm, in these cells of these cases, and only beside this server.

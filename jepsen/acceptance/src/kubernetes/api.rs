@@ -70,6 +70,15 @@ impl Api {
         wait_for(path, || send(&request, &[200]));
     }
 
+    /// Patches an object if its last change has this revision, and returns the object. Returns `None` after a conflict.
+    pub(super) fn patch_at(&self, path: &str, revision: u64, mut patch: Value) -> Option<Value> {
+        patch["metadata"]["resourceVersion"] = revision.to_string().into();
+        let request = self.request("PATCH", path).body("application/merge-patch+json", patch.to_string());
+        let body = wait_for(path, || send(&request, &[200, 409]));
+        let object: Value = serde_json::from_str(&body).expect("the response is JSON");
+        (object["kind"] != "Status").then_some(object)
+    }
+
     pub(super) fn define_widgets(&self) {
         let schema = json!({ "openAPIV3Schema": { "type": "object" } });
         let definition = json!({

@@ -46,7 +46,8 @@ impl Informer {
         std::mem::take(&mut self.history)
     }
 
-    fn handle_events(&mut self, api: &Api) {
+    /// Handles the events that have arrived, and resumes a closed watch.
+    pub(super) fn handle_events(&mut self, api: &Api) {
         let closed = self.watch.exit_status().is_some();
         let log = self.watch.log();
         // The other lines are kubectl's errors, or incomplete.

@@ -4,7 +4,6 @@
 //! level off, and so must the archive's size. All intervals are shares of the run, so that a short run sees as many
 //! compactions and faults as a long one.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::sync::Mutex;
@@ -16,18 +15,21 @@ use cairn_harness::plot::{self, Series};
 use cairn_harness::{Archive, Signal, programs, usage};
 use serde_json::{Value, json};
 
-use super::api::{Api, WIDGETS};
+use super::api::{Api, Versions, WIDGETS, revision};
 use super::informer::Informer;
 use super::store::Store;
 use super::{ARCHIVE, EVENTS, KUBERNETES, PODS, Site, locate};
 use crate::support::output;
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const SOAKED: &str = "/api/v1/namespaces/default/configmaps?labelSelector=app%3Dsoak";
+/// The widget whose changes the informer must see.
+const COUNTER: &str = "counter";
 const OBJECTS: usize = 1_000;
 const OBJECT_BYTES: usize = 3_000;
 /// The time between the starts of two updates.
 const PACE: Duration = Duration::from_millis(40);
-/// Among this many updates, the client also creates one event and lists the pods once.
+/// Among this many updates, the client also creates one event, changes the widget and lists the pods once.
 const UPDATES_PER_EVENT: usize = 25;
 
 const READINGS: u32 = 240;
@@ -65,10 +67,11 @@ pub(crate) fn run() {
         site.api.create(CONFIG_MAPS, &json!({ "metadata": metadata, "data": data(number) }));
     }
     site.control_plane.restart_exited();
+    site.check_works(COUNTER, 4);
     site.informer.take_history();
 
     let load = Load::default();
-    let (panels, updates) = thread::scope(|scope| {
+    let (panels, done) = thread::scope(|scope| {
         let client = scope.spawn(|| load.run(&site.api));
         let _stop = StopOnDrop(&load);
         let panels = observe(&mut site.store, &mut site.informer, &site.api, &archive, &load, duration);
@@ -81,15 +84,26 @@ pub(crate) fn run() {
     let growing = report(&panels, duration);
 
     site.control_plane.assert_running();
-    check_objects(&site.api, updates);
+    assert!(site.api.list(SOAKED).versions == done.versions, "one of the last updates is lost");
+    site.informer.await_state(&site.api, &site.api.list(WIDGETS).versions);
+    assert_eq!(site.informer.take_history(), vec![format!("MODIFIED {COUNTER}"); done.changes]);
     site.check_works("soaked", 5);
     archive.wait_for(site.api.list(WIDGETS).revision.cast_signed()).expect("the last write is archived");
     output(archive.command("verify").arg("--all"));
     println!(
-        "none of {updates} updates is lost, the controllers kept their leases, and the archive verifies"
+        "none of {} updates and {} events is lost, and the archive verifies",
+        done.updates, done.changes
     );
     assert!(growing.is_empty(), "these do not level off: {growing:?}");
     site.finish();
+}
+
+/// The acknowledged writes of the load.
+struct Done {
+    versions: Versions,
+    updates: usize,
+    /// The number of the widget's changes.
+    changes: usize,
 }
 
 /// A client that updates one object after another.
@@ -101,12 +115,13 @@ struct Load {
 }
 
 impl Load {
-    /// Returns the number of the first update that it has not made.
-    fn run(&self, api: &Api) -> usize {
-        let mut number = OBJECTS;
+    fn run(&self, api: &Api) -> Done {
+        let mut done = Done { versions: api.list(SOAKED).versions, updates: 0, changes: 0 };
         while !self.is_stopping.load(Ordering::SeqCst) {
-            let started = Instant::now();
-            api.patch(&format!("{CONFIG_MAPS}/{}", object_name(number)), &json!({ "data": data(number) }));
+            let (number, started) = (OBJECTS + done.updates, Instant::now());
+            let version = done.versions.get_mut(&object_name(number)).expect("the object was created");
+            *version = update(api, number, *version);
+            done.updates += 1;
             self.latencies.lock().expect("no holder panics").push(started.elapsed());
             if number.is_multiple_of(UPDATES_PER_EVENT) {
                 let metadata = json!({ "name": format!("event-{number}") });
@@ -114,12 +129,17 @@ impl Load {
                     EVENTS,
                     &json!({ "metadata": metadata, "involvedObject": { "namespace": "default" } }),
                 );
+                let annotations = json!({ "update": number.to_string() });
+                api.patch(
+                    &format!("{WIDGETS}/{COUNTER}"),
+                    &json!({ "metadata": { "annotations": annotations } }),
+                );
+                done.changes += 1;
                 api.list(PODS);
             }
-            number += 1;
             thread::sleep(PACE.saturating_sub(started.elapsed()));
         }
-        number
+        done
     }
 
     /// Returns the p99 since the last call, in milliseconds, unless no update has finished.
@@ -139,7 +159,7 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-/// Injects the faults and takes the readings. Before each reading, a new widget must reach the informer exactly once.
+/// Injects the faults and takes the readings.
 fn observe(
     store: &mut Store,
     informer: &mut Informer,
@@ -157,10 +177,7 @@ fn observe(
         if let Some(index) = killed {
             store.restart(index);
         }
-        let widget = format!("reading-{reading}");
-        api.create_widget(&widget);
-        informer.await_state(api, &api.list(WIDGETS).versions);
-        assert_eq!(informer.take_history(), [format!("ADDED {widget}")]);
+        informer.handle_events(api);
 
         let resident = usage::of(pid).expect("the member runs").rss_bytes;
         let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).expect("the member runs").count();
@@ -179,14 +196,15 @@ fn observe(
     panels
 }
 
-/// Pauses the leader or the first member, or kills another member and returns its index. Each third of the run has the
-/// same four faults.
+/// Pauses the leader or the first member, or kills the leader or a follower and returns its index. Each third of the run
+/// has these four faults.
 fn inject_fault(store: &mut Store, number: u32) -> Option<usize> {
     let (index, kills) = match number % 4 {
         0 => (store.leader(), false),
-        1 => (1, true),
-        2 => (0, false),
-        _ => (2, true),
+        1 => (0, false),
+        // The first member has lost any leadership in its pause.
+        2 => (store.leader().max(1), true),
+        _ => (if store.leader() == 1 { 2 } else { 1 }, true),
     };
     if kills {
         store.kill(index);
@@ -218,15 +236,14 @@ fn report(panels: &[Series; 5], duration: Duration) -> Vec<&'static str> {
     growing
 }
 
-/// Checks that each object has its last acknowledged update.
-fn check_objects(api: &Api, updates: usize) {
-    let list = api.get(&format!("{CONFIG_MAPS}?labelSelector=app%3Dsoak"));
-    let items = list["items"].as_array().expect("a list has items");
-    let stored: BTreeMap<String, &Value> =
-        items.iter().map(|item| (super::api::name(item), &item["data"])).collect();
-    for number in updates - OBJECTS..updates {
-        assert!(stored.get(&object_name(number)) == Some(&&data(number)), "update {number} is lost");
-    }
+/// Makes an update, which fails unless the object still has the previous one. Returns the update's revision.
+fn update(api: &Api, number: usize, previous: u64) -> u64 {
+    let path = format!("{CONFIG_MAPS}/{}", object_name(number));
+    // After a conflict, an attempt without a response must have succeeded.
+    let object =
+        api.patch_at(&path, previous, json!({ "data": data(number) })).unwrap_or_else(|| api.get(&path));
+    assert!(object["data"] == data(number), "the update before update {number} is lost");
+    revision(&object)
 }
 
 fn object_name(update: usize) -> String {

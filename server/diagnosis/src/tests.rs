@@ -141,6 +141,7 @@ fn incidents() -> Vec<(&'static str, Value)> {
         ("stuck_watcher:b", json!({ "b": { "slowWatchers": 1 } })),
         ("slow_reads!b overloaded!b requests_refused!b", json!({ "b": { "recent": { "read": 1, "queue": 1, "refusalRate": 9 } } })),
         ("archive_failing!!a archive_behind!!", json!({ "a": { "archive": { "lag": 61, "verified": NOW, "failure": "denied" } } })),
+        ("archive_failing!c", json!({ "all": { "archive": { "verified": NOW } }, "c": { "archive": { "lag": 61 } } })),
         ("archive_gap! archive_unverified!", json!({ "a": { "archive": { "gap": NOW, "verified": NOW - 200_000 } } })),
         ("variable_ignored!a", json!({ "a": { "ignoredVariables": ["ETCD_BACKUP_DIR"] } })),
         ("backup_failed!a backup_missing!", json!({ "a": { "backup": { "failing": true, "overdue": true } } })),
@@ -493,4 +494,10 @@ fn a_member_that_has_never_started_is_shown_with_a_single_refusal_of_a_caller() 
     assert_eq!(diagnosis.findings[0].title, "Member c at http://c:2380 has never started");
     assert!(diagnosis.findings[0].evidence.contains(reason));
     assert!(diagnosis.findings[0].advice.contains("correct its peer certificate"));
+
+    cluster.members.remove(1);
+    cluster.members[0].report.as_mut().unwrap().leader = Some("0".to_owned());
+    let diagnosis = diagnose(&cluster);
+    assert_eq!(diagnosis.findings[0].kind, Kind::NoQuorum);
+    assert!(diagnosis.findings[0].evidence.contains(reason));
 }

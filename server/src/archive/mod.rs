@@ -195,7 +195,8 @@ impl Member for Host {
                 tracing::info!(%timeline, "deleted an old timeline from the archive")
             }
             Event::FollowerUploaded => tracing::warn!(
-                "archived entries that the leader has not; if this repeats, check the leader's flags and log"
+                "archived entries that the leader has not; if this repeats, check the leader's flags and log, and \
+                 that all members share one archive"
             ),
             Event::Failed(error) => {
                 if self.metrics.archive().count_failure(&error) {

@@ -152,6 +152,7 @@ fn no_quorum(cluster: &Cluster, missing: &[&Member]) -> Finding {
     if missing.iter().all(|member| member.name.is_empty()) {
         let urls = list(missing.iter().flat_map(|member| &member.peer_urls).map(String::as_str));
         return finding(format!("There is no quorum, because the added member {names} at {urls} has never started"))
+            .evidence(peers::refused_callers(cluster))
             .advice(
                 "Start that member at that URL, with the settings that member add has printed. Without a quorum it cannot \
                  be removed. If it cannot start and only one member has the data, restart that one once with \
@@ -294,8 +295,8 @@ fn elections(cluster: &Cluster) -> Option<Finding> {
         Finding::new(Kind::FrequentElections, severity, "The leader changes often")
             .evidence(format!("{} has seen {} changes within 15 minutes.", member.label(), recent.elections))
             .advice(
-                "Unless members were restarted, heartbeats are late. Check the CPUs, the disks and the network, or \
-                 raise --election-timeout.",
+                "Unless you have restarted members or moved the leader, heartbeats are late. Check the CPUs, the disks \
+                 and the network, or raise --election-timeout.",
             )
     })
 }

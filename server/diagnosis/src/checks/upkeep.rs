@@ -7,7 +7,7 @@ use cairn_core::node::condition::Changeover;
 use super::modes::condition;
 use crate::finding::Severity::{Critical, Notice, Warning};
 use crate::finding::{Finding, Kind};
-use crate::report::{Archive, BACKUP_GRACE, Backup, Certificate, Cluster, Member, backup_time};
+use crate::report::{Archive, BACKUP_GRACE, Backup, Certificate, Cluster, Member, Report, backup_time};
 use crate::text::{duration, list, plural};
 
 const DAY: u64 = 86_400;
@@ -81,7 +81,7 @@ fn archive(cluster: &Cluster) -> Vec<Finding> {
                 .advice("Check the bucket, the credentials and the key on that member's host.");
         found.push(finding.command("cairnctl backup list URL"));
     }
-    // A follower learns of the archive's progress from the leader, so its lag also grows while it is cut off.
+    // A follower's lag also grows while only that follower does not see the archive.
     let leader = cluster.leader().and_then(|leader| leader.report.as_ref()?.archive.as_ref());
     let lag = leader.map_or_else(|| most(|archive| archive.lag), |archive| archive.lag);
     if lag > ARCHIVE_LAG_MAX {
@@ -89,6 +89,12 @@ fn archive(cluster: &Cluster) -> Vec<Finding> {
             .evidence(format!("A write has waited for {}.", duration(lag as f64)))
             .advice("The leader's log has the reason. Check that every member has --archive-url.");
         found.push(finding.command("journalctl -u cairn --grep archive"));
+    }
+    for (member, archive) in archives().filter(|_| lag <= ARCHIVE_LAG_MAX) {
+        let follows = member.report.as_ref().is_some_and(Report::has_leader);
+        if follows && archive.lag > ARCHIVE_LAG_MAX && archive.failure.is_none() {
+            found.push(separate_archive(member, archive));
+        }
     }
     let age = |time: u64| (time > 0).then(|| cluster.now.saturating_sub(time));
     if let Some(age) = age(most(|archive| archive.gap)).filter(|age| *age < DAY) {
@@ -107,10 +113,24 @@ fn archive(cluster: &Cluster) -> Vec<Finding> {
     if let Some((severity, evidence)) = unverified {
         let finding = Finding::new(Kind::ArchiveUnverified, severity, "The archive needs a verification")
             .evidence(evidence)
-            .advice("Verify the archive daily.");
+            .advice(
+                "Verify the archive daily. Add the members' --archive-key-file and --archive-credentials.",
+            );
         found.push(finding.command("cairnctl backup verify URL"));
     }
     found
+}
+
+/// Describes a follower whose archive lacks the writes that the leader has archived.
+fn separate_archive(member: &Member, archive: &Archive) -> Finding {
+    let name = member.label();
+    Finding::new(Kind::ArchiveFailing, Warning, format!("{name} does not see what the leader archives"))
+        .on([member])
+        .evidence(format!("Its archive has lacked a write for {}.", duration(archive.lag as f64)))
+        .advice(
+            "Give all members the same --archive-url. A directory must be on storage that all hosts share.",
+        )
+        .command("cairnctl backup list URL")
 }
 
 fn backups(cluster: &Cluster) -> Vec<Finding> {

@@ -1,4 +1,4 @@
-//! Keeps the history from before the last compaction, so that the member's own delay does not cancel a watcher.
+//! Keeps the history from before the last compaction, so that a wait for the member's disk does not cancel a watcher.
 //!
 //! A writer does not wait for watchers, so a compaction can pass a watcher whose client reads everything at once. That
 //! watcher catches up from a view of the store as it was. Only one view is kept, so a second compaction cancels the watcher.

@@ -52,6 +52,17 @@ pub fn of(pid: u32) -> io::Result<Usage> {
     })
 }
 
+/// Returns the peak resident memory of process `pid` since the last call, in bytes.
+///
+/// # Errors
+/// The process does not exist or belongs to another user.
+pub fn take_rss_peak(pid: u32) -> io::Result<u64> {
+    let peak = of(pid)?.rss_peak_bytes;
+    // proc(5) defines this value: it resets the peak to the current size.
+    fs::write(format!("/proc/{pid}/clear_refs"), "5")?;
+    Ok(peak)
+}
+
 fn cpu(stat: &str) -> Option<Duration> {
     // The command name may contain spaces and parentheses, so parse from the last parenthesis.
     let (_, fields) = stat.rsplit_once(')')?;

@@ -41,7 +41,7 @@ const PAUSE: Duration = Duration::from_secs(3);
 
 /// The panels of the plot. All but the last must level off.
 const TITLES: [&str; 5] = [
-    "Memory of the member that never restarts, MiB",
+    "Peak memory of the member that never restarts, MiB",
     "Its file descriptors",
     "Its data directory, MiB",
     "The archive, MiB",
@@ -176,10 +176,12 @@ fn observe(
         thread::sleep((duration * reading / READINGS).saturating_sub(started.elapsed()));
         if let Some(index) = killed {
             store.restart(index);
+            // Only the leader writes the archive. The thirds are comparable only if the first member leads in each.
+            store.move_leader(0);
         }
         informer.handle_events(api);
 
-        let resident = usage::of(pid).expect("the member runs").rss_bytes;
+        let resident = usage::take_rss_peak(pid).expect("the member runs");
         let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).expect("the member runs").count();
         let values = [
             Some(resident as f64 / f64::from(1 << 20)),

@@ -143,8 +143,7 @@ impl Store {
         mut meanwhile: impl FnMut(),
     ) {
         let host = self.kubeadm.hosts[index].clone();
-        let status = wait_for("the member's ID", || self.query(&host.client_url(), &["endpoint", "status"]));
-        let id = status[0]["Status"]["header"]["member_id"].as_u64().expect("a member has an ID");
+        let id = self.member_id(index);
         let mut command = self.etcdctl_of(archive, &self.kubeadm.endpoints());
         command.args(["convert", "replace", &format!("{id:x}"), "--name", &host.name]);
         command.args(["--peer-urls", &host.peer_url(), "--client-url", &host.client_url()]);
@@ -191,6 +190,20 @@ impl Store {
             let index = self.kubeadm.hosts.iter().position(|host| leader["Endpoint"] == host.client_url());
             Ok(index.expect("the endpoint is a member's"))
         })
+    }
+
+    pub(super) fn move_leader(&self, index: usize) {
+        let (id, endpoints) = (self.member_id(index), self.kubeadm.endpoints());
+        wait_for("the transfer of leadership", || {
+            let finished = programs::run(self.etcdctl(&endpoints).args(["move-leader", &format!("{id:x}")]));
+            finished.expect("etcdctl starts").into_result()
+        });
+    }
+
+    fn member_id(&self, index: usize) -> u64 {
+        let url = self.kubeadm.hosts[index].client_url();
+        let status = wait_for("the member's ID", || self.query(&url, &["endpoint", "status"]));
+        status[0]["Status"]["header"]["member_id"].as_u64().expect("a member has an ID")
     }
 
     pub(super) fn member_ids(&self) -> BTreeSet<u64> {

@@ -418,16 +418,17 @@ impl Handle {
         });
         async move {
             submitted?;
-            let Outcome { result, stages } = outcome.await.unwrap_or_else(|_| {
-                let stages = Stages::default();
-                Outcome { result: Err(Error::Stopped), stages }
-            });
-            let result = match result {
-                Ok(Reply { large: Some(LargeReply::Deferred(deferred)), .. }) => {
-                    Box::pin(deferred.wait(client_timeout)).await
-                }
-                result => result,
+            // No reply lives across an `await`, because every caller would have to store and copy that space.
+            let (deferred, stages) = {
+                let stopped = |_| Outcome { result: Err(Error::Stopped), stages: Stages::default() };
+                let Outcome { result, stages } = outcome.await.unwrap_or_else(stopped);
+                let Ok(Reply { large: Some(LargeReply::Deferred(deferred)), .. }) = result else {
+                    stages::record(submitted_at, stages);
+                    return result;
+                };
+                (Box::pin(deferred.wait(client_timeout)), stages)
             };
+            let result = deferred.await;
             stages::record(submitted_at, stages);
             result
         }

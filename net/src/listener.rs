@@ -559,27 +559,30 @@ impl Serve {
         info: TcpConnectInfo,
         certificate: Option<PeerCertificate>,
     ) -> Response<Content> {
-        let refusal = headers::check_field_count(request.headers(), is_grpc);
-        if let Some(refusal) = refusal.or_else(|| is_grpc.then(|| grpc::check(&request))?) {
+        if let Some(refusal) = refusal(&request, is_grpc) {
             return refusal.map(|body| Content::Routed(body, None));
         }
         if let Some(certificate) = certificate {
             request.extensions_mut().insert(certificate);
         }
-        let mut request = match (&self.direct, method) {
-            // Boxed, because hyper moves this future several times before polling it.
-            (Some(direct), Some(method)) => match Box::pin(direct.respond(method, request, &info)).await {
-                Ok(response) => return response.map(Content::Direct),
-                Err(request) => request,
-            },
-            _ => request.map(axum::body::Body::new),
+        // Both paths are boxed, because hyper moves this future several times before polling it.
+        let routed = {
+            let mut request = match (&self.direct, method) {
+                (Some(direct), Some(method)) => {
+                    match Box::pin(direct.respond(method, request, &info)).await {
+                        Ok(response) => return response.map(Content::Direct),
+                        Err(request) => request,
+                    }
+                }
+                _ => request.map(axum::body::Body::new),
+            };
+            request.extensions_mut().insert(info);
+            if request.headers().contains_key(header::UPGRADE) {
+                request.extensions_mut().insert(self.closed.clone());
+            }
+            Box::pin(self.route(request, is_grpc))
         };
-        request.extensions_mut().insert(info);
-        if request.headers().contains_key(header::UPGRADE) {
-            request.extensions_mut().insert(self.closed.clone());
-        }
-        // Boxed, to keep the future of a direct call small.
-        let mut response = Box::pin(self.route(request, is_grpc)).await;
+        let mut response = routed.await;
         let claim = response.extensions_mut().remove();
         response.map(|body| Content::Routed(body, claim))
     }
@@ -658,6 +661,12 @@ fn turn<C: Future>(
     let ended = calls.poll(cx, |cx| connection.as_mut().poll(cx));
     out.flush(cx);
     ended
+}
+
+/// Returns the response to a request whose head is unacceptable.
+fn refusal(request: &Request<Incoming>, is_grpc: bool) -> Option<axum::response::Response> {
+    let too_many_fields = headers::check_field_count(request.headers(), is_grpc);
+    too_many_fields.or_else(|| is_grpc.then(|| grpc::check(request))?)
 }
 
 fn is_grpc<B>(request: &Request<B>) -> bool {

@@ -19,8 +19,8 @@ use crate::row_frames::{Part, RowFrames};
 pub struct Reply {
     /// Header and body.
     pub response: Response,
-    /// The store view; present only for `Request::Snapshot`.
-    pub view: Option<StoreView>,
+    /// The store view; present only for `Request::Snapshot`. The box keeps all other replies small.
+    pub view: Option<Box<StoreView>>,
     /// Present only if the response is large.
     pub large: Option<LargeReply>,
 }

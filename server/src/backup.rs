@@ -214,7 +214,7 @@ impl Backups {
         let (done, written) = oneshot::channel();
         let work = move || {
             let (started, _open) = (Instant::now(), metrics.view_opened());
-            let result = export::from_view(view, &options.directory.join(&name));
+            let result = export::from_view(*view, &options.directory.join(&name));
             if result.is_ok() {
                 metrics.snapshot_streamed(started.elapsed());
                 if may_rotate && let Err(error) = rotate(&options, &name) {

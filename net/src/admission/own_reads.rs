@@ -54,6 +54,6 @@ impl ClientHandle {
             Err(error) => return Err(error),
         }
         let reply = self.admission.0.dispatcher.request(Request::Snapshot, None).await?;
-        reply.view.ok_or_else(unexpected_reply)
+        reply.view.map(|view| *view).ok_or_else(unexpected_reply)
     }
 }

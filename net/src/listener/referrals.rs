@@ -5,14 +5,16 @@
 
 use cairn_core::error::Error;
 use cairn_core::referral;
-use http::{HeaderValue, Response, StatusCode, header};
+use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 
 use crate::admission::Delivery;
 use crate::fair::Source;
 
+static MODE: HeaderName = HeaderName::from_static(referral::HEADER);
+
 /// Gives a referral the form that its client needs. Other responses stay as they are.
 pub(super) fn deliver<B>(response: &mut Response<B>, delivery: Delivery) -> Result<(), h2::Error> {
-    let Some(mode) = response.headers().get(referral::HEADER) else { return Ok(()) };
+    let Some(mode) = response.headers().get(&MODE) else { return Ok(()) };
     let reason = Error::Referred(mode.to_str().unwrap_or_default().to_owned()).to_string();
     match (delivery, response.headers_mut().get_mut("grpc-message")) {
         (Delivery::TransportError, _) => return Err(h2::Reason::REFUSED_STREAM.into()),

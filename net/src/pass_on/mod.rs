@@ -203,11 +203,12 @@ impl Dispatcher {
         reply: impl Future<Output = Result<Reply, Error>> + Send,
         passed: PassedRequest,
     ) -> Result<Reply, Error> {
-        let falls_sick = async { self.local().status().wait_for(MemberStatus::passes_on).await.is_ok() };
-        match select(pin!(reply), pin!(falls_sick)).await {
-            Either::Left((result, _)) => result,
-            Either::Right((true, reply)) => Box::pin(self.read(&passed, Some(reply.boxed()))).await,
-            Either::Right((false, reply)) => reply.await,
-        }
+        let (mut reply, mut status) = (pin!(reply), self.local().status());
+        // The reply must not live across the later `await`, because each read would have to store and copy that space.
+        let is_sick = match select(reply.as_mut(), pin!(status.wait_for(MemberStatus::passes_on))).await {
+            Either::Left((result, _)) => return result,
+            Either::Right((changed, _)) => changed.is_ok(),
+        };
+        if is_sick { Box::pin(self.read(&passed, Some(reply.boxed()))).await } else { reply.await }
     }
 }

@@ -181,7 +181,7 @@ async fn a_snapshot_comes_from_the_serving_peer() {
     let Pair { dispatcher, mut peer, .. } = pair().await;
     let snapshot = dispatcher.request_as(Caller::Anonymous, Request::Snapshot, in_frames());
     let view = Store::open(Arc::new(MemBackend::new())).unwrap().view();
-    peer.next_request().await.1.send(Ok(Reply { view: Some(view), ..empty_reply() }).into());
+    peer.next_request().await.1.send(Ok(Reply { view: Some(Box::new(view)), ..empty_reply() }).into());
     let Some(LargeReply::Export(mut export)) = snapshot.await.unwrap().large else { panic!("no file") };
     let read = tokio::task::spawn_blocking(move || {
         let mut bytes = Vec::new();

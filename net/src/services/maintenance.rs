@@ -107,7 +107,7 @@ impl Maintenance for MaintenanceService {
         let views = member.info.views.clone();
         let export: Box<dyn FnOnce() -> std::io::Result<Export> + Send> =
             match (reply.view.take(), reply.large.take()) {
-                (Some(view), _) => Box::new(move || views.export(view)),
+                (Some(view), _) => Box::new(move || views.export(*view)),
                 (None, Some(LargeReply::Export(file))) => Box::new(move || Ok((file.size, file as _))),
                 (None, _) => return Err(mismatch(&reply)),
             };

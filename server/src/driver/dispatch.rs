@@ -35,7 +35,7 @@ impl Driver {
                         ResponseBody::Snapshot { view } => self.node.take_view(view),
                         _ => None,
                     };
-                    Reply { response, view, large: None }
+                    Reply { response, view: view.map(Box::new), large: None }
                 });
                 self.respond(id, result);
             }

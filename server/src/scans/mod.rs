@@ -76,7 +76,7 @@ impl Scans {
         let started = Instant::now();
         let view = self.handle.request(Request::Snapshot, None).await.ok()?.view?;
         let Space { revision, compact_revision, total, .. } =
-            self.scan(turn, view, String::new()).await.ok()?;
+            self.scan(turn, *view, String::new()).await.ok()?;
         let space = cairn_diagnosis::Space {
             live_bytes: total.live_bytes,
             history_bytes: total.stored_bytes.saturating_sub(total.live_bytes),

@@ -219,7 +219,7 @@ impl Verifier {
     async fn current_view(&self) -> Result<(StoreView, Term), String> {
         self.catch_up().await?;
         let reply = self.handle.request(Request::Snapshot, None).await.map_err(|error| error.to_string())?;
-        Ok((reply.view.ok_or("the node returned no view")?, reply.response.header.raft_term))
+        Ok((*reply.view.ok_or("the node returned no view")?, reply.response.header.raft_term))
     }
 
     async fn connect(&self, member: &Member) -> Result<Pool, String> {

@@ -101,7 +101,8 @@ pub enum Health {
 impl Condition {
     /// Returns what a member may do in this condition.
     #[rustfmt::skip]
-    #[inline]
+    // Each request asks for its limits several times. Once inlined, a call computes only the column that it uses.
+    #[inline(always)]
     pub fn duties(self) -> Duties {
         use {Campaign::*, Health::*, Limit::*, Refer::*, Source::*, Vote::*};
         const YES: bool = true;

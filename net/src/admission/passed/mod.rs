@@ -186,7 +186,7 @@ impl PassedCalls {
             _ = exchange.next() => return None,
         };
         match result {
-            Ok(Reply { response, view: Some(view), .. }) => self.export(response, view, &mut exchange).await,
+            Ok(Reply { response, view: Some(view), .. }) => self.export(response, *view, &mut exchange).await,
             Ok(Reply { response, large: Some(LargeReply::Frames(frames)), .. }) => {
                 let (bytes, rows) = (frames.fields_len(), frames.rows());
                 let head = Answer::Rows { response: Box::new(response), bytes, rows };

@@ -144,7 +144,7 @@ impl State {
                 let result = body.map(|body| {
                     let view =
                         matches!(body, ResponseBody::Snapshot { .. }).then(|| view_at(header.revision));
-                    Reply { response: Response { header, body }, view, large: None }
+                    Reply { response: Response { header, body }, view: view.map(Box::new), large: None }
                 });
                 let _ = reply.send(result.into());
                 for key in std::mem::take(&mut self.vanishing) {

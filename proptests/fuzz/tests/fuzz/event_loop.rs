@@ -96,7 +96,7 @@ impl EventLoop {
                         ResponseBody::Snapshot { view } => self.driver.node.take_view(view),
                         _ => None,
                     };
-                    Reply { response, view, large: None }
+                    Reply { response, view: view.map(Box::new), large: None }
                 });
                 if let Some(sender) = self.replies.remove(&id) {
                     // The client may have canceled the request.

@@ -347,7 +347,7 @@ fn membership(cluster: &Cluster) -> Vec<Finding> {
     }
     if versions.len() > 1 {
         let finding = Finding::new(Kind::MixedVersions, Notice, "The members run different releases")
-            .advice("Finish the upgrade. New features wait for the last member.");
+            .advice("Bring all members to one release. New features wait for the last member.");
         let sentences =
             versions.into_iter().map(|(version, names)| format!("{version} runs on {}.", list(names)));
         found.push(sentences.fold(finding, Finding::evidence));

@@ -124,7 +124,7 @@ fn archive(cluster: &Cluster) -> Vec<Finding> {
 /// Describes a follower whose archive lacks the writes that the leader has archived.
 fn separate_archive(member: &Member, archive: &Archive) -> Finding {
     let name = member.label();
-    Finding::new(Kind::ArchiveFailing, Warning, format!("{name} does not see what the leader archives"))
+    Finding::new(Kind::ArchiveBehind, Warning, format!("{name} does not see what the leader archives"))
         .on([member])
         .evidence(format!("Its archive has lacked a write for {}.", duration(archive.lag as f64)))
         .advice(

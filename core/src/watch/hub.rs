@@ -51,8 +51,8 @@ pub struct WatchHub {
     in_flight: InFlightBytes,
     /// The last window read, kept while an unsynced watcher may still use it.
     window: Option<Window>,
-    /// The history before the last compaction, while an unsynced watcher needs it.
-    kept: Option<kept::KeptHistory>,
+    /// The histories before the last compactions, oldest first, while an unsynced watcher needs them.
+    kept: Vec<kept::KeptHistory>,
     tasks: tasks::Tasks,
     backlog: backlog::Backlog,
     /// With these lengths, a watcher becomes synced even if each new event needs a value from the disk.
@@ -93,7 +93,7 @@ impl WatchHub {
             pending: deliver::PendingEvents::default(),
             in_flight: InFlightBytes::default(),
             window: None,
-            kept: None,
+            kept: Vec::new(),
             tasks: tasks::Tasks::default(),
             backlog: backlog::Backlog::default(),
             lengths: RecentLengths::default(),
@@ -352,7 +352,7 @@ impl WatchHub {
     /// Returns the time at which `work` must be called even if nothing else happens.
     pub fn next_deadline(&self) -> Option<Time> {
         let progress = self.timers.first().map(|&(at, _)| at);
-        progress.into_iter().chain(self.kept.as_ref().map(|kept| kept.until)).min()
+        progress.into_iter().chain(self.kept.first().map(|kept| kept.until)).min()
     }
 
     /// Returns the next responses for the transport. Streams are served round-robin.

@@ -391,8 +391,8 @@ fn compact(cluster: &mut TestCluster, id: MemberId) {
 }
 
 #[test]
-fn a_watcher_behind_a_large_deletion_survives_one_compaction() {
-    for compactions in [1, 2] {
+fn a_watcher_behind_a_large_deletion_survives_four_compactions() {
+    for (compactions, expected) in [(1, (20, false)), (3, (20, false)), (4, (0, false)), (5, (0, true))] {
         let (mut cluster, id, _) = cold_cluster_with(1, |config| {
             (config.watch.revision_rows_max, config.watch.catch_up_rows_max) = (5, 5);
             config.apply_rows_max = 5;
@@ -410,7 +410,7 @@ fn a_watcher_behind_a_large_deletion_survives_one_compaction() {
         finish_jobs(&mut cluster, id);
         let complete = events(&cluster).iter().filter(|event| event.prev_kv.is_some()).count();
         let is_canceled = cluster.watch_responses.iter().any(|response| response.canceled);
-        assert_eq!((complete, is_canceled), if compactions == 1 { (20, false) } else { (0, true) });
+        assert_eq!((complete, is_canceled), expected, "{compactions} compactions");
     }
 }
 
@@ -429,6 +429,32 @@ fn a_watcher_whose_credit_waits_for_the_disk_survives_a_compaction() {
     finish_jobs(&mut cluster, id);
     assert_eq!(events(&cluster).iter().filter(|event| event.prev_kv.is_some()).count(), 20);
     assert!(cluster.watch_responses.iter().all(|response| !response.canceled));
+}
+
+#[test]
+fn further_compactions_cost_such_a_watcher_its_oldest_previous_values_before_they_cancel_it() {
+    // Of the first round's ten events, the credit covers four, and the first compaction spares three.
+    for (compactions, expected) in [(3, Some(0)), (4, Some(3)), (5, None)] {
+        let (mut cluster, id, _) = cold_cluster_with(1, |config| config.watch.stream_credit = 4);
+        watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
+        cluster.stall(id, Task::Background);
+        for round in 0..compactions {
+            warm_index(&mut cluster, id);
+            for number in 10 * round..10 * (round + 1) {
+                cluster.call(id, Request::Put(write(number))).unwrap();
+            }
+            let revision = cluster.member(id).node.status().revision - 3;
+            cluster.call(id, Request::Compact { revision, physical: false }).unwrap();
+        }
+        cluster.run(Duration::from_secs(6));
+
+        finish_jobs(&mut cluster, id);
+        let events = events(&cluster);
+        let is_canceled = cluster.watch_responses.iter().any(|response| response.canceled);
+        let missing = events.iter().filter(|event| event.prev_kv.is_none()).count();
+        assert_eq!((!is_canceled).then_some(missing), expected, "{compactions} compactions");
+        assert!(is_canceled || events.len() == 10 * compactions);
+    }
 }
 
 #[test]

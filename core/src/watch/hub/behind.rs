@@ -146,8 +146,7 @@ impl WatchHub {
             }
         }
         // The events of the kept history get no gaps, because a stream's gaps must be in the order of their views.
-        let is_kept =
-            self.kept.as_ref().is_some_and(|kept| kept.view.compact_revision() == store.compact_revision());
+        let is_kept = self.kept.iter().any(|kept| kept.view.compact_revision() == store.compact_revision());
         let lengths = if is_kept { &RecentLengths::default() } else { &self.lengths };
         let gaps = Gaps::new(lengths, self.backlog.is_behind(watcher.group));
         let built = window.try_batch(serial, interest, next, bytes_max, gaps, store)?;

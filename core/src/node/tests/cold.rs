@@ -458,6 +458,26 @@ fn further_compactions_cost_such_a_watcher_its_oldest_previous_values_before_the
 }
 
 #[test]
+fn a_member_that_uses_half_of_its_quota_keeps_only_the_history_before_the_last_compaction() {
+    for compactions in [1, 2] {
+        let (mut cluster, id, _) = cold_cluster_with(1, |config| {
+            (config.watch.stream_credit, config.quota_bytes) = (4, Some(1 << 20));
+        });
+        watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
+        cluster.stall(id, Task::Background);
+        warm_index(&mut cluster, id);
+        for number in 0..10 {
+            cluster.call(id, Request::Put(write(number))).unwrap();
+        }
+        (0..compactions).for_each(|_| compact(&mut cluster, id));
+
+        finish_jobs(&mut cluster, id);
+        let is_canceled = cluster.watch_responses.iter().any(|response| response.canceled);
+        assert_eq!(is_canceled, compactions == 2);
+    }
+}
+
+#[test]
 fn steady_cold_writes_delay_a_progress_notification_only_by_the_reads_before_it() {
     // With a backlog, the watcher starts beyond the changes whose previous lengths the hub knows.
     for backlog in [0, 30] {

@@ -1,8 +1,8 @@
 //! Keeps the history from before the last compactions, so that a wait for the member's disk does not cancel a watcher.
 //!
 //! A writer does not wait for watchers, so a compaction can pass a watcher whose client reads everything at once. That
-//! watcher catches up from a view of the store as it was. If the disk is too slow for good, the watcher reaches the last
-//! view that may be kept. It then gets that view's events without previous values, as from etcd, and so catches up.
+//! watcher catches up from a view of the store as it was. If the disk stays too slow, the watcher's view becomes the oldest
+//! one that may be kept. That view gives no previous values, as etcd gives none after a compaction, so it is quick to read.
 //!
 //! Invariant: a client that does not read keeps a view for at most [`CLIENT_WAIT_MAX`].
 
@@ -32,7 +32,7 @@ impl WatchHub {
         self.deliver();
         self.discard_window();
         if self.slow_watchers == 0 {
-            return self.kept.clear();
+            return self.drop_kept_history();
         }
         if self.kept.len() == VIEWS_MAX {
             self.kept.remove(0);
@@ -42,6 +42,11 @@ impl WatchHub {
             let (view, compacted) = (self.kept[0].view.pin(), self.kept[1].view.compact_revision());
             self.kept[0].view = Box::new(WithoutPrevious { view, compacted });
         }
+    }
+
+    /// Drops the history from before the earlier compactions. Watchers that still need it are cancelled.
+    pub fn drop_kept_history(&mut self) {
+        self.kept.clear();
     }
 
     /// Returns the kept history that has revision `from`, if `store` lacks that revision or its previous values.

@@ -142,6 +142,7 @@ fn incidents() -> Vec<(&'static str, Value)> {
         ("slow_reads!b overloaded!b requests_refused!b", json!({ "b": { "recent": { "read": 1, "queue": 1, "refusalRate": 9 } } })),
         ("archive_failing!!a archive_behind!!", json!({ "a": { "archive": { "lag": 61, "verified": NOW, "failure": "denied" } } })),
         ("archive_behind!c", json!({ "all": { "archive": { "verified": NOW } }, "c": { "archive": { "lag": 61 } } })),
+        ("member_behind!c", json!({ "all": { "archive": { "verified": NOW } }, "c": { "modes": ["behind"], "archive": { "lag": 61 } } })),
         ("archive_gap! archive_unverified!", json!({ "a": { "archive": { "gap": NOW, "verified": NOW - 200_000 } } })),
         ("variable_ignored!a", json!({ "a": { "ignoredVariables": ["ETCD_BACKUP_DIR"] } })),
         ("backup_failed!a backup_missing!", json!({ "a": { "backup": { "failing": true, "overdue": true } } })),

@@ -154,9 +154,9 @@ fn no_quorum(cluster: &Cluster, missing: &[&Member]) -> Finding {
         return finding(format!("There is no quorum, because the added member {names} at {urls} has never started"))
             .evidence(peers::refused_callers(cluster))
             .advice(
-                "Start that member at that URL, with the settings that member add has printed. Without a quorum it cannot \
-                 be removed. If it cannot start and only one member has the data, restart that one once with \
-                 --force-new-cluster.",
+                "Start that member at that URL, with the settings that member add has printed and with a peer certificate \
+                 that the others accept. Without a quorum it cannot be removed. If it cannot start and only one member has \
+                 the data, restart that one once with --force-new-cluster.",
             )
             .command(MEMBER_LIST);
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_core::node::condition::Changeover;
+use cairn_core::node::condition::{Changeover, Contact};
 
 use super::modes::condition;
 use crate::finding::Severity::{Critical, Notice, Warning};
@@ -91,7 +91,9 @@ fn archive(cluster: &Cluster) -> Vec<Finding> {
         found.push(finding.command("journalctl -u cairn --grep archive"));
     }
     for (member, archive) in archives().filter(|_| lag <= ARCHIVE_LAG_MAX) {
-        let follows = member.report.as_ref().is_some_and(Report::has_leader);
+        let is_in_step =
+            |report: &Report| report.has_leader() && condition(report).contact == Contact::InStep;
+        let follows = member.report.as_ref().is_some_and(is_in_step);
         if follows && archive.lag > ARCHIVE_LAG_MAX && archive.failure.is_none() {
             found.push(separate_archive(member, archive));
         }
@@ -128,7 +130,8 @@ fn separate_archive(member: &Member, archive: &Archive) -> Finding {
         .on([member])
         .evidence(format!("Its archive has lacked a write for {}.", duration(archive.lag as f64)))
         .advice(
-            "Give all members the same --archive-url. A directory must be on storage that all hosts share.",
+            "A member that was just paused or cut off notices the archive's progress late. Otherwise give all members the same \
+             --archive-url. A directory must be on storage that all hosts share.",
         )
         .command("cairnctl backup list URL")
 }

@@ -31,6 +31,8 @@ use crate::error::Fatal;
 
 /// The largest flushed layer that is kept as a cache, in bytes.
 const RECENT_BYTES_MAX: usize = 16 << 20;
+/// The same limit if nothing was written during the flush, because an idle member would keep that layer for ever.
+const IDLE_RECENT_BYTES_MAX: usize = 1 << 20;
 /// A layer with more rows is freed by another thread.
 const FREED_ROWS_MAX: usize = 100_000;
 
@@ -455,7 +457,8 @@ impl Overlay {
         assert!(self.view.frozen.is_some(), "a flush was reported but never started");
         self.view.base = backend.view()?;
         let frozen = self.view.frozen.take();
-        if self.frozen_bytes > RECENT_BYTES_MAX {
+        let bytes_max = if self.entries == 0 { IDLE_RECENT_BYTES_MAX } else { RECENT_BYTES_MAX };
+        if self.frozen_bytes > bytes_max {
             self.view.recent = None;
             let retired =
                 frozen.filter(|layer| layer.iter().map(OrdMap::len).sum::<usize>() > FREED_ROWS_MAX);
@@ -483,6 +486,24 @@ mod tests {
 
     fn key(number: u64) -> Bytes {
         Bytes::from(format!("{number:02}"))
+    }
+
+    #[test]
+    fn a_large_flushed_layer_stays_in_memory_only_while_writes_continue() {
+        let large = IDLE_RECENT_BYTES_MAX;
+        for (value_len, is_idle, is_kept) in [(10, true, true), (large, false, true), (large, true, false)] {
+            let backend = MemBackend::new();
+            let mut overlay = Overlay::new(&backend).unwrap();
+            let value = Some(Bytes::from(vec![1; value_len]));
+            overlay.set(Table::History, key(1), value.clone());
+            backend.commit(&overlay.take_flush().unwrap().into_batch()).unwrap();
+            if !is_idle {
+                overlay.set(Table::History, key(2), None);
+            }
+            overlay.finish_flush(&backend).unwrap();
+            assert_eq!(overlay.view.recent.is_some(), is_kept);
+            assert_eq!(overlay.view.get(Table::History, &key(1)).unwrap(), value);
+        }
     }
 
     #[test]

@@ -151,11 +151,6 @@ impl Budget {
         (fits && !state.is_contended()).then(|| self.grant(&mut state, source.cloned(), bytes))
     }
 
-    /// Returns whether no response holds a claim.
-    pub fn is_unused(&self) -> bool {
-        self.state().charged == 0
-    }
-
     /// Claims bytes for the current connection regardless of the limits. For memory that is already
     /// allocated.
     #[cfg(test)]

@@ -356,6 +356,7 @@ fn put_number(frame: &mut Vec<u8>, field: u8, number: i64) {
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;
+    use std::sync::Arc;
 
     use cairn_core::api::{PutRequest, RangeRequest, SortOrder, SortTarget};
     use cairn_core::backend::mem::MemBackend;
@@ -371,7 +372,7 @@ mod tests {
     /// Returns a store whose keys were written in random order, with values from empty to several frames
     /// long.
     fn store(keys: u64) -> Store {
-        let mut store = Store::open(std::sync::Arc::new(MemBackend::new())).unwrap();
+        let mut store = Store::open(Arc::new(MemBackend::new())).unwrap();
         let mut rng = Rng::new(keys);
         for _ in 0..keys * 2 {
             let len = if rng.chance(1, 50) { rng.below(200_000) } else { rng.below(600) };
@@ -460,7 +461,7 @@ mod tests {
                 let mut ended = 0;
                 for (frames, more, requested, message, read) in &mut responses {
                     // A slice is read only after the previous slice was consumed.
-                    if let Ok(slices) = requested.try_recv() {
+                    if let Ok(mut slices) = requested.try_recv() {
                         assert!(requested.try_recv().is_err());
                         let more = more.clone();
                         *read += usize::from(slices.recent().is_none());
@@ -484,6 +485,41 @@ mod tests {
             drop(responses);
             assert!(lists.find(&range, &view).unwrap().is_none(), "no response is in progress");
         }
+    }
+
+    /// Takes all slices of a response. Returns them, and the number of its reads.
+    fn slices_of(rows: &Arc<SharedRows>) -> (Vec<Bytes>, usize) {
+        let (mut frames, first) = start_sliced(HEADER, rows.clone());
+        let (resume, resumed) = std::sync::mpsc::channel();
+        resume.send(first).unwrap();
+        let (mut taken, mut reads) = (Vec::new(), 0);
+        while let Ok(mut slices) = resumed.try_recv() {
+            let slice = slices.recent().unwrap_or_else(|| {
+                reads += 1;
+                slices.read().unwrap()
+            });
+            let resume = resume.clone();
+            slices.send(slice, move |rest| resume.send(rest).unwrap());
+            taken.push(frames.frames.try_recv().unwrap().take());
+        }
+        (taken, reads)
+    }
+
+    #[test]
+    fn only_a_lone_response_reads_ahead_and_its_slices_are_the_usual_ones() {
+        let view = store(6000).view();
+        let all = RangeRequest { key: "0".into(), range_end: "\0".into(), ..RangeRequest::default() };
+        let Ok(Planned::Measured(measured)) = view.plan_range(&all, 0, row_bytes).unwrap() else { panic!() };
+        let lists = Lists::default();
+        let rows = lists.add(&all, &view, measured);
+        let (alone, reads) = slices_of(&rows);
+        assert!((2..alone.len() / 10).contains(&reads), "{reads} reads for {} slices", alone.len());
+
+        let same_range = start_sliced(HEADER, rows.clone());
+        assert!(slices_of(&rows) == (alone.clone(), alone.len()));
+        drop(same_range);
+        let _other_range = lists.add(&all, &view, measured);
+        assert!(slices_of(&rows) == (alone.clone(), alone.len()));
     }
 
     #[tokio::test]

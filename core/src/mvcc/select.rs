@@ -27,6 +27,10 @@ use crate::work;
 const WALK_ROWS_MIN: usize = 8;
 /// The maximum number of rows to step over instead of doing a lookup.
 const STEPS_MAX: usize = 4;
+/// Small values are also stepped to across a longer gap, if this many of them lie within [`DENSE_STEPS_MAX`] rows.
+const DENSE_VALUES: usize = 16;
+const DENSE_STEPS_MAX: usize = 128;
+const SMALL_VALUE_BYTES_MAX: u32 = 512;
 /// The number of comparisons between two yield points in a sort.
 const PAUSE_COMPARES: usize = 1024;
 
@@ -180,10 +184,17 @@ fn are_large(rows: &[Row], rows_max: Option<usize>) -> bool {
         > rows_max.saturating_mul(RowBudget::ROW_BYTES)
 }
 
-/// Returns whether the next value is probably only a few rows after `at`.
+/// Returns the most rows to step over after `row`, or `None` if a lookup of the next value is probably cheaper.
 #[inline]
-fn is_next_near(at: Revision, next: &[WantedValue]) -> bool {
-    next.first().is_some_and(|(next, _)| next.main - at.main <= STEPS_MAX as i64)
+fn steps_after(row: &Row, next: &[WantedValue]) -> Option<usize> {
+    let is_within = |values: usize, steps: usize| {
+        next.get(values - 1).is_some_and(|(last, _)| last.main - row.at.main <= steps as i64)
+    };
+    if is_within(1, STEPS_MAX) {
+        return Some(STEPS_MAX);
+    }
+    let is_dense = row.value_len <= SMALL_VALUE_BYTES_MAX && is_within(DENSE_VALUES, DENSE_STEPS_MAX);
+    is_dense.then_some(DENSE_STEPS_MAX)
 }
 
 impl StoreView {
@@ -283,6 +294,11 @@ impl Selected<'_> {
     /// Returns whether there are no rows.
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
+    }
+
+    /// Keeps only the first `len` rows.
+    pub fn truncate(&mut self, len: usize) {
+        self.rows.truncate(len);
     }
 
     /// Returns whether the limit excluded further rows.
@@ -420,10 +436,10 @@ fn read_values(
     let mut rest = &wanted[..];
     let mut missed = Vec::new();
     while flow.is_continue()
-        && let Some(((at, position), next)) = rest.split_first()
+        && let Some(((_, position), next)) = rest.split_first()
     {
-        if is_next_near(*at, next) {
-            rest = walk(view, rest, |position, value| {
+        if steps_after(&rows[*position], next).is_some() {
+            rest = walk(view, rows, rest, |position, value| {
                 rows[position].check(value)?;
                 flow = take(position, Value::Borrowed(value));
                 Ok(flow)
@@ -452,25 +468,30 @@ fn read_values(
 /// from the last and `take` does not break. Returns the values that remain.
 fn walk<'a>(
     view: &StoreView,
+    rows: &[Row],
     wanted: &'a [WantedValue],
     mut take: impl FnMut(usize, &[u8]) -> Result<ControlFlow<()>, Fatal>,
 ) -> Result<&'a [WantedValue], Fatal> {
     let Some((first, _)) = wanted.first() else { return Ok(wanted) };
-    let (mut rest, mut steps) = (wanted, 0);
+    let (mut rest, mut steps_left) = (wanted, 0);
     view.rows.scan(Table::History, Bound::Included(&first.to_bytes()), Bound::Unbounded, |key, row| {
         let Some(((at, position), next)) = rest.split_first() else { return Ok(ControlFlow::Break(())) };
         if key != at.to_bytes() {
-            steps += 1;
-            let on = steps <= STEPS_MAX && rest.len() < wanted.len();
-            return Ok(if on { ControlFlow::Continue(()) } else { ControlFlow::Break(()) });
+            if steps_left == 0 {
+                return Ok(ControlFlow::Break(()));
+            }
+            steps_left -= 1;
+            return Ok(ControlFlow::Continue(()));
         }
         let record = RecordRef::decode(key, row)?;
         if record.meta.tombstone {
             return Err(missing_put(*at));
         }
         let flow = take(*position, record.value)?;
-        (rest, steps) = (next, 0);
-        Ok(if is_next_near(*at, next) { flow } else { ControlFlow::Break(()) })
+        rest = next;
+        let Some(steps) = steps_after(&rows[*position], next) else { return Ok(ControlFlow::Break(())) };
+        steps_left = steps;
+        Ok(flow)
     })?;
     if rest.len() == wanted.len() { Err(missing_put(*first)) } else { Ok(rest) }
 }

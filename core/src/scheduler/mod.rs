@@ -146,12 +146,7 @@ impl<C: Clone + Ord, J> Scheduler<C, J> {
         self.lanes.iter_mut().flat_map(|state| state.queue.remove(&mut is_over)).collect()
     }
 
-    /// Returns the number of running jobs in a lane.
-    pub fn running(&self, lane: Lane) -> usize {
-        self.lanes[lane as usize].running
-    }
-
-    /// Returns the number of those jobs that wait for the disk.
+    /// Returns the number of a lane's running jobs that wait for the disk.
     pub fn waiting(&self, lane: Lane) -> usize {
         self.lanes[lane as usize].waiting
     }

@@ -41,6 +41,8 @@ pub struct SharedRows {
     recent: Mutex<VecDeque<Slice>>,
     /// Each response in progress holds a clone, so the reference count counts them.
     pub(super) in_progress: Arc<()>,
+    /// The rows of each range in progress hold a clone of [`Lists::ranges`].
+    ranges: Arc<()>,
     pub(super) permits: Permits,
 }
 
@@ -48,6 +50,7 @@ pub struct SharedRows {
 #[derive(Debug, Default)]
 pub struct Lists {
     rows: Mutex<Vec<Weak<SharedRows>>>,
+    ranges: Arc<()>,
     permits: Permits,
 }
 
@@ -63,6 +66,12 @@ fn tail(measured: &Measured) -> Bytes {
 }
 
 impl SharedRows {
+    /// Returns whether the member has only one sliced response in progress.
+    pub(super) fn is_alone(&self) -> bool {
+        // Each count includes the original.
+        Arc::strong_count(&self.ranges) <= 2 && Arc::strong_count(&self.in_progress) <= 2
+    }
+
     /// Returns a slice if it is cached.
     pub(super) fn recent(&self, number: usize) -> Option<Slice> {
         // The requested slice is usually among the newest.
@@ -105,6 +114,7 @@ impl Lists {
             tail: tail(&measured),
             recent: Mutex::default(),
             in_progress: Arc::default(),
+            ranges: self.ranges.clone(),
             permits: self.permits.clone(),
         });
         let mut lists = lock(&self.rows);

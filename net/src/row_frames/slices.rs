@@ -1,9 +1,14 @@
 //! A response that is too large to hold in memory. Each slice is read when the connection has taken the
 //! previous slice.
 //!
-//! Invariant: at most two slices of a response exist at a time, apart from the shared cache ([`SharedRows`]).
-//! No thread waits for a slow client, because taking a slice from the queue is what requests the next slice.
+//! Few values of one slice are neighbours in the history, so one read of many slices takes much less CPU time than a
+//! read of each. The member's only sliced response therefore reads ahead.
+//!
+//! Invariant: at most two slices of a response exist at a time, apart from the shared cache ([`SharedRows`]) and one
+//! response's slices ahead. No thread waits for a slow client, because taking a slice from the queue is what requests
+//! the next slice.
 
+use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -15,10 +20,12 @@ use tokio::sync::mpsc;
 
 use super::pacing::Pacer;
 use super::shared::{SharedRows, Slice};
-use super::{FRAME_BYTES, Part, RowFrames, number_len, put_row};
+use super::{FRAME_BYTES, Part, Position, RowFrames, number_len, put_row, row_bytes};
 
 /// The memory of a sliced response: one queued slice, the connection's buffer, and one cached slice.
 pub const SLICED_BYTES: usize = 4 * FRAME_BYTES;
+/// The size of the slices that a response reads together while no other sliced response is in progress.
+const AHEAD_BYTES: usize = 4 << 20;
 
 /// The unsent remainder of a sliced response.
 #[derive(Debug)]
@@ -28,6 +35,8 @@ pub struct RowSlices {
     number: usize,
     start: Bytes,
     rows_left: usize,
+    /// The next slices, if they have been read.
+    ahead: VecDeque<Slice>,
     ready: mpsc::UnboundedSender<Part>,
     #[expect(dead_code, reason = "held for its reference count")]
     in_progress: Arc<()>,
@@ -40,37 +49,36 @@ pub fn start_sliced(header: Header, shared: Arc<SharedRows>) -> (RowFrames, RowS
     let frames = RowFrames::with_header(header, bytes + shared.tail.len(), rows, fields);
     let pacer = Pacer::new(shared.permits.clone());
     let (start, in_progress) = (shared.request.key.clone(), shared.in_progress.clone());
-    let slices = RowSlices { shared, number: 0, start, rows_left: rows, ready, in_progress };
+    let ahead = VecDeque::new();
+    let slices = RowSlices { shared, number: 0, start, rows_left: rows, ahead, ready, in_progress };
     (RowFrames { pacer: Some(pacer), ..frames }, slices)
 }
 
 impl RowSlices {
-    /// Returns the next slice if another response has read it recently.
-    pub fn recent(&self) -> Option<Slice> {
-        self.shared.recent(self.number)
+    /// Returns the next slice if this response has read it ahead, or another response has read it recently.
+    pub fn recent(&mut self) -> Option<Slice> {
+        let own = self.ahead.pop_front().inspect(|slice| self.shared.keep(slice));
+        own.or_else(|| self.shared.recent(self.number))
     }
 
     /// Reads the next slice.
     ///
     /// # Errors
     /// The backend failed or a row is corrupt.
-    pub fn read(&self) -> Result<Slice, Fatal> {
+    pub fn read(&mut self) -> Result<Slice, Fatal> {
         if let Some(slice) = self.recent() {
             return Ok(slice);
         }
         let SharedRows { request, view, measured, .. } = &*self.shared;
-        let selected = view.slice(request, measured.revision, &self.start, self.rows_left, FRAME_BYTES)?;
-        let Some(last) = selected.len().checked_sub(1) else {
+        let bytes_max = if self.shared.is_alone() { AHEAD_BYTES } else { FRAME_BYTES };
+        let mut selected = view.slice(request, measured.revision, &self.start, self.rows_left, bytes_max)?;
+        let ends = slice_ends(&selected, self.rows_left);
+        let Some(&rows) = ends.last() else {
             return Err(Fatal::other(format!("{} rows of a large response are missing", self.rows_left)));
         };
-        let slice = Slice {
-            number: self.number,
-            rows: selected.len(),
-            bytes: encoded(&selected)?,
-            next: [selected.row(last).key, b"\0"].concat().into(),
-        };
-        self.shared.keep(&slice);
-        Ok(slice)
+        selected.truncate(rows);
+        self.ahead = encode(&selected, &ends, self.number)?;
+        Ok(self.recent().expect("a slice was just read"))
     }
 
     /// Sends the next slice. When the connection takes it, `resume` is called with the remainder; it must not
@@ -90,17 +98,44 @@ impl RowSlices {
     }
 }
 
-fn encoded(selected: &Selected<'_>) -> Result<Bytes, Fatal> {
-    let len = (0..selected.len()).map(|number| super::row_bytes(&selected.row(number))).sum();
-    let (mut bytes, mut offsets) = (Vec::with_capacity(len), Vec::with_capacity(selected.len()));
-    for number in 0..selected.len() {
-        let row = selected.row(number);
-        put_row(&mut bytes, &row, None);
-        offsets.push(bytes.len() - number_len(row.lease) - row.value_len);
+/// Returns the row after each complete slice. The slices do not depend on how many are read together, so that all
+/// responses can share them.
+fn slice_ends(selected: &Selected<'_>, rows_left: usize) -> Vec<usize> {
+    let (mut ends, mut bytes) = (Vec::new(), 0);
+    for end in 1..=selected.len() {
+        let row = selected.row(end - 1);
+        bytes += row.key.len() + row.value_len;
+        if bytes >= FRAME_BYTES || end == rows_left {
+            ends.push(end);
+            bytes = 0;
+        }
+    }
+    ends
+}
+
+/// Reads the values, and encodes the slices that end at `ends`. The first slice has the number `first`.
+fn encode(selected: &Selected<'_>, ends: &[usize], first: usize) -> Result<VecDeque<Slice>, Fatal> {
+    let starts = std::iter::once(0).chain(ends.iter().copied());
+    let spans = starts.zip(ends).map(|(start, &end)| start..end);
+    let (mut buffers, mut positions) = (Vec::new(), Vec::with_capacity(selected.len()));
+    for span in spans.clone() {
+        let rows = span.map(|number| selected.row(number));
+        let mut buffer = Vec::with_capacity(rows.clone().map(|row| row_bytes(&row)).sum());
+        for row in rows {
+            put_row(&mut buffer, &row, None);
+            let offset = buffer.len() - number_len(row.lease) - row.value_len;
+            positions.push(Position { frame: buffers.len(), offset });
+        }
+        buffers.push(buffer);
     }
     selected.values(|number, value| {
-        bytes[offsets[number]..][..value.len()].copy_from_slice(value);
+        let Position { frame, offset } = positions[number];
+        buffers[frame][offset..][..value.len()].copy_from_slice(value);
         ControlFlow::Continue(())
     })?;
-    Ok(bytes.into())
+    let slices = (first..).zip(spans).zip(buffers).map(|((number, span), buffer)| {
+        let next = [selected.row(span.end - 1).key, b"\0"].concat().into();
+        Slice { number, rows: span.len(), bytes: buffer.into(), next }
+    });
+    Ok(slices.collect())
 }

@@ -129,10 +129,6 @@ impl ReadThreads {
         removed.into_iter().for_each(Queued::give_up);
     }
 
-    pub(super) fn running(&self, lane: Lane) -> usize {
-        self.0.lock().scheduler.running(lane)
-    }
-
     pub(super) fn waiting(&self, lane: Lane) -> usize {
         self.0.lock().scheduler.waiting(lane)
     }

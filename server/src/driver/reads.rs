@@ -31,9 +31,6 @@ use crate::metrics::Metrics;
 
 /// A larger response is read in slices.
 const WHOLE_BYTES_MAX: usize = 8 << 20;
-/// The same limit while no other list holds memory. Slices can be shared, but they take up to twice the CPU time,
-/// because few values of one slice are neighbours in the history.
-const LONE_WHOLE_BYTES_MAX: usize = 16 << 20;
 /// The memory per byte of a response that is not sent in frames: the response and its encoding.
 const BODY_COPIES: usize = 2;
 
@@ -171,7 +168,7 @@ impl ReadPool {
         view: &StoreView,
         claim: &mut Option<Claim>,
     ) -> Result<Next, Fatal> {
-        let Shared { budget, lists, threads, .. } = &*self.0;
+        let Shared { budget, lists, .. } = &*self.0;
         let planned = if let Some(rows_max) = read.task.rows_max() {
             let Some(selected) = view.select(range, Some(rows_max))?.transpose() else {
                 return Ok(Next::Enlarge);
@@ -180,9 +177,7 @@ impl ReadPool {
         } else if let Some(rows) = lists.find(range, view)? {
             return Ok(Next::Slices(rows));
         } else {
-            let is_alone = budget.is_unused() && threads.running(Lane::List) <= 1;
-            let bytes_max = if is_alone { LONE_WHOLE_BYTES_MAX } else { WHOLE_BYTES_MAX };
-            view.plan_range(range, bytes_max, rows::row_bytes)?
+            view.plan_range(range, WHOLE_BYTES_MAX, rows::row_bytes)?
         };
         let in_slices = |measured| Ok(Next::Slices(lists.add(range, view, measured)));
         let (selected, measured) = match planned {
@@ -193,13 +188,6 @@ impl ReadPool {
                 return Ok(Next::Nothing);
             }
         };
-        // Another list may have started during the selection.
-        if let Some(measured) = measured
-            && measured.bytes > WHOLE_BYTES_MAX
-            && !budget.is_unused()
-        {
-            return in_slices(measured);
-        }
         let header = read.task.header();
         let bytes = || (0..selected.len()).map(|row| rows::row_bytes(&selected.row(row))).sum::<usize>();
         if selected.len() < rows::ROWS_MIN && bytes() <= UNCLAIMED_BYTES_MAX {
@@ -288,7 +276,7 @@ impl ReadPool {
 
     /// Sends the next slice immediately if it is cached, and otherwise queues its job. The budget bounds these jobs,
     /// because a response has one at a time.
-    fn slice(&self, rows: RowSlices, source: Option<Source>) {
+    fn slice(&self, mut rows: RowSlices, source: Option<Source>) {
         if let Some(slice) = rows.recent() {
             return self.send_slice(rows, slice, source);
         }

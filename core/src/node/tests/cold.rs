@@ -391,8 +391,8 @@ fn compact(cluster: &mut TestCluster, id: MemberId) {
 }
 
 #[test]
-fn a_watcher_behind_a_large_deletion_survives_four_compactions() {
-    for (compactions, expected) in [(1, (20, false)), (3, (20, false)), (4, (0, false)), (5, (0, true))] {
+fn a_watcher_behind_a_large_deletion_survives_eight_compactions() {
+    for (compactions, expected) in [(3, (20, false)), (4, (0, false)), (8, (0, false)), (9, (0, true))] {
         let (mut cluster, id, _) = cold_cluster_with(1, |config| {
             (config.watch.revision_rows_max, config.watch.catch_up_rows_max) = (5, 5);
             config.apply_rows_max = 5;
@@ -433,10 +433,10 @@ fn a_watcher_whose_credit_waits_for_the_disk_survives_a_compaction() {
 
 #[test]
 fn further_compactions_cost_such_a_watcher_its_oldest_previous_values_before_they_cancel_it() {
-    // Of the first round's ten events, the credit covers four, and the first compaction spares three.
-    for (compactions, expected) in [(3, Some(0)), (4, Some(3)), (5, None)] {
+    // Each compaction spares three of its round's ten events. Of the four queued events, only the first has been read.
+    for (compactions, expected) in [(3, Some(0)), (4, Some(6)), (5, Some(16)), (8, Some(46)), (9, None)] {
         let (mut cluster, id, _) = cold_cluster_with(1, |config| config.watch.stream_credit = 4);
-        watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
+        watch_ranges(&mut cluster, id, 1, &[(0, 90)]);
         cluster.stall(id, Task::Background);
         for round in 0..compactions {
             warm_index(&mut cluster, id);
@@ -458,22 +458,28 @@ fn further_compactions_cost_such_a_watcher_its_oldest_previous_values_before_the
 }
 
 #[test]
-fn a_member_that_uses_half_of_its_quota_keeps_only_the_history_before_the_last_compaction() {
-    for compactions in [1, 2] {
-        let (mut cluster, id, _) = cold_cluster_with(1, |config| {
-            (config.watch.stream_credit, config.quota_bytes) = (4, Some(1 << 20));
-        });
+fn a_watcher_behind_an_unfinished_compaction_does_not_read_its_values_together() {
+    for is_compacting in [false, true] {
+        let (mut cluster, id, _) = cold_cluster(1);
+        warm_index(&mut cluster, id);
         watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
         cluster.stall(id, Task::Background);
-        warm_index(&mut cluster, id);
         for number in 0..10 {
-            cluster.call(id, Request::Put(write(number))).unwrap();
+            cluster.call(id, Request::Put(write(5 * number))).unwrap();
         }
-        (0..compactions).for_each(|_| compact(&mut cluster, id));
-
-        finish_jobs(&mut cluster, id);
-        let is_canceled = cluster.watch_responses.iter().any(|response| response.canceled);
-        assert_eq!(is_canceled, compactions == 2);
+        if is_compacting {
+            // The physical compaction waits for this flush.
+            cluster.stall(id, Task::Flush);
+            compact(&mut cluster, id);
+        }
+        // The first task started with the first value alone.
+        for _ in 0..2 {
+            let delayed = std::mem::take(&mut cluster.member(id).delayed);
+            let jobs = delayed.into_iter().filter(|done| matches!(done, Input::JobDone { .. }));
+            jobs.for_each(|done| cluster.input(id, done));
+        }
+        let expected = if is_compacting { 2..5 } else { 10..11 };
+        assert!(expected.contains(&events(&cluster).len()), "{} events", events(&cluster).len());
     }
 }
 

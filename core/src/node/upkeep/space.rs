@@ -189,12 +189,6 @@ impl Space {
             && !self.has_full_disk(replica, replica.id())
     }
 
-    /// Returns whether half of the quota is free, so that the data may double before the next compaction.
-    pub(crate) fn is_ample(&self, replica: &Replica) -> bool {
-        self.fits(replica, replica.config.quota_bytes.unwrap_or(0) / 2)
-            && !self.has_full_disk(replica, replica.id())
-    }
-
     /// Returns whether a command that is about to be applied may exceed the quota unnoticed. This member checked its
     /// quota only for its own commands.
     ///

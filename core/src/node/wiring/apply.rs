@@ -141,11 +141,8 @@ impl Node {
         if let Some(before) = uncompacted
             && before.compact_revision() < self.replica.state.store().view().compact_revision()
         {
-            // The quota counts the blocks of the kept views, and a watcher must not cost the other clients their writes.
-            if !self.upkeep.space.is_ample(&self.replica) {
-                self.watch.drop_kept_history();
-            }
-            self.watch.handle_compaction(self.replica.now, &before);
+            let is_disk_full = self.upkeep.space.has_full_disk(&self.replica, self.replica.id());
+            self.watch.handle_compaction(self.replica.now, &before, is_disk_full);
         }
         match step {
             Step::Done(applied) => self.handle_applied(origin, applied),

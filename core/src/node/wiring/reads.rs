@@ -272,7 +272,9 @@ impl Node {
         if self.outbox.has_failed() {
             return;
         }
-        let view = self.replica.state.store().view();
+        let store = self.replica.state.store();
+        self.watch.set_compacting(store.compacted_revision() < store.compact_revision());
+        let view = store.view();
         match self.watch.work(self.replica.now, &view) {
             Ok(more) => self.drain.has_leftover |= more,
             Err(fatal) => return self.fail(fatal),

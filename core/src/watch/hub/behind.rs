@@ -29,7 +29,7 @@ impl WatchHub {
     /// Serves the parked streams from one task's result. Returns false if no result has arrived.
     pub(super) fn serve_parked(&mut self, store: &dyn HistoryReader) -> Result<bool, Fatal> {
         let Some((WindowResult { key, window }, parked)) = self.take_result() else { return Ok(false) };
-        let kept = self.kept_history(key.from, store).map(HistoryReader::pin);
+        let kept = self.kept_history(key.from, store);
         let store = kept.as_deref().map_or(store, |kept| kept);
         if window.covers(key.from, store) {
             self.discard_window();
@@ -57,7 +57,7 @@ impl WatchHub {
         let position = if state.highest_next { state.unsynced.last() } else { state.unsynced.first() };
         let Some(&(from, _)) = position else { return Ok(()) };
         state.highest_next = !state.highest_next;
-        let kept = self.kept_history(from, store).map(HistoryReader::pin);
+        let kept = self.kept_history(from, store);
         let store = kept.as_deref().map_or(store, |kept| kept);
         if !self.window.as_ref().is_some_and(|window| window.covers(from, store)) {
             self.discard_window();

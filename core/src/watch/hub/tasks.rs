@@ -69,7 +69,8 @@ impl WatchHub {
             let has_to_queue = self.tasks.parked.len() >= self.options.tasks_max;
             let window = window.filter(|window| !has_to_queue || window.is_large(&self.options));
             let (options, groups) = (self.options.clone(), self.groups_of_task(stream, key));
-            let task = WindowTask { key, options, window: window.map(Window::share), groups, kept: None };
+            let window = window.map(Window::share);
+            let task = WindowTask { key, options, window, groups, kept: None, overlap: 1 };
             self.tasks.queued.push_back(task);
         }
         self.tasks.parked.entry(key).or_default().push(stream);
@@ -81,14 +82,15 @@ impl WatchHub {
 
     /// Starts the queued tasks that fit. A task whose streams are closed, or whose position is compacted, is dropped.
     pub(super) fn start_tasks(&mut self, store: &dyn HistoryReader) {
-        while let Some(task) = self.start_previous_task() {
+        while let Some(task) = self.start_previous_task(store) {
             self.tasks.started.push_back(Task(Read::Previous(task)));
         }
         while self.tasks.running() < self.options.tasks_max
             && let Some(mut task) = self.tasks.queued.pop_front()
         {
             let is_awaited = self.tasks.parked[&task.key].iter().any(|id| self.streams.contains_key(id));
-            task.kept = self.kept_history(task.key.from, store).map(HistoryReader::pin);
+            task.kept = self.kept_history(task.key.from, store);
+            task.overlap = self.overlap_at(task.key.from, store);
             if is_awaited && (task.key.from >= store.compact_revision() || task.kept.is_some()) {
                 self.tasks.started.push_back(Task(Read::Window(Box::new(task))));
             } else {

@@ -369,7 +369,7 @@ fn a_slow_watcher_that_a_compaction_overtakes_is_canceled() {
     assert_eq!(revisions(&out), [2, 3, 4]);
     let before = fixture.store.clone();
     fixture.store.compact(8);
-    fixture.hub.handle_compaction(fixture.now, &before);
+    fixture.hub.handle_compaction(fixture.now, &before, false);
     fixture.now = fixture.hub.next_deadline().unwrap();
     fixture.work();
     fixture.hub.credit(1, out.len() as u32);
@@ -391,13 +391,35 @@ fn a_watcher_whose_credit_returns_in_time_gets_the_compacted_events_and_values()
         let out = fixture.take(1);
         let before = fixture.store.clone();
         fixture.store.compact(compacted);
-        fixture.hub.handle_compaction(fixture.now, &before);
+        fixture.hub.handle_compaction(fixture.now, &before, false);
         fixture.work();
         fixture.hub.credit(1, out.len() as u32);
         let rest = fixture.drain(1);
         assert_eq!(revisions(&rest), Vec::from_iter(5..=11));
         assert!(rest.iter().flat_map(|response| response.events.iter()).all(|event| event.prev_kv.is_some()));
         assert_eq!(fixture.hub.next_deadline(), None, "the view is dropped");
+    }
+}
+
+#[test]
+fn on_a_full_disk_the_second_compaction_takes_previous_values_but_no_events() {
+    for (is_disk_full, expected) in [(false, vec![]), (true, vec![5, 6, 7, 8])] {
+        let mut fixture = Fixture::new(options());
+        fixture.create(1, &WatchCreateRequest { prev_kv: true, ..on("a") });
+        (0..10).for_each(|i| fixture.put("a", &i.to_string()));
+        let unread = fixture.take(1);
+        for compacted in [8, 10] {
+            let before = fixture.store.clone();
+            fixture.store.compact(compacted);
+            fixture.hub.handle_compaction(fixture.now, &before, is_disk_full);
+        }
+        fixture.hub.credit(1, unread.len() as u32);
+
+        let rest = fixture.drain(1);
+        assert_eq!(revisions(&rest), Vec::from_iter(5..=11));
+        let events = rest.iter().flat_map(|response| response.events.iter());
+        let incomplete = events.filter(|event| event.prev_kv.is_none());
+        assert_eq!(incomplete.map(|event| event.kv.mod_revision).collect::<Vec<_>>(), expected);
     }
 }
 

@@ -27,10 +27,13 @@ use crate::work;
 const WALK_ROWS_MIN: usize = 8;
 /// The maximum number of rows to step over instead of doing a lookup.
 const STEPS_MAX: usize = 4;
-/// Small values are also stepped to across a longer gap, if this many of them lie within [`DENSE_STEPS_MAX`] rows.
+/// A read of this many values also steps over longer gaps, where its values are dense.
+const LONG_GAPS_VALUES_MIN: usize = 4096;
+/// Values are dense if this many of them lie within [`DENSE_REVISIONS`] revisions.
 const DENSE_VALUES: usize = 16;
-const DENSE_STEPS_MAX: usize = 128;
-const SMALL_VALUE_BYTES_MAX: u32 = 512;
+const DENSE_REVISIONS: usize = 128;
+/// It stops doing so once it has stepped over this many bytes per value, because the other rows can have any size.
+const LONG_GAP_BYTES: usize = 1024;
 /// The number of comparisons between two yield points in a sort.
 const PAUSE_COMPARES: usize = 1024;
 
@@ -184,17 +187,32 @@ fn are_large(rows: &[Row], rows_max: Option<usize>) -> bool {
         > rows_max.saturating_mul(RowBudget::ROW_BYTES)
 }
 
-/// Returns the most rows to step over after `row`, or `None` if a lookup of the next value is probably cheaper.
-#[inline]
-fn steps_after(row: &Row, next: &[WantedValue]) -> Option<usize> {
-    let is_within = |values: usize, steps: usize| {
-        next.get(values - 1).is_some_and(|(last, _)| last.main - row.at.main <= steps as i64)
-    };
-    if is_within(1, STEPS_MAX) {
-        return Some(STEPS_MAX);
+/// Decides between stepping to the next value and looking it up.
+struct Steps {
+    /// The bytes that the read may step over before it keeps to short gaps.
+    bytes_left: usize,
+}
+
+impl Steps {
+    fn new(values: usize) -> Self {
+        Self { bytes_left: if values >= LONG_GAPS_VALUES_MIN { values * LONG_GAP_BYTES } else { 0 } }
     }
-    let is_dense = row.value_len <= SMALL_VALUE_BYTES_MAX && is_within(DENSE_VALUES, DENSE_STEPS_MAX);
-    is_dense.then_some(DENSE_STEPS_MAX)
+
+    /// Returns whether the next value is probably near enough to `at`.
+    #[inline]
+    fn is_next_near(&self, at: Revision, next: &[WantedValue]) -> bool {
+        let is_within = |values: usize, revisions: usize| {
+            next.get(values - 1).is_some_and(|(last, _)| last.main - at.main <= revisions as i64)
+        };
+        is_within(1, STEPS_MAX) || self.bytes_left > 0 && is_within(DENSE_VALUES, DENSE_REVISIONS)
+    }
+
+    /// Returns whether to go on after the `step`-th row of a gap.
+    #[inline]
+    fn step_over(&mut self, step: usize, row: &[u8]) -> bool {
+        self.bytes_left = self.bytes_left.saturating_sub(row.len());
+        step <= STEPS_MAX || self.bytes_left > 0
+    }
 }
 
 impl StoreView {
@@ -434,12 +452,12 @@ fn read_values(
     });
     let mut flow = ControlFlow::Continue(());
     let mut rest = &wanted[..];
-    let mut missed = Vec::new();
+    let (mut missed, mut steps) = (Vec::new(), Steps::new(wanted.len()));
     while flow.is_continue()
-        && let Some(((_, position), next)) = rest.split_first()
+        && let Some(((at, position), next)) = rest.split_first()
     {
-        if steps_after(&rows[*position], next).is_some() {
-            rest = walk(view, rows, rest, |position, value| {
+        if steps.is_next_near(*at, next) {
+            rest = walk(view, &mut steps, rest, |position, value| {
                 rows[position].check(value)?;
                 flow = take(position, Value::Borrowed(value));
                 Ok(flow)
@@ -468,30 +486,26 @@ fn read_values(
 /// from the last and `take` does not break. Returns the values that remain.
 fn walk<'a>(
     view: &StoreView,
-    rows: &[Row],
+    steps: &mut Steps,
     wanted: &'a [WantedValue],
     mut take: impl FnMut(usize, &[u8]) -> Result<ControlFlow<()>, Fatal>,
 ) -> Result<&'a [WantedValue], Fatal> {
     let Some((first, _)) = wanted.first() else { return Ok(wanted) };
-    let (mut rest, mut steps_left) = (wanted, 0);
+    let (mut rest, mut step) = (wanted, 0);
     view.rows.scan(Table::History, Bound::Included(&first.to_bytes()), Bound::Unbounded, |key, row| {
         let Some(((at, position), next)) = rest.split_first() else { return Ok(ControlFlow::Break(())) };
         if key != at.to_bytes() {
-            if steps_left == 0 {
-                return Ok(ControlFlow::Break(()));
-            }
-            steps_left -= 1;
-            return Ok(ControlFlow::Continue(()));
+            step += 1;
+            let on = rest.len() < wanted.len() && steps.step_over(step, row);
+            return Ok(if on { ControlFlow::Continue(()) } else { ControlFlow::Break(()) });
         }
         let record = RecordRef::decode(key, row)?;
         if record.meta.tombstone {
             return Err(missing_put(*at));
         }
         let flow = take(*position, record.value)?;
-        rest = next;
-        let Some(steps) = steps_after(&rows[*position], next) else { return Ok(ControlFlow::Break(())) };
-        steps_left = steps;
-        Ok(flow)
+        (rest, step) = (next, 0);
+        Ok(if steps.is_next_near(*at, next) { flow } else { ControlFlow::Break(()) })
     })?;
     if rest.len() == wanted.len() { Err(missing_put(*first)) } else { Ok(rest) }
 }

@@ -26,6 +26,8 @@ use super::{FRAME_BYTES, Part, Position, RowFrames, number_len, put_row, row_byt
 pub const SLICED_BYTES: usize = 4 * FRAME_BYTES;
 /// The size of the slices that a response reads together while no other sliced response is in progress.
 const AHEAD_BYTES: usize = 4 << 20;
+/// Tiny rows take more memory than their keys and values. A key has at least one byte, so these rows complete a slice.
+const AHEAD_ROWS_MAX: usize = FRAME_BYTES;
 
 /// The unsent remainder of a sliced response.
 #[derive(Debug)]
@@ -71,7 +73,8 @@ impl RowSlices {
         }
         let SharedRows { request, view, measured, .. } = &*self.shared;
         let bytes_max = if self.shared.is_alone() { AHEAD_BYTES } else { FRAME_BYTES };
-        let mut selected = view.slice(request, measured.revision, &self.start, self.rows_left, bytes_max)?;
+        let rows_max = self.rows_left.min(AHEAD_ROWS_MAX);
+        let mut selected = view.slice(request, measured.revision, &self.start, rows_max, bytes_max)?;
         let ends = slice_ends(&selected, self.rows_left);
         let Some(&rows) = ends.last() else {
             return Err(Fatal::other(format!("{} rows of a large response are missing", self.rows_left)));

@@ -11,6 +11,7 @@ use crate::api::{Compare, CompareResult, CompareTarget, DeleteRangeRequest, Sort
 use crate::backend::tree::{TreeBackend, TreeOptions};
 use crate::backend::{Table, no_wait};
 use crate::disk::{Disk, DiskFile, MemDisk, MemFile};
+use crate::mvcc::Store;
 use crate::node::condition::Refer;
 use crate::node::{ReadStep, ReadTask};
 use crate::scheduler::Lane;
@@ -458,9 +459,34 @@ fn further_compactions_cost_such_a_watcher_its_oldest_previous_values_before_the
 }
 
 #[test]
-fn a_watcher_behind_an_unfinished_compaction_does_not_read_its_values_together() {
-    for is_compacting in [false, true] {
-        let (mut cluster, id, _) = cold_cluster(1);
+fn a_member_whose_file_exceeds_its_quota_keeps_only_the_history_before_the_last_compaction() {
+    for (compactions, is_file_large, expected) in [(1, true, false), (2, false, false), (2, true, true)] {
+        let (mut cluster, id, _) = cold_cluster_with(1, |config| config.watch.stream_credit = 4);
+        watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
+        cluster.stall(id, Task::Background);
+        warm_index(&mut cluster, id);
+        for number in 0..10 {
+            cluster.call(id, Request::Put(write(number))).unwrap();
+        }
+        cluster.stall(id, Task::Flush);
+        if is_file_large {
+            cluster.member(id).node.upkeep.space.size.total = 3 << 30;
+        }
+        (0..compactions).for_each(|_| compact(&mut cluster, id));
+
+        finish_jobs(&mut cluster, id);
+        assert_eq!(cluster.watch_responses.iter().any(|response| response.canceled), expected);
+    }
+}
+
+#[test]
+fn a_watcher_behind_an_urgent_compaction_does_not_read_its_values_together() {
+    let tight: fn(&mut Config) = |config| config.quota_bytes = Some(1 << 20);
+    let ample: fn(&mut Config) = |_| {};
+    for (configure, is_compacting, expected) in
+        [(tight, false, 10..11), (ample, true, 10..11), (tight, true, 2..5)]
+    {
+        let (mut cluster, id, _) = cold_cluster_with(1, configure);
         warm_index(&mut cluster, id);
         watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
         cluster.stall(id, Task::Background);
@@ -478,8 +504,37 @@ fn a_watcher_behind_an_unfinished_compaction_does_not_read_its_values_together()
             let jobs = delayed.into_iter().filter(|done| matches!(done, Input::JobDone { .. }));
             jobs.for_each(|done| cluster.input(id, done));
         }
-        let expected = if is_compacting { 2..5 } else { 10..11 };
         assert!(expected.contains(&events(&cluster).len()), "{} events", events(&cluster).len());
+    }
+}
+
+#[test]
+fn a_list_of_small_values_reads_few_of_the_large_values_between_them() {
+    // A lookup reads a leaf of three blocks, and the history has at least 4.5 blocks for each listed key.
+    for keys in [100, 4100] {
+        let cache = PageCache::default();
+        let file = CachedFile(MemDisk::new().create("db").unwrap(), cache.clone());
+        let options = TreeOptions { cache_bytes: 0, ..TreeOptions::default() };
+        let backend = Arc::new(TreeBackend::open(file, options).unwrap());
+        let mut store = Store::open(backend.clone()).unwrap();
+        for number in 0..7 * keys {
+            let (prefix, len) = if number % 7 == 0 { ("small", 10) } else { ("large", 3000) };
+            let (key, value) = (format!("{prefix}/{number}").into(), vec![1; len].into());
+            store
+                .put(&PutRequest { key, value, ..PutRequest::default() }, &|_| true)
+                .unwrap()
+                .result
+                .unwrap();
+        }
+        backend.commit(&store.take_flush().unwrap().into_batch()).unwrap();
+        let view = Store::open(backend).unwrap().view();
+        let list = RangeRequest { key: "small".into(), range_end: "t".into(), ..RangeRequest::default() };
+        let selected = view.select(&list, None).unwrap().unwrap().unwrap();
+        cache.clear();
+
+        assert_eq!(selected.response().unwrap().kvs.len(), keys);
+        let blocks = cache.0.lock().unwrap().values().sum::<usize>() / 4096;
+        assert!(blocks <= keys * 7 / 2, "{blocks} blocks for {keys} keys");
     }
 }
 

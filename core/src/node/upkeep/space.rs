@@ -189,6 +189,19 @@ impl Space {
             && !self.has_full_disk(replica, replica.id())
     }
 
+    /// Returns whether the file is within the quota, and the disk has space. The quota itself counts only the blocks in use.
+    pub(crate) fn may_grow_file(&self, replica: &Replica) -> bool {
+        replica.config.quota_bytes.is_none_or(|quota| self.size.total <= quota)
+            && !self.has_full_disk(replica, replica.id())
+    }
+
+    /// Returns whether a physical compaction is unfinished while more than half of the quota is in use.
+    pub(crate) fn is_compaction_urgent(&self, replica: &Replica) -> bool {
+        let store = replica.state.store();
+        store.compacted_revision() < store.compact_revision()
+            && !self.fits(replica, replica.config.quota_bytes.unwrap_or(0) / 2)
+    }
+
     /// Returns whether a command that is about to be applied may exceed the quota unnoticed. This member checked its
     /// quota only for its own commands.
     ///

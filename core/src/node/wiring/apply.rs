@@ -141,8 +141,11 @@ impl Node {
         if let Some(before) = uncompacted
             && before.compact_revision() < self.replica.state.store().view().compact_revision()
         {
-            let is_disk_full = self.upkeep.space.has_full_disk(&self.replica, self.replica.id());
-            self.watch.handle_compaction(self.replica.now, &before, is_disk_full);
+            // The file cannot reuse the blocks of the kept views, and a watcher must not fill the disk.
+            if !self.upkeep.space.may_grow_file(&self.replica) {
+                self.watch.drop_kept_history();
+            }
+            self.watch.handle_compaction(self.replica.now, &before);
         }
         match step {
             Step::Done(applied) => self.handle_applied(origin, applied),

@@ -272,9 +272,8 @@ impl Node {
         if self.outbox.has_failed() {
             return;
         }
-        let store = self.replica.state.store();
-        self.watch.set_compacting(store.compacted_revision() < store.compact_revision());
-        let view = store.view();
+        self.watch.set_compaction_urgent(self.upkeep.space.is_compaction_urgent(&self.replica));
+        let view = self.replica.state.store().view();
         match self.watch.work(self.replica.now, &view) {
             Ok(more) => self.drain.has_leftover |= more,
             Err(fatal) => return self.fail(fatal),

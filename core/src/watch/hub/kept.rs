@@ -4,7 +4,7 @@
 //! watcher catches up from a view of the store as it was. If the disk stays too slow, the watcher's view stops giving
 //! previous values, as etcd gives none after a compaction. The watcher then reads only consecutive rows, which is quick.
 //!
-//! Invariant: a client that does not read keeps a view for at most [`CLIENT_WAIT_MAX`].
+//! Invariant: a client that reads slowly or not at all keeps a view for at most [`CLIENT_WAIT_MAX`] in total.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::error::Fatal;
 use crate::time::Time;
 use crate::types::{KeyValue, Revision};
 
-/// The time that clients get after the compaction, and after each wait for a task.
+/// The time that clients get after the compaction. The time in which their streams wait for tasks does not count.
 const CLIENT_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The number of the latest views that give previous values.
 const COMPLETE_VIEWS: usize = 3;
@@ -28,6 +28,8 @@ const VIEWS_MAX: usize = 8;
 pub(super) struct KeptHistory {
     pub(super) view: Box<dyn HistoryReader + Send>,
     pub(super) until: Time,
+    /// The time up to which `until` accounts for the waits for tasks.
+    checked_at: Time,
     /// The changes up to this revision have no previous values.
     forgone: i64,
 }
@@ -41,36 +43,40 @@ impl KeptHistory {
 
 impl WatchHub {
     /// Handles a compaction. `before` is the store directly before it.
-    pub fn handle_compaction(&mut self, now: Time, before: &dyn HistoryReader, is_disk_full: bool) {
+    pub fn handle_compaction(&mut self, now: Time, before: &dyn HistoryReader) {
         self.deliver();
         self.discard_window();
         if self.slow_watchers == 0 {
-            return self.kept.clear();
+            return self.drop_kept_history();
         }
         if self.kept.len() == VIEWS_MAX {
             self.kept.remove(0);
         }
-        self.kept.push(KeptHistory { view: before.pin(), until: now + CLIENT_WAIT_MAX, forgone: 0 });
-        // On a full disk, the compaction is meant to free the blocks that the views keep.
-        let complete = if is_disk_full { 1 } else { COMPLETE_VIEWS };
-        let first_complete = self.kept.len().saturating_sub(complete);
+        let until = now + CLIENT_WAIT_MAX;
+        self.kept.push(KeptHistory { view: before.pin(), until, checked_at: now, forgone: 0 });
+        let first_complete = self.kept.len().saturating_sub(COMPLETE_VIEWS);
         let forgone = self.kept[first_complete].view.compact_revision();
         for kept in &mut self.kept[..first_complete] {
             kept.forgone = forgone;
         }
     }
 
-    /// Records whether a physical compaction is unfinished.
-    pub fn set_compacting(&mut self, is_compacting: bool) {
-        self.is_compacting = is_compacting;
+    /// Drops the history from before the earlier compactions. Watchers that still need it are cancelled.
+    pub fn drop_kept_history(&mut self) {
+        self.kept.clear();
+    }
+
+    /// Records whether the member needs the space of an unfinished physical compaction.
+    pub fn set_compaction_urgent(&mut self, is_urgent: bool) {
+        self.is_compaction_urgent = is_urgent;
     }
 
     /// Returns how many previous values of the events at `revision` the disk may load together.
     ///
-    /// A compaction scans the history with one read at a time, so many reads for compacted events would starve it until the
-    /// quota is exceeded. It also loads the values that those events need, because it deletes them.
+    /// A compaction scans the history with one read at a time. On a saturated disk, many reads for compacted events would
+    /// starve it until the quota is exceeded. It also loads the values that those events need, because it deletes them.
     pub(super) fn overlap_at(&self, revision: i64, store: &dyn HistoryReader) -> usize {
-        if self.is_compacting && revision <= store.compact_revision() { 1 } else { OVERLAP_MAX }
+        if self.is_compaction_urgent && revision <= store.compact_revision() { 1 } else { OVERLAP_MAX }
     }
 
     /// Returns the kept history that has revision `from`, if `store` lacks that revision or its previous values.
@@ -129,8 +135,11 @@ impl WatchHub {
                 first_awaited = first_awaited.min(needed);
             }
         }
-        for kept in &mut self.kept[first_awaited..] {
-            kept.until = now + CLIENT_WAIT_MAX;
+        for (position, kept) in self.kept.iter_mut().enumerate() {
+            if position >= first_awaited {
+                kept.until = kept.until + now.since(kept.checked_at);
+            }
+            kept.checked_at = now;
         }
         let expired = self.kept.partition_point(|kept| kept.until <= now);
         self.kept.drain(..first_needed.max(expired));

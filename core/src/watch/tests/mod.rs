@@ -369,7 +369,7 @@ fn a_slow_watcher_that_a_compaction_overtakes_is_canceled() {
     assert_eq!(revisions(&out), [2, 3, 4]);
     let before = fixture.store.clone();
     fixture.store.compact(8);
-    fixture.hub.handle_compaction(fixture.now, &before, false);
+    fixture.hub.handle_compaction(fixture.now, &before);
     fixture.now = fixture.hub.next_deadline().unwrap();
     fixture.work();
     fixture.hub.credit(1, out.len() as u32);
@@ -391,7 +391,7 @@ fn a_watcher_whose_credit_returns_in_time_gets_the_compacted_events_and_values()
         let out = fixture.take(1);
         let before = fixture.store.clone();
         fixture.store.compact(compacted);
-        fixture.hub.handle_compaction(fixture.now, &before, false);
+        fixture.hub.handle_compaction(fixture.now, &before);
         fixture.work();
         fixture.hub.credit(1, out.len() as u32);
         let rest = fixture.drain(1);
@@ -402,24 +402,28 @@ fn a_watcher_whose_credit_returns_in_time_gets_the_compacted_events_and_values()
 }
 
 #[test]
-fn on_a_full_disk_the_second_compaction_takes_previous_values_but_no_events() {
-    for (is_disk_full, expected) in [(false, vec![]), (true, vec![5, 6, 7, 8])] {
-        let mut fixture = Fixture::new(options());
-        fixture.create(1, &WatchCreateRequest { prev_kv: true, ..on("a") });
-        (0..10).for_each(|i| fixture.put("a", &i.to_string()));
-        let unread = fixture.take(1);
-        for compacted in [8, 10] {
-            let before = fixture.store.clone();
-            fixture.store.compact(compacted);
-            fixture.hub.handle_compaction(fixture.now, &before, is_disk_full);
-        }
-        fixture.hub.credit(1, unread.len() as u32);
+fn the_waits_for_a_slow_client_add_up_but_those_for_tasks_do_not_count() {
+    for (client_seconds, is_canceled) in [(0, false), (2, true)] {
+        // Each revision is too large for the event loop, so the stream waits for a task before each response.
+        let mut fixture = Fixture::new(WatchOptions { stream_credit: 1, revision_rows_max: 1, ..options() });
+        (0..10).for_each(|_| fixture.txn(&[("a", Some("1")), ("b", Some("1"))]));
+        fixture.create(1, &from("a", 2));
+        let before = fixture.store.clone();
+        fixture.store.compact(11);
+        fixture.hub.handle_compaction(fixture.now, &before);
 
-        let rest = fixture.drain(1);
-        assert_eq!(revisions(&rest), Vec::from_iter(5..=11));
-        let events = rest.iter().flat_map(|response| response.events.iter());
-        let incomplete = events.filter(|event| event.prev_kv.is_none());
-        assert_eq!(incomplete.map(|event| event.kv.mod_revision).collect::<Vec<_>>(), expected);
+        let mut out = Vec::new();
+        for _ in 0..12 {
+            let unread = fixture.take(1);
+            fixture.now = fixture.now + Duration::from_secs(client_seconds);
+            fixture.work();
+            fixture.hub.credit(1, unread.len() as u32);
+            out.extend(unread);
+            fixture.work();
+            fixture.now = fixture.now + Duration::from_secs(60);
+        }
+        assert_eq!(out.iter().any(|response| response.canceled), is_canceled);
+        assert_eq!(revisions(&out).len() < 10, is_canceled);
     }
 }
 

@@ -229,7 +229,7 @@ impl<'a> Run<'a> {
                 let (before, step) = (PartlyCold(self.store.view()), position.index(revisions as usize));
                 if step > 0 {
                     self.compact(self.history.compact_revision + step as i64);
-                    self.hub.handle_compaction(self.now, &before, step % 2 == 0);
+                    self.hub.handle_compaction(self.now, &before);
                 }
             }
             Op::Restore { writes, compact_behind } => {

@@ -506,20 +506,20 @@ mod tests {
     }
 
     #[test]
-    fn only_a_lone_response_reads_ahead_and_its_slices_are_the_usual_ones() {
+    fn responses_divide_the_read_ahead_and_get_the_same_slices() {
         let view = store(6000).view();
         let all = RangeRequest { key: "0".into(), range_end: "\0".into(), ..RangeRequest::default() };
         let Ok(Planned::Measured(measured)) = view.plan_range(&all, 0, row_bytes).unwrap() else { panic!() };
-        let lists = Lists::default();
-        let rows = lists.add(&all, &view, measured);
-        let (alone, reads) = slices_of(&rows);
-        assert!((2..alone.len() / 10).contains(&reads), "{reads} reads for {} slices", alone.len());
-
-        let same_range = start_sliced(HEADER, rows.clone());
-        assert!(slices_of(&rows) == (alone.clone(), alone.len()));
-        drop(same_range);
-        let _other_range = lists.add(&all, &view, measured);
-        assert!(slices_of(&rows) == (alone.clone(), alone.len()));
+        let beside = |others: usize| {
+            let lists = Lists::default();
+            let start = |_| start_sliced(HEADER, lists.add(&all, &view, measured));
+            let _others: Vec<_> = (0..others).map(start).collect();
+            slices_of(&lists.add(&all, &view, measured))
+        };
+        let [(alone, few_reads), (among_six, more_reads), (among_many, most_reads)] = [0, 5, 100].map(beside);
+        assert!(alone == among_six && alone == among_many);
+        assert!(1 < few_reads && 4 * few_reads < more_reads && 2 * more_reads < most_reads);
+        assert_eq!(most_reads, alone.len());
     }
 
     #[tokio::test]

@@ -168,7 +168,10 @@ impl OverlayView {
         if no_keys_between(start, end) {
             return Ok(());
         }
-        let mut changes = self.changes(table, start, end);
+        let (mut changes, recent) = (self.changes(table, start, end), self.recent_from(table, start));
+        if changes.key().is_none() && recent.is_none() {
+            return scan_base(&mut visit);
+        }
         let mut flow = ControlFlow::Continue(());
         let mut below = |key: &[u8], value: &[u8]| {
             while let Some(changed) = changes.key()
@@ -183,7 +186,7 @@ impl OverlayView {
             }
             Ok(flow)
         };
-        match self.recent_from(table, start) {
+        match recent {
             Some(recent) => {
                 for (key, value) in recent.range::<_, [u8]>((start, end)) {
                     if let Some(value) = value

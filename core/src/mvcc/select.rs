@@ -27,8 +27,9 @@ use crate::work;
 const WALK_ROWS_MIN: usize = 8;
 /// The maximum number of rows to step over instead of doing a lookup.
 const STEPS_MAX: usize = 4;
-/// A read of this many values also steps over longer gaps, where its values are dense.
+/// A read of this many values also steps over gaps of up to [`LONG_GAP_REVISIONS`], where its values are dense.
 const LONG_GAPS_VALUES_MIN: usize = 4096;
+const LONG_GAP_REVISIONS: usize = 16;
 /// Values are dense if this many of them lie within [`DENSE_REVISIONS`] revisions.
 const DENSE_VALUES: usize = 16;
 const DENSE_REVISIONS: usize = 128;
@@ -204,7 +205,8 @@ impl Steps {
         let is_within = |values: usize, revisions: usize| {
             next.get(values - 1).is_some_and(|(last, _)| last.main - at.main <= revisions as i64)
         };
-        is_within(1, STEPS_MAX) || self.bytes_left > 0 && is_within(DENSE_VALUES, DENSE_REVISIONS)
+        let is_dense = || is_within(1, LONG_GAP_REVISIONS) && is_within(DENSE_VALUES, DENSE_REVISIONS);
+        is_within(1, STEPS_MAX) || self.bytes_left > 0 && is_dense()
     }
 
     /// Returns whether to go on after the `step`-th row of a gap.

@@ -4,8 +4,8 @@
 //! rows even if their revisions differ. A new list therefore joins a list in progress if the range has not
 //! changed between their revisions, and reuses the slices that were read recently.
 //!
-//! Invariant: no more slices are cached than there are responses in progress, because each response has
-//! claimed the memory for one slice.
+//! Invariant: the cached slices of a range are evicted until they fit into its responses' shares of [`AHEAD_BYTES`], or
+//! are fewer than those responses, each of which has claimed the memory for one slice.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -18,6 +18,9 @@ use cairn_core::mvcc::{Measured, StoreView};
 use prost::Message;
 
 use super::pacing::Permits;
+
+/// The responses in progress divide this memory for their read-ahead and their cache. No claim covers it.
+const AHEAD_BYTES: usize = 4 << 20;
 
 /// A run of encoded rows.
 #[derive(Clone, Debug)]
@@ -39,18 +42,26 @@ pub struct SharedRows {
     pub(super) tail: Bytes,
     /// The cached slices, oldest first.
     recent: Mutex<VecDeque<Slice>>,
-    /// Each response in progress holds a clone, so the reference count counts them.
-    pub(super) in_progress: Arc<()>,
-    /// The rows of each range in progress hold a clone of [`Lists::ranges`].
-    ranges: Arc<()>,
+    /// Each response of this range holds a clone, so the reference count counts them.
+    responses: Arc<()>,
+    /// The same for [`Lists::responses`].
+    all_responses: Weak<()>,
     pub(super) permits: Permits,
+}
+
+/// Counts a response among those of its range, and among all.
+#[derive(Debug)]
+pub(super) struct InProgress {
+    _of_range: Arc<()>,
+    _of_all: Option<Arc<()>>,
 }
 
 /// The registry of sliced responses in progress.
 #[derive(Debug, Default)]
 pub struct Lists {
     rows: Mutex<Vec<Weak<SharedRows>>>,
-    ranges: Arc<()>,
+    /// Each response holds a clone.
+    responses: Arc<()>,
     permits: Permits,
 }
 
@@ -66,10 +77,15 @@ fn tail(measured: &Measured) -> Bytes {
 }
 
 impl SharedRows {
-    /// Returns whether the member has only one sliced response in progress.
-    pub(super) fn is_alone(&self) -> bool {
-        // Each count includes the original.
-        Arc::strong_count(&self.ranges) <= 2 && Arc::strong_count(&self.in_progress) <= 2
+    pub(super) fn count_response(&self) -> InProgress {
+        InProgress { _of_range: self.responses.clone(), _of_all: self.all_responses.upgrade() }
+    }
+
+    /// Returns one response's share of [`AHEAD_BYTES`]. A lone response caches only its own read-ahead, and needs no
+    /// second share for the cache.
+    pub(super) fn ahead_bytes(&self) -> usize {
+        let responses = self.all_responses.strong_count().saturating_sub(1).max(1);
+        AHEAD_BYTES / (2 * responses - 1)
     }
 
     /// Returns a slice if it is cached.
@@ -78,14 +94,28 @@ impl SharedRows {
         lock(&self.recent).iter().rev().find(|slice| slice.number == number).cloned()
     }
 
-    /// Caches a slice, and evicts the oldest slices if the cache is full.
-    pub(super) fn keep(&self, slice: &Slice) {
-        let responses = Arc::strong_count(&self.in_progress) - 1;
+    /// Evicts the oldest slices before `bytes` are added.
+    pub(super) fn make_room(&self, bytes: usize) {
+        let responses = Arc::strong_count(&self.responses) - 1;
+        let room = (responses * self.ahead_bytes()).saturating_sub(bytes);
         let mut recent = lock(&self.recent);
-        while recent.len() >= responses.max(1) {
-            recent.pop_front();
+        let mut cached: usize = recent.iter().map(|slice| slice.bytes.len()).sum();
+        while cached > room
+            && recent.len() >= responses
+            && let Some(oldest) = recent.pop_front()
+        {
+            cached -= oldest.bytes.len();
         }
-        recent.push_back(slice.clone());
+    }
+
+    /// Caches the slices that no other response has cached meanwhile.
+    pub(super) fn keep(&self, slices: &VecDeque<Slice>) {
+        let mut recent = lock(&self.recent);
+        for slice in slices {
+            if recent.iter().all(|cached| cached.number != slice.number) {
+                recent.push_back(slice.clone());
+            }
+        }
     }
 }
 
@@ -113,8 +143,8 @@ impl Lists {
             measured,
             tail: tail(&measured),
             recent: Mutex::default(),
-            in_progress: Arc::default(),
-            ranges: self.ranges.clone(),
+            responses: Arc::default(),
+            all_responses: Arc::downgrade(&self.responses),
             permits: self.permits.clone(),
         });
         let mut lists = lock(&self.rows);

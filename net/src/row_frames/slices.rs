@@ -2,11 +2,10 @@
 //! previous slice.
 //!
 //! Few values of one slice are neighbours in the history, so one read of many slices takes much less CPU time than a
-//! read of each. The member's only sliced response therefore reads ahead.
+//! read of each. A response therefore reads ahead, by its share of a fixed amount.
 //!
-//! Invariant: at most two slices of a response exist at a time, apart from the shared cache ([`SharedRows`]) and one
-//! response's slices ahead. No thread waits for a slow client, because taking a slice from the queue is what requests
-//! the next slice.
+//! Invariant: at most two slices of a response exist at a time, apart from that share and the shared cache
+//! ([`SharedRows`]). No thread waits for a slow client, because taking a slice from the queue is what requests the next slice.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -19,13 +18,11 @@ use cairn_core::mvcc::{Measured, Selected};
 use tokio::sync::mpsc;
 
 use super::pacing::Pacer;
-use super::shared::{SharedRows, Slice};
+use super::shared::{InProgress, SharedRows, Slice};
 use super::{FRAME_BYTES, Part, Position, RowFrames, number_len, put_row, row_bytes};
 
 /// The memory of a sliced response: one queued slice, the connection's buffer, and one cached slice.
 pub const SLICED_BYTES: usize = 4 * FRAME_BYTES;
-/// The size of the slices that a response reads together while no other sliced response is in progress.
-const AHEAD_BYTES: usize = 4 << 20;
 /// Tiny rows take more memory than their keys and values. A key has at least one byte, so these rows complete a slice.
 const AHEAD_ROWS_MAX: usize = FRAME_BYTES;
 
@@ -40,8 +37,8 @@ pub struct RowSlices {
     /// The next slices, if they have been read.
     ahead: VecDeque<Slice>,
     ready: mpsc::UnboundedSender<Part>,
-    #[expect(dead_code, reason = "held for its reference count")]
-    in_progress: Arc<()>,
+    #[expect(dead_code, reason = "held for its reference counts")]
+    in_progress: InProgress,
 }
 
 /// Starts a sliced response. Returns the frames to send, and the reader that fills them.
@@ -50,7 +47,7 @@ pub fn start_sliced(header: Header, shared: Arc<SharedRows>) -> (RowFrames, RowS
     let (ready, fields) = mpsc::unbounded_channel();
     let frames = RowFrames::with_header(header, bytes + shared.tail.len(), rows, fields);
     let pacer = Pacer::new(shared.permits.clone());
-    let (start, in_progress) = (shared.request.key.clone(), shared.in_progress.clone());
+    let (start, in_progress) = (shared.request.key.clone(), shared.count_response());
     let ahead = VecDeque::new();
     let slices = RowSlices { shared, number: 0, start, rows_left: rows, ahead, ready, in_progress };
     (RowFrames { pacer: Some(pacer), ..frames }, slices)
@@ -59,8 +56,7 @@ pub fn start_sliced(header: Header, shared: Arc<SharedRows>) -> (RowFrames, RowS
 impl RowSlices {
     /// Returns the next slice if this response has read it ahead, or another response has read it recently.
     pub fn recent(&mut self) -> Option<Slice> {
-        let own = self.ahead.pop_front().inspect(|slice| self.shared.keep(slice));
-        own.or_else(|| self.shared.recent(self.number))
+        self.ahead.pop_front().or_else(|| self.shared.recent(self.number))
     }
 
     /// Reads the next slice.
@@ -72,7 +68,7 @@ impl RowSlices {
             return Ok(slice);
         }
         let SharedRows { request, view, measured, .. } = &*self.shared;
-        let bytes_max = if self.shared.is_alone() { AHEAD_BYTES } else { FRAME_BYTES };
+        let bytes_max = FRAME_BYTES.max(self.shared.ahead_bytes());
         let rows_max = self.rows_left.min(AHEAD_ROWS_MAX);
         let mut selected = view.slice(request, measured.revision, &self.start, rows_max, bytes_max)?;
         let ends = slice_ends(&selected, self.rows_left);
@@ -80,7 +76,10 @@ impl RowSlices {
             return Err(Fatal::other(format!("{} rows of a large response are missing", self.rows_left)));
         };
         selected.truncate(rows);
+        // The eviction comes first, so that the new slices can reuse the memory.
+        self.shared.make_room(bytes_max);
         self.ahead = encode(&selected, &ends, self.number)?;
+        self.shared.keep(&self.ahead);
         Ok(self.recent().expect("a slice was just read"))
     }
 

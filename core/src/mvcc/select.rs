@@ -33,7 +33,7 @@ const LONG_GAP_REVISIONS: usize = 16;
 /// Values are dense if this many of them lie within [`DENSE_REVISIONS`] revisions.
 const DENSE_VALUES: usize = 16;
 const DENSE_REVISIONS: usize = 128;
-/// It stops doing so once it has stepped over this many bytes per value, because the other rows can have any size.
+/// A read keeps to short gaps once it has stepped over this many bytes per value, because the other rows can have any size.
 const LONG_GAP_BYTES: usize = 1024;
 /// The number of comparisons between two yield points in a sort.
 const PAUSE_COMPARES: usize = 1024;

@@ -459,8 +459,9 @@ fn further_compactions_cost_such_a_watcher_its_oldest_previous_values_before_the
 }
 
 #[test]
-fn a_member_whose_file_exceeds_its_quota_keeps_only_the_history_before_the_last_compaction() {
-    for (compactions, is_file_large, expected) in [(1, true, false), (2, false, false), (2, true, true)] {
+fn a_member_whose_file_grows_above_its_quota_keeps_only_the_history_before_the_last_compaction() {
+    // The file's size in GiB at each compaction. The quota is 2 GiB.
+    for (sizes, expected) in [(&[3][..], false), (&[1, 2], false), (&[3, 3], false), (&[2, 3], true)] {
         let (mut cluster, id, _) = cold_cluster_with(1, |config| config.watch.stream_credit = 4);
         watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
         cluster.stall(id, Task::Background);
@@ -469,10 +470,10 @@ fn a_member_whose_file_exceeds_its_quota_keeps_only_the_history_before_the_last_
             cluster.call(id, Request::Put(write(number))).unwrap();
         }
         cluster.stall(id, Task::Flush);
-        if is_file_large {
-            cluster.member(id).node.upkeep.space.size.total = 3 << 30;
+        for size in sizes {
+            cluster.member(id).node.upkeep.space.size.total = size << 30;
+            compact(&mut cluster, id);
         }
-        (0..compactions).for_each(|_| compact(&mut cluster, id));
 
         finish_jobs(&mut cluster, id);
         assert_eq!(cluster.watch_responses.iter().any(|response| response.canceled), expected);

@@ -49,6 +49,8 @@ pub(crate) enum Admission {
 pub(crate) struct Space {
     /// The backend's size after its last commit.
     pub(crate) size: Size,
+    /// The file's size at the last compaction.
+    total_at_compaction: u64,
     lacks_reserve: bool,
     log: Shortage,
     /// When a commit last failed, unless a commit has succeeded since.
@@ -189,10 +191,12 @@ impl Space {
             && !self.has_full_disk(replica, replica.id())
     }
 
-    /// Returns whether the file is within the quota, and the disk has space. The quota itself counts only the blocks in use.
-    pub(crate) fn may_grow_file(&self, replica: &Replica) -> bool {
-        replica.config.quota_bytes.is_none_or(|quota| self.size.total <= quota)
-            && !self.has_full_disk(replica, replica.id())
+    /// Runs once per compaction. Returns whether the disk is full, or the file has grown above the quota since the last
+    /// compaction. The quota itself counts only the blocks in use, and a large file may have many free ones.
+    pub(crate) fn has_outgrown_file(&mut self, replica: &Replica) -> bool {
+        let before = std::mem::replace(&mut self.total_at_compaction, self.size.total);
+        replica.config.quota_bytes.is_some_and(|quota| self.size.total > quota.max(before))
+            || self.has_full_disk(replica, replica.id())
     }
 
     /// Returns whether a physical compaction is unfinished while more than half of the quota is in use.

@@ -142,7 +142,7 @@ impl Node {
             && before.compact_revision() < self.replica.state.store().view().compact_revision()
         {
             // The file cannot reuse the blocks of the kept views, and a watcher must not fill the disk.
-            if !self.upkeep.space.may_grow_file(&self.replica) {
+            if self.upkeep.space.has_outgrown_file(&self.replica) {
                 self.watch.drop_kept_history();
             }
             self.watch.handle_compaction(self.replica.now, &before);

@@ -4,7 +4,7 @@
 //! watcher catches up from a view of the store as it was. If the disk stays too slow, the watcher's view stops giving
 //! previous values, as etcd gives none after a compaction. The watcher then reads only consecutive rows, which is quick.
 //!
-//! Invariant: a client that reads slowly or not at all keeps a view for at most [`CLIENT_WAIT_MAX`] in total.
+//! Invariant: a client that reads slowly or not at all adds at most [`CLIENT_WAIT_MAX`] to the life of a view.
 
 use std::time::Duration;
 

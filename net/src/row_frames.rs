@@ -464,8 +464,9 @@ mod tests {
                     if let Ok(mut slices) = requested.try_recv() {
                         assert!(requested.try_recv().is_err());
                         let more = more.clone();
-                        *read += usize::from(slices.recent().is_none());
-                        let slice = slices.read().unwrap();
+                        let ready = slices.take_ready();
+                        *read += usize::from(ready.is_none());
+                        let slice = ready.unwrap_or_else(|| slices.read().unwrap());
                         slices.send(slice, move |rest| more.send(rest).unwrap());
                     }
                     match poll_fn(|context| frames.poll_next(context)).await {
@@ -494,7 +495,7 @@ mod tests {
         resume.send(first).unwrap();
         let (mut taken, mut reads) = (Vec::new(), 0);
         while let Ok(mut slices) = resumed.try_recv() {
-            let slice = slices.recent().unwrap_or_else(|| {
+            let slice = slices.take_ready().unwrap_or_else(|| {
                 reads += 1;
                 slices.read().unwrap()
             });

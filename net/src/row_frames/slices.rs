@@ -54,8 +54,8 @@ pub fn start_sliced(header: Header, shared: Arc<SharedRows>) -> (RowFrames, RowS
 }
 
 impl RowSlices {
-    /// Returns the next slice if this response has read it ahead, or another response has read it recently.
-    pub fn recent(&mut self) -> Option<Slice> {
+    /// Takes the next slice if this response has read it ahead, or another has read it recently. The caller must send it.
+    pub fn take_ready(&mut self) -> Option<Slice> {
         self.ahead.pop_front().or_else(|| self.shared.recent(self.number))
     }
 
@@ -64,7 +64,7 @@ impl RowSlices {
     /// # Errors
     /// The backend failed or a row is corrupt.
     pub fn read(&mut self) -> Result<Slice, Fatal> {
-        if let Some(slice) = self.recent() {
+        if let Some(slice) = self.take_ready() {
             return Ok(slice);
         }
         let SharedRows { request, view, measured, .. } = &*self.shared;
@@ -80,7 +80,7 @@ impl RowSlices {
         self.shared.make_room(bytes_max);
         self.ahead = encode(&selected, &ends, self.number)?;
         self.shared.keep(&self.ahead);
-        Ok(self.recent().expect("a slice was just read"))
+        Ok(self.take_ready().expect("a slice was just read"))
     }
 
     /// Sends the next slice. When the connection takes it, `resume` is called with the remainder; it must not

@@ -277,7 +277,7 @@ impl ReadPool {
     /// Sends the next slice immediately if it is cached, and otherwise queues its job. The budget bounds these jobs,
     /// because a response has one at a time.
     fn slice(&self, mut rows: RowSlices, source: Option<Source>) {
-        if let Some(slice) = rows.recent() {
+        if let Some(slice) = rows.take_ready() {
             return self.send_slice(rows, slice, source);
         }
         let (pool, client) = (self.clone(), source.clone());

@@ -212,6 +212,8 @@ pub(crate) struct Driver {
     held_back: Arc<Counts>,
     status_at: Time,
     status_due: bool,
+    /// Whether the published status has a referral.
+    is_referring: bool,
     /// Whether the current batch has queued messages for peers.
     has_sent: bool,
     /// The replies of the current batch.
@@ -241,6 +243,7 @@ impl Driver {
             metrics,
             status_at: Time(0),
             status_due: true,
+            is_referring: false,
             has_sent: false,
             replies: Vec::new(),
             stopped: false,
@@ -375,6 +378,7 @@ impl Driver {
         }
         self.node.set_read_generations(OPEN_READS.advance(), OPEN_FETCHES.advance());
         let status = self.node.status();
+        self.is_referring = status.referral.is_some();
         self.streams.observe(status.revision);
         self.metrics.watch_lag().set(self.streams.longest_lag(now).as_secs());
         // Complete a resignation only when there is a new leader, so that clients find one when they fail
@@ -498,7 +502,8 @@ impl Machine for Driver {
             self.swept_at = now;
             self.workers.reads.sweep();
         }
-        if self.status_due || now.since(self.status_at) >= STATUS_INTERVAL {
+        let has_recovered = self.is_referring && self.node.referral().is_none();
+        if self.status_due || has_recovered || now.since(self.status_at) >= STATUS_INTERVAL {
             self.timeline.publish();
             self.publish_status(now);
             // Only here has every output of the node been dispatched.

@@ -48,11 +48,18 @@ pub(crate) struct Comparison {
 }
 
 impl Comparison {
-    pub(crate) fn contact(&self) -> Contact {
-        match self.contact {
+    pub(crate) fn contact(&self, replica: &Replica) -> Contact {
+        let contact = if self.has_quorum_again(replica) { Contact::InStep } else { self.contact };
+        match contact {
             Contact::InStep if self.ticks < self.behind_until => Contact::Behind,
             contact => contact,
         }
+    }
+
+    /// Returns whether a leader has ended an outage since the last tick. Each new leader commits an entry, so the member
+    /// stops referring at once, instead of waiting for a tick and for that leader's report.
+    fn has_quorum_again(&self, replica: &Replica) -> bool {
+        self.contact == Contact::NoQuorum && !replica.leader.is_none() && replica.applied() > self.advanced.0
     }
 
     /// Decides whether the member performs its duty to refer.
@@ -74,7 +81,7 @@ impl Comparison {
             _ if condition.duties().serve.has(Limit::Repair) => (!peers.is_alone()).then_some(referral),
             // The member hangs alone, or it is cut off or removed, so that no report reaches it.
             Refer::Renewals | Refer::Everything => Some(referral),
-            _ if self.contact == Contact::NoQuorum => Some(Referral::NO_QUORUM),
+            _ if condition.contact == Contact::NoQuorum => Some(Referral::NO_QUORUM),
             // The whole cluster lacks space, and the client must learn that.
             Refer::Writes if replica.is_no_space_active() => None,
             // A client that tests its only endpoint with a read must learn that its writes fail.
@@ -119,6 +126,7 @@ impl Comparison {
         let valid_ticks = REPORT_TIMEOUTS * replica.config.election_ticks;
         self.reports.retain(|_, (at, _)| self.ticks - *at <= valid_ticks);
         self.running.extend(peers.connected());
+        let has_quorum_again = self.has_quorum_again(replica);
         if is_working || self.advanced.0 != replica.applied() {
             self.advanced = (replica.applied(), self.ticks);
         }
@@ -134,6 +142,7 @@ impl Comparison {
         self.others_serve = reports.iter().filter(|vitals| vitals.serves).count() >= quorum;
         self.others_are_fit = reports.iter().filter(|vitals| vitals.is_fit).count() >= quorum;
         let lag = match (self.contact, self.measure_lag(replica, reports, quorum)) {
+            (_, lag) if has_quorum_again => lag,
             // Measuring a lag takes an election timeout, so an outage lasts until the member has caught up.
             (Contact::CutOff | Contact::NoQuorum, Contact::InStep) if !self.has_caught_up(replica, peers) => {
                 self.contact

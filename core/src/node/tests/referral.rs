@@ -123,6 +123,23 @@ fn a_member_whose_peers_have_exited_does_not_blame_itself() {
 }
 
 #[test]
+fn a_member_stops_referring_with_the_first_entry_after_an_outage() {
+    let (mut cluster, leader, follower) = cluster(3);
+    cluster.faults.isolated.insert(follower);
+    for peer in cluster.others(follower) {
+        cluster.input(follower, Input::PeerLost { peer });
+    }
+    assert_eq!(observe(&mut cluster, leader, 20, 1)[&follower].last(), Some(&Referral::NO_QUORUM));
+    let applied = cluster.member(follower).node.progress().applied;
+    cluster.faults.isolated.clear();
+    while cluster.member(follower).node.progress().applied == applied {
+        cluster.step(Duration::from_millis(10));
+    }
+    assert_eq!(cluster.member(follower).node.referral(), None);
+    assert_eq!(observe(&mut cluster, leader, 10, 1), BTreeMap::new());
+}
+
+#[test]
 fn a_log_that_hangs_again_and_again_does_not_make_a_member_flap() {
     let (mut cluster, leader, follower) = cluster(3);
     for round in 0..5 {

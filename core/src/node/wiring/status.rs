@@ -23,7 +23,7 @@ impl Node {
             log: self.log_mode(),
             disk: self.upkeep.space.disk(&self.replica),
             pace: self.leadership.stalls.pace(&self.replica.config),
-            contact: self.leadership.comparison.contact(),
+            contact: self.leadership.comparison.contact(&self.replica),
             standing: self.modes.standing(&self.replica),
             changeover: self.modes.changeover(&self.replica),
             step: self.current_step(),

@@ -27,12 +27,12 @@ use crate::work;
 const WALK_ROWS_MIN: usize = 8;
 /// The maximum number of rows to step over instead of doing a lookup.
 const STEPS_MAX: usize = 4;
-/// A read of this many values also steps over gaps of up to [`LONG_GAP_REVISIONS`], where its values are dense.
+/// A read of this many values also steps over gaps of up to [`LONG_GAP_ROWS`], where its values are dense.
 const LONG_GAPS_VALUES_MIN: usize = 4096;
-const LONG_GAP_REVISIONS: usize = 16;
-/// Values are dense if this many of them lie within [`DENSE_REVISIONS`] revisions.
+const LONG_GAP_ROWS: usize = 16;
+/// Values are dense if this many of them lie within [`DENSE_ROWS`] rows.
 const DENSE_VALUES: usize = 16;
-const DENSE_REVISIONS: usize = 128;
+const DENSE_ROWS: usize = 128;
 /// A read keeps to short gaps once it has stepped over this many bytes per value, because the other rows can have any size.
 const LONG_GAP_BYTES: usize = 1024;
 /// The number of comparisons between two yield points in a sort.
@@ -188,6 +188,11 @@ fn are_large(rows: &[Row], rows_max: Option<usize>) -> bool {
         > rows_max.saturating_mul(RowBudget::ROW_BYTES)
 }
 
+/// Returns the least number of steps from one change to a later one, unless a compaction has removed rows between them.
+fn rows_between(from: Revision, to: Revision) -> i64 {
+    if from.main == to.main { to.sub - from.sub } else { to.main - from.main + to.sub }
+}
+
 /// Decides between stepping to the next value and looking it up.
 struct Steps {
     /// The bytes that the read may step over before it keeps to short gaps.
@@ -202,10 +207,10 @@ impl Steps {
     /// Returns whether the next value is probably near enough to `at`.
     #[inline]
     fn is_next_near(&self, at: Revision, next: &[WantedValue]) -> bool {
-        let is_within = |values: usize, revisions: usize| {
-            next.get(values - 1).is_some_and(|(last, _)| last.main - at.main <= revisions as i64)
+        let is_within = |values: usize, rows: usize| {
+            next.get(values - 1).is_some_and(|&(last, _)| rows_between(at, last) <= rows as i64)
         };
-        let is_dense = || is_within(1, LONG_GAP_REVISIONS) && is_within(DENSE_VALUES, DENSE_REVISIONS);
+        let is_dense = || is_within(1, LONG_GAP_ROWS) && is_within(DENSE_VALUES, DENSE_ROWS);
         is_within(1, STEPS_MAX) || self.bytes_left > 0 && is_dense()
     }
 

@@ -540,6 +540,31 @@ fn a_list_of_small_values_reads_few_of_the_large_values_between_them() {
 }
 
 #[test]
+fn a_list_does_not_step_through_a_large_transaction() {
+    let cache = PageCache::default();
+    let file = CachedFile(MemDisk::new().create("db").unwrap(), cache.clone());
+    let options = TreeOptions { cache_bytes: 0, ..TreeOptions::default() };
+    let backend = Arc::new(TreeBackend::open(file, options).unwrap());
+    let mut store = Store::open(backend.clone()).unwrap();
+    // Each leaf of three blocks has four rows, and the list needs every twelfth row.
+    let puts = (0..1200).map(|number| {
+        let key = format!("{:02}/{number:04}", number % 12).into();
+        RequestOp::Put(PutRequest { key, value: vec![1; 3000].into(), ..PutRequest::default() })
+    });
+    let txn = TxnRequest { success: puts.collect(), ..TxnRequest::default() };
+    store.txn(&txn, &|_| true).unwrap().result.unwrap();
+    backend.commit(&store.take_flush().unwrap().into_batch()).unwrap();
+    let view = Store::open(backend).unwrap().view();
+    let list = RangeRequest { key: "00".into(), range_end: "01".into(), ..RangeRequest::default() };
+    let selected = view.select(&list, None).unwrap().unwrap().unwrap();
+    cache.clear();
+
+    assert_eq!(selected.response().unwrap().kvs.len(), 100);
+    let blocks = cache.0.lock().unwrap().values().sum::<usize>() / 4096;
+    assert!(blocks <= 350, "{blocks} blocks");
+}
+
+#[test]
 fn steady_cold_writes_delay_a_progress_notification_only_by_the_reads_before_it() {
     // With a backlog, the watcher starts beyond the changes whose previous lengths the hub knows.
     for backlog in [0, 30] {

@@ -151,7 +151,10 @@ pub enum Input {
         size: Size,
     },
     /// A part of a physical compaction is committed. Its blocks can be reused once the node reads the new commit.
-    CompactionAdvanced,
+    CompactionAdvanced {
+        /// The backend's new size.
+        size: Size,
+    },
     /// A physical compaction is committed.
     Compacted {
         /// From [`super::Output::Compact`].

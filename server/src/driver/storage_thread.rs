@@ -254,7 +254,7 @@ impl Worker {
             }
             let mut pause = Duration::ZERO;
             if batch.is_some() {
-                self.report(Input::CompactionAdvanced)?;
+                self.report(Input::CompactionAdvanced { size: self.storage.backend.size() })?;
                 pause = self.storage.compaction_pause;
             }
             if let Some(flush) = self.next_flush(pause)? {
@@ -591,7 +591,7 @@ mod tests {
     fn a_compaction_stops_with_the_node() {
         let running = start();
         running.jobs.send(compact()).unwrap();
-        running.until(|event| matches!(event, Event::Input(Input::CompactionAdvanced)));
+        running.until(|event| matches!(event, Event::Input(Input::CompactionAdvanced { .. })));
         let reported = running.end();
         assert!(reported.is_empty(), "{reported:?}");
     }

@@ -73,7 +73,7 @@ impl Storage {
                     Some(StorageJob::Flush { .. } | StorageJob::Discard) => jobs.insert(1, remainder),
                     _ => jobs.push_front(remainder),
                 }
-                Ok(Some(Input::CompactionAdvanced))
+                Ok(Some(Input::CompactionAdvanced { size: store.size() }))
             }
             StorageJob::Defragment => {
                 let result = store.defragment().map_err(String::from);

@@ -360,6 +360,44 @@ fn a_member_enforces_its_quota_on_the_writes_of_other_members() {
     assert!(alarmed_members(&cluster, leader).is_empty());
 }
 
+/// Returns a member whose quota is used up by three values, and whose physical compaction does not finish.
+fn compacting_at_the_quota(keys: [&str; 3]) -> (TestCluster, MemberId) {
+    let (mut cluster, id) = TestCluster::single(|config| config.quota_bytes = Some(40_000));
+    for key in keys {
+        cluster.put(id, key, &"v".repeat(10_000)).unwrap();
+    }
+    cluster.put(id, "last", "").unwrap();
+    cluster.stall(id, Task::Background);
+    cluster.call(id, Request::Compact { revision: 5, physical: false }).unwrap();
+    (cluster, id)
+}
+
+#[test]
+fn a_write_beyond_the_quota_waits_for_the_outcome_of_a_compaction() {
+    for (keys, has_room) in [(["a", "a", "a"], true), (["a", "b", "c"], false)] {
+        let (mut cluster, id) = compacting_at_the_quota(keys);
+        let write = cluster.send(id, put("new", &"v".repeat(10_000)));
+        cluster.run(Duration::from_secs(2));
+        assert_eq!(cluster.take_reply(write), None);
+        cluster.resume(id);
+        cluster.run(Duration::from_millis(200));
+        assert_eq!(cluster.take_reply(write).unwrap().err(), (!has_room).then_some(Error::NoSpace));
+        assert_eq!(alarmed_members(&cluster, id).is_empty(), has_room);
+    }
+}
+
+#[test]
+fn a_write_that_a_compaction_outlasts_fails_without_an_alarm() {
+    let (mut cluster, id) = compacting_at_the_quota(["a", "a", "a"]);
+    let write = cluster.send(id, put("new", &"v".repeat(10_000)));
+    cluster.run(Duration::from_secs(8));
+    assert_eq!(cluster.take_reply(write), Some(Err(Error::NoSpace)));
+    cluster.resume(id);
+    cluster.run(Duration::from_millis(200));
+    assert_eq!(cluster.value(id, "new"), None);
+    cluster.put(id, "new", &"v".repeat(10_000)).unwrap();
+}
+
 #[test]
 fn the_reported_size_includes_writes_before_and_during_their_flush() {
     let (mut cluster, id) = TestCluster::single(|_| {});

@@ -10,6 +10,9 @@
 //! rejects writes on all members. That alarm is [`AlarmMember::FULL_DISKS`], so any later leader knows its cause, and
 //! disarms it once a quorum has space. The alarm of a quota names its member, and stays.
 //!
+//! Until a physical compaction has finished, the size includes rows that are about to go. Such a size never raises the
+//! alarm of a quota: a write that does not fit waits instead, so the writers cannot outrun the compaction.
+//!
 //! Invariant: a leader appends only the commands that the [`Shortage`] of its quorum allows, so no retry of a client
 //! uses up the space that a compaction, an election or a restart needs.
 
@@ -62,6 +65,8 @@ pub(crate) struct Space {
     raised: Option<(Time, Index)>,
     /// Whether a command of another member has stored data since the quota was last checked.
     has_grown: bool,
+    /// Whether a write has begun to wait for a compaction since the last tick.
+    has_waiting_writes: bool,
     /// For how long the alarm of full disks has had no cause. The time counts in ticks, so a pause adds none.
     without_cause: Duration,
 }
@@ -201,9 +206,21 @@ impl Space {
 
     /// Returns whether a physical compaction is unfinished while more than half of the quota is in use.
     pub(crate) fn is_compaction_urgent(&self, replica: &Replica) -> bool {
-        let store = replica.state.store();
-        store.compacted_revision() < store.compact_revision()
-            && !self.fits(replica, replica.config.quota_bytes.unwrap_or(0) / 2)
+        is_compacting(replica) && !self.fits(replica, replica.config.quota_bytes.unwrap_or(0) / 2)
+    }
+
+    /// Returns whether a compaction may yet make room for a write that does not fit, and records that write's wait.
+    pub(crate) fn await_room(&mut self, replica: &Replica) -> bool {
+        let waits = is_compacting(replica)
+            && !replica.is_no_space_active()
+            && !self.has_full_disk(replica, replica.id());
+        self.has_waiting_writes |= waits;
+        waits
+    }
+
+    /// Runs once per tick. Returns whether any write must check its room again.
+    pub(crate) fn take_waiting_writes(&mut self) -> bool {
+        std::mem::take(&mut self.has_waiting_writes)
     }
 
     /// Returns whether a command that is about to be applied may exceed the quota unnoticed. This member checked its
@@ -223,9 +240,7 @@ impl Space {
 
     /// Runs once per tick. Returns whether the commands of other members have exceeded the quota.
     pub(crate) fn has_outgrown_quota(&mut self, replica: &Replica) -> bool {
-        let store = replica.state.store();
-        // Until a compaction has finished, the size includes rows that are about to go.
-        store.compact_revision() <= store.compacted_revision()
+        !is_compacting(replica)
             && std::mem::take(&mut self.has_grown)
             && !self.fits(replica, 0)
             && !replica.is_no_space_active()
@@ -282,6 +297,12 @@ impl Space {
         self.raised = Some((replica.now, applied));
         Some(Op::Alarm { action: AlarmAction::Activate, member_id, alarm })
     }
+}
+
+/// Returns whether a physical compaction is unfinished.
+fn is_compacting(replica: &Replica) -> bool {
+    let store = replica.state.store();
+    store.compacted_revision() < store.compact_revision()
 }
 
 /// Returns the first stage that refuses a command, if any does.

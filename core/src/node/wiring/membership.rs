@@ -185,8 +185,7 @@ impl Node {
         self.leadership.stalls.tick(&self.replica, &self.appends);
         // `handle_full_disk` decides who leads while disks are full, but it keeps a leader whose log hangs. Such a leader
         // applies no alarm, so even a member with a full disk leads better.
-        if let Some(reason) =
-            self.leadership.stalls.reason_to_resign(&self.replica, self.condition().contact)
+        if let Some(reason) = self.leadership.stalls.reason_to_resign(&self.replica, self.condition().contact)
             && let disk_hangs = matches!(reason, Stall::LogHangs | Stall::FetchHangs)
             && (disk_hangs || !self.upkeep.space.has_full_disk(&self.replica, self.replica.id()))
             && let needed = if disk_hangs { Fitness::Full } else { Fitness::Healthy }

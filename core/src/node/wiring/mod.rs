@@ -210,7 +210,7 @@ impl Node {
             Input::Removed => self.handle_removed(),
             Input::Appended { seq } => self.handle_appended(seq),
             Input::Flushed { size } => self.handle_flushed(size),
-            Input::CompactionAdvanced => self.handle_compaction_advanced(),
+            Input::CompactionAdvanced { size } => self.handle_compaction_advanced(size),
             Input::Compacted { to, size } => self.handle_compacted(to, size),
             Input::StorageFull => self.handle_storage_full(),
             Input::DatabaseSpace { has_reserve } => self.handle_database_space(has_reserve),

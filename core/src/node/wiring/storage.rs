@@ -74,7 +74,8 @@ impl Node {
         self.emit(Output::ReleaseLog { index });
     }
 
-    pub(super) fn handle_compaction_advanced(&mut self) {
+    pub(super) fn handle_compaction_advanced(&mut self, size: Size) {
+        self.upkeep.space.size = size;
         if !self.snapshots.is_installing()
             && let Err(fatal) = self.replica.state.refresh()
         {
@@ -228,6 +229,9 @@ impl Node {
     pub(super) fn drive_space(&mut self) {
         if self.upkeep.space.tick(self.replica.now) {
             self.report_shortage();
+        }
+        if self.upkeep.space.take_waiting_writes() {
+            self.resume_waiting_writes();
         }
         if self.upkeep.space.has_outgrown_quota(&self.replica) {
             self.raise_no_space(self.replica.id());

@@ -101,7 +101,7 @@ impl Worker {
         };
         if is_tight(self) {
             // The node's view holds the old blocks.
-            self.report(Input::CompactionAdvanced)?;
+            self.report(Input::CompactionAdvanced { size: self.storage.backend.size() })?;
         }
         let (mut free_max, mut gained_at) = (0, Instant::now());
         while is_tight(self) && gained_at.elapsed() < RETRY_INTERVAL {

@@ -35,8 +35,6 @@ pub(crate) enum Wait {
     Compaction(i64),
     /// No physical compaction is pending, so that a hash can be computed.
     CompactionIdle,
-    /// A physical compaction makes room for the write within the quota, or finishes.
-    Room,
     /// The defragmentation finishes.
     Defragment,
     /// This member ID becomes the leader.

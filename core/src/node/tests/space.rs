@@ -373,29 +373,32 @@ fn compacting_at_the_quota(keys: [&str; 3]) -> (TestCluster, MemberId) {
 }
 
 #[test]
-fn a_write_beyond_the_quota_waits_for_the_outcome_of_a_compaction() {
+fn only_the_outcome_of_a_compaction_raises_the_alarm_of_a_quota() {
     for (keys, has_room) in [(["a", "a", "a"], true), (["a", "b", "c"], false)] {
         let (mut cluster, id) = compacting_at_the_quota(keys);
-        let write = cluster.send(id, put("new", &"v".repeat(10_000)));
+        assert_eq!(cluster.put(id, "new", &"v".repeat(10_000)), Err(Error::NoSpace));
         cluster.run(Duration::from_secs(2));
-        assert_eq!(cluster.take_reply(write), None);
+        assert!(alarmed_members(&cluster, id).is_empty());
         cluster.resume(id);
-        cluster.run(Duration::from_millis(200));
-        assert_eq!(cluster.take_reply(write).unwrap().err(), (!has_room).then_some(Error::NoSpace));
+        assert_eq!(cluster.put(id, "new", &"v".repeat(10_000)).is_ok(), has_room);
         assert_eq!(alarmed_members(&cluster, id).is_empty(), has_room);
     }
 }
 
 #[test]
-fn a_write_that_a_compaction_outlasts_fails_without_an_alarm() {
-    let (mut cluster, id) = compacting_at_the_quota(["a", "a", "a"]);
-    let write = cluster.send(id, put("new", &"v".repeat(10_000)));
-    cluster.run(Duration::from_secs(8));
-    assert_eq!(cluster.take_reply(write), Some(Err(Error::NoSpace)));
-    cluster.resume(id);
-    cluster.run(Duration::from_millis(200));
-    assert_eq!(cluster.value(id, "new"), None);
-    cluster.put(id, "new", &"v".repeat(10_000)).unwrap();
+fn overlapping_compactions_do_not_defer_the_alarm_for_ever() {
+    let (mut cluster, id) = compacting_at_the_quota(["a", "b", "c"]);
+    Arc::make_mut(&mut cluster.member(id).node.replica.config).quota_bytes = Some(10_000);
+    assert_eq!(cluster.put(id, "new", ""), Err(Error::NoSpace));
+    let delete = crate::api::DeleteRangeRequest { key: "last".into(), ..Default::default() };
+    cluster.call(id, Request::DeleteRange(delete)).unwrap();
+    cluster.call(id, Request::Compact { revision: 6, physical: false }).unwrap();
+    cluster.run(Duration::from_secs(1));
+    let first_compaction = std::mem::take(&mut cluster.member(id).delayed);
+    first_compaction.into_iter().for_each(|done| cluster.input(id, done));
+    assert_eq!(cluster.member(id).node.replica.state.store().compacted_revision(), 5);
+    assert_eq!(cluster.put(id, "new", ""), Err(Error::NoSpace));
+    assert_eq!(alarmed_members(&cluster, id), [id]);
 }
 
 #[test]

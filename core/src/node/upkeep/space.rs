@@ -10,8 +10,8 @@
 //! rejects writes on all members. That alarm is [`AlarmMember::FULL_DISKS`], so any later leader knows its cause, and
 //! disarms it once a quorum has space. The alarm of a quota names its member, and stays.
 //!
-//! Until a physical compaction has finished, the size includes rows that are about to go. Such a size never raises the
-//! alarm of a quota: a write that does not fit waits instead, so the writers cannot outrun the compaction.
+//! Until a physical compaction has finished, the size includes rows that are about to go. A write that does not fit is
+//! then refused without an alarm. It must not wait for the space, because later writes would overtake it.
 //!
 //! Invariant: a leader appends only the commands that the [`Shortage`] of its quorum allows, so no retry of a client
 //! uses up the space that a compaction, an election or a restart needs.
@@ -65,8 +65,8 @@ pub(crate) struct Space {
     raised: Option<(Time, Index)>,
     /// Whether a command of another member has stored data since the quota was last checked.
     has_grown: bool,
-    /// Whether a write has begun to wait for a compaction since the last tick.
-    has_waiting_writes: bool,
+    /// The compact revision at the first refusal of a write since the size was last within the quota.
+    awaited_compaction: Option<i64>,
     /// For how long the alarm of full disks has had no cause. The time counts in ticks, so a pause adds none.
     without_cause: Duration,
 }
@@ -104,7 +104,11 @@ impl Space {
     }
 
     /// Runs once per tick. Returns whether this member must repeat its report.
-    pub(crate) fn tick(&mut self, now: Time) -> bool {
+    pub(crate) fn tick(&mut self, replica: &Replica) -> bool {
+        let now = replica.now;
+        if self.fits(replica, 0) {
+            self.awaited_compaction = None;
+        }
         self.peers.retain(|_, (at, _)| now.since(*at) < FULL_DISK_TIMEOUT);
         let is_short = self.lacks_reserve || self.log != Shortage::None;
         is_short && now.since(self.reported_at) >= REPORT_INTERVAL_MAX
@@ -209,18 +213,12 @@ impl Space {
         is_compacting(replica) && !self.fits(replica, replica.config.quota_bytes.unwrap_or(0) / 2)
     }
 
-    /// Returns whether a compaction may yet make room for a write that does not fit, and records that write's wait.
-    pub(crate) fn await_room(&mut self, replica: &Replica) -> bool {
-        let waits = is_compacting(replica)
-            && !replica.is_no_space_active()
-            && !self.has_full_disk(replica, replica.id());
-        self.has_waiting_writes |= waits;
-        waits
-    }
-
-    /// Runs once per tick. Returns whether any write must check its room again.
-    pub(crate) fn take_waiting_writes(&mut self) -> bool {
-        std::mem::take(&mut self.has_waiting_writes)
+    /// Records that a write does not fit, and returns whether it raises the alarm. Compactions that begin after the first
+    /// such write do not defer the alarm, because they might overlap for ever.
+    pub(crate) fn record_refusal(&mut self, replica: &Replica) -> bool {
+        let store = replica.state.store();
+        let awaited = *self.awaited_compaction.get_or_insert(store.compact_revision());
+        store.compacted_revision() >= awaited
     }
 
     /// Returns whether a command that is about to be applied may exceed the quota unnoticed. This member checked its

@@ -44,11 +44,10 @@ impl Node {
             // The alarm stops all writes, so only a caller who may write raises it.
             match op_of(&pending.request).map(|op| self.replica.state.permits_op(&pending.caller, &op)) {
                 Some(Err(fatal)) => return self.fail(fatal),
-                Some(Ok(Err(_))) => {}
-                _ if self.upkeep.space.await_room(&self.replica) => {
-                    return self.requests.insert(id, Pending { wait: Wait::Room, ..pending });
+                Some(Ok(Ok(()))) | None if self.upkeep.space.record_refusal(&self.replica) => {
+                    self.raise_no_space(self.replica.id());
                 }
-                _ => self.raise_no_space(self.replica.id()),
+                _ => {}
             }
             return self.reply(id, Err(Error::NoSpace));
         }
@@ -92,15 +91,6 @@ impl Node {
         }
         self.requests.insert(id, pending);
         self.route_or_wait(Proposal { id: command.id, kind, data });
-    }
-
-    /// Repeats the checks of the writes that wait for a compaction.
-    pub(super) fn resume_waiting_writes(&mut self) {
-        for id in self.requests.waiting(|wait| *wait == Wait::Room) {
-            if let Some(pending) = self.requests.remove(id) {
-                self.write(id, Pending { wait: Wait::Apply, leader: self.replica.leader, ..pending });
-            }
-        }
     }
 
     /// Refuses a write under NOSPACE with the error that its command would get, but without a log entry. The write has

@@ -217,7 +217,6 @@ impl Node {
             self.extend_timed_out_renewal(&pending);
             let error = match pending.wait {
                 Wait::Transfer(_) => Error::TimeoutLeaderTransfer,
-                Wait::Room => Error::NoSpace,
                 Wait::Forwarded if self.replica.leader.is_none() => Error::NoLeader,
                 Wait::Feature { feature, .. } => {
                     self.peers.check_feature(&self.replica, feature).err().unwrap_or(Error::Timeout)

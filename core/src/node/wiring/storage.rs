@@ -227,11 +227,8 @@ impl Node {
 
     /// Runs once per tick.
     pub(super) fn drive_space(&mut self) {
-        if self.upkeep.space.tick(self.replica.now) {
+        if self.upkeep.space.tick(&self.replica) {
             self.report_shortage();
-        }
-        if self.upkeep.space.take_waiting_writes() {
-            self.resume_waiting_writes();
         }
         if self.upkeep.space.has_outgrown_quota(&self.replica) {
             self.raise_no_space(self.replica.id());

@@ -3,7 +3,7 @@
 //! A commit writes the history's leaves sequentially, so a scan finds most of them next to each other in the
 //! file.
 //!
-//! **Invariant:** only blocks of the scanned commit are buffered, and they do not change while its view
+//! **Invariant:** only blocks of the scanned commit are taken from the buffer, and they do not change while its view
 //! exists. Each node is verified when it is taken from the buffer.
 
 use std::io;
@@ -13,8 +13,10 @@ use bytes::Bytes;
 use super::node::{BLOCK, Node, Pointer};
 use super::pages::{Pages, read_exact};
 
-/// The maximum number of blocks per read.
+/// The maximum number of blocks per read of a scan.
 const BLOCKS_MAX: u32 = 16;
+/// That number for scattered nodes. A disk reads these blocks about as quickly as one.
+const SPAN_BLOCKS_MAX: u32 = 32;
 
 /// The read-ahead buffer of one cursor.
 #[derive(Default)]
@@ -37,14 +39,32 @@ impl ReadAhead {
             self.fill(pages, branch, child);
         }
         self.missed = BLOCKS_MAX.min(self.missed + 1);
-        match self.buffered(at).map(|blocks| Node::check(Bytes::copy_from_slice(blocks), at.sum)) {
-            Some(Ok(node)) => {
+        match self.take(at) {
+            Some(node) => {
                 pages.cache.insert(at.block, node.clone());
                 Ok(node)
             }
             // Reading the node separately reports a failure with its exact offset.
-            _ => pages.node(at),
+            None => pages.node(at),
         }
+    }
+
+    /// Returns the first of `nodes`, which are in file order and will all be read. This read bypasses the cache.
+    pub(super) fn first_of(&mut self, pages: &Pages, nodes: &[Pointer]) -> io::Result<Node> {
+        let at = nodes[0];
+        if self.buffered(at).is_none() {
+            let spans = nodes[1..].iter().map(|next| (next.block - at.block).saturating_add(next.blocks));
+            if let Some(blocks) = spans.take_while(|blocks| *blocks <= SPAN_BLOCKS_MAX).last() {
+                self.load(pages, at.block, blocks);
+            }
+        }
+        // The failure of a large read may belong to a block between the nodes.
+        self.take(at).map_or_else(|| pages.read(at), Ok)
+    }
+
+    /// Returns a node if it is buffered and intact.
+    fn take(&self, at: Pointer) -> Option<Node> {
+        Node::check(Bytes::copy_from_slice(self.buffered(at)?), at.sum).ok()
     }
 
     fn buffered(&self, at: Pointer) -> Option<&[u8]> {
@@ -65,11 +85,15 @@ impl ReadAhead {
             blocks += next.blocks;
         }
         if blocks > first.blocks {
-            self.first = first.block;
-            self.blocks.resize(blocks as usize * BLOCK, 0);
-            if read_exact(&*pages.file, u64::from(first.block) * BLOCK as u64, &mut self.blocks).is_err() {
-                self.blocks.clear();
-            }
+            self.load(pages, first.block, blocks);
+        }
+    }
+
+    fn load(&mut self, pages: &Pages, first: u32, blocks: u32) {
+        self.first = first;
+        self.blocks.resize(blocks as usize * BLOCK, 0);
+        if read_exact(&*pages.file, u64::from(first) * BLOCK as u64, &mut self.blocks).is_err() {
+            self.blocks.clear();
         }
     }
 }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::head::Head;
 use super::node::{BLOCK, Pointer};
 use super::pages::{Pages, check_level};
+use super::read_ahead::ReadAhead;
 use super::space::Space;
 use super::strays::{self, Stray};
 use crate::backend::Table;
@@ -72,15 +73,19 @@ impl Remains {
         // An interrupted commit has begun to overwrite the older commit if its map is unreadable.
         let Some(map) = previous.map.and_then(|map| self.pages.read_map(map).ok()) else { return false };
         let shared = Space::from_bytes(&map, previous.blocks);
-        let mut pending: Vec<Pointer> = last.roots.iter().flatten().copied().collect();
-        while let Some(at) = pending.pop() {
-            if shared.is_used(at.block) {
-                continue;
+        let mut level: Vec<Pointer> = last.roots.iter().flatten().copied().collect();
+        while !level.is_empty() {
+            level.retain(|at| !shared.is_used(at.block));
+            // Each start waits for these reads, which a cold disk delivers quickly only in large pieces.
+            level.sort_unstable_by_key(|at| at.block);
+            let (mut ahead, mut below) = (ReadAhead::default(), Vec::new());
+            for position in 0..level.len() {
+                let Ok(node) = ahead.first_of(&self.pages, &level[position..]) else { return true };
+                if node.level() > 0 {
+                    below.extend((0..node.len()).map(|item| node.pointer(item)));
+                }
             }
-            let Ok(node) = self.pages.read(at) else { return true };
-            if node.level() > 0 {
-                pending.extend((0..node.len()).map(|item| node.pointer(item)));
-            }
+            level = below;
         }
         false
     }

@@ -8,7 +8,7 @@ use std::sync::Mutex;
 
 use super::*;
 use crate::api::{Compare, CompareResult, CompareTarget, DeleteRangeRequest, SortOrder};
-use crate::backend::tree::{TreeBackend, TreeOptions};
+use crate::backend::tree::{Remains, TreeBackend, TreeOptions};
 use crate::backend::{Table, no_wait};
 use crate::disk::{Disk, DiskFile, MemDisk, MemFile};
 use crate::mvcc::Store;
@@ -562,6 +562,29 @@ fn a_list_does_not_step_through_a_large_transaction() {
     assert_eq!(selected.response().unwrap().kvs.len(), 100);
     let blocks = cache.0.lock().unwrap().values().sum::<usize>() / 4096;
     assert!(blocks <= 350, "{blocks} blocks");
+}
+
+#[test]
+fn a_start_verifies_the_last_commit_with_few_reads() {
+    let (disk, cache) = (MemDisk::new(), PageCache::default());
+    let backend = Arc::new(TreeBackend::open(disk.create("db").unwrap(), TreeOptions::default()).unwrap());
+    let mut store = Store::open(backend.clone()).unwrap();
+    for keys in [0..10, 10..1000] {
+        for number in keys {
+            store.put(&write(number), &|_| true).unwrap().result.unwrap();
+        }
+        backend.commit(&store.take_flush().unwrap().into_batch()).unwrap();
+        store.finish_flush().unwrap();
+    }
+    let needs_previous =
+        || Remains::open(CachedFile(disk.open("db").unwrap(), cache.clone())).needs_previous();
+
+    assert!(!needs_previous());
+    let file = disk.open("db").unwrap();
+    let blocks = cache.0.lock().unwrap().values().sum::<usize>() / 4096;
+    assert!(blocks > 1000 && cache.waits() < blocks / 16, "{} reads of {blocks} blocks", cache.waits());
+    file.write_all_at(500 * 4096, &[0xff; 4096]).unwrap();
+    assert!(needs_previous());
 }
 
 #[test]

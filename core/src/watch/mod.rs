@@ -8,8 +8,7 @@
 //! watchers become unsynced, and catch up from the store once credit returns. A stalled reader therefore
 //! delays no other client, and holds only positions and a bounded number of responses (etcd #16839, #17529).
 //!
-//! A previous value that is not in memory is read by a task, and only the streams that need it wait. A writer therefore
-//! never waits for a watcher.
+//! A previous value that is not in memory is read by a task, and only the streams that need it wait.
 //!
 //! This module does not write to the store, read a clock or know the wire format.
 //!

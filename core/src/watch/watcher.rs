@@ -211,6 +211,16 @@ impl Groups {
         });
     }
 
+    /// Returns whether a group wants the value that a put of `key` replaces.
+    pub(super) fn wants_replaced(&self, key: &[u8]) -> bool {
+        let mut is_wanted = false;
+        self.index.stab(key, &mut |id| {
+            let interest = self.interest(id);
+            is_wanted |= interest.prev_kv && interest.wants(EventKind::Put);
+        });
+        is_wanted
+    }
+
     /// Returns the number of groups.
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {

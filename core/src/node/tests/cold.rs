@@ -481,31 +481,35 @@ fn a_member_whose_file_grows_above_its_quota_keeps_only_the_history_before_the_l
 }
 
 #[test]
-fn a_watcher_behind_an_urgent_compaction_does_not_read_its_values_together() {
-    let tight: fn(&mut Config) = |config| config.quota_bytes = Some(1 << 20);
+fn during_an_urgent_compaction_a_put_reads_the_previous_value_for_its_watcher() {
+    let tight: fn(&mut Config) = |config| config.quota_bytes = Some(800_000);
     let ample: fn(&mut Config) = |_| {};
-    for (configure, is_compacting, expected) in
-        [(tight, false, 10..11), (ample, true, 10..11), (tight, true, 2..5)]
-    {
-        let (mut cluster, id, _) = cold_cluster_with(1, configure);
-        warm_index(&mut cluster, id);
-        watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
+    let nest = |op| TxnRequest { success: vec![op], ..TxnRequest::default() };
+    let txn = |number| Request::Txn(nest(RequestOp::Txn(nest(RequestOp::Put(write(number))))));
+    for (configure, is_compacting, request, must_wait) in [
+        (tight, true, Request::Put(write(5)), true),
+        (tight, true, txn(5), true),
+        (tight, true, Request::Put(write(60)), false),
+        (tight, true, txn(60), false),
+        (tight, true, Request::LeaseRevoke { id: LEASE }, false),
+        (tight, false, Request::Put(write(5)), false),
+        (ample, true, Request::Put(write(5)), false),
+    ] {
+        let (mut cluster, id, cache) = cold_cluster_with(1, configure);
+        watch_ranges(&mut cluster, id, 1, &[(0, 40), (80, KEYS)]);
         cluster.stall(id, Task::Background);
-        for number in 0..10 {
-            cluster.call(id, Request::Put(write(5 * number))).unwrap();
-        }
         if is_compacting {
-            // The physical compaction waits for this flush.
-            cluster.stall(id, Task::Flush);
             compact(&mut cluster, id);
         }
-        // The first task started with the first value alone.
-        for _ in 0..2 {
-            let delayed = std::mem::take(&mut cluster.member(id).delayed);
-            let jobs = delayed.into_iter().filter(|done| matches!(done, Input::JobDone { .. }));
-            jobs.for_each(|done| cluster.input(id, done));
-        }
-        assert!(expected.contains(&events(&cluster).len()), "{} events", events(&cluster).len());
+        cache.clear();
+        warm_index(&mut cluster, id);
+
+        let sent = cluster.send(id, request.clone());
+        let early = cluster.take_reply(sent);
+        assert_eq!(early.is_none(), must_wait, "{request:?}");
+        finish_jobs(&mut cluster, id);
+        assert!(matches!(early.or_else(|| cluster.take_reply(sent)), Some(Ok(_))));
+        assert!(events(&cluster).iter().all(|event| event.prev_kv.is_some()));
     }
 }
 

@@ -98,7 +98,12 @@ impl Node {
 
     /// Starts a prefetch if the command needs one, and returns whether it does.
     fn prefetch(&mut self, index: Index, op: &Op) -> Result<bool, Fatal> {
-        let Some(prefetch) = Prefetch::needed_by(op, &self.replica)? else { return Ok(false) };
+        // Writers that leave these reads to a watcher can outrun the disk, and fill the quota before the compaction ends.
+        let is_urgent = self.upkeep.space.is_compaction_urgent(&self.replica);
+        let reads_replaced = |key: &[u8]| is_urgent && self.watch.wants_replaced(key);
+        let Some(prefetch) = Prefetch::needed_by(op, &self.replica, &reads_replaced)? else {
+            return Ok(false);
+        };
         self.apply_queue.start_prefetch(index);
         self.outbox.start_job(Work::Prefetch { index, prefetch, op: Box::new(op.clone()) });
         Ok(true)

@@ -91,6 +91,11 @@ impl WatchHub {
         Ok(())
     }
 
+    /// Returns whether a watcher, synced or not, wants the value that a put of `key` replaces.
+    pub(crate) fn wants_replaced(&self, key: &[u8]) -> bool {
+        self.groups.wants_replaced(key)
+    }
+
     /// Sends the pending events to the synced watchers. Watchers without credit become unsynced.
     pub(super) fn deliver(&mut self) {
         let pending = std::mem::take(&mut self.pending);

@@ -70,7 +70,7 @@ impl WatchHub {
             let window = window.filter(|window| !has_to_queue || window.is_large(&self.options));
             let (options, groups) = (self.options.clone(), self.groups_of_task(stream, key));
             let window = window.map(Window::share);
-            let task = WindowTask { key, options, window, groups, kept: None, overlap: 1 };
+            let task = WindowTask { key, options, window, groups, kept: None };
             self.tasks.queued.push_back(task);
         }
         self.tasks.parked.entry(key).or_default().push(stream);
@@ -90,7 +90,6 @@ impl WatchHub {
         {
             let is_awaited = self.tasks.parked[&task.key].iter().any(|id| self.streams.contains_key(id));
             task.kept = self.kept_history(task.key.from, store);
-            task.overlap = self.overlap_at(task.key.from, store);
             if is_awaited && (task.key.from >= store.compact_revision() || task.kept.is_some()) {
                 self.tasks.started.push_back(Task(Read::Window(Box::new(task))));
             } else {

@@ -108,6 +108,8 @@ pub(super) struct Window {
     batched: usize,
     /// The batches that need previous values from the disk.
     cold: BTreeSet<(u64, i64)>,
+    /// The number of previous values that the disk loads together, for a thread that may wait.
+    pub(super) overlap: usize,
 }
 
 impl Window {
@@ -142,7 +144,8 @@ impl Window {
     }
 
     fn of(rows: Arc<Rows>) -> Self {
-        Self { rows, events: Events::default(), batches: BTreeMap::new(), batched: 0, cold: BTreeSet::new() }
+        let (events, batches, cold) = Default::default();
+        Self { rows, events, batches, batched: 0, cold, overlap: 1 }
     }
 
     /// Returns a window with the same rows and without events, for another thread.
@@ -263,9 +266,9 @@ impl Window {
         let (mut events, mut bytes, mut main, mut earlier) = (Vec::new(), 0, 0, 0);
         let may_overlap = interest.prev_kv && no_wait::may_wait();
         for (position, &i) in hits.iter().enumerate() {
-            if may_overlap && position % no_wait::OVERLAP_MAX == 0 {
+            if may_overlap && position % self.overlap == 0 {
                 // Each miss starts a read, so the disk loads these values together.
-                for &ahead in hits[position..].iter().take(no_wait::OVERLAP_MAX) {
+                for &ahead in hits[position..].iter().take(self.overlap) {
                     no_wait::attempt(|| store.prev_kv(&changes[ahead as usize]))?;
                 }
             }

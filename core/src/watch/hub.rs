@@ -53,6 +53,8 @@ pub struct WatchHub {
     window: Option<Window>,
     /// The histories before the last compactions, oldest first, while an unsynced watcher needs them.
     kept: Vec<kept::KeptHistory>,
+    /// Whether the member needs the space of an unfinished physical compaction.
+    is_compaction_urgent: bool,
     tasks: tasks::Tasks,
     backlog: backlog::Backlog,
     /// With these lengths, a watcher becomes synced even if each new event needs a value from the disk.
@@ -94,6 +96,7 @@ impl WatchHub {
             in_flight: InFlightBytes::default(),
             window: None,
             kept: Vec::new(),
+            is_compaction_urgent: false,
             tasks: tasks::Tasks::default(),
             backlog: backlog::Backlog::default(),
             lengths: RecentLengths::default(),

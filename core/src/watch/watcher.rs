@@ -211,12 +211,14 @@ impl Groups {
         });
     }
 
-    /// Returns whether a group wants the value that a put of `key` replaces.
-    pub(super) fn wants_replaced(&self, key: &[u8]) -> bool {
+    /// Returns whether a group wants the value that a put of `key` replaces. A group without synced watchers counts only
+    /// `with_unsynced`.
+    pub(super) fn wants_replaced(&self, key: &[u8], with_unsynced: bool) -> bool {
         let mut is_wanted = false;
         self.index.stab(key, &mut |id| {
-            let interest = self.interest(id);
-            is_wanted |= interest.prev_kv && interest.wants(EventKind::Put);
+            let group = self.slots[id as usize].as_ref().expect("an indexed group exists");
+            let counts = with_unsynced || !group.synced.is_empty();
+            is_wanted |= counts && group.interest.prev_kv && group.interest.wants(EventKind::Put);
         });
         is_wanted
     }

@@ -481,6 +481,35 @@ fn a_member_whose_file_grows_above_its_quota_keeps_only_the_history_before_the_l
 }
 
 #[test]
+fn a_watcher_behind_an_urgent_compaction_does_not_read_its_values_together() {
+    let tight: fn(&mut Config) = |config| config.quota_bytes = Some(1 << 20);
+    let ample: fn(&mut Config) = |_| {};
+    for (configure, is_compacting, expected) in
+        [(tight, false, 10..11), (ample, true, 10..11), (tight, true, 2..5)]
+    {
+        let (mut cluster, id, _) = cold_cluster_with(1, configure);
+        warm_index(&mut cluster, id);
+        watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
+        cluster.stall(id, Task::Background);
+        for number in 0..10 {
+            cluster.call(id, Request::Put(write(5 * number))).unwrap();
+        }
+        if is_compacting {
+            // The physical compaction waits for this flush.
+            cluster.stall(id, Task::Flush);
+            compact(&mut cluster, id);
+        }
+        // The first task started with the first value alone.
+        for _ in 0..2 {
+            let delayed = std::mem::take(&mut cluster.member(id).delayed);
+            let jobs = delayed.into_iter().filter(|done| matches!(done, Input::JobDone { .. }));
+            jobs.for_each(|done| cluster.input(id, done));
+        }
+        assert!(expected.contains(&events(&cluster).len()), "{} events", events(&cluster).len());
+    }
+}
+
+#[test]
 fn during_an_urgent_compaction_a_put_reads_the_previous_value_for_its_watcher() {
     let tight: fn(&mut Config) = |config| config.quota_bytes = Some(800_000);
     let ample: fn(&mut Config) = |_| {};
@@ -511,6 +540,29 @@ fn during_an_urgent_compaction_a_put_reads_the_previous_value_for_its_watcher() 
         assert!(matches!(early.or_else(|| cluster.take_reply(sent)), Some(Ok(_))));
         assert!(events(&cluster).iter().all(|event| event.prev_kv.is_some()));
     }
+}
+
+#[test]
+fn a_put_also_reads_for_a_watcher_whose_credit_waits_for_the_disk() {
+    let (mut cluster, id, cache) = cold_cluster_with(1, |config| {
+        config.quota_bytes = Some(800_000);
+        config.watch.stream_credit = 4;
+    });
+    warm_index(&mut cluster, id);
+    watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
+    cluster.stall(id, Task::Background);
+    for number in 0..10 {
+        cluster.call(id, Request::Put(write(number))).unwrap();
+    }
+    compact(&mut cluster, id);
+    assert_eq!(cluster.member(id).node.watch.stats().slow_watchers, 1);
+    cache.clear();
+    warm_index(&mut cluster, id);
+
+    let sent = cluster.send(id, Request::Put(write(60)));
+    assert_eq!(cluster.take_reply(sent), None);
+    finish_jobs(&mut cluster, id);
+    assert!(matches!(cluster.take_reply(sent), Some(Ok(_))));
 }
 
 #[test]

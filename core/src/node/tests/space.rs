@@ -388,8 +388,8 @@ fn only_the_outcome_of_a_compaction_raises_the_alarm_of_a_quota() {
 #[test]
 fn overlapping_compactions_do_not_defer_the_alarm_for_ever() {
     let (mut cluster, id) = compacting_at_the_quota(["a", "b", "c"]);
-    Arc::make_mut(&mut cluster.member(id).node.replica.config).quota_bytes = Some(10_000);
-    assert_eq!(cluster.put(id, "new", ""), Err(Error::NoSpace));
+    let large = "v".repeat(10_000);
+    assert_eq!(cluster.put(id, "new", &large), Err(Error::NoSpace));
     let delete = crate::api::DeleteRangeRequest { key: "last".into(), ..Default::default() };
     cluster.call(id, Request::DeleteRange(delete)).unwrap();
     cluster.call(id, Request::Compact { revision: 6, physical: false }).unwrap();
@@ -397,8 +397,23 @@ fn overlapping_compactions_do_not_defer_the_alarm_for_ever() {
     let first_compaction = std::mem::take(&mut cluster.member(id).delayed);
     first_compaction.into_iter().for_each(|done| cluster.input(id, done));
     assert_eq!(cluster.member(id).node.replica.state.store().compacted_revision(), 5);
-    assert_eq!(cluster.put(id, "new", ""), Err(Error::NoSpace));
+    assert_eq!(cluster.put(id, "new", &large), Err(Error::NoSpace));
     assert_eq!(alarmed_members(&cluster, id), [id]);
+}
+
+#[test]
+fn a_refusal_under_an_earlier_alarm_does_not_raise_the_alarm_during_a_later_compaction() {
+    let (mut cluster, id) = TestCluster::single(|config| config.quota_bytes = Some(40_000));
+    let large = "v".repeat(10_000);
+    while cluster.put(id, "a", &large).is_ok() {}
+    assert_eq!(cluster.put(id, "a", &large), Err(Error::NoSpace));
+    assert_eq!(alarmed_members(&cluster, id), [id]);
+
+    cluster.stall(id, Task::Background);
+    cluster.call(id, Request::Compact { revision: 4, physical: false }).unwrap();
+    disarm(&mut cluster, id);
+    assert_eq!(cluster.put(id, "a", &large), Err(Error::NoSpace));
+    assert!(alarmed_members(&cluster, id).is_empty());
 }
 
 #[test]

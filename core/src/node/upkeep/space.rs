@@ -65,8 +65,8 @@ pub(crate) struct Space {
     raised: Option<(Time, Index)>,
     /// Whether a command of another member has stored data since the quota was last checked.
     has_grown: bool,
-    /// The compact revision at the first refusal of a write since the size was last within the quota.
-    awaited_compaction: Option<i64>,
+    /// The compaction that defers the alarm, and the cost of the first write that was refused during it.
+    awaited_compaction: Option<(i64, u64)>,
     /// For how long the alarm of full disks has had no cause. The time counts in ticks, so a pause adds none.
     without_cause: Duration,
 }
@@ -106,7 +106,7 @@ impl Space {
     /// Runs once per tick. Returns whether this member must repeat its report.
     pub(crate) fn tick(&mut self, replica: &Replica) -> bool {
         let now = replica.now;
-        if self.fits(replica, 0) {
+        if self.awaited_compaction.is_some_and(|(_, cost)| self.fits(replica, cost)) {
             self.awaited_compaction = None;
         }
         self.peers.retain(|_, (at, _)| now.since(*at) < FULL_DISK_TIMEOUT);
@@ -215,10 +215,12 @@ impl Space {
 
     /// Records that a write does not fit, and returns whether it raises the alarm. Compactions that begin after the first
     /// such write do not defer the alarm, because they might overlap for ever.
-    pub(crate) fn record_refusal(&mut self, replica: &Replica) -> bool {
+    pub(crate) fn record_refusal(&mut self, replica: &Replica, cost: u64) -> bool {
         let store = replica.state.store();
-        let awaited = *self.awaited_compaction.get_or_insert(store.compact_revision());
-        store.compacted_revision() >= awaited
+        let (awaited, cost) = self.awaited_compaction.unwrap_or((store.compact_revision(), cost));
+        let raises_alarm = store.compacted_revision() >= awaited;
+        self.awaited_compaction = (!raises_alarm).then_some((awaited, cost));
+        raises_alarm
     }
 
     /// Returns whether a command that is about to be applied may exceed the quota unnoticed. This member checked its

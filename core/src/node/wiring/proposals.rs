@@ -44,7 +44,7 @@ impl Node {
             // The alarm stops all writes, so only a caller who may write raises it.
             match op_of(&pending.request).map(|op| self.replica.state.permits_op(&pending.caller, &op)) {
                 Some(Err(fatal)) => return self.fail(fatal),
-                Some(Ok(Ok(()))) | None if self.upkeep.space.record_refusal(&self.replica) => {
+                Some(Ok(Ok(()))) | None if self.upkeep.space.record_refusal(&self.replica, cost) => {
                     self.raise_no_space(self.replica.id());
                 }
                 _ => {}

@@ -13,7 +13,6 @@ use super::super::HistoryReader;
 use super::super::previous::ColdValue;
 use super::super::task::PreviousTask;
 use super::WatchHub;
-use crate::backend::no_wait::OVERLAP_MAX;
 
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
@@ -56,6 +55,10 @@ impl Backlog {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.streams.is_empty()
+    }
+
     pub(super) fn contains(&self, stream: u64) -> bool {
         self.streams.contains(&stream)
     }
@@ -75,15 +78,16 @@ impl WatchHub {
             self.mark_ready(stream);
             let gaps = self.streams.get(&stream).into_iter().flat_map(|state| state.gaps());
             let mut missing = gaps.filter(|value| value.get().is_none()).peekable();
-            let Some(compacted) = missing.peek().map(|value| value.compact_revision) else {
+            let Some(&first) = missing.peek() else {
                 self.backlog.streams.remove(&stream);
                 continue;
             };
+            let compacted = first.compact_revision;
             let missing = missing.take_while(|value| value.compact_revision == compacted);
             let values = missing.take(self.options.catch_up_rows_max).cloned().collect();
             let readers = self.backlog.streams.len().min(self.options.tasks_max);
             let view = self.view_for_gaps(stream, self.backlog.views[&compacted].pin(), store);
-            let overlap = OVERLAP_MAX.div_ceil(readers);
+            let overlap = self.overlap_at(first.revision(), store).div_ceil(readers);
             return Some(PreviousTask { stream, values, overlap, view });
         }
         self.drop_unused_views();

@@ -11,6 +11,7 @@ use std::time::Duration;
 use super::super::stream::Stream;
 use super::super::{Change, Changes, HistoryLimits, HistoryReader};
 use super::WatchHub;
+use crate::backend::no_wait::OVERLAP_MAX;
 use crate::error::Fatal;
 use crate::time::Time;
 use crate::types::{KeyValue, Revision};
@@ -63,6 +64,19 @@ impl WatchHub {
     /// Drops the history from before the earlier compactions. Watchers that still need it are cancelled.
     pub fn drop_kept_history(&mut self) {
         self.kept.clear();
+    }
+
+    /// Records whether the member needs the space of an unfinished physical compaction.
+    pub fn set_compaction_urgent(&mut self, is_urgent: bool) {
+        self.is_compaction_urgent = is_urgent;
+    }
+
+    /// Returns how many previous values of the events at `revision` the disk may load together.
+    ///
+    /// A compaction scans the history with one read at a time. On a saturated disk, many reads for compacted events would
+    /// starve it until the quota is exceeded. It also loads the values that those events need, because it deletes them.
+    pub(super) fn overlap_at(&self, revision: i64, store: &dyn HistoryReader) -> usize {
+        if self.is_compaction_urgent && revision <= store.compact_revision() { 1 } else { OVERLAP_MAX }
     }
 
     /// Returns the kept history that has revision `from`, if `store` lacks that revision or its previous values.

@@ -32,6 +32,10 @@ impl Tasks {
         !self.arrived.is_empty()
     }
 
+    pub(super) fn awaits_previous_values(&self) -> bool {
+        self.parked.keys().any(|key| key.cold_group.is_some())
+    }
+
     pub(super) fn is_parked(&self, stream: u64) -> bool {
         self.parked.values().any(|streams| streams.contains(&stream))
     }
@@ -70,7 +74,7 @@ impl WatchHub {
             let window = window.filter(|window| !has_to_queue || window.is_large(&self.options));
             let (options, groups) = (self.options.clone(), self.groups_of_task(stream, key));
             let window = window.map(Window::share);
-            let task = WindowTask { key, options, window, groups, kept: None };
+            let task = WindowTask { key, options, window, groups, kept: None, overlap: 1 };
             self.tasks.queued.push_back(task);
         }
         self.tasks.parked.entry(key).or_default().push(stream);
@@ -90,6 +94,7 @@ impl WatchHub {
         {
             let is_awaited = self.tasks.parked[&task.key].iter().any(|id| self.streams.contains_key(id));
             task.kept = self.kept_history(task.key.from, store);
+            task.overlap = self.overlap_at(task.key.from, store);
             if is_awaited && (task.key.from >= store.compact_revision() || task.kept.is_some()) {
                 self.tasks.started.push_back(Task(Read::Window(Box::new(task))));
             } else {

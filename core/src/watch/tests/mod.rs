@@ -348,6 +348,17 @@ fn a_stalled_stream_delays_no_other_stream_and_holds_only_its_credit() {
 }
 
 #[test]
+fn a_stalled_stream_wants_no_replaced_values() {
+    let mut fixture = Fixture::new(options());
+    fixture.create(1, &WatchCreateRequest { prev_kv: true, ..on("a") });
+    fixture.create(1, &on("b"));
+    assert!(fixture.hub.wants_replaced(b"a"));
+    assert!(!fixture.hub.wants_replaced(b"b"));
+    (0..10).for_each(|_| fixture.put("a", "v"));
+    assert!(!fixture.hub.wants_replaced(b"a"));
+}
+
+#[test]
 fn bytes_bound_a_stream_as_credits_do() {
     let mut fixture = Fixture::new(WatchOptions { stream_bytes_max: 1000, stream_credit: 100, ..options() });
     fixture.create(1, &on("a"));

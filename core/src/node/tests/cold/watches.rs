@@ -1,0 +1,421 @@
+//! Watchers whose history or previous values are not in memory.
+
+use super::*;
+use crate::types::Event;
+
+fn watcher(stream: u64, start_revision: i64) -> Input {
+    let (key, range_end) = ("k/".into(), "k0".into());
+    let request = WatchCreateRequest { key, range_end, prev_kv: true, start_revision, ..Default::default() };
+    Input::WatchCreate { stream, caller: Caller::Anonymous, request }
+}
+
+/// Returns the events that the watchers have received.
+fn events(cluster: &TestCluster) -> Vec<Event> {
+    cluster.watch_responses.iter().flat_map(|response| response.events.iter().cloned()).collect()
+}
+
+fn compact(cluster: &mut TestCluster, id: MemberId) {
+    cluster.put(id, "z", "w").unwrap();
+    let revision = cluster.member(id).node.status().revision;
+    cluster.call(id, Request::Compact { revision, physical: false }).unwrap();
+}
+
+/// Opens a stream with a watcher of `prev_kv` for each range of keys.
+fn watch_ranges(cluster: &mut TestCluster, id: MemberId, stream: u64, ranges: &[(usize, usize)]) {
+    cluster.input(id, Input::WatchOpen { stream });
+    for &(start, end) in ranges {
+        let (key, range_end) = (key(start).into(), key(end).into());
+        let request = WatchCreateRequest { key, range_end, prev_kv: true, ..Default::default() };
+        cluster.input(id, Input::WatchCreate { stream, caller: Caller::Anonymous, request });
+    }
+}
+
+#[test]
+fn a_watcher_reads_cold_history_and_previous_values_on_other_threads() {
+    for is_history_cold in [false, true] {
+        let (mut cluster, id, cache) = cold_cluster(1);
+        let start = cluster.member(id).node.status().revision + 1;
+        for number in 0..10 {
+            cluster.call(id, Request::Put(write(number))).unwrap();
+        }
+        if is_history_cold {
+            evict(&mut cluster, &cache);
+        } else {
+            warm_index(&mut cluster, id);
+        }
+        cluster.input(id, Input::WatchOpen { stream: 1 });
+        cluster.stall(id, Task::Background);
+        cluster.input(id, watcher(1, start));
+        if is_history_cold {
+            let history = cluster.member(id).delayed.pop().unwrap();
+            cluster.input(id, history);
+        }
+        assert!(events(&cluster).is_empty());
+
+        let (done, waits) = (cluster.member(id).delayed.pop().unwrap(), cache.waits());
+        cluster.input(id, done);
+        assert_eq!(events(&cluster).iter().filter(|event| event.prev_kv.is_some()).count(), 10);
+        assert_eq!(cache.waits(), waits);
+    }
+}
+
+#[test]
+fn neither_a_writer_nor_another_watcher_waits_for_the_previous_values_of_a_watcher() {
+    let deletion = DeleteRangeRequest { key: key(0).into(), range_end: key(20).into(), prev_kv: false };
+    for (request, is_large) in [
+        (Request::LeaseRevoke { id: LEASE }, false),
+        (Request::DeleteRange(deletion.clone()), false),
+        (Request::DeleteRange(deletion), true),
+    ] {
+        let shrink = |config: &mut Config| {
+            config.apply_rows_max = 5;
+            (config.watch.revision_rows_max, config.watch.catch_up_rows_max) = (5, 5);
+        };
+        let (mut cluster, id, _) = if is_large { cold_cluster_with(1, shrink) } else { cold_cluster(1) };
+        warm_index(&mut cluster, id);
+        let other = WatchCreateRequest { key: "z".into(), prev_kv: true, ..Default::default() };
+        cluster.input(id, Input::WatchOpen { stream: 1 });
+        cluster.input(id, watcher(1, 0));
+        cluster.input(id, Input::WatchOpen { stream: 2 });
+        cluster.input(id, Input::WatchCreate { stream: 2, caller: Caller::Anonymous, request: other });
+
+        cluster.stall(id, Task::Background);
+        let sent = cluster.send(id, request);
+        // A large command and the shared read of its revision have a job each.
+        for _ in 0..2 * usize::from(is_large) {
+            let done = cluster.member(id).delayed.remove(0);
+            cluster.input(id, done);
+            cluster.run(Duration::from_millis(10));
+        }
+        assert!(matches!(cluster.take_reply(sent), Some(Ok(_))));
+        cluster.put(id, "z", "w").unwrap();
+        assert_eq!(Vec::from_iter(events(&cluster).into_iter().map(|event| event.kv.key)), ["z"]);
+
+        finish_jobs(&mut cluster, id);
+        assert_eq!(events(&cluster).iter().filter(|event| event.prev_kv.is_some()).count(), 21);
+    }
+}
+
+#[test]
+fn compactions_do_not_cancel_a_watcher_that_only_waits_for_the_disk() {
+    let (mut cluster, id, _) = cold_cluster(1);
+    warm_index(&mut cluster, id);
+    cluster.input(id, Input::WatchOpen { stream: 1 });
+    cluster.input(id, watcher(1, 0));
+    cluster.stall(id, Task::Background);
+    for number in 0..3 {
+        cluster.call(id, Request::Put(write(10 * number))).unwrap();
+        let revision = cluster.member(id).node.status().revision;
+        cluster.call(id, Request::Compact { revision, physical: false }).unwrap();
+    }
+    cluster.run(Duration::from_secs(1));
+    assert!(events(&cluster).is_empty());
+
+    finish_jobs(&mut cluster, id);
+    assert_eq!(events(&cluster).iter().filter(|event| event.prev_kv.is_some()).count(), 3);
+    assert!(cluster.watch_responses.iter().all(|response| !response.canceled));
+}
+
+#[test]
+fn a_watcher_behind_a_large_deletion_survives_eight_compactions() {
+    for (compactions, expected) in [(3, (20, false)), (4, (0, false)), (8, (0, false)), (9, (0, true))] {
+        let (mut cluster, id, _) = cold_cluster_with(1, |config| {
+            (config.watch.revision_rows_max, config.watch.catch_up_rows_max) = (5, 5);
+            config.apply_rows_max = 5;
+        });
+        warm_index(&mut cluster, id);
+        watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
+        cluster.stall(id, Task::Background);
+        let deletion = DeleteRangeRequest { key: key(0).into(), range_end: key(20).into(), prev_kv: false };
+        let sent = cluster.send(id, Request::DeleteRange(deletion));
+        let done = cluster.member(id).delayed.remove(0);
+        cluster.input(id, done);
+        assert!(matches!(cluster.take_reply(sent), Some(Ok(_))));
+        (0..compactions).for_each(|_| compact(&mut cluster, id));
+
+        finish_jobs(&mut cluster, id);
+        let complete = events(&cluster).iter().filter(|event| event.prev_kv.is_some()).count();
+        let is_canceled = cluster.watch_responses.iter().any(|response| response.canceled);
+        assert_eq!((complete, is_canceled), expected, "{compactions} compactions");
+    }
+}
+
+#[test]
+fn a_watcher_whose_credit_waits_for_the_disk_survives_a_compaction() {
+    let (mut cluster, id, _) = cold_cluster_with(1, |config| config.watch.stream_credit = 4);
+    warm_index(&mut cluster, id);
+    watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
+    cluster.stall(id, Task::Background);
+    for number in 0..20 {
+        cluster.call(id, Request::Put(write(number))).unwrap();
+    }
+    compact(&mut cluster, id);
+    cluster.run(Duration::from_secs(6));
+
+    finish_jobs(&mut cluster, id);
+    assert_eq!(events(&cluster).iter().filter(|event| event.prev_kv.is_some()).count(), 20);
+    assert!(cluster.watch_responses.iter().all(|response| !response.canceled));
+}
+
+#[test]
+fn further_compactions_cost_such_a_watcher_its_oldest_previous_values_before_they_cancel_it() {
+    // Each compaction spares three of its round's ten events. Of the four queued events, only the first has been read.
+    for (compactions, expected) in [(3, Some(0)), (4, Some(6)), (5, Some(16)), (8, Some(46)), (9, None)] {
+        let (mut cluster, id, _) = cold_cluster_with(1, |config| config.watch.stream_credit = 4);
+        watch_ranges(&mut cluster, id, 1, &[(0, 90)]);
+        cluster.stall(id, Task::Background);
+        for round in 0..compactions {
+            warm_index(&mut cluster, id);
+            for number in 10 * round..10 * (round + 1) {
+                cluster.call(id, Request::Put(write(number))).unwrap();
+            }
+            let revision = cluster.member(id).node.status().revision - 3;
+            cluster.call(id, Request::Compact { revision, physical: false }).unwrap();
+        }
+        cluster.run(Duration::from_secs(6));
+
+        finish_jobs(&mut cluster, id);
+        let events = events(&cluster);
+        let is_canceled = cluster.watch_responses.iter().any(|response| response.canceled);
+        let missing = events.iter().filter(|event| event.prev_kv.is_none()).count();
+        assert_eq!((!is_canceled).then_some(missing), expected, "{compactions} compactions");
+        assert!(is_canceled || events.len() == 10 * compactions);
+    }
+}
+
+#[test]
+fn a_member_whose_file_grows_above_its_quota_keeps_only_the_history_before_the_last_compaction() {
+    // The file's size in GiB at each compaction. The quota is 2 GiB.
+    for (sizes, expected) in [(&[3][..], false), (&[1, 2], false), (&[3, 3], false), (&[2, 3], true)] {
+        let (mut cluster, id, _) = cold_cluster_with(1, |config| config.watch.stream_credit = 4);
+        watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
+        cluster.stall(id, Task::Background);
+        warm_index(&mut cluster, id);
+        for number in 0..10 {
+            cluster.call(id, Request::Put(write(number))).unwrap();
+        }
+        cluster.stall(id, Task::Flush);
+        for size in sizes {
+            cluster.member(id).node.upkeep.space.size.total = size << 30;
+            compact(&mut cluster, id);
+        }
+
+        finish_jobs(&mut cluster, id);
+        assert_eq!(cluster.watch_responses.iter().any(|response| response.canceled), expected);
+    }
+}
+
+#[test]
+fn a_watcher_behind_an_urgent_compaction_does_not_read_its_values_together() {
+    let tight: fn(&mut Config) = |config| config.quota_bytes = Some(1 << 20);
+    let ample: fn(&mut Config) = |_| {};
+    for (configure, is_compacting, expected) in
+        [(tight, false, 10..11), (ample, true, 10..11), (tight, true, 2..5)]
+    {
+        let (mut cluster, id, _) = cold_cluster_with(1, configure);
+        warm_index(&mut cluster, id);
+        watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
+        cluster.stall(id, Task::Background);
+        for number in 0..10 {
+            cluster.call(id, Request::Put(write(5 * number))).unwrap();
+        }
+        if is_compacting {
+            // The physical compaction waits for this flush.
+            cluster.stall(id, Task::Flush);
+            compact(&mut cluster, id);
+        }
+        // The first task started with the first value alone.
+        for _ in 0..2 {
+            let delayed = std::mem::take(&mut cluster.member(id).delayed);
+            let jobs = delayed.into_iter().filter(|done| matches!(done, Input::JobDone { .. }));
+            jobs.for_each(|done| cluster.input(id, done));
+        }
+        assert!(expected.contains(&events(&cluster).len()), "{} events", events(&cluster).len());
+    }
+}
+
+#[test]
+fn during_an_urgent_compaction_a_put_reads_the_previous_value_for_its_watcher() {
+    let tight: fn(&mut Config) = |config| config.quota_bytes = Some(800_000);
+    let ample: fn(&mut Config) = |_| {};
+    let nest = |op| TxnRequest { success: vec![op], ..TxnRequest::default() };
+    let txn = |number| Request::Txn(nest(RequestOp::Txn(nest(RequestOp::Put(write(number))))));
+    for (configure, is_compacting, request, must_wait) in [
+        (tight, true, Request::Put(write(5)), true),
+        (tight, true, txn(5), true),
+        (tight, true, Request::Put(write(60)), false),
+        (tight, true, txn(60), false),
+        (tight, true, Request::LeaseRevoke { id: LEASE }, false),
+        (tight, false, Request::Put(write(5)), false),
+        (ample, true, Request::Put(write(5)), false),
+    ] {
+        let (mut cluster, id, cache) = cold_cluster_with(1, configure);
+        watch_ranges(&mut cluster, id, 1, &[(0, 40), (80, KEYS)]);
+        cluster.stall(id, Task::Background);
+        if is_compacting {
+            compact(&mut cluster, id);
+        }
+        cache.clear();
+        warm_index(&mut cluster, id);
+
+        let sent = cluster.send(id, request.clone());
+        let early = cluster.take_reply(sent);
+        assert_eq!(early.is_none(), must_wait, "{request:?}");
+        finish_jobs(&mut cluster, id);
+        assert!(matches!(early.or_else(|| cluster.take_reply(sent)), Some(Ok(_))));
+        assert!(events(&cluster).iter().all(|event| event.prev_kv.is_some()));
+    }
+}
+
+#[test]
+fn a_put_also_reads_for_a_watcher_whose_credit_waits_for_the_disk() {
+    let (mut cluster, id, cache) = cold_cluster_with(1, |config| {
+        config.quota_bytes = Some(800_000);
+        config.watch.stream_credit = 4;
+    });
+    warm_index(&mut cluster, id);
+    watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
+    cluster.stall(id, Task::Background);
+    for number in 0..10 {
+        cluster.call(id, Request::Put(write(number))).unwrap();
+    }
+    compact(&mut cluster, id);
+    assert_eq!(cluster.member(id).node.watch.stats().slow_watchers, 1);
+    cache.clear();
+    warm_index(&mut cluster, id);
+
+    let sent = cluster.send(id, Request::Put(write(60)));
+    assert_eq!(cluster.take_reply(sent), None);
+    finish_jobs(&mut cluster, id);
+    assert!(matches!(cluster.take_reply(sent), Some(Ok(_))));
+}
+
+#[test]
+fn steady_cold_writes_delay_a_progress_notification_only_by_the_reads_before_it() {
+    // With a backlog, the watcher starts beyond the changes whose previous lengths the hub knows.
+    for backlog in [0, 30] {
+        let (mut cluster, id, _) = cold_cluster(1);
+        warm_index(&mut cluster, id);
+        let start = cluster.member(id).node.status().revision + 1;
+        for number in 0..backlog {
+            cluster.call(id, Request::Put(write(number))).unwrap();
+        }
+        cluster.stall(id, Task::Background);
+        cluster.input(id, Input::WatchOpen { stream: 1 });
+        cluster.input(id, watcher(1, start));
+        cluster.input(id, Input::WatchProgress { stream: 1 });
+        for number in backlog..backlog + 4 {
+            // A further write arrives during each read.
+            let reads = std::mem::take(&mut cluster.member(id).delayed);
+            cluster.call(id, Request::Put(write(number))).unwrap();
+            reads.into_iter().for_each(|done| cluster.input(id, done));
+        }
+        let responses = &cluster.watch_responses;
+        let position = responses.iter().position(|response| response.watch_id == -1).unwrap();
+        let earlier = responses[..position].iter().flat_map(|response| response.events.iter());
+        assert!(earlier.map(|event| event.kv.mod_revision).eq(start..=responses[position].revision));
+    }
+}
+
+#[test]
+fn a_stream_that_waits_for_the_disk_has_the_position_of_its_first_missing_event() {
+    let (mut cluster, id, _) = cold_cluster(1);
+    warm_index(&mut cluster, id);
+    cluster.input(id, Input::WatchOpen { stream: 1 });
+    cluster.input(id, watcher(1, 0));
+    cluster.stall(id, Task::Background);
+    cluster.put(id, "z", "w").unwrap();
+    cluster.call(id, Request::Put(write(0))).unwrap();
+    let cold = cluster.member(id).node.status().revision;
+    cluster.put(id, "z", "w").unwrap();
+    assert_eq!(cluster.member(id).node.watch_position(1), Some(cold));
+
+    finish_jobs(&mut cluster, id);
+    assert_eq!(cluster.member(id).node.watch_position(1), Some(cold + 2));
+}
+
+#[test]
+fn a_stream_has_one_task_at_a_time_and_streams_share_their_values() {
+    let (mut cluster, id, _) = cold_cluster(1);
+    warm_index(&mut cluster, id);
+    for (stream, range_end) in [(1, "l"), (2, "m")] {
+        let (key, range_end) = ("k".into(), range_end.into());
+        let request = WatchCreateRequest { key, range_end, prev_kv: true, ..Default::default() };
+        cluster.input(id, Input::WatchOpen { stream });
+        cluster.input(id, Input::WatchCreate { stream, caller: Caller::Anonymous, request });
+    }
+    cluster.stall(id, Task::Background);
+    for number in 0..10 {
+        cluster.call(id, Request::Put(write(number))).unwrap();
+    }
+    assert_eq!(cluster.member(id).delayed.len(), 2);
+
+    finish_jobs(&mut cluster, id);
+    let values = events(&cluster).into_iter().map(|event| event.prev_kv.unwrap().value);
+    let values: Vec<_> = values.collect();
+    let copies: BTreeSet<_> = values.iter().map(|value| value.as_ptr()).collect();
+    assert_eq!((values.len(), copies.len()), (20, 10));
+}
+
+#[test]
+fn a_stream_does_not_wait_for_the_backlog_of_another_stream() {
+    // The first stream has the same range as the second one, or more ranges than there are tasks.
+    let many: Vec<_> = (0..20).map(|number| (3 * number, 3 * number + 3)).collect();
+    for ranges in [&[(0, 80)], &many[..]] {
+        let (mut cluster, id, cache) = cold_cluster(1);
+        warm_index(&mut cluster, id);
+        watch_ranges(&mut cluster, id, 1, ranges);
+        cluster.stall(id, Task::Background);
+        for number in 0..60 {
+            cluster.call(id, Request::Put(write(number))).unwrap();
+        }
+        watch_ranges(&mut cluster, id, 2, &[(0, 80)]);
+        let waits = cache.waits();
+        cluster.call(id, Request::Put(write(70))).unwrap();
+        assert_eq!((cluster.member(id).delayed.len(), cache.waits() - waits), (2, 1));
+
+        let done = cluster.member(id).delayed.pop().unwrap();
+        cluster.input(id, done);
+        assert_eq!(Vec::from_iter(events(&cluster).into_iter().map(|event| event.kv.key)), [key(70)]);
+    }
+}
+
+#[test]
+fn streams_share_the_overlapping_reads() {
+    let (mut cluster, id, _) = cold_cluster(1);
+    warm_index(&mut cluster, id);
+    watch_ranges(&mut cluster, id, 1, &[(0, 40)]);
+    watch_ranges(&mut cluster, id, 2, &[(40, 80)]);
+    cluster.stall(id, Task::Background);
+    for number in 0..80 {
+        cluster.call(id, Request::Put(write(number))).unwrap();
+    }
+    let mut received = Vec::new();
+    while !cluster.member(id).delayed.is_empty() {
+        for done in std::mem::take(&mut cluster.member(id).delayed) {
+            cluster.input(id, done);
+        }
+        received.push(events(&cluster).len());
+    }
+    assert_eq!(received, [2, 34, 66, 80]);
+}
+
+#[test]
+fn cold_watchers_read_in_parallel_up_to_a_limit_and_then_take_turns() {
+    let (mut cluster, id, cache) =
+        cold_cluster_with(1, |config| (config.watch.catch_up_rows_max, config.watch.tasks_max) = (20, 2));
+    cluster.stall(id, Task::Background);
+    for (stream, start) in [(1, 2), (2, 30), (3, 60)] {
+        cluster.input(id, Input::WatchOpen { stream });
+        cluster.input(id, watcher(stream, start));
+    }
+    for _ in 0..3 {
+        assert_eq!(cluster.member(id).delayed.len(), 2);
+        let done = cluster.member(id).delayed.remove(0);
+        cache.clear();
+        cluster.input(id, done);
+        cluster.run(Duration::from_millis(10));
+    }
+    let first_events = cluster.watch_responses.iter().filter_map(|response| response.events.first());
+    assert_eq!(first_events.map(|event| event.kv.mod_revision).collect::<Vec<_>>(), [2, 30, 60]);
+}

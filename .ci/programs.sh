@@ -4,8 +4,8 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 fail() { echo "$*" >&2; exit 1; }
 
 # Debian has only etcd 3.4. CAIRN_ETCD_DIR names a directory with etcd, etcdctl and etcdutl 3.7.
-if [ -n "${CAIRN_ETCD_DIR:-}" ] || [ -x ../shared/etcd-3.7/etcd ]; then
-    CAIRN_ETCD_DIR=$(realpath -e "${CAIRN_ETCD_DIR:-../shared/etcd-3.7}")
+if [ -n "${CAIRN_ETCD_DIR:-}" ]; then
+    CAIRN_ETCD_DIR=$(realpath -e "$CAIRN_ETCD_DIR")
     export CAIRN_ETCD_DIR
 else
     unset CAIRN_ETCD_DIR

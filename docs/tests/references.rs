@@ -33,7 +33,8 @@ fn troubleshooting_quotes_only_messages_of_the_product() {
 fn every_link_leads_to_a_file_and_a_heading() {
     let mut pages = manual_pages();
     pages.extend(
-        ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "SECURITY.md"].map(|name| root().join(name)),
+        ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"]
+            .map(|name| root().join(name)),
     );
     pages.extend(fs::read_dir(root().join("docs/internals")).unwrap().map(|entry| entry.unwrap().path()));
     let mut broken = Vec::new();

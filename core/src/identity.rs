@@ -70,6 +70,12 @@ impl DirectoryId {
     }
 }
 
+/// Returns whether a volume speaks for its member, in a quorum or as a survivor. `recorded` is the member's directory according
+/// to a lineage or a return. An earlier volume lacks all that the member has acknowledged since.
+pub fn volume_counts(volume: Option<DirectoryId>, recorded: Option<DirectoryId>) -> bool {
+    volume.zip(recorded).is_none_or(|(volume, recorded)| volume.continues(recorded))
+}
+
 /// Identifies the time for which a member that has lost data stays out of Raft. It is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Absence(u64);
@@ -84,14 +90,16 @@ impl Absence {
 /// The command that ends a member's absence, and retires all of its earlier directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Return {
-    pub(crate) member: MemberId,
-    pub(crate) directory: DirectoryId,
+    /// The member that returns.
+    pub member: MemberId,
+    /// Its new directory.
+    pub directory: DirectoryId,
     pub(crate) absence: Absence,
 }
 
 impl Return {
     /// Returns the command if the entry has one. Every entry passes through here, so the end of its bytes is checked first.
-    pub(crate) fn of_entry(entry: &LogEntry) -> Option<Self> {
+    pub fn of_entry(entry: &LogEntry) -> Option<Self> {
         let payload = entry.data.last_chunk::<RETURN_BYTES>()?;
         if entry.kind != EntryKind::Normal || !payload.starts_with(RETURN_PREFIX.as_bytes()) {
             return None;
@@ -227,6 +235,11 @@ impl Lineage {
     /// Returns the directory with which a member has first run, or has last returned.
     pub fn directory(&self, member: MemberId) -> Option<DirectoryId> {
         self.directories.get(&member).copied()
+    }
+
+    /// Returns each member's directory.
+    pub fn directories(&self) -> &BTreeMap<MemberId, DirectoryId> {
+        &self.directories
     }
 
     /// Returns the latest facts of a history that has reached `applied`.

@@ -11,6 +11,7 @@ use cairn_core::backend::Backend as _;
 use cairn_core::backend::tree::TreeBackend;
 use cairn_core::command::{Command, Op};
 use cairn_core::error::Fatal;
+use cairn_core::identity::{DirectoryId, Return};
 use cairn_core::mvcc::{Store, StoreView};
 use cairn_core::node::{Recovered, applied_position, apply_offline, unapplied_log};
 use cairn_core::state::{lineage_of, stored_cluster};
@@ -38,6 +39,7 @@ pub(crate) struct MemberFiles {
     /// The terms of the whole log; see [`Position`].
     terms: Vec<LogStart>,
     has_lost_data: bool,
+    directory: Option<DirectoryId>,
 }
 
 impl MemberFiles {
@@ -88,7 +90,7 @@ impl MemberFiles {
         let has_lost_data = records::refusal(dir)?.is_some_and(|(record, _)| {
             record.concerns_log(directory) && record.lacked.is_none_or(|lacked| whole.last().index < lacked)
         });
-        Ok(Self { ids, backend, log, loss, terms, has_lost_data })
+        Ok(Self { ids, backend, log, loss, terms, has_lost_data, directory })
     }
 
     /// Returns the state after the last entry of the log.
@@ -121,7 +123,11 @@ impl MemberFiles {
         // A state that cannot be computed is the concern of the caller that needs it.
         let state = apply_offline(self.ids, self.backend.clone(), parts.0).ok();
         let lineage = state.as_ref().and_then(|state| lineage_of(state).ok()).unwrap_or_default();
+        let mut directories = lineage.directories().clone();
+        directories.extend(parts.1.iter().filter_map(Return::of_entry).map(|it| (it.member, it.directory)));
         Ok(Position {
+            directory: self.directory.or(lineage.directory(self.ids.member_id)),
+            directories,
             history: lineage.history().zip(state.map(|state| state.revision())),
             lineage,
             has_lost_data: self.has_lost_data,

@@ -3,11 +3,12 @@
 //! An export carries the position in the unused part of its first page. No row changes, so the file has the hash of any
 //! other snapshot of that state, and etcd erases the record with its first writes.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::{Buf as _, BufMut as _};
 use cairn_core::bolt::read::ReadAt as _;
-use cairn_core::identity::{HistoryId, Lineage};
+use cairn_core::identity::{DirectoryId, HistoryId, Lineage};
 use cairn_core::types::{Index, MemberId, Term};
 use cairn_core::wal::{LogEntry, LogStart, Metadata};
 
@@ -39,6 +40,10 @@ pub struct Position {
     pub(crate) lineage: Lineage,
     /// A peer has shown that the member lacks data which it once had.
     pub has_lost_data: bool,
+    /// The identity of the member's volume.
+    pub(crate) directory: Option<DirectoryId>,
+    /// Each member's directory at the end of the log. A return may be committed although this member does not know that.
+    pub(crate) directories: BTreeMap<MemberId, DirectoryId>,
 }
 
 impl Position {
@@ -82,10 +87,11 @@ impl Position {
         let history = self.history.map_or(Vec::new(), |(id, revision)| vec![id.0, revision.cast_unsigned()]);
         let lineage = words(&self.lineage.encode());
         let loss = vec![u64::from(self.has_lost_data)];
+        let directory = Vec::from_iter(self.directory.map(|id| id.0));
+        let directories = self.directories.iter().flat_map(|(member, id)| [member.0, id.0]).collect();
+        let (promised, terms) = (pairs(self.promised.as_slice()), pairs(&self.terms));
         let mut out = MAGIC.to_le_bytes().to_vec();
-        for list in
-            [head, pairs(self.promised.as_slice()), pairs(&self.terms), old, new, history, lineage, loss]
-        {
+        for list in [head, promised, terms, old, new, history, lineage, loss, directory, directories] {
             out.put_u64_le(list.len() as u64);
             list.into_iter().for_each(|number| out.put_u64_le(number));
         }
@@ -120,6 +126,14 @@ impl Position {
         };
         let row: Vec<u8> = list().unwrap_or_default().into_iter().flat_map(u64::to_le_bytes).collect();
         let has_lost_data = list().unwrap_or_default() == [1];
+        // Where the record names no directories, its lineage has those of the committed entries.
+        let lineage = Lineage::decode(&row).unwrap_or_default();
+        let directory =
+            list().unwrap_or_default().pop().map(DirectoryId).or(lineage.directory(ids.member_id));
+        let mut directories = lineage.directories().clone();
+        let numbers = list().unwrap_or_default();
+        directories
+            .extend(numbers.as_chunks().0.iter().map(|[id, found]| (MemberId(*id), DirectoryId(*found))));
         (!terms.is_empty()).then_some(Self {
             ids,
             committed: Index(committed),
@@ -127,8 +141,10 @@ impl Position {
             terms,
             voters,
             history,
-            lineage: Lineage::decode(&row).unwrap_or_default(),
+            lineage,
             has_lost_data,
+            directory,
+            directories,
         })
     }
 }

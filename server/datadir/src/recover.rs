@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use cairn_core::cluster::quorum;
 use cairn_core::error::Fatal;
-use cairn_core::identity::HistoryId;
+use cairn_core::identity::{HistoryId, volume_counts};
 use cairn_core::start::{Refusal, Refused};
 use cairn_core::types::{Index, MemberId, Term};
 use cairn_core::wal::LogStart;
@@ -184,6 +184,14 @@ fn choose<'a>(survivors: &[(&'a Path, Position)]) -> Result<(&'a Path, Vec<Strin
             findings
                 .push(format!("may be lost: entries that {name} had acknowledged before it was rolled back"));
         }
+        let recorded = |witness: &Position| witness.directories.get(&other.ids.member_id).copied();
+        let counts = survivors.iter().all(|(_, witness)| volume_counts(other.directory, recorded(witness)));
+        if !counts {
+            findings.push(format!(
+                "not counted: {name} is an earlier volume of its member, which has since healed onto another directory; \
+                 export that directory too if it still exists"
+            ));
+        }
         if let Some(first) = conflict {
             let verdict = if first <= committed { "never committed" } else { "left out" };
             let last = other.last().index;
@@ -198,7 +206,7 @@ fn choose<'a>(survivors: &[(&'a Path, Position)]) -> Result<(&'a Path, Vec<Strin
                 promised.term
             )),
             // A wiped member can create its initial state again. The first leader has term 2.
-            None if other.last().term <= Term(1) => {}
+            None if other.last().term <= Term(1) || !counts => {}
             None => drop(witnesses.insert(other.ids.member_id)),
         }
     }
@@ -234,6 +242,7 @@ fn first_conflict(other: &Position, best: &Position) -> Option<Index> {
 
 #[cfg(test)]
 mod tests {
+    use cairn_core::identity::DirectoryId;
     use cairn_core::wal::Metadata;
 
     use super::*;
@@ -294,6 +303,18 @@ mod tests {
         assert_eq!(kinds(&[damaged.clone(), member(2, 3)]), "b: not chosen");
         damaged.1.promised = Some(LogStart { index: Index(31), term: Term(2) });
         assert_eq!(kinds(&[damaged, member(2, 3)]), "b: not chosen, may be lost, may be lost");
+    }
+
+    #[test]
+    fn a_volume_that_a_return_has_retired_is_no_witness() {
+        let with = |id, last, own, recorded| {
+            let (path, position) = survivor(id, 3, last, &[(last, 2)]);
+            let directories = [(MemberId(1), DirectoryId(recorded))].into();
+            (path, Position { directory: Some(DirectoryId(own)), directories, ..position })
+        };
+        assert_eq!(kinds(&[with(1, 20, 7, 7), with(2, 30, 9, 7)]), "b: not chosen");
+        assert_eq!(kinds(&[with(1, 20, 7, 7), with(2, 30, 9, 8)]), "b: not chosen, not counted, may be lost");
+        assert_eq!(kinds(&[with(1, 30, 8, 8), with(2, 20, 9, 7)]), "a: not chosen");
     }
 
     #[test]

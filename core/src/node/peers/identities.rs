@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::capability::Capability;
-use crate::identity::{Change, DirectoryId, HistoryId, Identity};
+use crate::identity::{Change, DirectoryId, HistoryId, Identity, volume_counts};
 use crate::node::Config;
 use crate::node::peer_message::{PeerMessage, Stamp};
 use crate::node::replica::Replica;
@@ -168,16 +168,16 @@ impl Identities {
         if stamp.identity.history.is_some() {
             self.same_name.insert(from, replica.now);
         }
-        let directories = replica.state.lineage().directory(from).zip(stamp.identity.directory);
-        let wrong = directories.filter(|(bound, found)| !found.continues(*bound));
+        let (volume, bound) = (stamp.identity.directory, replica.state.lineage().directory(from));
+        let wrong = volume.filter(|_| !volume_counts(volume, bound));
         // A wiped member is told so before it can begin a history. Afterwards, it may have the only copy of some writes.
         if (wrong.is_none() || stamp.identity.history.is_some()) && has_forked(replica, &stamp) {
             return Sender::Foreign;
         }
-        if let Some((_, found)) = wrong {
+        if let Some(found) = wrong {
             return Sender::Wiped(found);
         }
-        if let Some((bound, found)) = directories
+        if let Some((bound, found)) = bound.zip(volume)
             && bound != found
         {
             self.missed_return = Some((from, found));
@@ -185,13 +185,8 @@ impl Identities {
         if from == replica.leader {
             self.leader = Some((from, stamp));
         }
-        if let Some((logged, found)) =
-            replica.consensus.log().unapplied_return(from).zip(stamp.identity.directory)
-            && !found.continues(logged.directory)
-        {
-            return Sender::Uncounted;
-        }
-        Sender::Trusted
+        let logged = replica.consensus.log().unapplied_return(from).map(|logged| logged.directory);
+        if volume_counts(volume, logged) { Sender::Trusted } else { Sender::Uncounted }
     }
 
     /// Returns whether this member's history and another one both have names, and different ones.

@@ -61,7 +61,7 @@ impl Replicated {
         if !self.auth.is_enabled() || *caller == Caller::Internal {
             return Ok(());
         }
-        let renewed = self.renew_caller(caller, None);
+        let renewed = self.renew_caller(caller);
         let caller = renewed.as_ref().unwrap_or(caller);
         if self.auth.access(caller.identity())?.reads(range) { Ok(()) } else { Err(Error::PermissionDenied) }
     }
@@ -133,7 +133,7 @@ impl Replicated {
         if !self.auth.is_enabled() || *caller == Caller::Internal {
             return Ok(Ok(()));
         }
-        let renewed = self.renew_caller(caller, Some(request));
+        let renewed = self.renew_caller(caller);
         let caller = renewed.as_ref().unwrap_or(caller);
         let mut needs = Vec::new();
         let privilege = match request {

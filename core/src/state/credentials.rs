@@ -11,8 +11,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::Replicated;
-use crate::api::{Request, User};
-use crate::auth::ROOT;
+use crate::api::User;
 use crate::backend::Table;
 use crate::caller::Caller;
 
@@ -38,45 +37,11 @@ impl Replicated {
         self.write(rows.into_iter().map(|(key, value)| (Table::Auth, key, value)));
     }
 
-    /// Returns the caller at the current auth revision, if its revision is outdated but still suffices for a
-    /// request. `None` in place of a request stands for a watcher.
-    pub(crate) fn renew_caller(&self, caller: &Caller, request: Option<&Request>) -> Option<Caller> {
+    /// Returns the caller at the current auth revision, if its revision is outdated but its password is unchanged.
+    pub(crate) fn renew_caller(&self, caller: &Caller) -> Option<Caller> {
         let Caller::User(caller) = caller else { return None };
         let user = self.auth.user(&caller.name).filter(|user| caller.auth_revision < user.since)?;
         let is_unchanged = caller.auth_revision >= self.renewable.first(&caller.name, user);
-        let is_ignored =
-            self.is_in_transition() && request.is_some_and(|request| etcd_ignores_revision(request, user));
-        (is_unchanged || is_ignored).then(|| Caller::user(&caller.name, self.auth.revision()))
-    }
-}
-
-/// Returns whether etcd accepts a JWT of any auth revision. It compares the revision only for access to keys.
-fn etcd_ignores_revision(request: &Request, user: &User) -> bool {
-    match request {
-        Request::Range(_) | Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_) => false,
-        // etcd checks the lease's keys, except for an administrator.
-        Request::LeaseRevoke { .. }
-        | Request::LeaseKeepAlive { .. }
-        | Request::LeaseTimeToLive { keys: true, .. }
-        | Request::LeaseLeases => user.roles.contains(ROOT),
-        Request::LeaseGrant { .. }
-        | Request::LeaseTimeToLive { keys: false, .. }
-        | Request::Compact { .. }
-        | Request::MemberAdd { .. }
-        | Request::MemberRemove { .. }
-        | Request::MemberUpdate { .. }
-        | Request::MemberPromote { .. }
-        | Request::MemberList { .. }
-        | Request::Alarm(_)
-        | Request::Status
-        | Request::Defragment
-        | Request::Hash
-        | Request::HashKv { .. }
-        | Request::Snapshot
-        | Request::MoveLeader { .. }
-        | Request::Downgrade { .. }
-        | Request::Auth(_) => true,
-        // etcd has no such request for a v3 user.
-        Request::EnableFeature(_) | Request::Migrate(_) | Request::V2(_) => false,
+        is_unchanged.then(|| Caller::user(&caller.name, self.auth.revision()))
     }
 }

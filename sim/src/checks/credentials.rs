@@ -27,7 +27,7 @@ pub(super) fn check_reply(
         (Err(Error::AuthOldRevision), _) if arrival.revision == latest.revision => {
             // A snapshot does not say whose password has changed.
             let is_known = user.auth_revision >= model.auth.at(witnessed_after).revision;
-            if is_known && !latest.has_revoked(user) || latest.ignores_age(user, &op.request) {
+            if is_known && !latest.has_revoked(user) {
                 return Rule::Permission.fail("valid credentials were refused as outdated");
             }
         }
@@ -38,6 +38,8 @@ pub(super) fn check_reply(
             // etcd checks no credentials when it revokes a lease without keys.
             let is_ignored = arrival.is_in_transition && matches!(op.request, Request::LeaseRevoke { .. })
                 || states.any(|state| state.ignores_age(user, &op.request));
+            // etcd's entries leave those checks to the member that receives the request.
+            let is_ignored = is_ignored && !(arrival.enabled && arrival.has_revoked(user));
             if before.enabled && before.has_revoked(user) && !is_ignored {
                 return Rule::Permission.fail("revoked credentials were accepted");
             }

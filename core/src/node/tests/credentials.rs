@@ -117,7 +117,7 @@ fn revoked_access_does_not_return() {
 }
 
 #[test]
-fn the_age_of_a_token_matters_only_for_keys_until_the_finish() {
+fn a_new_password_ends_administrative_access_before_and_after_the_finish() {
     let (mut cluster, at, [root, ann]) = logged_in();
     cluster.call_as(at, &ann, Request::LeaseGrant { id: 1, ttl: 600 }).unwrap();
     let attach = PutRequest { key: "a".into(), lease: 1, ..PutRequest::default() };
@@ -127,14 +127,14 @@ fn the_age_of_a_token_matters_only_for_keys_until_the_finish() {
     for request in [Request::LeaseKeepAlive { id: 1 }, Request::LeaseRevoke { id: 1 }] {
         assert_eq!(cluster.call_as(at, &ann, request).map(drop), OLD);
     }
-    for (role, outcome) in [("before", Ok(())), ("after", OLD)] {
+    for role in ["before", "after"] {
         for request in [
             Request::Auth(AuthRequest::Change(add_role(role))),
             Request::Auth(AuthRequest::UserList),
             Request::Snapshot,
             Request::LeaseKeepAlive { id: 1 },
         ] {
-            assert_eq!(cluster.call_as(at, &root, request.clone()).map(drop), outcome, "{request:?}");
+            assert_eq!(cluster.call_as(at, &root, request.clone()).map(drop), OLD, "{request:?}");
         }
         cluster.finish_transition();
     }

@@ -55,7 +55,7 @@ impl Node {
         if !self.requests.has_room(&self.replica.config, &request) {
             return self.reply(id, Err(Error::TooManyRequests));
         }
-        let caller = self.replica.state.renew_caller(&caller, Some(&request)).unwrap_or(caller);
+        let caller = self.replica.state.renew_caller(&caller).unwrap_or(caller);
         match rules::check_arrival(&self.replica, &caller, &request) {
             Ok(Ok(())) => self.dispatch(id, caller, request, timeout),
             Ok(Err(refusal)) => self.reply(id, Err(refusal)),

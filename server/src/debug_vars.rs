@@ -15,10 +15,10 @@ pub(crate) fn page(status: &Status) -> String {
         Role::Follower | Role::Learner => "StateFollower",
     };
     let limit = getrlimit(Resource::Nofile).current;
-    let arguments: Vec<String> =
-        std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()).collect();
+    // Anybody can read this page, and the arguments may have passwords.
+    let program = std::env::args_os().next().unwrap_or_default();
     let mut page = json!({
-        "cmdline": arguments,
+        "cmdline": [program.to_string_lossy()],
         "file_descriptor_limit": limit,
         "raft.status": {
             "id": hex(status.member_id),

@@ -66,6 +66,7 @@ use crate::admission::Delivery;
 use crate::budget::Budget;
 use crate::connection_threads::ConnectionThreads;
 use crate::fair::Counts;
+use crate::http::browsers::Browsers;
 use crate::http2::{authority, pings, small_frames};
 use crate::routes::{Encrypted, Grpc, HttpRouter};
 use crate::services::{Direct, Method};
@@ -130,6 +131,8 @@ pub struct ListenerOptions {
     pub threads: Option<ConnectionThreads>,
     /// Counts how often connections are throttled.
     pub throttled: Option<Arc<Counts>>,
+    /// The web pages whose requests are served.
+    pub browsers: Arc<Browsers>,
     /// Keeps the clients waiting until the member serves them.
     pub door: Option<Door>,
     /// If this is false, a connection that begins HTTP/2 is closed without a byte, so no gRPC client sends a call on it.
@@ -159,6 +162,7 @@ impl ListenerOptions {
             budget,
             threads: None,
             throttled: None,
+            browsers: Arc::default(),
             door: None,
             serves_http2: true,
         }
@@ -596,6 +600,9 @@ impl Serve {
             refusals::connection("client", "a client's call on the peer port", remote);
         }
         if !is_grpc {
+            if let Some(refusal) = self.options.browsers.refusal(&request) {
+                return refusal;
+            }
             request.extensions_mut().insert(self.options.budget.clone());
             let Ok(response) = self.http.clone().oneshot(request).await;
             // An API reports a missing key in JSON, and only an unknown path in plain text.
@@ -609,6 +616,8 @@ impl Serve {
             return response;
         }
         let deadline = timeout::of(request.headers()).map(|timeout| tokio::time::Instant::now() + timeout);
+        // hyper looks for a reset only when a call waits, and a write must not start if its client has cancelled it.
+        tokio::task::yield_now().await;
         let request = grpc::end_after_message(request.map(headers::clear_trailers));
         let Ok(response) = self.grpc.clone().oneshot(request).await;
         match deadline {

@@ -15,6 +15,7 @@ use cairn_net::admission::{Admission, PassedCalls, Policy};
 use cairn_net::budget::Budget;
 use cairn_net::connection_threads::ConnectionThreads;
 use cairn_net::handle::Handle;
+use cairn_net::http::browsers::Browsers;
 use cairn_net::http::client_port::{self, ClientHttp, Scraper};
 use cairn_net::http::gateway;
 use cairn_net::http::importing;
@@ -139,10 +140,18 @@ pub(crate) fn serve_pages(
     let mut serving = Vec::new();
     for (ports, kind) in [(client, Kind::Client), (http, Kind::ClientHttp), (metrics, Kind::Metrics)] {
         for port in ports {
-            serving.push(port.serve(&acceptor, table.for_port(kind), &guards.options(kind, &budget))?);
+            let options = ListenerOptions { browsers: browsers(config), ..guards.options(kind, &budget) };
+            serving.push(port.serve(&acceptor, table.for_port(kind), &options)?);
         }
     }
     Ok(serving)
+}
+
+/// Returns the web pages that may use the client ports.
+fn browsers(config: &Config) -> Arc<Browsers> {
+    let advertised = config.advertise_client_urls.iter().map(|url| url.host.clone());
+    let hosts = advertised.chain(config.host_whitelist.iter().cloned()).collect();
+    Arc::new(Browsers { origins: config.cors.clone(), hosts })
 }
 
 /// Serves the probes of a member that is importing etcd's files. Peers and gRPC clients find the member down.
@@ -199,6 +208,7 @@ pub(crate) struct Listeners {
     gateway_bytes_max: Option<usize>,
     /// `--enable-pprof`.
     profiles: bool,
+    browsers: Arc<Browsers>,
     door: Door,
     /// The address of each client port, and whether it has TLS and plain text.
     client_ports: Vec<(String, bool, bool)>,
@@ -237,6 +247,7 @@ impl Listeners {
                 .then(|| usize::try_from(config.max_request_bytes).unwrap_or(usize::MAX)),
             pings_min_time: if chosen.is_zero() { PINGS_MIN_TIME } else { chosen },
             profiles: config.enable_pprof,
+            browsers: browsers(config),
             door: Door::closed(ui::is_status),
             client_ports: Vec::new(),
             peers: Vec::new(),
@@ -335,6 +346,7 @@ impl Listeners {
     fn client_options(&self, kind: Kind, client_services: &ClientServices) -> ListenerOptions {
         ListenerOptions {
             threads: Some(self.threads.clone()),
+            browsers: self.browsers.clone(),
             throttled: Some(client_services.metrics.held_back().clone()),
             ..self.options(kind, client_services)
         }
@@ -355,7 +367,7 @@ impl Listeners {
             client_services.metrics.calls(),
         ));
         let ui = client_services.ui.clone().zip(gateway.clone());
-        let page = ui.as_ref().map(|(ui, _)| ui.page.clone());
+        let page = ui.is_some().then_some(ui::PATH);
         let mut table = client_port::routes(ClientHttp { gateway, page, ..client_services.http.clone() });
         if let Some((ui, gateway)) = ui {
             ui.register(&mut table, gateway);

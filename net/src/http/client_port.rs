@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use http::{HeaderValue, Method, StatusCode, header};
 use tower::ServiceExt as _;
 
-use super::origin::{WebPage, host_name, request_host};
+use super::browsers::{host_name, is_listed, request_host};
 use super::probes::{self, HealthCheck, Probes};
 use super::v2::{self, V2Http};
 use super::{log_level, version};
@@ -41,7 +41,7 @@ pub struct ClientHttp {
     pub on_health_check: Arc<dyn Fn(HealthCheck) + Send + Sync>,
     /// The timeout of a health probe. etcd uses 5 s plus two election timeouts.
     pub probe_timeout: Duration,
-    /// `--cors`: the allowed origins. An empty list or `*` allows all.
+    /// `--cors`: the other origins whose pages may read the responses. `*` allows all.
     pub cors: Vec<String>,
     /// `--host-whitelist`: the accepted `Host` names without TLS. An empty list or `*` accepts all.
     pub host_whitelist: Vec<String>,
@@ -49,8 +49,8 @@ pub struct ClientHttp {
     pub v2: V2Http,
     /// The JSON gateway, if it is enabled.
     pub gateway: Option<Router>,
-    /// The member's own web page, if it has one. The caller registers the page's routes.
-    pub page: Option<WebPage>,
+    /// The path of the member's own web page, if it has one. The caller registers the page's routes.
+    pub page: Option<&'static str>,
 }
 
 impl std::fmt::Debug for ClientHttp {
@@ -88,17 +88,16 @@ fn monitoring_routes(state: ClientHttp) -> RouteTable {
     table
 }
 
-/// Rejects unknown hosts and foreign origins, and adds the CORS headers, in etcd's order.
+/// Rejects unknown hosts, and adds the CORS headers, in etcd's order.
 async fn guard(State(state): State<Arc<ClientHttp>>, request: Request, next: Next) -> Response {
-    let page = state.page.as_ref();
+    let below_page = state.page.and_then(|page| request.uri().path().strip_prefix(page));
     let origin = match state.check_host(&request) {
         // The member's own page is never shared with other origins.
-        Ok(origin) => origin.filter(|_| !page.is_some_and(|page| page.contains(request.uri().path()))),
+        Ok(origin) => {
+            origin.filter(|_| !below_page.is_some_and(|rest| rest.is_empty() || rest.starts_with('/')))
+        }
         Err(refusal) => return *refusal,
     };
-    if page.is_some_and(|page| page.rejects(&request, &state.cors, &state.host_whitelist)) {
-        return error(StatusCode::FORBIDDEN, "This origin is not allowed: add it to --cors.");
-    }
     let mut response = match *request.method() {
         Method::OPTIONS => Response::default(),
         _ => next.run(request).await,
@@ -156,10 +155,10 @@ impl ClientHttp {
             let text = format!("The host name {host:?} is not accepted here: add it to --host-whitelist.");
             return Err(Box::new(error(StatusCode::MISDIRECTED_REQUEST, &text)));
         }
-        if self.cors.is_empty() || listed(&self.cors, "*") {
+        if listed(&self.cors, "*") {
             return Ok(Some(HeaderValue::from_static("*")));
         }
         let origin = request.headers().get(header::ORIGIN);
-        Ok(origin.filter(|origin| origin.to_str().is_ok_and(|origin| listed(&self.cors, origin))).cloned())
+        Ok(origin.filter(|origin| origin.to_str().is_ok_and(|origin| is_listed(&self.cors, origin))).cloned())
     }
 }

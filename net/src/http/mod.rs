@@ -6,15 +6,16 @@
 //! - [`gateway`]: the JSON gateway to the v3 API.
 //! - [`v2`]: the v2 API.
 //! - [`peer_port`]: the member list for joining members.
+//! - [`browsers`]: the web pages that may use any of these.
 //!
 //! Responses match etcd's byte for byte, because existing tools parse them.
 
 mod body;
+pub mod browsers;
 pub mod client_port;
 pub mod gateway;
 pub mod importing;
 mod log_level;
-pub mod origin;
 pub mod peer_port;
 pub mod probes;
 #[cfg(test)]

@@ -16,7 +16,6 @@ use tonic::service::Routes;
 use tower::ServiceExt;
 
 use super::client_port::ClientHttp;
-use super::origin::WebPage;
 use super::v2::{MessageStats, V2Http};
 use crate::admission::Admission;
 use crate::auth::{AuthOptions, Authenticator};
@@ -195,7 +194,9 @@ async fn only_listed_hosts_and_origins_pass() {
     }
     let (_, headers, _) = send(&router, "GET", "/health", "good.com").await;
     assert_eq!(headers["access-control-allow-origin"], "http://ok.com");
-    let open = router_of(ClientHttp { cors: Vec::new(), ..state(true, with_leader(), "", &[]) });
+    let default = router_of(ClientHttp { cors: Vec::new(), ..state(true, with_leader(), "", &[]) });
+    assert!(!send(&default, "GET", "/health", "x").await.1.contains_key("access-control-allow-origin"));
+    let open = routes(true, with_leader(), "*", &[]);
     let (_, headers, body) = send(&open, "GET", "/debug/vars", "x").await;
     assert_eq!((headers["access-control-allow-origin"].as_bytes(), body.as_str()), (&b"*"[..], "{}"));
     let strict = routes(true, with_leader(), "http://other.com", &[]);
@@ -253,63 +254,13 @@ async fn a_joining_member_fetches_what_a_peer_serves() {
     assert_eq!(error.to_string(), "could not retrieve cluster information from the given URLs");
 }
 
-/// Returns the routes of a member with a web page, and with a gateway that accepts every request.
-fn with_page(writable: bool, cors: &str) -> Router {
-    let page = Some(WebPage { path: "/ui", writable, hosts: vec!["m0.example.org".to_owned()] });
-    let gateway = Some(Router::new().fallback(async || ()));
-    router_of(ClientHttp { page, gateway, ..state(true, with_leader(), cors, &[]) })
-}
-
 #[tokio::test]
 async fn the_page_is_not_shared_with_other_origins() {
-    let router = with_page(false, "*");
+    let router = router_of(ClientHttp { page: Some("/ui"), ..state(true, with_leader(), "*", &[]) });
     for (path, shared) in [("/ui", false), ("/ui/app.js", false), ("/uix", true), ("/version", true)] {
         let (_, headers, _) = send(&router, "GET", path, "x").await;
         assert_eq!(headers.contains_key("access-control-allow-origin"), shared, "{path}");
     }
-}
-
-#[tokio::test]
-async fn a_writable_page_blocks_untrusted_origins() {
-    let cases = [
-        // Non-browser clients.
-        ("m0:2379", None, true),
-        // The page itself, under one of the member's names.
-        ("127.0.0.1:2379", Some("http://127.0.0.1:2379"), true),
-        ("[::1]:2379", Some("https://[::1]:2379"), true),
-        ("localhost:2379", Some("http://localhost:2379"), true),
-        ("m0.example.org", Some("https://m0.example.org"), true),
-        // Foreign pages. The last one uses DNS rebinding.
-        ("127.0.0.1:2379", Some("http://evil.org"), false),
-        ("127.0.0.1:2379", Some("http://127.0.0.1:8080"), false),
-        ("127.0.0.1:2379", Some("null"), false),
-        ("evil.org:2379", Some("http://evil.org:2379"), false),
-        // An origin listed in `--cors`.
-        ("127.0.0.1:2379", Some("http://ok.com"), true),
-    ];
-    let (writable, plain) = (with_page(true, "http://ok.com"), with_page(false, "http://ok.com"));
-    for (host, origin, passes) in cases {
-        let mut headers = vec![("host", host)];
-        headers.extend(origin.map(|origin| ("origin", origin)));
-        for (method, path) in [("POST", "/v3/kv/put"), ("OPTIONS", "/v3/kv/put"), ("PUT", "/v2/keys/a")] {
-            let response = send_with(&writable, method, path, &headers).await;
-            assert_eq!(response.status() != 403, passes, "{method} {path} at {host} from {origin:?}");
-        }
-        assert_eq!(send_with(&plain, "POST", "/v3/kv/put", &headers).await.status(), 200, "as in etcd");
-    }
-    let balanced = with_page(true, "https://etcd.example.org:443");
-    let page_of = |origin| [("host", "etcd.example.org"), ("origin", origin)];
-    for (origin, status) in [("https://etcd.example.org", 200), ("http://etcd.example.org", 403)] {
-        let response = send_with(&balanced, "POST", "/v3/kv/put", &page_of(origin)).await;
-        assert_eq!(response.status(), status, "{origin}");
-    }
-    let wildcard = with_page(true, "*");
-    let foreign = [("host", "127.0.0.1:2379"), ("origin", "http://evil.org")];
-    assert_eq!(
-        send_with(&wildcard, "POST", "/v3/kv/put", &foreign).await.status(),
-        403,
-        "* trusts no origin"
-    );
 }
 
 #[tokio::test]

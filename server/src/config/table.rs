@@ -276,8 +276,8 @@ pub static FLAGS: &[Flag] = &[
     flag("Security", "cipher-suites", "", StrList, "3.4", Works, "TLS cipher suites."),
     flag("Security", "tls-min-version", "TLS1.2", Str, "3.4.29", Works, "Lowest TLS version."),
     flag("Security", "tls-max-version", "", Str, "3.4.29", Works, "Highest TLS version."),
-    flag("Security", "cors", "*", Origins, "3.4", Works, "Origins that may call from a browser; empty or * allows all."),
-    flag("Security", "host-whitelist", "*", Str, "3.4", Works, "Host names that are allowed in HTTP requests without TLS; empty or * allows all."),
+    flag("Security", "cors", "", Origins, "3.4", Works, "Other origins whose pages may call from a browser; * allows all."),
+    flag("Security", "host-whitelist", "", Str, "3.4", Works, "Host names that are allowed in HTTP requests without TLS; * allows all. If empty, only browsers must use an address or an advertised name."),
     // Auth
     flag("Auth", "auth-token", "simple", Str, "3.4", Works, "Kind of auth token: 'simple', or 'jwt,sign-method=M,pub-key=F,priv-key=F,ttl=D'."),
     flag("Auth", "bcrypt-cost", "10", Uint, "3.4", Works, "Cost of a password hash, 4 to 31."),

@@ -23,6 +23,7 @@ use cairn_client::tls::{Connector, TlsOptions};
 use cairn_core::types::ClusterId;
 use cairn_datadir::data_dir::DataDir;
 use cairn_net::admission::Policy;
+use cairn_net::http::browsers::is_same_origin;
 use cairn_net::routes::{Port, RouteTable};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use http_body_util::BodyExt as _;
@@ -342,6 +343,7 @@ async fn forward_within_limit(State(proxy): State<Arc<Proxy>>, request: Request)
 
 /// Forwards one request.
 async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
+    let is_own_page = is_same_origin(&request);
     let (head, body) = request.into_parts();
     if proxy.readonly && head.method != Method::GET {
         return error_response(StatusCode::NOT_IMPLEMENTED, "this proxy is read-only");
@@ -353,6 +355,10 @@ async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response 
     let mut headers = head.headers;
     remove_hop_by_hop(&mut headers);
     headers.remove(header::CONTENT_LENGTH);
+    // The listener has checked this origin, which would be a foreign one at a member.
+    if is_own_page {
+        headers.remove(header::ORIGIN);
+    }
     if let Some(client) = head.extensions.get::<TcpConnectInfo>().and_then(|info| info.remote_addr) {
         let before = headers.get("x-forwarded-for").and_then(|value| value.to_str().ok());
         let chain =

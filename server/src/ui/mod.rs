@@ -25,7 +25,6 @@ use axum::routing::{get, post};
 use cairn_core::node::Status;
 use cairn_core::node::condition::Limit;
 use cairn_net::admission::Policy;
-use cairn_net::http::origin::WebPage;
 use cairn_net::http_response::{JSON, respond};
 use cairn_net::routes::{Port, RouteTable};
 use futures::FutureExt as _;
@@ -41,7 +40,7 @@ use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::views::StoreViews;
 
-const PATH: &str = "/ui";
+pub(crate) const PATH: &str = "/ui";
 
 /// Returns whether a `GET` of `uri` only describes the member, so that a member without a quorum may serve it.
 pub(crate) fn is_status(uri: &Uri) -> bool {
@@ -52,8 +51,8 @@ pub(crate) fn is_status(uri: &Uri) -> bool {
 /// The state of the status page's routes.
 #[derive(Clone)]
 pub(crate) struct Ui {
-    /// The settings that the client port needs for its origin checks.
-    pub(crate) page: WebPage,
+    /// `--ui-writable`.
+    writable: bool,
     /// Describes the cluster as this member sees it, in JSON.
     cluster: Arc<dyn Fn() -> BoxFuture<'static, Arc<str>> + Send + Sync>,
     /// Returns the status of a shadow, or `None` for any other member.
@@ -72,9 +71,8 @@ impl Ui {
         metrics: &Arc<Metrics>,
         views: StoreViews,
     ) -> Option<Self> {
-        let hosts = config.advertise_client_urls.iter().map(|url| url.host.clone()).collect();
         config.enable_ui.then(|| Self {
-            page: WebPage { path: PATH, writable: config.ui_writable, hosts },
+            writable: config.ui_writable,
             cluster: Arc::new(move || {
                 let cluster = cluster.clone();
                 async move { cluster.describe().await }.boxed()
@@ -124,7 +122,7 @@ async fn status(State(ui): State<Arc<Ui>>, gateway: Router, head: Parts) -> Resp
         return checked;
     }
     let cluster = (ui.cluster)().await;
-    let body = format!("{{\"writable\":{},\"cluster\":{cluster}}}", ui.page.writable);
+    let body = format!("{{\"writable\":{},\"cluster\":{cluster}}}", ui.writable);
     let mut response = respond(StatusCode::OK, JSON, body);
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response

@@ -26,7 +26,7 @@ fn page() -> Router {
     let auth = Arc::new(Authenticator::new(AuthOptions::default()));
     let mut table = RouteTable::new(Admission::new(handle, auth, None, None));
     let ui = Ui {
-        page: WebPage { path: PATH, writable: false, hosts: Vec::new() },
+        writable: false,
         shadow: Arc::new(|| None),
         cluster: Arc::new(|| Box::pin(std::future::ready("{}".into()))),
         views: StoreViews::new(

@@ -4,6 +4,7 @@
 
 mod archive;
 mod backup;
+mod browsers;
 mod chains;
 mod cluster;
 mod corruption;

@@ -253,9 +253,9 @@ fn feature_gates(values: &Values) -> Result<FeatureGates, ConfigError> {
     Ok(gates)
 }
 
-/// Parses an allow list. An empty string or `*` allows everything, which is represented by an empty list.
+/// Parses an allow list.
 fn word_set(text: &str) -> Vec<String> {
     let words: std::collections::BTreeSet<&str> =
         text.split(',').map(str::trim).filter(|w| !w.is_empty()).collect();
-    if words.contains("*") { Vec::new() } else { words.into_iter().map(str::to_owned).collect() }
+    words.into_iter().map(str::to_owned).collect()
 }

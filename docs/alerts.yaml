@@ -337,7 +337,7 @@ groups:
           summary: "{{ $labels.instance }} has recovered from damage to its database."
           description: "Check the member's disk. A restart of the member ends this alert (docs/troubleshooting.md#damage)."
       - alert: CairnOtherHistory
-        expr: cairn_network_foreign_peers > 0
+        expr: cairn_network_foreign_peers > 0 or max without (mode) (cairn_server_mode{mode="began_empty"}) == 1
         labels:
           severity: critical
         annotations:

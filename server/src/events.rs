@@ -123,6 +123,13 @@ pub(crate) fn log(event: &NodeEvent, member_id: MemberId, cluster_id: u64) {
         // The fatal error has the details.
         NodeEvent::Refused(_) => {}
         NodeEvent::Withdrawn(refused) => log_withdrawal(refused),
+        NodeEvent::FoundersAwaited { names } => tracing::warn!(
+            "local-member-id" = local,
+            "awaited-members" = names.join(","),
+            "this member is empty, and founds a cluster only when every initial member has said that it is empty too. Start \
+             the awaited members. If the cluster has existed before, mount this member's volume. Only if no member has data, \
+             --initial-cluster-allow-missing founds the cluster without the members that are down"
+        ),
         NodeEvent::ReturnAwaited => tracing::warn!(
             "local-member-id" = local,
             "this member has lost data, and waits for a quorum of the other voters. Is the right volume mounted, and can \
@@ -152,8 +159,8 @@ pub(crate) fn log(event: &NodeEvent, member_id: MemberId, cluster_id: u64) {
         NodeEvent::EarlierHistory { peer } => tracing::error!(
             "local-member-id" = local,
             "remote-peer-id" = hex(peer),
-            "this cluster began empty, but one of its members has the data of an earlier cluster; raising CORRUPT. Are the \
-             volumes mounted? That member may have the only copy. To continue without its data, stop it and disarm the alarm"
+            "this cluster began empty, but one of its members has the data of an earlier cluster; raising CORRUPT, which stops \
+             reads too. Are the volumes mounted? That member may have the only copy. To continue without its data, stop it and disarm the alarm"
         ),
         NodeEvent::StrangerIgnored { peer } => tracing::warn!(
             "local-member-id" = local,

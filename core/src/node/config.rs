@@ -158,6 +158,8 @@ pub struct Config {
     /// Set if this member founded its cluster alone, in an empty data directory, and has never had a peer.
     /// Its first election waits this long, so that the peers of a lost data directory can connect.
     pub founder_wait: Option<Duration>,
+    /// Whether an empty member may found its cluster although some initial members are silent.
+    pub allows_missing_founders: bool,
     /// The last [`NodeEvent::Identified`](super::NodeEvent::Identified) of this directory. It is stored with the log, so it
     /// outlives the database.
     pub identity: Identity,
@@ -220,6 +222,7 @@ impl Config {
             undone_at: 0,
             stop_reason: None,
             founder_wait: None,
+            allows_missing_founders: false,
             has_lost_data: false,
             has_unlisted_member: false,
             cluster_of_flags: None,

@@ -13,7 +13,7 @@
 //! - `requests`, `proposals`, `reads`, `leases`, `v2`: the requests of clients, from their arrival to their reply.
 //! - `appends`, `apply_queue`, `prefetch`: entries on their way to the disk and to [`crate::state`].
 //! - `snapshots`, `repair`: a member that is far behind or damaged.
-//! - `returns`: a member that was wiped or rolled back.
+//! - `founding`, `returns`: an empty member of a new cluster, and a member that was wiped or rolled back.
 //! - `upkeep`: flushes, compactions, defragmentations and disk space.
 //! - `feed`: applied entries on their way to the continuous archive.
 //! - `logins`: which logins in the log still yield a token.
@@ -36,6 +36,7 @@ mod config;
 mod consensus;
 mod etcd_message;
 mod feed;
+mod founding;
 mod input;
 mod job;
 mod leadership;
@@ -119,6 +120,7 @@ pub struct Node {
     snapshots: snapshots::Snapshots,
     /// Exists only until the log and the database are usable and Raft has started.
     repair: Option<repair::Repair>,
+    founding: founding::Founding,
     returns: returns::Returns,
     upkeep: upkeep::Upkeep,
 }

@@ -232,6 +232,11 @@ pub enum NodeEvent {
     /// The cluster has a member that this empty member's flags lack, and that may have the data while it is silent. The driver
     /// stores that, for [`Config::has_unlisted_member`](super::Config::has_unlisted_member).
     UnlistedMember,
+    /// This empty member founds no cluster, because some peers have not said that they are empty too.
+    FoundersAwaited {
+        /// The names of those peers.
+        names: Vec<String>,
+    },
     /// The peers' answers do not allow this member's return yet.
     ReturnAwaited,
     /// The log answers for all that this member has lost. The driver deletes the stored proof.

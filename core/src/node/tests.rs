@@ -34,6 +34,7 @@ mod failover;
 mod features;
 mod force;
 mod forward;
+mod founding;
 mod hash;
 mod health;
 mod latency;

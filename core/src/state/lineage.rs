@@ -4,11 +4,13 @@ use bytes::Bytes;
 
 use super::Replicated;
 use crate::annals::Annals;
+use crate::api::AlarmKind;
 use crate::backend::Table;
 use crate::command::CommandId;
 use crate::error::Fatal;
 use crate::identity::{Change, Lineage};
 use crate::mvcc::{Store, StoreView};
+use crate::types::MemberId;
 use crate::wal::LogStart;
 
 const META_LINEAGE: &[u8] = b"lineage";
@@ -46,6 +48,18 @@ impl Replicated {
     /// Returns whether a client has stored a key, a user or a role.
     pub(crate) fn has_data(&self) -> bool {
         self.store.revision() > 1 || self.features().next().is_some()
+    }
+
+    /// Returns whether a member is an initial one that has never run in this history, and the history began empty.
+    pub(crate) fn is_absent_founder(&self, id: MemberId) -> bool {
+        self.annals.is_founded_empty
+            && self.cluster.member(id).is_some_and(|it| !it.name.is_empty() && it.client_urls.is_empty())
+    }
+
+    /// Returns whether CORRUPT is raised for an absent founder. No hash of such a member is ever compared, so the alarm
+    /// means that the member has appeared with the data of an earlier cluster.
+    pub(crate) fn has_met_older_data(&self) -> bool {
+        self.alarms().any(|it| it.alarm == AlarmKind::Corrupt && self.is_absent_founder(it.member_id))
     }
 
     /// Records how the history begins, at its first cluster version.

@@ -167,6 +167,8 @@ impl<L: Log> TestCluster<L> {
         let mut config = Config::new(id, self.membership.id(), self.boots, self.seed);
         config.name = self.membership.member(id).map_or("joined", |member| &member.name).to_owned();
         config.client_urls = vec![format!("http://client-{id:x}")];
+        // The members learn each other's capabilities only if a test announces them, and cannot ask each other before.
+        config.allows_missing_founders = true;
         (self.configure)(&mut config);
         adjust(&mut config);
         self.members.insert(id, Driver::start(config, recovered, log, backend, self.now)?);

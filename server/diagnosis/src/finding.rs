@@ -61,6 +61,7 @@ kinds! {
     MigrationSource "migration.md#2-switch",
     Corrupt "troubleshooting.md#damage",
     DiskHangs "troubleshooting.md#a-disk-is-slow",
+    FoundersAwaited "bootstrap.md#a-missing-member",
     NoQuorum "troubleshooting.md#no-quorum",
     MemberDown "troubleshooting.md#a-member-is-down",
     MemberCutOff "troubleshooting.md#a-link-is-broken-or-slow",

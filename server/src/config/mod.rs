@@ -197,6 +197,7 @@ pub struct Config {
     /// Unparsed, because it is validated only when the member has no data yet. See
     /// [`Config::bootstrap_cluster`].
     pub initial_cluster: String,
+    pub initial_cluster_allow_missing: bool,
     pub initial_cluster_token: String,
     pub initial_cluster_state: ClusterState,
     pub discovery: Discovery,

@@ -201,6 +201,7 @@ pub static FLAGS: &[Flag] = &[
     flag("Clustering", "initial-advertise-peer-urls", "http://localhost:2380", Urls, "3.4", Works, "URLs at which other members reach this member."),
     flag("Clustering", "initial-cluster", "default=http://localhost:2380", Str, "3.4", Works, "Initial members as name=url, comma separated."),
     flag("Clustering", "initial-cluster-state", "new", Enum(&["new", "existing"]), "3.4", Works, "'new' to start a cluster, 'existing' to join one."),
+    flag("Clustering", "initial-cluster-allow-missing", "false", Bool, "cairn", Works, "Found a new cluster with a majority of the initial members. Lost volumes can then become an empty cluster."),
     flag("Clustering", "initial-cluster-token", "etcd-cluster", Str, "3.4", Works, "Token that makes this cluster's IDs unique."),
     flag("Clustering", "advertise-client-urls", "http://localhost:2379", Urls, "3.4", Works, "URLs at which clients reach this member."),
     flag("Clustering", "discovery", "", Str, "3.4", Works, "v2 discovery URL."),

@@ -130,6 +130,7 @@ fn node_config(config: &Config, initial_state: &InitialState) -> node::Config {
         election_ticks: size(config.election_ms / config.heartbeat_ms.max(1)),
         initial_election_tick_advance: config.initial_election_tick_advance,
         pre_vote: config.pre_vote,
+        allows_missing_founders: config.initial_cluster_allow_missing,
         snapshot_count: config.snapshot_count,
         catchup_entries: config.snapshot_catchup_entries,
         quota_bytes: config.quota_backend_bytes,

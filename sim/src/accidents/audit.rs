@@ -6,6 +6,7 @@
 //! - No member is refused unless its own volume was replaced. Without an accident, no member reports another history.
 //! - A refused member votes again only if the operator acts, or after its return. It returns without a log of the cluster only
 //!   if all volumes have been replaced.
+//! - Empty members found no cluster beside an intact volume with data, unless their flags name no other member.
 //! - In the end, two members with conflicting data report each other.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -96,6 +97,23 @@ impl Audit {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Checks a member that has won an election among several initial members.
+    pub(super) fn check_leader(&mut self, hosts: &[Host], at: usize) -> Result<(), String> {
+        let volume = hosts[at].volume.as_ref().expect("a process has a volume");
+        let log = volume.log.0.borrow().recovered();
+        let is_first =
+            log.log_start.term <= BOOTSTRAP_TERM && log.entries.iter().all(|it| it.term == log.last().term);
+        let survivor = hosts.iter().find(|host| !host.is_harmed && !host.applied.is_empty());
+        match survivor
+            .filter(|_| is_first && volume.keys().is_empty() && hosts[at].is_harmed && !self.has_rollbacks)
+        {
+            Some(survivor) => {
+                Err(format!("{:x} founds an empty cluster beside {:x}", hosts[at].id, survivor.id))
+            }
+            None => Ok(()),
+        }
     }
 
     pub(super) fn check_return(&mut self, hosts: &[Host], at: usize) -> Result<(), String> {

@@ -440,6 +440,9 @@ impl Site {
                 NodeEvent::Withdrawn(Refused { refusal, lacked, .. }) => {
                     self.store_refusal(host, refusal, lacked)
                 }
+                NodeEvent::BecameLeader { .. } if self.cluster.membership.members().len() > 1 => {
+                    self.audit.check_leader(&self.hosts, host)?;
+                }
                 NodeEvent::Returned => {
                     self.audit.check_return(&self.hosts, host)?;
                     self.hosts[host].record = None;

@@ -120,6 +120,8 @@ impl Condition {
             Database::CatchingUp        => row(&[Repair],          ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        NO,   Healthy,    Everything),
             // The member has no peers, and must lead to confirm its reads.
             Database::ReadOnly          => row(&[ReadOnly],        ByLog,     OnTimeout, All,     YES,    NO,    NO,     NO,   NO,        NO,   Healthy,    Nothing),
+            // The member must still lead, so that the operator can disarm the alarm.
+            Database::BeganEmpty        => row(&[NoData],          ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Nothing),
         };
         let log = match log {
             Log::Intact                 => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Nothing),
@@ -177,6 +179,7 @@ impl Condition {
             Step::Installing            => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    NO,   YES,       NO,   Healthy,    Nothing),
             Step::Recording             => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy,    Nothing),
             Step::Listening             => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy,    Nothing),
+            Step::Founding              => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy,    Nothing),
             Step::Syncing               => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy,    Nothing),
             Step::Replaying             => row(&[],                ByLog,     Later,     All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy,    Nothing),
         };

@@ -27,6 +27,8 @@ pub enum Limit {
     Shadow,
     /// Writes fail with the error of a full disk.
     NoWrites,
+    /// Requests for keys, leases and snapshots fail with [`Error::Corrupt`], and watch streams are closed.
+    NoData,
 }
 
 /// A set of limits. The empty set serves every request.
@@ -61,7 +63,9 @@ impl Limits {
             || *caller == Caller::Internal || matches!(request, Request::Range(_) | Request::V2(_));
         if self.has(Limit::Stopped) && *request != Request::Status && names_stop() {
             Some(Error::Diverged(stop_reason.unwrap_or_default().to_owned()))
-        } else if self.has(Limit::ReadOnly) && needs_intact_database(request) {
+        } else if self.has(Limit::ReadOnly) && needs_intact_database(request)
+            || self.has(Limit::NoData) && concerns_data(request)
+        {
             Some(Error::Corrupt)
         } else if self.has(Limit::Repair) {
             Some(Error::Repairing)
@@ -74,7 +78,7 @@ impl Limits {
 
     /// Returns whether a new watch stream is closed at once.
     pub(crate) fn close_watch_streams(self) -> bool {
-        self.has(Limit::Repair) || self.has(Limit::Shadow)
+        self.has(Limit::Repair) || self.has(Limit::Shadow) || self.has(Limit::NoData)
     }
 
     /// Returns the error for a new watcher, which may start at a past revision.
@@ -93,6 +97,24 @@ fn is_for_shadow(request: &Request) -> bool {
         Request::Alarm(alarm) => alarm.action == AlarmAction::Deactivate && alarm.alarm.is_none(),
         request => *request == Request::Status,
     }
+}
+
+/// Returns whether a request concerns the clients' data, and not only the operation of the cluster.
+fn concerns_data(request: &Request) -> bool {
+    !matches!(
+        request,
+        Request::Status
+            | Request::Alarm(_)
+            | Request::Auth(_)
+            | Request::MemberList { .. }
+            | Request::MemberAdd { .. }
+            | Request::MemberRemove { .. }
+            | Request::MemberUpdate { .. }
+            | Request::MemberPromote { .. }
+            | Request::MoveLeader { .. }
+            | Request::Hash
+            | Request::HashKv { .. }
+    )
 }
 
 /// Returns whether a request changes more than the users and tokens, or reads the whole database on the node.

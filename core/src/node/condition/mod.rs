@@ -58,6 +58,8 @@ modes! {
         CatchingUp = "database_catching_up",
         /// The database is damaged, and no peer has a copy.
         ReadOnly = "database_read_only",
+        /// The cluster began empty, and has met an initial member that has the data of an earlier cluster.
+        BeganEmpty = "began_empty",
     }
 }
 
@@ -160,7 +162,7 @@ modes! {
 }
 
 modes! {
-    /// A short step that the member must finish first.
+    /// A step that the member must finish first.
     Step {
         /// There is no such step.
         None,
@@ -170,6 +172,8 @@ modes! {
         Recording = "recording_snapshot",
         /// A founder listens for the peers of a lost data directory.
         Listening = "listening_for_peers",
+        /// An empty member waits for the other initial members to say that they are empty too.
+        Founding = "awaiting_founders",
         /// The only voter waits until its log is durable, which the `raft` crate requires of a new leader.
         Syncing = "syncing_log",
         /// A repaired member applies its committed entries, so that it never leads with an older state than it had.
@@ -202,7 +206,7 @@ impl Condition {
                     && matches!(changeover, Changeover::None | Changeover::Diverged)
             }
             Database::ReadOnly => !matches!(log, Log::UnderRepair | Log::Lost),
-            Database::Intact | Database::CatchingUp => true,
+            Database::Intact | Database::CatchingUp | Database::BeganEmpty => true,
         };
         let fits_changeover = match changeover {
             Changeover::Transition => matches!(standing, Standing::Voter | Standing::Removed),
@@ -212,7 +216,7 @@ impl Condition {
         let fits_step = match step {
             Step::Recording => log != Log::UnderRepair,
             Step::Replaying => database == Database::CatchingUp,
-            Step::None | Step::Installing | Step::Listening | Step::Syncing => true,
+            Step::None | Step::Installing | Step::Listening | Step::Founding | Step::Syncing => true,
         };
         fits_database && fits_changeover && fits_step
     }

@@ -65,6 +65,14 @@ impl Modes {
         self.database
     }
 
+    /// Returns the database's mode, including the one that follows from the replicated state.
+    pub(crate) fn database_of(&self, replica: &Replica) -> Database {
+        match self.database {
+            Database::Intact if replica.state.has_met_older_data() => Database::BeganEmpty,
+            mode => mode,
+        }
+    }
+
     /// Returns the mode of a log that is not under repair.
     pub(crate) fn log(&self, replica: &Replica) -> Log {
         if self.promised(replica).is_some() { Log::Incomplete } else { Log::Intact }
@@ -126,7 +134,7 @@ impl Modes {
                 self.database = Database::Intact;
                 true
             }
-            Database::Intact | Database::ReadOnly => false,
+            Database::Intact | Database::ReadOnly | Database::BeganEmpty => false,
             Database::Lost => unreachable!("a member without a state applies no entry"),
         }
     }

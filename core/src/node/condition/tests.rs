@@ -15,18 +15,19 @@ const RULES: &[Rule] = &[
     (|it| it.serve.has(Limit::Repair), "database_lost log_lost database_catching_up"),
     (|it| it.serve.has(Limit::Shadow), "shadow diverged"),
     (|it| it.serve.has(Limit::NoWrites), "disk_exhausted"),
+    (|it| it.serve.has(Limit::NoData), "began_empty"),
     (|it| it.vote == Vote::Silent, "database_lost log_lost log_under_repair"),
     (|it| it.vote != Vote::ByLog, "database_lost log_lost log_under_repair log_incomplete"),
     (|it| it.campaign == Campaign::Never, "log_incomplete"),
     (
         |it| it.campaign.is_held_back(),
         "log_incomplete database_lost log_lost log_under_repair installing_snapshot recording_snapshot \
-         listening_for_peers syncing_log replaying_log",
+         listening_for_peers awaiting_founders syncing_log replaying_log",
     ),
     (
         |it| it.campaign != Campaign::OnTimeout,
         "log_incomplete diverged database_lost log_lost log_under_repair installing_snapshot recording_snapshot \
-         listening_for_peers syncing_log replaying_log learner unlisted leaving removed removed_learner shadow",
+         listening_for_peers awaiting_founders syncing_log replaying_log learner unlisted leaving removed removed_learner shadow",
     ),
     (|it| it.source == Source::Entries, "database_lost diverged"),
     (|it| it.source != Source::All, "database_lost diverged shadow"),
@@ -45,7 +46,7 @@ const RULES: &[Rule] = &[
         |it| !it.apply_ahead,
         "database_lost log_lost database_catching_up database_read_only log_under_repair log_incomplete disk_on_reserve disk_full \
          disk_exhausted learner unlisted leaving removed removed_learner migration_target transition shadow diverged \
-         installing_snapshot recording_snapshot listening_for_peers syncing_log replaying_log",
+         installing_snapshot recording_snapshot listening_for_peers awaiting_founders syncing_log replaying_log",
     ),
     (|it| it.health == Health::Absent, "database_lost log_lost log_under_repair"),
     (

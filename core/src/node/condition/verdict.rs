@@ -2,7 +2,7 @@
 //!
 //! Invariant: the verdict is about the member itself. Passing requests on to a peer does not improve it.
 
-use super::{Condition, Contact, Disk, Health, Limit, Limits, Log, Need, Refer, Referral, Standing};
+use super::{Condition, Contact, Disk, Health, Limit, Limits, Log, Need, Refer, Referral, Standing, Step};
 use crate::error::Error;
 use crate::referral;
 
@@ -32,6 +32,9 @@ impl Verdict {
             }
             Health::Absent if duties.serve.has(Limit::Repair) => Some(Error::Repairing.to_string()),
             Health::Absent => Some("the member's log is damaged and not repaired yet".to_owned()),
+            _ if self.condition.step == Step::Founding => {
+                Some("the member is empty, and waits for every initial member to start".to_owned())
+            }
             Health::Healthy | Health::Cramped | Health::Slow => self.fault(),
         }
     }

@@ -82,14 +82,11 @@ impl Node {
         self.record_other_name(peer);
         // A founder that has never run here has its data from before this cluster. No clock has to tell the older history.
         let state = &self.replica.state;
-        let is_absent_founder =
-            state.cluster().member(peer).is_some_and(|it| !it.name.is_empty() && it.client_urls.is_empty());
         let is_current = self.replica.is_leader() && self.replica.consensus.has_applied_in_term();
-        let (member_id, alarm) = (self.replica.id(), AlarmKind::Corrupt);
-        let is_stopped = state.alarms().any(|active| active.alarm == alarm);
-        if has_data && is_absent_founder && state.annals().is_founded_empty && is_current && !is_stopped {
+        if has_data && state.is_absent_founder(peer) && is_current && !state.has_met_older_data() {
             self.event(NodeEvent::EarlierHistory { peer });
-            self.propose_internal(Op::Alarm { action: AlarmAction::Activate, member_id, alarm });
+            let (action, alarm) = (AlarmAction::Activate, AlarmKind::Corrupt);
+            self.propose_internal(Op::Alarm { action, member_id: peer, alarm });
         }
     }
 

@@ -76,6 +76,7 @@ impl Node {
             PeerMessage::Unnamed { term } => self.peers.identities.record_unnamed(&self.replica, from, term),
             PeerMessage::Return { absence, term } => self.handle_return(from, absence, term),
             PeerMessage::ReturnReply { absence, answer } => {
+                self.founding.record_answer(&self.replica, from, absence, answer.is_empty);
                 if self.returns.record_answer(&self.replica, from, absence, answer) {
                     self.event(NodeEvent::UnlistedMember);
                 }

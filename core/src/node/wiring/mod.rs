@@ -9,7 +9,7 @@
 //! - `ready`, `apply`: Raft's work, and the local consequences of applied entries.
 //! - `membership`: changes of the members and of the leader.
 //! - `recovery`: snapshots, repairs, and the stop after a difference from etcd.
-//! - `returns`: the return of a member that has lost data.
+//! - `returns`: the founding of a cluster, and the return of a member that has lost data.
 //! - `storage`: the storage thread's tasks, and disk space.
 //! - `timers`: ticks, deadlines and lease expiry.
 //! - `status`: the member's condition, its status and its invariants.
@@ -34,6 +34,7 @@ use super::appends::Appends;
 use super::apply_queue::ApplyQueue;
 use super::condition::Modes;
 use super::consensus::Consensus;
+use super::founding::Founding;
 use super::job::Done;
 use super::leadership::Leadership;
 use super::leases::Leases;
@@ -136,6 +137,7 @@ impl Node {
             apply_queue: ApplyQueue::default(),
             snapshots: Snapshots::default(),
             repair,
+            founding: Founding::default(),
             returns: Returns::default(),
             upkeep: Upkeep::new(&replica, size),
             replica,

@@ -277,12 +277,16 @@ impl Node {
                 Err(if id < CommandId::INTERNAL { Error::Stopped } else { Error::LeaderChanged }),
             );
         }
-        // A client reopens a closed stream on another member, whereas it gives up on a canceled watcher.
+        self.close_watch_streams();
+        self.announce_stop();
+    }
+
+    /// A client reopens a closed stream on another member, whereas it gives up on a canceled watcher.
+    pub(super) fn close_watch_streams(&mut self) {
         for stream in self.watch.stream_ids() {
             self.watch.close(stream);
             self.emit(Output::CloseWatch { stream });
         }
-        self.announce_stop();
     }
 
     /// Runs once per tick. Tells the peers not to choose this member as a leader, and not to finish the transition.

@@ -1,10 +1,11 @@
-//! The return of a member that has lost data: its absence, its peers' answers, and its admission.
+//! A member without data: its questions, its peers' answers, and its part in a new cluster or its return to the old one.
 
 use std::collections::BTreeSet;
 
 use crate::capability::Capability;
 use crate::command::Op;
 use crate::identity::{Absence, Change, DirectoryId, Identity, Return};
+use crate::node::founding::Founding;
 use crate::node::peer_message::{PeerMessage, ReturnAnswer};
 use crate::node::publish::Publish;
 use crate::node::returns::Outcome;
@@ -64,8 +65,7 @@ impl Node {
         if self.returns.tick(&self.replica) {
             self.event(NodeEvent::ReturnAwaited);
         }
-        let peers: BTreeSet<MemberId> = self.peers.ids().chain(self.peers.connected()).collect();
-        let peers = Vec::from_iter(peers);
+        let peers = Vec::from_iter(self.known_peers());
         match self.returns.outcome(&self.replica, self.is_empty(), &peers) {
             Some(Outcome::Committed { position, term, identity }) => {
                 self.accept_return(position, term, identity)
@@ -73,6 +73,41 @@ impl Node {
             Some(Outcome::AllEmpty) => self.returns.begin_sync(Identity::default()),
             None => peers.into_iter().for_each(|peer| self.ask_for_return(peer)),
         }
+    }
+
+    /// Returns whether this member's election would begin a history without data.
+    pub(super) fn would_found(&self) -> bool {
+        let replica = &self.replica;
+        self.is_empty()
+            && replica.consensus.leader().is_none()
+            && replica.is_voter()
+            && !replica.consensus.is_only_voter()
+            && !self.is_repairing()
+            && replica.config.capabilities.contains(&Capability::Return)
+    }
+
+    /// Runs once per tick.
+    pub(super) fn drive_founding(&mut self) {
+        if !self.would_found() {
+            self.founding = Founding::default();
+            return;
+        }
+        let peers = self.known_peers();
+        if let Some(awaited) = self.founding.tick(&self.replica, &peers) {
+            let name = |id| self.replica.state.cluster().member(id).map(|member| member.name.clone());
+            let names = awaited.into_iter().map(|id| name(id).unwrap_or_else(|| format!("{id:x}"))).collect();
+            self.event(NodeEvent::FoundersAwaited { names });
+        }
+        for peer in peers {
+            if self.peer_supports(peer, Capability::Return) {
+                self.send(peer, &Founding::question(&self.replica));
+            }
+        }
+    }
+
+    /// Returns the other members, and the connected peers that an empty member's flags lack.
+    fn known_peers(&self) -> BTreeSet<MemberId> {
+        self.peers.ids().chain(self.peers.connected()).collect()
     }
 
     fn ask_for_return(&mut self, peer: MemberId) {

@@ -19,7 +19,7 @@ impl Node {
     /// Returns the member's modes.
     pub fn condition(&self) -> Condition {
         Condition {
-            database: self.modes.database(),
+            database: self.modes.database_of(&self.replica),
             log: self.log_mode(),
             disk: self.upkeep.space.disk(&self.replica),
             pace: self.leadership.stalls.pace(&self.replica.config),
@@ -68,6 +68,8 @@ impl Node {
             step
         } else if self.leadership.strangers.listens_until().is_some() {
             Step::Listening
+        } else if self.would_found() && !self.founding.is_agreed(replica) {
+            Step::Founding
         } else if replica.consensus.waits_for_disk() {
             Step::Syncing
         } else if self.modes.database() == Database::CatchingUp && is_behind() {

@@ -92,6 +92,7 @@ impl Node {
     }
 
     fn tick(&mut self) {
+        self.drive_founding();
         match self.duties().campaign {
             // A vote, or a request for one, leaves only after its sync. On a slow disk, that would use up the timeout.
             _ if self.replica.consensus.leader().is_none() && !self.appends.are_all_durable() => {}
@@ -123,6 +124,9 @@ impl Node {
         self.peers.age_stops(&self.replica);
         self.announce_stop();
         self.send_identity_notices();
+        if self.duties().serve.has(Limit::NoData) {
+            self.close_watch_streams();
+        }
         let has_stopped = self.duties().serve.has(Limit::Stopped);
         // The handover asks who has responded in the last tick, before the silence grows by this tick.
         if let Some(target) =

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use cairn_core::api::{AlarmKind, AlarmMember, Attempt};
 
-use super::space;
+use super::{modes, space};
 use crate::finding::Severity::{Critical, Warning};
 use crate::finding::{Finding, Kind};
 use crate::report::{Alarm, Cluster};
@@ -14,6 +14,10 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
     let mut raised = BTreeMap::<&str, Vec<&str>>::new();
     for alarm in cluster.alarms.iter().filter(|alarm| !is_fence(alarm)) {
         raised.entry(&alarm.alarm).or_default().push(&alarm.member);
+    }
+    // The usual remedy, to replace the alarm's member, would destroy the older data.
+    if modes::has_begun_empty(cluster) {
+        raised.remove(AlarmKind::Corrupt.name());
     }
     let fence = cluster.alarms.iter().find(|alarm| is_fence(alarm)).map(of_fence);
     raised.iter().map(|(name, ids)| of_alarm(cluster, name, ids)).chain(fence).collect()

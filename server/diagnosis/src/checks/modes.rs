@@ -10,7 +10,7 @@ use super::peers;
 use crate::finding::Severity::{Critical, Notice, Warning};
 use crate::finding::{Finding, Kind};
 use crate::report::{Cluster, Member, Report};
-use crate::text::size;
+use crate::text::{list, size};
 
 const AGAIN: &str = "cairnctl doctor";
 
@@ -26,7 +26,7 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
             of_pace(pace, name).filter(|_| matches!(disk, Disk::Free | Disk::OnReserve)),
             of_contact(contact, cluster, member).filter(|_| disk == Disk::Free),
             of_standing(standing, name),
-            of_step(step, name),
+            of_step(step, name).filter(|_| step != Step::Founding || cluster.has_leader()),
         ];
         let fault = faults.into_iter().flatten().rev().max_by_key(|finding| finding.severity);
         let all =
@@ -38,7 +38,42 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
             found.push(finding.on([member]));
         }
     }
+    found.extend(of_founding(cluster).into_iter().chain(of_empty_beginning(cluster)));
     found
+}
+
+pub(super) fn has_begun_empty(cluster: &Cluster) -> bool {
+    cluster.reports().any(|(_, report)| condition(report).database == Database::BeganEmpty)
+}
+
+fn of_empty_beginning(cluster: &Cluster) -> Option<Finding> {
+    let title = "This cluster began empty beside older data, and serves nothing";
+    let finding = Finding::new(Kind::OtherHistory, Critical, title)
+        .evidence("CORRUPT is raised for an initial member that has never run in this cluster, but has data.")
+        .advice(
+            "That member may have the only copy. Mount the other members' volumes, or recover from it. To keep this \
+             cluster instead, stop that member and disarm the alarm.",
+        );
+    has_begun_empty(cluster).then(|| finding.command("cairnctl alarm list"))
+}
+
+fn of_founding(cluster: &Cluster) -> Option<Finding> {
+    let waiting = cluster.reports().filter(|(_, report)| condition(report).step == Step::Founding);
+    let waiting: Vec<&Member> = waiting.map(|(member, _)| member).collect();
+    if waiting.is_empty() || cluster.has_leader() {
+        return None;
+    }
+    let others = cluster.members.iter().filter(|member| waiting.iter().all(|it| it.id != member.id));
+    let others: Vec<&str> = others.map(Member::label).collect();
+    let awaited = if others.is_empty() { "each other".to_owned() } else { list(others) };
+    let finding = Finding::new(Kind::FoundersAwaited, Critical, format!("The empty members wait for {awaited}"))
+        .evidence("They found a cluster only when every initial member has said that it is empty too.")
+        .advice(
+            "Start all initial members, and check their connections. If the cluster has existed before, mount the \
+             volumes. Only if no member has data, --initial-cluster-allow-missing founds the cluster without the \
+             members that are down.",
+        );
+    Some(finding.on(waiting).command(AGAIN))
 }
 
 /// Returns the condition that the names of a report's modes describe.
@@ -98,6 +133,8 @@ fn of_database(database: Database, name: &str) -> Option<Finding> {
             .evidence("No peer has a copy, so writes fail.")
             .advice("Stop the member. Then restore a backup, or salvage the data.")
             .command("cairnctl salvage --from-data-dir DATA_DIR --data-dir NEW_DIR"),
+        // This mode is one finding for the whole cluster.
+        Database::BeganEmpty => return None,
     })
 }
 
@@ -193,6 +230,7 @@ fn of_standing(standing: Standing, name: &str) -> Option<Finding> {
 fn of_step(step: Step, name: &str) -> Option<Finding> {
     let activity = match step {
         Step::None => return None,
+        Step::Founding => "is empty, and waits for the other initial members",
         Step::Installing | Step::Recording => "installs a snapshot",
         Step::Listening => "listens for the peers of an earlier cluster",
         Step::Syncing => "syncs its log",

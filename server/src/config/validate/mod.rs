@@ -82,6 +82,7 @@ pub(super) fn build(
         initial_advertise_peer_urls: hosts.peer,
         advertise_client_urls: hosts.client,
         initial_cluster: hosts.initial_cluster,
+        initial_cluster_allow_missing: values.bool("initial-cluster-allow-missing"),
         initial_cluster_token: values.str("initial-cluster-token").to_owned(),
         initial_cluster_state: match values.str("initial-cluster-state") {
             "existing" => ClusterState::Existing,

@@ -19,7 +19,10 @@ pub use attempt::Attempt;
 pub use auth::{AuthOp, AuthRequest, AuthResponse, Permission, PermissionKind, Role, Secret, User};
 pub use migration::{MigrationOp, MigrationRequest, MigrationStatus, SourceAuth, SourceChange, SwitchOp};
 pub use v2::{V2Op, V2Request, V2Response, V2Result};
-pub use watch::{WatchBatch, WatchEvents, WatchResponse};
+pub use watch::{WatchBatch, WatchEvents, WatchResponse, WeakEvents};
+
+/// The metadata with which a client accepts a snapshot that may lack acknowledged writes.
+pub const ALLOW_OUTDATED: &str = "cairn-allow-outdated";
 
 /// The header of every response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

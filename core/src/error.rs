@@ -186,6 +186,10 @@ errors! {
         MigrationInvalid = InvalidArgument, "etcdserver: the changes of the migration contradict each other";
         /// Clients retry on this code, at another member if they know one.
         Repairing = Unavailable, "etcdserver: the member's database is damaged and not repaired yet";
+        /// The write was dropped without an effect, because its client had gone.
+        Abandoned = Canceled, "etcdserver: request cancelled";
+        /// A snapshot could lack acknowledged writes.
+        MayBeOutdated = FailedPrecondition, "etcdserver: the member may lack acknowledged writes, and no quorum confirms its data; use another member, or cairnctl snapshot save --allow-outdated";
     }
 }
 

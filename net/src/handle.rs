@@ -3,14 +3,16 @@
 //! The server's driver owns the other end. This is the boundary between the two: `net` knows neither
 //! consensus nor storage, and the driver knows neither gRPC nor HTTP.
 
+use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant, SystemTime};
 
 use cairn_core::api::{Request, WatchBatch, WatchCreateRequest};
 use cairn_core::caller::Caller;
 use cairn_core::error::Error;
-use cairn_core::node::condition::{Condition, Limit, Refer, Referral, Verdict};
+use cairn_core::node::condition::{Condition, Limit, Need, Refer, Referral, Verdict};
 use cairn_core::types::{MemberId, Term};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -72,11 +74,51 @@ pub struct Responder {
     sender: oneshot::Sender<Outcome>,
     audit: Option<Box<Entry>>,
     attribution: Option<Attribution>,
+    /// Present for a write.
+    id: Option<WriteId>,
+}
+
+/// The node's ID of a write, once the driver has accepted that write. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct WriteId(Arc<OnceLock<u64>>);
+
+impl WriteId {
+    /// Returns the ID, unless the write is still queued.
+    pub fn get(&self) -> Option<u64> {
+        self.0.get().copied()
+    }
+}
+
+/// Waits for an outcome, and tells the driver if the caller of a write leaves first.
+struct Awaiting {
+    outcome: oneshot::Receiver<Outcome>,
+    write: Option<(WriteId, Submit)>,
+}
+
+impl Future for Awaiting {
+    type Output = Outcome;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
+        let outcome = ready!(Pin::new(&mut self.outcome).poll(context));
+        self.write = None;
+        Poll::Ready(outcome.unwrap_or_else(|_| Err(Error::Stopped).into()))
+    }
+}
+
+impl Drop for Awaiting {
+    fn drop(&mut self) {
+        if let Some((id, submit)) = self.write.take() {
+            // The call may overtake a queued write, whose responder must then be closed.
+            self.outcome.close();
+            // This fails only if the member has stopped.
+            let _ = submit(Call::Abandoned(id));
+        }
+    }
 }
 
 impl From<oneshot::Sender<Outcome>> for Responder {
     fn from(sender: oneshot::Sender<Outcome>) -> Self {
-        Self { sender, audit: None, attribution: None }
+        Self { sender, audit: None, attribution: None, id: None }
     }
 }
 
@@ -89,6 +131,11 @@ impl Responder {
     /// Returns whether the caller is no longer waiting.
     pub fn is_closed(&self) -> bool {
         self.sender.is_closed()
+    }
+
+    /// Records the node's ID of the request. Returns false for a write whose caller has left, which must not start.
+    pub fn assign(&self, id: u64) -> bool {
+        self.id.as_ref().is_none_or(|write| write.0.set(id).is_ok() && !self.is_closed())
     }
 
     /// Sends the outcome. Returns false if the caller is no longer waiting.
@@ -134,6 +181,8 @@ pub enum Call {
         /// Receives the outcome.
         reply: Responder,
     },
+    /// The caller of a write has left.
+    Abandoned(WriteId),
     /// Opens a watch stream. Responses arrive on `out` while the stream has credit.
     WatchOpen {
         /// The new stream.
@@ -228,6 +277,20 @@ pub struct MemberStatus {
     pub leader_since: Option<SystemTime>,
     /// Whether the member is starting or stopping.
     pub phase: Phase,
+    /// Whether the member has caught up since its start.
+    pub start: Start,
+}
+
+/// How far the state of a member's process can be trusted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Start {
+    /// The member began without data, and has not caught up yet.
+    Empty,
+    /// The member has the state of an earlier run, and has not caught up yet.
+    Resumed,
+    /// The member has published its attributes, and serves clients.
+    #[default]
+    Ready,
 }
 
 /// The peer that serves the clients of a sick member.
@@ -332,10 +395,12 @@ pub enum Phase {
 /// Runs its argument, and then has the member handle all calls that the argument submitted as one batch.
 pub type BatchFn = dyn Fn(&mut dyn FnMut()) + Send + Sync;
 
+type Submit = Arc<dyn Fn(Call) -> Result<(), Error> + Send + Sync>;
+
 /// Unrestricted access to the member, for the member's own tasks.
 #[derive(Clone)]
 pub struct Handle {
-    submit: Arc<dyn Fn(Call) -> Result<(), Error> + Send + Sync>,
+    submit: Submit,
     batch: Option<Arc<BatchFn>>,
     status: watch::Receiver<MemberStatus>,
     next_stream: Arc<AtomicU64>,
@@ -351,10 +416,7 @@ impl std::fmt::Debug for Handle {
 impl Handle {
     /// Creates a handle that passes calls to `submit`, which must not block and may fail only when the member
     /// stops.
-    pub fn new(
-        submit: Arc<dyn Fn(Call) -> Result<(), Error> + Send + Sync>,
-        status: watch::Receiver<MemberStatus>,
-    ) -> Self {
+    pub fn new(submit: Submit, status: watch::Receiver<MemberStatus>) -> Self {
         let next_stream = Arc::new(AtomicU64::new(1));
         Self { submit, batch: None, status, next_stream, meter: Arc::new(Meter::new(Duration::MAX)) }
     }
@@ -383,7 +445,7 @@ impl Handle {
         }
     }
 
-    /// Submits a request immediately. The future waits for the reply.
+    /// Submits a request immediately. The future waits for the reply. Dropping it drops a write that has not left the member.
     ///
     /// # Errors
     /// The member's error, or [`Error::Stopped`] if the member stops first.
@@ -406,7 +468,9 @@ impl Handle {
         let (sender, outcome) = oneshot::channel();
         let submitted_at = Instant::now();
         let in_flight = InFlight::start();
-        let reply = Responder { sender, audit, attribution };
+        let id = Need::of(&request).is_some_and(|need| !need.is_repeatable()).then(WriteId::default);
+        let awaiting = Awaiting { outcome, write: id.clone().map(|id| (id, self.submit.clone())) };
+        let reply = Responder { sender, audit, attribution, id };
         let submitted = (self.submit)(Call::Request {
             caller,
             request,
@@ -420,8 +484,7 @@ impl Handle {
             submitted?;
             // No reply lives across an `await`, because every caller would have to store and copy that space.
             let (deferred, stages) = {
-                let stopped = |_| Outcome { result: Err(Error::Stopped), stages: Stages::default() };
-                let Outcome { result, stages } = outcome.await.unwrap_or_else(stopped);
+                let Outcome { result, stages } = awaiting.await;
                 let Ok(Reply { large: Some(LargeReply::Deferred(deferred)), .. }) = result else {
                     stages::record(submitted_at, stages);
                     return result;
@@ -434,12 +497,26 @@ impl Handle {
         }
     }
 
-    /// Waits until the member has applied every write that any member had acknowledged before this call. Returns false if
-    /// that has not happened within `limit`.
-    pub(crate) async fn catch_up(&self, limit: Duration) -> bool {
-        let barrier = self.request(Request::MemberList { linearizable: true }, Some(limit));
+    /// Waits until the member has applied every write that any member had acknowledged before this call.
+    ///
+    /// # Errors
+    /// The node refuses reads, or has not caught up within `limit`, which is its own timeout by default.
+    pub(crate) async fn barrier(&self, limit: Option<Duration>) -> Result<(), Error> {
+        let barrier = self.request(Request::MemberList { linearizable: true }, limit);
         // A blocked event loop would not report its own timeout.
-        matches!(tokio::time::timeout(limit, barrier).await, Ok(Ok(_)))
+        let reply = tokio::time::timeout(limit.unwrap_or(Duration::MAX), barrier).await;
+        reply.unwrap_or(Err(Error::Timeout)).map(drop)
+    }
+
+    /// Waits until a snapshot has every acknowledged write. A stale backup looks like a good one, and may replace it.
+    ///
+    /// # Errors
+    /// [`Error::MayBeOutdated`] without a quorum, or the node's refusal.
+    pub async fn confirm_snapshot(&self) -> Result<(), Error> {
+        self.barrier(None).await.map_err(|error| match error {
+            Error::Timeout => Error::MayBeOutdated,
+            error => error,
+        })
     }
 
     /// Submits a call without waiting for a reply.

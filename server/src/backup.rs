@@ -208,6 +208,7 @@ impl Backups {
     }
 
     async fn export(&self, name: String, may_rotate: bool) -> Result<SnapshotStatus, String> {
+        self.handle.confirm_snapshot().await.map_err(|error| error.to_string())?;
         let reply = self.handle.request(Request::Snapshot, None).await.map_err(|error| error.to_string())?;
         let view = reply.view.ok_or("the node returned no snapshot view")?;
         let (metrics, options) = (self.metrics.clone(), self.options.clone());

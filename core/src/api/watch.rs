@@ -4,7 +4,7 @@
 //! Invariant: behaviour never depends on whether an encoding is cached.
 
 use std::ops::Deref;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
@@ -29,6 +29,22 @@ impl WatchEvents {
             Some(shared) => shared.encoded.get_or_init(|| encode(&shared.events)).clone(),
             None => Bytes::new(),
         }
+    }
+
+    /// Returns a reference that does not keep the events in memory.
+    pub fn downgrade(&self) -> WeakEvents {
+        WeakEvents(self.0.as_ref().map(Arc::downgrade).unwrap_or_default())
+    }
+}
+
+/// A reference to [`WatchEvents`] that may have been dropped.
+#[derive(Debug)]
+pub struct WeakEvents(Weak<Shared>);
+
+impl WeakEvents {
+    /// Returns the events if they still exist.
+    pub fn upgrade(&self) -> Option<WatchEvents> {
+        self.0.upgrade().map(|shared| WatchEvents(Some(shared)))
     }
 }
 

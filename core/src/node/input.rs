@@ -31,6 +31,11 @@ pub enum Input {
         /// The client's timeout. It applies only if it is shorter than the node's own.
         timeout: Option<Duration>,
     },
+    /// The client of a write has gone. The write is sent nowhere from now on, and still gets its one reply.
+    Abandoned {
+        /// The request's ID.
+        id: u64,
+    },
     /// A client opened a watch stream.
     WatchOpen {
         /// A stream ID that was never used before.

@@ -22,6 +22,7 @@ use crate::testing::{Driver, Log, MemLog, Task, TestCluster, bootstrap};
 use crate::types::{Index, MemberId, Revision, Term};
 use crate::wal::{HardState, LogEntry, LogStart, Metadata};
 
+mod abandoned;
 mod amnesia;
 mod auth;
 mod auto_defrag;

@@ -41,6 +41,8 @@ pub struct Row {
 pub enum Change {
     /// A full listing, which replaces all earlier state.
     All(Vec<Row>),
+    /// The source has found its data to be wrong, so all earlier state is void.
+    Void,
     /// A key was created or updated.
     Put(Row),
     /// A key was deleted.
@@ -92,6 +94,9 @@ pub async fn follow(source: &impl Source, out: &mpsc::Sender<Change>) {
 async fn follow_once(source: &impl Source, out: &mpsc::Sender<Change>) -> Result<Status, ReceiverGone> {
     let (rows, revision) = match source.all().await {
         Ok(all) => all,
+        Err(status) if status.code() == Code::DataLoss => {
+            return send(out, Change::Void).await.map(|()| status);
+        }
         Err(status) => return Ok(status),
     };
     let mut known = HashSet::new();

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_core::api::{AlarmAction, AlarmRequest, Request, Secret, V2Request};
+use cairn_core::api::{AlarmAction, AlarmRequest, AuthRequest, Request, Secret, V2Request};
 use cairn_core::caller::{Caller, User};
 use cairn_core::error::Error;
 use cairn_core::node::condition::{Limit, Need, Referral, Standing};
@@ -21,7 +21,7 @@ use super::{Admission, CallNote, NotedResponse, Policy, Reaction};
 use crate::audit::{Entry, Record, is_auth_error};
 use crate::auth::Credentials;
 use crate::fair::Source;
-use crate::handle::{MemberStatus, Submission};
+use crate::handle::{MemberStatus, Start, Submission};
 use crate::meter::{self, Attribution, Metered};
 use crate::reply::Reply;
 
@@ -74,6 +74,17 @@ impl ClientHandle {
     /// As [`Self::request`].
     pub(crate) fn request_snapshot(&self) -> impl Future<Output = Result<Reply, Error>> + Send + use<> {
         self.submit(Request::Snapshot, Submission { in_frames: true, ..Submission::default() })
+    }
+
+    /// Like [`Self::request_snapshot`], but the reply has the member's own view, however old.
+    ///
+    /// # Errors
+    /// As [`Self::request`].
+    pub(crate) async fn request_own_snapshot(&self) -> Result<Reply, Error> {
+        let caller = self.current_caller()?;
+        let audit = self.audit(Some(&caller), || Record::of_request(&Request::Snapshot));
+        let submission = Submission { audit, ..Submission::default() };
+        self.admission.0.dispatcher.local().request_as(caller, Request::Snapshot, submission).await
     }
 
     /// Submits a request whose response may be large. The response may wait for memory up to the client's
@@ -262,21 +273,29 @@ impl ClientHandle {
             self.record(method, None, Some(&Error::NotSupportedForLearner));
             return Err(Error::NotSupportedForLearner);
         }
+        self.check_role(root).await.inspect_err(|error| self.record(method, None, Some(error)))
+    }
+
+    /// Asks the member that knows the current users. None of these requests has an effect.
+    async fn check_role(&self, root: bool) -> Result<(), Error> {
+        let (dispatcher, caller) = (&self.admission.0.dispatcher, self.caller.clone());
+        let list = Request::MemberList { linearizable: false };
+        if self.with_status(MemberStatus::passes_on) {
+            let request = if root { Request::Auth(AuthRequest::RoleList) } else { list };
+            return dispatcher.request_as(caller, request, Submission::default()).await.map(drop);
+        }
+        // The member may have missed `auth enable`. The diagnosis answers even so, but what only root may see does not.
+        let (is_ready, has_leader) = self.with_status(|it| (it.start == Start::Ready, it.has_leader()));
+        if root && !(is_ready && dispatcher.is_current()) {
+            if has_leader { dispatcher.confirm(None).await? } else { return Err(Error::NoLeader) }
+        }
         if !self.admission.0.auth.is_enabled() {
             return Ok(());
         }
-        // Neither request has an effect or needs a quorum.
-        let request = match root {
-            true => Request::Alarm(AlarmRequest {
-                action: AlarmAction::Deactivate,
-                member_id: MemberId::NONE,
-                alarm: None,
-            }),
-            false => Request::MemberList { linearizable: false },
-        };
-        let checked =
-            self.admission.0.dispatcher.request_as(self.caller.clone(), request, Submission::default()).await;
-        checked.map(drop).inspect_err(|error| self.record(method, None, Some(error)))
+        // Neither request needs a quorum.
+        let disarm = AlarmRequest { action: AlarmAction::Deactivate, member_id: MemberId::NONE, alarm: None };
+        let request = if root { Request::Alarm(disarm) } else { list };
+        dispatcher.local().request_as(caller, request, Submission::default()).await.map(drop)
     }
 
     /// Checks a password and issues a token.

@@ -23,8 +23,8 @@ impl Admission {
 
     /// Returns a response header with the current revision.
     pub(crate) async fn current_header(&self) -> Result<Header, Error> {
-        // The status is never passed on.
-        let request = match self.with_status(MemberStatus::passes_on) {
+        // The status describes the member itself, however far behind it is.
+        let request = match self.with_status(MemberStatus::passes_on) || !self.0.dispatcher.is_current() {
             true => Request::Auth(AuthRequest::Status),
             false => Request::Status,
         };
@@ -41,7 +41,16 @@ impl Admission {
 }
 
 impl ClientHandle {
-    /// Pins a view of the store, if the caller may read the given range.
+    /// Like [`Self::view_for`], but the view is as new as all that this endpoint has shown.
+    ///
+    /// # Errors
+    /// As [`Self::view_for`], or no quorum confirms a doubtful state.
+    pub async fn current_view_for(&self, key: Bytes, range_end: Bytes) -> Result<StoreView, Error> {
+        self.admission.0.dispatcher.await_current(None).await?;
+        self.view_for(key, range_end).await
+    }
+
+    /// Pins a view of the member's own store, however old, if the caller may read the given range.
     ///
     /// # Errors
     /// The caller may not read the range, or the member has stopped.
@@ -53,7 +62,7 @@ impl ClientHandle {
             Ok(_) | Err(Error::FutureRevision) => {}
             Err(error) => return Err(error),
         }
-        let reply = self.admission.0.dispatcher.request(Request::Snapshot, None).await?;
+        let reply = self.admission.0.dispatcher.local().request(Request::Snapshot, None).await?;
         reply.view.map(|view| *view).ok_or_else(unexpected_reply)
     }
 }

@@ -221,6 +221,10 @@ impl Probes {
             .then(|| referral.error())
     }
 
+    fn lacks_data(&self) -> bool {
+        self.admission.with_status(|status| status.is_limited(Limit::NoData))
+    }
+
     async fn read_locally(&self) -> Result<(), String> {
         self.read(true, Instant::now() + self.timeout).await
     }
@@ -249,6 +253,7 @@ impl Probes {
         match timeout_at(deadline, self.admission.probe(serializable, self.timeout)).await {
             // A restart would only begin the repair again. A read can show a stop before the status does.
             Ok(Err(Error::Repairing | Error::Diverged(_))) if serializable => Ok(()),
+            Ok(Err(Error::Corrupt)) if serializable && self.lacks_data() => Ok(()),
             Ok(result) => result.map_err(|error| error.to_string()),
             Err(_) => Err("context deadline exceeded".to_owned()),
         }

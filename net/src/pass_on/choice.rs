@@ -6,7 +6,7 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
-use cairn_core::node::condition::{Condition, Contact};
+use cairn_core::node::condition::{Condition, Contact, Log};
 use cairn_core::types::MemberId;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -23,7 +23,7 @@ use crate::panics;
 pub fn next_serving_peer(current: &MemberStatus, next: &MemberStatus) -> ServingPeer {
     if !next.verdict().may_pass_on() {
         ServingPeer::None
-    } else if needs_peer(next) && !needs_peer(current) {
+    } else if needs_peer(next) && (!needs_peer(current) || is_absent(next) != is_absent(current)) {
         ServingPeer::Sought
     } else {
         current.serving_peer.clone()
@@ -33,6 +33,12 @@ pub fn next_serving_peer(current: &MemberStatus, next: &MemberStatus) -> Serving
 /// A member starts to pass requests on only if a quorum of the others does better, and goes on until it has recovered.
 fn needs_peer(status: &MemberStatus) -> bool {
     status.passes_on() || status.referral.is_some() && status.verdict().may_pass_on()
+}
+
+/// A member that awaits its return passes nothing on. A script takes a successful read as the sign that the member is back,
+/// and would stop the next member while the quorum still needs it.
+fn is_absent(status: &MemberStatus) -> bool {
+    status.condition.log == Log::Lost
 }
 
 /// Peers that run etcd never connect in Cairn's way, and a member that is only behind may have lost its links.
@@ -60,15 +66,15 @@ impl Dispatcher {
     async fn choose(&self, status: &watch::Sender<MemberStatus>, quick_at: &QuickAt) {
         let has_recovered = || status.borrow().verdict().has_recovered();
         // The member must have every write that its clients have seen at the peer.
-        let shown = self.0.shown.get().unwrap_or_default();
-        if has_recovered() && self.local().catch_up(self.0.election_timeout).await && has_recovered() {
-            self.0.shown.reach(shown);
-            self.0.recent_events.clear();
+        if has_recovered() && self.confirm(Some(self.0.election_timeout)).await.is_ok() && has_recovered() {
             return publish(status, ServingPeer::None);
         }
         let current = status.borrow().serving_peer.clone();
         if current == ServingPeer::Sought && expects_connection(&status.borrow()) {
-            self.await_connection().await;
+            self.await_peers(status).await;
+        }
+        if is_absent(&status.borrow()) {
+            return publish(status, ServingPeer::None);
         }
         let mut peers = self.0.peers.as_ref().map(|peers| peers.ids()).unwrap_or_default();
         let ServingPeer::Found(current) = current else {
@@ -92,7 +98,7 @@ impl Dispatcher {
             std::future::pending().await
         };
         let next = tokio::select! {
-            confirmed = self.confirm(current.member_id, quick_at) => confirmed.unwrap_or(ServingPeer::Sought),
+            confirmed = self.probe(current.member_id, quick_at) => confirmed.unwrap_or(ServingPeer::Sought),
             next = replacement => next,
             never = overdue => never,
         };
@@ -111,16 +117,17 @@ impl Dispatcher {
         }
     }
 
-    /// Gives the connections time to open after a start or a reset, so that no client is turned away meanwhile.
-    async fn await_connection(&self) {
+    /// Allows time for the connections after a start or a reset, and for a return, so that no client is turned away meanwhile.
+    async fn await_peers(&self, status: &watch::Sender<MemberStatus>) {
         let end = Instant::now() + 2 * self.0.election_timeout;
-        while Instant::now() < end && self.0.peers.as_ref().is_some_and(|peers| !peers.is_any_connected()) {
+        let is_cut_off = || self.0.peers.as_ref().is_some_and(|peers| !peers.is_any_connected());
+        while Instant::now() < end && (is_cut_off() || is_absent(&status.borrow())) {
             sleep(self.pause()).await;
         }
     }
 
     /// Asks a peer whether it serves.
-    async fn confirm(&self, peer: MemberId, quick_at: &QuickAt) -> Option<ServingPeer> {
+    async fn probe(&self, peer: MemberId, quick_at: &QuickAt) -> Option<ServingPeer> {
         let start = Instant::now();
         let (_questions, mut answers) = self.ask(peer, &Question::View);
         let Ok(Answer::View(view)) = answers.next().await else { return None };
@@ -137,7 +144,7 @@ impl Dispatcher {
     async fn find(&self, peers: &[MemberId], quick_at: &QuickAt) -> ServingPeer {
         let mut answers = FuturesUnordered::new();
         for peer in peers {
-            answers.push(timeout(self.0.election_timeout, self.confirm(*peer, quick_at)));
+            answers.push(timeout(self.0.election_timeout, self.probe(*peer, quick_at)));
         }
         while let Some(answer) = answers.next().await {
             if let Ok(Some(found)) = answer {
@@ -151,7 +158,8 @@ impl Dispatcher {
 fn publish(status: &watch::Sender<MemberStatus>, peer: ServingPeer) {
     let mut previous = None;
     status.send_if_modified(|status| {
-        if needs_peer(status) && status.serving_peer != peer {
+        let is_allowed = peer == ServingPeer::None || !is_absent(status);
+        if needs_peer(status) && is_allowed && status.serving_peer != peer {
             previous = Some(std::mem::replace(&mut status.serving_peer, peer.clone()));
         }
         previous.is_some()

@@ -6,12 +6,12 @@
 //!
 //! Invariants:
 //! - A write goes to one node. It is offered to another only if it was declined before it reached the first.
-//! - A client never sees an older state than before, wherever its requests move.
+//! - A client never sees an older state than before, wherever its requests move (`freshness`).
 
 mod choice;
+mod freshness;
 mod parts;
 mod requests;
-mod shown;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -33,7 +33,7 @@ use futures::future::{Either, select};
 use futures::stream::BoxStream;
 
 pub use self::choice::next_serving_peer;
-use self::shown::ShownRevision;
+use self::freshness::Freshness;
 pub(crate) use self::watch::{MovableStream, Requests as WatchRequests};
 use self::wire::PassedRequest;
 use crate::budget::Budget;
@@ -96,7 +96,7 @@ struct Shared {
     recent_events: watch::RecentEvents,
     /// The number of requests that peers have answered.
     answered: AtomicU64,
-    shown: ShownRevision,
+    freshness: Freshness,
 }
 
 impl std::fmt::Debug for Dispatcher {
@@ -115,7 +115,7 @@ impl From<Handle> for Dispatcher {
             election_timeout: Duration::ZERO,
             recent_events: Default::default(),
             answered: AtomicU64::new(0),
-            shown: ShownRevision::default(),
+            freshness: Freshness::default(),
         }))
     }
 }
@@ -130,7 +130,7 @@ impl Dispatcher {
             election_timeout,
             recent_events: Default::default(),
             answered: AtomicU64::new(0),
-            shown: ShownRevision::default(),
+            freshness: Freshness::default(),
         }))
     }
 
@@ -161,40 +161,21 @@ impl Dispatcher {
         submission: Submission,
     ) -> impl Future<Output = Result<Reply, Error>> + Send + use<> {
         let local = self.local();
-        let (passes_on, is_alone) =
-            local.with_status(|status| (status.passes_on(), status.members.len() == 1));
-        // A sick member's own snapshot would lack the writes that it has acknowledged through its peer.
-        let is_movable = match Need::of(&request) {
-            Some(need) => need != Need::Status,
-            None => request == Request::Snapshot && submission.in_frames,
-        };
-        let may_be_outdated = self.0.shown.get().is_some();
-        match is_movable {
-            true if passes_on || may_be_outdated => {
-                let passed = PassedRequest::new(caller, request, &submission);
-                Either::Right(self.pass_on(passed, submission.audit))
-            }
-            true if !is_alone && wire::is_repeatable(&request) => {
-                let passed = PassedRequest::new(caller.clone(), request.clone(), &submission);
-                let reply = local.request_as(caller, request, submission);
-                Either::Right(self.clone().await_read(reply, passed).boxed())
-            }
-            false if may_be_outdated => {
-                let reply = local.request_as(caller, request, submission);
-                Either::Right(self.clone().correct_header(reply).boxed())
-            }
-            _ => Either::Left(local.request_as(caller, request, submission)),
+        let (may_be_outdated, is_alone) = local.with_status(|status| {
+            (status.passes_on() || !self.0.freshness.is_current(status), status.members.len() == 1)
+        });
+        let is_movable = Need::of(&request).is_some_and(|need| need != Need::Status);
+        if request == Request::Snapshot || is_movable && may_be_outdated {
+            let passed = PassedRequest::new(caller, request, &submission);
+            Either::Right(self.pass_on(passed, submission.audit))
+        } else if is_movable && !is_alone && wire::is_repeatable(&request) {
+            let passed = PassedRequest::new(caller.clone(), request.clone(), &submission);
+            let reply = local.request_as(caller, request, submission);
+            Either::Right(self.clone().await_read(reply, passed).boxed())
+        } else {
+            debug_assert!(is_movable || freshness::is_exempt(&request), "{request:?} skips the check");
+            Either::Left(local.request_as(caller, request, submission))
         }
-    }
-
-    /// Awaits the reply of a local node that may be behind its clients.
-    async fn correct_header(
-        self,
-        reply: impl Future<Output = Result<Reply, Error>> + Send,
-    ) -> Result<Reply, Error> {
-        let mut reply = reply.await?;
-        self.0.shown.correct(&mut reply.response);
-        Ok(reply)
     }
 
     /// Awaits the local reply to a read, and also passes the read on if the member falls sick meanwhile.

@@ -14,8 +14,8 @@ use futures::{FutureExt, StreamExt};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
+use super::freshness::is_exempt;
 use super::parts;
-use super::shown::reads_local_keys;
 use super::wire::{Answer, Client, PassedRequest, Question, is_repeatable};
 use super::{Dispatcher, Failure, PAUSES_MAX, Place};
 use crate::audit::Entry;
@@ -26,7 +26,8 @@ use crate::row_frames::RowFrames;
 type Outcome = Result<Reply, Error>;
 
 impl Dispatcher {
-    /// Starts a request immediately. A write outlives its client, so that its audit entry gets the result.
+    /// Starts a request immediately, and ends it when its client leaves. The serving peer then drops a write that it has not
+    /// proposed, but its answer is lost, so the audit log has no result.
     pub(super) fn pass_on(
         &self,
         passed: PassedRequest,
@@ -37,13 +38,13 @@ impl Dispatcher {
         let is_read = is_repeatable(&passed.request);
         let in_flight = (!is_read).then(InFlight::start);
         tokio::spawn(Source::inherited(async move {
-            let result = if is_read {
-                tokio::select! {
-                    result = dispatcher.read(&passed, None) => result,
-                    () = sender.closed() => return,
-                }
-            } else {
-                dispatcher.write(&passed).await
+            let run = async {
+                if is_read { dispatcher.read(&passed, None).await } else { dispatcher.write(&passed).await }
+            };
+            let result = tokio::select! {
+                biased;
+                () = sender.closed() => Err(Error::TimeoutConnectionLost),
+                result = run => result,
             };
             drop(in_flight);
             if let Some(entry) = audit {
@@ -119,34 +120,26 @@ impl Dispatcher {
             {
                 return Ok(Err(referral.error()));
             }
-            return self.attempt_here(passed).await;
+            return Ok(self.attempt_here(passed).await);
         };
         let result = self.exchange(peer, passed).await;
         if result.is_err() {
             sleep(self.pause()).await;
-        } else if local.with_status(|status| status.verdict().has_recovered()) {
-            // The client's next request may read the local state.
-            local.catch_up(self.0.election_timeout).await;
+        } else {
+            self.confirm_late_answer().await;
         }
         result
     }
 
-    /// Declines a read of keys that are older than those which the clients have seen.
-    async fn attempt_here(&self, passed: &PassedRequest) -> Result<Outcome, Failure> {
-        let local = self.local();
-        let submit = || local.request_as(passed.caller.clone(), passed.request.clone(), passed.submission());
-        if !reads_local_keys(&passed.request) {
-            return Ok(self.clone().correct_header(submit()).await);
+    /// Answers from the local state, once that state has passed the check of freshness.
+    async fn attempt_here(&self, passed: &PassedRequest) -> Outcome {
+        let submission = passed.submission();
+        if passed.request == Request::Snapshot {
+            self.local().confirm_snapshot().await?;
+        } else if !is_exempt(&passed.request) {
+            self.await_current(submission.timeout).await?;
         }
-        let revision = match local.request(Request::Status, None).await {
-            Ok(status) => status.response.header.revision,
-            Err(error) => return Ok(Err(error)),
-        };
-        if self.0.shown.reach(revision).is_some() {
-            sleep(self.pause()).await;
-            return Err(Failure::Declined);
-        }
-        Ok(submit().await)
+        self.local().request_as(passed.caller.clone(), passed.request.clone(), submission).await
     }
 
     async fn exchange(&self, peer: MemberId, passed: &PassedRequest) -> Result<Outcome, Failure> {
@@ -154,6 +147,7 @@ impl Dispatcher {
         let (questions, mut answers) = self.ask(peer, &Question::Request(client, Box::new(passed.clone())));
         let answer = answers.next().await?;
         self.0.answered.fetch_add(1, Ordering::Relaxed);
+        self.0.freshness.record_answer();
         let memory = match answer {
             // The response exists twice: decoded, and in one encoding.
             Answer::Large(bytes) => bytes.saturating_mul(2),
@@ -184,7 +178,6 @@ impl Dispatcher {
     }
 
     fn reply(&self, mut response: Response, large: Option<LargeReply>) -> Reply {
-        self.0.shown.record(response.header.revision);
         // Tools learn from the header which member an endpoint is.
         response.header.member_id = self.local().with_status(|status| status.member_id);
         Reply { response, view: None, large }

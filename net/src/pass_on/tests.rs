@@ -3,11 +3,14 @@
 use std::io::Read as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-use cairn_core::api::{AuthRequest, Header, RangeRequest, RangeResponse, Response, ResponseBody};
+use cairn_core::api::{
+    AuthRequest, Header, RangeRequest, RangeResponse, Response, ResponseBody, V2Request, WatchBatch,
+    WatchResponse,
+};
 use cairn_core::backend::mem::MemBackend;
 use cairn_core::mvcc::{Store, StoreView};
 use cairn_core::node::AuthUpdate;
-use cairn_core::node::condition::{Contact, Pace};
+use cairn_core::node::condition::{Contact, Log, Pace};
 use cairn_core::types::{KeyValue, Term};
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::{mpsc, watch};
@@ -16,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::*;
 use crate::admission::{Admission, PassedCalls};
 use crate::auth::{AuthOptions, Authenticator};
-use crate::handle::{Call, PeerView, Responder};
+use crate::handle::{Call, PeerView, Responder, Start};
 use crate::reply::LargeReply;
 use crate::row_frames::{FRAME_BYTES, Part, RowFrames};
 use crate::views::{Export, Views};
@@ -81,7 +84,7 @@ impl Views for Exporter {
     }
 }
 
-/// The calls that reach a node, without the barriers, which succeed at once.
+/// The calls that reach a node, without the barriers, which fail only while the node is cut off.
 struct Node {
     calls: mpsc::UnboundedReceiver<Call>,
     status: watch::Sender<MemberStatus>,
@@ -91,10 +94,12 @@ impl Node {
     fn new(member_id: MemberId) -> (Self, Handle) {
         let (sender, calls) = mpsc::unbounded_channel();
         let status = watch::Sender::new(MemberStatus { member_id, ..MemberStatus::default() });
+        let current = status.subscribe();
         let submit = move |call: Call| {
             match call {
-                Call::Request { request: Request::MemberList { .. }, reply, .. } => {
-                    _ = reply.send(Ok(empty_reply()).into())
+                Call::Request { request: Request::MemberList { linearizable: true }, reply, .. } => {
+                    let is_cut_off = current.borrow().condition.contact == Contact::CutOff;
+                    reply.send(if is_cut_off { Err(Error::Timeout) } else { Ok(empty_reply()) }.into());
                 }
                 call => _ = sender.send(call),
             }
@@ -243,9 +248,11 @@ async fn a_busy_peer_is_replaced_only_when_it_falls_silent() {
 async fn a_watch_stream_does_not_return_to_an_outdated_state() {
     let Pair { dispatcher, mut sick, mut peer, .. } = pair().await;
     let mut stream = MovableStream::open(&dispatcher, None).unwrap();
-    tokio::spawn(async move { stream.next().await });
+    tokio::spawn(async move { while stream.next().await.is_ok() {} });
     let opened = peer.calls.recv().await.unwrap();
-    assert!(matches!(opened, Call::WatchOpen { .. }));
+    let Call::WatchOpen { out, .. } = opened else { panic!("{opened:?}") };
+    out.send(WatchBatch { watch_ids: [0].into(), response: WatchResponse::default() }).unwrap();
+    sleep(ELECTION_TIMEOUT).await;
     sick.status.send_modify(|status| {
         status.condition.contact = Contact::CutOff;
         status.referral = None;
@@ -253,7 +260,7 @@ async fn a_watch_stream_does_not_return_to_an_outdated_state() {
     });
     assert!(timeout(QUIET, sick.calls.recv()).await.is_err());
     sick.status.send_modify(|status| status.condition = Default::default());
-    assert!(matches!(sick.calls.recv().await.unwrap(), Call::WatchOpen { .. }));
+    assert!(matches!(timeout(QUIET, sick.calls.recv()).await, Ok(Some(Call::WatchOpen { .. }))));
 }
 
 /// Lets the peer answer a request at the revision of [`HEADER`], and then cuts the sick member off.
@@ -270,40 +277,96 @@ async fn cut_off_behind_its_clients() -> (Dispatcher, Node) {
     (dispatcher, sick)
 }
 
-fn reply_at(revision: i64, body: ResponseBody) -> Reply {
-    Reply { response: Response { header: Header { revision, ..HEADER }, body }, ..empty_reply() }
-}
-
 #[tokio::test(start_paused = true)]
-async fn a_local_report_has_no_revision_below_one_that_a_client_has_seen() {
+async fn a_report_describes_the_member_itself() {
     let (dispatcher, mut sick) = cut_off_behind_its_clients().await;
-    let hash = || ResponseBody::Hash { hash: 1 };
-    for (request, own, body, expected) in [
-        (Request::Status, 2, ResponseBody::LeaseRevoke, HEADER.revision),
-        (Request::Hash, 2, hash(), 0),
-        (Request::Hash, HEADER.revision, hash(), HEADER.revision),
-    ] {
+    for request in [Request::Status, Request::Hash] {
         let response = dispatcher.request(request, None);
-        sick.next_request().await.1.send(Ok(reply_at(own, body)).into());
-        assert_eq!(response.await.unwrap().response.header.revision, expected);
+        let mut own = empty_reply();
+        own.response.header.revision = 2;
+        sick.next_request().await.1.send(Ok(own).into());
+        assert_eq!(response.await.unwrap().response.header.revision, 2);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_serializable_read_waits_for_the_revision_that_a_client_has_seen() {
+async fn no_local_answer_is_older_than_one_that_a_client_has_seen() {
     let (dispatcher, mut sick) = cut_off_behind_its_clients().await;
-    let get = Request::Range(RangeRequest { serializable: true, ..RangeRequest::default() });
-    let response = dispatcher.request(get.clone(), None);
-    for (expected, own) in [(Request::Status, 2), (Request::Status, 3), (get, 3)] {
-        let (request, reply) = sick.next_request().await;
-        assert_eq!(request, expected);
-        reply.send(Ok(reply_at(own, ResponseBody::LeaseRevoke)).into());
+    let requests = [
+        Request::Range(RangeRequest { serializable: true, ..RangeRequest::default() }),
+        Request::LeaseLeases,
+        Request::MemberList { linearizable: false },
+        Request::V2(V2Request::Get {
+            path: cairn_core::v2::Path::new(b"/a").unwrap(),
+            recursive: false,
+            quorum: false,
+            now: 0,
+        }),
+    ];
+    for request in requests.clone() {
+        assert_eq!(dispatcher.request(request, None).await.err(), Some(Error::Timeout));
     }
-    assert_eq!(response.await.unwrap().response.header.revision, HEADER.revision);
+    assert!(sick.calls.is_empty());
+    sick.status.send_modify(|status| status.condition = Default::default());
+    for request in requests {
+        let response = dispatcher.request(request.clone(), None);
+        let (received, reply) = sick.next_request().await;
+        assert_eq!(received, request);
+        reply.send(Ok(empty_reply()).into());
+        response.await.unwrap();
+        // One confirmation is enough.
+        sick.status.send_modify(|status| status.condition.contact = Contact::CutOff);
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_check_of_permissions_does_not_wait_for_that_revision() {
+async fn a_snapshot_and_a_member_that_began_empty_need_a_quorum() {
+    let (node, handle) = Node::new(SICK);
+    node.status.send_modify(|status| status.condition.contact = Contact::CutOff);
+    let dispatcher = Dispatcher::from(handle);
+    assert_eq!(dispatcher.request(Request::Snapshot, None).await.err(), Some(Error::MayBeOutdated));
+    node.status.send_modify(|status| status.start = Start::Empty);
+    assert_eq!(dispatcher.request(Request::LeaseLeases, None).await.err(), Some(Error::Timeout));
+    assert!(node.calls.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_peer_that_cannot_catch_up_answers_no_local_read() {
+    let Pair { dispatcher, peer, .. } = pair().await;
+    peer.status.send_modify(|status| status.condition.contact = Contact::CutOff);
+    assert!(timeout(QUIET, dispatcher.request(Request::LeaseLeases, None)).await.is_ok_and(|it| it.is_err()));
+    assert!(peer.calls.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_passes_nothing_on_before_its_return() {
+    let Pair { sick, .. } = pair().await;
+    for (log, place) in [(Log::Lost, Place::Here), (Log::Incomplete, Place::Peer(PEER))] {
+        sick.status.send_modify(|status| status.condition.log = log);
+        sleep(QUIET).await;
+        assert_eq!(Place::of(&sick.status.borrow()), Some(place));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_serving_peer_learns_that_the_client_of_a_write_has_left() {
+    let Pair { dispatcher, mut peer, .. } = pair().await;
+    let response = dispatcher.request(Request::LeaseRevoke { id: 1 }, None);
+    let (_, reply) = peer.next_request().await;
+    assert!(reply.assign(7));
+    drop(response);
+    assert!(matches!(peer.calls.recv().await.unwrap(), Call::Abandoned(write) if write.get() == Some(7)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_queued_write_does_not_start_without_its_client() {
+    let (mut node, handle) = Node::new(SICK);
+    drop(handle.request(Request::LeaseRevoke { id: 1 }, None));
+    assert!(!node.next_request().await.1.assign(7));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_check_of_permissions_needs_no_current_state() {
     let (dispatcher, mut sick) = cut_off_behind_its_clients().await;
     let range = RangeRequest { serializable: true, revision: i64::MAX, ..RangeRequest::default() };
     let response = dispatcher.request(Request::Range(range.clone()), None);

@@ -10,7 +10,7 @@ use cairn_client::proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse,
     SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
-use cairn_core::api::{AlarmAction, DowngradeAction, Request, ResponseBody};
+use cairn_core::api::{ALLOW_OUTDATED, AlarmAction, DowngradeAction, Request, ResponseBody};
 use cairn_core::types::MemberId;
 use cairn_usage::Returned;
 use futures::StreamExt;
@@ -103,7 +103,11 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let member = self.0.for_request(&request);
         let mut metered = member.handle.meter(&Request::Snapshot);
-        let mut reply = member.handle.request_snapshot().await.map_err(convert::status)?;
+        let reply = match request.metadata().contains_key(ALLOW_OUTDATED) {
+            true => member.handle.request_own_snapshot().await,
+            false => member.handle.request_snapshot().await,
+        };
+        let mut reply = reply.map_err(convert::status)?;
         let views = member.info.views.clone();
         let export: Box<dyn FnOnce() -> std::io::Result<Export> + Send> =
             match (reply.view.take(), reply.large.take()) {

@@ -7,11 +7,13 @@ use std::path::PathBuf;
 use cairn_client::error::is_refusal;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use cairn_core::api::ALLOW_OUTDATED;
 use cairn_core::go::format_duration;
 use cairn_datadir::unfinished::Unfinished;
 use clap::{Args, Subcommand};
 use prost::Message as _;
 use tokio::time::{Instant, timeout_at};
+use tonic::metadata::MetadataValue;
 
 use crate::args::Words;
 use crate::client::Client;
@@ -42,12 +44,22 @@ pub(crate) struct DefragArgs {
     data_dir: String,
 }
 
+/// The flags of `snapshot save`.
+#[derive(Debug, Args)]
+pub(crate) struct SaveArgs {
+    #[command(flatten)]
+    words: Words,
+    /// Save the member's own data without a quorum, although it may lack acknowledged writes
+    #[arg(long, display_order = crate::compat::BEYOND_ETCDCTL)]
+    allow_outdated: bool,
+}
+
 /// The subcommands of `snapshot`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {
     /// Stores an etcd node backend snapshot to a given file
     #[command(override_usage = "<filename>")]
-    Save(Words),
+    Save(SaveArgs),
     /// Gets backend snapshot status of a given file
     #[command(
         override_usage = "<filename>",
@@ -129,7 +141,7 @@ pub(crate) async fn snapshot(client: &Client, command: SnapshotCommand) -> Outco
         }
     };
     match command {
-        SnapshotCommand::Save(words) => save_as(client, &words).await,
+        SnapshotCommand::Save(args) => save_as(client, &args).await,
         SnapshotCommand::Status(words) => {
             deprecated("status");
             crate::snapshot::status(&client.global.write_out, &words)
@@ -142,7 +154,7 @@ pub(crate) async fn snapshot(client: &Client, command: SnapshotCommand) -> Outco
     }
 }
 
-async fn save_as(client: &Client, words: &Words) -> Outcome {
+async fn save_as(client: &Client, SaveArgs { words, allow_outdated }: &SaveArgs) -> Outcome {
     if words.args.len() != 1 {
         let name = if Compat::V3_6.applies() { " <filename>" } else { "" };
         return Err(CtlError::args(format!("snapshot save expects one argument{name}")));
@@ -166,11 +178,11 @@ async fn save_as(client: &Client, words: &Words) -> Outcome {
     log::client("info", "fetching snapshot", &[("endpoint", endpoint)]);
     // The default timeout would be too short for a large database.
     let saved = if client.global.environment.has_command_timeout && Compat::V3_4.applies() {
-        timeout_at(client.deadline(), save(client, endpoint, file))
+        timeout_at(client.deadline(), save(client, endpoint, file, *allow_outdated))
             .await
             .unwrap_or_else(|_| Err(CtlError::deadline()))
     } else {
-        save(client, endpoint, file).await
+        save(client, endpoint, file, *allow_outdated).await
     };
     let saved = saved.and_then(|version| Ok(unfinished.finish().map(|()| version)?));
     let version = saved.map_err(|mut error| {
@@ -191,10 +203,19 @@ async fn save_as(client: &Client, words: &Words) -> Outcome {
 }
 
 /// Writes an endpoint's snapshot to a file, and returns the version that the server reports with it.
-pub(crate) async fn save(client: &Client, endpoint: &str, mut file: File) -> Outcome<String> {
+pub(crate) async fn save(
+    client: &Client,
+    endpoint: &str,
+    mut file: File,
+    allow_outdated: bool,
+) -> Outcome<String> {
     let pool = client.connect_one(endpoint).await?;
     let mut maintenance = MaintenanceClient::new(pool).max_decoding_message_size(usize::MAX);
-    let mut parts = maintenance.snapshot(pb::SnapshotRequest {}).await?.into_inner();
+    let mut request = tonic::Request::new(pb::SnapshotRequest {});
+    if allow_outdated {
+        request.metadata_mut().insert(ALLOW_OUTDATED, MetadataValue::from_static("true"));
+    }
+    let mut parts = maintenance.snapshot(request).await?.into_inner();
     let (mut size, mut version, progress) = (0, String::new(), Progress::bytes());
     while let Some(part) = parts.message().await? {
         file.write_all(&part.blob)?;

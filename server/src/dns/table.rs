@@ -88,6 +88,7 @@ impl Table {
                 all.into_iter().for_each(|row| rows.put(row));
                 rows.loaded = true;
             }
+            Change::Void => *rows = Rows::default(),
             Change::Put(row) => rows.put(row),
             Change::Deleted(key) => drop(rows.services.remove(&text(&key))),
             Change::Lease(id, ttl) => {

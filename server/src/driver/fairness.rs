@@ -27,6 +27,7 @@ pub(super) fn queue_key(event: &Event) -> Option<QueueKey<Client>> {
     let Event::Call(call) = event else { return None };
     let (caller, request, source) = match call {
         Call::Request { caller, request, in_flight, .. } => (caller, request, in_flight.source()),
+        Call::Abandoned(_) => return None,
         Call::WatchOpen { stream, .. }
         | Call::WatchCreate { stream, .. }
         | Call::WatchRefuse { stream, .. }

@@ -289,9 +289,17 @@ impl Driver {
                     ticket,
                     _in_flight: writes.then_some(in_flight),
                 };
+                let is_wanted = waiter.reply.assign(self.next_id);
                 self.waiters.insert(self.next_id, waiter);
+                if !is_wanted {
+                    return self.respond(self.next_id, Err(Error::Abandoned));
+                }
                 Input::Request { id: self.next_id, caller, request, timeout }
             }
+            Call::Abandoned(write) => match write.get() {
+                Some(id) => Input::Abandoned { id },
+                None => return,
+            },
             Call::WatchOpen { stream, out, position, source } => {
                 self.streams.open(stream, out, position, source);
                 Input::WatchOpen { stream }

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use cairn_core::error::Error;
 use cairn_core::node::Status;
-use cairn_net::handle::{MemberStatus, Phase, ServingPeer};
+use cairn_net::handle::{MemberStatus, Phase, ServingPeer, Start};
 use cairn_net::http::client_port::Scraper;
 use cairn_net::pass_on::{Dispatcher, next_serving_peer};
 use tokio::sync::watch;
@@ -68,7 +68,8 @@ impl Publisher {
 
     /// Publishes a status to the services, and gives the transport the membership and this member's peer URLs.
     pub(super) fn publish(&self, status: &Status) {
-        if let Some(own) = status.members.iter().find(|member| member.id == status.member_id) {
+        let own = status.members.iter().find(|member| member.id == status.member_id);
+        if let Some(own) = own {
             self.peers.transport().set_own_urls(own.peer_urls.clone());
         }
         let mut next = MemberStatus {
@@ -90,6 +91,11 @@ impl Publisher {
             removed_members: status.removed_members.clone(),
             leader_since: None,
             phase: Phase::Running,
+            start: match own {
+                _ if status.published => Start::Ready,
+                Some(own) if !own.client_urls.is_empty() => Start::Resumed,
+                _ => Start::Empty,
+            },
         };
         self.member.send_if_modified(|current| {
             if next.leader.is_none() || current.phase == Phase::Stopping {

@@ -130,7 +130,7 @@ impl Ui {
         read: impl FnOnce(&StoreViews, &StoreView) -> Result<Value, Error> + Send + 'static,
     ) -> Response {
         let Ok(permit) = self.scan.clone().acquire_owned().await else { return not_found().await };
-        let view = match client.view_for(key.to_vec().into(), range_end.to_vec().into()).await {
+        let view = match client.current_view_for(key.to_vec().into(), range_end.to_vec().into()).await {
             Ok(view) => view,
             Err(error) => return json_error(error),
         };

@@ -8,6 +8,7 @@ use cairn_core::api::{Request, ResponseBody};
 use cairn_core::caller::Caller;
 use cairn_core::command::CommandId;
 use cairn_core::node::Input;
+use cairn_core::node::condition::Need;
 use cairn_core::rng::Rng;
 use cairn_core::types::MemberId;
 
@@ -125,6 +126,17 @@ impl Requests {
         process.calls.pending.insert(id, op);
         cluster.feed(world, member, boot, Input::Request { id, caller, request, timeout: None });
         number
+    }
+
+    /// Tells a member that the client of a pending write has left. Every second client vanishes without a sign.
+    pub(crate) fn abandon(&self, world: &mut World, cluster: &mut Cluster, number: u64) {
+        let member = MemberId(self.history[number as usize - 1].member);
+        let Some(process) = cluster.members.process_mut(member) else { return };
+        let is_write = |op: &Op| Need::of(&op.request).is_some_and(|need| !need.is_repeatable());
+        let pending = process.calls.pending.values().find(|op| op.number == number && is_write(op));
+        if let Some(id) = pending.map(|op| op.id).filter(|_| number.is_multiple_of(2)) {
+            cluster.feed(world, member, id.boot, Input::Abandoned { id: id.seq });
+        }
     }
 
     /// Records and checks a process's reply to request `id`. If a client sent the request, returns that

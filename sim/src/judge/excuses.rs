@@ -38,8 +38,7 @@ const SERVERS_GUIDE: &str = "../sim/servers/README.md";
 const MAJORITY: (&str, &str) = (GUARANTEES, "Writes and linearizable reads fail until a majority is back.");
 const OTHER_PROGRAM: (&str, &str) =
     (GUARANTEES, "A member that runs etcd or an earlier release has the behaviour of that program.");
-const WIPED_QUORUM: (&str, &str) =
-    (GUARANTEES, "creates an empty cluster while the members that know better are silent.");
+const WIPED_QUORUM: (&str, &str) = (GUARANTEES, "create an empty cluster if all of them are");
 
 excuses! {
     // Service.

@@ -213,7 +213,10 @@ impl Simulation {
             Event::ClientNext { client } => {
                 clients.send_next(world, cluster, requests, &checks.model, client)
             }
-            Event::ClientTimeout { client, number } => clients.complete(world, client, number, None),
+            Event::ClientTimeout { client, number } => {
+                requests.abandon(world, cluster, number);
+                clients.complete(world, client, number, None);
+            }
             Event::WatchOpen { watcher } => watchers.open(world, cluster, requests, &checks.model, watcher),
             Event::WatchPoll { watcher } => watchers.poll(world, cluster, watcher),
 

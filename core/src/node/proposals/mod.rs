@@ -12,6 +12,7 @@
 //!   applied by then never will be. It is then proposed again.
 //! - A snapshot hides which commands were applied. A command that it may contain is left to time out.
 //! - So is a command that was sent to a member of etcd, which may append it in any term, and any number of times.
+//! - A command whose client has gone is never sent again, because that client may have written a newer value elsewhere.
 //!
 //! Invariant: no command is ever in the log twice.
 
@@ -66,7 +67,7 @@ pub(crate) struct Proposals {
     /// Proposals with an unknown outcome, because their leader was lost or could not append them, with that
     /// leader's term.
     unknown: BTreeMap<u64, (Term, Proposal)>,
-    /// Proposals that an installed snapshot may contain, or that went to etcd. Their outcome will never be known.
+    /// Proposals that are never sent again: an installed snapshot may contain them, they went to etcd, or their client has gone.
     hidden: BTreeSet<u64>,
     /// On a leader: membership changes that wait for the change in progress, or for evidence of the members' health.
     member_queue: VecDeque<Proposal>,
@@ -120,6 +121,17 @@ impl Proposals {
         self.unknown.remove(&id);
         self.waiting.remove(&id);
         self.refused.remove(&id);
+    }
+
+    /// Sends a request's proposal nowhere from now on. Returns whether it has certainly not been appended.
+    pub(crate) fn abandon(&mut self, replica: &Replica, id: u64) -> bool {
+        let own = replica.command_id(id);
+        let is_unsent = self.waits(id) || self.member_queue.iter().any(|proposal| proposal.id == own);
+        self.forget(id);
+        if !is_unsent {
+            self.hidden.insert(id);
+        }
+        is_unsent
     }
 
     /// Records that a proposal goes to the leader, which may be a member of etcd. Returns the message to send.

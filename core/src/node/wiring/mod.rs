@@ -173,7 +173,7 @@ impl Node {
             Input::Request { id, caller, request, timeout } => {
                 self.handle_request(id, caller, request, timeout)
             }
-
+            Input::Abandoned { id } => self.handle_abandoned(id),
             Input::WatchOpen { stream } if self.duties().serve.close_watch_streams() => {
                 self.emit(Output::CloseWatch { stream })
             }

@@ -204,6 +204,19 @@ impl Node {
         }
     }
 
+    /// Drops a write that no log can have. Any other write keeps waiting for its result, which the audit log records.
+    pub(super) fn handle_abandoned(&mut self, id: u64) {
+        let result = match self.requests.get(id).map(|pending| &pending.wait) {
+            Some(Wait::Refusal | Wait::Members | Wait::Feature { .. }) => Error::Abandoned,
+            Some(Wait::Apply) if self.proposals.abandon(&self.replica, id) => Error::Abandoned,
+            // The leader may have the request already.
+            Some(Wait::Forwarded) => Error::Timeout,
+            _ => return,
+        };
+        self.event(NodeEvent::ProposalFailed);
+        self.finish(id, Err(result));
+    }
+
     /// Fails the requests whose deadline has passed.
     pub(super) fn expire_requests(&mut self) {
         while let Some(id) = self.requests.expired(self.replica.now) {

@@ -25,6 +25,7 @@ mod limits;
 mod locks;
 mod metrics;
 mod offline;
+mod outdated;
 mod permissions;
 mod process;
 mod proxy;

@@ -109,7 +109,7 @@ impl PassedCalls {
                 return exchange.answer(&Answer::View(Arc::unwrap_or_clone(view))).await;
             }
             Some(Question::Identify { token, is_current }) => {
-                let has_caught_up = self.local().catch_up(self.election_timeout).await;
+                let has_caught_up = self.local().barrier(Some(self.election_timeout)).await.is_ok();
                 let answer = match self.identify(token, is_current) {
                     Ok(caller) => Answer::Caller(caller),
                     Err(error) if has_caught_up => Answer::Failed(error),
@@ -181,9 +181,15 @@ impl PassedCalls {
         if !self.admission.with_status(serves) {
             return exchange.answer(&Answer::Declined).await;
         }
+        // The client has seen the state of another member, which may be newer.
+        if need == Need::LocalRead && self.local().barrier(Some(self.election_timeout)).await.is_err() {
+            return exchange.answer(&Answer::Declined).await;
+        }
+        // After a pause of this process, the end of the call may be waiting behind its request.
         let result = tokio::select! {
-            result = self.run(passed, need) => result,
+            biased;
             _ = exchange.next() => return None,
+            result = self.run(passed) => result,
         };
         match result {
             Ok(Reply { response, view: Some(view), .. }) => self.export(response, *view, &mut exchange).await,
@@ -245,14 +251,10 @@ impl PassedCalls {
         }
     }
 
-    async fn run(&self, passed: PassedRequest, need: Need) -> Result<Reply, Error> {
+    async fn run(&self, passed: PassedRequest) -> Result<Reply, Error> {
         let auth = &self.admission.0.auth;
         auth.check_passed(&passed.caller)?;
         self.check_user(&passed).await?;
-        if need == Need::LocalRead {
-            // The client may have seen a newer state at another member.
-            self.local().catch_up(self.election_timeout).await;
-        }
         let audit = passed.attribution.as_ref().and_then(|attribution| {
             let client =
                 ClientHandle { v2_user: attribution.v2_user.clone().map(Caller::User), ..self.client() };

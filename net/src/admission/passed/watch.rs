@@ -67,7 +67,7 @@ impl PassedCalls {
             .clone();
         let local = self.local();
         // A new watcher must not start before a revision that its client has seen at another member.
-        local.catch_up(self.election_timeout).await;
+        local.barrier(Some(self.election_timeout)).await.ok()?;
         let (out, batches) = mpsc::unbounded_channel();
         let (stream, position) = (local.next_stream(), SharedPosition::default());
         local

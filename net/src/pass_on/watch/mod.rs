@@ -12,9 +12,8 @@ use std::task::{Context, Poll, ready};
 
 use cairn_core::api::WatchBatch;
 use cairn_core::error::Error;
-use cairn_core::node::condition::{Contact, Refer};
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use tokio::sync::mpsc;
 
 use self::ledger::Ledger;
@@ -23,7 +22,7 @@ use super::wire::{Answer, Answers, Client, Control, Question, Questions};
 use super::{Dispatcher, PAUSES_MAX, Place};
 use crate::audit::Entry;
 use crate::fair::Source;
-use crate::handle::{Call, MemberStatus, SharedPosition, StreamId};
+use crate::handle::{Call, SharedPosition, StreamId};
 use crate::panics;
 use crate::wake_flag::WakeFlag;
 
@@ -35,13 +34,11 @@ pub(crate) struct MovableStream {
     inlet: Option<Inlet>,
     /// The responses that the ledger has recorded.
     ready: VecDeque<WatchBatch>,
-    /// Completes when the stream may have to move.
-    review: BoxFuture<'static, ()>,
+    /// Completes when the stream may have to move, with whether a quorum has just confirmed the local state.
+    review: BoxFuture<'static, bool>,
     may_review: WakeFlag,
     /// How often a compaction has postponed the next move.
     pauses: u32,
-    /// Whether the client may be ahead of this member, because a peer has served it.
-    is_away: bool,
 }
 
 /// The responses of the serving member.
@@ -131,9 +128,8 @@ impl MovableStream {
             review: pending().boxed(),
             may_review: WakeFlag::new(),
             pauses: 0,
-            is_away: dispatcher.0.shown.get().is_some(),
         };
-        stream.follow()?;
+        stream.follow(false)?;
         Ok(stream)
     }
 
@@ -156,9 +152,11 @@ impl MovableStream {
             if let Some(batch) = self.ready.pop_front() {
                 return Poll::Ready(Ok(batch));
             }
-            if self.may_review.poll(context, |context| self.review.poll_unpin(context)).is_ready() {
+            if let Poll::Ready(is_confirmed) =
+                self.may_review.poll(context, |context| self.review.poll_unpin(context))
+            {
                 self.review = pending().boxed();
-                self.follow()?;
+                self.follow(is_confirmed)?;
                 continue;
             }
             let Some(inlet) = &mut self.inlet else { return Poll::Pending };
@@ -175,17 +173,19 @@ impl MovableStream {
     }
 
     fn review_after_pause(&mut self) {
-        self.review = tokio::time::sleep(self.dispatcher().pause()).boxed();
+        self.review = tokio::time::sleep(self.dispatcher().pause()).map(|()| false).boxed();
         self.may_review.set();
     }
 
-    /// Moves the stream to the member that serves, and schedules the next review.
-    fn follow(&mut self) -> Result<(), Error> {
-        let mut status = self.dispatcher().local().status();
-        let target = target_of(&status.borrow(), self.is_away);
-        if let Some(place) = target
-            && target != self.inlet.as_ref().map(|inlet| inlet.place)
-        {
+    /// Moves the stream to the member that serves, and schedules the next review. A stream does not move to an outdated state,
+    /// which has no new events, and whose permissions could cancel its watchers for good.
+    fn follow(&mut self, is_confirmed: bool) -> Result<(), Error> {
+        let dispatcher = self.dispatcher();
+        let mut status = dispatcher.local().status();
+        let target = Place::of(&status.borrow());
+        let moves = target != self.inlet.as_ref().map(|inlet| inlet.place);
+        let must_confirm = moves && target == Some(Place::Here) && !is_confirmed && !dispatcher.is_current();
+        if let Some(place) = target.filter(|_| moves && !must_confirm) {
             self.drain()?;
             // The move would end a watcher that its present member may still bring past the compaction.
             if self.inlet.is_some() && self.pauses < PAUSES_MAX {
@@ -199,10 +199,12 @@ impl MovableStream {
             self.move_to(place)?;
         }
         self.pauses = 0;
-        let is_away = self.is_away;
+        let confirmed = must_confirm.then(|| Box::pin(until_confirmed(dispatcher)));
         self.review = Box::pin(async move {
-            if status.wait_for(|status| target_of(status, is_away) != target).await.is_err() {
-                pending().await
+            tokio::select! {
+                Some(()) = OptionFuture::from(confirmed) => true,
+                true = status.wait_for(|status| Place::of(status) != target).map(|it| it.is_ok()) => false,
+                else => pending().await,
             }
         });
         Ok(())
@@ -222,7 +224,6 @@ impl MovableStream {
     }
 
     fn move_to(&mut self, place: Place) -> Result<(), Error> {
-        self.is_away = place != Place::Here;
         let mut sending = panics::lock(&self.requests.0);
         sending.close();
         sending.ledger.restart();
@@ -253,12 +254,10 @@ impl Drop for MovableStream {
     }
 }
 
-/// Returns the member that a stream must move to. A stream does not return to an outdated state, which has no new events,
-/// and whose permissions could cancel its watchers for good.
-fn target_of(status: &MemberStatus, is_away: bool) -> Option<Place> {
-    let is_outdated =
-        status.condition.duties().refer >= Refer::Reads || status.condition.contact == Contact::NoQuorum;
-    Place::of(status).filter(|place| !(is_away && is_outdated && *place == Place::Here))
+async fn until_confirmed(dispatcher: Dispatcher) {
+    while dispatcher.confirm(None).await.is_err() {
+        tokio::time::sleep(dispatcher.pause()).await;
+    }
 }
 
 /// Delivers a peer's answers as the driver delivers the node's. The credit bounds what waits in `out`.
@@ -271,16 +270,18 @@ async fn read_answers(
     loop {
         let answer = tokio::select! {
             answer = answers.next() => answer,
-            () = out.closed() => return,
+            () = out.closed() => break,
         };
         match answer {
             Ok(Answer::Watched(mut batch)) => {
-                dispatcher.0.shown.record(batch.response.revision);
+                dispatcher.0.freshness.record_answer();
                 batch.response.events = dispatcher.0.recent_events.share(batch.response.events);
                 drop(out.send(batch));
             }
             Ok(Answer::Position(reached)) => position.set(reached),
-            _ => return,
+            _ => break,
         }
     }
+    drop((answers, out));
+    dispatcher.confirm_late_answer().await;
 }

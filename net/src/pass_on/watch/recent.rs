@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Mutex;
 
-use cairn_core::api::WatchEvents;
+use cairn_core::api::{WatchEvents, WeakEvents};
 use cairn_core::types::{Event, KeyValue};
 
 use crate::panics;
@@ -13,9 +13,9 @@ const BYTES_MIN: usize = 4 << 10;
 /// The peer serves its streams in turn, so equal responses arrive close together.
 const KEPT_MAX: usize = 8;
 
-/// The last large responses, newest first.
+/// The last large responses, newest first. Each lives only as long as a stream still has to send it.
 #[derive(Default)]
-pub(crate) struct RecentEvents(Mutex<VecDeque<WatchEvents>>);
+pub(crate) struct RecentEvents(Mutex<VecDeque<WeakEvents>>);
 
 impl RecentEvents {
     /// Returns an earlier copy of `events` if there is one.
@@ -27,15 +27,33 @@ impl RecentEvents {
             return events;
         }
         let mut recent = panics::lock(&self.0);
-        if let Some(known) = recent.iter().find(|known| **known == events) {
-            return known.clone();
+        if let Some(known) = recent.iter().filter_map(WeakEvents::upgrade).find(|known| *known == events) {
+            return known;
         }
-        recent.push_front(events.clone());
+        recent.push_front(events.downgrade());
         recent.truncate(KEPT_MAX);
         events
     }
+}
 
-    pub(crate) fn clear(&self) {
-        panics::lock(&self.0).clear();
+#[cfg(test)]
+mod tests {
+    use cairn_core::types::EventKind;
+
+    use super::*;
+
+    fn events() -> WatchEvents {
+        let kv = KeyValue { value: vec![0; BYTES_MIN].into(), ..KeyValue::default() };
+        vec![Event { kind: EventKind::Put, kv, prev_kv: None }].into()
+    }
+
+    #[test]
+    fn events_are_shared_only_while_a_stream_has_them() {
+        let recent = RecentEvents::default();
+        let first = recent.share(events());
+        assert_eq!(recent.share(events()).as_ptr(), first.as_ptr());
+        let observer = first.downgrade();
+        drop(first);
+        assert!(observer.upgrade().is_none());
     }
 }

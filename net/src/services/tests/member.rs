@@ -166,6 +166,7 @@ impl State {
                 self.progress += 1;
                 let _ = self.streams[&stream].send(WatchResponse { watch_id: -1, ..self.message() }.into());
             }
+            Call::Abandoned(_) => {}
             Call::WatchCredit { responses, .. } => self.credits += responses,
             Call::WatchClose { stream } => {
                 self.streams.remove(&stream);
@@ -217,6 +218,7 @@ impl State {
                 ResponseBody::Status(StatusResponse { leader: MemberId(22), ..StatusResponse::default() })
             }
             Request::Snapshot => ResponseBody::Snapshot { view: 1 },
+            Request::MemberList { linearizable: true } => ResponseBody::Members { members: Vec::new() },
             other => panic!("the test must supply the response to {other:?}"),
         })
     }

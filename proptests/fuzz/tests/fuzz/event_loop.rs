@@ -58,6 +58,8 @@ impl EventLoop {
                 self.replies.insert(self.next_id, reply);
                 Input::Request { id: self.next_id, caller, request, timeout }
             }
+            // The fuzzer waits for each response.
+            Call::Abandoned(_) => return None,
             Call::WatchOpen { stream, out, .. } => {
                 self.streams.insert(stream, out);
                 Input::WatchOpen { stream }

@@ -131,7 +131,8 @@ impl Source {
         let endpoints = self.client.endpoints().await?;
         let mut saved = Err(CtlError::args("no source endpoint is available"));
         for endpoint in endpoints {
-            saved = maintenance::save(&self.client, endpoint, File::create(file.path())?).await.map(drop);
+            saved =
+                maintenance::save(&self.client, endpoint, File::create(file.path())?, false).await.map(drop);
             if saved.is_ok() {
                 break;
             }

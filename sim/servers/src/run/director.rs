@@ -52,6 +52,7 @@ impl Run {
                     self.afflict_minority(round).await;
                 }
             }
+            self.tempt_with_old_data().await;
             return self.finish().await;
         }
         let mut operator = None;
@@ -272,7 +273,7 @@ impl Run {
     }
 
     /// Ends all faults and all harm. The cluster must become whole again, by a recovery if the faults have broken its promise.
-    async fn make_whole(self: &Rc<Self>) {
+    pub(super) async fn make_whole(self: &Rc<Self>) {
         self.end_faults(|_| true);
         let serve = async || {
             self.reconcile().await?;

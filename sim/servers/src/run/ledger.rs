@@ -76,7 +76,9 @@ impl Run {
             ..PutRequest::default()
         };
         let success = drafts.iter().cloned().map(put).map(RequestOp::Put).collect();
+        let era = self.era();
         let response = self.ask(host, Request::Txn(TxnRequest { success, ..TxnRequest::default() })).await?;
+        era.ledger_revision.update(|revision| revision.max(response.header.revision));
         drafts.into_iter().for_each(|(key, _)| self.ledger.borrow_mut().confirm(key));
         Ok(response.header.revision)
     }

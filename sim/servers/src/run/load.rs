@@ -210,6 +210,7 @@ impl Run {
             Request::Txn(txn) => is_read_only(txn),
             other => matches!(other, Request::Range(_)),
         };
+        let describes_member = matches!(request, Request::Status | Request::Hash | Request::HashKv { .. });
         let (timeout, operation) =
             (self.dice.pick(&[1, 3, 10]) * SECOND, cairn_guest::Operation::Unary(request));
         let may_reach_etcd = || {
@@ -238,8 +239,9 @@ impl Run {
         if let Ok(response) = &reply {
             operation.member = response.header.member_id.0;
             // A response counts for a process only if no other process can have sent it.
-            operation.boot =
-                host.map(|host| self.host(host).started_at).filter(|start| *start < call).unwrap_or(number);
+            let start = host.map(|host| self.host(host).started_at).filter(|start| *start < call);
+            // A member's own revision may be behind a peer's answer, so its reports are a sequence of their own.
+            operation.boot = start.map_or(number, |start| start + u64::from(describes_member));
             if let ResponseBody::LeaseGrant { id, .. } = response.body {
                 recording.leases.push(id);
             }

@@ -21,6 +21,7 @@ mod leases;
 mod ledger;
 mod load;
 mod locks;
+mod lost_volumes;
 mod membership;
 mod minority;
 mod mistakes;
@@ -102,6 +103,8 @@ struct Era {
     lone_etcd_led_at: Cell<Option<u64>>,
     /// When the operator last worked on a membership change.
     changed_at: Cell<u64>,
+    /// The revision of the last acknowledged write of the ledger.
+    ledger_revision: Cell<i64>,
     /// The number of floods in progress.
     floods: Cell<u64>,
     /// When the last flood ended.
@@ -143,6 +146,7 @@ impl Era {
             leader: Cell::default(),
             lone_etcd_led_at: Cell::default(),
             changed_at: Cell::default(),
+            ledger_revision: Cell::default(),
             floods: Cell::default(),
             flooded_at: Cell::default(),
             recording: RefCell::default(),

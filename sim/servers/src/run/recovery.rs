@@ -31,7 +31,7 @@ pub(super) struct Backup {
 }
 
 /// What is left of a member.
-struct Remains {
+pub(super) struct Remains {
     host: usize,
     state: Host,
     volume: Volume,
@@ -73,10 +73,18 @@ fn has_needless_overflow(file: &[u8]) -> bool {
 
 impl Run {
     pub(super) async fn save_snapshot(&self, host: usize) -> Result<(), String> {
-        let start = now();
-        // A snapshot has the member's local state, which this read brings up to date.
-        self.count_ledger(host).await?;
+        let (start, acknowledged) = (now(), self.era().ledger_revision.get());
+        // The snapshot of another program has its local state, which this read brings up to date.
+        if self.plan.origin != Release::Current {
+            self.count_ledger(host).await?;
+        }
         self.control(&[host], &format!("snapshot save {SNAPSHOT}")).await?;
+        let status = self.execute(OFFICE, "cairnctl", &format!("snapshot status {SNAPSHOT}"), None).await;
+        let revision = status.text.split(", ").nth(1).and_then(|revision| revision.parse::<i64>().ok());
+        if self.plan.origin == Release::Current && revision < Some(acknowledged) {
+            let problem = format!("the snapshot of m{host} lacks revision {acknowledged}: {}", status.text);
+            self.journal.fail("durability", problem);
+        }
         if self.host(host).started_at < start {
             let volume = self.machines[OFFICE].volume(|volume| volume.clone());
             if self.plan.origin == Release::Current && has_needless_overflow(&volume.read(SNAPSHOT)) {
@@ -150,30 +158,43 @@ impl Run {
         remains
     }
 
+    /// Returns a member's volume at this instant.
+    pub(super) fn remains_of(&self, host: usize) -> Remains {
+        let keys_before =
+            |time| if time == 0 { Keys::new() } else { self.ledger.borrow().confirmed_before(time) };
+        let state = self.host(host).clone();
+        let volume = self.machines[host].volume(|volume| volume.clone());
+        let is_only_voter = self.situation().members() == [host] && state.replicated_at > 0;
+        let source = Source {
+            damage: Damage { database_blocks: volume.damaged_blocks(DATABASE), ..state.damage },
+            synced: keys_before(if is_only_voter { u64::MAX } else { state.replicated_at }),
+            flushed: keys_before(state.flushed_at),
+        };
+        Remains { host, state, volume, source }
+    }
+
     /// Returns the volumes of some members at this instant.
     fn copy_remains(&self) -> Survivors {
         let situation = self.situation();
-        let keys_before =
-            |time| if time == 0 { Keys::new() } else { self.ledger.borrow().confirmed_before(time) };
         let mut members = Vec::new();
         for host in situation.members().into_iter().filter(|host| situation.harms[*host] < Harm::Wiped) {
-            let state = self.host(host).clone();
-            let volume = self.machines[host].volume(|volume| volume.clone());
-            let is_only_voter = situation.members() == [host] && state.replicated_at > 0;
-            let source = Source {
-                damage: Damage { database_blocks: volume.damaged_blocks(DATABASE), ..state.damage },
-                synced: keys_before(if is_only_voter { u64::MAX } else { state.replicated_at }),
-                flushed: keys_before(state.flushed_at),
-            };
             let at = self.dice.below(members.len() as u64 + 1) as usize;
-            members.insert(at, Remains { host, state, volume, source });
+            members.insert(at, self.remains_of(host));
         }
         members.truncate(1 + self.dice.below(2 * members.len() as u64) as usize);
         let changed_at = self.era().changed_at.get();
         let is_witness = |remains: &&Remains| remains.is_intact() && remains.state.replicated_at > changed_at;
         let voters = situation.hosts(Standing::may_vote).len();
         let missing = voters - members.iter().filter(is_witness).count();
-        Survivors { members, acknowledged: keys_before(u64::MAX), have_every_write: 2 * missing <= voters }
+        let acknowledged = self.ledger.borrow().confirmed_before(u64::MAX);
+        Survivors { members, acknowledged, have_every_write: 2 * missing <= voters }
+    }
+
+    /// Tries `recover` on volumes that may lack acknowledged writes, and must then say so.
+    pub(super) async fn drill_with(self: &Rc<Self>, members: Vec<Remains>) {
+        let acknowledged = self.ledger.borrow().confirmed_before(u64::MAX);
+        self.try_in_lab(Recovery::Recover, &Survivors { members, acknowledged, have_every_write: false })
+            .await;
     }
 
     /// Tries a recovery on copies of the volumes, while the cluster runs on.
@@ -188,16 +209,20 @@ impl Run {
             first.source.damage.database_blocks = zeroed;
         }
         self.journal.note(format_args!("drill: {way:?} with {zeroed} zeroed blocks"));
+        self.try_in_lab(way, &survivors).await;
+    }
+
+    async fn try_in_lab(self: &Rc<Self>, way: Recovery, survivors: &Survivors) {
         self.reset_host(LAB);
         self.found(LAB, &[LAB]);
-        match self.create_from_copies(way, LAB, &survivors).await {
+        match self.create_from_copies(way, LAB, survivors).await {
             Ok(expected) => {
                 self.start_unsupervised(LAB, &self.server_flags(LAB));
                 let read = async || self.read_ledger(LAB, &expected.certain, &expected.doubtful).await;
                 let (_, found) = self.demand("read after a drill", 0, read).await;
                 self.judge_losses(&expected, &Keys::from_iter(found));
             }
-            Err(error) => self.judge_refusal(way, &survivors, &error),
+            Err(error) => self.judge_refusal(way, survivors, &error),
         }
         self.reset_host(LAB);
     }

@@ -1,0 +1,110 @@
+//! Leaves the operator with members that lack acknowledged writes. Each tool must then fail, or report the loss.
+//!
+//! Each of these accidents needs several steps in the right order, which random events almost never take.
+
+use std::rc::Rc;
+
+use cairn_machine::world::sleep;
+use cairn_sim::fault::Fault;
+use cairn_sim::judge::{Effect, HOSTS};
+
+use super::Run;
+use crate::plan::Release;
+
+impl Run {
+    /// Takes a snapshot at a sick member, and then loses one volume or a quorum of them.
+    pub(super) async fn tempt_with_old_data(self: &Rc<Self>) {
+        if self.plan.origin != Release::Current {
+            return;
+        }
+        if let Some(voters) = self.shuffled_voters().await {
+            self.save_at_sick_member(&voters).await;
+        }
+        if let Some(voters) = self.shuffled_voters().await {
+            match self.dice.one_in(2) {
+                true => self.recover_with_retired_volume(&voters).await,
+                false => self.wipe_quorum(&voters).await,
+            }
+        }
+    }
+
+    /// Makes the cluster whole, and returns its voters if it can spare one.
+    async fn shuffled_voters(self: &Rc<Self>) -> Option<Vec<usize>> {
+        self.make_whole().await;
+        self.audit().await;
+        self.era().leases.borrow_mut().disturb();
+        let mut voters = self.situation().voters();
+        let turn = self.dice.below(voters.len() as u64) as usize;
+        voters.rotate_left(turn);
+        (voters.len() >= 3).then_some(voters)
+    }
+
+    /// Writes through a member with a sick disk, which may then lose its peers.
+    async fn save_at_sick_member(&self, voters: &[usize]) {
+        let (sick, peers, election) = (voters[0], &voters[1..], self.plan.election_timeout);
+        self.journal.note(format_args!("a snapshot at the sick member m{sick}"));
+        if self.dice.one_in(2) {
+            self.fill_disk(sick)
+        } else {
+            self.hang_disk(sick, u64::MAX)
+        }
+        self.apply_faults();
+        self.flood(peers[0], 2).await;
+        sleep(3 * election).await;
+        self.write_some(sick).await;
+        match self.dice.below(3) {
+            0 => {}
+            1 => self.hold_down(peers),
+            _ => {
+                self.cut(|from, to| from < HOSTS && to < HOSTS && (from == sick || to == sick), u64::MAX);
+                self.apply_faults();
+                self.write_some(peers[0]).await;
+            }
+        }
+        sleep(self.dice.below(4 * election)).await;
+        let _ = self.save_snapshot(sick).await;
+    }
+
+    /// Heals a member onto a new volume, and gives `recover` its old volume beside members that have missed later writes.
+    async fn recover_with_retired_volume(self: &Rc<Self>, voters: &[usize]) {
+        let (healed, laggards) = (voters[0], &voters[1..=(voters.len() - 1) / 2]);
+        self.journal.note(format_args!("a recovery with the retired volume of m{healed}"));
+        self.crash(healed);
+        let retired = self.remains_of(healed);
+        self.host(healed).founders = None;
+        self.damage(healed, Fault::Wipe);
+        self.make_whole().await;
+        self.hold_down(laggards);
+        self.write_some(healed).await;
+        let others = laggards.iter().map(|host| self.remains_of(*host));
+        self.drill_with([retired].into_iter().chain(others).collect()).await;
+    }
+
+    /// Starts a majority without its volumes while the other members are down. The ledger exposes any answer.
+    async fn wipe_quorum(&self, voters: &[usize]) {
+        let (wiped, survivors) = voters.split_at(voters.len() / 2 + 1);
+        self.journal.note(format_args!("a quorum loses its volumes: {wiped:?}"));
+        self.hold_down(survivors);
+        wiped.iter().for_each(|host| _ = self.damage(*host, Fault::Wipe));
+        self.apply_faults();
+        sleep(6 * self.plan.election_timeout).await;
+        for host in wiped {
+            let _ = self.count_ledger(*host).await;
+        }
+    }
+
+    fn hold_down(&self, hosts: &[usize]) {
+        for host in hosts {
+            self.crash(*host);
+            self.faults.add(*host, Effect::Down, u64::MAX);
+        }
+        self.apply_faults();
+    }
+
+    /// The first attempts may meet an election.
+    async fn write_some(&self, host: usize) {
+        for _ in 0..4 {
+            let _ = self.extend_ledger(host, 1 + self.dice.below(8)).await;
+        }
+    }
+}

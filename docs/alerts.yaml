@@ -413,13 +413,6 @@ groups:
         annotations:
           summary: "A certificate of {{ $labels.instance }} has expired."
           description: "Replace the file; the server reloads it automatically (docs/troubleshooting.md#a-certificate-expires)."
-      - alert: CairnVariableIgnored
-        expr: cairn_server_ignored_variables > 0
-        labels:
-          severity: warning
-        annotations:
-          summary: "{{ $labels.instance }} has started without a setting, such as its backups."
-          description: "An environment variable is unusable; the member's log names it (docs/configuration.md)."
       - alert: CairnBackupFailed
         expr: increase(cairn_backup_failures_total[5m]) > 0
         labels:

@@ -386,12 +386,6 @@ tests:
       - { series: 'cairn_tls_certificate_expiry_days{job="cairn"}', values: -1+0x90 }
     promql_expr_test:
       - { expr: *firing, eval_time: 90m, exp_samples: [{ labels: '{alertname="CairnCertificateExpired"}', value: 1 }, { labels: '{alertname="CairnCertificateExpires"}', value: 1 }] }
-  - name: CairnVariableIgnored
-    interval: 1m
-    input_series:
-      - { series: 'cairn_server_ignored_variables{job="cairn"}', values: 1+0x90 }
-    promql_expr_test:
-      - { expr: *firing, eval_time: 90m, exp_samples: [{ labels: '{alertname="CairnVariableIgnored"}', value: 1 }] }
   - name: CairnBackupFailed
     interval: 1m
     input_series:

@@ -118,7 +118,6 @@ pub(crate) struct Metrics {
     shadow: ShadowMetrics,
     trend: TrendMetrics,
     tracer: OnceLock<Tracer>,
-    ignored_variables: OnceLock<Vec<String>>,
     /// The peers that this member reaches only on connections that they have dialled.
     lenders: Mutex<Vec<MemberId>>,
     peer_urls: OnceLock<[Vec<String>; 2]>,
@@ -163,7 +162,6 @@ impl Metrics {
             shadow: ShadowMetrics::default(),
             trend: TrendMetrics::default(),
             tracer: OnceLock::new(),
-            ignored_variables: OnceLock::new(),
             lenders: Mutex::default(),
             peer_urls: OnceLock::new(),
             auth: OnceLock::new(),
@@ -174,11 +172,6 @@ impl Metrics {
     #[cfg(test)]
     pub(crate) fn for_tests() -> Self {
         Self::new("3.7.1", false, &FeatureGates::default())
-    }
-
-    /// Exports the names of the variables that the start has ignored.
-    pub(crate) fn set_ignored_variables(&self, names: &[String]) {
-        self.ignored_variables.get_or_init(|| names.to_vec());
     }
 
     pub(crate) fn set_peer_urls(&self, advertised: &[Url], listened: &[Url]) {
@@ -203,10 +196,6 @@ impl Metrics {
     /// Returns whether the member knows if authentication is enabled. A member that waits for the cluster's data does not.
     pub(crate) fn knows_auth(&self) -> bool {
         self.status().is_some_and(|status| status.condition.standing != Standing::Unlisted)
-    }
-
-    pub(crate) fn ignored_variables(&self) -> &[String] {
-        self.ignored_variables.get().map_or(&[], Vec::as_slice)
     }
 
     pub(crate) fn set_lenders(&self, lenders: Vec<MemberId>) {
@@ -481,8 +470,6 @@ impl Metrics {
             let help = "Whether a feature is enabled.";
             page.sample("etcd_server_feature_enabled", Kind::Gauge, help, &labels, u8::from(*on));
         }
-        let help = "The number of unusable environment variables that the start has ignored.";
-        page.sample("cairn_server_ignored_variables", Kind::Gauge, help, &[], self.ignored_variables().len());
         let mut counter = |name, help: &str, counter| page.counter(name, help, &[], counter);
         let help = "The number of leader changes seen.";
         counter("etcd_server_leader_changes_seen_total", help, &self.leader_changes);

@@ -86,7 +86,6 @@ kinds! {
     RequestsFail "troubleshooting.md#connections-or-requests-are-refused",
     MemberBehind "troubleshooting.md#symptoms",
     FrequentElections "troubleshooting.md#symptoms",
-    VariableIgnored "configuration.md",
     ArchiveFailing "troubleshooting.md#a-backup-is-stale",
     ArchiveBehind "troubleshooting.md#a-backup-is-stale",
     ArchiveGap "troubleshooting.md#a-backup-is-stale",

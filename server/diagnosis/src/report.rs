@@ -246,8 +246,6 @@ pub struct Report {
     pub archive: Option<Archive>,
     pub backup: Option<Backup>,
     pub certificates: Vec<Certificate>,
-    /// The names of the unusable environment variables.
-    pub ignored_variables: Vec<String>,
 }
 
 impl Report {

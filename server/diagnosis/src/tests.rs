@@ -146,7 +146,6 @@ fn incidents() -> Vec<(&'static str, Value)> {
         ("archive_behind!c", json!({ "all": { "archive": { "verified": NOW } }, "c": { "archive": { "lag": 61 } } })),
         ("member_behind!c", json!({ "all": { "archive": { "verified": NOW } }, "c": { "modes": ["behind"], "archive": { "lag": 61 } } })),
         ("archive_gap! archive_unverified!", json!({ "a": { "archive": { "gap": NOW, "verified": NOW - 200_000 } } })),
-        ("variable_ignored!a", json!({ "a": { "ignoredVariables": ["ETCD_BACKUP_DIR"] } })),
         ("backup_failed!a backup_missing!", json!({ "a": { "backup": { "failing": true, "overdue": true } } })),
         ("backup_missing!", json!({ "a": { "backup": { "newest": "backup-20270101T105959Z.db", "due": NOW - 3600 } } })),
         ("backup_command_failed!a", json!({ "a": { "backup": { "commandFailing": true } } })),

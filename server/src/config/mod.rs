@@ -2,14 +2,13 @@
 //!
 //! [`load`] is the entry point. The environment and the file reader are passed in, and the default host is
 //! looked up only when a listener is on 0.0.0.0. `load` never prints or exits: it returns the output and the
-//! exit code. `retired` tolerates the leftovers of old templates, `own_variables` the variables of other programs, and
-//! `misread` the mistakes of earlier releases.
+//! exit code. `retired` tolerates the leftovers of old templates, and `misread` the mistakes of earlier releases.
 //!
 //! To add a flag, add a row to [`table::FLAGS`] and a field to [`Config`], and fill the field in
 //! `validate::build`. A test then explains how to regenerate `docs/configuration.md`.
 //!
 //! Invariants:
-//! - A configuration file overrides all flags and variables.
+//! - A configuration file overrides all flags and variables, except those in `overridden`.
 //! - A flag and its variable cannot both be set.
 //! - The first line of an error is etcd's message. Cairn adds the value's source and hints on further lines.
 
@@ -22,7 +21,7 @@ mod help;
 mod initial_cluster;
 mod login;
 mod misread;
-mod own_variables;
+mod overridden;
 mod retired;
 mod schedule;
 mod services;
@@ -277,8 +276,6 @@ pub struct Config {
     pub client_tls: Tls,
     pub peer_tls: Tls,
     pub log: LogConfig,
-    /// The variables of Cairn's own settings that are ignored because they are unusable.
-    pub ignored_variables: Vec<String>,
 }
 
 impl Config {
@@ -365,26 +362,21 @@ fn load_with(
     if values.bool("version") {
         return Loaded::Exit { code: 0, stdout: version::banner(), stderr: String::new() };
     }
-    // A configuration file overrides flags and variables, but must not turn a dry run into a start.
-    let dry_run = values.bool("dry-run")
-        || env.get("ETCD_DRY_RUN").is_some_and(|value| syntax::parse_bool(value) == Some(true));
-    let successor = Comparison::parse(values.str("dry-run-successor"))
-        .or_else(|| Comparison::parse(env.get("ETCD_DRY_RUN_SUCCESSOR")?));
     let path = match values.str("config-file") {
         "" => env.get("ETCD_CONFIG_FILE").map_or("", String::as_str),
         path => path,
     };
     let built = match path {
-        "" => {
-            own_variables::tolerate(&values, env, |env| from_flags_and_variables(&values, env, default_host))
-        }
-        path => from_file(path, read_file, default_host),
+        "" => from_flags_and_variables(&values, env, default_host),
+        path => from_file(path, read_file, default_host).and_then(|(mut config, notices)| {
+            overridden::apply(&values, env, path, &mut config)?;
+            Ok((config, notices))
+        }),
     };
     match built {
         Ok((mut config, more)) => {
             notices.extend(more);
-            config.dry_run_successor = successor.or(config.dry_run_successor);
-            config.dry_run |= dry_run || config.dry_run_successor.is_some();
+            config.dry_run |= config.dry_run_successor.is_some();
             Loaded::Run { config: Box::new(config), notices }
         }
         Err(error) => error.into_exit(),
@@ -410,7 +402,6 @@ fn from_flags_and_variables(
         env::apply(&mut values, &env, &mut notices)?;
         values.apply_statuses(&mut notices)?;
         let config = validate::build(&values, default_host, &mut notices)?;
-        own_variables::check_backup_directory(flags, &values)?;
         misread::check_variables(&values, &config, &mut notices)?;
         Ok((config, notices))
     })

@@ -19,7 +19,8 @@ const INTRODUCTION: &str = "\
 `cairn` accepts the flags of etcd 3.4 to 3.7, and the feature gate `NonBlockingDefrag` of 3.8. Each setting comes from one of three sources:
 
 1. **A YAML file**, named by `--config-file` or `ETCD_CONFIG_FILE`. If a file is given, all other flags and variables
-   are ignored, except `--dry-run`, `--dry-run-successor`, their variables and `--version`. An unknown key causes a warning.
+   are ignored, except `--dry-run`, `--dry-run-successor`, their variables and `--version`. The start fails if a flag or a
+   variable requests backups, an archive, an audit log or `--client-cert-allowed-cn`, and the file does not. An unknown key causes a warning.
 2. **A flag**, as `--name=value` or `--name value`. A boolean flag takes its value only after `=`, as in
    `--pre-vote=false`. The last of repeated flags counts, but `--feature-gates` accumulates. An empty URL list
    leaves the flag as it was.
@@ -35,12 +36,8 @@ etcd 3.7 ignores the keys and variables of the [deprecated flags](#deprecated), 
 applies them. If one of them or `v2-deprecation` is invalid or conflicts with another setting, Cairn ignores it with a
 warning, unless its status is *refused*.
 
-etcd also ignores the variables of the settings that are *Cairn only*, so check whether your own scripts use such a name.
-**A valid value takes effect:** with `ETCD_BACKUP_DIR`, Cairn writes backups there, and deletes old files that are named like its own.
-If the value is invalid, or the member may not write to that directory, Cairn starts without the setting and logs a warning, and `cairnctl doctor`
-reports it. One such variable disables all scheduled backups, the whole archive or the whole DNS server. The start still fails
-if a flag configures the same service, if the DNS port is taken, and for the rate limits, `ETCD_CLIENT_CERT_ALLOWED_CN`,
-`ETCD_AUDIT_LOG`, `ETCD_ENABLE_UI` and the dry run.
+etcd also ignores the variables of the settings that are *Cairn only*, so check whether your own scripts use a name such as
+`ETCD_BACKUP_DIR`. Such a variable acts like its flag: a valid value takes effect, and an unusable one prevents the start.
 
 The status of a flag is one of:
 

@@ -603,6 +603,41 @@ fn a_byte_order_mark_selects_the_encoding() {
     assert!(decode_text(b"name: \xe4".to_vec()).unwrap_err().to_string().contains("not valid UTF-8"));
 }
 
+#[test]
+fn an_unusable_variable_fails_like_its_flag() {
+    for (name, value) in [
+        ("archive-url", "s3://bucket?endpoint=host:9000"),
+        ("archive-key-file", "key"),
+        ("backup-keep", "30d"),
+        ("backup-schedule", "6h"),
+        ("auto-defrag", "nightly"),
+        ("scrub-interval", "daily"),
+        ("listen-dns-urls", "53"),
+    ] {
+        let variable = table::find(name).unwrap().env();
+        assert_ne!(exit(run_env(&[&format!("--{name}={value}")], &[], &[])).0, 0, "{name}");
+        for flags in [&[][..], &["--dry-run"]] {
+            assert_eq!(exit(run_env(flags, &[(&variable, value)], &[])).0, 1, "{name}");
+        }
+    }
+}
+
+/// Kubernetes sets these variables for each service, and services have names such as `etcd-backup`.
+#[test]
+fn no_variable_of_a_service_names_a_setting_that_etcd_lacks() {
+    for variable in table::FLAGS.iter().filter(|flag| flag.since == "cairn").map(table::Flag::env) {
+        let is_link = variable.ends_with("_SERVICE_HOST") || variable.split('_').any(|word| word == "PORT");
+        assert!(!is_link, "{variable}");
+    }
+    for service in ["ETCD", "ETCD_BACKUP", "ETCD_ARCHIVE", "ETCD_DNS"] {
+        let names = ["SERVICE_HOST", "SERVICE_PORT", "SERVICE_PORT_URL", "PORT", "PORT_80_TCP_ADDR"]
+            .map(|suffix| format!("{service}_{suffix}"));
+        let env = names.each_ref().map(|name| (name.as_str(), "tcp://10.0.0.1:80"));
+        let (config, _) = config(run_env(&[], &env, &[]));
+        assert!(config.backup.is_none() && config.archive.is_none());
+    }
+}
+
 /// Images set `ETCD_VERSION`, and Kubernetes sets `ETCD_PORT` for a service named etcd.
 #[test]
 fn unrelated_variables_only_warn() {

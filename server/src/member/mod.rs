@@ -195,7 +195,6 @@ impl<'a> Context<'a> {
     fn new(config: &'a Config, dir: &'a DataDir, security: &'a Security) -> Self {
         let metrics = Arc::new(Metrics::new(API_VERSION, config.metrics_extensive, &config.gates));
         metrics.track_certificates(security.clone());
-        metrics.set_ignored_variables(&config.ignored_variables);
         metrics.set_peer_urls(&config.initial_advertise_peer_urls, &config.listen_peer_urls);
         Self {
             config,

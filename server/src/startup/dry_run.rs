@@ -27,12 +27,6 @@ pub(crate) async fn dry_run(mut config: Config) -> ExitCode {
     let dir = config.dir();
     let mut report = Report { running: dir.is_in_use(), ..Report::default() };
     report.add(Verdict::Passed, "the flags are valid");
-    for name in &config.ignored_variables {
-        report.add(
-            Verdict::Warning,
-            format!("the environment variable {name} is ignored; the log has the reason"),
-        );
-    }
     report.check_directory("data directory", dir.root());
     if let Some(comparison) = config.dry_run_successor {
         super::successor::check(&mut report, &config, comparison).await;

@@ -75,7 +75,6 @@ pub(crate) fn report(metrics: &Metrics) -> Value {
         "heartbeatMs": surroundings.heartbeat_ms,
         "uptime": surroundings.uptime.as_secs(),
         "volume": surroundings.volume,
-        "ignoredVariables": metrics.ignored_variables(),
         "recent": recent,
     });
     add_evidence(&mut report, metrics);

@@ -1,4 +1,4 @@
-//! The findings about variables, certificates, backups, past repairs and unfinished moves from etcd.
+//! The findings about certificates, backups, past repairs and unfinished moves from etcd.
 
 use std::collections::BTreeMap;
 
@@ -15,23 +15,10 @@ const ARCHIVE_LAG_MAX: u64 = 60;
 const BACKUP_LOG: &str = "journalctl -u cairn --grep backup";
 
 pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
-    [variables, certificates, archive, backups, repairs, moves]
+    [certificates, archive, backups, repairs, moves]
         .iter()
         .flat_map(|check| check(cluster))
         .collect()
-}
-
-fn variables(cluster: &Cluster) -> Vec<Finding> {
-    let mut found = Vec::new();
-    for (member, report) in cluster.reports().filter(|(_, report)| !report.ignored_variables.is_empty()) {
-        let names = list(report.ignored_variables.iter().map(String::as_str));
-        let finding =
-            Finding::new(Kind::VariableIgnored, Warning, format!("{} ignores a setting", member.label()))
-                .evidence(format!("The member has started without {names}."))
-                .advice("The log has the reason. Correct the variable or remove it, and restart the member.");
-        found.push(finding.on([member]).command("journalctl -u cairn --grep 'is ignored'"));
-    }
-    found
 }
 
 fn certificates(cluster: &Cluster) -> Vec<Finding> {

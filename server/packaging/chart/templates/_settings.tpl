@@ -58,7 +58,7 @@ ETCDCTL_CACERT: "/tls/member/{{ $client.caFilename }}"
 {{- end }}
 {{- end -}}
 
-{{/* Converts a schedule to the form of --backup-schedule. The server would start without backups if that were invalid. */}}
+{{/* Converts a schedule to the form of --backup-schedule. */}}
 {{- define "cairn.schedule" -}}
 {{- $fields := splitList " " . -}}
 {{- if regexMatch `^(([1-9][0-9]*[hms])+|([01][0-9]|2[0-3]):[0-5][0-9])$` . -}}

@@ -93,7 +93,6 @@ pub(super) fn build(
         dns: services::dns(values)?,
         archive: services::archive(values)?,
         backup: services::backup(values)?,
-        ignored_variables: Vec::new(),
         dry_run: values.bool("dry-run"),
         dry_run_successor: super::Comparison::parse(values.str("dry-run-successor")),
         auto_promote: values.bool("auto-promote"),

@@ -42,7 +42,7 @@ pub use backlog::spill_backlog;
 pub use base_writer::BaseWriter;
 pub use bucket::{Bucket, Entry, Error, Result};
 pub use catalog::{Break, Catalog, Period, Scope, TimelineInfo};
-pub use listing::Base;
+pub use listing::{Base, check_keys};
 pub use locate::{Point, Target};
 pub use log_writer::LogWriter;
 pub use member::{Event, Member, Options, Shared, Spilled, Status, measure_lag};

@@ -47,6 +47,25 @@ pub(crate) async fn clusters(bucket: &impl Bucket) -> Result<Vec<ClusterId>> {
     Ok(bucket.directories("").await?.iter().filter_map(parse).collect())
 }
 
+/// Checks that the bucket's keys open the end of some timeline, unless the archive has none.
+///
+/// # Errors
+/// [`Error::Locked`] if they open none, or the error of a failed request.
+pub async fn check_keys(bucket: &impl Bucket) -> Result<()> {
+    let mut result = Ok(());
+    for cluster in clusters(bucket).await? {
+        for timeline in timelines(bucket, cluster).await?.into_iter().rev() {
+            let Some((number, _)) = last_segment(bucket, timeline).await? else { continue };
+            match bucket.get(&timeline.segment(number)).await {
+                Err(error @ Error::Locked(..)) => result = Err(error),
+                Err(error) if error.is_unreadable() => {}
+                opened => return opened.map(drop),
+            }
+        }
+    }
+    result
+}
+
 /// Returns a cluster's timelines, oldest first.
 pub(crate) async fn timelines(bucket: &impl Bucket, cluster: ClusterId) -> Result<Vec<Timeline>> {
     let names = bucket.directories(&format!("{cluster:x}")).await?;

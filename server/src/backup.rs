@@ -230,21 +230,27 @@ impl Backups {
 
     /// Runs the operator's command with the backup's path in `CAIRN_BACKUP`.
     async fn run_command(&self, path: &Path) -> Result<(), String> {
-        let mut command = Command::new("sh");
-        command.arg("-c").arg(&self.options.command).env("CAIRN_BACKUP", path);
-        command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
-        let output = match timeout(COMMAND_MAX, command.output()).await {
-            Ok(output) => {
-                output.map_err(|error| format!("cannot run sh, which --backup-command needs: {error}"))?
-            }
-            Err(_) => return Err(format!("timed out after {COMMAND_MAX:?}")),
-        };
-        if output.status.success() {
-            return Ok(());
-        }
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        Err(format!("{}: {}", output.status, stderr.trim().lines().last().unwrap_or_default()))
+        run_shell(Command::new("sh").arg("-c").arg(&self.options.command).env("CAIRN_BACKUP", path)).await
     }
+}
+
+/// Checks that a shell exists and can parse `--backup-command`, without running the command.
+pub(crate) async fn check_command(command: &str) -> Result<(), String> {
+    let parsed = run_shell(Command::new("sh").args(["-n", "-c", command])).await;
+    parsed.map_err(|error| format!("cannot use --backup-command: {error}"))
+}
+
+async fn run_shell(command: &mut Command) -> Result<(), String> {
+    command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
+    let output = match timeout(COMMAND_MAX, command.output()).await {
+        Ok(output) => output.map_err(|error| format!("cannot run sh: {error}"))?,
+        Err(_) => return Err(format!("timed out after {COMMAND_MAX:?}")),
+    };
+    if output.status.success() {
+        return Ok(());
+    }
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(format!("{}: {}", output.status, stderr.trim().lines().last().unwrap_or_default()))
 }
 
 /// Returns the name of the newest backup that is not dated in the future, or an empty string.

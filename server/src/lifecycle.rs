@@ -68,6 +68,10 @@ async fn start(mut config: Config) -> Result<End, String> {
             dir.root().display()
         ));
     }
+    // A restart for a repair continues a start that has passed this check.
+    if !config.runs_as_proxy(&dir) && !damage::has_restarted() {
+        startup::check_backups(&config, &dir).await?;
+    }
     startup::take_over(&config, &dir).await?;
     if config.runs_as_proxy(&dir) {
         return proxy::run_http(&config, None).await.map(End::Signal);

@@ -15,4 +15,4 @@ mod text;
 
 pub use credentials::CredentialSource;
 pub use location::{Location, S3Location};
-pub use store::{Store, StoreOptions, random};
+pub use store::{CheckError, Store, StoreOptions, random};

@@ -1,5 +1,7 @@
 //! The bucket of an archive: sealed objects in a directory or in S3.
 
+mod check;
+
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
@@ -12,6 +14,7 @@ use cairn_client::tls::{Connector, TlsOptions};
 use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::task::JoinHandle;
 
+pub use self::check::CheckError;
 use crate::directory::Directory;
 use crate::s3::{COLD, Report, S3};
 use crate::seal::Keys;
@@ -124,13 +127,7 @@ impl Store {
 
 impl Bucket for Store {
     async fn create(&self, name: &str, data: Bytes) -> Result<()> {
-        let sealed = self.keys.seal(name, &data);
-        let created = match &self.backend {
-            Backend::Directory(files) => {
-                blocking(files, name, move |files, name| files.create(name, &sealed, random())).await
-            }
-            Backend::S3(s3) => s3.create(name, sealed.into()).await,
-        };
+        let created = self.backend.create(name, self.keys.seal(name, &data)).await;
         created.map_err(|error| match error.kind() {
             ErrorKind::AlreadyExists => Error::Exists(name.to_owned()),
             _ => self.backend.unavailable("create", name, &error),
@@ -159,10 +156,7 @@ impl Bucket for Store {
     }
 
     async fn directories(&self, directory: &str) -> Result<Vec<String>> {
-        let listed = match &self.backend {
-            Backend::Directory(files) => blocking(files, directory, Directory::directories).await,
-            Backend::S3(s3) => s3.directories(directory).await,
-        };
+        let listed = self.backend.directories(directory).await;
         let mut names = listed.map_err(|error| self.backend.unavailable("list", directory, &error))?;
         names.sort();
         names.dedup();
@@ -189,6 +183,22 @@ impl Bucket for Store {
 }
 
 impl Backend {
+    async fn create(&self, name: &str, sealed: Vec<u8>) -> io::Result<()> {
+        match self {
+            Self::Directory(files) => {
+                blocking(files, name, move |files, name| files.create(name, &sealed, random())).await
+            }
+            Self::S3(s3) => s3.create(name, sealed.into()).await,
+        }
+    }
+
+    async fn directories(&self, directory: &str) -> io::Result<Vec<String>> {
+        match self {
+            Self::Directory(files) => blocking(files, directory, Directory::directories).await,
+            Self::S3(s3) => s3.directories(directory).await,
+        }
+    }
+
     fn unavailable(&self, verb: &str, name: &str, error: &io::Error) -> Error {
         let path = match self {
             Self::Directory(files) => files.0.join(name).display().to_string(),

@@ -4,6 +4,7 @@
 //! segments. The threads are never joined, because a hung mount must not keep the member from stopping.
 
 mod bucket;
+mod check;
 mod spill;
 
 use std::sync::Arc;
@@ -20,9 +21,11 @@ use cairn_core::time::Time;
 use cairn_core::types::ClusterId;
 use cairn_datadir::data_dir::DataDir;
 use cairn_net::handle::Handle;
+use futures::future::join;
 use tokio::sync::{oneshot, watch};
 
 use self::bucket::MemberBucket;
+pub(crate) use self::check::{Access, Storage, check};
 use self::spill::SpillDisk;
 use crate::config::ArchiveOptions;
 use crate::driver::{self, Inbox, NodeCall};
@@ -80,9 +83,10 @@ impl Archiver {
         })?;
         let host = member.clone();
         let mut stopped = stop.subscribe();
+        let record = check::record(options, dir);
         spawn("archive-spill", async move || {
             tokio::select! {
-                () = spill_backlog(&host, &host.shared) => {}
+                _ = join(spill_backlog(&host, &host.shared), check::keep_record(record, &host.shared)) => {}
                 _ = stopped.changed() => {}
             }
         })?;

@@ -75,6 +75,8 @@ pub struct ProxyOptions {
 /// The flags of the continuous archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ArchiveOptions {
+    /// `--archive-url`, as it was given.
+    pub url: String,
     /// The archive's location, keys and credentials.
     pub store: StoreOptions,
     /// How far back the archive can restore.
@@ -195,7 +197,7 @@ pub(super) fn archive(values: &Values) -> Result<Option<ArchiveOptions>, ConfigE
     };
     let (retention, base_interval) =
         (duration("archive-retention", 10)?, duration("archive-base-interval", 1)?);
-    Ok(Some(ArchiveOptions { store, retention, base_interval }))
+    Ok(Some(ArchiveOptions { url: url.to_owned(), store, retention, base_interval }))
 }
 
 /// Reads the flags of scheduled backups.

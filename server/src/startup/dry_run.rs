@@ -17,6 +17,7 @@ use cairn_datadir::takeover::{self as files, TakeoverState};
 use super::peers::{self, Answer};
 use super::preflight::{Report, Verdict};
 use super::{RISK_WITHOUT_WAL, swap, takeover};
+use crate::archive::Access;
 use crate::config::Config;
 
 /// How many times the files of a running etcd are read before the check gives up.
@@ -28,6 +29,9 @@ pub(crate) async fn dry_run(mut config: Config) -> ExitCode {
     let mut report = Report { running: dir.is_in_use(), ..Report::default() };
     report.add(Verdict::Passed, "the flags are valid");
     report.check_directory("data directory", dir.root());
+    if !config.runs_as_proxy(&dir) {
+        report.check_backups(&config, &dir, Access::Read).await;
+    }
     if let Some(comparison) = config.dry_run_successor {
         super::successor::check(&mut report, &config, comparison).await;
     } else if config.runs_as_proxy(&dir) {

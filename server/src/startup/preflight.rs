@@ -1,12 +1,14 @@
-//! Checks everything that a start needs besides its data: ports, certificates, output files and proxies.
+//! Checks everything that a start needs besides its data: ports, certificates, output files, backups and proxies.
 //!
 //! A takeover runs these checks before it converts anything, and `--dry-run` prints their results. They write
-//! nothing, and do not disturb a server that is running with the same flags.
+//! nothing, and do not disturb a server that is running with the same flags. The exception is [`check_backups`], which every
+//! start runs, and which writes a probe to the archive.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use cairn_bucket::Location;
 use cairn_client::dial::Dialer;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::takeover::check_writable;
@@ -15,10 +17,25 @@ use cairn_net::listener::{BindError, Listener, SocketOptions};
 use futures::future::join_all;
 
 use super::peer_path::{Proxy, find_proxy};
+use crate::archive::{self, Access, Storage};
+use crate::backup::check_command;
 use crate::config::{Config, Tls};
 use crate::dns::Dns;
 use crate::log::LogOutput;
 use crate::security::Security;
+
+/// Checks that the requested backups can run, before the start changes any data.
+///
+/// # Errors
+/// A message with each setting that is unusable.
+pub(crate) async fn check_backups(config: &Config, dir: &DataDir) -> Result<(), String> {
+    let mut report = Report::default();
+    report.check_backups(config, dir, Access::Write).await;
+    for (_, warning) in report.lines.iter().filter(|(verdict, _)| *verdict == Verdict::Warning) {
+        tracing::warn!("{warning}");
+    }
+    report.result()
+}
 
 /// The result of one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,13 +87,45 @@ impl Report {
         if let Some(path) = &config.audit_log {
             self.check_file("audit log", path);
         }
-        if let Some(backup) = &config.backup {
-            self.check_directory("backup directory", &backup.directory);
-        }
         if let Some(jwt) = config.jwt.clone() {
             self.check("the keys for JWT tokens are usable", Jwt::open(jwt));
         }
         self.check_certificates(config, dir)
+    }
+
+    /// Checks the directory and the command of scheduled backups, and the archive.
+    pub(super) async fn check_backups(&mut self, config: &Config, dir: &DataDir, access: Access) {
+        if let Some(backup) = &config.backup {
+            self.check_backup_directory("backup directory", &backup.directory);
+            if !backup.command.is_empty() {
+                self.check("sh accepts the syntax of --backup-command", check_command(&backup.command).await);
+                self.add(Verdict::Unchecked, "whether --backup-command succeeds");
+            }
+        }
+        let Some(options) = &config.archive else { return };
+        match archive::check(options, dir, access).await {
+            Err(error) => return self.add(Verdict::Failed, error.to_string()),
+            Ok(Storage::Down(why)) => {
+                return self.add(Verdict::Warning, format!("nothing is archived until the storage works: {why}"));
+            }
+            Ok(Storage::Usable) => self.add(Verdict::Passed, "the archive can be read"),
+        }
+        if access == Access::Read {
+            if let Location::Directory(path) = &options.store.location {
+                self.check_backup_directory("archive's directory", path);
+            }
+            self.add(Verdict::Unchecked, "whether the archive accepts conditional writes, which the start tries");
+        }
+    }
+
+    fn check_backup_directory(&mut self, what: &str, path: &Path) {
+        let is_dangling = path.ancestors().any(|part| part.is_symlink() && !part.exists());
+        let result = match path.read_dir() {
+            _ if is_dangling => Err("a symbolic link has no target".to_owned()),
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error.to_string()),
+            _ => check_writable(path),
+        };
+        self.check_path(what, path, result);
     }
 
     /// Checks that HTTP/2 can reach each of the `members`, which are given by their peer URLs.

@@ -13,11 +13,13 @@ use cairn_harness::{Archive, Cluster, Member, Ports, S3Server};
 fn etcd_restores_a_point_from_s3_after_new_credentials_and_retention() {
     let s3 = S3Server::start().unwrap();
     let (credentials, valid) = (s3.credentials.clone(), fs::read_to_string(&s3.credentials).unwrap());
-    fs::write(&credentials, valid.replace("test-secret", "wrong")).unwrap();
     let archive = Archive::new(Some(s3)).unwrap();
     let mut flags = archive.server_flags();
     flags.extend(["--archive-retention=10s", "--archive-base-interval=2s"].map(str::to_owned));
     let mut cluster = Side::Cairn.start(1, &flags.iter().map(String::as_str).collect::<Vec<_>>());
+    fs::write(&credentials, valid.replace("test-secret", "wrong")).unwrap();
+    let second_start = run(&mut cluster.members[0].command());
+    assert!(!second_start.success() && second_start.text().contains("SignatureDoesNotMatch"), "{second_start:?}");
     cluster.members[0].process().wait_for_log("SignatureDoesNotMatch").unwrap();
     fs::write(&credentials, valid).unwrap();
     archive.wait_for(1).unwrap();

@@ -1,4 +1,4 @@
-//! The continuous archive in a directory, and on a server that ignores conditional writes.
+//! The continuous archive in a directory, and the starts with backups that cannot work.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -9,9 +9,9 @@ use std::sync::mpsc;
 
 use cairn_e2e::ctl::{Tool, ctl, enable_auth, output, restore_command, run, try_ctl};
 use cairn_e2e::servers::Side;
-use cairn_e2e::wait::wait_until;
+use cairn_e2e::wait::{eventually, wait_until};
 use cairn_harness::http::{self, Request};
-use cairn_harness::{Archive, Cluster};
+use cairn_harness::{Archive, Cluster, Member, Ports, free_port};
 
 fn start(size: usize, flags: &[&str]) -> (Cluster, Archive) {
     let archive = Archive::new(None).unwrap();
@@ -20,6 +20,13 @@ fn start(size: usize, flags: &[&str]) -> (Cluster, Archive) {
         .start(size, &own.iter().map(String::as_str).chain(flags.iter().copied()).collect::<Vec<_>>());
     archive.wait_for(1).unwrap();
     (cluster, archive)
+}
+
+/// Returns the output of a start that must fail.
+fn refusal(member: &Member, flags: &[&str]) -> String {
+    let finished = run(member.command().args(flags));
+    assert_eq!(finished.code, Some(1), "{}", finished.text());
+    finished.text()
 }
 
 fn files(path: &Path) -> Vec<PathBuf> {
@@ -244,8 +251,8 @@ fn a_wrong_key_and_every_unreadable_object_are_named() {
     fs::write(archive.path("key"), "77".repeat(32)).unwrap();
     let (wrong_key, before) = ("encrypted with a key that is not in --archive-key-file", files(&root));
     assert!(export().stderr.contains(wrong_key), "{}", export().text());
-    cluster.members[0].start().unwrap();
-    cluster.members[0].process().wait_for_log(wrong_key).unwrap();
+    assert!(refusal(&cluster.members[0], &[]).contains(wrong_key));
+    assert!(refusal(&cluster.members[0], &["--dry-run"]).contains(wrong_key));
     assert_eq!(files(&root), before);
 }
 
@@ -257,12 +264,11 @@ fn a_gap_between_timelines_is_reported_everywhere() {
     assert!(try_ctl(&url, &format!("backup list {}", root.display())).unwrap_err().contains("file://"));
     assert!(try_ctl(&url, &format!("role add {}", "r".repeat(40_000))).unwrap_err().contains("too large"));
     // The member stops while a file stands in the place of its archive.
-    cluster.members[0].terminate().unwrap();
     fs::rename(&root, archive.path("away")).unwrap();
     fs::write(&root, "").unwrap();
-    cluster.start_all().unwrap();
     (0..3).for_each(|_| drop(ctl(&url, "put a b")));
     cluster.members[0].terminate().unwrap();
+    assert!(refusal(&cluster.members[0], &[]).contains("Not a directory"));
     fs::remove_file(&root).unwrap();
     fs::rename(archive.path("away"), &root).unwrap();
     cluster.start_all().unwrap();
@@ -279,10 +285,10 @@ fn a_gap_between_timelines_is_reported_everywhere() {
     assert!(export(&["--index", index]).text().contains("revision 1 "));
 }
 
-#[test]
-fn a_server_without_conditional_writes_gets_no_data() {
+/// Starts a server that gives one response to all requests, and returns its URL and the first line of each request.
+fn serve(status: &'static str, body: &'static str) -> (String, mpsc::Receiver<String>) {
     let (listener, (sender, requests)) = (TcpListener::bind("127.0.0.1:0").unwrap(), mpsc::channel());
-    let url = format!("--archive-url=s3://b?endpoint=http://{}", listener.local_addr().unwrap());
+    let url = format!("http://{}", listener.local_addr().unwrap());
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten().map(BufReader::new) {
             let head: Vec<_> =
@@ -290,19 +296,102 @@ fn a_server_without_conditional_writes_gets_no_data() {
             let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
             let _ = stream.read_exact(&mut vec![0; length.unwrap_or(0)]);
             let _ = sender.send(head.first().cloned().unwrap_or_default());
-            let _ = stream
-                .get_mut()
-                .write_all(b"HTTP/1.1 200 OK\r\nETag: \"1\"\r\nConnection: close\r\n\r\n<ListBucketResult/>");
+            let response = format!("HTTP/1.1 {status}\r\nETag: \"1\"\r\nConnection: close\r\n\r\n{body}");
+            let _ = stream.get_mut().write_all(response.as_bytes());
         }
     });
-    let credentials = tempfile::NamedTempFile::new().unwrap();
+    (url, requests)
+}
+
+/// Returns a member whose archive is at an S3 server.
+fn member_at(directory: &Path, endpoint: &str) -> Member {
+    let credentials = directory.join("credentials");
     fs::write(&credentials, "aws_access_key_id=a\naws_secret_access_key=b").unwrap();
-    let source = format!("--archive-credentials=file:{}", credentials.path().display());
-    let mut cluster = Side::Cairn.start(1, &[&url, &source, "--archive-unencrypted"]);
-    ctl(&cluster.client_url(0), "put a b");
-    cluster.members[0].process().wait_for_log("ignores conditional writes").unwrap();
-    wait_until("the lag grows", || {
-        http::metric(&cluster.client_url(0), "cairn_archive_lag_seconds").unwrap() > 1.0
-    });
+    let mut member = Member::new(&Side::Cairn.binary(), directory, "m0", Ports::free());
+    member.flags.extend([
+        format!("--archive-url=s3://b?endpoint={endpoint}"),
+        format!("--archive-credentials=file:{}", credentials.display()),
+        "--archive-unencrypted".to_owned(),
+    ]);
+    member
+}
+
+#[test]
+fn a_server_without_conditional_writes_prevents_the_start_and_a_dry_run_writes_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let (endpoint, requests) = serve("200 OK", "<ListBucketResult/>");
+    let member = member_at(directory.path(), &endpoint);
+    let report = output(member.command().arg("--dry-run"));
+    assert!(report.contains("ok: the archive can be read\nnot checked: whether the archive accepts"), "{report}");
+    assert!(requests.try_iter().all(|line| line.starts_with("GET")));
+    assert!(refusal(&member, &[]).contains("ignores conditional writes"));
     assert!(requests.try_iter().all(|line| line.starts_with("GET") || line.contains("/probe ")));
+}
+
+#[test]
+fn a_wrong_login_bucket_or_port_prevents_the_start_and_fails_the_dry_run() {
+    for (endpoint, reason) in [
+        (serve("403 Forbidden", "<Code>InvalidAccessKeyId</Code>").0, "InvalidAccessKeyId"),
+        (serve("404 Not Found", "<Code>NoSuchBucket</Code>").0, "the bucket must exist"),
+        (format!("http://127.0.0.1:{}", free_port()), "has not worked on this member yet"),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let member = member_at(directory.path(), &endpoint);
+        for flags in [&[][..], &["--dry-run"]] {
+            let text = refusal(&member, flags);
+            assert!(text.contains(reason), "{text}");
+        }
+        assert!(!member.data_dir.exists());
+    }
+}
+
+#[test]
+fn a_silent_server_does_not_prevent_the_start() {
+    let directory = tempfile::tempdir().unwrap();
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut member = member_at(directory.path(), &format!("http://{}", silent.local_addr().unwrap()));
+    member.start().unwrap();
+    assert!(member.log().contains("nothing is archived until the storage works"));
+}
+
+#[test]
+fn an_outage_stops_no_member_that_has_used_the_archive() {
+    let (mut cluster, archive) = start(1, &[]);
+    let member = &mut cluster.members[0];
+    let record = eventually("the member records that the archive works", || {
+        files(&member.data_dir).into_iter().find(|file| file.to_string_lossy().contains("db.archive-"))
+    });
+    member.terminate().unwrap();
+    // A cycle of links fails each request, as a lost network mount does.
+    let root = archive.path("archive");
+    fs::rename(&root, archive.path("away")).unwrap();
+    std::os::unix::fs::symlink(&root, &root).unwrap();
+    let report = output(member.command().arg("--dry-run"));
+    assert!(report.contains("warning: nothing is archived until"), "{report}");
+    member.start().unwrap();
+    member.terminate().unwrap();
+    fs::remove_file(record).unwrap();
+    assert!(refusal(member, &[]).contains("has not worked on this member yet"));
+}
+
+#[test]
+fn a_variable_starts_no_member_without_its_backups() {
+    let archive = Archive::new(None).unwrap();
+    let path = |name| archive.path(name).display().to_string();
+    std::os::unix::fs::symlink("nowhere", path("link")).unwrap();
+    let member = Member::new(&Side::Cairn.binary(), &archive.path(""), "m0", Ports::free());
+    let backups = || ("ETCD_BACKUP_DIR", path("backups"));
+    for (variables, reason) in [
+        (vec![("ETCD_ARCHIVE_URL", archive.url.clone()), ("ETCD_ARCHIVE_KEY_FILE", path("late"))], "cannot read"),
+        (vec![("ETCD_BACKUP_DIR", path("key/backups"))], "Not a directory"),
+        (vec![("ETCD_BACKUP_DIR", path("link"))], "a symbolic link has no target"),
+        (vec![backups(), ("ETCD_BACKUP_COMMAND", "cp 'a".into())], "cannot use --backup-command"),
+        (vec![backups(), ("ETCD_BACKUP_COMMAND", "true".into()), ("PATH", path(""))], "cannot run sh"),
+    ] {
+        for flags in [&[][..], &["--dry-run"]] {
+            let finished = run(member.command().args(flags).envs(variables.clone()));
+            assert!(finished.code == Some(1) && finished.text().contains(reason), "{}", finished.text());
+        }
+    }
+    assert!(!member.data_dir.exists());
 }

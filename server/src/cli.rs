@@ -29,7 +29,7 @@ pub fn main() -> ExitCode {
     if crate::proxy::is_command(&args) {
         return run(crate::proxy::run_command(args));
     }
-    let read = |path: &str| std::fs::read(path).and_then(config::decode_text);
+    let read = |path: &str| cairn_client::text::read(path);
     let loaded = config::load(args.into_iter(), &env, &read);
     let (mut config, mut notices) = match loaded {
         Loaded::Exit { code, stdout, stderr } => {

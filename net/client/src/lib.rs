@@ -31,6 +31,7 @@ pub mod referral;
 pub mod registry;
 mod resolver;
 pub mod srv;
+pub mod text;
 pub mod tls;
 
 pub use self::pool::Pool;

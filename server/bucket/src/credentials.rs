@@ -219,7 +219,7 @@ mod tests {
             ("SET AWS_ACCESS_KEY_ID=a\r$Env:AWS_SECRET_ACCESS_KEY='b='", "default"),
             ("aws_access_key_id: a\t# new\naws_secret_access_key : b= ; new", "default"),
         ] {
-            let text = &text::decode(text.as_bytes()).unwrap();
+            let text = &text::lines(text.as_bytes());
             let found = parse(text, profile).unwrap();
             assert_eq!((found.key_id.as_str(), found.secret_key.as_str()), ("a", "b="), "{text}");
             assert!(parse(text, "other").is_err());

@@ -200,7 +200,7 @@ mod tests {
     fn key_files_are_read_as_people_write_them() {
         let text =
             format!("\u{feff}# keys\r\n {} # new\r\n\r\n{}", "aB".repeat(32), STANDARD.encode([7; 32]));
-        let text = text::decode(text.as_bytes()).unwrap();
+        let text = text::lines(&text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>());
         let found: Vec<_> = Keys::parse(&text).unwrap().0.iter().map(|key| key.0).collect();
         assert_eq!(found, [[0xab; 32], [7; 32]]);
         assert!(["", "# none", "password", &"ab".repeat(31)].iter().all(|text| Keys::parse(text).is_err()));

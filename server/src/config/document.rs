@@ -1,13 +1,12 @@
 //! Decodes a configuration file into a YAML value, as leniently as etcd's parser.
 //!
-//! That parser follows YAML 1.1: the last of duplicate keys wins, `<<` merges another mapping, documents
-//! after the first are ignored, and a byte order mark selects the encoding.
+//! That parser follows YAML 1.1: the last of duplicate keys wins, `<<` merges another mapping, and documents
+//! after the first are ignored.
 //!
 //! The library yields either a scalar's value or its text, so the file is parsed twice. The first pass finds the
 //! structure and the values, and the second adds the texts.
 
 use std::fmt;
-use std::io;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -20,27 +19,6 @@ use serde_yaml_ng::{Mapping, Value};
 /// Turns a standard tag, such as `!!int`, into the local tag `!standard-int`. The library would hide a standard tag, and
 /// refuse the values of YAML 1.1, as in `!!bool yes`.
 const LOCAL_TAGS: &str = "%TAG !! !standard-\n";
-
-/// Decodes a file in the encoding that its byte order mark names, or else as UTF-8.
-///
-/// # Errors
-/// The bytes are not valid in that encoding.
-pub fn decode(bytes: Vec<u8>) -> io::Result<String> {
-    let wide = |unit: fn([u8; 2]) -> u16| {
-        let units = bytes[2..].chunks(2).map(|pair| unit([pair[0], pair.get(1).copied().unwrap_or(0)]));
-        char::decode_utf16(units).collect::<Result<String, _>>().map_err(|_| "the file is not valid UTF-16")
-    };
-    let text = match &bytes[..] {
-        [0xff, 0xfe, ..] => wide(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => wide(u16::from_be_bytes),
-        _ => {
-            let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes);
-            String::from_utf8(text.to_vec())
-                .map_err(|_| "the file is not valid UTF-8: save the file as UTF-8")
-        }
-    };
-    text.map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
-}
 
 /// Two readings of a YAML document.
 pub(super) struct Document {

@@ -57,7 +57,6 @@ use cairn_net::auth::JwtOptions;
 use cairn_net::fair::Rates;
 use cairn_net::trace::TraceOptions;
 
-pub use self::document::decode as decode_text;
 pub use self::gates::{FeatureGates, Stage};
 pub(crate) use self::login::read_login;
 pub use self::schedule::Schedule;

@@ -589,21 +589,6 @@ fn yaml_1_1_forms_are_accepted() {
 }
 
 #[test]
-fn a_byte_order_mark_selects_the_encoding() {
-    let text = "name: \u{e4}\u{1f600}\r\n";
-    let wide = |order: fn(u16) -> [u8; 2]| {
-        "\u{feff}".encode_utf16().chain(text.encode_utf16()).flat_map(order).collect()
-    };
-    for bytes in
-        [text.into(), format!("\u{feff}{text}").into(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)]
-    {
-        assert_eq!(decode_text(bytes).unwrap(), text);
-    }
-    assert_eq!(decode_text(Vec::new()).unwrap(), "");
-    assert!(decode_text(b"name: \xe4".to_vec()).unwrap_err().to_string().contains("not valid UTF-8"));
-}
-
-#[test]
 fn an_unusable_variable_fails_like_its_flag() {
     for (name, value) in [
         ("archive-url", "s3://bucket?endpoint=host:9000"),

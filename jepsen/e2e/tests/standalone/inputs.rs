@@ -1,4 +1,4 @@
-//! Passwords, transactions and TLS files from scripts: none is used only in part without a message. Jobs that scripts
+//! Passwords, transactions and TLS files from scripts: none is used only in part. Jobs that scripts
 //! start share neither their input nor a temporary file by accident.
 
 use std::ffi::OsStr;
@@ -9,6 +9,7 @@ use cairn_client::tls::Pem;
 use cairn_e2e::certificates::{Ca, Spec};
 use cairn_e2e::ctl::{Tool, cairnctl_as, ctl, enable_auth, run, run_with_input, try_ctl};
 use cairn_e2e::servers::{Side, await_ready, logged};
+use cairn_e2e::wait::wait_until;
 use cairn_harness::{Ports, Process, programs};
 
 #[test]
@@ -27,66 +28,120 @@ fn a_new_user_has_exactly_the_given_password() {
 }
 
 #[test]
-fn an_unterminated_deletion_is_refused_only_from_a_pipe() {
-    let cluster = Side::Cairn.start(1, &[]);
+fn a_missing_password_is_not_an_empty_one() {
+    let cluster = Side::Cairn.start(1, &["--bcrypt-cost=4"]);
     let url = cluster.client_url(0);
-    let txn = || Tool::Cairnctl.command_at(&url, "txn");
-    for (input, warns) in [("\ndel a\n\n\n", false), ("\ndel a\n", true), ("\ndel a\nput key 1", true)] {
-        let finished = run_with_input(&mut txn(), input);
-        assert_eq!(finished.stderr.contains("Warning"), warns, "{input:?}");
-        finished.into_result().unwrap();
-    }
-    let input = "\ndel --prefix k";
-    assert!(run_with_input(&mut txn(), input).into_result().unwrap_err().contains("has no line end"));
-    assert!(ctl(&url, "get key").contains("key"));
-
-    let path = cluster.directory().join("input");
-    std::fs::write(&path, input).unwrap();
-    assert!(txn().stdin(std::fs::File::open(path).unwrap()).output().unwrap().status.success());
-    assert!(!ctl(&url, "get key").contains("key"));
+    let add = run_with_input(&mut Tool::Cairnctl.command_at(&url, "user add ann --interactive=false"), "");
+    assert!(add.into_result().unwrap_err().contains("has no password"));
+    assert_eq!(ctl(&url, "user list"), "");
 }
 
 #[test]
-fn each_part_of_a_joined_file_applies_or_causes_a_warning() {
-    let cas = ["first", "second"].map(Ca::new);
-    let [first, second] = cas.each_ref().map(|ca| ca.revoke(&[7]));
-    let der = |list: &str| Pem::parse(list.as_bytes()).blocks.remove(0).1;
-    let cases: [(&str, Vec<u8>, bool); 8] = [
-        ("no line end", format!("{}{second}", first.trim_end()).into(), true),
-        ("a space", format!("{} {second}", first.trim_end()).into(), true),
-        ("byte order marks", format!("\u{feff}{first}\u{feff}{second}").into(), true),
-        ("DER", [der(&first), der(&second)].concat(), true),
-        ("DER and PEM", [der(&second), first.clone().into()].concat(), true),
-        ("PEM and DER", [first.clone().into(), der(&second)].concat(), false),
-        ("a comment", format!("{first}# {second}").into(), false),
-        ("a cut", format!("{first}{}", &second[..99]).into(), false),
-    ];
-    for (case, lists, applies) in cases {
-        let scratch = tempfile::tempdir().unwrap();
-        let (directory, ports) = (scratch.path(), Ports::free());
-        std::fs::write(directory.join("lists"), lists).unwrap();
-        std::fs::write(directory.join("cas"), [cas[0].pem.trim_end(), &cas[1].pem].concat()).unwrap();
-        let [current, revoked] = [("current", 6), ("revoked", 7)]
-            .map(|(name, serial)| cas[1].issue(directory, name, &Spec { serial, ..Spec::new(name) }, ""));
+fn an_unfinished_transaction_is_refused_from_a_pipe_and_from_a_file() {
+    let cluster = Side::Cairn.start(1, &[]);
+    let url = cluster.client_url(0);
+    let txn = || Tool::Cairnctl.command_at(&url, "txn");
+    let (whole, path) = ("\nput from 750\nput to 250\n\n\n", cluster.directory().join("input"));
+    for length in ["\nput from 75".len(), "\nput from 750\n".len(), whole.len() - 1] {
+        let piped = run_with_input(&mut txn(), &whole[..length]);
+        assert!(piped.code == Some(3) && piped.stderr.starts_with("Error: EOF"), "{piped:?}");
+        std::fs::write(&path, &whole[..length]).unwrap();
+        assert_eq!(txn().stdin(std::fs::File::open(&path).unwrap()).output().unwrap().status.code(), Some(3));
+    }
+    assert_eq!(ctl(&url, "get from"), "");
+    run_with_input(&mut txn(), whole).into_result().unwrap();
+    assert_eq!(ctl(&url, "get from"), "from\n750\n");
+}
+
+/// A member that trusts two CAs, each with a list that revokes one client.
+struct Revoking {
+    scratch: tempfile::TempDir,
+    lists: [String; 2],
+    url: String,
+    line: String,
+}
+
+impl Revoking {
+    fn new() -> Self {
+        let cas = ["first", "second"].map(Ca::new);
+        let (scratch, ports) = (tempfile::tempdir().unwrap(), Ports::free());
+        std::fs::write(scratch.path().join("cas"), [cas[0].pem.trim_end(), &cas[1].pem].concat()).unwrap();
+        for (name, serial) in [("current", 6), ("revoked", 7)] {
+            let files = cas[1].issue(scratch.path(), name, &Spec { serial, ..Spec::new(name) }, "");
+            let joined = [files.cert, files.key].map(|path| std::fs::read(path).unwrap()).concat();
+            std::fs::write(scratch.path().join(name), joined).unwrap();
+        }
         let url = format!("https://127.0.0.1:{}", ports.client);
         let line = format!(
-            "--listen-client-urls={url} --advertise-client-urls={url} --listen-peer-urls={} --cert-file={} \
-             --key-file={} --client-cert-auth --trusted-ca-file=cas --client-crl-file=lists",
+            "--listen-client-urls={url} --advertise-client-urls={url} --listen-peer-urls={} --cert-file=current \
+             --key-file=current --client-cert-auth --trusted-ca-file=cas --client-crl-file=lists",
             ports.peer_url(),
-            current.cert.display(),
-            current.key.display()
         );
-        let mut server = Side::Cairn.spawn(directory, "member", &line);
-        await_ready(&mut server);
-        let admitted = [current, revoked].map(|files| {
-            let mut get = Tool::Cairnctl.command_at(&url, "--cacert=cas get key");
-            get.current_dir(directory).arg("--cert").arg(files.cert).arg("--key").arg(files.key);
-            run(&mut get).into_result().is_ok()
-        });
-        assert_eq!(admitted, [true, !applies], "{case}");
-        let warnings = logged(&server, "ignoring an unreadable part of a TLS file");
-        assert_eq!(warnings.iter().any(|line| line["file"] == "lists"), !applies, "{case}");
+        Self { scratch, lists: cas.each_ref().map(|ca| ca.revoke(&[7])), url, line }
     }
+
+    fn write(&self, lists: impl AsRef<[u8]>) {
+        std::fs::write(self.scratch.path().join("lists"), lists).unwrap();
+    }
+
+    fn spawn(&self) -> Process {
+        Side::Cairn.spawn(self.scratch.path(), "member", &self.line)
+    }
+
+    fn admits(&self, name: &str) -> bool {
+        let mut get = Tool::Cairnctl.command_at(&self.url, &format!("--cacert=cas --cert={name} --key={name} get key"));
+        run(get.current_dir(self.scratch.path())).success()
+    }
+}
+
+#[test]
+fn each_part_of_a_joined_file_applies_or_the_start_fails() {
+    type Join = fn(&str, &str) -> Vec<u8>;
+    fn der(list: &str) -> Vec<u8> {
+        Pem::parse(list.as_bytes()).unwrap().blocks.remove(0).1
+    }
+    let cases: [(&str, Join, bool); 11] = [
+        ("no line end", |first, second| format!("{}{second}", first.trim_end()).into(), true),
+        ("a space", |first, second| format!("{} {second}# end", first.trim_end()).into(), true),
+        ("byte order marks", |first, second| format!("\u{feff}{first}\u{feff}{second}").into(), true),
+        ("DER", |first, second| [der(first), der(second)].concat(), true),
+        ("DER and PEM", |first, second| [der(second), first.into()].concat(), true),
+        ("PEM and DER", |first, second| [first.into(), der(second)].concat(), false),
+        ("a comment", |first, second| format!("{first}# {second}").into(), false),
+        ("a cut", |first, second| format!("{first}{}", &second[..99]).into(), false),
+        ("a cut in DER", |first, second| [&der(first)[..], &der(second)[..1]].concat(), false),
+        ("a cut in a description", |first, _| format!("{first}Certificate Revocation List").into(), false),
+        ("no list", |_, _| Vec::new(), false),
+    ];
+    for (case, join, is_whole) in cases {
+        let member = Revoking::new();
+        member.write(join(&member.lists[0], &member.lists[1]));
+        let mut server = member.spawn();
+        if is_whole {
+            await_ready(&mut server);
+            assert!(member.admits("current") && !member.admits("revoked"), "{case}");
+        } else {
+            assert_eq!(server.wait_exit().unwrap().code(), Some(1), "{case}");
+            assert!(server.log().contains("malformed revocation list in lists: "), "{case}: {}", server.log());
+        }
+    }
+}
+
+#[test]
+fn a_member_keeps_the_last_whole_revocation_list() {
+    let member = Revoking::new();
+    let whole = member.lists.concat();
+    member.write(&whole);
+    let mut server = member.spawn();
+    await_ready(&mut server);
+    member.write(&whole[..whole.len() - 100]);
+    // A handshake makes the member look at its files.
+    wait_until("the member has read the file", || {
+        member.admits("current") && !logged(&server, "cannot reload TLS files; keeping the previous files").is_empty()
+    });
+    assert!(!member.admits("revoked"));
+    member.write(&member.lists[0]);
+    wait_until("a whole file applies", || member.admits("revoked"));
 }
 
 #[test]

@@ -1,96 +1,26 @@
 //! Reads certificates, keys, CA bundles and revocation lists.
 //!
-//! These files are often pasted together by hand, so they may have a byte order mark, Windows line endings,
-//! indentation, and comments between the PEM blocks, or no line end there. Errors name the file, and use etcd's
-//! message where one exists. A file that is used only in part causes a warning.
+//! Invariant: a file is used whole or not at all. Errors name the file, and use etcd's message where one exists.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::DistinguishedName;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use super::TlsError;
 use super::certificate::{Certificate, hexadecimal};
+use super::der::SEQUENCE;
+use super::pem::Pem;
 use super::profile::check_key_size;
 
 /// The limit for the CAs' names in a certificate request. Java refuses handshake messages above 32 KiB.
 const HINTS_BYTES_MAX: usize = 30 << 10;
-
-/// The blocks of a PEM file.
-#[derive(Debug)]
-pub struct Pem {
-    /// The label and the contents of each block.
-    pub blocks: Vec<(String, Vec<u8>)>,
-    /// Whether the file also has a damaged block, a PKCS #7 bundle, or a part that is not text.
-    is_partial: bool,
-}
-
-impl Pem {
-    /// Parses a file. As in Go, a damaged block is skipped.
-    pub fn parse(bytes: &[u8]) -> Self {
-        let mut text = String::new();
-        // Each of several joined files may begin with a byte order mark.
-        for line in String::from_utf8_lossy(bytes).split(['\r', '\n', '\u{feff}']).map(str::trim) {
-            text.push('\n');
-            // After any other text, such as `#`, a block may have been disabled on purpose.
-            if line.starts_with("-----END ") {
-                text.push_str(&line.replace("-----BEGIN ", "\n-----BEGIN "));
-            } else {
-                text.push_str(line);
-            }
-        }
-        let decode = |block: &str| {
-            let (label, rest) = block.split_once("-----")?;
-            let (base64, _) = rest.split_once("\n-----END ")?;
-            // The decoder knows only some labels.
-            let block = format!("-----BEGIN CERTIFICATE-----{base64}\n-----END CERTIFICATE-----\n");
-            let der = CertificateDer::from_pem_slice(block.as_bytes()).ok()?;
-            Some((label.to_owned(), der.to_vec()))
-        };
-        let blocks: Vec<_> = text.split("\n-----BEGIN ").skip(1).filter_map(decode).collect();
-        let is_unmatched = |marker: &str| text.matches(marker).count() > blocks.len();
-        let is_binary = bytes.iter().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace());
-        let has_bundle = blocks.iter().any(|(label, _)| label == "PKCS7");
-        let is_partial =
-            is_unmatched("\n-----BEGIN ") || is_unmatched("\n-----END ") || is_binary || has_bundle;
-        Self { blocks, is_partial }
-    }
-
-    /// Describes a file that lacks the wanted block, for an error message.
-    fn describe(bytes: &[u8]) -> String {
-        let text = String::from_utf8_lossy(bytes);
-        let pem = Self::parse(bytes);
-        let labels: BTreeSet<_> = pem.blocks.iter().map(|(label, _)| label.as_str()).collect();
-        let form = match bytes {
-            _ if bytes.trim_ascii().is_empty() => "is empty",
-            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'-', 0, ..] | [0, b'-', ..] => {
-                "is in UTF-16; save it as UTF-8"
-            }
-            [0x30, 0x81..=0x84, ..] | [0x30, _, 0x02, ..] => {
-                "is binary, such as DER or PKCS #12; convert it to PEM"
-            }
-            _ if text.starts_with("LS0tLS1CRUdJ") => "is encoded in base64; decode it",
-            _ if text.contains("-----\\n") => "has the characters \\n in place of line ends",
-            _ if text.matches("-----BEGIN ").count() > pem.blocks.len() => {
-                "has a block that is cut off or damaged, or whose BEGIN and END are not on lines of their own"
-            }
-            _ if labels.is_empty() => "has no PEM block",
-            _ => return format!("the file has only {}", Vec::from_iter(labels).join(", ")),
-        };
-        format!("the file {form}")
-    }
-
-    /// Returns the contents of the blocks whose label is wanted.
-    fn select(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<Vec<u8>> {
-        self.blocks.iter().filter(|(label, _)| is_wanted(label)).map(|(_, der)| der.clone()).collect()
-    }
-}
 
 /// A certificate with its key.
 #[derive(Debug)]
@@ -126,34 +56,51 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     })
 }
 
-fn warn_of_ignored_part(path: &Path) {
-    tracing::warn!(file = %path.display(), "ignoring an unreadable part of a TLS file");
+/// Returns a PEM file's blocks of the wanted kind, which are at least one. `failed` adds the file's name to a reason.
+fn read_blocks(
+    path: &Path,
+    is_wanted: impl Fn(&str) -> bool,
+    failed: impl Fn(&dyn Display) -> String,
+) -> Result<Vec<Vec<u8>>, TlsError> {
+    let pem = Pem::parse(&read(path)?).map_err(|error| TlsError(failed(&error)))?;
+    match pem.select(is_wanted) {
+        found if found.is_empty() => Err(TlsError(failed(&pem.describe()))),
+        found => Ok(found.into_iter().map(<[u8]>::to_vec).collect()),
+    }
+}
+
+/// Parses the certificates of the file at `path`.
+fn parse_all(path: &Path, listed: Vec<Vec<u8>>) -> Result<Vec<(CertificateDer<'static>, Certificate)>, TlsError> {
+    let malformed =
+        |number| TlsError(format!("x509: malformed certificate ({}): certificate {number} is damaged", path.display()));
+    (1..).zip(listed).map(|(number, der)| parse(der.into()).ok_or_else(|| malformed(number))).collect()
+}
+
+fn parse(der: CertificateDer<'static>) -> Option<(CertificateDer<'static>, Certificate)> {
+    Certificate::parse(&der).map(|parsed| (der, parsed))
 }
 
 /// Reads a certificate chain and its key, which may be in the same file.
 pub(super) fn identity(cert: &Path, key: &Path) -> Result<Identity, TlsError> {
-    let bytes = read(cert)?;
-    let pem = Pem::parse(&bytes);
-    let chain = pem.select(|label| label == "CERTIFICATE");
-    let chain: Vec<_> = chain.into_iter().map(CertificateDer::from).collect();
-    let found = read(key)?;
-    let Some(leaf) = chain.first() else {
-        let text = "tls: failed to find any PEM data in certificate input";
-        return Err(TlsError(format!("{text} ({}): {}", cert.display(), Pem::describe(&bytes))));
+    let failed = |why: &dyn Display| {
+        format!("tls: failed to find any PEM data in certificate input ({}): {why}", cert.display())
     };
-    let unreadable = || TlsError(format!("x509: malformed certificate ({})", cert.display()));
-    let certificate = Certificate::parse(leaf).ok_or_else(unreadable)?;
+    let listed = read_blocks(cert, |label| label == "CERTIFICATE", failed)?;
+    let (chain, mut parsed): (Vec<_>, Vec<_>) = parse_all(cert, listed)?.into_iter().unzip();
+    let certificate = parsed.swap_remove(0);
     check_key_size(certificate.rsa_bits)
         .map_err(|fault| TlsError(format!("{fault} ({})", cert.display())))?;
-    let keys =
-        Pem::parse(&found).select(|label| label.ends_with("PRIVATE KEY") && !label.starts_with("ENCRYPTED"));
+    let no_key = |why: &dyn Display| {
+        TlsError(format!("tls: failed to find any PEM data in key input ({}): {why}", key.display()))
+    };
+    let pem = Pem::parse(&read(key)?).map_err(|error| no_key(&error))?;
+    let keys = pem.select(|label| label.ends_with("PRIVATE KEY") && !label.starts_with("ENCRYPTED"));
     let key_der = keys.first().ok_or_else(|| {
+        if pem.select(|label| label.starts_with("ENCRYPTED")).is_empty() {
+            return no_key(&pem.describe());
+        }
         let key = key.display();
-        TlsError(if String::from_utf8_lossy(&found).contains("ENCRYPTED") {
-            format!("tls: the private key is encrypted; decrypt it first, e.g. with `openssl pkey` ({key})")
-        } else {
-            format!("tls: failed to find any PEM data in key input ({key}): {}", Pem::describe(&found))
-        })
+        TlsError(format!("tls: the private key is encrypted; decrypt it first, e.g. with `openssl pkey` ({key})"))
     })?;
     let failed = |why: &str| TlsError(format!("tls: {why} ({}, {})", cert.display(), key.display()));
     let signing_key = signing_key(key_der).ok_or_else(|| {
@@ -162,9 +109,6 @@ pub(super) fn identity(cert: &Path, key: &Path) -> Result<Identity, TlsError> {
     // rustls has this check too, but it rejects certificates of version 1.
     if signing_key.public_key().is_some_and(|public| *public != *certificate.public_key) {
         return Err(failed("private key does not match public key"));
-    }
-    if pem.is_partial {
-        warn_of_ignored_part(cert);
     }
     Ok(Identity { key: Arc::new(CertifiedKey::new(chain, signing_key)), certificate })
 }
@@ -181,17 +125,12 @@ fn signing_key(der: &[u8]) -> Option<Arc<dyn SigningKey>> {
 
 /// Reads a CA bundle.
 pub(super) fn trust_store(path: &Path) -> Result<TrustStore, TlsError> {
-    let bytes = read(path)?;
-    let pem = Pem::parse(&bytes);
-    let listed = pem.select(|label| label.ends_with("CERTIFICATE"));
-    if listed.is_empty() {
-        return Err(TlsError(format!("no CA certificate in {}: {}", path.display(), Pem::describe(&bytes))));
-    }
-    let count = listed.len();
-    let trusted = parse_all(listed.into_iter().map(CertificateDer::from));
-    if pem.is_partial || trusted.len() < count {
-        warn_of_ignored_part(path);
-    }
+    let listed = read_blocks(
+        path,
+        |label| label.ends_with("CERTIFICATE"),
+        |why| format!("cannot read the CA certificates in {}: {why}", path.display()),
+    )?;
+    let trusted = parse_all(path, listed)?;
     let mut names = BTreeSet::new();
     for (_, certificate) in &trusted {
         names.insert(&certificate.subject_der);
@@ -210,37 +149,36 @@ pub(super) fn trust_store(path: &Path) -> Result<TrustStore, TlsError> {
 
 /// Loads the system's CAs. An empty store is not an error, but then every certificate is rejected.
 pub(super) fn system_trust_store() -> TrustStore {
-    TrustStore { trusted: parse_all(rustls_native_certs::load_native_certs().certs), hints: Vec::new() }
-}
-
-fn parse_all(
-    listed: impl IntoIterator<Item = CertificateDer<'static>>,
-) -> Vec<(CertificateDer<'static>, Certificate)> {
-    listed.into_iter().filter_map(|der| Certificate::parse(&der).map(|parsed| (der, parsed))).collect()
+    let listed = rustls_native_certs::load_native_certs().certs;
+    TrustStore { trusted: listed.into_iter().filter_map(parse).collect(), hints: Vec::new() }
 }
 
 /// Reads revocation lists: any number in DER, followed by any number in PEM.
 pub(super) fn revocations(path: &Path) -> Result<Revocations, TlsError> {
     let bytes = read(path)?;
-    let malformed = || TlsError(format!("malformed revocation list in {}", path.display()));
+    let malformed = |why: &dyn Display| TlsError(format!("malformed revocation list in {}: {why}", path.display()));
+    let damaged = |before: usize| malformed(&format_args!("list {} is cut off or damaged", before + 1));
     let (mut parsed, mut rest) = (Vec::new(), bytes.as_slice());
     while let Ok((next, list)) = CertificateRevocationList::from_der(rest) {
         parsed.push(list);
         rest = next;
     }
-    let pem = Pem::parse(rest);
-    let encoded = pem.select(|label| label == "X509 CRL");
-    for der in &encoded {
-        parsed.push(CertificateRevocationList::from_der(der).map_err(|_| malformed())?.1);
+    if rest.first() == Some(&SEQUENCE) {
+        return Err(damaged(parsed.len()));
+    }
+    let pem = Pem::parse(rest).map_err(|error| malformed(&error))?;
+    for der in pem.select(|label| label.ends_with("CRL")) {
+        match CertificateRevocationList::from_der(der) {
+            Ok(([], list)) => parsed.push(list),
+            _ => return Err(damaged(parsed.len())),
+        }
     }
     if parsed.is_empty() {
-        // A list may be in DER, so a binary file needs no conversion.
-        let form =
-            if bytes.starts_with(&[0x30]) { String::new() } else { format!(": {}", Pem::describe(&bytes)) };
-        return Err(TlsError(format!("{}{form}", malformed().0)));
+        return Err(malformed(&pem.describe()));
     }
-    if pem.is_partial {
-        warn_of_ignored_part(path);
+    // `openssl crl -text` describes each list before its block, so such text is the beginning of a missing list.
+    if let Some(line) = pem.trailing_line {
+        return Err(malformed(&format_args!("no list follows the text at line {line}, so the file may be cut off")));
     }
     let lists = parsed.iter().map(|list| {
         let serials = list.iter_revoked_certificates().map(|revoked| hexadecimal(revoked.raw_serial()));

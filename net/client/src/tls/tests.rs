@@ -191,28 +191,43 @@ async fn a_write_after_a_rejection_fails_with_the_alert() {
 }
 
 #[test]
-fn a_damaged_block_does_not_hide_the_rest_of_a_bundle() {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    let [first, second] = ["first", "second"].map(|name| TestCa::new(name).pem);
-    std::fs::write(&file, format!("{}\n{}{second}", &first[..99], first.replacen('M', "?", 1))).unwrap();
-    let trusted = files::trust_store(file.path()).unwrap().trusted;
-    assert_eq!(trusted.iter().map(|(_, ca)| &ca.common_name).collect::<Vec<_>>(), ["second"]);
+fn a_damaged_block_fails_a_bundle_a_chain_and_a_key() {
+    let directory = tempfile::tempdir().unwrap();
+    let ca = TestCa::new("ca");
+    let options = ca.options(directory.path(), "server", &["127.0.0.1"], 9);
+    let mut lines: Vec<&str> = ca.pem.lines().collect();
+    lines.remove(2);
+    for path in [&options.trusted_ca_file, &options.cert_file, &options.key_file].map(|it| it.as_ref().unwrap()) {
+        let whole = std::fs::read_to_string(path).unwrap();
+        // A key file's certificates are not parsed.
+        let without_a_line = (Some(path) != options.key_file.as_ref()).then(|| lines.join("\n"));
+        for damaged in [ca.pem[..99].to_owned(), ca.pem.replacen('M', "?", 1)].into_iter().chain(without_a_line) {
+            std::fs::write(path, format!("{whole}{damaged}")).unwrap();
+            for error in [Acceptor::open(&options, false).unwrap_err(), Connector::open(&options).unwrap_err()] {
+                assert!(error.0.contains("damaged") && error.0.contains(path.to_str().unwrap()), "{error}");
+            }
+        }
+        std::fs::write(path, format!("\u{feff}{whole}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>())
+            .unwrap();
+        Acceptor::open(&options, false).unwrap();
+    }
 }
 
 #[test]
 fn the_error_for_an_unusable_file_names_its_form() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let pem = TestCa::new("ca").pem;
-    let wide = format!("\u{feff}{pem}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let wide = pem.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for (bytes, form) in [
         (b"\n".to_vec(), "is empty"),
-        (wide, "is in UTF-16"),
-        (files::Pem::parse(pem.as_bytes()).blocks.remove(0).1, "such as DER"),
+        (wide, "in UTF-8"),
+        (Pem::parse(pem.as_bytes()).unwrap().blocks.remove(0).1, "such as DER"),
         (b"LS0tLS1CRUdJTiBDRVJU".to_vec(), "encoded in base64"),
         (pem.replace('\n', "\\n").into(), "in place of line ends"),
         (pem.replace('\n', " ").into(), "lines of their own"),
         (pem[..99].into(), "cut off"),
-        (pem.replace("CERTIFICATE", "PKCS7").into(), "has only PKCS7"),
+        (pem.replace("CERTIFICATE", "PKCS7").into(), "is a PKCS7 bundle"),
+        (pem.replace("CERTIFICATE", "PUBLIC KEY").into(), "has only PUBLIC KEY"),
     ] {
         std::fs::write(&file, bytes).unwrap();
         let path = file.path();

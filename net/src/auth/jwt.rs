@@ -265,10 +265,14 @@ fn read_token(token: &str, method: &str, verifier: &Verifier) -> Option<Claims> 
 /// Reads the private and the public key file. A file that is not configured reads as empty.
 fn read_files(options: &JwtOptions) -> Result<Vec<Vec<u8>>, String> {
     let read = |file: &Option<PathBuf>| match file {
-        Some(file) => std::fs::read(file).map_err(|error| {
-            tracing::error!(file = %file.display(), %error, "problem loading JWT options");
-            "auth: invalid auth options".to_owned()
-        }),
+        Some(file) => match std::fs::read(file) {
+            // A file that is being rewritten must not pass for a key that is not configured.
+            Ok(bytes) if bytes.is_empty() => Err(format!("auth: missing key data: {} is empty", file.display())),
+            read => read.map_err(|error| {
+                tracing::error!(file = %file.display(), %error, "problem loading JWT options");
+                "auth: invalid auth options".to_owned()
+            }),
+        },
         None => Ok(Vec::new()),
     };
     Ok(vec![read(&options.private_key)?, read(&options.public_key)?])
@@ -277,6 +281,7 @@ fn read_files(options: &JwtOptions) -> Result<Vec<Vec<u8>>, String> {
 fn read_keys(method: Method, files: Vec<Vec<u8>>) -> Result<Keys, String> {
     let (private, public) = (&files[0], &files[1]);
     let rejected = |what: &str| format!("auth: the {what} key cannot be read");
+    let parse = |what, pem| Pem::parse(pem).map_err(|error| format!("{}: {error}", rejected(what)));
     let missing = || "auth: missing key data".to_owned();
     let signer = match method {
         Method::Hmac(algorithm) if !private.is_empty() => {
@@ -284,7 +289,7 @@ fn read_keys(method: Method, files: Vec<Vec<u8>>) -> Result<Keys, String> {
         }
         Method::Hmac(_) => return Err(missing()),
         _ if private.is_empty() => None,
-        _ => Some(read_private(method, private).ok_or_else(|| rejected("private"))?),
+        _ => Some(read_private(method, parse("private", private)?).ok_or_else(|| rejected("private"))?),
     };
     let algorithm: &'static dyn VerificationAlgorithm = match method {
         Method::Rsa(_, algorithm) | Method::Ecdsa(_, algorithm) => algorithm,
@@ -306,7 +311,7 @@ fn read_keys(method: Method, files: Vec<Vec<u8>>) -> Result<Keys, String> {
     let given = match method {
         Method::Hmac(_) => None,
         _ if public.is_empty() => None,
-        _ => Some(verifier(algorithm, read_public(public).ok_or_else(|| rejected("public"))?)),
+        _ => Some(verifier(algorithm, read_public(parse("public", public)?).ok_or_else(|| rejected("public"))?)),
     };
     if let (Some(signer), Some(given)) = (&signer, &given) {
         let probe = b"the two keys are one pair";
@@ -322,9 +327,9 @@ fn verifier(algorithm: &'static dyn VerificationAlgorithm, key: Vec<u8>) -> Veri
     Verifier::Public(UnparsedPublicKey::new(algorithm, key))
 }
 
-fn read_private(method: Method, pem: &[u8]) -> Option<Signer> {
+fn read_private(method: Method, pem: Pem) -> Option<Signer> {
     let (label, der) =
-        Pem::parse(pem).blocks.into_iter().find(|(label, _)| label.ends_with("PRIVATE KEY"))?;
+        pem.blocks.into_iter().find(|(label, _)| label.ends_with("PRIVATE KEY"))?;
     Some(match method {
         Method::Rsa(encoding, _) if label == "RSA PRIVATE KEY" => {
             Signer::Rsa(RsaKeyPair::from_der(&der).ok()?, encoding)
@@ -340,8 +345,8 @@ fn read_private(method: Method, pem: &[u8]) -> Option<Signer> {
 }
 
 /// Extracts the public key from a key file or a certificate.
-fn read_public(pem: &[u8]) -> Option<Vec<u8>> {
-    let (label, der) = Pem::parse(pem)
+fn read_public(pem: Pem) -> Option<Vec<u8>> {
+    let (label, der) = pem
         .blocks
         .into_iter()
         .find(|(label, _)| label.ends_with("PUBLIC KEY") || label == "CERTIFICATE")?;

@@ -16,7 +16,7 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer};
 use super::TlsError;
 use super::certificate::{Certificate, hexadecimal};
 use super::der::SEQUENCE;
-use super::pem::Pem;
+use super::pem::{Pem, PemError};
 use super::profile::check_key_size;
 
 /// The limit for the CAs' names in a certificate request. Java refuses handshake messages above 32 KiB.
@@ -62,11 +62,21 @@ fn read_blocks(
     is_wanted: impl Fn(&str) -> bool,
     failed: impl Fn(&dyn Display) -> String,
 ) -> Result<Vec<Vec<u8>>, TlsError> {
-    let pem = Pem::parse(&read(path)?).map_err(|error| TlsError(failed(&error)))?;
+    let pem = read_pem(path, &failed)?;
     match pem.select(is_wanted) {
         found if found.is_empty() => Err(TlsError(failed(&pem.describe()))),
         found => Ok(found.into_iter().map(<[u8]>::to_vec).collect()),
     }
+}
+
+/// Reads a PEM file. `failed` words the error for a file that is unusable from its beginning.
+fn read_pem(path: &Path, failed: impl Fn(&dyn Display) -> String) -> Result<Pem, TlsError> {
+    Pem::parse(&read(path)?).map_err(|error| match error {
+        PemError::Damaged(2..) | PemError::Stray(2..) | PemError::Bundle(2..) => {
+            TlsError(format!("cannot use {}: {error}", path.display()))
+        }
+        _ => TlsError(failed(&error)),
+    })
 }
 
 /// Parses the certificates of the file at `path`.
@@ -90,14 +100,13 @@ pub(super) fn identity(cert: &Path, key: &Path) -> Result<Identity, TlsError> {
     let certificate = parsed.swap_remove(0);
     check_key_size(certificate.rsa_bits)
         .map_err(|fault| TlsError(format!("{fault} ({})", cert.display())))?;
-    let no_key = |why: &dyn Display| {
-        TlsError(format!("tls: failed to find any PEM data in key input ({}): {why}", key.display()))
-    };
-    let pem = Pem::parse(&read(key)?).map_err(|error| no_key(&error))?;
+    let no_key =
+        |why: &dyn Display| format!("tls: failed to find any PEM data in key input ({}): {why}", key.display());
+    let pem = read_pem(key, no_key)?;
     let keys = pem.select(|label| label.ends_with("PRIVATE KEY") && !label.starts_with("ENCRYPTED"));
     let key_der = keys.first().ok_or_else(|| {
         if pem.select(|label| label.starts_with("ENCRYPTED")).is_empty() {
-            return no_key(&pem.describe());
+            return TlsError(no_key(&pem.describe()));
         }
         let key = key.display();
         TlsError(format!("tls: the private key is encrypted; decrypt it first, e.g. with `openssl pkey` ({key})"))
@@ -128,7 +137,7 @@ pub(super) fn trust_store(path: &Path) -> Result<TrustStore, TlsError> {
     let listed = read_blocks(
         path,
         |label| label.ends_with("CERTIFICATE"),
-        |why| format!("cannot read the CA certificates in {}: {why}", path.display()),
+        |why| format!("no CA certificate in {}: {why}", path.display()),
     )?;
     let trusted = parse_all(path, listed)?;
     let mut names = BTreeSet::new();

@@ -20,6 +20,9 @@ use serde_yaml_ng::{Mapping, Value};
 /// refuse the values of YAML 1.1, as in `!!bool yes`.
 const LOCAL_TAGS: &str = "%TAG !! !standard-\n";
 
+/// The parser's time for each token grows with the number of open brackets, and it limits the depth only afterwards.
+const OPEN_BRACKETS_MAX: usize = 1000;
+
 /// Two readings of a YAML document.
 pub(super) struct Document {
     /// The document in which a number or a boolean is a string if its value would print differently, as `1.10` does.
@@ -30,10 +33,29 @@ pub(super) struct Document {
 
 /// Parses the first YAML document of a file.
 pub(super) fn first(text: &str) -> Result<Document, serde_yaml_ng::Error> {
+    if open_brackets(text) > OPEN_BRACKETS_MAX {
+        return Err(serde_yaml_ng::Error::custom(format!("exceeded max depth of {OPEN_BRACKETS_MAX}")));
+    }
     // A directive needs the marker of a document's start, which the file may have already.
     let local = ["", "---\n"].iter().filter_map(|marker| parse(&format!("{LOCAL_TAGS}{marker}{text}")).ok());
     // An error comes from the unchanged text, so that its line is right.
     local.take(1).find(|document| document.typed.is_mapping()).map_or_else(|| parse(text), Ok)
+}
+
+/// Returns an upper bound of the number of brackets that are open at once. A bracket after the possible start of a string, a
+/// comment or a tag may be mere text, so it closes none of the earlier brackets.
+fn open_brackets(text: &str) -> usize {
+    let (mut most, mut open, mut closable) = (0, 0, 0);
+    for byte in text.bytes() {
+        match byte {
+            b'[' | b'{' => (open, closable) = (open + 1, closable + 1),
+            b']' | b'}' if closable > 0 => (open, closable) = (open - 1, closable - 1),
+            b'"' | b'\'' | b'#' | b'!' => closable = 0,
+            _ => {}
+        }
+        most = most.max(open);
+    }
+    most
 }
 
 fn parse(text: &str) -> Result<Document, serde_yaml_ng::Error> {

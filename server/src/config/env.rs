@@ -68,7 +68,8 @@ pub(super) fn apply(
     }
     for (key, value) in env.iter().filter(|(key, _)| key.starts_with("ETCD_")) {
         if !used.contains(key) && !SPECIAL.contains(&key.as_str()) {
-            let pair = format!("{key}={value}");
+            // Other programs' variables include passwords, such as `ETCD_ROOT_PASSWORD`.
+            let pair = format!("{key}={}", if value.is_empty() { "" } else { "***" });
             let mut fields = vec![("environment-variable", pair.as_str())];
             let name = key["ETCD_".len()..].to_ascii_lowercase().replace('_', "-");
             if let Some((_, instead)) = REMOVED.iter().find(|(removed, _)| *removed == name) {
@@ -82,5 +83,8 @@ pub(super) fn apply(
 
 /// Returns whether a value must be masked in the log. etcd logs every value, including passwords.
 fn secret(name: &str) -> bool {
-    matches!(name, "discovery-password" | "discovery-user" | "dns-user")
+    matches!(
+        name,
+        "backup-command" | "discovery-password" | "discovery-proxy" | "discovery-token" | "discovery-user" | "dns-user"
+    )
 }

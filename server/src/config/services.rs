@@ -178,7 +178,8 @@ pub(super) fn archive(values: &Values) -> Result<Option<ArchiveOptions>, ConfigE
         };
     };
     let store = StoreOptions {
-        location: url.parse().map_err(invalid("archive-url"))?,
+        // A mistaken URL may contain a secret, so the error does not quote it.
+        location: url.parse().map_err(|error| ConfigError::new(format!("--archive-url: {error}")))?,
         key_file: text("archive-key-file").map(Into::into),
         credentials: text("archive-credentials")
             .map(str::parse)

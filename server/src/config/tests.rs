@@ -304,7 +304,7 @@ fn environment_rules() {
         "recognized and used environment variable",
         vec![field("variable-name", "ETCD_NAME"), field("variable-value", "a")]
     )));
-    for unknown in ["ETCD_FOO=1", "ETCD_PRE_VOTE="] {
+    for unknown in ["ETCD_FOO=***", "ETCD_PRE_VOTE="] {
         let fields = vec![field("environment-variable", unknown)];
         assert!(messages.contains(&(LogLevel::Warn, "unrecognized environment variable", fields)));
     }
@@ -586,6 +586,16 @@ fn yaml_1_1_forms_are_accepted() {
         )],
     ));
     assert_eq!(c.client_tls.options.cipher_suites.len(), 2);
+}
+
+#[test]
+fn deep_nesting_is_refused_and_many_brackets_are_not() {
+    let load = |value: &str| run_env(&["--config-file=f"], &[], &[("f", &format!("unknown: {value}"))]);
+    for level in ["[", "{a: ", "[\"]\", ", "[ # ]\n "] {
+        assert!(exit(load(&level.repeat(60_000))).2.contains("exceeded max depth"), "{level}");
+    }
+    assert!(exit(load(&format!("\n{}", "- ".repeat(60_000)))).2.contains("recursion limit exceeded"));
+    config(load(&format!("[{}]", "'http://[::1]:2379', ".repeat(2000))));
 }
 
 #[test]

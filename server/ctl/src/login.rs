@@ -1,6 +1,6 @@
 //! `--user`, `--password` and `--auth-jwt-token`, and the password prompt.
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 use std::os::fd::AsRawFd;
 
 use clap::Args;
@@ -80,7 +80,7 @@ pub(crate) fn read_password(prompt: &str) -> Outcome<String> {
     let read = || {
         print(prompt.as_bytes())?;
         io::stdout().flush()?;
-        let line = read_line();
+        let line = read_password_line();
         print(b"\n")?;
         line
     };
@@ -96,6 +96,14 @@ fn without_echo<T>(terminal: &impl AsRawFd, read: impl FnOnce() -> T) -> io::Res
     let outcome = read();
     tcsetattr(terminal.as_raw_fd(), SetArg::TCSANOW, &original)?;
     Ok(outcome)
+}
+
+/// Reads a password from stdin. An empty input means that its writer has failed, and an empty password would admit anybody.
+pub(crate) fn read_password_line() -> Outcome<String> {
+    if io::stdin().lock().fill_buf()?.is_empty() {
+        return Err(CtlError::args("EOF: the standard input has no password"));
+    }
+    read_line()
 }
 
 /// Reads a line from stdin, without its line ending.

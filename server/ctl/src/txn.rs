@@ -1,13 +1,12 @@
 //! `txn`: reads the comparisons, the success requests and the failure requests from stdin. An empty line ends
-//! each list. Unlike in etcdctl, the end of a file ends the remaining lists, because shells and templates drop final line
-//! ends. Such an input may also have been cut off, so it causes a warning. A cut within a deletion can widen its range, so
-//! an unterminated deletion from a pipe is refused.
+//! each list. As in etcdctl, an input that ends earlier is refused: its writer may have failed halfway, and a file may have
+//! been cut off too.
 //!
 //! Each request is a command line of `put`, `get` or `del`.
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
-use std::io::{BufRead, IsTerminal as _};
+use std::io::BufRead;
 
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -16,7 +15,6 @@ use cairn_client::proto::etcdserverpb::request_op::Request;
 use cairn_client::proto::etcdserverpb::response_op::Response;
 use clap::{Args, Parser};
 use prost::Message as _;
-use rustix::fs::{FileType, fstat};
 
 use crate::args::Words;
 use crate::client::Client;
@@ -45,30 +43,6 @@ enum Operation {
     Del(kv::DelArgs),
 }
 
-/// Where the input comes from, which decides what an early end means.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Source {
-    Terminal,
-    File,
-    /// Any other input, whose writer may have failed halfway.
-    Pipe,
-}
-
-impl Source {
-    fn of_stdin() -> Self {
-        let stdin = std::io::stdin();
-        if stdin.is_terminal() {
-            Self::Terminal
-        } else if fstat(&stdin)
-            .is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile)
-        {
-            Self::File
-        } else {
-            Self::Pipe
-        }
-    }
-}
-
 /// Runs `txn`.
 pub(crate) async fn txn(client: &Client, args: TxnArgs) -> Outcome {
     if !args.words.args.is_empty() {
@@ -76,7 +50,7 @@ pub(crate) async fn txn(client: &Client, args: TxnArgs) -> Outcome {
     }
     client.check().await?;
     // Read before connecting, because the server would close a connection that is idle while the user types.
-    let request = read(&mut std::io::stdin().lock(), args.interactive, Source::of_stdin())?;
+    let request = read(&mut std::io::stdin().lock(), args.interactive)?;
     let mut kv = KvClient::new(client.connect().await?).max_decoding_message_size(usize::MAX);
     let response = client.call(kv.txn(request)).await?;
     match client.format {
@@ -88,57 +62,42 @@ pub(crate) async fn txn(client: &Client, args: TxnArgs) -> Outcome {
     }
 }
 
-fn read(input: &mut dyn BufRead, interactive: bool, source: Source) -> Outcome<pb::TxnRequest> {
-    let mut input = Lines { input, ready: VecDeque::new(), has_started: false, ends_within_line: false };
-    let mut is_cut_short = false;
-    let mut list = |prompt: &str| -> Outcome<Vec<String>> {
+fn read(input: &mut dyn BufRead, interactive: bool) -> Outcome<pb::TxnRequest> {
+    let mut input = Lines { input, ready: VecDeque::new(), has_started: false };
+    let mut list = |name: &str, hint: &str| -> Outcome<Vec<String>> {
         if interactive {
-            output::print_line(prompt)?;
+            output::print_line(&format!("{name}{hint}:"))?;
         }
         let mut lines = Vec::new();
-        while let Some(line) = input.read()? {
-            if line.is_empty() {
-                return Ok(lines);
+        loop {
+            match input.read()? {
+                Some(line) if line.is_empty() => return Ok(lines),
+                Some(line) => lines.push(line),
+                // For a user who types, the end of the input cancels the transaction.
+                None if interactive || !input.has_started => return Err(invalid("EOF")),
+                None => {
+                    return Err(invalid(format!(
+                        "EOF: the input ends within the {name}; end each of the three lists with an empty line"
+                    )));
+                }
             }
-            lines.push(line);
-        }
-        is_cut_short = true;
-        let ends_in_quote = lines.last().is_some_and(|line| crate::words::has_unpaired_quote(line));
-        // For a user who types, the end of the input cancels the transaction.
-        if interactive || source == Source::Terminal || ends_in_quote {
-            Err(invalid("EOF"))
-        } else {
-            Ok(lines)
         }
     };
-    let compares = list("compares:")?;
+    let compares = list("compares", "")?;
     let compare = compares.iter().map(|line| compare(line).map_err(invalid)).collect::<Outcome<_>>()?;
-    let mut requests =
-        |prompt| -> Outcome<Vec<pb::RequestOp>> { list(prompt)?.iter().map(|line| request(line)).collect() };
-    let success = requests("success requests (get, put, del):")?;
-    let failure = requests("failure requests (get, put, del):")?;
-    if is_cut_short {
-        let last = failure.last().or(success.last()).ok_or_else(|| invalid("EOF"))?;
-        let deletes = matches!(last.request, Some(Request::RequestDeleteRange(_)));
-        if deletes && input.ends_within_line && source == Source::Pipe {
-            return Err(invalid(
-                "EOF: the last line deletes keys and has no line end, so the input may have been cut off; end that line",
-            ));
-        }
-        eprintln!(
-            "Warning: the input may have been cut off. End each of its three lists with an empty line."
-        );
-    }
+    let mut requests = |name| -> Outcome<Vec<pb::RequestOp>> {
+        list(name, " (get, put, del)")?.iter().map(|line| request(line)).collect()
+    };
+    let success = requests("success requests")?;
+    let failure = requests("failure requests")?;
     Ok(pb::TxnRequest { compare, success, failure })
 }
 
-/// The trimmed lines of the input.
+/// The trimmed lines of the input. Text without a line end is no line.
 struct Lines<'a> {
     input: &'a mut dyn BufRead,
     ready: VecDeque<String>,
     has_started: bool,
-    /// Whether the last line has text but no line end.
-    ends_within_line: bool,
 }
 
 impl Lines<'_> {
@@ -148,10 +107,9 @@ impl Lines<'_> {
             self.input.read_line(&mut text)?;
             // CR ends lines only in an input without LF. Elsewhere it may be a part of a value.
             let end = if self.has_started || text.ends_with('\n') { '\n' } else { '\r' };
-            self.has_started = true;
-            self.ends_within_line |= text.rsplit(end).next().is_some_and(|rest| !rest.trim().is_empty());
-            let lines = text.trim_start_matches('\u{feff}').split_terminator(end);
-            self.ready.extend(lines.map(|line| line.trim().to_owned()));
+            self.has_started |= !text.is_empty();
+            let lines = text.trim_start_matches('\u{feff}').split_inclusive(end);
+            self.ready.extend(lines.filter(|line| line.ends_with(end)).map(|line| line.trim().to_owned()));
         }
         Ok(self.ready.pop_front())
     }
@@ -287,7 +245,7 @@ mod tests {
     #[test]
     fn lists_end_with_an_empty_line() {
         let input = "mod(\"a\") > \"0\"\n\nput a \"x y\"\nget a --limit=1\n\ndel \"\\x01\" --prefix\n\n";
-        let request = read(&mut input.as_bytes(), false, Source::Pipe).unwrap();
+        let request = read(&mut input.as_bytes(), false).unwrap();
         assert_eq!((request.compare.len(), request.success.len(), request.failure.len()), (1, 2, 1));
         let Some(Request::RequestPut(put)) = &request.success[0].request else { panic!("{request:?}") };
         assert_eq!(put.value, "x y");
@@ -299,7 +257,7 @@ mod tests {
 
     #[test]
     fn errors_quote_the_invalid_line() {
-        let text = |input: &str| read(&mut input.as_bytes(), false, Source::Pipe).unwrap_err().text;
+        let text = |input: &str| read(&mut input.as_bytes(), false).unwrap_err().text;
         assert_eq!(text("xyz\n\n"), "malformed comparison: xyz");
         assert_eq!(
             text("foo(\"a\") = \"b\"\n\n"),
@@ -308,44 +266,33 @@ mod tests {
         assert_eq!(text("mod(\"a\") = \"b\"\n\n"), "invalid txn compare request: mod(\"a\") = \"b\"");
         assert_eq!(text("\nfoo\n\n"), "invalid txn compare request: foo");
         assert_eq!(text("\nfoo a\n\n"), "invalid txn request: foo a");
-        assert_eq!([text(""), text("\n"), text("mod(\"a\") > \"0\"\n")], ["EOF"; 3]);
+        assert_eq!(text(""), "EOF");
+        assert!(text("\nput a 1\n").starts_with("EOF: the input ends within the success requests;"));
     }
 
     #[test]
     fn line_ends_do_not_change_a_transaction() {
-        let parse = |input: &str| read(&mut input.as_bytes(), false, Source::Pipe).unwrap();
+        let parse = |input: &str| read(&mut input.as_bytes(), false).unwrap();
         for whole in ["mod(\"a\") > \"0\"\n\nput a 1\nget a\n\nput b 2\n\n", "\nput a 1\n\n\n"] {
-            for input in [whole, &whole[..whole.len() - 1], whole.trim_end(), &format!("\u{feff}{whole}")] {
+            for input in [whole, &format!("\u{feff}{whole}")] {
                 for end in ["\n", "\r\n", "\r"] {
                     assert_eq!(parse(&input.replace('\n', end)), parse(whole), "{input:?} with {end:?}");
                 }
             }
         }
-        assert_eq!(parse("\nput a \"1\r2\""), parse("\nput a \"1\\r2\"\n\n\n"));
+        assert_eq!(parse("\nput a \"1\r2\"\n\n\n"), parse("\nput a \"1\\r2\"\n\n\n"));
     }
 
     #[test]
-    fn input_that_ends_within_quotes_was_cut_off() {
-        assert_eq!(read(&mut &b"\ndel --prefix \"/app/"[..], false, Source::Pipe).unwrap_err().text, "EOF");
-    }
-
-    #[test]
-    fn the_end_of_a_terminals_input_cancels() {
-        for (interactive, source) in [(true, Source::Pipe), (false, Source::Terminal)] {
-            assert_eq!(read(&mut &b"\nput a b\n"[..], interactive, source).unwrap_err().text, "EOF");
-        }
-    }
-
-    #[test]
-    fn no_cut_of_a_pipe_changes_a_deletion() {
+    fn every_cut_is_refused() {
         for end in ["\n", "\r\n", "\r"] {
-            let input = "\ndel --prefix /app/tmp/\n\ndel /old/1\n\n".replace('\n', end);
-            let parse = |length: usize| read(&mut &input.as_bytes()[..length], false, Source::Pipe);
-            let whole = parse(input.len()).unwrap();
-            for cut in (0..input.len()).flat_map(parse) {
-                assert!(cut.success == whole.success && whole.failure.starts_with(&cut.failure), "{cut:?}");
+            let input = "val(\"a\") = \"9\"\n\nput a 750\ndel --prefix \"/b/\"\n\n  del /old/1\n\n".replace('\n', end);
+            let parse = |length: usize| read(&mut &input.as_bytes()[..length], false);
+            assert_eq!(parse(input.len()).unwrap().failure.len(), 1);
+            for length in 0..input.len() {
+                let error = parse(length).unwrap_err();
+                assert!(error.code == EXIT_INVALID_INPUT && error.text.starts_with("EOF"), "{length}: {error}");
             }
-            assert_eq!(parse(input.len() - end.len()).unwrap(), whole);
         }
     }
 }

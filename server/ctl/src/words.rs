@@ -13,16 +13,7 @@ use crate::error::{CtlError, EXIT_INVALID_INPUT, Outcome};
 /// # Errors
 /// A word in double quotes has an invalid escape.
 pub(crate) fn split(line: &str) -> Outcome<Vec<OsString>> {
-    scan(line).map(|(words, _)| words)
-}
-
-/// Returns whether a word of the line opens a quote that it does not close.
-pub(crate) fn has_unpaired_quote(line: &str) -> bool {
-    scan(line).is_ok_and(|(_, is_unpaired)| is_unpaired)
-}
-
-fn scan(line: &str) -> Outcome<(Vec<OsString>, bool)> {
-    let (mut words, mut is_unpaired) = (Vec::new(), false);
+    let mut words = Vec::new();
     let mut rest = line.trim_ascii_start();
     while let Some(first) = rest.chars().next() {
         let single = || rest.strip_prefix('\'').and_then(|text| text.split_once('\''));
@@ -46,12 +37,10 @@ fn scan(line: &str) -> Outcome<(Vec<OsString>, bool)> {
         // An unpaired quote is not a word, but an empty pair of quotes is.
         if !word.is_empty() || rest.len() - after.len() > 1 {
             words.push(OsString::from_vec(word));
-        } else {
-            is_unpaired = true;
         }
         rest = after.trim_ascii_start();
     }
-    Ok((words, is_unpaired))
+    Ok(words)
 }
 
 fn has_closing_quote(text: &str) -> bool {

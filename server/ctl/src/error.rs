@@ -10,6 +10,7 @@ use cairn_core::error::{Error, Fatal, FatalKind};
 use tonic::{Code, Status};
 
 use crate::compat::{Compat, Tool};
+use crate::output::terminal;
 
 /// A failure without a more specific code.
 pub(crate) const EXIT_ERROR: u8 = 1;
@@ -83,7 +84,7 @@ impl CtlError {
     /// scripts still match it, and adds a hint.
     pub(crate) fn exit(&self) -> ! {
         let is_decorated = Tool::current() == Tool::Cairnctl && std::io::stderr().is_terminal();
-        match self.text.as_str() {
+        match terminal::message(&self.text).as_ref() {
             "" => {}
             text if self.bare => eprintln!("{text}"),
             text if is_decorated => {

@@ -208,7 +208,7 @@ async fn list(client: &Client, words: &Words) -> Outcome {
     let reply = client.call(auth.role_list(pb::AuthRoleListRequest {})).await?;
     match client.format {
         Format::Simple => {
-            let lines: String = reply.roles.iter().map(|role| format!("{role}\n")).collect();
+            let lines: String = reply.roles.iter().map(|role| format!("{}\n", output::terminal::name(role))).collect();
             output::print(lines.as_bytes())
         }
         Format::Json => {
@@ -232,7 +232,7 @@ async fn list(client: &Client, words: &Words) -> Outcome {
 
 /// Formats a role's permissions in the `simple` format.
 fn describe(role: &str, permissions: &[Permission]) -> String {
-    let mut out = format!("Role {role}\n");
+    let mut out = format!("Role {}\n", output::terminal::name(role));
     for (title, other) in [("KV Read:", Type::Write), ("KV Write:", Type::Read)] {
         out.push_str(title);
         out.push('\n');
@@ -240,8 +240,8 @@ fn describe(role: &str, permissions: &[Permission]) -> String {
             out.push_str("\t[, <open ended>\n");
         }
         for permission in permissions.iter().filter(|permission| permission.perm_type() != other) {
-            let key = String::from_utf8_lossy(&permission.key);
-            let end = String::from_utf8_lossy(&permission.range_end);
+            let [key, end] = [&permission.key, &permission.range_end]
+                .map(|bytes| output::terminal::name(&String::from_utf8_lossy(bytes)).into_owned());
             let _ = match permission.range_end.as_ref() {
                 [] => writeln!(out, "\t{key}"),
                 [0] if key.is_empty() && matches!(Compat::current(), Compat::V3_4 | Compat::V3_5) => {

@@ -12,7 +12,7 @@ use crate::args::Words;
 use crate::client::Client;
 use crate::compat::SINCE_3_5;
 use crate::error::{CtlError, Outcome};
-use crate::login::{read_line, read_password};
+use crate::login::{read_password, read_password_line};
 use crate::output::{self, Format, json::Object};
 use crate::role;
 
@@ -190,7 +190,7 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Outcome {
             let reply = client.call(auth.user_list(pb::AuthUserListRequest {})).await?;
             match client.format {
                 Format::Simple => {
-                    let lines: String = reply.users.iter().map(|user| format!("{user}\n")).collect();
+                    let lines: String = reply.users.iter().map(|user| format!("{}\n", output::terminal::name(user))).collect();
                     output::print(lines.as_bytes())
                 }
                 Format::Json => {
@@ -278,7 +278,7 @@ async fn add(client: &Client, args: AddArgs) -> Outcome {
 
 pub(crate) fn new_password(name: &str, how: &Interactive) -> Outcome<String> {
     if !how.interactive {
-        return read_line();
+        return read_password_line();
     }
     let password = read_password(&format!("Password of {name}: "))?;
     if password.is_empty() {
@@ -304,7 +304,7 @@ async fn get(client: &Client, args: GetArgs) -> Outcome {
     }
     match client.format {
         Format::Simple => {
-            let roles: String = reply.roles.iter().map(|role| format!(" {role}")).collect();
+            let roles: String = reply.roles.iter().map(|role| format!(" {}", output::terminal::name(role))).collect();
             output::print_line(&format!("User: {name}\nRoles:{roles}"))
         }
         Format::Json => {

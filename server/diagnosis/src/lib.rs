@@ -30,7 +30,8 @@ pub use crate::report::{
     backup_time,
 };
 pub use crate::resource::{Holder, Resource, ResourceTrend, ResourceUse, Space, Unit};
-use crate::text::{list, plural, printable};
+pub use crate::text::printable;
+use crate::text::{list, plural};
 pub use crate::trend::{Recent, Sample, Timing, Trend};
 
 /// The HTTP path at which a member describes its cluster.

@@ -37,7 +37,7 @@ pub(crate) fn duration(seconds: f64) -> String {
 }
 
 /// Escapes the characters with which a name or a message could control a terminal, or reorder the text around it.
-pub(crate) fn printable(text: &str) -> String {
+pub fn printable(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for character in text.chars() {
         if character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {

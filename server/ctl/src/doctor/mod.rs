@@ -53,7 +53,7 @@ pub(crate) async fn run(client: &Client, words: &Words) -> Outcome {
         output::print_line(&serde_json::json!(diagnosis).to_string())?;
     } else {
         let columns = console::Term::stdout().size_checked().map(|(_, columns)| usize::from(columns));
-        output::print(render(&diagnosis, columns.unwrap_or(WIDTH_MAX).min(WIDTH_MAX)).as_bytes())?;
+        output::print_styled(render(&diagnosis, columns.unwrap_or(WIDTH_MAX).min(WIDTH_MAX)).as_bytes())?;
         if diagnosis.severity <= Some(Severity::Notice) && cluster.has_top() {
             let top = directed("cairnctl top --once");
             output::print_line(&format!(

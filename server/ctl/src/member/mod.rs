@@ -17,7 +17,7 @@ use crate::args::Words;
 use crate::client::Client;
 use crate::compat::{BEYOND_ETCDCTL, Compat, SINCE_3_6, Tool};
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
-use crate::output::{self, Format, json, json::Object, table};
+use crate::output::{self, Format, json, json::Object, table, terminal};
 use crate::parse::member_id;
 
 /// The longest time for which a refused change is repeated. A voter counts as healthy after five seconds of connection.
@@ -264,9 +264,9 @@ fn row(member: &pb::Member) -> Vec<String> {
     vec![
         format!("{:x}", member.id),
         status.to_owned(),
-        member.name.clone(),
-        member.peer_ur_ls.join(","),
-        member.client_ur_ls.join(","),
+        terminal::name(&member.name).into(),
+        terminal::name(&member.peer_ur_ls.join(",")).into(),
+        terminal::name(&member.client_ur_ls.join(",")).into(),
         member.is_learner.to_string(),
     ]
 }

@@ -4,6 +4,7 @@
 
 pub(crate) mod json;
 pub(crate) mod table;
+pub(crate) mod terminal;
 
 use std::fmt::Write as _;
 use std::io::{ErrorKind, Write as _};
@@ -57,8 +58,14 @@ impl Format {
     }
 }
 
-/// Writes to stdout and flushes. As in etcdctl, a reader that has left, such as `head`, ends the command without a message.
+/// Writes to stdout and flushes. At a terminal, control characters are escaped.
 pub(crate) fn print(bytes: &[u8]) -> Outcome {
+    print_styled(&terminal::output(bytes))
+}
+
+/// Writes output that has its own escape sequences, and whose other text the caller has made printable. As in etcdctl, a
+/// reader that has left, such as `head`, ends the command without a message.
+pub(crate) fn print_styled(bytes: &[u8]) -> Outcome {
     let mut out = std::io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(CtlError::silent(EXIT_ERROR)),
@@ -106,7 +113,7 @@ pub(crate) fn push_bytes(out: &mut Vec<u8>, bytes: &[u8], hex: bool) {
 /// Appends the key line and the value line of the `simple` format.
 pub(crate) fn push_kv(out: &mut Vec<u8>, kv: &KeyValue, hex: bool, value_only: bool) {
     if !value_only {
-        push_bytes(out, &kv.key, hex);
+        push_bytes(out, &if hex { kv.key[..].into() } else { terminal::key(&kv.key) }, hex);
         out.push(b'\n');
     }
     push_bytes(out, &kv.value, hex);

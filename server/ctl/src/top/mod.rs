@@ -177,7 +177,7 @@ fn frame(query: Query<'_>, report: Option<&Outcome<Value>>) -> Vec<String> {
         vec![format!("p:prefixes c:clients k:keys w:watchers s:space r:resources {settings}q:quit")];
     match report {
         None => lines.push("Loading...".to_owned()),
-        Some(Err(error)) => lines.extend(error.text.lines().map(str::to_owned)),
+        Some(Err(error)) => lines.extend(error.text.lines().map(cairn_diagnosis::printable)),
         Some(Ok(report)) => {
             let (_, width) = Screen::size();
             lines.extend(notes(report));

@@ -56,7 +56,7 @@ impl Screen {
                 io::stdin().lock().bytes().map_while(Result::ok).try_for_each(|key| sender.blocking_send(key))
             });
         }
-        output::print(ENTER.as_bytes())?;
+        output::print_styled(ENTER.as_bytes())?;
         Ok(screen)
     }
 
@@ -74,7 +74,7 @@ impl Screen {
             text.extend([CLEAR_LINE, &shorten(line, width), "\n"]);
         }
         text.push_str(CLEAR_BELOW);
-        output::print(text.as_bytes())
+        output::print_styled(text.as_bytes())
     }
 
     /// Waits for a key or a signal. This method is cancel-safe.
@@ -94,7 +94,7 @@ impl Screen {
 impl Drop for Screen {
     fn drop(&mut self) {
         // Both steps fail only if the terminal is gone.
-        let _ = output::print(LEAVE.as_bytes());
+        let _ = output::print_styled(LEAVE.as_bytes());
         if let Some(settings) = &self.settings {
             let _ = termios::tcsetattr(io::stdin().as_raw_fd(), SetArg::TCSANOW, settings);
         }

@@ -20,6 +20,8 @@ pub const HANDSHAKE: &str = "observed::handshake";
 pub const REQUEST: &str = "observed::request";
 /// One command has delayed all later commands.
 pub const LONG_COMMAND: &str = "observed::long_command";
+/// The member cannot use the archive.
+pub const ARCHIVE: &str = "observed::archive";
 /// The repetition of an ordinary warning.
 pub const REPEATED: &str = "observed::repeated";
 /// A warning that the report omits, because another event has the same fact or because nothing was refused.

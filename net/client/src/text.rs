@@ -18,9 +18,10 @@ pub fn decode(bytes: &[u8]) -> (Cow<'_, str>, bool) {
 pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
     match decode(&std::fs::read(path)?) {
         (text, false) => Ok(text.into_owned()),
-        (_, true) => {
-            Err(io::Error::new(io::ErrorKind::InvalidData, "the file is not valid UTF-8: save the file as UTF-8"))
-        }
+        (_, true) => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the file is not valid UTF-8: save the file as UTF-8",
+        )),
     }
 }
 

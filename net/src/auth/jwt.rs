@@ -267,7 +267,9 @@ fn read_files(options: &JwtOptions) -> Result<Vec<Vec<u8>>, String> {
     let read = |file: &Option<PathBuf>| match file {
         Some(file) => match std::fs::read(file) {
             // A file that is being rewritten must not pass for a key that is not configured.
-            Ok(bytes) if bytes.is_empty() => Err(format!("auth: missing key data: {} is empty", file.display())),
+            Ok(bytes) if bytes.is_empty() => {
+                Err(format!("auth: missing key data: {} is empty", file.display()))
+            }
             read => read.map_err(|error| {
                 tracing::error!(file = %file.display(), %error, "problem loading JWT options");
                 "auth: invalid auth options".to_owned()
@@ -311,7 +313,10 @@ fn read_keys(method: Method, files: Vec<Vec<u8>>) -> Result<Keys, String> {
     let given = match method {
         Method::Hmac(_) => None,
         _ if public.is_empty() => None,
-        _ => Some(verifier(algorithm, read_public(parse("public", public)?).ok_or_else(|| rejected("public"))?)),
+        _ => Some(verifier(
+            algorithm,
+            read_public(parse("public", public)?).ok_or_else(|| rejected("public"))?,
+        )),
     };
     if let (Some(signer), Some(given)) = (&signer, &given) {
         let probe = b"the two keys are one pair";
@@ -328,8 +333,7 @@ fn verifier(algorithm: &'static dyn VerificationAlgorithm, key: Vec<u8>) -> Veri
 }
 
 fn read_private(method: Method, pem: Pem) -> Option<Signer> {
-    let (label, der) =
-        pem.blocks.into_iter().find(|(label, _)| label.ends_with("PRIVATE KEY"))?;
+    let (label, der) = pem.blocks.into_iter().find(|(label, _)| label.ends_with("PRIVATE KEY"))?;
     Some(match method {
         Method::Rsa(encoding, _) if label == "RSA PRIVATE KEY" => {
             Signer::Rsa(RsaKeyPair::from_der(&der).ok()?, encoding)
@@ -346,10 +350,8 @@ fn read_private(method: Method, pem: Pem) -> Option<Signer> {
 
 /// Extracts the public key from a key file or a certificate.
 fn read_public(pem: Pem) -> Option<Vec<u8>> {
-    let (label, der) = pem
-        .blocks
-        .into_iter()
-        .find(|(label, _)| label.ends_with("PUBLIC KEY") || label == "CERTIFICATE")?;
+    let (label, der) =
+        pem.blocks.into_iter().find(|(label, _)| label.ends_with("PUBLIC KEY") || label == "CERTIFICATE")?;
     if label != "CERTIFICATE" {
         return Some(der);
     }

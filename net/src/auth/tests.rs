@@ -128,3 +128,18 @@ fn simple_tokens_expire_and_can_be_revoked() {
         std::thread::yield_now();
     }
 }
+
+#[test]
+fn an_empty_or_cut_key_file_fails_a_start_and_changes_no_running_member() {
+    let dir = tempfile::tempdir().unwrap();
+    key_pair(dir.path(), "a", &rcgen::PKCS_ED25519);
+    let [private, public] = ["a.key", "a.pub"].map(|name| dir.path().join(name));
+    let open = || Jwt::open(options("EdDSA", Some(private.clone()), Some(public.clone())));
+    let (jwt, whole) = (open().unwrap(), std::fs::read_to_string(&private).unwrap());
+    for (text, reason) in [(String::new(), "is empty"), (format!("{whole}{}", &whole[..40]), "is cut off")] {
+        std::fs::write(&private, text).unwrap();
+        assert!(open().unwrap_err().contains(reason), "{reason}");
+        jwt.reload();
+        assert!(jwt.verify(&jwt.sign("ann", 7).unwrap().0).is_some());
+    }
+}

@@ -208,7 +208,8 @@ async fn list(client: &Client, words: &Words) -> Outcome {
     let reply = client.call(auth.role_list(pb::AuthRoleListRequest {})).await?;
     match client.format {
         Format::Simple => {
-            let lines: String = reply.roles.iter().map(|role| format!("{}\n", output::terminal::name(role))).collect();
+            let lines: String =
+                reply.roles.iter().map(|role| format!("{}\n", output::terminal::name(role))).collect();
             output::print(lines.as_bytes())
         }
         Format::Json => {

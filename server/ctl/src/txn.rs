@@ -286,12 +286,16 @@ mod tests {
     #[test]
     fn every_cut_is_refused() {
         for end in ["\n", "\r\n", "\r"] {
-            let input = "val(\"a\") = \"9\"\n\nput a 750\ndel --prefix \"/b/\"\n\n  del /old/1\n\n".replace('\n', end);
+            let input = "val(\"a\") = \"9\"\n\nput a 750\ndel --prefix \"/b/\"\n\n  del /old/1\n\n"
+                .replace('\n', end);
             let parse = |length: usize| read(&mut &input.as_bytes()[..length], false);
             assert_eq!(parse(input.len()).unwrap().failure.len(), 1);
             for length in 0..input.len() {
                 let error = parse(length).unwrap_err();
-                assert!(error.code == EXIT_INVALID_INPUT && error.text.starts_with("EOF"), "{length}: {error}");
+                assert!(
+                    error.code == EXIT_INVALID_INPUT && error.text.starts_with("EOF"),
+                    "{length}: {error}"
+                );
             }
         }
     }

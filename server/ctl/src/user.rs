@@ -190,7 +190,11 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Outcome {
             let reply = client.call(auth.user_list(pb::AuthUserListRequest {})).await?;
             match client.format {
                 Format::Simple => {
-                    let lines: String = reply.users.iter().map(|user| format!("{}\n", output::terminal::name(user))).collect();
+                    let lines: String = reply
+                        .users
+                        .iter()
+                        .map(|user| format!("{}\n", output::terminal::name(user)))
+                        .collect();
                     output::print(lines.as_bytes())
                 }
                 Format::Json => {
@@ -304,7 +308,8 @@ async fn get(client: &Client, args: GetArgs) -> Outcome {
     }
     match client.format {
         Format::Simple => {
-            let roles: String = reply.roles.iter().map(|role| format!(" {}", output::terminal::name(role))).collect();
+            let roles: String =
+                reply.roles.iter().map(|role| format!(" {}", output::terminal::name(role))).collect();
             output::print_line(&format!("User: {name}\nRoles:{roles}"))
         }
         Format::Json => {

@@ -1,7 +1,23 @@
 //! Explains the error messages that members and `cairnctl` observe.
 //!
-//! A finding always quotes the message itself, so a message without a row loses only the advice. Most of these messages
-//! are those of Go and of etcd, which do not change.
+//! A finding for `root` quotes the message itself, so a message without a row loses only the advice. Most of these messages
+//! are those of Go and of etcd, which do not change. Other users get a [`fixed`] reason in place of the message.
+
+use cairn_core::error::Error;
+
+/// The name of the cause that a stopped pod or container also shows.
+pub(crate) const UNRESOLVED: &str = "a host name does not resolve";
+/// The parts of messages that name nobody, and that need no advice of their own.
+const PLAIN: [&str; 6] = [
+    "cluster ID mismatch",
+    "Connection refused",
+    "Connection reset",
+    "No route to host",
+    "Network is unreachable",
+    "timed out",
+];
+/// This prefix shows which side has rejected a certificate.
+const OWN_REJECTION: &str = "x509: ";
 
 /// What a message means, and what repairs it.
 #[derive(Debug)]
@@ -85,7 +101,7 @@ pub(crate) const OF_CONNECTIONS: &[Cause] = &[
     ),
     cause(
         &["failed to lookup address", "the look-up of"],
-        "a host name does not resolve",
+        UNRESOLVED,
         "Correct the DNS record, the resolver of the calling host, or the name in the URL. The name of a stopped pod may \
          not resolve either.",
     ),
@@ -177,7 +193,41 @@ pub(crate) const OF_REQUESTS: &[Cause] = &[
     ),
 ];
 
-/// Returns the first of the `causes` that explains any of the messages.
+/// Returns the first of the `causes` that explains any of the messages, which may be [`fixed`] reasons.
 pub(crate) fn find(causes: &'static [Cause], messages: &[&str]) -> Option<&'static Cause> {
-    causes.iter().find(|cause| cause.texts.iter().any(|text| messages.iter().any(|it| it.contains(text))))
+    let explains = |cause: &Cause, message: &str| {
+        message.ends_with(cause.name) || cause.texts.iter().any(|text| message.contains(text))
+    };
+    causes.iter().find(|cause| messages.iter().any(|message| explains(cause, message)))
+}
+
+/// Returns a reason that has the same cause as `message`, and only words from this program. It is empty for an unknown message.
+pub(crate) fn fixed(causes: &'static [Cause], message: &str) -> String {
+    if !matches!(Error::from_message(message), Error::Other(_)) {
+        return message.to_owned();
+    }
+    match find(causes, &[message]) {
+        Some(cause) if message.contains(OWN_REJECTION) => format!("{OWN_REJECTION}{}", cause.name),
+        Some(cause) => cause.name.to_owned(),
+        None => PLAIN.into_iter().find(|text| message.contains(text)).unwrap_or_default().to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fixed_reason_has_the_cause_of_its_message_and_none_of_its_details() {
+        for causes in [OF_CONNECTIONS, OF_REQUESTS] {
+            let name = |message: &str| find(causes, &[message]).map(|cause| cause.name);
+            for text in causes.iter().flat_map(|cause| cause.texts).chain(&PLAIN).chain(&["unknown"]) {
+                for message in [format!("10.1.1.1: {text} payroll"), format!("x509: {text} payroll")] {
+                    let fixed = fixed(causes, &message);
+                    assert_eq!(name(&fixed), name(&message), "{message}");
+                    assert!(!fixed.contains("10.1") && !fixed.contains("payroll"), "{fixed}");
+                }
+            }
+        }
+    }
 }

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::causes;
+
 const SERIES_MAX: usize = 24;
 const ADDRESSES_MAX: usize = 4;
 /// A series stays in the report for this long after its last occurrence.
@@ -39,6 +41,8 @@ pub enum Topic {
     Request,
     /// One command has delayed all later commands. The reason has its kind and its duration.
     LongCommand,
+    /// The member cannot use the archive.
+    Archive,
     /// Any other warning or error in the log.
     Warning,
     /// A warning about one slow step or one health check, or a topic of a later release.
@@ -83,16 +87,19 @@ pub struct Observation {
 }
 
 impl Observation {
-    /// Removes what may name a client or a key, which only `root` may learn. Returns whether anything was removed.
-    pub fn withhold_clients(&mut self) -> bool {
-        let (hides_addresses, hides_reason) = match self.topic {
-            Topic::Dial | Topic::OtherCluster | Topic::LongCommand => (false, false),
-            Topic::PeerPort | Topic::ClientPort | Topic::Handshake | Topic::Request => (true, false),
-            Topic::Warning | Topic::Remark => (true, true),
+    /// Removes the callers' addresses, and replaces the reason by a fixed one, because only `root` may learn of other clients
+    /// and of keys. Returns whether anything has changed.
+    pub fn withhold_details(&mut self) -> bool {
+        // A dial's address is a peer URL, which every user may list.
+        let had_addresses = self.topic != Topic::Dial && !std::mem::take(&mut self.addresses).is_empty();
+        let fixed = match self.topic {
+            // This reason is a fixed text with a duration.
+            Topic::LongCommand => return had_addresses,
+            Topic::Request => causes::fixed(causes::OF_REQUESTS, &self.reason),
+            _ => causes::fixed(causes::OF_CONNECTIONS, &self.reason),
         };
-        let had_addresses = hides_addresses && !std::mem::take(&mut self.addresses).is_empty();
-        let had_reason = hides_reason && !std::mem::take(&mut self.reason).is_empty();
-        had_addresses || had_reason
+        let reason = std::mem::replace(&mut self.reason, fixed);
+        had_addresses || reason != self.reason
     }
 }
 

@@ -26,8 +26,8 @@ pub use crate::checks::count_failures;
 pub use crate::finding::{Finding, Kind, Severity};
 pub use crate::journal::{Journal, Observation, Occurrence, Topic};
 pub use crate::report::{
-    Alarm, Archive, BACKUP_GRACE, Backup, Certificate, Cluster, Endpoint, Member, Report, Source, Volume,
-    backup_time,
+    Alarm, Archive, BACKUP_GRACE, Backup, Certificate, Cluster, Endpoint, Member, Relation, Report, Source,
+    Volume, backup_time,
 };
 pub use crate::resource::{Holder, Resource, ResourceTrend, ResourceUse, Space, Unit};
 pub use crate::text::printable;
@@ -123,7 +123,9 @@ fn summary(cluster: &Cluster) -> String {
     }
     let stops_writes =
         |it: &Alarm| it.alarm == AlarmKind::NoSpace.name() || it.alarm == AlarmKind::Corrupt.name();
+    let is_split = cluster.foreign_endpoints.iter().any(|(relation, _)| *relation == Relation::OtherSide);
     match checks::spare_voters(cluster) {
+        _ if is_split => text += " This is only one side of a split.",
         _ if cluster.alarms.iter().any(stops_writes) => text += " The cluster rejects writes.",
         None => {}
         Some(_) if !unknown.is_empty() => {}

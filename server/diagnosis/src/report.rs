@@ -39,9 +39,9 @@ pub struct Cluster {
     /// The operator's endpoints that do not respond.
     #[serde(skip)]
     pub silent_endpoints: Vec<Endpoint>,
-    /// The operator's endpoints that belong to another cluster.
+    /// The endpoints that respond, but not for this cluster.
     #[serde(skip)]
-    pub foreign_endpoints: Vec<Endpoint>,
+    pub foreign_endpoints: Vec<(Relation, Endpoint)>,
     /// What the collector of the reports could not read, as sentences.
     #[serde(skip)]
     pub unchecked: Vec<String>,
@@ -108,6 +108,17 @@ pub struct Endpoint {
     pub why: String,
 }
 
+/// What an endpoint that responds is to a cluster for which it does not speak.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Relation {
+    /// It has another cluster ID.
+    OtherCluster,
+    /// It has the same ID, and may take writes that the cluster does not get.
+    OtherSide,
+    /// It has the same ID, but is not in the membership and has no leader of its own.
+    Outsider,
+}
+
 /// An active alarm.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
@@ -154,7 +165,8 @@ impl Member {
         !self.up && !self.is_unknown
     }
 
-    pub(crate) fn label(&self) -> &str {
+    /// Returns the name, or else the ID.
+    pub fn label(&self) -> &str {
         if self.name.is_empty() { &self.id } else { &self.name }
     }
 
@@ -249,7 +261,8 @@ pub struct Report {
 }
 
 impl Report {
-    pub(crate) fn has_leader(&self) -> bool {
+    /// Returns whether the member knows a leader.
+    pub fn has_leader(&self) -> bool {
         self.leader.as_ref().is_none_or(|id| id.bytes().any(|digit| digit != b'0'))
     }
 

@@ -72,12 +72,17 @@ fn incidents() -> Vec<(&'static str, Value)> {
     };
     let rejection = |peer| observed("dial", peer, "x509: certificate is valid for a")["observations"][0].clone();
     let rejects_peers = json!({ "observations": [rejection("b"), rejection("c")] });
+    let unresolved = |peer| observed("dial", peer, "failed to lookup address")["observations"][0].clone();
+    let resolves_no_peer = json!({ "observations": [unresolved("b"), unresolved("c")] });
     let slow = json!({ "recent": { "sync": 0.4 } });
     let full = json!({ "dbSizeInUse": 2048 * MIB, "recent": { "historyBytes": 2000 * MIB } });
     vec![
         ("other_cluster!!c member_down!c", json!({ "c": null, "a": observed("dial", "c", "cluster ID mismatch: remote 1") })),
         ("other_cluster!!a", json!({ "a": observed("other_cluster", "", "7f") })),
-        ("peer_connections_fail!c member_down!c", json!({ "c": null, "all": observed("dial", "c", "failed to lookup address") })),
+        ("member_down!c", json!({ "c": null, "all": observed("dial", "c", "failed to lookup address") })),
+        ("no_quorum!!bc", json!({ "all": leaderless, "a": resolves_no_peer, "b": null, "c": null })),
+        ("peer_connections_fail!a", json!({ "a": resolves_no_peer })),
+        ("peer_connections_fail!c member_down!c", json!({ "c": null, "all": observed("dial", "c", "x509: unknown authority") })),
         ("peer_connections_fail!b", json!({ "b": observed("peer_port", "", "x509: malformed certificate") })),
         ("peer_url_outdated!c", json!({ "all": observed("dial", "c", "timed out"), "a": { "lenders": ["c"] }, "c": { "advertisedPeerURLs": ["http://d:2380"] } })),
         ("link_down:ab", json!({ "a": { "relays": [["b", "c"]] }, "b": { "uptime": 9 } })),
@@ -164,10 +169,15 @@ fn incidents() -> Vec<(&'static str, Value)> {
 fn each_incident_has_its_cause_first_and_every_kind_occurs() {
     let mut cases: Vec<_> =
         incidents().iter().map(|(expected, changes)| (*expected, cluster(changes))).collect();
-    let endpoints = || vec![Endpoint { url: "http://d:1".into(), why: "A reason.".into() }];
-    let strays =
-        Cluster { silent_endpoints: endpoints(), foreign_endpoints: endpoints(), ..cluster(&json!({})) };
-    cases.push(("other_cluster!! endpoint_down!", strays));
+    let endpoint = || Endpoint { url: "http://d:1".into(), why: "A reason.".into() };
+    let foreign =
+        [Relation::Outsider, Relation::OtherSide, Relation::OtherCluster].map(|it| (it, endpoint()));
+    let strays = Cluster {
+        silent_endpoints: vec![endpoint()],
+        foreign_endpoints: foreign.into(),
+        ..cluster(&json!({}))
+    };
+    cases.push(("other_cluster!! other_history!! member_removed!! endpoint_down!", strays));
     let mut unseen = BTreeSet::from_iter(Kind::ALL);
     for (expected, cluster) in cases {
         assert_eq!(outline(&cluster), expected);
@@ -178,6 +188,36 @@ fn each_incident_has_its_cause_first_and_every_kind_occurs() {
         }
     }
     assert_eq!(unseen, BTreeSet::new());
+}
+
+#[test]
+fn fixed_reasons_give_the_same_findings() {
+    for (expected, changes) in incidents() {
+        let mut cluster = cluster(&changes);
+        for report in cluster.members.iter_mut().filter_map(|member| member.report.as_mut()) {
+            for observation in &mut report.observations {
+                report.withheld |= observation.withhold_details();
+            }
+        }
+        assert_eq!(outline(&cluster), expected);
+    }
+}
+
+#[test]
+fn a_failed_look_up_is_evidence_for_a_stopped_member() {
+    let diagnosis =
+        diagnose(&cluster(&json!({ "c": null, "a": observed("dial", "c", "failed to lookup address") })));
+    assert!(diagnosis.findings[0].evidence.contains("failed to lookup address"), "{diagnosis:#?}");
+}
+
+#[test]
+fn only_root_learns_why_the_archive_fails() {
+    let mut report = observed("archive", "", "cannot list /secret: AccessDenied");
+    report["archive"] = json!({ "verified": NOW, "failure": "the member's log has the reason" });
+    let mut cluster = cluster(&json!({ "a": report }));
+    assert!(diagnose(&cluster).findings[0].evidence.contains("/secret"));
+    assert!(cluster.members[0].report.as_mut().unwrap().observations[0].withhold_details());
+    assert!(diagnose(&cluster).findings[0].evidence.contains("the member's log has the reason"));
 }
 
 #[test]

@@ -47,7 +47,11 @@ pub(crate) enum Unusable {
 }
 
 /// Tries the archive's storage, its credentials and its keys.
-pub(crate) async fn check(options: &ArchiveOptions, dir: &DataDir, access: Access) -> Result<Storage, Unusable> {
+pub(crate) async fn check(
+    options: &ArchiveOptions,
+    dir: &DataDir,
+    access: Access,
+) -> Result<Storage, Unusable> {
     let store = Store::open(&options.store).map_err(Unusable::Refused)?;
     let has_worked = record(options, dir).exists();
     let (done, tried) = oneshot::channel();

@@ -15,6 +15,7 @@ use cairn_archive::format::show_mark;
 use cairn_archive::{
     BaseWriter, Event, LogWriter, Member, Options, Shared, Spilled, measure_lag, spill_backlog,
 };
+use cairn_client::observed;
 use cairn_core::api::Request;
 use cairn_core::node::Node;
 use cairn_core::time::Time;
@@ -204,7 +205,7 @@ impl Member for Host {
             ),
             Event::Failed(error) => {
                 if self.metrics.archive().count_failure(&error) {
-                    tracing::error!(%error, "archiving has failed");
+                    tracing::error!(target: observed::ARCHIVE, %error, "archiving has failed");
                 }
             }
         }

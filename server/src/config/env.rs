@@ -85,6 +85,11 @@ pub(super) fn apply(
 fn secret(name: &str) -> bool {
     matches!(
         name,
-        "backup-command" | "discovery-password" | "discovery-proxy" | "discovery-token" | "discovery-user" | "dns-user"
+        "backup-command"
+            | "discovery-password"
+            | "discovery-proxy"
+            | "discovery-token"
+            | "discovery-user"
+            | "dns-user"
     )
 }

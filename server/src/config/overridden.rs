@@ -28,7 +28,8 @@ pub(super) fn apply(
     let mut values = flags.clone();
     env::apply(&mut values, &variables, &mut Vec::new())?;
     config.dry_run |= values.bool("dry-run");
-    config.dry_run_successor = Comparison::parse(values.str("dry-run-successor")).or(config.dry_run_successor);
+    config.dry_run_successor =
+        Comparison::parse(values.str("dry-run-successor")).or(config.dry_run_successor);
     for (name, is_in_file) in [
         ("archive-url", config.archive.is_some()),
         ("backup-dir", config.backup.is_some()),

@@ -69,6 +69,7 @@ fn topic(metadata: &Metadata<'_>) -> Option<Topic> {
         observed::HANDSHAKE => Some(Topic::Handshake),
         observed::REQUEST => Some(Topic::Request),
         observed::LONG_COMMAND => Some(Topic::LongCommand),
+        observed::ARCHIVE => Some(Topic::Archive),
         observed::REPEATED => Some(Topic::Warning),
         observed::OMITTED => None,
         _ if *metadata.level() > Level::WARN => None,

@@ -50,9 +50,9 @@ use crate::log::hex;
 
 pub(crate) use self::defrag::defragment_above;
 pub(crate) use self::dry_run::dry_run;
-pub(crate) use self::preflight::check_backups;
 pub(crate) use self::first_start::discard;
 pub(crate) use self::peers::removed_detail;
+pub(crate) use self::preflight::check_backups;
 pub(crate) use self::takeover::take_over;
 
 /// The warning for a forced start without a WAL.

@@ -106,7 +106,8 @@ impl Report {
         match archive::check(options, dir, access).await {
             Err(error) => return self.add(Verdict::Failed, error.to_string()),
             Ok(Storage::Down(why)) => {
-                return self.add(Verdict::Warning, format!("nothing is archived until the storage works: {why}"));
+                return self
+                    .add(Verdict::Warning, format!("nothing is archived until the storage works: {why}"));
             }
             Ok(Storage::Usable) => self.add(Verdict::Passed, "the archive can be read"),
         }
@@ -114,7 +115,10 @@ impl Report {
             if let Location::Directory(path) = &options.store.location {
                 self.check_backup_directory("archive's directory", path);
             }
-            self.add(Verdict::Unchecked, "whether the archive accepts conditional writes, which the start tries");
+            self.add(
+                Verdict::Unchecked,
+                "whether the archive accepts conditional writes, which the start tries",
+            );
         }
     }
 

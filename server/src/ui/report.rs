@@ -88,7 +88,10 @@ fn add_evidence(report: &mut Value, metrics: &Metrics) {
     // Any user, and any caller of a peer port without TLS, can get this report.
     if !metrics.is_auth_off() {
         for observation in &mut observations {
-            withheld |= observation.withhold_clients();
+            withheld |= observation.withhold_details();
+        }
+        if let Some(failure) = report.pointer_mut("/archive/failure").filter(|failure| failure.is_string()) {
+            (*failure, withheld) = (json!("the member's log has the reason"), true);
         }
     }
     let [advertised, listened] = metrics.peer_urls();

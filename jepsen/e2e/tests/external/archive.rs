@@ -19,7 +19,10 @@ fn etcd_restores_a_point_from_s3_after_new_credentials_and_retention() {
     let mut cluster = Side::Cairn.start(1, &flags.iter().map(String::as_str).collect::<Vec<_>>());
     fs::write(&credentials, valid.replace("test-secret", "wrong")).unwrap();
     let second_start = run(&mut cluster.members[0].command());
-    assert!(!second_start.success() && second_start.text().contains("SignatureDoesNotMatch"), "{second_start:?}");
+    assert!(
+        !second_start.success() && second_start.text().contains("SignatureDoesNotMatch"),
+        "{second_start:?}"
+    );
     cluster.members[0].process().wait_for_log("SignatureDoesNotMatch").unwrap();
     fs::write(&credentials, valid).unwrap();
     archive.wait_for(1).unwrap();

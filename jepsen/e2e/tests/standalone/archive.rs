@@ -322,7 +322,10 @@ fn a_server_without_conditional_writes_prevents_the_start_and_a_dry_run_writes_n
     let (endpoint, requests) = serve("200 OK", "<ListBucketResult/>");
     let member = member_at(directory.path(), &endpoint);
     let report = output(member.command().arg("--dry-run"));
-    assert!(report.contains("ok: the archive can be read\nnot checked: whether the archive accepts"), "{report}");
+    assert!(
+        report.contains("ok: the archive can be read\nnot checked: whether the archive accepts"),
+        "{report}"
+    );
     assert!(requests.try_iter().all(|line| line.starts_with("GET")));
     assert!(refusal(&member, &[]).contains("ignores conditional writes"));
     assert!(requests.try_iter().all(|line| line.starts_with("GET") || line.contains("/probe ")));
@@ -382,7 +385,10 @@ fn a_variable_starts_no_member_without_its_backups() {
     let member = Member::new(&Side::Cairn.binary(), &archive.path(""), "m0", Ports::free());
     let backups = || ("ETCD_BACKUP_DIR", path("backups"));
     for (variables, reason) in [
-        (vec![("ETCD_ARCHIVE_URL", archive.url.clone()), ("ETCD_ARCHIVE_KEY_FILE", path("late"))], "cannot read"),
+        (
+            vec![("ETCD_ARCHIVE_URL", archive.url.clone()), ("ETCD_ARCHIVE_KEY_FILE", path("late"))],
+            "cannot read",
+        ),
         (vec![("ETCD_BACKUP_DIR", path("key/backups"))], "Not a directory"),
         (vec![("ETCD_BACKUP_DIR", path("link"))], "a symbolic link has no target"),
         (vec![backups(), ("ETCD_BACKUP_COMMAND", "cp 'a".into())], "cannot use --backup-command"),

@@ -8,7 +8,7 @@ use cairn_e2e::ctl::{Tool, ctl, enable_auth, restore_command, run, try_ctl};
 use cairn_e2e::doctor::{await_first, check_common_incidents};
 use cairn_e2e::servers::Side;
 use cairn_e2e::wait::eventually;
-use cairn_harness::{Cluster, Ports, Signal, free_port, http, loopback_url};
+use cairn_harness::{Cluster, Member, Ports, Signal, free_port, http, loopback_url};
 use serde_json::{Value, json};
 
 #[test]
@@ -59,6 +59,77 @@ fn the_printed_command_repairs_a_moved_member_and_a_restored_one_is_found_from_b
     member.spawn().unwrap();
     for url in [url, member.client_url()] {
         await_first(&url, "", &["other_cluster", "m2"]);
+    }
+}
+
+#[test]
+fn a_split_is_critical_in_either_order_of_the_endpoints() {
+    let mut cluster = Side::Cairn.start(3, &[]);
+    let mut urls = cluster.client_urls();
+    let forced = &mut cluster.members[2];
+    forced.terminate().unwrap();
+    // The other two members cannot reach this port, so they never learn of the new cluster.
+    forced
+        .spawn_with(&["--force-new-cluster", &format!("--listen-peer-urls={}", loopback_url(free_port()))])
+        .unwrap();
+    forced.wait_healthy().unwrap();
+    cluster.members[0].wait_healthy().unwrap();
+    for _ in 0..2 {
+        let diagnosis = await_first(&urls.join(","), "", &["other_history"]);
+        assert!(diagnosis["findings"].to_string().contains("has split from"), "{diagnosis:#}");
+        assert!(diagnosis["summary"].to_string().contains("one side of a split"), "{diagnosis:#}");
+        urls.reverse();
+    }
+}
+
+#[test]
+fn a_second_cluster_with_the_same_ids_is_critical_and_a_second_url_is_not() {
+    let cluster = Side::Cairn.start(1, &[]);
+    let (original, url) = (&cluster.members[0], cluster.client_url(0));
+    await_first(&format!("{url},{}", url.replace("127.0.0.1", "localhost")), "", &[]);
+
+    let mut twin = Member::new(&Side::Cairn.binary(), cluster.directory(), "twin", Ports::free());
+    twin.flags =
+        vec!["--name=m0".to_owned(), format!("--initial-advertise-peer-urls={}", original.peer_url())];
+    twin.initial_cluster.clone_from(&original.initial_cluster);
+    twin.start().unwrap();
+    let diagnosis = await_first(&format!("{url},{}", twin.client_url()), "", &["other_history"]);
+    assert!(diagnosis["findings"][0]["evidence"].to_string().contains("the same member ID"), "{diagnosis:#}");
+}
+
+#[test]
+fn a_user_reads_nothing_from_the_certificate_of_a_refused_caller() {
+    let mut cluster = Cluster::new(&Side::Cairn.binary(), &[Ports::free()], &["--bcrypt-cost=4"]).unwrap();
+    let directory = cluster.directory().to_owned();
+    let ca = Ca::new("ca");
+    let trusted = ca.write_own(&directory, "ca").cert;
+    let [root, ann, payroll] = ["root", "ann", "payroll"].map(|name| {
+        let files = ca.issue(&directory, name, &Spec::new(name), "");
+        let flags = format!(
+            "--cacert={} --cert={} --key={}",
+            trusted.display(),
+            files.cert.display(),
+            files.key.display()
+        );
+        (files, flags)
+    });
+    let member = &mut cluster.members[0];
+    member.use_mutual_tls(&trusted, &root.0.cert, &root.0.key);
+    member.flags.push("--client-cert-allowed-cn=root,ann".to_owned());
+    member.spawn().unwrap();
+    let url = member.client_url();
+    await_first(&url, &root.1, &[]);
+    ctl(&url, &format!("{} user add ann --no-password", root.1));
+    enable_auth(&format!("{url} {}", root.1));
+    try_ctl(&url, &format!("doctor {}", payroll.1)).expect_err("the name is not allowed");
+    for (flags, sees_name) in [(root.1, true), (ann.1, false)] {
+        let printed = eventually("the refusal is reported", || {
+            let printed =
+                run(&mut Tool::Cairnctl.command_at(&url, &format!("doctor -w json {flags}"))).stdout;
+            printed.contains("a certificate's name is not allowed").then_some(printed)
+        });
+        assert_eq!(printed.contains("payroll"), sees_name, "{printed}");
+        assert_eq!(printed.contains("authentication failed"), sees_name, "{printed}");
     }
 }
 

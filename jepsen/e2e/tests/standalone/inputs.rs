@@ -89,7 +89,8 @@ impl Revoking {
     }
 
     fn admits(&self, name: &str) -> bool {
-        let mut get = Tool::Cairnctl.command_at(&self.url, &format!("--cacert=cas --cert={name} --key={name} get key"));
+        let mut get =
+            Tool::Cairnctl.command_at(&self.url, &format!("--cacert=cas --cert={name} --key={name} get key"));
         run(get.current_dir(self.scratch.path())).success()
     }
 }
@@ -122,7 +123,11 @@ fn each_part_of_a_joined_file_applies_or_the_start_fails() {
             assert!(member.admits("current") && !member.admits("revoked"), "{case}");
         } else {
             assert_eq!(server.wait_exit().unwrap().code(), Some(1), "{case}");
-            assert!(server.log().contains("malformed revocation list in lists: "), "{case}: {}", server.log());
+            assert!(
+                server.log().contains("malformed revocation list in lists: "),
+                "{case}: {}",
+                server.log()
+            );
         }
     }
 }
@@ -137,7 +142,8 @@ fn a_member_keeps_the_last_whole_revocation_list() {
     member.write(&whole[..whole.len() - 100]);
     // A handshake makes the member look at its files.
     wait_until("the member has read the file", || {
-        member.admits("current") && !logged(&server, "cannot reload TLS files; keeping the previous files").is_empty()
+        member.admits("current")
+            && !logged(&server, "cannot reload TLS files; keeping the previous files").is_empty()
     });
     assert!(!member.admits("revoked"));
     member.write(&member.lists[0]);

@@ -80,9 +80,13 @@ fn read_pem(path: &Path, failed: impl Fn(&dyn Display) -> String) -> Result<Pem,
 }
 
 /// Parses the certificates of the file at `path`.
-fn parse_all(path: &Path, listed: Vec<Vec<u8>>) -> Result<Vec<(CertificateDer<'static>, Certificate)>, TlsError> {
-    let malformed =
-        |number| TlsError(format!("x509: malformed certificate ({}): certificate {number} is damaged", path.display()));
+fn parse_all(
+    path: &Path,
+    listed: Vec<Vec<u8>>,
+) -> Result<Vec<(CertificateDer<'static>, Certificate)>, TlsError> {
+    let malformed = |number| {
+        TlsError(format!("x509: malformed certificate ({}): certificate {number} is damaged", path.display()))
+    };
     (1..).zip(listed).map(|(number, der)| parse(der.into()).ok_or_else(|| malformed(number))).collect()
 }
 
@@ -100,8 +104,9 @@ pub(super) fn identity(cert: &Path, key: &Path) -> Result<Identity, TlsError> {
     let certificate = parsed.swap_remove(0);
     check_key_size(certificate.rsa_bits)
         .map_err(|fault| TlsError(format!("{fault} ({})", cert.display())))?;
-    let no_key =
-        |why: &dyn Display| format!("tls: failed to find any PEM data in key input ({}): {why}", key.display());
+    let no_key = |why: &dyn Display| {
+        format!("tls: failed to find any PEM data in key input ({}): {why}", key.display())
+    };
     let pem = read_pem(key, no_key)?;
     let keys = pem.select(|label| label.ends_with("PRIVATE KEY") && !label.starts_with("ENCRYPTED"));
     let key_der = keys.first().ok_or_else(|| {
@@ -109,7 +114,9 @@ pub(super) fn identity(cert: &Path, key: &Path) -> Result<Identity, TlsError> {
             return TlsError(no_key(&pem.describe()));
         }
         let key = key.display();
-        TlsError(format!("tls: the private key is encrypted; decrypt it first, e.g. with `openssl pkey` ({key})"))
+        TlsError(format!(
+            "tls: the private key is encrypted; decrypt it first, e.g. with `openssl pkey` ({key})"
+        ))
     })?;
     let failed = |why: &str| TlsError(format!("tls: {why} ({}, {})", cert.display(), key.display()));
     let signing_key = signing_key(key_der).ok_or_else(|| {
@@ -165,7 +172,8 @@ pub(super) fn system_trust_store() -> TrustStore {
 /// Reads revocation lists: any number in DER, followed by any number in PEM.
 pub(super) fn revocations(path: &Path) -> Result<Revocations, TlsError> {
     let bytes = read(path)?;
-    let malformed = |why: &dyn Display| TlsError(format!("malformed revocation list in {}: {why}", path.display()));
+    let malformed =
+        |why: &dyn Display| TlsError(format!("malformed revocation list in {}: {why}", path.display()));
     let damaged = |before: usize| malformed(&format_args!("list {} is cut off or damaged", before + 1));
     let (mut parsed, mut rest) = (Vec::new(), bytes.as_slice());
     while let Ok((next, list)) = CertificateRevocationList::from_der(rest) {
@@ -187,7 +195,9 @@ pub(super) fn revocations(path: &Path) -> Result<Revocations, TlsError> {
     }
     // `openssl crl -text` describes each list before its block, so such text is the beginning of a missing list.
     if let Some(line) = pem.trailing_line {
-        return Err(malformed(&format_args!("no list follows the text at line {line}, so the file may be cut off")));
+        return Err(malformed(&format_args!(
+            "no list follows the text at line {line}, so the file may be cut off"
+        )));
     }
     let lists = parsed.iter().map(|list| {
         let serials = list.iter_revoked_certificates().map(|revoked| hexadecimal(revoked.raw_serial()));

@@ -41,7 +41,9 @@ pub enum PemError {
     #[error("the block at line {0} is cut off or damaged")]
     Damaged(usize),
     /// A marker is incomplete, has no partner, or shares its line with other text.
-    #[error("line {0} belongs to a block that is cut off, or whose BEGIN and END are not on lines of their own")]
+    #[error(
+        "line {0} belongs to a block that is cut off, or whose BEGIN and END are not on lines of their own"
+    )]
     Stray(usize),
     /// A block has certificates or lists in a form that is not read.
     #[error("the block at line {0} is a PKCS7 bundle; unpack it with `openssl pkcs7 -print_certs`")]
@@ -63,7 +65,8 @@ impl Pem {
                 pem.trailing_line = None;
             } else if !line.starts_with('#') {
                 // `openssl s_client` ends its output with a whole line of three dashes.
-                let is_cut = lines.peek().is_none() && BEGIN.starts_with(line) && !text.ends_with(['\r', '\n']);
+                let is_cut =
+                    lines.peek().is_none() && BEGIN.starts_with(line) && !text.ends_with(['\r', '\n']);
                 if is_cut || line.contains(BEGIN.trim_end()) || line.contains(END) {
                     return Err(PemError::Stray(number));
                 }
@@ -96,7 +99,9 @@ fn readable(bytes: &[u8]) -> Result<String, PemError> {
     let text = decoded.strip_suffix(['\x1a', '\0']).unwrap_or(&decoded);
     // ASCII that was appended to UTF-16 decodes as other characters.
     let markers = bytes.windows(BEGIN.len()).filter(|window| *window == BEGIN.as_bytes()).count();
-    if text.contains(|c: char| c.is_ascii_control() && !c.is_whitespace()) || markers > text.matches(BEGIN).count() {
+    if text.contains(|c: char| c.is_ascii_control() && !c.is_whitespace())
+        || markers > text.matches(BEGIN).count()
+    {
         Err(PemError::Binary)
     } else if text.starts_with("LS0tLS1CRUdJ") {
         Err(PemError::Encoded)
@@ -116,7 +121,9 @@ fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     }
     (1..)
         .zip(text.split(['\r', '\n']))
-        .flat_map(|(number, line)| line.split('\u{feff}').flat_map(parts).map(move |part| (number, part.trim())))
+        .flat_map(|(number, line)| {
+            line.split('\u{feff}').flat_map(parts).map(move |part| (number, part.trim()))
+        })
         .filter(|(_, line)| !line.is_empty())
 }
 
@@ -138,7 +145,8 @@ fn block<'a>(
         if label(line, END) == Some(name) {
             // The decoder knows only some labels.
             let block = format!("{BEGIN}CERTIFICATE{DASHES}\n{base64}\n{END}CERTIFICATE{DASHES}\n");
-            let der = CertificateDer::from_pem_slice(block.as_bytes()).map_err(|_| PemError::Damaged(number))?;
+            let der =
+                CertificateDer::from_pem_slice(block.as_bytes()).map_err(|_| PemError::Damaged(number))?;
             return Ok((format!("{prefix}{name}"), der.to_vec()));
         }
         match line.split_once(':').filter(|_| base64.is_empty()) {

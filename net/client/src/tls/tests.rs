@@ -197,18 +197,27 @@ fn a_damaged_block_fails_a_bundle_a_chain_and_a_key() {
     let options = ca.options(directory.path(), "server", &["127.0.0.1"], 9);
     let mut lines: Vec<&str> = ca.pem.lines().collect();
     lines.remove(2);
-    for path in [&options.trusted_ca_file, &options.cert_file, &options.key_file].map(|it| it.as_ref().unwrap()) {
+    for path in
+        [&options.trusted_ca_file, &options.cert_file, &options.key_file].map(|it| it.as_ref().unwrap())
+    {
         let whole = std::fs::read_to_string(path).unwrap();
         // A key file's certificates are not parsed.
         let without_a_line = (Some(path) != options.key_file.as_ref()).then(|| lines.join("\n"));
-        for damaged in [ca.pem[..99].to_owned(), ca.pem.replacen('M', "?", 1)].into_iter().chain(without_a_line) {
+        for damaged in
+            [ca.pem[..99].to_owned(), ca.pem.replacen('M', "?", 1)].into_iter().chain(without_a_line)
+        {
             std::fs::write(path, format!("{whole}{damaged}")).unwrap();
-            for error in [Acceptor::open(&options, false).unwrap_err(), Connector::open(&options).unwrap_err()] {
+            for error in
+                [Acceptor::open(&options, false).unwrap_err(), Connector::open(&options).unwrap_err()]
+            {
                 assert!(error.0.contains("damaged") && error.0.contains(path.to_str().unwrap()), "{error}");
             }
         }
-        std::fs::write(path, format!("\u{feff}{whole}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>())
-            .unwrap();
+        std::fs::write(
+            path,
+            format!("\u{feff}{whole}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>(),
+        )
+        .unwrap();
         Acceptor::open(&options, false).unwrap();
     }
 }

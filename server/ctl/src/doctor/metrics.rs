@@ -54,6 +54,11 @@ impl Scrape {
         self.active(ACTIVE_PEERS, "Remote").chain(self.relayed()).any(|id| id == peer)
     }
 
+    /// Returns when the process has started, which tells two processes with one member ID apart.
+    pub(super) fn start_time(&self) -> Option<f64> {
+        self.series("process_start_time_seconds").next().map(|series| series.value)
+    }
+
     pub(super) fn is_learner(&self) -> bool {
         self.count("etcd_server_is_learner") > 0
     }

@@ -2,15 +2,18 @@
 //!
 //! The survey has three rounds, each of which asks its members concurrently. A healthy cluster of this release needs
 //! only the first.
+//!
+//! Invariant: every endpoint is a member of the result, or is in its list of silent or of foreign endpoints.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use cairn_client::advertised;
 use cairn_core::error::Error;
 use cairn_core::url::has_url;
-use cairn_diagnosis::{Cluster, Endpoint, Member, Report, Source};
+use cairn_diagnosis::{Cluster, Endpoint, Member, Relation, Report, Source};
 use futures::future::join_all;
 
+use super::agreement::{self, View};
 use super::visit::Visit;
 use crate::access::{Access, Failure};
 use crate::client::{Client, urls};
@@ -51,6 +54,7 @@ pub(super) async fn run(client: &Client) -> Outcome<Cluster> {
     join_all(visits.iter_mut().filter(|visit| needs_metrics(visit)).map(|visit| visit.observe(anonymous)))
         .await;
 
+    foreign_endpoints.extend(take_conflicting(&mut visits));
     let silent_endpoints =
         silent.iter().map(|it| Endpoint { url: it.url.clone(), why: reason(it) }).collect();
     Ok(Cluster { silent_endpoints, foreign_endpoints, has_tried_clients: true, ..merge(&visits) })
@@ -74,7 +78,7 @@ fn reason(visit: &Visit) -> String {
 }
 
 /// Removes the visits that do not belong to the cluster of most endpoints, or else of the first one.
-fn take_foreign(visits: &mut Vec<Visit>) -> Vec<Endpoint> {
+fn take_foreign(visits: &mut Vec<Visit>) -> Vec<(Relation, Endpoint)> {
     let ids: Vec<String> = visits.iter().filter_map(Visit::cluster_id).collect();
     let commonest = ids.iter().rev().max_by_key(|id| ids.iter().filter(|other| other == id).count());
     let Some(expected) = commonest else { return Vec::new() };
@@ -82,9 +86,36 @@ fn take_foreign(visits: &mut Vec<Visit>) -> Vec<Endpoint> {
     foreign.map(|visit| foreign_endpoint(visit, expected)).collect()
 }
 
-fn foreign_endpoint(visit: Visit, expected: &str) -> Endpoint {
+fn foreign_endpoint(visit: Visit, expected: &str) -> (Relation, Endpoint) {
     let why = format!("Its cluster ID is {} instead of {expected}.", visit.cluster_id().unwrap_or_default());
-    Endpoint { url: visit.url, why }
+    (Relation::OtherCluster, Endpoint { url: visit.url, why })
+}
+
+/// Removes the visits whose views conflict with the one that [`merge`] starts from.
+fn take_conflicting(visits: &mut Vec<Visit>) -> Vec<(Relation, Endpoint)> {
+    let views = views(visits, now());
+    let conflicts = agreement::conflicts(&views);
+    let mut keeps = conflicts.iter().map(Option::is_none);
+    visits.retain(|_| keeps.next() == Some(true));
+    let endpoint = |(view, conflict): (View, Option<_>)| {
+        conflict.map(|(relation, why)| (relation, Endpoint { url: view.url, why }))
+    };
+    views.into_iter().zip(conflicts).filter_map(endpoint).collect()
+}
+
+/// Returns one view for each visit.
+fn views(visits: &[Visit], now: u64) -> Vec<View> {
+    let view = |visit: &Visit| View {
+        url: visit.url.clone(),
+        cluster: visit.view(now).expect("the survey keeps only the visits that a member has answered"),
+        has_membership: visit.has_membership(),
+        start_time: visit.start_time(),
+    };
+    visits.iter().map(view).collect()
+}
+
+fn now() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
 /// Visits a member at its advertised URLs, which may lead elsewhere from this host. Another cluster there counts only if
@@ -94,7 +125,7 @@ async fn visit_advertised(
     cluster: &Cluster,
     member: &Member,
     given: &[String],
-) -> Option<Result<Visit, Endpoint>> {
+) -> Option<Result<Visit, (Relation, Endpoint)>> {
     let usable =
         member.client_urls.iter().filter(|url| !has_url(given, url) && advertised::is_usable(url, given));
     let visits = join_all(usable.map(|url| Visit::new(access, url))).await;
@@ -108,18 +139,22 @@ async fn visit_advertised(
 
 /// Takes the membership and the alarms from the most current view, and each member's fullest report from any view.
 fn merge(visits: &[Visit]) -> Cluster {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let views: Vec<(&Visit, Cluster)> =
-        visits.iter().filter_map(|visit| Some((visit, visit.view(now)?))).collect();
-    let applied = |view: &Cluster| Some(view.find(&view.member)?.report.as_ref()?.applied);
-    let best = views.iter().max_by_key(|(visit, view)| (visit.has_membership(), applied(view)));
-    let Some((source, mut cluster)) = best.cloned() else { return Cluster::default() };
+    let now = now();
+    let views = views(visits, now);
+    let Some(best) = agreement::reference(&views) else { return Cluster::default() };
+    let (source, mut cluster) = (&visits[best], views[best].cluster.clone());
+    // Metrics, and a member without data, may not know all members that have answered.
+    for own in views.iter().filter_map(|view| view.cluster.find(&view.cluster.member)) {
+        if cluster.find(&own.id).is_none() {
+            cluster.members.push(own.clone());
+        }
+    }
     // The members' timestamps are best compared with a member's clock.
     if cluster.now == 0 {
         cluster.now = now;
     }
     for member in &mut cluster.members {
-        let copies: Vec<&Member> = views.iter().filter_map(|(_, view)| view.find(&member.id)).collect();
+        let copies: Vec<&Member> = views.iter().filter_map(|view| view.cluster.find(&member.id)).collect();
         let reports = copies.iter().filter_map(|copy| copy.report.as_ref());
         member.report = reports
             .max_by_key(|it| (is_complete(it), it.recent.is_some(), !it.withheld, it.applied))
@@ -134,8 +169,8 @@ fn merge(visits: &[Visit]) -> Cluster {
         }
         if !source.has_membership() {
             member.learner = copies.iter().any(|copy| copy.learner);
-            if let Some((visit, _)) = views.iter().find(|(_, view)| view.member == member.id) {
-                member.name.clone_from(&visit.url);
+            if let Some(view) = views.iter().find(|view| view.cluster.member == member.id) {
+                member.name.clone_from(&view.url);
             }
         }
     }

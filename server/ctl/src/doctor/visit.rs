@@ -93,6 +93,11 @@ impl Visit {
         self.description.is_some() || !self.members.is_empty()
     }
 
+    /// Returns when the member's process has started.
+    pub(super) fn start_time(&self) -> Option<f64> {
+        self.scrapes.first()?.start_time()
+    }
+
     /// Returns whether `peer` ignores this member's messages.
     pub(super) fn finds_silent(&self, peer: &Member) -> bool {
         metrics::is_silent(peer, &self.scrapes)

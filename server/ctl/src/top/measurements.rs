@@ -22,7 +22,8 @@ pub(crate) async fn add_measurements(client: &Client, cluster: &mut Cluster) -> 
     }
     let mut urls = urls(client.endpoints().await?, client.global.is_secure());
     urls.retain(|url| {
-        cluster.silent_endpoints.iter().chain(&cluster.foreign_endpoints).all(|it| it.url != *url)
+        let foreign = cluster.foreign_endpoints.iter().map(|(_, endpoint)| endpoint);
+        cluster.silent_endpoints.iter().chain(foreign).all(|it| it.url != *url)
     });
     let dialer = client.global.tls.dialer()?;
     let timeout = client.global.command_timeout;

@@ -10,7 +10,7 @@ use super::peers;
 use crate::causes::{self, OF_CONNECTIONS};
 use crate::finding::Severity::{Critical, Notice, Warning};
 use crate::finding::{Finding, Kind};
-use crate::report::{Cluster, Member};
+use crate::report::{Cluster, Member, Relation};
 use crate::text::{list, plural};
 
 const MEMBER_LIST: &str = "cairnctl member list -w table";
@@ -61,14 +61,9 @@ pub(super) fn works(member: &Member) -> bool {
 fn endpoints(cluster: &Cluster) -> Vec<Finding> {
     let owner = |url: &str| cluster.members.iter().find(|member| has_url(&member.client_urls, url));
     let mut found = Vec::new();
-    for endpoint in &cluster.foreign_endpoints {
-        let title = format!("{} belongs to another cluster", endpoint.url);
-        let finding = Finding::new(Kind::OtherCluster, Critical, title).evidence(&endpoint.why).advice(
-            "Clients with these endpoints see two sets of data. Correct the endpoints, or stop the member if it \
-             has started without its data.",
-        );
-        found.push(finding.on(owner(&endpoint.url)).command("cairnctl endpoint status -w json"));
-    }
+    found.extend(cluster.foreign_endpoints.iter().map(|(relation, endpoint)| {
+        foreign_endpoint(*relation, &endpoint.url).evidence(&endpoint.why).on(owner(&endpoint.url))
+    }));
     for endpoint in &cluster.silent_endpoints {
         let owner = owner(&endpoint.url);
         if owner.is_some_and(Member::is_down) {
@@ -93,6 +88,32 @@ fn endpoints(cluster: &Cluster) -> Vec<Finding> {
         found.push(finding.command("cairnctl doctor --endpoints OTHER_URL"));
     }
     found
+}
+
+fn foreign_endpoint(relation: Relation, url: &str) -> Finding {
+    let (kind, title, advice) = match relation {
+        Relation::OtherCluster => (
+            Kind::OtherCluster,
+            "belongs to another cluster",
+            "Clients with these endpoints see two sets of data. Correct the endpoints, or stop the member if it \
+             has started without its data.",
+        ),
+        Relation::OtherSide => (
+            Kind::OtherHistory,
+            "has split from the other endpoints",
+            "Clients with these endpoints may write to two sets of data. One side was forced, restored, wiped or copied. \
+             Stop the clients, and replace no member before you have compared the data of both sides.",
+        ),
+        Relation::Outsider => (
+            Kind::MemberRemoved,
+            "is not a member",
+            "The member was removed, or was left behind by --force-new-cluster. Stop it, keep its data until you know \
+             which, and take it out of the clients' endpoints.",
+        ),
+    };
+    Finding::new(kind, Critical, format!("{url} {title}"))
+        .advice(advice)
+        .command("cairnctl endpoint status -w json")
 }
 
 /// Returns whether the unreachable voters may have a quorum of their own, for all that was observed.
@@ -161,7 +182,7 @@ fn no_quorum(cluster: &Cluster, missing: &[&Member]) -> Finding {
             .command(MEMBER_LIST);
     }
     let advice = format!(
-        "Start {names}, and check the network: members that run may have a quorum of their own. Only if a majority is \
+        "Start {names}, and check the network and the host names: members that run may have a quorum of their own. Only if a majority is \
          permanently lost, stop the survivors and run cairnctl recover on their data."
     );
     if !may_serve_elsewhere(cluster) {
@@ -209,7 +230,7 @@ fn member_down(cluster: &Cluster, member: &Member, has_quorum: bool) -> Finding 
         .evidence(evidence)
         .advice(format!(
             "On the host of {name}, check whether the member runs. If not, read its log and start it. If it runs, check \
-             the firewall, or use cairnctl member update for a new address. {otherwise}"
+             its host name and the firewall, or use cairnctl member update for a new address. {otherwise}"
         ))
         .command("systemctl status cairn")
 }

@@ -3,8 +3,8 @@
 use cairn_core::error::Error;
 use cairn_core::url::{Url, has_url};
 
-use super::refusals::{lasts, reason, sentence};
-use crate::causes::{self, OF_CONNECTIONS};
+use super::refusals::{lasts, reason, sentence, withheld};
+use crate::causes::{self, OF_CONNECTIONS, UNRESOLVED};
 use crate::finding::Severity::{Critical, Notice, Warning};
 use crate::finding::{Finding, Kind};
 use crate::journal::{Observation, Topic};
@@ -105,7 +105,14 @@ impl Failure<'_> {
     }
 
     fn is_explained(&self) -> bool {
-        has_cause(self.seen) || rejections(self.to).next().is_some()
+        !self.shows_absence() && (has_cause(self.seen) || rejections(self.to).next().is_some())
+    }
+
+    /// Returns whether the failure may follow from a stopped member, because pods and containers then lose their names. Every
+    /// other cause is a response of something that runs.
+    fn shows_absence(&self) -> bool {
+        let cause = causes::find(OF_CONNECTIONS, &[&self.seen.reason]);
+        self.to.is_down() && cause.is_some_and(|cause| cause.name == UNRESOLVED)
     }
 }
 
@@ -153,7 +160,8 @@ fn other_cluster(cluster: &Cluster, foreign: &[Failure<'_>]) -> Option<Finding> 
     let mut finding =
         Finding::new(Kind::OtherCluster, Critical, title).on(members).evidence(describe(foreign));
     for (member, seen) in callers.into_iter().take(SENTENCES_MAX) {
-        let seen = Observation { reason: format!("its cluster ID is {}", seen.reason), ..seen.clone() };
+        let id = if seen.reason.is_empty() { "another one" } else { &seen.reason };
+        let seen = Observation { reason: format!("its cluster ID is {id}"), ..seen.clone() };
         finding = finding.evidence(sentence(&format!("{} has refused a caller", member.label()), &seen));
     }
     let finding = finding.evidence(format!("This cluster's ID is {}.", cluster.id)).advice(
@@ -231,9 +239,11 @@ fn refused(cluster: &Cluster, failures: &[Failure<'_>]) -> Option<Finding> {
     let title = format!("Peer connections of {} fail: {name}", list(members.iter().map(|it| it.label())));
     let mut finding =
         Finding::new(Kind::PeerConnectionsFail, Warning, title).on(members).evidence(describe(failures));
-    for (member, seen) in rejected.into_iter().take(SENTENCES_MAX) {
+    for (member, seen) in rejected.iter().take(SENTENCES_MAX) {
         finding = finding.evidence(describe_rejection(member, seen));
     }
+    let witnesses = failures.iter().map(|it| it.from).chain(rejected.iter().map(|(member, _)| *member));
+    finding = finding.evidence(withheld(witnesses));
     let advice = cause.map_or("Compare the peer URLs and the peer TLS flags of the members.", |it| it.advice);
     Some(finding.advice(advice).command(MEMBER_LIST))
 }

@@ -61,7 +61,9 @@ fn classify(seen: &Observation) -> Option<(Kind, Option<&'static Cause>)> {
         Topic::ClientPort | Topic::Handshake => (Kind::ConnectionsRefused, causes::OF_CONNECTIONS),
         Topic::Request => (Kind::RequestsFail, causes::OF_REQUESTS),
         Topic::Warning | Topic::Remark => (Kind::RepeatedWarning, causes::OF_CONNECTIONS),
-        Topic::Dial | Topic::OtherCluster | Topic::PeerPort | Topic::LongCommand => return None,
+        Topic::Dial | Topic::OtherCluster | Topic::PeerPort | Topic::LongCommand | Topic::Archive => {
+            return None;
+        }
     };
     Some((kind, causes::find(causes, &[reason(seen)])))
 }
@@ -108,6 +110,14 @@ pub(super) fn sentence(what: &str, seen: &Observation) -> String {
     if seen.reason.is_empty() { format!("{text}.") } else { format!("{text}: {}.", seen.reason) }
 }
 
+/// Returns the sentence that points to the details, if any of the `witnesses` has withheld them.
+pub(super) fn withheld<'a>(witnesses: impl IntoIterator<Item = &'a Member>) -> &'static str {
+    match witnesses.into_iter().any(|member| member.report.as_ref().is_some_and(|report| report.withheld)) {
+        true => "For addresses and details, run cairnctl doctor as root, with all members in --endpoints.",
+        false => "",
+    }
+}
+
 fn finding(
     cluster: &Cluster,
     kind: Kind,
@@ -145,11 +155,7 @@ fn finding(
         };
         finding = finding.evidence(sentence(&format!("{} {verb}{about}", member.label()), seen));
     }
-    if witnesses.iter().any(|(member, _)| member.report.as_ref().is_some_and(|report| report.withheld)) {
-        finding = finding.evidence(
-            "For addresses and details, run cairnctl doctor as root, with all members in --endpoints.",
-        );
-    }
+    finding = finding.evidence(withheld(witnesses.iter().map(|(member, _)| *member)));
     if witnesses.iter().all(|(_, seen)| seen.topic == Topic::Handshake) {
         finding = finding.evidence("A balancer's health check looks the same, and is harmless.");
     }

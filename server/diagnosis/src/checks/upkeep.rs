@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use cairn_core::node::condition::{Changeover, Contact};
 
 use super::modes::condition;
+use super::refusals::withheld;
 use crate::finding::Severity::{Critical, Notice, Warning};
 use crate::finding::{Finding, Kind};
+use crate::journal::Topic;
 use crate::report::{Archive, BACKUP_GRACE, Backup, Certificate, Cluster, Member, Report, backup_time};
 use crate::text::{duration, list, plural};
 
@@ -15,10 +17,7 @@ const ARCHIVE_LAG_MAX: u64 = 60;
 const BACKUP_LOG: &str = "journalctl -u cairn --grep backup";
 
 pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
-    [certificates, archive, backups, repairs, moves]
-        .iter()
-        .flat_map(|check| check(cluster))
-        .collect()
+    [certificates, archive, backups, repairs, moves].iter().flat_map(|check| check(cluster)).collect()
 }
 
 fn certificates(cluster: &Cluster) -> Vec<Finding> {
@@ -61,10 +60,15 @@ fn archive(cluster: &Cluster) -> Vec<Finding> {
     let mut found = Vec::new();
     for (member, archive) in archives() {
         let Some(failure) = &archive.failure else { continue };
+        // With authentication, only the observations for `root` have the reason.
+        let mut observations = member.report.iter().flat_map(|report| &report.observations);
+        let detailed = observations.find(|seen| seen.topic == Topic::Archive && !seen.reason.is_empty());
+        let failure = detailed.map_or(failure, |seen| &seen.reason);
         let finding =
             Finding::new(Kind::ArchiveFailing, Warning, format!("Archiving fails on {}", member.label()))
                 .on([member])
                 .evidence(format!("The last attempt failed: {failure}."))
+                .evidence(withheld([member]))
                 .advice("Check the bucket, the credentials and the key on that member's host.");
         found.push(finding.command("cairnctl backup list URL"));
     }

@@ -77,7 +77,12 @@ fn colours_do_not_split_an_error_on_a_terminal() {
 fn a_terminal_gets_escaped_text_and_a_pipe_gets_the_bytes() {
     let text = "a\x1b[2J\nb";
     let directory = tempfile::tempdir().unwrap();
-    let mut member = cairn_harness::Member::new(&Side::Cairn.binary(), directory.path(), "m0", cairn_harness::Ports::free());
+    let mut member = cairn_harness::Member::new(
+        &Side::Cairn.binary(),
+        directory.path(),
+        "m0",
+        cairn_harness::Ports::free(),
+    );
     member.flags.push(format!("--name={text}"));
     member.initial_cluster = format!("{text}={}", member.peer_url());
     member.start().unwrap();
@@ -88,7 +93,11 @@ fn a_terminal_gets_escaped_text_and_a_pipe_gets_the_bytes() {
     for line in ["member list", "member list -w table", "user list", "role list", "get a --prefix"] {
         assert!(ctl(&url, line).contains(text), "{line}");
         let mut script = programs::command("script");
-        script.args(["-qc", &format!("'{}' --endpoints={url} {line}", Tool::Cairnctl.binary().display()), "/dev/null"]);
+        script.args([
+            "-qc",
+            &format!("'{}' --endpoints={url} {line}", Tool::Cairnctl.binary().display()),
+            "/dev/null",
+        ]);
         let screen = run(script.env("SHELL", "/bin/sh")).stdout;
         assert!(screen.contains(r"a\u{1b}[2J\nb") && !screen.contains('\x1b'), "{line}: {screen:?}");
         assert_eq!(screen.contains("one\\u{1b}[2J\r\ntwo"), line.starts_with("get"), "{line}: {screen:?}");

@@ -10,7 +10,7 @@ use cairn_core::error::{Error, Fatal, FatalKind};
 use tonic::{Code, Status};
 
 use crate::compat::{Compat, Tool};
-use crate::output::terminal;
+use crate::terminal;
 
 /// A failure without a more specific code.
 pub(crate) const EXIT_ERROR: u8 = 1;

@@ -166,7 +166,7 @@ async fn time_to_live(client: &Client, args: &TimeToLiveArgs) -> Outcome {
             let mut line = format!("lease {id:016x} granted with TTL({granted}s), remaining({left}s)");
             if args.keys {
                 let keys: Vec<_> = response.keys.iter().map(|key| String::from_utf8_lossy(key)).collect();
-                let _ = write!(line, ", attached keys([{}])", output::terminal::name(&keys.join(" ")));
+                let _ = write!(line, ", attached keys([{}])", crate::terminal::name(&keys.join(" ")));
             }
             line
         }

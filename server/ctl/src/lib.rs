@@ -49,6 +49,7 @@ mod schema;
 mod shell;
 mod snapshot;
 mod takeover;
+mod terminal;
 mod top;
 mod txn;
 mod usage;

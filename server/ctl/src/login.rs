@@ -101,7 +101,7 @@ fn without_echo<T>(terminal: &impl AsRawFd, read: impl FnOnce() -> T) -> io::Res
 /// Reads a password from stdin. An empty input means that its writer has failed, and an empty password would admit anybody.
 pub(crate) fn read_password_line() -> Outcome<String> {
     if io::stdin().lock().fill_buf()?.is_empty() {
-        return Err(CtlError::args("EOF: the standard input has no password"));
+        return Err(CtlError::args("empty password"));
     }
     read_line()
 }

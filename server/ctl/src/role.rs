@@ -209,7 +209,7 @@ async fn list(client: &Client, words: &Words) -> Outcome {
     match client.format {
         Format::Simple => {
             let lines: String =
-                reply.roles.iter().map(|role| format!("{}\n", output::terminal::name(role))).collect();
+                reply.roles.iter().map(|role| format!("{}\n", crate::terminal::name(role))).collect();
             output::print(lines.as_bytes())
         }
         Format::Json => {
@@ -233,7 +233,7 @@ async fn list(client: &Client, words: &Words) -> Outcome {
 
 /// Formats a role's permissions in the `simple` format.
 fn describe(role: &str, permissions: &[Permission]) -> String {
-    let mut out = format!("Role {}\n", output::terminal::name(role));
+    let mut out = format!("Role {}\n", crate::terminal::name(role));
     for (title, other) in [("KV Read:", Type::Write), ("KV Write:", Type::Read)] {
         out.push_str(title);
         out.push('\n');
@@ -241,8 +241,11 @@ fn describe(role: &str, permissions: &[Permission]) -> String {
             out.push_str("\t[, <open ended>\n");
         }
         for permission in permissions.iter().filter(|permission| permission.perm_type() != other) {
-            let [key, end] = [&permission.key, &permission.range_end]
-                .map(|bytes| output::terminal::name(&String::from_utf8_lossy(bytes)).into_owned());
+            let [key, end] = [&permission.key, &permission.range_end].map(|bytes| match &bytes[..] {
+                // The first of all keys is shown as in etcdctl.
+                [0] => "\0".to_owned(),
+                bytes => crate::terminal::name(&String::from_utf8_lossy(bytes)).into_owned(),
+            });
             let _ = match permission.range_end.as_ref() {
                 [] => writeln!(out, "\t{key}"),
                 [0] if key.is_empty() && matches!(Compat::current(), Compat::V3_4 | Compat::V3_5) => {

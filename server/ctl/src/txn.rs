@@ -63,7 +63,7 @@ pub(crate) async fn txn(client: &Client, args: TxnArgs) -> Outcome {
 }
 
 fn read(input: &mut dyn BufRead, interactive: bool) -> Outcome<pb::TxnRequest> {
-    let mut input = Lines { input, ready: VecDeque::new(), has_started: false };
+    let mut input = Lines { input, ready: VecDeque::new(), has_started: false, has_text: false };
     let mut list = |name: &str, hint: &str| -> Outcome<Vec<String>> {
         if interactive {
             output::print_line(&format!("{name}{hint}:"))?;
@@ -74,7 +74,7 @@ fn read(input: &mut dyn BufRead, interactive: bool) -> Outcome<pb::TxnRequest> {
                 Some(line) if line.is_empty() => return Ok(lines),
                 Some(line) => lines.push(line),
                 // For a user who types, the end of the input cancels the transaction.
-                None if interactive || !input.has_started => return Err(invalid("EOF")),
+                None if interactive || !input.has_text => return Err(invalid("EOF")),
                 None => {
                     return Err(invalid(format!(
                         "EOF: the input ends within the {name}; end each of the three lists with an empty line"
@@ -98,6 +98,7 @@ struct Lines<'a> {
     input: &'a mut dyn BufRead,
     ready: VecDeque<String>,
     has_started: bool,
+    has_text: bool,
 }
 
 impl Lines<'_> {
@@ -107,7 +108,8 @@ impl Lines<'_> {
             self.input.read_line(&mut text)?;
             // CR ends lines only in an input without LF. Elsewhere it may be a part of a value.
             let end = if self.has_started || text.ends_with('\n') { '\n' } else { '\r' };
-            self.has_started |= !text.is_empty();
+            self.has_started = true;
+            self.has_text |= !text.trim().is_empty();
             let lines = text.trim_start_matches('\u{feff}').split_inclusive(end);
             self.ready.extend(lines.filter(|line| line.ends_with(end)).map(|line| line.trim().to_owned()));
         }
@@ -266,7 +268,7 @@ mod tests {
         assert_eq!(text("mod(\"a\") = \"b\"\n\n"), "invalid txn compare request: mod(\"a\") = \"b\"");
         assert_eq!(text("\nfoo\n\n"), "invalid txn compare request: foo");
         assert_eq!(text("\nfoo a\n\n"), "invalid txn request: foo a");
-        assert_eq!(text(""), "EOF");
+        assert_eq!([text(""), text("\n")], ["EOF"; 2]);
         assert!(text("\nput a 1\n").starts_with("EOF: the input ends within the success requests;"));
     }
 

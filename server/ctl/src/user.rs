@@ -190,11 +190,8 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Outcome {
             let reply = client.call(auth.user_list(pb::AuthUserListRequest {})).await?;
             match client.format {
                 Format::Simple => {
-                    let lines: String = reply
-                        .users
-                        .iter()
-                        .map(|user| format!("{}\n", output::terminal::name(user)))
-                        .collect();
+                    let lines: String =
+                        reply.users.iter().map(|user| format!("{}\n", crate::terminal::name(user))).collect();
                     output::print(lines.as_bytes())
                 }
                 Format::Json => {
@@ -309,7 +306,7 @@ async fn get(client: &Client, args: GetArgs) -> Outcome {
     match client.format {
         Format::Simple => {
             let roles: String =
-                reply.roles.iter().map(|role| format!(" {}", output::terminal::name(role))).collect();
+                reply.roles.iter().map(|role| format!(" {}", crate::terminal::name(role))).collect();
             output::print_line(&format!("User: {name}\nRoles:{roles}"))
         }
         Format::Json => {

@@ -32,7 +32,7 @@ fn a_missing_password_is_not_an_empty_one() {
     let cluster = Side::Cairn.start(1, &["--bcrypt-cost=4"]);
     let url = cluster.client_url(0);
     let add = run_with_input(&mut Tool::Cairnctl.command_at(&url, "user add ann --interactive=false"), "");
-    assert!(add.into_result().unwrap_err().contains("has no password"));
+    assert!(add.into_result().unwrap_err().contains("empty password"));
     assert_eq!(ctl(&url, "user list"), "");
 }
 

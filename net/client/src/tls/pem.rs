@@ -98,10 +98,9 @@ fn readable(bytes: &[u8]) -> Result<String, PemError> {
     // Windows' `copy` appends Ctrl-Z, and some C programs write a string's terminator.
     let text = decoded.strip_suffix(['\x1a', '\0']).unwrap_or(&decoded);
     // ASCII that was appended to UTF-16 decodes as other characters.
-    let markers = bytes.windows(BEGIN.len()).filter(|window| *window == BEGIN.as_bytes()).count();
-    if text.contains(|c: char| c.is_ascii_control() && !c.is_whitespace())
-        || markers > text.matches(BEGIN).count()
-    {
+    let is_mixed = bytes.windows(BEGIN.len()).any(|part| part == BEGIN.as_bytes())
+        && bytes.windows(2).any(|it| it == b"\0-");
+    if is_mixed || text.contains(|c: char| c.is_ascii_control() && !c.is_whitespace()) {
         Err(PemError::Binary)
     } else if text.starts_with("LS0tLS1CRUdJ") {
         Err(PemError::Encoded)

@@ -17,8 +17,9 @@ use crate::args::Words;
 use crate::client::Client;
 use crate::compat::{BEYOND_ETCDCTL, Compat, SINCE_3_6, Tool};
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
-use crate::output::{self, Format, json, json::Object, table, terminal};
+use crate::output::{self, Format, json, json::Object, table};
 use crate::parse::member_id;
+use crate::terminal;
 
 /// The longest time for which a refused change is repeated. A voter counts as healthy after five seconds of connection.
 const REPEAT_TIME_MAX: Duration = Duration::from_secs(10);

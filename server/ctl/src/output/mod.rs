@@ -4,7 +4,6 @@
 
 pub(crate) mod json;
 pub(crate) mod table;
-pub(crate) mod terminal;
 
 use std::fmt::Write as _;
 use std::io::{ErrorKind, Write as _};
@@ -16,6 +15,7 @@ use prost::Message;
 
 use crate::compat::Compat;
 use crate::error::{CtlError, EXIT_BAD_FEATURE, EXIT_ERROR, Outcome};
+use crate::terminal;
 
 /// The value of `--write-out`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -145,11 +145,8 @@ async fn users(client: &Client, args: &Parsed) -> Outcome {
         return Err(usage("No arguments accepted"));
     }
     let list: Users = read(&send(client, "GET", "/v2/auth/users".to_owned(), None).await?)?;
-    let names = list
-        .users
-        .into_iter()
-        .flatten()
-        .map(|user| format!("{}\n", crate::output::terminal::name(&user.user)));
+    let names =
+        list.users.into_iter().flatten().map(|user| format!("{}\n", crate::terminal::name(&user.user)));
     print(names.collect::<String>().as_bytes())
 }
 
@@ -198,11 +195,8 @@ async fn roles(client: &Client, args: &Parsed) -> Outcome {
         return Err(usage("No arguments accepted"));
     }
     let list: Roles = read(&send(client, "GET", "/v2/auth/roles".to_owned(), None).await?)?;
-    let names = list
-        .roles
-        .into_iter()
-        .flatten()
-        .map(|role| format!("{}\n", crate::output::terminal::name(&role.role)));
+    let names =
+        list.roles.into_iter().flatten().map(|role| format!("{}\n", crate::terminal::name(&role.role)));
     print(names.collect::<String>().as_bytes())
 }
 

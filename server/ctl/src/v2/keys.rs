@@ -182,7 +182,7 @@ async fn list(client: &Client, args: &Parsed, format: Format) -> Outcome {
 
 fn names(directory: &Node, args: &Parsed, lines: &mut String) {
     for node in directory.nodes.iter().flatten() {
-        lines.push_str(&crate::output::terminal::name(&node.key));
+        lines.push_str(&crate::terminal::name(&node.key));
         if node.dir && args.is_on("p") {
             lines.push('/');
         }

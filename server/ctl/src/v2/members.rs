@@ -64,7 +64,7 @@ async fn list(client: &Client) -> Outcome {
     let mut lines = String::new();
     for Member { id, name, peer_urls, client_urls } in &members {
         let peers = peer_urls.join(",");
-        let name = crate::output::terminal::name(name);
+        let name = crate::terminal::name(name);
         lines.push_str(&if name.is_empty() {
             format!("{id}[unstarted]: peerURLs={peers}\n")
         } else {

@@ -103,7 +103,7 @@ pub(super) async fn exec_watch(client: &Client, args: &Parsed) -> Outcome {
     loop {
         let (event, _) = watcher.next().await?;
         if event.node.dir {
-            eprintln!("Ignored dir {} change", crate::output::terminal::message(&event.node.key));
+            eprintln!("Ignored dir {} change", crate::terminal::message(&event.node.key));
             continue;
         }
         let run = Command::new(command)

@@ -16,12 +16,12 @@ pub(crate) fn name(text: &str) -> Cow<'_, str> {
 }
 
 /// Like [`name`], for a key.
-pub(super) fn key(bytes: &[u8]) -> Cow<'_, [u8]> {
+pub(crate) fn key(bytes: &[u8]) -> Cow<'_, [u8]> {
     if *IS_TERMINAL { map_text(bytes, printable).into() } else { bytes.into() }
 }
 
 /// Returns any output for stdout.
-pub(super) fn output(bytes: &[u8]) -> Cow<'_, [u8]> {
+pub(crate) fn output(bytes: &[u8]) -> Cow<'_, [u8]> {
     if *IS_TERMINAL { map_text(bytes, lines).into() } else { bytes.into() }
 }
 
@@ -30,11 +30,14 @@ pub(crate) fn message(text: &str) -> Cow<'_, str> {
     if std::io::stderr().is_terminal() { lines(text).into() } else { text.into() }
 }
 
-/// Escapes all control characters except tabs and line ends.
+/// Escapes all control characters except tabs, line ends and NUL, which a terminal ignores.
 fn lines(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for (at, character) in text.char_indices() {
-        if character.is_control() && !matches!(character, '\t' | '\n') && !text[at..].starts_with("\r\n") {
+        if character.is_control()
+            && !matches!(character, '\0' | '\t' | '\n')
+            && !text[at..].starts_with("\r\n")
+        {
             out.extend(character.escape_default());
         } else {
             out.push(character);

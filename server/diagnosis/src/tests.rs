@@ -102,7 +102,7 @@ fn incidents() -> Vec<(&'static str, Value)> {
         ("no_quorum!!bc", json!({ "all": leaderless, "a": modes("no_quorum"), "b": null, "c": null })),
         ("certificate_expired!!a no_quorum!!bc", json!({ "all": leaderless, "a": certificate(-1), "b": null, "c": null })),
         ("slow_disk!!b no_leader!!", json!({ "all": leaderless, "b": slow })),
-        ("founders_awaited!!ab no_quorum!!", json!({ "all": { "leader": "0", "modes": ["awaiting_founders"] }, "c": null })),
+        ("founders_awaited!!ab member_down!!c no_leader!!", json!({ "all": { "leader": "0", "modes": ["awaiting_founders"] }, "c": null })),
         ("other_history!!", json!({ "all": modes("began_empty"), "cluster": alarm("CORRUPT", "c") })),
         ("member_cut_off!c", json!({ "c": leaderless })),
         ("member_cut_off!c", json!({ "c": { "leader": "0", "modes": ["cut_off"] } })),

@@ -263,6 +263,8 @@ impl Cluster {
                     Rule::History.violated(format!("{id:x} takes {peer:x} for a member of another history")),
                 );
             }
+            // No message would open the connections that this member waits for.
+            NodeEvent::FoundersAwaited { .. } => self.redial(world),
             NodeEvent::RemovedSelf => {
                 let delay = world.rng.below(2 * SECOND);
                 world.schedule(delay, Event::Stop { member: id, boot });

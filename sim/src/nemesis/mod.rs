@@ -259,6 +259,7 @@ pub(crate) fn end_faults(world: &mut World, cluster: &mut Cluster, model: &Model
     world.faults_enabled = false;
     world.log(|| "the faults end".to_owned());
     cluster.network.heal_all(world);
+    cluster.redial(world);
     cluster.slowdowns = Slowdowns::default();
     // The scheduled end of a fault must not end a fault of a later scenario.
     world.queue.expedite(world.now, |event| {

@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use cairn_e2e::ctl::{ctl, enable_auth, try_ctl};
+use cairn_e2e::ctl::run;
+use cairn_e2e::ctl::{Tool, ctl, enable_auth, try_ctl};
 use cairn_e2e::servers::Side;
 use cairn_e2e::wait::wait_until;
 use cairn_harness::http::{self, Request};
@@ -40,6 +41,10 @@ fn a_member_that_may_have_missed_the_first_login_shows_no_clients() {
     assert_eq!(status("/diagnosis/clients"), Some(503));
 }
 
+fn diagnosis(endpoints: &str) -> String {
+    run(&mut Tool::Cairnctl.command_at(endpoints, "doctor")).stdout
+}
+
 /// Returns a stopped cluster whose first two members have lost their volumes, and the DNS port of the first.
 fn wiped_quorum() -> (Cluster, u16) {
     let (mut cluster, port) = (Side::Cairn.start(3, FLAGS), free_port());
@@ -59,9 +64,7 @@ fn a_wiped_quorum_names_the_missing_member_and_answers_nothing() {
     assert!(cluster.members[0].log().contains("--initial-cluster-allow-missing"));
     assert_eq!(resolve(port, "web.test"), Err(SERVFAIL));
     let endpoints = cluster.client_urls().join(",");
-    wait_until("doctor names the member", || {
-        try_ctl(&endpoints, "doctor").is_err_and(|text| text.contains("The empty members wait for m2"))
-    });
+    wait_until("doctor names the member", || diagnosis(&endpoints).contains("The empty members wait for m2"));
     cluster.members[2].spawn().unwrap();
     cluster.members[0].process().wait_for_log("this member has lost data").unwrap();
     assert!(!cluster.members[0].log().contains("became leader"));
@@ -79,7 +82,7 @@ fn an_empty_cluster_stops_its_reads_beside_the_older_data() {
     wait_until("reads fail", || try_ctl(&url, "get a").is_err_and(|error| error.contains("corrupt cluster")));
     wait_until("DNS fails", || resolve(port, "web.test") == Err(SERVFAIL));
     assert!(http::get(&format!("{url}/livez")).is_ok());
-    assert!(try_ctl(&url, "doctor").unwrap_err().contains("began empty beside older data"));
+    assert!(diagnosis(&url).contains("began empty beside older data"));
 
     cluster.members[2].kill();
     wait_until("the alarm has ended", || {

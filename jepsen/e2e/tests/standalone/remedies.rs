@@ -79,7 +79,7 @@ fn a_wiped_quorum_and_the_survivor_keep_their_data_and_report_each_other() {
     for wiped in [&mut *first, &mut *second] {
         wipe(wiped);
         wiped.flags.extend(["--snapshot-count=5".to_owned(), "--snapshot-catchup-entries=5".to_owned()]);
-        wiped.spawn().unwrap();
+        wiped.spawn_with(&["--initial-cluster-allow-missing"]).unwrap();
     }
     first.wait_healthy().unwrap();
     for number in 0..30 {

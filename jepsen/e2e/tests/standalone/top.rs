@@ -232,7 +232,7 @@ async fn both_branches_of_a_large_transaction_are_in_the_totals() {
 
 #[test]
 fn pages_of_other_origins_cannot_read_the_reports() {
-    let cluster = Side::Cairn.start(1, &["--enable-grpc-gateway=false"]);
+    let cluster = Side::Cairn.start(1, &["--enable-grpc-gateway=false", "--cors=*"]);
     for (path, allowed) in [("/version", Some("*")), ("/cairn/top", None), ("/diagnosis", None)] {
         let response = send_json(&cluster.client_url(0), "GET", path, "", "");
         assert_eq!(

@@ -17,7 +17,7 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
     }
     // The usual remedy, to replace the alarm's member, would destroy the older data.
     if modes::has_begun_empty(cluster) {
-        raised.remove(AlarmKind::Corrupt.name());
+        raised.remove(AlarmKind::Corrupt.name().as_str());
     }
     let fence = cluster.alarms.iter().find(|alarm| is_fence(alarm)).map(of_fence);
     raised.iter().map(|(name, ids)| of_alarm(cluster, name, ids)).chain(fence).collect()

@@ -194,7 +194,7 @@ impl Metrics {
     }
 
     /// Returns whether the member knows if authentication is enabled. A member that waits for the cluster's data does not.
-    pub(crate) fn knows_auth(&self) -> bool {
+    fn knows_auth(&self) -> bool {
         self.status().is_some_and(|status| status.condition.standing != Standing::Unlisted)
     }
 

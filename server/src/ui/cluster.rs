@@ -14,10 +14,9 @@ use cairn_core::node::condition::Limit;
 use cairn_core::types::MemberId;
 use cairn_diagnosis::{Cluster, diagnose};
 use cairn_net::admission::Policy;
-use cairn_net::http_response::{error, private_json};
+use cairn_net::http_response::private_json;
 use cairn_net::routes::{Port, RouteTable};
 use futures::future::join_all;
-use http::StatusCode;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, watch};
@@ -58,17 +57,10 @@ impl ClusterView {
     /// members advertise that port.
     pub(crate) fn register(self: Arc<Self>, table: &mut RouteTable) {
         let id = self.status.borrow().member_id;
-        let metrics = self.metrics.clone();
         let describe =
             move || async move { private_json(format!("{{\"cluster\":{}}}", self.describe().await)) };
         table.http(cairn_diagnosis::PATH, Policy::User, Port::CLIENT, get(describe));
-        let observe = move || async move {
-            // Any caller passes for `root` at a member that has no users yet.
-            if !metrics.knows_auth() {
-                return error(StatusCode::SERVICE_UNAVAILABLE, "the member waits for the cluster's data");
-            }
-            private_json(json!([hex(id), log::observations()]).to_string())
-        };
+        let observe = move || async move { private_json(json!([hex(id), log::observations()]).to_string()) };
         table.http(cairn_diagnosis::ROOT_PATH, Policy::Root, Port::CLIENT, get(observe));
     }
 

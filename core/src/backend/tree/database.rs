@@ -38,6 +38,7 @@ struct Writer {
     /// be overwritten before its blocks are reused, in case it becomes readable again.
     sealed: bool,
     /// Set while a head is being written. If that write fails, it is unknown which commit the file holds.
+    /// A lack of space only ends `sealed`, because writing that head again settles the question.
     in_doubt: bool,
 }
 
@@ -159,10 +160,17 @@ impl Database {
 
     fn write_head(&self, writer: &mut Writer, head: &Head) -> io::Result<()> {
         writer.in_doubt = true;
-        self.pages.file.write_all_at(head.offset(), &head.to_block())?;
-        self.sync()?;
-        writer.in_doubt = false;
-        Ok(())
+        let written =
+            self.pages.file.write_all_at(head.offset(), &head.to_block()).and_then(|()| self.sync());
+        match &written {
+            Ok(()) => writer.in_doubt = false,
+            // A file system that copies on write needs space for an overwrite too.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                (writer.in_doubt, writer.sealed) = (false, false);
+            }
+            Err(_) => {}
+        }
+        written
     }
 
     /// Writes the last commit to the other head as well.
@@ -170,13 +178,15 @@ impl Database {
         self.write_second_head(&mut lock(&self.writer))
     }
 
-    /// Rewrites both heads if any of their copies is damaged.
+    /// Rewrites both heads if any of their copies is damaged. A full disk leaves that to later commits and calls.
     pub(super) fn mend_heads(&self) -> io::Result<()> {
         let mut writer = lock(&self.writer);
         if writer.sealed && !writer.in_doubt && !Head::are_intact(&*self.pages.file) {
             // Each call syncs one head, so a crash cannot tear both.
-            self.write_second_head(&mut writer)?;
-            self.write_second_head(&mut writer)?;
+            match self.write_second_head(&mut writer).and_then(|()| self.write_second_head(&mut writer)) {
+                Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
+                result => return result,
+            }
         }
         Ok(())
     }
@@ -213,7 +223,10 @@ impl Database {
         let last = lock(&self.committed).head;
         let Writer { space, freed, .. } = &mut *writer;
         let before = space.clone();
-        let (head, released, needs) = match self.write(space, last, batch, freed) {
+        let written = self.write(space, last, batch, freed);
+        let written = written.and_then(|written| self.write_head(&mut writer, &written.0).map(|()| written));
+        let Writer { space, freed, .. } = &mut *writer;
+        let (head, released, needs) = match written {
             Ok(written) => written,
             Err(error) => {
                 // No block in use was touched. If the file could not grow, there may still be free blocks
@@ -224,7 +237,6 @@ impl Database {
             }
         };
         freed.extend(released.into_iter().map(|extent| (head.number, extent)));
-        self.write_head(&mut writer, &head)?;
         // The commit becomes visible only after its head is durable, so that no view shows what a crash can undo.
         let mut committed = lock(&self.committed);
         (committed.head, committed.needs) = (head, Arc::new(needs));

@@ -183,8 +183,7 @@ impl Backend for TreeBackend {
         Ok(Arc::new(TreeView::new(self.database()).map_err(|error| fatal("opening a view", &error))?))
     }
 
-    /// A batch that failed for lack of space may be retried, unless writing the head failed too. Some file
-    /// systems need free space even to overwrite data.
+    /// A batch that failed for lack of space may be retried. Until the next commit, a crash may still reveal that batch.
     fn commit(&self, batch: &Batch) -> Result<(), Fatal> {
         if batch.changes.is_empty() {
             return Ok(());

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 
@@ -273,6 +273,8 @@ struct Faulty {
     file: MemFile,
     /// Writes beyond this offset fail with a full disk.
     full_from: Arc<AtomicU64>,
+    /// Whether the write of a head reports a full disk, although it reaches the device.
+    refuses_heads: Arc<AtomicBool>,
     /// The block at this offset cannot be read.
     hidden: Arc<AtomicU64>,
     reads: Arc<AtomicU64>,
@@ -281,7 +283,13 @@ struct Faulty {
 impl Faulty {
     fn new(disk: &MemDisk) -> Self {
         let never = || Arc::new(AtomicU64::new(u64::MAX));
-        Self { file: disk.open(NAME).unwrap(), full_from: never(), hidden: never(), reads: Arc::default() }
+        Self {
+            file: disk.open(NAME).unwrap(),
+            full_from: never(),
+            refuses_heads: Arc::default(),
+            hidden: never(),
+            reads: Arc::default(),
+        }
     }
 }
 
@@ -303,7 +311,11 @@ impl DiskFile for Faulty {
         if offset + buf.len() as u64 > self.full_from.load(Ordering::Relaxed) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        self.file.write_all_at(offset, buf)
+        self.file.write_all_at(offset, buf)?;
+        if offset < 2 * BLOCK as u64 && self.refuses_heads.load(Ordering::Relaxed) {
+            return self.file.sync_data().and(Err(io::ErrorKind::StorageFull.into()));
+        }
+        Ok(())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -339,6 +351,44 @@ fn a_commit_can_be_retried_after_a_full_disk() {
     assert!(read_all(&*backend.view().unwrap()).unwrap().values().all(|value| value[0] == 2));
     assert!(read_all(&*view).unwrap().values().all(|value| value[0] == 1), "the old view is unchanged");
     backend.invariants();
+}
+
+/// A file system that copies on write can store a commit's nodes, and then refuse its head.
+#[test]
+fn a_commit_whose_head_finds_no_space_can_be_repeated() {
+    let batch = |value: u8| {
+        let row = |key: u8| (Table::Index, Bytes::from(vec![key]), Some(Bytes::from(vec![value; 300])));
+        Batch { changes: (0..50).map(row).collect() }
+    };
+    let values = |backend: &TreeBackend| {
+        let rows = read_all(&*backend.view().unwrap()).unwrap();
+        std::collections::BTreeSet::from_iter(rows.values().map(|value| value[0]))
+    };
+    for changes in 0..12 {
+        let disk = MemDisk::new();
+        create(&disk);
+        let file = Faulty::new(&disk);
+        let refuses_heads = file.refuses_heads.clone();
+        let backend = TreeBackend::open(file, options(1 << 20)).unwrap();
+        backend.commit(&batch(1)).unwrap();
+        refuses_heads.store(true, Ordering::Relaxed);
+        for _ in 0..2 {
+            assert_eq!(backend.commit(&batch(2)).unwrap_err().kind, crate::error::FatalKind::Full);
+            assert_eq!(values(&backend), [1].into());
+        }
+        refuses_heads.store(false, Ordering::Relaxed);
+
+        // The next commit reuses the blocks to which the refused head points.
+        disk.stop_after(changes);
+        let is_committed = backend.commit(&batch(3)).is_ok();
+        if is_committed {
+            backend.invariants();
+        }
+        disk.crash(&mut Rng::new(changes));
+        let found = values(&open(&disk).unwrap());
+        assert!(found == [3].into() || !is_committed && found.len() == 1, "{found:?}");
+        assert!(is_committed || changes < 11);
+    }
 }
 
 /// A head whose write or sync failed may or may not be durable, so the blocks of both states must be

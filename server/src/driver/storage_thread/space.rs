@@ -21,21 +21,15 @@ const TIGHT_BYTES: u64 = 32 << 20;
 const TRIM_BYTES_MIN: u64 = 1 << 20;
 /// How often the thread checks whether readers have let go of the space that a job has freed.
 const RECLAIM_INTERVAL: Duration = Duration::from_millis(50);
-const FAILED_RETRY: &str =
-    "no space left on device; enlarge the volume and start the member again before any other remedy";
 
 impl Worker {
     /// Commits a batch, and retries while the disk is full.
     pub(super) fn commit(&mut self, batch: &Batch) -> Result<(), Interrupt> {
         let mut waits = 0;
-        let mut is_retry = false;
         while let Err(fatal) = self.storage.backend.commit(batch) {
             if fatal.kind != FatalKind::Full {
-                // Where overwriting needs space, the first attempt may have failed in the database's head.
-                let fatal = if is_retry { fatal.context(FAILED_RETRY) } else { fatal };
                 return Err(fatal.into());
             }
-            is_retry = true;
             if waits == 0 {
                 // The node learns of the shortage before the reserve is released, so that new data does not use it up.
                 self.report_shortage()?;

@@ -13,18 +13,19 @@
 //! Appends go through the page cache. Direct IO would save about 4% of an update's CPU time, but each restart would
 //! then read the whole log from the device.
 
+mod overwrite;
 mod prepare;
 mod room;
 
 use std::collections::VecDeque;
 use std::io;
-use std::ops::Range;
 
+pub use self::overwrite::SpaceWaiter;
 pub use self::prepare::LentSpare;
-use super::codec::{self, Link, SegmentHeader};
+use super::codec::{self, Link, SegmentHeader, sectors};
 use super::end::{CLOSED, END_FILE, EndRecord};
 use super::extent::Extent;
-use super::replay::{self, ReplayedLog};
+use super::replay::{self, ReplayedLog, Tail};
 use super::segment::{
     ActiveSegment, GROW_BYTES, Segment, segment_name, segment_names, void_replaced, write_zeros,
 };
@@ -61,6 +62,11 @@ pub struct Wal<D: Disk> {
     full: VecDeque<Segment>,
     active: ActiveSegment<D::File>,
     spares: Vec<SpareFile<D::File>>,
+    /// The name of the spare that another thread is filling.
+    lent: Option<String>,
+    /// The size of the write in progress, for which the files must keep their room.
+    claimed_bytes: u64,
+    waiter: Option<Box<dyn SpaceWaiter>>,
     /// The unused number for the next spare's name.
     spare_number: u64,
     /// The segments that a rebuilt log has replaced. They are kept for a salvage until the member has caught up.
@@ -97,6 +103,9 @@ impl<D: Disk> Wal<D> {
             full,
             active,
             spares: Vec::new(),
+            lent: None,
+            claimed_bytes: 0,
+            waiter: None,
             spare_number: 1,
             superseded,
             promised: recovered.promised,
@@ -115,25 +124,14 @@ impl<D: Disk> Wal<D> {
             self.sync(&self.active.file, &self.active.segment.name)?;
         }
         // Each append above was synced, so the name never refers to a partial log.
-        self.name_segment(&self.active.segment.name, &name)?;
+        self.name_segment(&self.active.segment.name.clone(), &name)?;
         self.active.segment.name = name;
         self.seal()
     }
 
     /// Finishes the opening of a log: erases a torn write, fills the last block, and takes over the spare files.
-    pub(super) fn resume(&mut self, torn: Range<u64>) -> Result<(), WalError> {
-        // The torn batch may be the only evidence that its predecessor was durable, until the end record is.
-        self.seal()?;
-        let active = &self.active;
-        write_zeros(&active.file, torn.start, torn.end).map_err(WalError::io(&active.segment.name, "cut"))?;
-        // This sync also covers a length that the previous process has left in the page cache.
-        self.sync(&active.file, &active.segment.name)?;
-        if !self.active.offset.is_multiple_of(self.options.block_bytes) {
-            // The padding was torn, or an earlier release wrote none. It is added before the member relies on the block.
-            self.write_append(&Append::default())?;
-            self.sync(&self.active.file, &self.active.segment.name)?;
-            self.write_end()?;
-        }
+    pub(super) fn resume(&mut self, Tail { unproven, torn }: Tail) -> Result<(), WalError> {
+        // The spares come first, because their room may have to pay for the writes below.
         let mut names = self.disk.list().map_err(WalError::io(".", "list"))?;
         names.retain(|name| name.ends_with(SPARE_SUFFIX));
         names.sort_unstable();
@@ -142,6 +140,27 @@ impl<D: Disk> Wal<D> {
             self.spare_number = self.spare_number.max(number.map_or(0, |number| number.saturating_add(1)));
             self.keep_spare(name)?;
         }
+        let name = self.active.segment.name.clone();
+        self.claimed_bytes = torn.end.saturating_sub(torn.start);
+        if let Some((start, bytes)) = unproven {
+            // After a failed sync, the cache may call these pages clean. Only a new write makes the next sync store them.
+            self.with_space(|wal| wal.active.file.write_all_at(start, &bytes))
+                .map_err(WalError::io(&name, "write"))?;
+            self.sync(&self.active.file, &name)?;
+        }
+        // The torn batch may be the only evidence that its predecessor was durable, until the end record is.
+        self.seal()?;
+        self.with_space(|wal| write_zeros(&wal.active.file, torn.start, torn.end))
+            .map_err(WalError::io(&name, "cut"))?;
+        // This sync also covers a length that the previous process has left in the page cache.
+        self.sync(&self.active.file, &name)?;
+        if !self.active.offset.is_multiple_of(self.options.block_bytes) {
+            // The padding was torn, or an earlier release wrote none. It is added before the member relies on the block.
+            self.write_append(&Append::default())?;
+            self.sync(&self.active.file, &self.active.segment.name)?;
+            self.write_end()?;
+        }
+        self.claimed_bytes = 0;
         Ok(())
     }
 
@@ -165,6 +184,7 @@ impl<D: Disk> Wal<D> {
     /// log unreadable or break a Raft promise.
     pub fn append(&mut self, append: &Append) -> Result<AppendStats, WalError> {
         self.poison_on_error(|wal| {
+            wal.claim(append);
             let full = wal.needs_cut(append).then(|| wal.cut()).transpose()?;
             // A vote reaches the durable end record with the next append, so that an election waits for no further sync.
             let seals = full.is_some() || wal.has_unsealed_vote;
@@ -200,7 +220,8 @@ impl<D: Disk> Wal<D> {
                 wal.buf.clear();
                 codec::encode_entry(&mut wal.buf, entry);
                 let file = wal.disk.open(name).map_err(WalError::io(name, "open"))?;
-                file.write_all_at(damaged.offset, &wal.buf).map_err(WalError::io(name, "write"))?;
+                wal.with_space(|wal| file.write_all_at(damaged.offset, &wal.buf))
+                    .map_err(WalError::io(name, "write"))?;
                 wal.sync(&file, name)?;
                 stats.bytes += wal.buf.len() as u64;
             }
@@ -242,24 +263,18 @@ impl<D: Disk> Wal<D> {
     /// As [`Wal::append`].
     pub fn release(&mut self, index: Index) -> Result<(), WalError> {
         self.poison_on_error(|wal| {
-            if !wal.superseded.is_empty() {
-                if wal.promised.is_some() {
-                    return Ok(());
-                }
-                for name in std::mem::take(&mut wal.superseded) {
-                    wal.disk.remove(&name).map_err(WalError::io(&name, "remove"))?;
-                }
-                // Only the first segment of the rebuilt log shows that these are superseded.
-                wal.sync_dir()?;
+            if !wal.superseded.is_empty() && wal.promised.is_some() {
+                return Ok(());
             }
+            wal.remove_superseded()?;
             while wal.full.front().is_some_and(|segment| segment.index_max <= index) {
                 let segment = wal.full.pop_front().expect("the loop condition guarantees an element");
                 let keep = wal.spares.len() < SPARES_MAX;
                 let spare = wal.next_spare_name();
                 if keep {
-                    wal.disk.rename(&segment.name, &spare).map_err(WalError::io(&segment.name, "rename"))?;
+                    wal.rename(&segment.name, &spare)?;
                 } else {
-                    wal.disk.remove(&segment.name).map_err(WalError::io(&segment.name, "remove"))?;
+                    wal.remove(&segment.name)?;
                 }
                 // Segments must disappear in order, or a crash could leave a gap in the sequence.
                 wal.sync_dir()?;
@@ -269,6 +284,17 @@ impl<D: Disk> Wal<D> {
             }
             Ok(())
         })
+    }
+
+    fn remove_superseded(&mut self) -> Result<(), WalError> {
+        if self.superseded.is_empty() {
+            return Ok(());
+        }
+        for name in std::mem::take(&mut self.superseded) {
+            self.remove(&name)?;
+        }
+        // Only the first segment of the rebuilt log shows that these are superseded.
+        self.sync_dir()
     }
 
     /// Returns a damaged segment that a rebuilt log has replaced, and that is kept for a salvage.
@@ -300,8 +326,13 @@ impl<D: Disk> Wal<D> {
         result
     }
 
+    fn claim(&mut self, append: &Append) {
+        self.claimed_bytes = sectors(codec::batch_len(append));
+    }
+
     /// Writes an append; the caller syncs.
     fn write_append(&mut self, append: &Append) -> Result<AppendStats, WalError> {
+        self.claim(append);
         let hard_state = append.hard_state.unwrap_or(self.hard_state);
         self.check_append(append, &hard_state);
         let previous_term =
@@ -312,6 +343,7 @@ impl<D: Disk> Wal<D> {
         self.extent.apply(append, previous_term);
         self.promised = self.extent.last.unmet([self.promised, append.promised]);
         let bytes = self.write_batch(append, previous_term, false)?;
+        self.claimed_bytes = 0;
         void_replaced(&mut self.full, append);
         self.active.segment.record_append(append, &self.extent);
         Ok(AppendStats { bytes })
@@ -319,6 +351,11 @@ impl<D: Disk> Wal<D> {
 
     /// Overwrites the end record, without a sync.
     fn write_end(&mut self) -> Result<(), WalError> {
+        self.encode_end();
+        self.with_space(Self::put_end).map_err(WalError::io(END_FILE, "write"))
+    }
+
+    fn encode_end(&mut self) {
         let Self { metadata, hard_state, promised, cache, .. } = *self;
         let record = EndRecord {
             metadata,
@@ -330,24 +367,29 @@ impl<D: Disk> Wal<D> {
         };
         record.encode(&mut self.buf, self.options.block_bytes);
         self.sealed = false;
-        let written = self.end.as_ref().map_or(Ok(()), |file| file.write_all_at(0, &self.buf));
-        written.map_err(WalError::io(END_FILE, "write"))
+    }
+
+    fn put_end(&self) -> io::Result<()> {
+        self.end.as_ref().map_or(Ok(()), |file| file.write_all_at(0, &self.buf))
     }
 
     /// Opens and writes the end record. A record that cannot be read gets a new file, and with it a new block.
     fn open_end(&mut self) -> Result<(), WalError> {
-        let is_intact = EndRecord::read(&self.disk).is_some();
-        let file = if is_intact { self.disk.open(END_FILE) } else { self.disk.create(END_FILE) };
-        let written = file.map_err(WalError::io(END_FILE, "create")).and_then(|file| {
+        if EndRecord::read(&self.disk).is_some() {
+            // An intact record must not fall behind, because a rebuild trusts it.
+            self.end = Some(self.disk.open(END_FILE).map_err(WalError::io(END_FILE, "create"))?);
+            return self.write_end();
+        }
+        let written = self.disk.create(END_FILE).map_err(WalError::io(END_FILE, "create")).and_then(|file| {
             self.end = Some(file);
-            self.write_end()
+            self.encode_end();
+            self.put_end().map_err(WalError::io(END_FILE, "write"))
         });
         match written {
-            Ok(()) if !is_intact => self.sync_dir(),
+            Ok(()) => self.sync_dir(),
             // The log of an earlier release must open on a full disk too. The next seal tries again.
-            // An intact record must not fall behind, because a rebuild trusts it.
-            Err(WalError::Io { kind: io::ErrorKind::StorageFull, .. }) if !is_intact => {
-                // A partial write can leave such a record too.
+            Err(WalError::Io { kind: io::ErrorKind::StorageFull, .. }) => {
+                // A partial write can leave an intact record, which would fall behind.
                 let is_written = |file: &D::File| !matches!(file.len(), Ok(0));
                 let Some(file) = self.end.take().filter(is_written) else { return Ok(()) };
                 file.set_len(0).map_err(WalError::io(END_FILE, "cut"))?;
@@ -403,8 +445,9 @@ impl<D: Disk> Wal<D> {
         // The new length is durable before the write, so a file that ends at or inside a batch is proof of damage.
         room::grow(&active.file, &mut active.len, next + if end { 0 } else { SECTOR }, self.options)
             .map_err(WalError::io(name, "extend"))?;
-        active.file.write_all_at(active.offset, &self.buf).map_err(WalError::io(name, "write"))?;
-        (active.offset, active.link) = (next, link);
+        self.with_space(|wal| wal.active.file.write_all_at(wal.active.offset, &wal.buf))
+            .map_err(WalError::io(&self.active.segment.name, "write"))?;
+        (self.active.offset, self.active.link) = (next, link);
         Ok(bytes)
     }
 
@@ -413,7 +456,6 @@ impl<D: Disk> Wal<D> {
     fn cut(&mut self) -> Result<D::File, WalError> {
         let seq = self.active.segment.seq + 1;
         self.ensure_spare()?;
-        let spare = self.spares.remove(0);
         let header = SegmentHeader {
             seq,
             metadata: self.metadata,
@@ -422,22 +464,29 @@ impl<D: Disk> Wal<D> {
             previous_batches: self.active.link.number,
             previous_chain: self.active.link.chain,
         };
-        let mut next = start_segment(spare, &header, self.promised, self.options)?;
-        room::grow(&next.file, &mut next.len, next.offset + SECTOR, self.options)
-            .map_err(WalError::io(&next.segment.name, "extend"))?;
+        let (block, link) = header_block(&header, self.promised, self.options);
+        let (offset, temporary) = (block.len() as u64, self.spares[0].name.clone());
+        // The file stays among the spares until the end, because its room may have to pay for these writes.
+        self.with_space(|wal| wal.spares[0].file.write_all_at(0, &block))
+            .map_err(WalError::io(&temporary, "write"))?;
+        let next = &mut self.spares[0];
+        next.len = next.len.max(offset);
+        room::grow(&next.file, &mut next.len, offset + SECTOR, self.options)
+            .map_err(WalError::io(&temporary, "extend"))?;
         // The header is durable before the file gets a segment's name, because replay treats a bad header as damage.
         // So is the end record, by which a rebuild recognises an interrupted rotation.
-        let mut files = vec![&next.file];
+        let mut files = vec![&self.spares[0].file];
         files.extend(self.end.iter().filter(|_| !self.sealed));
         if self.options.fsync {
-            self.disk.sync_together(&files).map_err(WalError::io(&next.segment.name, "sync"))?;
+            self.disk.sync_together(&files).map_err(WalError::io(&temporary, "sync"))?;
         }
         let name = segment_name(seq, self.extent.last.index + 1);
-        self.name_segment(&next.segment.name, &name)?;
+        self.name_segment(&temporary, &name)?;
         // If the new segment's file is ever lost, the end marker shows that it existed.
         self.write_batch(&Append::default(), self.extent.last.term, true)?;
-        let full = std::mem::replace(&mut self.active, next);
-        self.active.segment.name = name;
+        let SpareFile { file, len, .. } = self.spares.remove(0);
+        let segment = Segment { name, seq, index_max: Index::ZERO };
+        let full = std::mem::replace(&mut self.active, ActiveSegment { file, segment, len, offset, link });
         self.full.push_back(full.segment);
         // A busy log is never idle, and a rebuild trusts only a record of the last segment.
         self.write_end().map(|()| full.file)
@@ -457,10 +506,18 @@ impl<D: Disk> Wal<D> {
         spare_name(self.spare_number - 1)
     }
 
-    fn name_segment(&self, temporary: &str, name: &str) -> Result<(), WalError> {
-        self.disk.rename(temporary, name).map_err(WalError::io(temporary, "rename"))?;
+    fn name_segment(&mut self, temporary: &str, name: &str) -> Result<(), WalError> {
+        self.rename(temporary, name)?;
         // A batch is durable only if the name of its file is, so this sync precedes the next append.
         self.sync_dir()
+    }
+
+    fn rename(&mut self, from: &str, to: &str) -> Result<(), WalError> {
+        self.with_space(|wal| wal.disk.rename(from, to)).map_err(WalError::io(from, "rename"))
+    }
+
+    fn remove(&mut self, name: &str) -> Result<(), WalError> {
+        self.with_space(|wal| wal.disk.remove(name)).map_err(WalError::io(name, "remove"))
     }
 
     fn sync_dir(&self) -> Result<(), WalError> {
@@ -470,13 +527,13 @@ impl<D: Disk> Wal<D> {
     /// Keeps a file as a spare, truncated to the segment size, or removes it if there are enough spares.
     fn keep_spare(&mut self, name: String) -> Result<(), WalError> {
         if self.spares.len() >= SPARES_MAX {
-            return self.disk.remove(&name).map_err(WalError::io(&name, "remove"));
+            return self.remove(&name);
         }
         let file = self.disk.open(&name).map_err(WalError::io(&name, "open"))?;
         let mut len = file.len().map_err(WalError::io(&name, "measure"))?;
         if len > self.options.segment_bytes {
             len = self.options.segment_bytes;
-            file.set_len(len).map_err(WalError::io(&name, "cut"))?;
+            self.with_space(|_| file.set_len(len)).map_err(WalError::io(&name, "cut"))?;
         }
         self.add_spare(SpareFile { name, file, len });
         Ok(())
@@ -496,11 +553,7 @@ pub(super) fn start_segment<F: DiskFile>(
     promised: Option<LogStart>,
     options: WalOptions,
 ) -> Result<ActiveSegment<F>, WalError> {
-    let (sector, crc) = header.encode();
-    let (mut block, mut link) =
-        (sector.repeat(2), Link { seq: header.seq, segment: crc, number: 0, chain: crc });
-    let SegmentHeader { hard_state, log_start, .. } = header;
-    codec::encode_padding(&mut block, &mut link, (0, options.block_bytes), hard_state, *log_start, promised);
+    let (block, link) = header_block(header, promised, options);
     file.write_all_at(0, &block).map_err(WalError::io(&name, "write"))?;
     let offset = block.len() as u64;
     Ok(ActiveSegment {
@@ -510,4 +563,14 @@ pub(super) fn start_segment<F: DiskFile>(
         offset,
         link,
     })
+}
+
+/// Returns the first block of a segment, and the link of the batch that follows it.
+fn header_block(header: &SegmentHeader, promised: Option<LogStart>, options: WalOptions) -> (Vec<u8>, Link) {
+    let (sector, crc) = header.encode();
+    let (mut block, mut link) =
+        (sector.repeat(2), Link { seq: header.seq, segment: crc, number: 0, chain: crc });
+    let SegmentHeader { hard_state, log_start, .. } = header;
+    codec::encode_padding(&mut block, &mut link, (0, options.block_bytes), hard_state, *log_start, promised);
+    (block, link)
 }

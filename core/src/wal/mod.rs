@@ -14,7 +14,7 @@
 //!   identity is known is reported, and can be rewritten with [`Wal::repair`].
 //! - After any other damage, [`Remains`] reads what is left, and the caller may rebuild the log from it.
 //! - A failed write or sync is final, and the log rejects every later call. The kernel may have dropped the
-//!   data and would report success the next time (ATC'20).
+//!   data and would report success the next time (ATC'20). Only a write that is refused for a lack of space is repeated.
 
 use crate::types::{Index, MemberId, Term};
 
@@ -38,7 +38,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{Fatal, FatalKind};
 
 pub use self::end::END_FILE;
-pub use self::log::{LentSpare, Wal};
+pub use self::log::{LentSpare, SpaceWaiter, Wal};
 pub use self::remains::{LogEnd, Remains, Run};
 
 /// Raft's persistent state, other than the entries.

@@ -9,7 +9,7 @@ use super::codec::SegmentHeader;
 use super::end::{END_FILE, EndRecord};
 use super::extent::Extent;
 use super::log::{SPARE_SUFFIX, SpareFile, spare_name, start_segment};
-use super::replay::{ReplayedLog, replay};
+use super::replay::{ReplayedLog, Tail, replay};
 use super::segment::{parse_segment_name, segment_name, segment_names};
 use super::{Append, LogEntry, Metadata, Recovered, Remains, TailReport, Wal, WalError, WalOptions};
 use crate::disk::Disk;
@@ -101,9 +101,10 @@ impl<D: Disk> Wal<D> {
         mut log: ReplayedLog<D::File>,
     ) -> Result<(Self, Recovered), WalError> {
         let entries = std::mem::take(&mut log.recovered.entries);
-        let (recovered, torn) = (Recovered { entries, ..log.recovered.clone() }, log.torn.clone());
+        let (recovered, tail) =
+            (Recovered { entries, ..log.recovered.clone() }, std::mem::take(&mut log.tail));
         let mut wal = Self::new(disk, options, log);
-        wal.resume(torn)?;
+        wal.resume(tail)?;
         Ok((wal, recovered))
     }
 
@@ -129,8 +130,14 @@ impl<D: Disk> Wal<D> {
         let file = disk.create(&name).map_err(WalError::io(&name, "create"))?;
         let active = start_segment(SpareFile { name, file, len: 0 }, &header, promised, options)?;
         let extent = Extent::empty(log_start);
-        let log =
-            ReplayedLog { recovered: empty, extent, full: VecDeque::new(), active, superseded, torn: 0..0 };
+        let log = ReplayedLog {
+            recovered: empty,
+            extent,
+            full: VecDeque::new(),
+            active,
+            superseded,
+            tail: Tail::default(),
+        };
         let mut wal = Self::new(disk, options, log);
         wal.begin(appends, segment_name(seq, log_start.index + 1))?;
         Ok(wal)

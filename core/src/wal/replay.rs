@@ -41,7 +41,15 @@ pub(super) struct ReplayedLog<F> {
     pub(super) active: ActiveSegment<F>,
     /// The segments that a rebuilt log has replaced.
     pub(super) superseded: Vec<String>,
-    /// The remains of a torn write in the active segment.
+    pub(super) tail: Tail,
+}
+
+/// The parts of the active segment that must be written before the log is used.
+#[derive(Debug, Default)]
+pub(super) struct Tail {
+    /// The offset and the bytes of the last write, unless that write is known to be durable.
+    pub(super) unproven: Option<(u64, Vec<u8>)>,
+    /// The remains of a torn write.
     pub(super) torn: Range<u64>,
 }
 
@@ -241,23 +249,17 @@ impl State {
         if !is_filled && opened.ends_within(offset, &link)? {
             return Err(WalError::corrupt(&opened.name, opened.len, "the file is cut short", None));
         }
-        if let Some(start) = unproven {
-            let bytes = opened.read(start, (offset - start) as usize)?;
-            // After a failed sync, the cache may call these pages clean. Only a new write makes the next sync store them.
-            opened.file.write_all_at(start, &bytes).map_err(WalError::io(&opened.name, "write"))?;
-            if options.fsync {
-                opened.file.sync_data().map_err(WalError::io(&opened.name, "sync"))?;
-            }
-        }
+        let read_from = |start| opened.read(start, (offset - start) as usize).map(|bytes| (start, bytes));
+        let unproven = unproven.map(read_from).transpose()?;
         if let Some(what) = what {
             self.recovered.tail = TailReport::Torn { file: opened.name.clone(), offset, what };
         }
         self.recovered.records_snapshots |= synced == Some(link.into());
         self.recovered.damaged = self.holes.into_values().collect();
-        let torn = offset..torn_end.min(opened.len);
+        let tail = Tail { unproven, torn: offset..torn_end.min(opened.len) };
         let active = ActiveSegment { file: opened.file, segment, len: opened.len.max(offset), offset, link };
         let Self { recovered, extent, full, .. } = self;
-        Ok(ReplayedLog { recovered, extent, full, active, superseded: Vec::new(), torn })
+        Ok(ReplayedLog { recovered, extent, full, active, superseded: Vec::new(), tail })
     }
 
     /// Applies a batch that was durable and is damaged, and restores its head and trailer on disk. Returns

@@ -15,6 +15,7 @@ use crate::testing::{Log as _, MemLog};
 const METADATA: Metadata = Metadata { cluster_id: 0xc1, member_id: MemberId(0xa1) };
 
 mod cut;
+mod overwrite;
 mod remains;
 mod repair;
 

@@ -125,11 +125,11 @@ impl Disk for FsDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.path_of(from)?, self.path.join(to))
+        fs::rename(self.path_of(from)?, self.path.join(to)).map_err(quota_as_full)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.path_of(name)?)
+        fs::remove_file(self.path_of(name)?).map_err(quota_as_full)
     }
 
     fn sync_dir(&self) -> io::Result<()> {

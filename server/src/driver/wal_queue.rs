@@ -47,7 +47,7 @@ pub(crate) fn spawn(
     let sender = WalSender(wal_queue.clone());
     let thread = std::thread::Builder::new().name("log".to_owned()).spawn(move || {
         // An error ends the thread, so that no later job is reported as durable.
-        if let Err(error) = wal_queue.run(Writer::new(wal, metrics), &events) {
+        if let Err(error) = wal_queue.run(Writer::new(wal, &events, metrics), &events) {
             let _ = events.send(Event::Fatal(error.into()));
         }
     })?;

@@ -3,16 +3,18 @@
 //! Invariant: `Appended` is reported only after the sync that covers the append. A failed write or sync is
 //! fatal and never retried, because the kernel may have dropped the dirty pages (ATC'20). The space for an append
 //! is therefore allocated first, and an append without space waits until a release or the operator has made room.
+//! A file system that copies on write can refuse the write itself. The thread then waits inside that write.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use cairn_core::node::{Input, Shortage};
 use cairn_core::types::Index;
-use cairn_core::wal::{Append, Damaged, LentSpare, LogEntry, Wal, WalError};
+use cairn_core::wal::{Append, Damaged, LentSpare, LogEntry, SpaceWaiter, Wal, WalError};
 use cairn_datadir::miniature;
 use cairn_datadir::wal_disk::{FsDisk, FsFile, sync_time};
 
@@ -72,13 +74,33 @@ pub(super) struct Writer {
     /// The appends that wait for space, and the repairs behind them. The node bounds them, as on a slow disk.
     waiting: VecDeque<WalJob>,
     reported: Shortage,
+    /// Shared with the log's [`Waiter`].
+    has_waited: Arc<AtomicBool>,
     /// The time of the last write.
     last: Instant,
 }
 
+/// Reports the shortage while a write waits for space, until the node stops.
+struct Waiter {
+    events: Inbox,
+    /// Whether the node has had such a report since the writer's last one.
+    has_waited: Arc<AtomicBool>,
+}
+
+impl SpaceWaiter for Waiter {
+    fn wait(&mut self) -> bool {
+        if !self.has_waited.swap(true, Ordering::Relaxed) {
+            log_shortage(Shortage::Log, 0);
+        }
+        let report = Event::Input(Input::LogSpace { shortage: Shortage::Log });
+        self.events.send_without_running(report).inspect(|()| thread::sleep(DISK_FULL_RETRY_INTERVAL)).is_ok()
+    }
+}
+
 impl Writer {
-    pub(super) fn new(wal: Wal<FsDisk>, metrics: Arc<Metrics>) -> Self {
-        let now = Instant::now();
+    pub(super) fn new(mut wal: Wal<FsDisk>, events: &Inbox, metrics: Arc<Metrics>) -> Self {
+        let (now, has_waited) = (Instant::now(), Arc::<AtomicBool>::default());
+        wal.set_space_waiter(Waiter { events: events.clone(), has_waited: has_waited.clone() });
         Self {
             wal,
             metrics,
@@ -90,6 +112,7 @@ impl Writer {
             yields: false,
             waiting: VecDeque::new(),
             reported: Shortage::None,
+            has_waited,
             last: now,
         }
     }
@@ -200,6 +223,7 @@ impl Writer {
         if self.seal_due().is_some_and(|due| due <= now) {
             self.seal()?;
         }
+        self.report_shortage(events, false);
         Ok(())
     }
 
@@ -262,6 +286,9 @@ impl Writer {
 
     /// Tells the node the WAL's shortage if it has changed, or if `repeat` is set.
     fn report_shortage(&mut self, events: &Inbox, repeat: bool) {
+        if self.has_waited.swap(false, Ordering::Relaxed) {
+            (self.reported, self.unprepared) = (Shortage::Log, u64::MAX);
+        }
         let shortage = if !self.waiting.is_empty()
             || self.full && self.wal.room() < miniature::on_disk(ROOM_KEPT_BYTES)
         {
@@ -273,18 +300,18 @@ impl Writer {
         };
         let before = std::mem::replace(&mut self.reported, shortage);
         if shortage > before {
-            let advice = match shortage {
-                Shortage::Log => "remove other files, or the volume must grow",
-                _ => "compact and defragment, or enlarge the volume",
-            };
-            tracing::error!(
-                "room-bytes" = self.wal.room(),
-                advice,
-                "no space left on device for the write-ahead log"
-            );
+            log_shortage(shortage, self.wal.room());
         }
         if repeat || shortage != before {
             let _ = events.send_without_running(Event::Input(Input::LogSpace { shortage }));
         }
     }
+}
+
+fn log_shortage(shortage: Shortage, room_bytes: u64) {
+    let advice = match shortage {
+        Shortage::Log => "remove other files, or the volume must grow",
+        _ => "compact and defragment, or enlarge the volume",
+    };
+    tracing::error!("room-bytes" = room_bytes, advice, "no space left on device for the write-ahead log");
 }

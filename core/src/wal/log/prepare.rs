@@ -1,7 +1,7 @@
 //! Fills the current and the next segment file with zeros, in bounded steps.
 //!
 //! Each step ends with a sync. So that appends need not wait for it, the log can lend the next segment's file to another
-//! thread. The log does not know the file meanwhile, and therefore cannot use it.
+//! thread. The log cannot write to the file meanwhile.
 
 use std::io;
 
@@ -53,15 +53,20 @@ impl<D: Disk> Wal<D> {
             return Ok(None);
         }
         self.ensure_spare()?;
-        Ok(Some(LentSpare { spare: self.spares.remove(0), options: self.options, result: Ok(()) }))
+        let spare = self.spares.remove(0);
+        self.lent = Some(spare.name.clone());
+        Ok(Some(LentSpare { spare, options: self.options, result: Ok(()) }))
     }
 
     /// Takes the file back, and returns true if another step is needed.
     ///
     /// # Errors
     /// As [`Wal::prepare_next`].
-    pub fn return_spare(&mut self, lent: LentSpare<D::File>) -> Result<bool, WalError> {
-        let result = lent.result.map_err(WalError::io(&lent.spare.name, "fill"));
+    pub fn return_spare(&mut self, mut lent: LentSpare<D::File>) -> Result<bool, WalError> {
+        self.lent = None;
+        // The log may have shortened the file meanwhile.
+        let measured = lent.spare.file.len().map(|len| lent.spare.len = lent.spare.len.min(len));
+        let result = measured.and(lent.result).map_err(WalError::io(&lent.spare.name, "fill"));
         match result {
             Ok(()) | Err(WalError::Io { kind: io::ErrorKind::StorageFull, .. }) => self.add_spare(lent.spare),
             // The removal may fail too. The next open then finds the file and reuses it.

@@ -3,7 +3,7 @@
 //! A failed append poisons the log, whereas a failed allocation does not. A caller that allocates before each append
 //! can therefore wait for space on a full disk.
 
-use super::{GROW_BYTES, Wal};
+use super::{GROW_BYTES, SpareFile, Wal};
 use crate::disk::{Disk, DiskFile, SECTOR};
 use crate::rng::Rng;
 use crate::wal::codec::{self, BATCHES_OFFSET, sectors};
@@ -42,8 +42,9 @@ impl<D: Disk> Wal<D> {
     /// # Errors
     /// A file cannot be removed.
     pub fn remove_extra_spares(&mut self) -> Result<(), WalError> {
-        for spare in self.spares.drain(self.spares.len().min(1)..) {
-            self.disk.remove(&spare.name).map_err(WalError::io(&spare.name, "remove"))?;
+        for SpareFile { name, file, .. } in self.spares.split_off(self.spares.len().min(1)) {
+            drop(file);
+            self.remove(&name)?;
         }
         Ok(())
     }
@@ -65,11 +66,14 @@ impl<D: Disk> Wal<D> {
         options.segment_bytes - rng.below(options.segment_bytes / 4 + 1)
     }
 
-    /// Returns the length that a segment needs for `append` at `offset`. The padding of a promise and the end marker
-    /// each need a sector.
     fn end_of(&self, append: &Append, offset: u64) -> u64 {
-        (offset + sectors(codec::batch_len(append)) + SECTOR).next_multiple_of(self.options.block_bytes)
-            + SECTOR
+        self.len_for(sectors(codec::batch_len(append)), offset)
+    }
+
+    /// Returns the length that a segment needs for a batch of `bytes` at `offset`. The padding of a promise and the end
+    /// marker each need a sector.
+    pub(super) fn len_for(&self, bytes: u64, offset: u64) -> u64 {
+        (offset + bytes + SECTOR).next_multiple_of(self.options.block_bytes) + SECTOR
     }
 }
 

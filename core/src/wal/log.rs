@@ -185,6 +185,10 @@ impl<D: Disk> Wal<D> {
     pub fn append(&mut self, append: &Append) -> Result<AppendStats, WalError> {
         self.poison_on_error(|wal| {
             wal.claim(append);
+            if append.promised.is_some() && wal.promised.is_none() {
+                // Beside these files, a start would take the promise of a snapshot for entries that the damage has cost.
+                wal.remove_superseded()?;
+            }
             let full = wal.needs_cut(append).then(|| wal.cut()).transpose()?;
             // A vote reaches the durable end record with the next append, so that an election waits for no further sync.
             let seals = full.is_some() || wal.has_unsealed_vote;

@@ -1,7 +1,9 @@
 //! Members whose log has lost entries that they had acknowledged.
 
 use super::*;
-use crate::node::recovery::recover_log;
+use crate::disk::{BLOCK, Disk as _, MemDisk};
+use crate::node::recovery::{open_log, recover_log};
+use crate::wal::{Append, HardState, LogEntry, LogStart, Metadata, Wal, WalOptions};
 
 /// Restarts a member as a rebuilt log leaves it: without its unflushed entries, and in the next term.
 fn lose_entries(cluster: &mut TestCluster, id: MemberId, promises: bool) {
@@ -40,6 +42,28 @@ fn a_member_without_its_acknowledged_entries_elects_no_lagging_member() {
     assert_eq!(cluster.value(damaged, "acknowledged").as_deref(), Some("1"));
     assert_eq!(cluster.members[&damaged].log.promised, None);
     assert_eq!(cluster.call(leader, Request::MoveLeader { target: damaged }), Ok(ResponseBody::MoveLeader));
+}
+
+/// A member in a transition may fetch no lost entries, but it may need a snapshot like any other follower.
+#[test]
+fn a_rebuilt_log_that_lacks_nothing_opens_after_an_interrupted_snapshot() {
+    let (disk, options) = (MemDisk::new(), WalOptions::default());
+    let hard_state = Some(HardState { term: Term(1), ..HardState::default() });
+    let first = Append { hard_state, ..Append::default() };
+    let mut wal = Wal::create(disk.clone(), Metadata::default(), &first, options).unwrap();
+    for index in 1..=9 {
+        let entry = LogEntry { term: Term(1), index: Index(index), ..LogEntry::default() };
+        wal.append(&Append { entries: vec![entry], ..Append::default() }).unwrap();
+    }
+    let segment = disk.list().unwrap().into_iter().find(|name| name.ends_with(".wal")).unwrap();
+    disk.make_unreadable(&segment, 4 * BLOCK..5 * BLOCK);
+    let open = || open_log(disk.clone(), options, || None, false);
+    let (mut wal, log) = open().unwrap();
+    assert!(wal.superseded().is_some() && log.promised.is_none());
+
+    let promised = Some(LogStart { index: Index(100), term: Term(1) });
+    wal.append(&Append { promised, ..Append::default() }).unwrap();
+    assert_eq!(open().unwrap().1.promised, promised);
 }
 
 #[test]

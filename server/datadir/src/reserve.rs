@@ -10,7 +10,10 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::thread;
+use std::time::Duration;
 
+use cairn_core::error::{Fatal, FatalKind};
 use rustix::fs::statvfs;
 
 use crate::data_dir::{DataDir, private_file};
@@ -25,10 +28,34 @@ const PLENTY_BYTES: u64 = 1 << 30;
 const SLACK_BYTES: u64 = 1 << 20;
 /// The reserve has room for this many flushes.
 const FLUSHES: u64 = 8;
+/// The interval at which a start without space tries again.
+const START_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the size of the reserve on a nearly full volume.
 pub(crate) fn bytes_max(volume_bytes: u64) -> u64 {
     (volume_bytes / VOLUME_PARTS).min(BYTES_MAX)
+}
+
+/// Runs `open`, which opens the files of a restarting member. If the disk is full, it gets the reserve, and then waits for space.
+///
+/// # Errors
+/// Any other error of `open`.
+pub fn open_with_space<T>(dir: &DataDir, open: impl Fn() -> Result<T, Fatal>) -> Result<T, Fatal> {
+    let mut is_reported = false;
+    loop {
+        let error = match open() {
+            Err(error) if error.kind == FatalKind::Full => error.message,
+            result => return result,
+        };
+        if Reserve::new(dir).release() {
+            continue;
+        }
+        if !std::mem::replace(&mut is_reported, true) {
+            let advice = "remove other files, or the volume must grow";
+            tracing::error!(error, advice, "no space left on device; the start waits for space");
+        }
+        thread::sleep(START_RETRY_INTERVAL);
+    }
 }
 
 /// The reserve on the volume of a member's database.

@@ -140,6 +140,8 @@ fn open_database(
             Ok(_) => {}
             // The file belongs to another member, and must not be replaced.
             Err(error) if error.kind == FatalKind::Foreign => return Err(error),
+            // A lack of space is no sign of damage.
+            Err(error) if error.kind == FatalKind::Full => return Err(error),
             Err(error) => tracing::warn!(error = error.message, "cannot use the database"),
         }
     }

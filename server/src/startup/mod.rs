@@ -40,6 +40,7 @@ use cairn_datadir::backend_file::FileState;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::peer_urls::{resolve_host, same_urls};
 use cairn_datadir::records::{self, has_log};
+use cairn_datadir::reserve::open_with_space;
 use cairn_datadir::restart::{Files, rehearse};
 use cairn_datadir::shadow::Marker;
 use cairn_datadir::start::Findings;
@@ -170,7 +171,9 @@ fn restart(config: &Config, findings: &Findings) -> Result<InitialState, Fatal> 
     );
     let Files {
         plan, ids: metadata, wal, log: recovered, database: (backend, backend_file), mut damage, ..
-    } = database::open_existing(config, findings, open_disk(dir)?, wal_options(config))?;
+    } = open_with_space(dir, || {
+        database::open_existing(config, findings, open_disk(dir)?, wal_options(config))
+    })?;
     // Peers of release 0.1.0 do not announce their URLs, so the flags replace an unreadable membership.
     if let Some(Damage::Lost { members, .. }) = &mut damage
         && members.is_empty()

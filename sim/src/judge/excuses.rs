@@ -164,11 +164,6 @@ excuses! {
         until: "the volume has space",
         basis: ("damage.md", "Its disk needs room for a second copy of the database."),
     }
-    CopyOnWrite {
-        waives: "a running server on a full volume that copies on write",
-        until: "the volume has space",
-        basis: (GUARANTEES, "On a copy-on-write file system, the member may exit instead."),
-    }
     Wiped {
         waives: "a running server",
         until: "the operator has replaced the member",

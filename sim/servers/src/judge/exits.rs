@@ -34,7 +34,6 @@ pub(crate) struct Circumstances {
     pub(crate) had_failure: bool,
     /// The volume has been short of space while this process ran.
     pub(crate) lacked_space: bool,
-    pub(crate) copies_on_write: bool,
 }
 
 /// Returns the excuse for an exit, or `None` if the exit is needless or has a wrong message.
@@ -57,7 +56,6 @@ pub(crate) fn explain(member: &Circumstances, code: i32, error: &str) -> Option<
         (member.is_forced, says(&["never joined it or was removed"]), Excuse::UnfitRemains),
         (is_new, says(JOINING), Excuse::Joining),
         (is_unconfirmed, says(BOOTSTRAPPED), Excuse::Joining),
-        (member.lacked_space && member.copies_on_write, says(NO_SPACE), Excuse::CopyOnWrite),
         (member.lacked_space && (is_damaged || !member.has_served), says(NO_SPACE), Excuse::NoSpaceToStart),
     ];
     let found = causes.into_iter().find(|(has_happened, is_reported, _)| *has_happened && *is_reported);
@@ -79,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_has_served_survives_a_full_disk_unless_the_volume_copies_on_write() {
+    fn a_member_that_has_served_survives_a_full_disk() {
         let full = Circumstances {
             standing: Standing::Voter,
             has_served: true,
@@ -88,7 +86,7 @@ mod tests {
         };
         let error = "No space left on device";
         assert_eq!(explain(&full, 1, error), None);
-        let copying = Circumstances { copies_on_write: true, ..full };
-        assert_eq!(explain(&copying, 1, error), Some(Excuse::CopyOnWrite));
+        let new = Circumstances { has_served: false, ..full };
+        assert_eq!(explain(&new, 1, error), Some(Excuse::NoSpaceToStart));
     }
 }

@@ -429,7 +429,6 @@ impl Run {
             may_be_alone: self.may_be_only_voter(host) || state.was_only_voter || state.replicated_at == 0,
             had_failure: self.had_failure(host),
             lacked_space: self.has_lacked_space(host, state.started_at),
-            copies_on_write: self.plan.has(Setting::CopyOnWrite),
         }
     }
 }

@@ -215,8 +215,8 @@ impl Run {
             Vec::from_iter(self.faults.active().iter().map(|fault| (fault.machine, fault.effect)));
         for host in 0..HOSTS {
             let has = |effect| self.faults.has(host, effect);
-            // A takeover needs free space, and so does an overwrite on some volumes.
-            let needs_space = self.host(host).awaits_takeover || self.plan.has(Setting::CopyOnWrite);
+            // A takeover needs free space.
+            let needs_space = self.host(host).awaits_takeover;
             // A pending kill or failure may stop the member at any time.
             if has(Effect::Armed) || has(Effect::Storm) || (has(Effect::FullDisk) && needs_space) {
                 effects.push((host, Effect::Down));

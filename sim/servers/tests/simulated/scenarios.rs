@@ -293,26 +293,42 @@ fn a_member_whose_restore_was_forgotten_gets_the_data() {
 }
 
 #[test]
-fn an_exit_on_a_full_volume_that_copies_on_write_names_the_lack_of_space() {
-    // With the right amount of space, a flush stores its nodes and then cannot overwrite the database's head. That
-    // also depends on the seed, which orders the flush and the other writes.
-    let has_failed_in_head = |seed: u64, free_blocks: u64| {
-        simulate(seed, async move |[host]| {
-            let (server, log) = host.machine.spawn(host.server("--data-dir=/data"));
+fn a_member_outlives_a_full_volume_that_copies_on_write() {
+    // With the right amount of space, a flush stores its nodes and then cannot overwrite the database's head.
+    for free_blocks in 0..16 {
+        simulate(free_blocks, async move |[host]| {
+            let server = host.serve("--data-dir=/data");
             host.put().await;
             host.machine.conditions(|conditions| conditions.copies_on_write = true);
             host.machine.volume(|volume| volume.occupied = volume.free() - 4096 * free_blocks);
             sleep(12 * SECOND).await;
-            server.kill();
-            let log = Finished::collect(log).await.text;
-            let error = log.lines().find(|line| line.contains(r#""level":"fatal""#));
-            assert!(error.is_none_or(|error| error.contains("o space left")), "{error:?}");
+            assert!(server.is_running() && host.has_key().await == Ok(true), "{free_blocks} free blocks");
 
-            host.machine.volume(|volume| volume.occupied = 0);
+            // The election after a restart needs the log.
+            server.kill();
+            host.machine.volume(|volume| volume.occupied += volume.free());
             host.serve("--data-dir=/data");
-            assert_eq!(host.has_key().await, Ok(true));
-            error.is_some_and(|error| error.contains("while writing its head"))
-        })
-    };
-    assert!((1..=8).any(|seed| (0..16).any(|free_blocks| has_failed_in_head(seed, free_blocks))));
+            assert_eq!(host.has_key().await, Ok(true), "{free_blocks} free blocks");
+        });
+    }
+}
+
+#[test]
+fn a_member_that_can_free_no_space_waits_for_it() {
+    simulate(1, async |[host]| {
+        let first = host.serve("--data-dir=/data");
+        host.put().await;
+        host.machine.conditions(|conditions| conditions.copies_on_write = true);
+        // No space that the member frees becomes available.
+        host.machine.volume(|volume| volume.occupied = volume.capacity);
+        assert!(host.control("del other").await.is_err() && first.is_running());
+        first.terminate();
+        sleep(30 * SECOND).await;
+        assert!(!first.is_running());
+
+        let second = host.serve("--data-dir=/data");
+        sleep(30 * SECOND).await;
+        host.machine.volume(|volume| volume.occupied = 0);
+        assert!(host.has_key().await == Ok(true) && second.is_running());
+    });
 }

@@ -147,6 +147,8 @@ impl Run {
         state.refusal = None;
         state.is_image_retired = true;
         state.harm = state.harm.min(Harm::Severe);
+        drop(state);
+        self.apply_cuts();
     }
 
     /// Records that a member has accepted a write. A start checks the whole log, so the harm is over if the member has

@@ -22,7 +22,7 @@ const MINORITY_ROUNDS: u64 = 4;
 const HANDOVER_ROUNDS: u64 = 2;
 
 impl Run {
-    pub(super) async fn direct(self: &Rc<Self>) {
+    pub(super) fn start_machines(self: &Rc<Self>) {
         self.journal.note(format_args!(
             "{} voters, {:?}, {}{}",
             self.plan.voters, self.plan.settings, self.plan.flags, self.plan.cairn_flags
@@ -31,6 +31,10 @@ impl Run {
             config.send_latency = Duration::ZERO..Duration::from_nanos(self.plan.latency_max)
         });
         (0..HOSTS).for_each(|host| drop(self.spawn(async move |run| run.supervise(host).await)));
+    }
+
+    pub(super) async fn direct(self: &Rc<Self>) {
+        self.start_machines();
         if self.plan.is_comparison {
             match self.compare_with_etcd().await {
                 Ok(()) => self.journal.report().has_final_checks = true,
@@ -91,7 +95,7 @@ impl Run {
         (state.standing, state.founders) = (Standing::Voter, Some((founders.to_vec(), self.era().number)));
     }
 
-    async fn bootstrap(self: &Rc<Self>) {
+    pub(super) async fn bootstrap(self: &Rc<Self>) {
         let founders = Vec::from_iter(0..if self.plan.has(Setting::Grown) { 1 } else { self.plan.voters });
         self.is_in_transition.set(self.plan.origin == Release::Etcd);
         for &host in &founders {
@@ -160,11 +164,13 @@ impl Run {
     /// Lets time pass, and ends the faults that are due.
     async fn pass(&self, duration: u64) {
         let end = now() + duration;
+        self.is_between_events.set(true);
         while now() < end {
             let next = self.faults.active().iter().map(|fault| fault.until).fold(end, u64::min);
             sleep(next.saturating_sub(now())).await;
             self.end_faults(|fault| fault.until <= now());
         }
+        self.is_between_events.set(false);
     }
 
     async fn await_operator(&self, operator: &mut Option<JoinHandle<()>>) {
@@ -302,7 +308,7 @@ impl Run {
     }
 
     /// Makes the cluster whole, completes an upgrade or a conversion, and runs every check.
-    async fn finish(self: &Rc<Self>) {
+    pub(super) async fn finish(self: &Rc<Self>) {
         self.make_whole().await;
         self.restart_http_proxy();
         self.demand("end of the conversion", 120 * SECOND, async || self.convert().await).await;

@@ -282,6 +282,8 @@ impl Run {
             Release::Previous => self.programs.previous.as_deref().expect("the plan has checked it"),
         };
         self.journal.note(format_args!("m{host} starts: {release:?}"));
+        // The operator may have changed the member's flags or files.
+        self.apply_cuts();
         let (process, output) =
             self.machines[host].spawn(self.programs.command(program, &self.server_flags(host)));
         if self.faults.has(host, Effect::Storm) {
@@ -298,7 +300,7 @@ impl Run {
 
     /// Reads the log of a server or a proxy until it exits. Returns the exit with the last error.
     pub(super) async fn follow_log(
-        &self,
+        self: &Rc<Self>,
         machine: usize,
         mut output: UnboundedReceiver<Output>,
     ) -> (Exit, String) {
@@ -319,6 +321,7 @@ impl Run {
             if machine < HOSTS && self.host(machine).release == Release::Etcd {
                 self.follow_etcd(machine, &line, &mut snapshots);
             }
+            self.follow_copies(machine, &line);
             if line.contains("became leader") && machine < HOSTS {
                 self.journal.note(format_args!("m{machine} leads"));
                 self.era().leader.set(machine);

@@ -166,7 +166,7 @@ impl Run {
     }
 
     /// Starts a member on an empty data directory, with `--initial-cluster-state=existing` and all members.
-    async fn heal(&self, host: usize) -> Result<(), String> {
+    pub(super) async fn heal(&self, host: usize) -> Result<(), String> {
         // Without a quorum, a recovery could still need the member's files.
         self.list_members(self.contact(host)).await?;
         self.journal.note(format_args!("m{host} gets an empty directory and the flags for healing"));

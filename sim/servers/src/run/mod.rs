@@ -9,6 +9,7 @@ mod audit;
 mod calls;
 mod comparison;
 mod conversion;
+mod copies;
 mod damage;
 mod dice;
 mod director;
@@ -32,6 +33,8 @@ mod proxies;
 mod recovery;
 mod revert;
 mod space;
+#[cfg(test)]
+mod tests;
 mod watchers;
 
 use std::cell::{Cell, RefCell, RefMut};
@@ -89,6 +92,8 @@ struct Run {
     archive: Option<Rc<Archive>>,
     /// Whether members of etcd may belong to the cluster.
     is_in_transition: Cell<bool>,
+    /// Whether the director only lets time pass, so that a new fault disturbs no audit.
+    is_between_events: Cell<bool>,
     tasks: RefCell<Vec<AbortHandle>>,
 }
 
@@ -115,10 +120,19 @@ struct Era {
 
 /// Runs a seed.
 pub fn run(seed: u64, programs: &Programs, verbosity: Verbosity) -> Report {
-    let simulate = async || {
+    run_script(seed, programs, verbosity, async |run| run.direct().await)
+}
+
+fn run_script(
+    seed: u64,
+    programs: &Programs,
+    verbosity: Verbosity,
+    script: impl AsyncFnOnce(&Rc<Run>) + Send,
+) -> Report {
+    let simulate = async move || {
         let (alive, failed) = oneshot::channel();
         let run = Rc::new(Run::new(seed, programs.clone(), verbosity, alive));
-        select(failed, Box::pin(run.direct())).await;
+        select(failed, Box::pin(script(&run))).await;
         run.check_renames();
         run.machines.iter().for_each(Machine::power_off);
         run.archive.iter().for_each(|archive| archive.power_off());
@@ -198,6 +212,7 @@ impl Run {
             backup: RefCell::default(),
             archive,
             is_in_transition: Cell::default(),
+            is_between_events: Cell::default(),
             tasks: RefCell::default(),
         }
     }

@@ -224,10 +224,17 @@ impl Run {
             if index < HOSTS && !has(Effect::Armed) && !has(Effect::Storm) {
                 self.process(index).inspect(|process| process.kill_after(None));
             }
+        }
+        self.apply_cuts();
+    }
+
+    /// The links follow from the faults and from [`Run::is_wiped_founder`], so a change of either needs this call.
+    pub(super) fn apply_cuts(&self) {
+        for (index, machine) in self.machines.iter().enumerate() {
             for (to, peer) in self.machines.iter().enumerate() {
                 machine.set_cut(
                     peer,
-                    has(Effect::CutTo(to))
+                    self.faults.has(index, Effect::CutTo(to))
                         || index == LAB && to < HOSTS
                         || index >= HOSTS && to < HOSTS && self.is_wiped_founder(to),
                 );

@@ -95,6 +95,9 @@ impl Cluster {
         let (work_before, applied_before) = (work::done(), node.progress().applied);
         let had_stopped = member.has_stopped
             && !event_loop.inbox.iter().any(|input| matches!(input, Input::Diverged { .. }));
+        if !world.faults_enabled {
+            member.disk.keep_pages();
+        }
         for input in event_loop.inbox.drain(..) {
             checks.note_input(now, observed, &input);
             node.handle(local, input);
@@ -104,6 +107,9 @@ impl Cluster {
         }
         let outputs: Vec<Output> = std::iter::from_fn(|| node.poll()).collect();
         observed.applied_range = (applied_before, node.progress().applied);
+        if node.progress().applied >= node.progress().committed {
+            member.disk.evict_pages();
+        }
         let work = work::done() - work_before;
         event_loop.busy_until = now + work * world.options.limits.unit;
 

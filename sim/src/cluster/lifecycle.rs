@@ -199,6 +199,10 @@ impl Cluster {
             .trace
             .record(|recorded| recorded.mark(now, id.0, Kind::Up, boot, format!("follower, boot {boot}")));
 
+        disk.evict_pages();
+        if !world.faults_enabled {
+            disk.keep_pages();
+        }
         let is_damaged = member.damage.is_some();
         let start = || -> Result<_, Fatal> {
             let flushed = mvcc::Store::open(store.backend())?;

@@ -2,6 +2,9 @@
 //!
 //! The tables of a run are so small that most consist of their root, which a view keeps in memory. Misses of the file
 //! alone would therefore be rare.
+//!
+//! During the faults, a row may be evicted right after it was read, so that a prefetch is in vain. No bound of time could
+//! hold with such a cache. After the faults, a member therefore keeps what it has read until it has applied its backlog.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -10,7 +13,7 @@ use bytes::Bytes;
 use cairn_core::backend::{Backend, Batch, Row, Size, Table, View, Visit, no_wait};
 use cairn_core::error::Fatal;
 
-use super::device::SimDisk;
+use super::device::{Page, SimDisk};
 
 /// A backend or a view whose reads miss as often as those of `disk`.
 #[derive(Debug)]
@@ -34,19 +37,24 @@ impl Backend for Cold<dyn Backend> {
 }
 
 impl Cold<dyn View> {
-    fn load(&self) -> Result<(), Fatal> {
-        if self.disk.is_cached() { Ok(()) } else { Ok(no_wait::permit_wait()?) }
+    fn load(&self, table: Table, key: &[u8]) -> Result<(), Fatal> {
+        let page = Page::Row(table as u8, crc32fast::hash(key));
+        if !self.disk.is_cached(page) {
+            no_wait::permit_wait()?;
+        }
+        self.disk.record_read(page);
+        Ok(())
     }
 }
 
 impl View for Cold<dyn View> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fatal> {
-        self.load()?;
+        self.load(table, key)?;
         self.inner.get(table, key)
     }
 
     fn inspect(&self, table: Table, key: &[u8], inspect: &mut dyn FnMut(&[u8])) -> Result<(), Fatal> {
-        self.load()?;
+        self.load(table, key)?;
         self.inner.inspect(table, key, inspect)
     }
 
@@ -56,7 +64,8 @@ impl View for Cold<dyn View> {
         start: Bound<&[u8]>,
         end: Bound<&[u8]>,
     ) -> Result<Box<dyn Iterator<Item = Row> + 'a>, Fatal> {
-        Ok(Box::new(self.inner.range(table, start, end)?.map(|row| self.load().and(row))))
+        let load = move |row: Row| row.and_then(|row| self.load(table, &row.0).map(|()| row));
+        Ok(Box::new(self.inner.range(table, start, end)?.map(load)))
     }
 
     fn scan(
@@ -67,7 +76,7 @@ impl View for Cold<dyn View> {
         visit: &mut Visit<'_>,
     ) -> Result<(), Fatal> {
         self.inner.scan(table, start, end, &mut |key, value| {
-            self.load()?;
+            self.load(table, key)?;
             visit(key, value)
         })
     }

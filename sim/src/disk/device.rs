@@ -31,6 +31,15 @@ pub enum Directory {
 #[derive(Clone, Debug)]
 pub struct SimDisk(Arc<Mutex<State>>);
 
+/// A unit of the page cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Page {
+    /// A row, by its table and the checksum of its key.
+    Row(u8, u32),
+    /// A read of a file, by its ID and the offset.
+    Bytes(u64, u64),
+}
+
 #[derive(Clone, Debug, Default)]
 struct Names {
     now: BTreeMap<String, u64>,
@@ -66,6 +75,8 @@ pub(super) struct State {
     reads_to_misdirect: u64,
     /// The percentage of reads that miss the page cache.
     misses: u64,
+    /// The pages that have been read, while the cache evicts nothing.
+    kept: Option<BTreeSet<Page>>,
     capacity: Option<u64>,
     /// The size of the unit that a power loss may garble.
     garble: Option<u64>,
@@ -116,6 +127,12 @@ impl State {
 
     pub(super) fn list(&self, directory: Directory) -> Vec<String> {
         self.directories[directory as usize].now.keys().cloned().collect()
+    }
+
+    fn record_read(&mut self, page: Page) {
+        if let Some(kept) = self.kept.as_mut().filter(|_| self.misses > 0) {
+            kept.insert(page);
+        }
     }
 
     /// Returns a file's name, if it is a segment of the log.
@@ -192,6 +209,7 @@ impl SimDisk {
             syncs_to_fail: 0,
             reads_to_misdirect: 0,
             misses: 0,
+            kept: None,
             capacity: None,
             garble: None,
             power_losses: 0,
@@ -209,10 +227,23 @@ impl SimDisk {
         self.state().misses = percent;
     }
 
-    /// Draws whether the next read finds its pages in memory. Even a page that was just read may be gone.
-    pub(super) fn is_cached(&self) -> bool {
-        let State { misses, rng, .. } = &mut *self.state();
-        *misses == 0 || !rng.chance(*misses, 100)
+    /// Keeps the pages that are read from now on in the cache, until [`SimDisk::evict_pages`].
+    pub(crate) fn keep_pages(&self) {
+        self.state().kept.get_or_insert_default();
+    }
+
+    pub(crate) fn evict_pages(&self) {
+        self.state().kept = None;
+    }
+
+    /// Draws whether a read finds its page in memory. Even a page that was just read may be gone, unless it is kept.
+    pub(super) fn is_cached(&self, page: Page) -> bool {
+        let State { misses, kept, rng, .. } = &mut *self.state();
+        *misses == 0 || kept.as_ref().is_some_and(|kept| kept.contains(&page)) || !rng.chance(*misses, 100)
+    }
+
+    pub(super) fn record_read(&self, page: Page) {
+        self.state().record_read(page);
     }
 
     pub(crate) fn replace_rng(&self, rng: Rng) {
@@ -431,14 +462,15 @@ impl Handle {
         Ok(state.file(self.id).len())
     }
 
-    /// Reads up to the end of the file, and returns the number of bytes.
-    pub(super) fn is_cached(&self) -> bool {
-        self.disk.is_cached()
+    pub(super) fn is_cached(&self, offset: u64) -> bool {
+        self.disk.is_cached(Page::Bytes(self.id, offset))
     }
 
+    /// Reads up to the end of the file, and returns the number of bytes.
     pub(super) fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<usize> {
         let mut state = self.disk.state();
         state.check_alive(self.generation)?;
+        state.record_read(Page::Bytes(self.id, offset));
         let mut from = offset;
         // Log reads are never misdirected: the log is read once at startup, and wrong data would look like
         // its end.

@@ -66,7 +66,7 @@ impl DiskFile for OpenFile {
     }
 
     fn read_cached_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<Option<usize>> {
-        self.0.is_cached().then(|| self.read_at(offset, buf)).transpose()
+        self.0.is_cached(offset).then(|| self.read_at(offset, buf)).transpose()
     }
 
     fn write_all_at(&self, offset: u64, buf: &[u8]) -> io::Result<()> {

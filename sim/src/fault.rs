@@ -193,6 +193,11 @@ impl Weights {
         draw(rng, &self.targeted)
     }
 
+    /// Returns whether the run allows a fault.
+    pub fn allows(&self, fault: Fault) -> bool {
+        self.allowed[fault as usize]
+    }
+
     /// Draws one of the faults that the run allows, with equal probabilities.
     pub fn choose_allowed(&self, rng: &mut Rng) -> Option<Fault> {
         draw(rng, &self.allowed.map(u64::from))

@@ -130,7 +130,7 @@ pub(crate) struct Process {
     /// Set if the process started without its database.
     pub(super) before_repair: Option<BeforeRepair>,
     /// When the process last started each activity that has no duration in the simulation.
-    pub(super) recent_activities: BTreeMap<Activity, u64>,
+    pub(crate) recent_activities: BTreeMap<Activity, u64>,
 }
 
 impl Process {

@@ -13,7 +13,7 @@ pub(crate) mod half_failures;
 mod late_proposals;
 pub(crate) mod links;
 mod processes;
-mod rare_states;
+pub(crate) mod rare_states;
 
 use cairn_checkers::lease::Leases;
 use cairn_checkers::page::Kind;
@@ -55,6 +55,8 @@ pub struct Nemesis {
     random_faults: u64,
     provocations: u64,
     actions: u64,
+    /// Whether an [aimed](Nemesis::aim) fault may take its later steps, although the random faults have ended.
+    is_aiming: bool,
 }
 
 impl Nemesis {
@@ -67,7 +69,21 @@ impl Nemesis {
         for detour in world.options.detours.clone() {
             world.schedule(detour.at(), FaultEvent::Detour(detour));
         }
-        Self { random_faults: 0, provocations: 0, actions: 0 }
+        Self { random_faults: 0, provocations: 0, actions: 0, is_aiming: false }
+    }
+
+    /// Injects one fault into a recovered cluster. The caller ends it with [`Nemesis::end_aimed`].
+    pub(crate) fn aim(&mut self, targets: &mut Targets<'_>, fault: Fault, member: MemberId) {
+        self.actions += 1;
+        self.is_aiming = true;
+        with_own_rng(targets, ACTION_BASE + self.actions, |targets, number| {
+            start_fault(targets, number, fault, member)
+        });
+    }
+
+    pub(crate) fn end_aimed(&mut self, world: &mut World, cluster: &mut Cluster, model: &Model) {
+        self.is_aiming = false;
+        end_faults(world, cluster, model);
     }
 
     pub(crate) fn handle(&mut self, targets: &mut Targets<'_>, event: FaultEvent) {
@@ -84,7 +100,7 @@ impl Nemesis {
                 requests.send_as_operator(world, cluster, member, *request);
             }
             // The remaining events start or prolong a fault.
-            _ if !world.faults_enabled => {}
+            _ if !world.faults_enabled && !self.is_aiming => {}
             FaultEvent::Random => {
                 with_own_rng(targets, self.random_faults, inject_random);
                 self.random_faults += 1;

@@ -60,6 +60,12 @@ pub(super) fn provoke_once(targets: &mut Targets<'_>, number: u64, member: Membe
         return world.coverage.excuse(Excuse::SecondDamage);
     }
     world.trace.record(|recorded| recorded.fault_numbers.push(number));
+    start_activity(targets, activity, member);
+}
+
+/// Makes a member or one of its peers start an activity soon. A snapshot also needs writes meanwhile.
+pub(crate) fn start_activity(targets: &mut Targets<'_>, activity: Activity, member: MemberId) {
+    let Targets { world, cluster, requests, damage_policy, .. } = targets;
     match activity {
         Activity::Defragmenting => {
             requests.send_as_operator(world, cluster, member, Request::Defragment);

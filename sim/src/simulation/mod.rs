@@ -1,5 +1,6 @@
 //! A simulation run: creates the parts, and dispatches events to them.
 
+mod aimed;
 mod audits;
 mod availability;
 mod costs;

@@ -8,7 +8,7 @@ use cairn_core::api::{AuthRequest, AuthResponse, Request, ResponseBody, V2Reques
 use cairn_core::node::{Role, Status};
 use cairn_core::types::MemberId;
 
-use super::{Simulation, audits, costs, half_failures, learners, liveness, majorities};
+use super::{Simulation, aimed, audits, costs, half_failures, learners, liveness, majorities};
 use crate::checks::convergence;
 use crate::checks::state::all_keys;
 use crate::cluster::{DiskSpeed, Member};
@@ -63,6 +63,13 @@ pub(super) fn run(sim: &mut Simulation) -> Result<(), Violation> {
         !sim.world.options.detours.is_empty() && !sim.world.seed.is_multiple_of(SCENARIOS_ON_ROUTE_ONE_IN);
     if !is_short {
         run_scenarios(sim)?;
+    }
+    if sim.world.options.scripted && sim.world.options.rare_states {
+        for _ in 0..aimed::ROUNDS {
+            wait_for_convergence(sim, sim.world.now + CONVERGENCE_TIMEOUT)?;
+            aimed::hit_any(sim)?;
+        }
+        wait_for_convergence(sim, sim.world.now + CONVERGENCE_TIMEOUT)?;
     }
     if let Some(leader) = sim.cluster.members.leader().filter(|_| sim.world.options.disarms_itself()) {
         // The members must return the space of the history.
@@ -221,7 +228,7 @@ fn find_harm(member: &Member) -> Option<String> {
 }
 
 /// Waits until all members run, are intact, and have applied the whole log.
-fn wait_for_convergence(sim: &mut Simulation, deadline: u64) -> Result<(), Violation> {
+pub(super) fn wait_for_convergence(sim: &mut Simulation, deadline: u64) -> Result<(), Violation> {
     loop {
         sim.run_for(100 * MS)?;
         let members = &sim.cluster.members;

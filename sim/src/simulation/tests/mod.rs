@@ -1,5 +1,6 @@
 //! Scenarios that drive a simulation by hand.
 
+mod aimed;
 mod cold;
 mod damage;
 mod network;

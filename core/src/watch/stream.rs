@@ -60,6 +60,8 @@ pub(super) struct Stream {
     pub(super) held_back: bool,
     /// Whether the stream waits for history that another thread is reading.
     pub(super) parked: bool,
+    /// The serial number of the group whose catch-up last needed previous values from the disk.
+    pub(super) cold_group: Option<u64>,
     /// The stream's position in the hub's `lagging` set.
     pub(super) lagging_at: Option<i64>,
     /// Whether the stream is in the hub's `ready` queue.

@@ -2,7 +2,8 @@
 //!
 //! One call reads at most one window and serves a bounded number of the watchers positioned in it. A revision
 //! with too many changes for a window, such as a mass deletion, is read on another thread, and so is history
-//! that is not in memory. The streams that need it are parked meanwhile.
+//! that is not in memory. The streams that need it are parked meanwhile. A stream that has just needed previous values
+//! from the disk gets them from the same task as its next window, so that it waits for one turn of the disk instead of two.
 //!
 //! Invariant: a watcher whose events are in memory waits for no task of another stream.
 
@@ -55,7 +56,9 @@ impl WatchHub {
             return Ok(());
         }
         let position = if state.highest_next { state.unsynced.last() } else { state.unsynced.first() };
-        let Some(&(from, _)) = position else { return Ok(()) };
+        let Some(&(from, watch_id)) = position else { return Ok(()) };
+        let serial = self.groups.serial(state.watchers[&watch_id].group);
+        let cold_group = state.cold_group.filter(|&cold| cold == serial);
         state.highest_next = !state.highest_next;
         let kept = self.kept_history(from, store);
         let store = kept.as_deref().map_or(store, |kept| kept);
@@ -66,7 +69,7 @@ impl WatchHub {
         match self.window.take() {
             Some(window) => self.serve(&[stream], from, window, store),
             None => {
-                self.park(stream, TaskKey { from, cold_group: None }, None);
+                self.park(stream, TaskKey { from, cold_group }, None);
                 Ok(())
             }
         }
@@ -164,6 +167,10 @@ impl WatchHub {
             self.groups.list(group, subgroup, watch_id, batch.next);
         } else {
             state.unsynced.insert((batch.next, watch_id));
+        }
+        if synced || batch.whole[0].events.is_empty() {
+            // Quiet watchers share their windows again.
+            state.cold_group.take_if(|cold| *cold == serial);
         }
         if !batch.whole[0].events.is_empty() {
             // As in etcd, the header has the store's revision, so a client can tell that it is still behind.

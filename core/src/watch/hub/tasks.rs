@@ -81,6 +81,7 @@ impl WatchHub {
         let state = self.streams.get_mut(&stream).expect("an unsynced watcher has a stream");
         assert!(!state.parked, "a stream waits for one task at a time");
         state.parked = true;
+        state.cold_group = key.cold_group.or(state.cold_group);
         self.refresh(stream);
     }
 

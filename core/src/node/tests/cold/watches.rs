@@ -60,6 +60,31 @@ fn a_watcher_reads_cold_history_and_previous_values_on_other_threads() {
 }
 
 #[test]
+fn a_watcher_whose_history_and_previous_values_are_cold_waits_for_one_task_per_window() {
+    let (mut cluster, id, cache) = cold_cluster_with(1, |config| config.watch.catch_up_rows_max = 10);
+    let start = cluster.member(id).node.status().revision + 1;
+    for number in 0..KEYS {
+        cluster.call(id, Request::Put(write(number))).unwrap();
+    }
+    evict(&mut cluster, &cache);
+    cluster.stall(id, Task::Background);
+    cluster.input(id, Input::WatchOpen { stream: 1 });
+    cluster.input(id, watcher(1, start));
+
+    let mut received = Vec::new();
+    while events(&cluster).len() < KEYS {
+        let done = cluster.member(id).delayed.remove(0);
+        cache.clear();
+        cluster.input(id, done);
+        cluster.run(Duration::from_millis(10));
+        received.push(events(&cluster).len());
+    }
+    // Only the first window shows that the values are cold.
+    assert_eq!(received, Vec::from_iter((0..=KEYS).step_by(10)));
+    assert!(events(&cluster).iter().all(|event| event.prev_kv.is_some()));
+}
+
+#[test]
 fn neither_a_writer_nor_another_watcher_waits_for_the_previous_values_of_a_watcher() {
     let deletion = DeleteRangeRequest { key: key(0).into(), range_end: key(20).into(), prev_kv: false };
     for (request, is_large) in [

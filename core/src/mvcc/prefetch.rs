@@ -2,8 +2,6 @@
 //!
 //! A command of more than `rows_max` rows is applied on another thread, so only the check of its size is prefetched.
 //!
-//! With `with_previous`, each put also reads the value that it replaces, even if the command does not need that value.
-//!
 //! **Invariant:** a prefetch changes nothing, so it may run on an outdated view, several times or not at all.
 
 use std::ops::ControlFlow;
@@ -17,8 +15,8 @@ use crate::error::Fatal;
 use crate::types::{LeaseId, Revision};
 
 impl StoreView {
-    pub(crate) fn prefetch_put(&self, put: &PutRequest, with_previous: bool) -> Result<(), Fatal> {
-        self.prefetch_key(&put.key, with_previous || reads_value(put))
+    pub(crate) fn prefetch_put(&self, put: &PutRequest) -> Result<(), Fatal> {
+        self.prefetch_key(&put.key, reads_value(put))
     }
 
     pub(crate) fn prefetch_deletion(
@@ -32,16 +30,11 @@ impl StoreView {
         self.prefetch_deleted(delete)
     }
 
-    pub(crate) fn prefetch_txn(
-        &self,
-        txn: &TxnRequest,
-        rows_max: usize,
-        with_previous: bool,
-    ) -> Result<(), Fatal> {
+    pub(crate) fn prefetch_txn(&self, txn: &TxnRequest, rows_max: usize) -> Result<(), Fatal> {
         if has_ranges(txn) && self.is_large_txn(txn, rows_max)? {
             return Ok(());
         }
-        self.prefetch_plan(&self.plan(txn)?, with_previous)
+        self.prefetch_plan(&self.plan(txn)?)
     }
 
     pub(crate) fn prefetch_revocation(&self, lease: LeaseId, rows_max: usize) -> Result<(), Fatal> {
@@ -49,7 +42,7 @@ impl StoreView {
         keys.iter().try_for_each(|key| self.prefetch_key(key, false))
     }
 
-    fn prefetch_plan(&self, plan: &Plan<'_>, with_previous: bool) -> Result<(), Fatal> {
+    fn prefetch_plan(&self, plan: &Plan<'_>) -> Result<(), Fatal> {
         let prefetch_key = |key: &[u8], with_value: bool| match plan.row_of(key) {
             Some(row) if with_value => self.prefetch_value(row.latest),
             Some(_) => Ok(()),
@@ -60,9 +53,9 @@ impl StoreView {
                 prefetch_key(&get.key, !get.keys_only && !get.count_only)
             }
             Step::Range(range) => self.range(range, None).map(drop),
-            Step::Put(put) => prefetch_key(&put.key, with_previous || reads_value(put)),
+            Step::Put(put) => prefetch_key(&put.key, reads_value(put)),
             Step::DeleteRange(delete) => self.prefetch_deleted(delete),
-            Step::Txn(plan) => self.prefetch_plan(plan, with_previous),
+            Step::Txn(plan) => self.prefetch_plan(plan),
         })
     }
 

@@ -16,7 +16,7 @@ use super::part::Part;
 use super::previous::{ColdValue, Draft, Gaps};
 use super::watcher::Interest;
 use super::{Change, HistoryLimits, HistoryReader, JOINED_BYTES_MAX, WatchOptions};
-use crate::backend::no_wait;
+use crate::backend::no_wait::{self, OVERLAP_MAX};
 use crate::error::Fatal;
 use crate::types::{Event, KeyRange, KeyValue, Revision};
 use crate::work;
@@ -92,8 +92,6 @@ struct Rows {
     /// The first and last main revision that the rows cover.
     from: i64,
     to: i64,
-    /// The compact revision when the rows were read.
-    compact_revision: i64,
     by_key: BTreeMap<Bytes, Vec<u32>>,
 }
 
@@ -101,6 +99,8 @@ struct Rows {
 #[derive(Debug)]
 pub(super) struct Window {
     rows: Arc<Rows>,
+    /// The compact revision of the view that can fill the gaps of the events.
+    compact_revision: i64,
     events: Events,
     /// The built batches, by group and position.
     batches: BTreeMap<(u64, i64), Batch>,
@@ -108,8 +108,6 @@ pub(super) struct Window {
     batched: usize,
     /// The batches that need previous values from the disk.
     cold: BTreeSet<(u64, i64)>,
-    /// The number of previous values that the disk loads together, for a thread that may wait.
-    pub(super) overlap: usize,
 }
 
 impl Window {
@@ -139,18 +137,23 @@ impl Window {
         for (i, change) in (0..).zip(&changes) {
             by_key.entry(change.kv.key.clone()).or_default().push(i);
         }
-        let rows = Rows { changes, from, to, compact_revision: store.compact_revision(), by_key };
-        Ok(Some(Self::of(Arc::new(rows))))
+        Ok(Some(Self::of(Arc::new(Rows { changes, from, to, by_key }), store.compact_revision())))
     }
 
-    fn of(rows: Arc<Rows>) -> Self {
+    fn of(rows: Arc<Rows>, compact_revision: i64) -> Self {
         let (events, batches, cold) = Default::default();
-        Self { rows, events, batches, batched: 0, cold, overlap: 1 }
+        Self { rows, compact_revision, events, batches, batched: 0, cold }
     }
 
     /// Returns a window with the same rows and without events, for another thread.
     pub(super) fn share(&self) -> Self {
-        Self::of(self.rows.clone())
+        Self::of(self.rows.clone(), self.compact_revision)
+    }
+
+    /// Makes a task's window valid after the compactions during that task. Its events have no gaps.
+    pub(super) fn renew(&mut self, store: &dyn HistoryReader) {
+        assert!(self.events.missing.is_empty(), "a task leaves no gaps");
+        self.compact_revision = store.compact_revision();
     }
 
     /// Returns whether the window contains a revision that is too large to process on the event loop.
@@ -170,8 +173,7 @@ impl Window {
 
     /// Returns whether the window is still valid and contains revision `from`.
     pub(super) fn covers(&self, from: i64, store: &dyn HistoryReader) -> bool {
-        let rows = &self.rows;
-        (rows.from..=rows.to).contains(&from) && rows.compact_revision == store.compact_revision()
+        (self.rows.from..=self.rows.to).contains(&from) && self.compact_revision == store.compact_revision()
     }
 
     /// Returns the last main revision that the window covers.
@@ -266,9 +268,9 @@ impl Window {
         let (mut events, mut bytes, mut main, mut earlier) = (Vec::new(), 0, 0, 0);
         let may_overlap = interest.prev_kv && no_wait::may_wait();
         for (position, &i) in hits.iter().enumerate() {
-            if may_overlap && position % self.overlap == 0 {
+            if may_overlap && position % OVERLAP_MAX == 0 {
                 // Each miss starts a read, so the disk loads these values together.
-                for &ahead in hits[position..].iter().take(self.overlap) {
+                for &ahead in hits[position..].iter().take(OVERLAP_MAX) {
                     no_wait::attempt(|| store.prev_kv(&changes[ahead as usize]))?;
                 }
             }

@@ -3,14 +3,13 @@
 //! Each call does a bounded amount of work: a notification is linear in the streams that receive it, and
 //! `work` reads one window of history. The caller must notify every applied revision before it passes a store
 //! at that revision to any other call. After a snapshot has replaced the store, it must call `handle_restore`
-//! first. After a compaction, it should call `handle_compaction`.
+//! first.
 //!
 //! Invariant: the responses depend only on the sequence of calls and the seed.
 
 mod backlog;
 mod behind;
 mod deliver;
-mod kept;
 mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -51,10 +50,6 @@ pub struct WatchHub {
     in_flight: InFlightBytes,
     /// The last window read, kept while an unsynced watcher may still use it.
     window: Option<Window>,
-    /// The histories before the last compactions, oldest first, while an unsynced watcher needs them.
-    kept: Vec<kept::KeptHistory>,
-    /// Whether the member needs the space of an unfinished physical compaction.
-    is_compaction_urgent: bool,
     tasks: tasks::Tasks,
     backlog: backlog::Backlog,
     /// With these lengths, a watcher becomes synced even if each new event needs a value from the disk.
@@ -95,8 +90,6 @@ impl WatchHub {
             pending: deliver::PendingEvents::default(),
             in_flight: InFlightBytes::default(),
             window: None,
-            kept: Vec::new(),
-            is_compaction_urgent: false,
             tasks: tasks::Tasks::default(),
             backlog: backlog::Backlog::default(),
             lengths: RecentLengths::default(),
@@ -194,7 +187,7 @@ impl WatchHub {
         let synced = next > revision;
         let group = self.groups.join(interest);
         let Some(state) = self.streams.get_mut(&stream) else { return Ok(()) };
-        let watcher = Watcher { group, synced, fragment: request.fragment, idle: true, next };
+        let watcher = Watcher { group, synced, fragment: request.fragment, idle: true, start, next };
         state.watchers.insert(watch_id, watcher);
         self.watchers += 1;
         if synced {
@@ -327,8 +320,6 @@ impl WatchHub {
         {
             self.progress_tick(stream, now);
         }
-        // This comes first, because it must see the streams whose tasks have just ended.
-        self.release_history(now, store);
         let served = self.serve_parked(store)?;
         let mut streams_left = if served { 0 } else { self.options.catch_up_watchers_max };
         while streams_left > 0
@@ -354,8 +345,7 @@ impl WatchHub {
 
     /// Returns the time at which `work` must be called even if nothing else happens.
     pub fn next_deadline(&self) -> Option<Time> {
-        let progress = self.timers.first().map(|&(at, _)| at);
-        progress.into_iter().chain(self.kept.first().map(|kept| kept.until)).min()
+        self.timers.first().map(|&(at, _)| at)
     }
 
     /// Returns the next responses for the transport. Streams are served round-robin.

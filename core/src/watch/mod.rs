@@ -13,7 +13,8 @@
 //! This module does not write to the store, read a clock or know the wire format.
 //!
 //! Invariant: each watcher has been sent exactly the filtered history from its start revision to its
-//! position. It then receives either the rest or a cancellation because of a compaction.
+//! position. It then receives either the rest or a cancellation because of a compaction. Only the events of
+//! its start revision can lack their previous values, and only if that is the compact revision.
 
 mod catch_up;
 mod hub;

@@ -73,11 +73,6 @@ impl ColdValue {
         Arc::new(Self { change, compact_revision, is_requested, read, is_published })
     }
 
-    /// Returns the main revision of the change.
-    pub(super) fn revision(&self) -> i64 {
-        self.change.revision.main
-    }
-
     /// Returns the value if the hub has received it.
     pub(super) fn get(&self) -> Option<&Option<KeyValue>> {
         self.is_published.load(Relaxed).then(|| self.read.get().expect("a published value has been read"))

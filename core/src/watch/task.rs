@@ -87,10 +87,6 @@ pub(super) struct WindowTask {
     pub(super) window: Option<Window>,
     /// By serial number: a group's interest, and whether to build its fragments.
     pub(super) groups: BTreeMap<u64, (Interest, bool)>,
-    /// The history to read if the store has compacted the position.
-    pub(super) kept: Option<Box<dyn HistoryReader + Send>>,
-    /// The number of previous values that the disk may load together.
-    pub(super) overlap: usize,
 }
 
 /// The result of a [`WindowTask`].
@@ -107,13 +103,11 @@ pub struct RetiredWindows(pub(super) Vec<Window>);
 impl WindowTask {
     /// Reads the history and builds the events of the groups.
     fn run(self, store: &dyn HistoryReader) -> Result<WindowResult, Fatal> {
-        let Self { key, options, window, groups, kept, overlap } = self;
-        let store = kept.as_deref().map_or(store, |kept| kept);
+        let Self { key, options, window, groups } = self;
         let mut window = match window.filter(|window| window.covers(key.from, store)) {
             Some(window) => window,
             None => read_window(key.from, &options, store)?,
         };
-        window.overlap = overlap;
         // Without lengths, the events have no gaps.
         let (bytes_max, lengths) = (options.fragment_bytes_max, RecentLengths::default());
         for (group, (interest, fragment)) in groups {

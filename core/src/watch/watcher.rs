@@ -61,6 +61,8 @@ pub(super) struct Watcher {
     /// Whether the watcher has received no individual event since the last progress tick. Events sent to its
     /// whole subgroup are tracked in [`Subgroup::notified`].
     pub(super) idle: bool,
+    /// The start revision of the request.
+    pub(super) start: i64,
     /// If unsynced, the first revision not yet sent. If synced, no revision below this may be sent any more,
     /// and every revision from here to the current revision has been sent.
     pub(super) next: i64,
@@ -209,18 +211,6 @@ impl Groups {
                 hit(id);
             }
         });
-    }
-
-    /// Returns whether a group wants the value that a put of `key` replaces. A group without synced watchers counts only
-    /// `with_unsynced`.
-    pub(super) fn wants_replaced(&self, key: &[u8], with_unsynced: bool) -> bool {
-        let mut is_wanted = false;
-        self.index.stab(key, &mut |id| {
-            let group = self.slots[id as usize].as_ref().expect("an indexed group exists");
-            let counts = with_unsynced || !group.synced.is_empty();
-            is_wanted |= counts && group.interest.prev_kv && group.interest.wants(EventKind::Put);
-        });
-        is_wanted
     }
 
     /// Returns the number of groups.

@@ -8,7 +8,7 @@
 //! - *bookmarkable*: a progress notification never overtakes an event.
 //! - *resumable*: no event is older than the start revision.
 //! - *reliable*: no event is skipped or invented.
-//! - *prevKV*: the previous key-value pair is correct.
+//! - *prevKV*: the previous key-value pair is correct, and is missing only at a compacted start revision.
 //! - *isCreate*: the create revision and the version are correct.
 //!
 //! **Invariant:** a violation names exactly one of these guarantees.
@@ -256,10 +256,10 @@ impl Watcher {
         let before = replay.at(&wanted.key, wanted.revision - 1).filter(|_| !is_creation);
         let is_valid = match (self.request.prev_kv, before) {
             (false, _) | (true, None) => event.prev.is_none(),
-            // A compaction may have removed the previous version.
+            // A watch may start at the compact revision, whose previous versions are gone.
             (true, Some(before)) => match &event.prev {
                 Some(prev) => prev == before,
-                None => wanted.revision <= compacted,
+                None => wanted.revision == self.request.start && wanted.revision <= compacted,
             },
         };
         if is_valid {

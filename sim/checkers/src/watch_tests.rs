@@ -139,9 +139,18 @@ fn a_wrong_previous_value_violates_prev_kv() {
     let mut events = all(&replay());
     events[1].prev = None;
     assert_eq!(rule(&mut Watcher::new(request(2)), &events), "watch prevKV");
-    // After a compaction the previous version may be missing.
+    // The previous version may be missing only if the watch starts at its compaction.
     let response = Response::Events { revision: 4, events: events.clone() };
-    assert_eq!(Watcher::new(request(2)).received(&response, &replay(), 4, 3), Ok(Verdict::Continue));
+    assert_eq!(
+        Watcher::new(request(2)).received(&response, &replay(), 4, 3).unwrap_err().rule,
+        "watch prevKV"
+    );
+    let response = Response::Events { revision: 4, events: events[1..].to_vec() };
+    assert_eq!(Watcher::new(request(3)).received(&response, &replay(), 4, 3), Ok(Verdict::Continue));
+    assert_eq!(
+        Watcher::new(request(3)).received(&response, &replay(), 4, 2).unwrap_err().rule,
+        "watch prevKV"
+    );
     let unrequested = Request { prev_kv: false, ..request(2) };
     assert_eq!(rule(&mut Watcher::new(unrequested), &all(&replay())), "watch prevKV");
 }

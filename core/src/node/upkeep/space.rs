@@ -52,8 +52,6 @@ pub(crate) enum Admission {
 pub(crate) struct Space {
     /// The backend's size after its last commit.
     pub(crate) size: Size,
-    /// The file's size at the last compaction.
-    total_at_compaction: u64,
     lacks_reserve: bool,
     log: Shortage,
     /// When a commit last failed, unless a commit has succeeded since.
@@ -198,19 +196,6 @@ impl Space {
     pub(super) fn has_room(&self, replica: &Replica) -> bool {
         self.fits(replica, replica.config.quota_bytes.unwrap_or(0) / 10)
             && !self.has_full_disk(replica, replica.id())
-    }
-
-    /// Runs once per compaction. Returns whether the disk is full, or the file has grown above the quota since the last
-    /// compaction. The quota itself counts only the blocks in use, and a large file may have many free ones.
-    pub(crate) fn has_outgrown_file(&mut self, replica: &Replica) -> bool {
-        let before = std::mem::replace(&mut self.total_at_compaction, self.size.total);
-        replica.config.quota_bytes.is_some_and(|quota| self.size.total > quota.max(before))
-            || self.has_full_disk(replica, replica.id())
-    }
-
-    /// Returns whether a physical compaction is unfinished while more than half of the quota is in use.
-    pub(crate) fn is_compaction_urgent(&self, replica: &Replica) -> bool {
-        is_compacting(replica) && !self.fits(replica, replica.config.quota_bytes.unwrap_or(0) / 2)
     }
 
     /// Records that a write does not fit, and returns whether it raises the alarm. Compactions that begin after the first

@@ -98,12 +98,7 @@ impl Node {
 
     /// Starts a prefetch if the command needs one, and returns whether it does.
     fn prefetch(&mut self, index: Index, op: &Op) -> Result<bool, Fatal> {
-        // Writers that leave these reads to a watcher can outrun the disk, and fill the quota before the compaction ends.
-        let is_urgent = self.upkeep.space.is_compaction_urgent(&self.replica);
-        let reads_replaced = |key: &[u8]| is_urgent && self.watch.wants_replaced(key);
-        let Some(prefetch) = Prefetch::needed_by(op, &self.replica, &reads_replaced)? else {
-            return Ok(false);
-        };
+        let Some(prefetch) = Prefetch::needed_by(op, &self.replica)? else { return Ok(false) };
         self.apply_queue.start_prefetch(index);
         self.outbox.start_job(Work::Prefetch { index, prefetch, op: Box::new(op.clone()) });
         Ok(true)
@@ -141,18 +136,7 @@ impl Node {
         let command = transition::keep_quorum(&self.replica, command);
         let has_etcd_entry = command.id.etcd_request().is_some();
         let origin = Origin { id, has_etcd_entry, counter_index: apply_counts::counter_index(&command.op) };
-        let uncompacted = matches!(command.op, Op::Compact { .. }).then(|| self.replica.state.store().view());
-        let step = self.replica.state.apply(at, command, self.replica.now)?;
-        if let Some(before) = uncompacted
-            && before.compact_revision() < self.replica.state.store().view().compact_revision()
-        {
-            // The file cannot reuse the blocks of the kept views, and a watcher must not fill the disk.
-            if self.upkeep.space.has_outgrown_file(&self.replica) {
-                self.watch.drop_kept_history();
-            }
-            self.watch.handle_compaction(self.replica.now, &before);
-        }
-        match step {
+        match self.replica.state.apply(at, command, self.replica.now)? {
             Step::Done(applied) => self.handle_applied(origin, applied),
             Step::Large(command) => {
                 let number = self.apply_queue.offload(origin);

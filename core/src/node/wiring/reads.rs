@@ -272,7 +272,6 @@ impl Node {
         if self.outbox.has_failed() {
             return;
         }
-        self.watch.set_compaction_urgent(self.upkeep.space.is_compaction_urgent(&self.replica));
         let view = self.replica.state.store().view();
         match self.watch.work(self.replica.now, &view) {
             Ok(more) => self.drain.has_leftover |= more,

@@ -13,6 +13,7 @@ use super::super::HistoryReader;
 use super::super::previous::ColdValue;
 use super::super::task::PreviousTask;
 use super::WatchHub;
+use crate::backend::no_wait::OVERLAP_MAX;
 
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
@@ -55,10 +56,6 @@ impl Backlog {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.streams.is_empty()
-    }
-
     pub(super) fn contains(&self, stream: u64) -> bool {
         self.streams.contains(&stream)
     }
@@ -70,7 +67,7 @@ impl Backlog {
 
 impl WatchHub {
     /// Returns the next task that may start. A stream that lacks no value leaves the backlog.
-    pub(super) fn start_previous_task(&mut self, store: &dyn HistoryReader) -> Option<PreviousTask> {
+    pub(super) fn start_previous_task(&mut self) -> Option<PreviousTask> {
         while self.backlog.running() < self.options.tasks_max
             && let Some(stream) = self.backlog.turns.pop_front()
         {
@@ -86,8 +83,7 @@ impl WatchHub {
             let missing = missing.take_while(|value| value.compact_revision == compacted);
             let values = missing.take(self.options.catch_up_rows_max).cloned().collect();
             let readers = self.backlog.streams.len().min(self.options.tasks_max);
-            let view = self.view_for_gaps(stream, self.backlog.views[&compacted].pin(), store);
-            let overlap = self.overlap_at(first.revision(), store).div_ceil(readers);
+            let (view, overlap) = (self.backlog.views[&compacted].pin(), OVERLAP_MAX.div_ceil(readers));
             return Some(PreviousTask { stream, values, overlap, view });
         }
         self.drop_unused_views();

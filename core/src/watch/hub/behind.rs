@@ -5,11 +5,14 @@
 //! that is not in memory. The streams that need it are parked meanwhile. A stream that has just needed previous values
 //! from the disk gets them from the same task as its next window, so that it waits for one turn of the disk instead of two.
 //!
+//! A compaction cancels the watchers that it passes. It also removes the previous values of its own revision, so it cancels
+//! the watchers that need those, unless they start there.
+//!
 //! Invariant: a watcher whose events are in memory waits for no task of another stream.
 
 use super::super::HistoryReader;
 use super::super::catch_up::Window;
-use super::super::previous::{Gaps, RecentLengths};
+use super::super::previous::Gaps;
 use super::super::task::{TaskKey, WindowResult};
 use super::WatchHub;
 use crate::api::WatchResponse;
@@ -18,7 +21,7 @@ use crate::error::Fatal;
 
 /// The result of advancing one watcher.
 enum Advance {
-    /// The watcher advanced, at this cost in built events.
+    /// The watcher advanced or was cancelled, at this cost in built events.
     Built(usize),
     /// The watcher's stream has no credit.
     NoRoom,
@@ -29,10 +32,9 @@ enum Advance {
 impl WatchHub {
     /// Serves the parked streams from one task's result. Returns false if no result has arrived.
     pub(super) fn serve_parked(&mut self, store: &dyn HistoryReader) -> Result<bool, Fatal> {
-        let Some((WindowResult { key, window }, parked)) = self.take_result() else { return Ok(false) };
-        let kept = self.kept_history(key.from, store);
-        let store = kept.as_deref().map_or(store, |kept| kept);
-        if window.covers(key.from, store) {
+        let Some((WindowResult { key, mut window }, parked)) = self.take_result() else { return Ok(false) };
+        if key.from >= store.compact_revision() {
+            window.renew(store);
             self.discard_window();
             self.serve(&parked, key.from, window, store)?;
         } else {
@@ -60,8 +62,6 @@ impl WatchHub {
         let serial = self.groups.serial(state.watchers[&watch_id].group);
         let cold_group = state.cold_group.filter(|&cold| cold == serial);
         state.highest_next = !state.highest_next;
-        let kept = self.kept_history(from, store);
-        let store = kept.as_deref().map_or(store, |kept| kept);
         if !self.window.as_ref().is_some_and(|window| window.covers(from, store)) {
             self.discard_window();
             self.window = no_wait::attempt(|| Window::read(from, &self.options, store))?.flatten();
@@ -139,6 +139,11 @@ impl WatchHub {
         let watcher = state.watchers.get_mut(&watch_id).expect("an unsynced watcher is on its stream");
         let bytes_max = self.options.fragment_bytes_max;
         let (serial, interest) = (self.groups.serial(watcher.group), self.groups.interest(watcher.group));
+        if interest.prev_kv && next == store.compact_revision() && next != watcher.start {
+            self.remove(stream, watch_id);
+            self.push(stream, compacted(watch_id, store));
+            return Ok(Advance::Built(0));
+        }
         let needs = |cold_group| Ok(Advance::Needs(TaskKey { from: next, cold_group }));
         if !window.has_batch(serial, next, watcher.fragment) {
             if window.is_cold(serial, next) {
@@ -148,10 +153,7 @@ impl WatchHub {
                 return needs(None);
             }
         }
-        // The events of the kept history get no gaps, because a stream's gaps must be in the order of their views.
-        let is_kept = self.kept.iter().any(|kept| kept.view.compact_revision() == store.compact_revision());
-        let lengths = if is_kept { &RecentLengths::default() } else { &self.lengths };
-        let gaps = Gaps::new(lengths, self.backlog.is_behind(watcher.group));
+        let gaps = Gaps::new(&self.lengths, self.backlog.is_behind(watcher.group));
         let built = window.try_batch(serial, interest, next, bytes_max, gaps, store)?;
         let Some((batch, built)) = built else { return needs(Some(serial)) };
         if let Some(latest) = batch.whole[0].incomplete.as_ref().and_then(|part| part.values().next_back()) {
@@ -186,7 +188,6 @@ impl WatchHub {
         while let Some(state) = self.streams.get(&stream)
             && let Some(&(next, watch_id)) = state.unsynced.first()
             && next < store.compact_revision()
-            && self.kept_history(next, store).is_none()
             && state.has_room(&self.options, &self.in_flight)
         {
             self.remove(stream, watch_id);

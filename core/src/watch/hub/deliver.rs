@@ -91,13 +91,6 @@ impl WatchHub {
         Ok(())
     }
 
-    /// Returns whether the member would read the value that a put of `key` replaces for a watcher. It reads nothing for a
-    /// watcher that waits for its client.
-    pub(crate) fn wants_replaced(&self, key: &[u8]) -> bool {
-        let awaits_disk = !self.backlog.is_empty() || self.tasks.awaits_previous_values();
-        self.groups.wants_replaced(key, awaits_disk)
-    }
-
     /// Sends the pending events to the synced watchers. Watchers without credit become unsynced.
     pub(super) fn deliver(&mut self) {
         let pending = std::mem::take(&mut self.pending);

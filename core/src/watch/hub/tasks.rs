@@ -32,10 +32,6 @@ impl Tasks {
         !self.arrived.is_empty()
     }
 
-    pub(super) fn awaits_previous_values(&self) -> bool {
-        self.parked.keys().any(|key| key.cold_group.is_some())
-    }
-
     pub(super) fn is_parked(&self, stream: u64) -> bool {
         self.parked.values().any(|streams| streams.contains(&stream))
     }
@@ -74,7 +70,7 @@ impl WatchHub {
             let window = window.filter(|window| !has_to_queue || window.is_large(&self.options));
             let (options, groups) = (self.options.clone(), self.groups_of_task(stream, key));
             let window = window.map(Window::share);
-            let task = WindowTask { key, options, window, groups, kept: None, overlap: 1 };
+            let task = WindowTask { key, options, window, groups };
             self.tasks.queued.push_back(task);
         }
         self.tasks.parked.entry(key).or_default().push(stream);
@@ -87,16 +83,14 @@ impl WatchHub {
 
     /// Starts the queued tasks that fit. A task whose streams are closed, or whose position is compacted, is dropped.
     pub(super) fn start_tasks(&mut self, store: &dyn HistoryReader) {
-        while let Some(task) = self.start_previous_task(store) {
+        while let Some(task) = self.start_previous_task() {
             self.tasks.started.push_back(Task(Read::Previous(task)));
         }
         while self.tasks.running() < self.options.tasks_max
-            && let Some(mut task) = self.tasks.queued.pop_front()
+            && let Some(task) = self.tasks.queued.pop_front()
         {
             let is_awaited = self.tasks.parked[&task.key].iter().any(|id| self.streams.contains_key(id));
-            task.kept = self.kept_history(task.key.from, store);
-            task.overlap = self.overlap_at(task.key.from, store);
-            if is_awaited && (task.key.from >= store.compact_revision() || task.kept.is_some()) {
+            if is_awaited && task.key.from >= store.compact_revision() {
                 self.tasks.started.push_back(Task(Read::Window(Box::new(task))));
             } else {
                 self.tasks.retired.0.extend(task.window);

@@ -348,17 +348,6 @@ fn a_stalled_stream_delays_no_other_stream_and_holds_only_its_credit() {
 }
 
 #[test]
-fn a_stalled_stream_wants_no_replaced_values() {
-    let mut fixture = Fixture::new(options());
-    fixture.create(1, &WatchCreateRequest { prev_kv: true, ..on("a") });
-    fixture.create(1, &on("b"));
-    assert!(fixture.hub.wants_replaced(b"a"));
-    assert!(!fixture.hub.wants_replaced(b"b"));
-    (0..10).for_each(|_| fixture.put("a", "v"));
-    assert!(!fixture.hub.wants_replaced(b"a"));
-}
-
-#[test]
 fn bytes_bound_a_stream_as_credits_do() {
     let mut fixture = Fixture::new(WatchOptions { stream_bytes_max: 1000, stream_credit: 100, ..options() });
     fixture.create(1, &on("a"));
@@ -378,11 +367,7 @@ fn a_slow_watcher_that_a_compaction_overtakes_is_canceled() {
     }
     let out = fixture.take(1);
     assert_eq!(revisions(&out), [2, 3, 4]);
-    let before = fixture.store.clone();
     fixture.store.compact(8);
-    fixture.hub.handle_compaction(fixture.now, &before);
-    fixture.now = fixture.hub.next_deadline().unwrap();
-    fixture.work();
     fixture.hub.credit(1, out.len() as u32);
     let rest = fixture.drain(1);
     let cancel = WatchResponse { watch_id: 0, canceled: true, compact_revision: 8, ..Default::default() };
@@ -391,51 +376,38 @@ fn a_slow_watcher_that_a_compaction_overtakes_is_canceled() {
 }
 
 #[test]
-fn a_watcher_whose_credit_returns_in_time_gets_the_compacted_events_and_values() {
-    // The watcher's position is 5.
-    for compacted in [5, 8] {
+fn a_compaction_at_a_watchers_position_cancels_it_only_if_it_would_lose_previous_values() {
+    for (prev_kv, compacted, is_canceled) in [(false, 5, false), (true, 4, false), (true, 5, true)] {
         let mut fixture = Fixture::new(options());
-        fixture.create(1, &WatchCreateRequest { prev_kv: true, ..on("a") });
-        for i in 0..10 {
-            fixture.put("a", &i.to_string());
-        }
+        fixture.create(1, &WatchCreateRequest { prev_kv, ..from("a", 2) });
+        (0..10).for_each(|_| fixture.put("a", "v"));
         let out = fixture.take(1);
-        let before = fixture.store.clone();
+        assert_eq!(revisions(&out), [2, 3, 4]);
         fixture.store.compact(compacted);
-        fixture.hub.handle_compaction(fixture.now, &before);
-        fixture.work();
         fixture.hub.credit(1, out.len() as u32);
         let rest = fixture.drain(1);
-        assert_eq!(revisions(&rest), Vec::from_iter(5..=11));
-        assert!(rest.iter().flat_map(|response| response.events.iter()).all(|event| event.prev_kv.is_some()));
-        assert_eq!(fixture.hub.next_deadline(), None, "the view is dropped");
+        if is_canceled {
+            assert_eq!(rest, [WatchResponse { canceled: true, compact_revision: 5, ..Default::default() }]);
+        } else {
+            assert_eq!(revisions(&rest), Vec::from_iter(5..=11));
+            let mut events = rest.iter().flat_map(|response| response.events.iter());
+            assert!(events.all(|event| event.prev_kv.is_some() == prev_kv));
+        }
     }
 }
 
 #[test]
-fn the_waits_for_a_slow_client_add_up_but_those_for_tasks_do_not_count() {
-    for (client_seconds, is_canceled) in [(0, false), (2, true)] {
-        // Each revision is too large for the event loop, so the stream waits for a task before each response.
-        let mut fixture = Fixture::new(WatchOptions { stream_credit: 1, revision_rows_max: 1, ..options() });
-        (0..10).for_each(|_| fixture.txn(&[("a", Some("1")), ("b", Some("1"))]));
-        fixture.create(1, &from("a", 2));
-        let before = fixture.store.clone();
-        fixture.store.compact(11);
-        fixture.hub.handle_compaction(fixture.now, &before);
-
-        let mut out = Vec::new();
-        for _ in 0..12 {
-            let unread = fixture.take(1);
-            fixture.now = fixture.now + Duration::from_secs(client_seconds);
-            fixture.work();
-            fixture.hub.credit(1, unread.len() as u32);
-            out.extend(unread);
-            fixture.work();
-            fixture.now = fixture.now + Duration::from_secs(60);
-        }
-        assert_eq!(out.iter().any(|response| response.canceled), is_canceled);
-        assert_eq!(revisions(&out).len() < 10, is_canceled);
+fn compactions_behind_a_watcher_do_not_repeat_its_tasks() {
+    // Each revision is too large for the event loop, and a compaction arrives during each task.
+    let mut fixture = Fixture::new(WatchOptions { stream_credit: 100, revision_rows_max: 1, ..options() });
+    (0..20).for_each(|_| fixture.txn(&[("a", Some("1")), ("b", Some("1"))]));
+    fixture.create(1, &from("a", 17));
+    for compacted in 2..12 {
+        fixture.work();
+        fixture.store.compact(compacted);
     }
+    assert_eq!(revisions(&fixture.drain(1)), Vec::from_iter(17..=21));
+    assert_eq!(fixture.tasks, 5);
 }
 
 #[test]

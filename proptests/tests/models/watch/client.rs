@@ -56,8 +56,10 @@ impl Watcher {
                 assert_eq!(Some(prev_kv), previous.map(|change| &change.kv));
                 coverage.add("previous value", 1);
             } else {
-                let compacted = previous.is_none_or(|revision| revision.main < history.compact_revision);
-                assert!(compacted, "the previous value is missing: {event:?}");
+                let revision = event.kv.mod_revision;
+                let starts_compacted =
+                    revision == self.request.start_revision && revision <= history.compact_revision;
+                assert!(previous.is_none() || starts_compacted, "the previous value is missing: {event:?}");
             }
         }
         coverage.add("event", expected.len());
@@ -98,7 +100,9 @@ impl Client {
                 assert!(self.canceled.contains(&id), "{response:?}");
                 coverage.add("canceled by the client", 1);
             } else {
-                assert!(watcher.next < response.compact_revision && response.revision == 0, "{response:?}");
+                let needs_earlier = watcher.request.prev_kv && watcher.next != watcher.request.start_revision;
+                let oldest_needed = watcher.next - i64::from(needs_earlier);
+                assert!(oldest_needed < response.compact_revision && response.revision == 0, "{response:?}");
                 coverage.add("canceled by a compaction", 1);
             }
         } else if id == -1 {

@@ -226,11 +226,7 @@ impl<'a> Run<'a> {
             Op::SleepMillis(millis) => self.now = self.now + Duration::from_millis(millis),
             Op::Compact(position) => {
                 let revisions = self.store.revision() - self.history.compact_revision + 1;
-                let (before, step) = (PartlyCold(self.store.view()), position.index(revisions as usize));
-                if step > 0 {
-                    self.compact(self.history.compact_revision + step as i64);
-                    self.hub.handle_compaction(self.now, &before);
-                }
+                self.compact(self.history.compact_revision + position.index(revisions as usize) as i64);
             }
             Op::Restore { writes, compact_behind } => {
                 writes.into_iter().for_each(|writes| drop(self.write(writes)));

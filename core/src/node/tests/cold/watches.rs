@@ -142,31 +142,7 @@ fn compactions_do_not_cancel_a_watcher_that_only_waits_for_the_disk() {
 }
 
 #[test]
-fn a_watcher_behind_a_large_deletion_survives_eight_compactions() {
-    for (compactions, expected) in [(3, (20, false)), (4, (0, false)), (8, (0, false)), (9, (0, true))] {
-        let (mut cluster, id, _) = cold_cluster_with(1, |config| {
-            (config.watch.revision_rows_max, config.watch.catch_up_rows_max) = (5, 5);
-            config.apply_rows_max = 5;
-        });
-        warm_index(&mut cluster, id);
-        watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
-        cluster.stall(id, Task::Background);
-        let deletion = DeleteRangeRequest { key: key(0).into(), range_end: key(20).into(), prev_kv: false };
-        let sent = cluster.send(id, Request::DeleteRange(deletion));
-        let done = cluster.member(id).delayed.remove(0);
-        cluster.input(id, done);
-        assert!(matches!(cluster.take_reply(sent), Some(Ok(_))));
-        (0..compactions).for_each(|_| compact(&mut cluster, id));
-
-        finish_jobs(&mut cluster, id);
-        let complete = events(&cluster).iter().filter(|event| event.prev_kv.is_some()).count();
-        let is_canceled = cluster.watch_responses.iter().any(|response| response.canceled);
-        assert_eq!((complete, is_canceled), expected, "{compactions} compactions");
-    }
-}
-
-#[test]
-fn a_watcher_whose_credit_waits_for_the_disk_survives_a_compaction() {
+fn a_watcher_that_the_disk_has_put_behind_gets_its_queued_values_before_a_compaction_cancels_it() {
     let (mut cluster, id, _) = cold_cluster_with(1, |config| config.watch.stream_credit = 4);
     warm_index(&mut cluster, id);
     watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
@@ -175,144 +151,28 @@ fn a_watcher_whose_credit_waits_for_the_disk_survives_a_compaction() {
         cluster.call(id, Request::Put(write(number))).unwrap();
     }
     compact(&mut cluster, id);
-    cluster.run(Duration::from_secs(6));
 
     finish_jobs(&mut cluster, id);
-    assert_eq!(events(&cluster).iter().filter(|event| event.prev_kv.is_some()).count(), 20);
-    assert!(cluster.watch_responses.iter().all(|response| !response.canceled));
+    assert_eq!(Vec::from_iter(events(&cluster).iter().map(|event| event.prev_kv.is_some())), [true; 4]);
+    let last = cluster.watch_responses.last().unwrap();
+    assert!(last.canceled && last.compact_revision == cluster.member(id).node.status().compact_revision);
 }
 
 #[test]
-fn further_compactions_cost_such_a_watcher_its_oldest_previous_values_before_they_cancel_it() {
-    // Each compaction spares three of its round's ten events. Of the four queued events, only the first has been read.
-    for (compactions, expected) in [(3, Some(0)), (4, Some(6)), (5, Some(16)), (8, Some(46)), (9, None)] {
-        let (mut cluster, id, _) = cold_cluster_with(1, |config| config.watch.stream_credit = 4);
-        watch_ranges(&mut cluster, id, 1, &[(0, 90)]);
-        cluster.stall(id, Task::Background);
-        for round in 0..compactions {
-            warm_index(&mut cluster, id);
-            for number in 10 * round..10 * (round + 1) {
-                cluster.call(id, Request::Put(write(number))).unwrap();
-            }
-            let revision = cluster.member(id).node.status().revision - 3;
-            cluster.call(id, Request::Compact { revision, physical: false }).unwrap();
-        }
-        cluster.run(Duration::from_secs(6));
-
-        finish_jobs(&mut cluster, id);
-        let events = events(&cluster);
-        let is_canceled = cluster.watch_responses.iter().any(|response| response.canceled);
-        let missing = events.iter().filter(|event| event.prev_kv.is_none()).count();
-        assert_eq!((!is_canceled).then_some(missing), expected, "{compactions} compactions");
-        assert!(is_canceled || events.len() == 10 * compactions);
-    }
-}
-
-#[test]
-fn a_member_whose_file_grows_above_its_quota_keeps_only_the_history_before_the_last_compaction() {
-    // The file's size in GiB at each compaction. The quota is 2 GiB.
-    for (sizes, expected) in [(&[3][..], false), (&[1, 2], false), (&[3, 3], false), (&[2, 3], true)] {
-        let (mut cluster, id, _) = cold_cluster_with(1, |config| config.watch.stream_credit = 4);
-        watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
-        cluster.stall(id, Task::Background);
-        warm_index(&mut cluster, id);
-        for number in 0..10 {
-            cluster.call(id, Request::Put(write(number))).unwrap();
-        }
-        cluster.stall(id, Task::Flush);
-        for size in sizes {
-            cluster.member(id).node.upkeep.space.size.total = size << 30;
-            compact(&mut cluster, id);
-        }
-
-        finish_jobs(&mut cluster, id);
-        assert_eq!(cluster.watch_responses.iter().any(|response| response.canceled), expected);
-    }
-}
-
-#[test]
-fn a_watcher_behind_an_urgent_compaction_does_not_read_its_values_together() {
-    let tight: fn(&mut Config) = |config| config.quota_bytes = Some(1 << 20);
-    let ample: fn(&mut Config) = |_| {};
-    for (configure, is_compacting, expected) in
-        [(tight, false, 10..11), (ample, true, 10..11), (tight, true, 2..5)]
-    {
-        let (mut cluster, id, _) = cold_cluster_with(1, configure);
-        warm_index(&mut cluster, id);
-        watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
-        cluster.stall(id, Task::Background);
-        for number in 0..10 {
-            cluster.call(id, Request::Put(write(5 * number))).unwrap();
-        }
-        if is_compacting {
-            // The physical compaction waits for this flush.
-            cluster.stall(id, Task::Flush);
-            compact(&mut cluster, id);
-        }
-        // The first task started with the first value alone.
-        for _ in 0..2 {
-            let delayed = std::mem::take(&mut cluster.member(id).delayed);
-            let jobs = delayed.into_iter().filter(|done| matches!(done, Input::JobDone { .. }));
-            jobs.for_each(|done| cluster.input(id, done));
-        }
-        assert!(expected.contains(&events(&cluster).len()), "{} events", events(&cluster).len());
-    }
-}
-
-#[test]
-fn during_an_urgent_compaction_a_put_reads_the_previous_value_for_its_watcher() {
-    let tight: fn(&mut Config) = |config| config.quota_bytes = Some(800_000);
-    let ample: fn(&mut Config) = |_| {};
-    let nest = |op| TxnRequest { success: vec![op], ..TxnRequest::default() };
-    let txn = |number| Request::Txn(nest(RequestOp::Txn(nest(RequestOp::Put(write(number))))));
-    for (configure, is_compacting, request, must_wait) in [
-        (tight, true, Request::Put(write(5)), true),
-        (tight, true, txn(5), true),
-        (tight, true, Request::Put(write(60)), false),
-        (tight, true, txn(60), false),
-        (tight, true, Request::LeaseRevoke { id: LEASE }, false),
-        (tight, false, Request::Put(write(5)), false),
-        (ample, true, Request::Put(write(5)), false),
-    ] {
-        let (mut cluster, id, cache) = cold_cluster_with(1, configure);
-        watch_ranges(&mut cluster, id, 1, &[(0, 40), (80, KEYS)]);
-        cluster.stall(id, Task::Background);
-        if is_compacting {
-            compact(&mut cluster, id);
-        }
-        cache.clear();
-        warm_index(&mut cluster, id);
-
-        let sent = cluster.send(id, request.clone());
-        let early = cluster.take_reply(sent);
-        assert_eq!(early.is_none(), must_wait, "{request:?}");
-        finish_jobs(&mut cluster, id);
-        assert!(matches!(early.or_else(|| cluster.take_reply(sent)), Some(Ok(_))));
-        assert!(events(&cluster).iter().all(|event| event.prev_kv.is_some()));
-    }
-}
-
-#[test]
-fn a_put_also_reads_for_a_watcher_whose_credit_waits_for_the_disk() {
-    let (mut cluster, id, cache) = cold_cluster_with(1, |config| {
-        config.quota_bytes = Some(800_000);
-        config.watch.stream_credit = 4;
-    });
-    warm_index(&mut cluster, id);
+fn a_put_does_not_read_for_a_watcher_during_a_compaction_near_the_quota() {
+    let (mut cluster, id, cache) = cold_cluster_with(1, |config| config.quota_bytes = Some(1 << 20));
     watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
     cluster.stall(id, Task::Background);
-    for number in 0..10 {
-        cluster.call(id, Request::Put(write(number))).unwrap();
-    }
     compact(&mut cluster, id);
-    assert_eq!(cluster.member(id).node.watch.stats().slow_watchers, 1);
+    cluster.run(Duration::from_secs(1));
     cache.clear();
     warm_index(&mut cluster, id);
 
-    let sent = cluster.send(id, Request::Put(write(60)));
-    assert_eq!(cluster.take_reply(sent), None);
-    finish_jobs(&mut cluster, id);
+    let sent = cluster.send(id, Request::Put(write(5)));
     assert!(matches!(cluster.take_reply(sent), Some(Ok(_))));
+    assert!(events(&cluster).is_empty());
+    finish_jobs(&mut cluster, id);
+    assert!(events(&cluster)[0].prev_kv.is_some());
 }
 
 #[test]

@@ -19,7 +19,7 @@ use crate::mvcc::{CompactedHash, StoreView};
 use crate::scheduler::Lane;
 use crate::state::{LargeCommand, LargeCommandDone};
 use crate::types::Index;
-use crate::watch::{self, RetiredWindows, TaskResult};
+use crate::watch::{self, LargeRevision, RetiredWindows, TaskResult};
 
 /// A self-contained piece of work that any thread can run.
 #[derive(Debug)]
@@ -29,6 +29,8 @@ pub struct Job(pub(super) Work);
 pub(crate) enum Work {
     /// Applies a command that visits many rows.
     Apply { number: u64, command: Box<LargeCommand> },
+    /// Builds the events of such a command for the synced watchers.
+    BuildEvents { number: u64, done: Box<LargeCommandDone>, revision: Box<LargeRevision> },
     /// Reads the rows that the entry at `index` will read.
     Prefetch { index: Index, prefetch: Prefetch, op: Box<Op> },
     /// Reads history for watchers that are catching up.
@@ -49,7 +51,8 @@ pub struct JobDone(Arc<Mutex<Option<Done>>>);
 
 #[derive(Debug)]
 pub(crate) enum Done {
-    Applied { number: u64, done: Box<LargeCommandDone> },
+    Applied { number: u64, done: Box<LargeCommandDone>, revision: Option<Box<LargeRevision>> },
+    EventsBuilt { number: u64, done: Box<LargeCommandDone>, revision: Box<LargeRevision> },
     Prefetched { index: Index },
     History { result: Box<TaskResult> },
     Hash { hash: CompactedHash },
@@ -83,7 +86,11 @@ impl Job {
             Work::History { task, .. } => Some(task.lane()),
             // A forwarded read runs in one step, without a bound on rows.
             Work::Read { task, .. } => Some(if task.is_cold() { Lane::Small } else { Lane::List }),
-            Work::Apply { .. } | Work::Hash { .. } | Work::FreeRows { .. } | Work::FreeHistory { .. } => None,
+            Work::Apply { .. }
+            | Work::BuildEvents { .. }
+            | Work::Hash { .. }
+            | Work::FreeRows { .. }
+            | Work::FreeHistory { .. } => None,
         }
     }
 
@@ -93,7 +100,15 @@ impl Job {
     /// The backend could not be read; the process must stop.
     pub fn run(self) -> Result<Option<JobDone>, Fatal> {
         let done = match self.0 {
-            Work::Apply { number, command } => Done::Applied { number, done: Box::new(command.run()?) },
+            Work::Apply { number, command } => {
+                let mut done = Box::new(command.run()?);
+                let revision = LargeRevision::new(done.take_changes(), &done.view()).map(Box::new);
+                Done::Applied { number, done, revision }
+            }
+            Work::BuildEvents { number, done, mut revision } => {
+                revision.build(&done.view())?;
+                Done::EventsBuilt { number, done, revision }
+            }
             Work::Prefetch { index, prefetch, op } => {
                 prefetch.run(&op)?;
                 Done::Prefetched { index }

@@ -58,6 +58,7 @@ mod transition;
 mod translated;
 mod upkeep;
 mod voters;
+mod watchers;
 mod witnesses;
 
 impl TestCluster {

@@ -36,27 +36,12 @@ pub enum Step {
 pub struct Applied {
     /// The response, which is the same on every member.
     pub result: Result<ResponseBody, Error>,
-    /// The keys that changed, for watchers.
-    pub changes: Changes,
+    /// The keys that changed, all at one revision, for watchers.
+    pub changes: Vec<Change>,
     /// The v2 store's events, except for the last event, which is in `result`.
     pub events: Vec<Event>,
     /// Other changes that a member may have to act on, in order.
     pub effects: Vec<Effect>,
-}
-
-/// The changes of one command, all at one revision.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Changes {
-    /// All changes, possibly none.
-    Listed(Vec<Change>),
-    /// The changes are too many to list, and must be read from the history.
-    InHistory,
-}
-
-impl Default for Changes {
-    fn default() -> Self {
-        Self::Listed(Vec::new())
-    }
 }
 
 /// A state change that a member must act on.
@@ -171,7 +156,7 @@ impl Replicated {
             self.change_lineage(identity::Change::Name(HistoryId::draw(id.origin, id.boot)));
             self.record_founding();
         }
-        Ok(Step::Done(Applied { result, changes: Changes::Listed(changes), events, effects }))
+        Ok(Step::Done(Applied { result, changes, events, effects }))
     }
 
     /// Returns the error with which [`Replicated::apply`] would refuse a command now, without running it.

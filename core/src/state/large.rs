@@ -6,12 +6,12 @@
 
 use std::collections::BTreeSet;
 
-use super::{Applied, Changes, Effect, Replicated};
+use super::{Applied, Effect, Replicated};
 use crate::api::{RequestOp, ResponseBody, TxnRequest};
 use crate::command::Op;
 use crate::error::{Error, Fatal};
 use crate::lease::Lease;
-use crate::mvcc::{self, Store};
+use crate::mvcc::{self, Change, Store, StoreView};
 use crate::types::LeaseId;
 use crate::wal::LogStart;
 
@@ -32,7 +32,7 @@ pub struct LargeCommandDone {
     store: Store,
     revoked: Option<LeaseId>,
     result: Result<ResponseBody, Error>,
-    changed: bool,
+    changes: Vec<Change>,
     effects: Vec<Effect>,
 }
 
@@ -53,8 +53,19 @@ impl LargeCommand {
             }
             other => unreachable!("{other:?} is never a large command"),
         };
-        let changed = !outcome.changes.is_empty();
-        Ok(LargeCommandDone { at, store, revoked, result: outcome.result, changed, effects })
+        Ok(LargeCommandDone { at, store, revoked, result: outcome.result, changes: outcome.changes, effects })
+    }
+}
+
+impl LargeCommandDone {
+    /// Takes the changes, which [`Replicated::adopt`] would otherwise return.
+    pub fn take_changes(&mut self) -> Vec<Change> {
+        std::mem::take(&mut self.changes)
+    }
+
+    /// Returns the store after the command.
+    pub fn view(&self) -> StoreView {
+        self.store.view()
     }
 }
 
@@ -89,7 +100,7 @@ impl Replicated {
     /// # Panics
     /// Another command was applied in the meantime.
     pub fn adopt(&mut self, done: LargeCommandDone) -> Applied {
-        let LargeCommandDone { at, store, revoked, result, changed, mut effects } = done;
+        let LargeCommandDone { at, store, revoked, result, changes, mut effects } = done;
         assert_eq!(at.index, self.applied.index + 1, "nothing else is applied meanwhile");
         self.store.adopt(store);
         self.advance(at);
@@ -99,7 +110,6 @@ impl Replicated {
             self.end_hold(id);
             effects.push(Effect::LeaseRevoked { id });
         }
-        let changes = if changed { Changes::InHistory } else { Changes::default() };
         Applied { result, changes, events: Vec::new(), effects }
     }
 }

@@ -67,7 +67,7 @@ use crate::wal::LogStart;
 
 pub use access::AuthUpdate;
 pub use alarms::{alarm_key, decode_alarms};
-pub use apply::{Applied, Changes, Effect, Step};
+pub use apply::{Applied, Effect, Step};
 pub(crate) use etcd_rules::is_historic_read;
 pub use large::{LargeCommand, LargeCommandDone};
 pub use lineage::lineage_of;

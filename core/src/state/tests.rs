@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Applied, AuthUpdate, Changes, Effect, Replicated, StateOptions, Step};
+use super::{Applied, AuthUpdate, Effect, Replicated, StateOptions, Step};
 use crate::api::{
     AlarmAction, AlarmKind, AlarmMember, AuthOp, DeleteRangeRequest, DowngradeAction, Member, MigrationOp,
     Permission, PermissionKind, PutRequest, RequestOp, ResponseBody, Secret, TxnRequest, V2Op,
@@ -200,7 +200,6 @@ fn a_put_returns_its_response_and_its_change() {
     let (mut state, _) = bootstrapped();
     let Applied { result, changes, events, effects } = apply(&mut state, put("a", 0));
     assert!(matches!(result, Ok(ResponseBody::Put(_))), "{result:?}");
-    let Changes::Listed(changes) = changes else { panic!("{changes:?}") };
     assert_eq!(changes.iter().map(|change| change.kv.key.as_ref()).collect::<Vec<_>>(), [b"a"]);
     assert!(events.is_empty() && effects.is_empty(), "a put has no other effects");
     assert_eq!((state.applied().index, state.store().revision()), (Index(3), 2));
@@ -229,8 +228,7 @@ fn revoking_a_lease_deletes_its_keys() {
     apply(&mut state, put("b", 0));
     let revoked = apply(&mut state, Op::LeaseRevoke { id: 5 });
     assert_eq!(revoked.effects, [Effect::LeaseRevoked { id: 5 }]);
-    let Changes::Listed(changes) = revoked.changes else { panic!("{:?}", revoked.changes) };
-    assert_eq!(changes.len(), 1);
+    assert_eq!(revoked.changes.len(), 1);
     assert!(!state.lessor().contains(5));
     let again = apply(&mut state, Op::LeaseRevoke { id: 5 });
     assert_eq!(again.result, Err(Error::LeaseNotFound));
@@ -249,7 +247,7 @@ fn a_missing_lease_is_not_found_even_if_many_keys_refer_to_it() {
     // An imported database can contain keys whose lease no longer exists.
     state.lessor.revoke(5).unwrap();
     let applied = apply(&mut state, Op::LeaseRevoke { id: 5 });
-    assert_eq!((applied.result, applied.changes), (Err(Error::LeaseNotFound), Changes::default()));
+    assert_eq!((applied.result, applied.changes), (Err(Error::LeaseNotFound), Vec::new()));
 }
 
 /// Each member decides for itself whether a command is large, so that decision must not affect the result.
@@ -265,10 +263,8 @@ fn a_command_has_the_same_result_inline_and_as_a_job() {
     }
     for (op, changes) in [(Op::LeaseRevoke { id: 5 }, 25), (everything(), 25), (everything(), 0)] {
         let (a, b) = (apply(&mut inline, op.clone()), apply(&mut background, op));
-        let Changes::Listed(listed) = &a.changes else { panic!("{a:?}") };
-        assert_eq!(listed.len(), changes);
-        assert_eq!(b.changes == Changes::InHistory, changes > 0);
-        assert_eq!((a.result, a.effects), (b.result, b.effects));
+        assert_eq!(a.changes.len(), changes);
+        assert_eq!(a, b);
     }
     flush(&mut inline, &backend);
     flush(&mut background, &other);

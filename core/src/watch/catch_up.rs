@@ -7,10 +7,7 @@
 //! Invariant: a window, and every batch taken from it, contains whole main revisions.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 use std::sync::Arc;
-
-use bytes::Bytes;
 
 use super::part::Part;
 use super::previous::{ColdValue, Draft, Gaps};
@@ -76,6 +73,10 @@ pub(super) struct Batch {
 }
 
 impl Batch {
+    pub(super) fn new(events: Vec<Draft>, next: i64) -> Self {
+        Self { whole: [events.into()], fragments: None, next }
+    }
+
     pub(super) fn parts(&mut self, fragment: bool, bytes_max: usize) -> &[Part] {
         if fragment {
             self.fragments.get_or_insert_with(|| self.whole[0].split(bytes_max))
@@ -92,7 +93,24 @@ struct Rows {
     /// The first and last main revision that the rows cover.
     from: i64,
     to: i64,
-    by_key: BTreeMap<Bytes, Vec<u32>>,
+    /// The positions of the changes, sorted by key.
+    by_key: Vec<u32>,
+}
+
+impl Rows {
+    fn key(&self, position: u32) -> &[u8] {
+        &self.changes[position as usize].kv.key
+    }
+
+    /// Returns the positions of the changes whose keys are not below `start`.
+    fn starting_at(&self, start: &[u8]) -> &[u32] {
+        &self.by_key[self.by_key.partition_point(|&position| self.key(position) < start)..]
+    }
+
+    fn within(&self, range: &KeyRange) -> &[u32] {
+        let rest = self.starting_at(range.start());
+        &rest[..rest.partition_point(|&position| range.contains(self.key(position)))]
+    }
 }
 
 /// Rows of the history, and the events that were built from them.
@@ -133,11 +151,14 @@ impl Window {
         let Some((changes, more)) = store.changes(Revision::new(from, 0), limits)? else { return Ok(None) };
         let to = more.map_or(store.revision(), |more| more.main - 1);
         assert!(to >= from, "a window has at least one revision");
-        let mut by_key: BTreeMap<Bytes, Vec<u32>> = BTreeMap::new();
-        for (i, change) in (0..).zip(&changes) {
-            by_key.entry(change.kv.key.clone()).or_default().push(i);
-        }
-        Ok(Some(Self::of(Arc::new(Rows { changes, from, to, by_key }), store.compact_revision())))
+        Ok(Some(Self::new(changes, from, to, store)))
+    }
+
+    /// Indexes all changes of the main revisions from `from` to `to`.
+    pub(super) fn new(changes: Vec<Change>, from: i64, to: i64, store: &dyn HistoryReader) -> Self {
+        let mut by_key: Vec<u32> = (0..).take(changes.len()).collect();
+        by_key.sort_by_key(|&position| &changes[position as usize].kv.key);
+        Self::of(Arc::new(Rows { changes, from, to, by_key }), store.compact_revision())
     }
 
     fn of(rows: Arc<Rows>, compact_revision: i64) -> Self {
@@ -154,6 +175,20 @@ impl Window {
     pub(super) fn renew(&mut self, store: &dyn HistoryReader) {
         assert!(self.events.missing.is_empty(), "a task leaves no gaps");
         self.compact_revision = store.compact_revision();
+    }
+
+    pub(super) fn changes(&self) -> &[Change] {
+        &self.rows.changes
+    }
+
+    /// Returns the first changed key that is not below `start`.
+    pub(super) fn first_key_from(&self, start: &[u8]) -> Option<&[u8]> {
+        self.rows.starting_at(start).first().map(|&position| self.rows.key(position))
+    }
+
+    /// Returns the batch for a group at position `next`, if it is already built.
+    pub(super) fn built(&mut self, group: u64, next: i64) -> Option<&mut Batch> {
+        self.batches.get_mut(&(group, next))
     }
 
     /// Returns whether the window contains a revision that is too large to process on the event loop.
@@ -229,9 +264,8 @@ impl Window {
             let (events, next_after) = self.build(interest, next, bytes_max, &mut gaps, store)?;
             self.batched += events.len();
             built = events.len();
-            let whole = Part::from(events);
-            built += whole.bytes / 1024;
-            let batch = Batch { whole: [whole], fragments: None, next: next_after };
+            let batch = Batch::new(events, next_after);
+            built += batch.whole[0].bytes / 1024;
             self.batches.insert((group, next), batch);
         }
         let batch = self.batches.get_mut(&(group, next)).expect("the window exists or was just inserted");
@@ -246,24 +280,10 @@ impl Window {
         gaps: &mut Gaps<'_>,
         store: &dyn HistoryReader,
     ) -> Result<(Vec<Draft>, i64), Fatal> {
-        let Rows { changes, by_key, to, .. } = &*self.rows;
-        let first = changes.partition_point(|change| change.revision.main < next);
-        let mut hits: Vec<u32> = Vec::new();
-        let mut take = |list: &Vec<u32>| {
-            let from = list.partition_point(|&i| (i as usize) < first);
-            let wanted = |i: &&u32| interest.wants(changes[**i as usize].kind);
-            hits.extend(list[from..].iter().filter(wanted));
-        };
-        match &interest.range {
-            KeyRange::Single(key) => by_key.get(key).into_iter().for_each(&mut take),
-            KeyRange::HalfOpen(start, end) => {
-                let bounds = (Bound::Included(start), Bound::Excluded(end));
-                by_key.range::<Bytes, _>(bounds).map(|(_, list)| list).for_each(&mut take);
-            }
-            KeyRange::From(start) => {
-                by_key.range::<Bytes, _>(start..).map(|(_, list)| list).for_each(&mut take);
-            }
-        }
+        let Rows { changes, to, .. } = &*self.rows;
+        let is_wanted = |change: &Change| change.revision.main >= next && interest.wants(change.kind);
+        let in_range = self.rows.within(&interest.range).iter().copied();
+        let mut hits: Vec<u32> = in_range.filter(|&i| is_wanted(&changes[i as usize])).collect();
         hits.sort_unstable();
         let (mut events, mut bytes, mut main, mut earlier) = (Vec::new(), 0, 0, 0);
         let may_overlap = interest.prev_kv && no_wait::may_wait();

@@ -10,6 +10,7 @@
 mod backlog;
 mod behind;
 mod deliver;
+mod large;
 mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -26,8 +27,10 @@ use crate::error::{Error, Fatal};
 use crate::rng::Rng;
 use crate::time::Time;
 use crate::types::KeyRange;
+use crate::work;
 
 use behind::compacted;
+pub use large::LargeRevision;
 
 /// The watch ID in responses that do not belong to a watcher.
 const NO_WATCHER: i64 = -1;
@@ -335,7 +338,8 @@ impl WatchHub {
             self.send_progress(stream);
             self.refresh(stream);
         }
-        if self.slow_watchers == 0 {
+        // A compaction outdates the window.
+        if self.slow_watchers == 0 || self.window.as_ref().is_some_and(|it| !it.covers(it.to(), store)) {
             self.discard_window();
             self.window = None;
         }
@@ -361,7 +365,7 @@ impl WatchHub {
         Some((stream, batch))
     }
 
-    /// Handles a store that advanced without notifications, after a snapshot or a large command. Every
+    /// Handles a store that advanced without notifications, after a snapshot or a migration. Every
     /// watcher resumes from its own position (etcd #15271, #20221). `work` cancels the watchers whose
     /// position was compacted.
     pub fn handle_restore(&mut self, store: &dyn HistoryReader) {
@@ -370,6 +374,7 @@ impl WatchHub {
         let (notified, revision) = (self.revision, store.revision());
         let mut behind = Vec::new();
         for (&stream, state) in &self.streams {
+            work::add(state.watchers.len());
             for (&id, watcher) in &state.watchers {
                 let position = watcher.next.max(notified + 1);
                 if watcher.synced && position <= revision {

@@ -9,11 +9,16 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use bytes::Bytes;
 
 use crate::rng::Rng;
 use crate::types::KeyRange;
+use crate::work;
+
+/// A sorted set of keys, as a function that returns its first key that is not below the argument.
+pub(super) type FirstFrom<'a> = dyn Fn(&[u8]) -> Option<&'a [u8]> + 'a;
 
 type Link = Option<u32>;
 
@@ -128,6 +133,44 @@ impl RangeIndex {
             }
             self.stab_below(node.right, key, hit);
         }
+    }
+
+    /// Calls `hit` once with the value of every range that contains any of many keys. Both sides skip ahead, so the time
+    /// grows neither with all keys nor with all ranges.
+    pub(super) fn stab_any(&self, first_from: &FirstFrom<'_>, hit: &mut impl FnMut(u32)) {
+        let mut next = self.single.first_key_value();
+        while let Some((single, values)) = next
+            && let Some(key) = first_from(single)
+        {
+            work::add(4);
+            let is_hit = key == single;
+            if is_hit {
+                values.iter().copied().for_each(&mut *hit);
+            }
+            let start = if is_hit { Excluded(key) } else { Included(key) };
+            next = self.single.range::<[u8], _>((start, Unbounded)).next();
+        }
+        self.stab_any_below(self.root, b"", first_from, hit);
+    }
+
+    /// No range below `link` starts before `lowest`.
+    fn stab_any_below(
+        &self,
+        link: Link,
+        lowest: &[u8],
+        first_from: &FirstFrom<'_>,
+        hit: &mut impl FnMut(u32),
+    ) {
+        let Some(node) = link.map(|id| &self.nodes[id as usize]) else { return };
+        work::add(4);
+        if !first_from(lowest).is_some_and(|key| ends_after(&node.end_max, key)) {
+            return;
+        }
+        self.stab_any_below(node.left, lowest, first_from, hit);
+        if first_from(&node.start).is_some_and(|key| ends_after(&node.end, key)) {
+            node.values.iter().copied().for_each(&mut *hit);
+        }
+        self.stab_any_below(node.right, &node.start, first_from, hit);
     }
 
     fn find(&self, start: &Bytes, end: &End) -> Link {

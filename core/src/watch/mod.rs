@@ -33,7 +33,7 @@ use crate::error::Fatal;
 use crate::mvcc::StoreView;
 use crate::types::{Event, KeyValue, Revision};
 
-pub use hub::WatchHub;
+pub use hub::{LargeRevision, WatchHub};
 
 pub use crate::mvcc::{Change, Changes, HistoryLimits};
 

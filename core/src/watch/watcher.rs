@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::interval::RangeIndex;
+use super::interval::{FirstFrom, RangeIndex};
 use crate::api::{WatchCreateRequest, WatchFilter};
 use crate::types::{EventKind, KeyRange};
 
@@ -211,6 +211,16 @@ impl Groups {
                 hit(id);
             }
         });
+    }
+
+    /// Returns the groups that have synced watchers of any of many keys.
+    pub(super) fn matching_any(&self, keys: &FirstFrom<'_>) -> Vec<u32> {
+        let mut hits = Vec::new();
+        self.index.stab_any(keys, &mut |id| {
+            let group = self.slots[id as usize].as_ref().expect("an indexed group exists");
+            hits.extend((!group.synced.is_empty()).then_some(id));
+        });
+        hits
     }
 
     /// Returns the number of groups.

@@ -16,11 +16,12 @@ use crate::node::prefetch::Prefetch;
 use crate::node::requests::Wait;
 use crate::node::{AuthUpdate, Feed, Node, NodeEvent, Output, apply_counts, transition};
 use crate::record::Anchor;
-use crate::state::{Applied, Changes, Effect, LargeCommandDone, Step};
+use crate::state::{Applied, Effect, LargeCommandDone, Step};
 use crate::time::Time;
 use crate::types::Index;
 use crate::v2::UnixNanos;
 use crate::wal::{LogEntry, LogStart};
+use crate::watch::LargeRevision;
 use crate::work;
 
 impl Node {
@@ -146,16 +147,37 @@ impl Node {
         }
     }
 
+    /// Handles the result of an offloaded command, whose events may need another job.
+    pub(super) fn handle_offloaded(
+        &mut self,
+        number: u64,
+        done: Box<LargeCommandDone>,
+        mut revision: Option<Box<LargeRevision>>,
+    ) {
+        match revision.take_if(|revision| self.watch.plan_large(revision)) {
+            Some(revision) => self.outbox.start_job(Work::BuildEvents { number, done, revision }),
+            None => self.finish_offloaded(number, *done, revision),
+        }
+    }
+
     /// Makes the result of an offloaded command visible.
-    pub(super) fn finish_offloaded(&mut self, number: u64, done: LargeCommandDone) -> Result<(), Fatal> {
-        let Some(origin) = self.apply_queue.resume(number) else { return Ok(()) };
+    pub(super) fn finish_offloaded(
+        &mut self,
+        number: u64,
+        done: LargeCommandDone,
+        revision: Option<Box<LargeRevision>>,
+    ) {
+        let Some(origin) = self.apply_queue.resume(number) else { return };
         let applied = self.replica.state.adopt(done);
         if let Some(feed) = &mut self.upkeep.feed {
             feed.finish_entry(&self.replica);
         }
-        self.handle_applied(origin, applied)?;
-        self.record_applied();
-        Ok(())
+        let view = self.replica.state.store().view();
+        let notified = revision.map_or(Ok(()), |revision| self.watch.notify_large(*revision, &view));
+        match notified.and_then(|()| self.handle_applied(origin, applied)) {
+            Ok(()) => self.record_applied(),
+            Err(fatal) => self.fail(fatal),
+        }
     }
 
     /// Handles the local consequences of an applied command.
@@ -168,10 +190,8 @@ impl Node {
             self.event(NodeEvent::DatabaseRepaired { index: self.replica.applied() });
         }
         self.apply_queue.count(origin, result.is_ok());
-        match changes {
-            Changes::Listed(changes) if changes.is_empty() => {}
-            Changes::Listed(changes) => self.watch.notify(&changes, &self.replica.state.store().view())?,
-            Changes::InHistory => self.watch.handle_restore(&self.replica.state.store().view()),
+        if !changes.is_empty() {
+            self.watch.notify(&changes, &self.replica.state.store().view())?;
         }
         for effect in effects {
             let is_old_login = matches!(effect, Effect::Auth(AuthUpdate::Token { .. }))

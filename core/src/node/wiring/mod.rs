@@ -265,10 +265,9 @@ impl Node {
 
     fn handle_job_done(&mut self, done: &JobDone) {
         match done.take() {
-            Some(Done::Applied { number, done }) => {
-                if let Err(fatal) = self.finish_offloaded(number, *done) {
-                    self.fail(fatal);
-                }
+            Some(Done::Applied { number, done, revision }) => self.handle_offloaded(number, done, revision),
+            Some(Done::EventsBuilt { number, done, revision }) => {
+                self.finish_offloaded(number, *done, Some(revision))
             }
             Some(Done::Prefetched { index }) => self.apply_queue.finish_prefetch(index),
             Some(Done::History { result }) => self.watch.handle_result(*result),

@@ -8,8 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use super::super::catch_up::Events;
-use super::super::part::Part;
+use super::super::catch_up::{Batch, Events};
 use super::super::previous::{Draft, Gaps};
 use super::super::{Change, HistoryReader, JOINED_BYTES_MAX};
 use super::WatchHub;
@@ -82,33 +81,36 @@ impl WatchHub {
         if self.pending.bytes >= PENDING_BYTES_MAX {
             self.deliver();
         }
+        self.resume_started();
+        Ok(())
+    }
+
+    /// Resumes the progress requests whose future watchers have started.
+    pub(super) fn resume_started(&mut self) {
         while let Some(&(start, stream)) = self.waiting_for.first()
-            && start <= main + 1
+            && start <= self.revision + 1
         {
             self.waiting_for.remove(&(start, stream));
             self.refresh(stream);
         }
-        Ok(())
     }
 
     /// Sends the pending events to the synced watchers. Watchers without credit become unsynced.
     pub(super) fn deliver(&mut self) {
         let pending = std::mem::take(&mut self.pending);
         for (group, events) in pending.by_group {
-            self.deliver_to(group, events);
+            self.deliver_to(group, &mut Batch::new(events, self.revision + 1));
         }
     }
 
-    fn deliver_to(&mut self, group: u32, events: Vec<Draft>) {
-        let (first, revision) = (events[0].event.kv.mod_revision, self.revision);
+    pub(super) fn deliver_to(&mut self, group: u32, batch: &mut Batch) {
+        let (whole, revision) = (batch.whole[0].clone(), self.revision);
+        let Some(first) = whole.events.first().map(|event| event.kv.mod_revision) else { return };
         let bytes_max = self.options.fragment_bytes_max;
-        let whole = [Part::from(events)];
-        let mut split = None;
         let mut behind = Vec::new();
         for (&(stream, fragment), subgroup) in self.groups.subgroups(group) {
             let state = self.streams.get_mut(&stream).expect("a synced watcher has a stream");
-            let parts: &[Part] =
-                if fragment { split.get_or_insert_with(|| whole[0].split(bytes_max)) } else { &whole };
+            let parts = batch.parts(fragment, bytes_max);
             let ids = subgroup.ids();
             if let [part] = parts
                 && subgroup.next <= first
@@ -125,8 +127,11 @@ impl WatchHub {
                     let has_room = state.has_room(&self.options, &self.in_flight);
                     let watcher = state.watchers.get_mut(&id).expect("a synced watcher is on its stream");
                     let from = watcher.next;
+                    if from > revision {
+                        continue;
+                    }
                     let own = (from > first).then(|| {
-                        let own = whole[0].since(from);
+                        let own = whole.since(from);
                         if fragment { own.split(bytes_max) } else { vec![own] }
                     });
                     let parts = own.as_deref().unwrap_or(parts);
@@ -141,7 +146,7 @@ impl WatchHub {
                     }
                 }
             }
-            if whole[0].incomplete.is_some() {
+            if whole.incomplete.is_some() {
                 self.backlog.join(stream);
             }
             if !state.ready && state.prepare_pop() {

@@ -19,7 +19,7 @@ use cairn_core::mvcc::{Change, Changes, HistoryLimits, Store, StoreView};
 use cairn_core::scheduler::Lane;
 use cairn_core::time::Time;
 use cairn_core::types::{KeyValue, Revision};
-use cairn_core::watch::{HistoryReader, TaskResult, WatchHub, WatchOptions};
+use cairn_core::watch::{HistoryReader, LargeRevision, TaskResult, WatchHub, WatchOptions};
 use cairn_proptests::{Coverage, check, config, operations};
 use proptest::bool::weighted;
 use proptest::prelude::*;
@@ -35,6 +35,8 @@ type Writes = std::collections::BTreeMap<&'static str, Option<usize>>;
 #[derive(Clone, Debug)]
 enum Op {
     Write(Writes),
+    /// A write that is applied on another thread.
+    LargeWrite(Writes),
     Open,
     /// An operation on one of the open streams.
     Stream(Index, StreamOp),
@@ -106,7 +108,8 @@ fn op() -> impl Strategy<Value = Op> {
     ];
     let restore = (prop::collection::vec(writes(), 0..10), prop::option::weighted(0.25, 0..2_i64));
     prop_oneof![
-        90 => writes().prop_map(Op::Write),
+        75 => writes().prop_map(Op::Write),
+        15 => writes().prop_map(Op::LargeWrite),
         9 => Just(Op::Open),
         93 => (any::<Index>(), stream_op).prop_map(|(stream, op)| Op::Stream(stream, op)),
         48 => any::<bool>().prop_map(|finish_read| Op::Work { finish_read }),
@@ -213,6 +216,15 @@ impl<'a> Run<'a> {
             Op::Write(writes) => {
                 let changes = self.write(writes);
                 self.hub.notify(&changes, &PartlyCold(self.store.view())).unwrap();
+            }
+            Op::LargeWrite(writes) => {
+                let (changes, view) = (self.write(writes), PartlyCold(self.store.view()));
+                let Some(mut large) = LargeRevision::new(changes, &view) else { return };
+                if self.hub.plan_large(&mut large) {
+                    large.build(&view).unwrap();
+                    self.coverage.add("large revision", 1);
+                }
+                self.hub.notify_large(large, &view).unwrap();
             }
             Op::Open => {
                 self.last_stream += 1;
@@ -351,7 +363,7 @@ fn the_nine_guarantees_hold_under_random_schedules() {
     coverage.require(6_000, &["previous value"]);
     coverage.require(150, &["fragment", "slow watcher", "restore", "background read", "cold previous value"]);
     coverage.require(150, &["canceled by the client", "canceled by a compaction"]);
-    coverage.require(150, &["requested progress", "periodic progress"]);
+    coverage.require(150, &["requested progress", "periodic progress", "large revision"]);
 }
 
 #[test]

@@ -106,7 +106,7 @@ fn neither_a_writer_nor_another_watcher_waits_for_the_previous_values_of_a_watch
 
         cluster.stall(id, Task::Background);
         let sent = cluster.send(id, request);
-        // A large command and the shared read of its revision have a job each.
+        // A large command and the building of its events have a job each.
         for _ in 0..2 * usize::from(is_large) {
             let done = cluster.member(id).delayed.remove(0);
             cluster.input(id, done);

@@ -100,10 +100,7 @@ impl Original {
         let command = Command { id: CommandId::default(), caller: Caller::Internal, op };
         let entry = LogEntry { term: Term(2), index, data: command.encode().into(), ..LogEntry::default() };
         let applied = self.offline.apply(entry.position(), command).unwrap();
-        let cairn_core::state::Changes::Listed(changes) = applied.changes else {
-            panic!("the store is small")
-        };
-        let keys = Vec::from_iter(changes.into_iter().map(|change| change.kv.key));
+        let keys = Vec::from_iter(applied.changes.into_iter().map(|change| change.kv.key));
         self.written.extend(keys.iter().filter(|_| !is_revocation).map(|key| (key.clone(), index)));
         self.changed.insert(index, keys);
         self.log.entries.push(entry);

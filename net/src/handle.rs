@@ -4,7 +4,7 @@
 //! consensus nor storage, and the driver knows neither gRPC nor HTTP.
 
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant, SystemTime};
@@ -38,17 +38,27 @@ pub struct Position {
 
 /// The latest [`Position`] of a stream. Setting it wakes no task. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct SharedPosition(Arc<Mutex<Position>>);
+pub struct SharedPosition(Arc<Mutex<(Position, Option<Arc<AtomicI64>>)>>);
 
 impl SharedPosition {
     /// Sets the position. The responses before it must be in the stream's channel.
     pub fn set(&self, position: Position) {
-        *panics::lock(&self.0) = position;
+        *panics::lock(&self.0) = (position, None);
+    }
+
+    /// Makes the position follow a revision that many streams share, until the next [`Self::set`].
+    pub fn follow(&self, creations: u64, revision: Arc<AtomicI64>) {
+        *panics::lock(&self.0) = (Position { creations, revision: 0 }, Some(revision));
     }
 
     /// Returns the position, which holds once the stream's channel has been drained afterwards.
-    pub(crate) fn get(&self) -> Position {
-        *panics::lock(&self.0)
+    pub fn get(&self) -> Position {
+        // The lock is held during the load, so that no revision from after a `set` counts.
+        let (position, followed) = &*panics::lock(&self.0);
+        Position {
+            revision: followed.as_ref().map_or(position.revision, |it| it.load(Ordering::SeqCst)),
+            ..*position
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The hub, which owns all watch streams and watchers of a member and decides what to send when.
 //!
 //! Each call does a bounded amount of work: a notification is linear in the streams that receive it, and
-//! `work` reads one window of history. The caller must notify every applied revision before it passes a store
+//! `work` reads one window of history. Only a restore and a loss of permissions visit idle streams. The caller must notify every applied revision before it passes a store
 //! at that revision to any other call. After a snapshot has replaced the store, it must call `handle_restore`
 //! first.
 //!
@@ -61,6 +61,8 @@ pub struct WatchHub {
     waiting: VecDeque<u64>,
     /// The waiting streams with unsynced watchers, by their lowest position.
     lagging: BTreeSet<(i64, u64)>,
+    /// All streams with unsynced watchers.
+    unsynced: BTreeSet<u64>,
     /// The next progress tick of each stream.
     timers: BTreeSet<(Time, u64)>,
     /// The streams whose progress request waits for a future watcher to start, by start revision.
@@ -98,6 +100,7 @@ impl WatchHub {
             lengths: RecentLengths::default(),
             waiting: VecDeque::new(),
             lagging: BTreeSet::new(),
+            unsynced: BTreeSet::new(),
             timers: BTreeSet::new(),
             waiting_for: BTreeSet::new(),
             ready: VecDeque::new(),
@@ -123,6 +126,7 @@ impl WatchHub {
         let Some(mut state) = self.streams.remove(&stream) else { return };
         state.release(&mut self.in_flight);
         self.backlog.leave(stream);
+        self.unsynced.remove(&stream);
         self.slow_watchers -= state.unsynced.len();
         self.watchers -= state.watchers.len();
         for (&id, watcher) in &state.watchers {
@@ -197,6 +201,7 @@ impl WatchHub {
             self.groups.list(group, watcher.subgroup(stream), watch_id, next);
         } else {
             state.unsynced.insert((next, watch_id));
+            self.unsynced.insert(stream);
             self.slow_watchers += 1;
         }
         if next > revision + 1 {
@@ -392,13 +397,13 @@ impl WatchHub {
         }
     }
 
-    /// Returns counts for metrics, in time linear in the number of streams.
+    /// Returns counts for metrics.
     pub fn stats(&self) -> WatchStats {
         WatchStats {
             streams: self.streams.len(),
             watchers: self.watchers,
             slow_watchers: self.slow_watchers,
-            pending_events: self.streams.values().map(Stream::in_flight_events).sum(),
+            pending_events: self.in_flight.events,
             sent_events: self.sent_events,
         }
     }
@@ -414,6 +419,7 @@ impl WatchHub {
                 assert_eq!(watcher.synced, listed);
                 assert!(watcher.synced || watcher.next <= self.revision, "an unsynced watcher is behind");
             }
+            assert_eq!(state.unsynced.is_empty(), !self.unsynced.contains(&stream));
             assert_eq!(state.waiting, self.waiting.contains(&stream));
             assert_eq!(state.ready, self.ready.contains(&stream));
             assert_eq!(state.ready, state.can_pop());
@@ -424,6 +430,7 @@ impl WatchHub {
             assert!(will_resume || !self.can_work(state), "a stream with work waits for its turn");
         }
         assert_eq!(slow, self.slow_watchers);
+        assert_eq!(self.streams.values().map(Stream::in_flight_events).sum::<usize>(), self.in_flight.events);
         assert!(self.tasks.running().max(self.backlog.running()) <= self.options.tasks_max);
         assert_eq!(self.streams.values().map(|state| state.watchers.len()).sum::<usize>(), self.watchers);
     }
@@ -467,6 +474,7 @@ impl WatchHub {
         (watcher.synced, watcher.next) = (false, position);
         state.held_back |= self.in_flight.is_reached(&self.options);
         state.unsynced.insert((position, watch_id));
+        self.unsynced.insert(stream);
         self.slow_watchers += 1;
         self.groups.unlist(watcher.group, watcher.subgroup(stream), watch_id);
     }
@@ -521,6 +529,9 @@ impl WatchHub {
         let has_future = self.has_future(state);
         let state = self.streams.get_mut(&stream).expect("the stream was just found");
         state.held_back = held_back;
+        if state.unsynced.is_empty() {
+            self.unsynced.remove(&stream);
+        }
         if can_work && !state.waiting {
             state.waiting = true;
             self.waiting.push_back(stream);

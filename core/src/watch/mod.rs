@@ -27,6 +27,7 @@ mod task;
 mod tests;
 mod watcher;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::error::Fatal;
@@ -149,6 +150,15 @@ pub struct WatchStats {
     pub pending_events: usize,
     /// Events that the transport has sent.
     pub sent_events: u64,
+}
+
+/// The revisions below which the streams have all their events.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Positions {
+    /// The position of each stream that `behind` lacks.
+    pub current: i64,
+    /// The other streams, with their positions as far as they are known.
+    pub behind: BTreeMap<u64, Option<i64>>,
 }
 
 /// Estimates the event's size in a protobuf message. The estimate is never less than the payload.

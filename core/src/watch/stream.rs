@@ -79,19 +79,22 @@ struct Message {
     holders: Holders,
 }
 
-/// The size of the events in flight on all streams.
+/// The size of the events in flight on all streams, and their number.
 #[derive(Debug, Default)]
-pub(super) struct InFlightBytes(usize);
+pub(super) struct InFlightBytes {
+    bytes: usize,
+    pub(super) events: usize,
+}
 
 impl InFlightBytes {
     /// Returns whether the limit is reached, so that streams with events in flight may not add more.
     pub(super) fn is_reached(&self, options: &WatchOptions) -> bool {
-        self.0 >= options.total_bytes_max
+        self.bytes >= options.total_bytes_max
     }
 
     #[cfg(test)]
     pub(super) fn bytes(&self) -> usize {
-        self.0
+        self.bytes
     }
 }
 
@@ -198,18 +201,20 @@ impl Stream {
             self.in_flight_events -= credited * message.events;
             if message.responses == 0 {
                 let was_last = message.holders.leave();
-                total.0 -= if was_last { message.bytes } else { 0 };
+                total.bytes -= if was_last { message.bytes } else { 0 };
                 self.messages.pop_front();
             }
         }
+        total.events -= before - self.in_flight_events;
         before - self.in_flight_events
     }
 
     /// Releases everything in flight when the stream closes.
     pub(super) fn release(&mut self, total: &mut InFlightBytes) {
+        total.events -= self.in_flight_events;
         for message in self.messages.drain(..) {
             let was_last = message.holders.leave();
-            total.0 -= if was_last { message.bytes } else { 0 };
+            total.bytes -= if was_last { message.bytes } else { 0 };
         }
     }
 
@@ -248,7 +253,8 @@ impl Stream {
             events: part.events.clone(),
             ..WatchResponse::default()
         };
-        total.0 += if part.holders.join() { part.bytes } else { 0 };
+        total.bytes += if part.holders.join() { part.bytes } else { 0 };
+        total.events += watch_ids.len() * part.events.len();
         self.push_batch(WatchBatch { watch_ids, response }, Some(part));
     }
 }

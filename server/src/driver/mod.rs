@@ -515,7 +515,9 @@ impl Machine for Driver {
             self.timeline.publish();
             self.publish_status(now);
             // Only here has every output of the node been dispatched.
-            self.streams.publish_positions(|stream| self.node.watch_position(stream));
+            if let Some(positions) = self.node.watch_positions() {
+                self.streams.publish_positions(positions);
+            }
         }
     }
 

@@ -2,16 +2,20 @@
 //!
 //! A response waits from the node's output until the transport returns its credit, so the credit bounds each stream's queue
 //! here. The oldest waiting event tells the lag.
+//!
+//! Invariant: only an operator's request visits idle streams.
 
 use std::cmp::Reverse;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use cairn_core::api::{WatchBatch, WatchCreateRequest};
 use cairn_core::caller::{Caller, User};
 use cairn_core::time::Time;
 use cairn_core::types::{Event, KeyValue};
+use cairn_core::watch::Positions;
 use cairn_net::fair::Source;
 use cairn_net::handle::{Position, SharedPosition};
 use cairn_net::meter::{self, Meter};
@@ -81,6 +85,12 @@ pub(super) struct Streams {
     tickets: Tickets,
     /// The newest revision that a response has named.
     revision: i64,
+    /// The position of the streams that have all events.
+    current: Arc<AtomicI64>,
+    /// The streams whose positions must be published again, because they were behind or have created watchers.
+    unsettled: BTreeSet<u64>,
+    /// The streams that may have waiting responses.
+    active: Vec<u64>,
     /// Oldest first.
     past_lags: VecDeque<PastLag>,
 }
@@ -96,8 +106,8 @@ struct Stream {
     position: SharedPosition,
     /// The number of responses to creations.
     creations: u64,
-    /// The last value of `position`.
-    published: Position,
+    /// Whether [`Streams::active`] has the stream.
+    is_active: bool,
     /// `None` for the member's own streams, which are neither counted nor listed.
     source: Option<Source>,
     user: Option<Arc<User>>,
@@ -133,6 +143,9 @@ impl Streams {
             meter,
             tickets: Tickets::default(),
             revision: 0,
+            current: Arc::default(),
+            unsettled: BTreeSet::new(),
+            active: Vec::new(),
             past_lags: VecDeque::new(),
         }
     }
@@ -148,7 +161,7 @@ impl Streams {
             out,
             position,
             creations: 0,
-            published: Position::default(),
+            is_active: false,
             source,
             user: None,
             requested: VecDeque::new(),
@@ -182,6 +195,12 @@ impl Streams {
     pub(super) fn send(&mut self, id: u64, batch: WatchBatch, now: Time) {
         let Some(stream) = self.open.get_mut(&id) else { return };
         self.revision = self.revision.max(batch.response.revision);
+        if !std::mem::replace(&mut stream.is_active, true) {
+            self.active.push(id);
+        }
+        if batch.response.created {
+            self.unsettled.insert(id);
+        }
         stream.track(&batch, now, |stream, action, subject, returned| {
             if let Some(source) = &stream.source {
                 let mut ticket = self.tickets.take(stream.client());
@@ -218,22 +237,36 @@ impl Streams {
         self.revision = self.revision.max(revision);
     }
 
-    /// Tells each stream how far its responses have come. `revision_of` is the node's position of a stream.
-    pub(super) fn publish_positions(&mut self, revision_of: impl Fn(u64) -> Option<i64>) {
-        for (id, stream) in &mut self.open {
-            let Stream { creations, published, .. } = *stream;
-            let is_current = published.creations == creations && published.revision > self.revision;
-            if !is_current && let Some(revision) = revision_of(*id) {
-                stream.published = Position { creations, revision };
-                stream.position.set(stream.published);
+    /// Tells each stream how far its responses have come.
+    pub(super) fn publish_positions(&mut self, Positions { current, behind }: Positions) {
+        for (id, revision) in &behind {
+            let Some(Stream { position, creations, .. }) = self.open.get(id) else { continue };
+            position.set(
+                revision
+                    .map_or_else(|| position.get(), |revision| Position { creations: *creations, revision }),
+            );
+        }
+        // No stream follows this revision while it is behind.
+        self.current.store(current, Ordering::SeqCst);
+        for id in std::mem::replace(&mut self.unsettled, behind.keys().copied().collect()) {
+            if let Some(stream) = self.open.get(&id).filter(|_| !behind.contains_key(&id)) {
+                stream.position.follow(stream.creations, self.current.clone());
             }
         }
     }
 
     /// Returns the longest present lag of a client's stream.
-    pub(super) fn longest_lag(&self, now: Time) -> Duration {
-        let clients = self.open.values().filter(|stream| stream.source.is_some());
-        clients.map(|stream| stream.lag(now)).max().unwrap_or_default()
+    pub(super) fn longest_lag(&mut self, now: Time) -> Duration {
+        let mut longest = Duration::ZERO;
+        self.active.retain(|id| {
+            let Some(stream) = self.open.get_mut(id) else { return false };
+            if stream.source.is_some() {
+                longest = longest.max(stream.lag(now));
+            }
+            stream.is_active = !stream.waiting.is_empty();
+            stream.is_active
+        });
+        longest
     }
 
     /// Counts the watchers, and the bytes that wait in lagging streams, by client.
@@ -405,4 +438,40 @@ impl Stream {
 fn event_bytes(event: &Event) -> u64 {
     let bytes = |kv: &KeyValue| (kv.key.len() + kv.value.len()) as u64;
     bytes(&event.kv) + event.prev_kv.as_ref().map_or(0, bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::api::WatchResponse;
+
+    use super::*;
+
+    #[test]
+    fn idle_streams_follow_the_current_position_without_a_visit() {
+        let mut streams = Streams::new(Arc::new(Meter::new(Duration::MAX)));
+        let positions = [1, 2, 3].map(|id| {
+            let position = SharedPosition::default();
+            streams.open(id, mpsc::unbounded_channel().0, position.clone(), Some(Source::new(None)));
+            streams.send(id, WatchResponse { created: true, ..WatchResponse::default() }.into(), Time(0));
+            position
+        });
+        for (current, behind, expected) in [
+            (5, vec![], [5, 5, 5]),
+            (9, vec![(2, Some(7)), (3, None)], [9, 7, 5]),
+            (12, vec![(3, Some(10))], [12, 12, 10]),
+            (13, vec![], [13, 13, 13]),
+        ] {
+            let count = behind.len();
+            streams.publish_positions(Positions { current, behind: behind.into_iter().collect() });
+            let expected = expected.map(|revision| Position { creations: 1, revision });
+            assert_eq!(
+                (positions.each_ref().map(SharedPosition::get), streams.unsettled.len()),
+                (expected, count)
+            );
+        }
+
+        [1, 2].into_iter().for_each(|id| streams.credit(id, 1, Time(0)));
+        assert_eq!(streams.longest_lag(Time(0) + LAG_MIN), LAG_MIN);
+        assert_eq!(streams.active, [3]);
+    }
 }

@@ -89,9 +89,9 @@ impl Node {
         self.repair.is_some() || self.returns.is_absent()
     }
 
-    /// Returns a revision below which the node has emitted all events of a watch stream, if that revision is known.
-    pub fn watch_position(&self, stream: u64) -> Option<i64> {
-        self.watch.position(stream).filter(|_| !self.outbox.has_failed())
+    /// Returns the revisions below which the node has emitted all events of its watch streams, if they are known.
+    pub fn watch_positions(&self) -> Option<crate::watch::Positions> {
+        self.watch.positions().filter(|_| !self.outbox.has_failed())
     }
 
     /// Returns whether events may be waiting for [`Input::WatchCredit`](crate::node::Input::WatchCredit). If not, the

@@ -56,6 +56,10 @@ impl Backlog {
         }
     }
 
+    pub(super) fn streams(&self) -> &BTreeSet<u64> {
+        &self.streams
+    }
+
     pub(super) fn contains(&self, stream: u64) -> bool {
         self.streams.contains(&stream)
     }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use super::super::catch_up::{Batch, Events};
 use super::super::previous::{Draft, Gaps};
-use super::super::{Change, HistoryReader, JOINED_BYTES_MAX};
+use super::super::{Change, HistoryReader, JOINED_BYTES_MAX, Positions};
 use super::WatchHub;
 use crate::error::Fatal;
 
@@ -36,6 +36,13 @@ impl WatchHub {
         let first_events = state.queued_responses().filter_map(|response| response.events.first());
         let unsynced = state.unsynced.first().map_or(self.revision + 1, |&(next, _)| next);
         Some(first_events.map(|event| event.kv.mod_revision).fold(unsynced, i64::min))
+    }
+
+    /// Returns the [`WatchHub::position`] of every stream, without visiting those that have all events.
+    pub fn positions(&self) -> Option<Positions> {
+        let behind = self.unsynced.iter().chain(&self.ready).chain(self.backlog.streams());
+        let behind = behind.map(|&stream| (stream, self.position(stream))).collect();
+        self.pending.by_group.is_empty().then_some(Positions { current: self.revision + 1, behind })
     }
 
     /// Notifies the hub of all changes of one applied main revision. Revisions and changes must arrive in

@@ -19,7 +19,7 @@ use cairn_core::mvcc::{Change, Changes, HistoryLimits, Store, StoreView};
 use cairn_core::scheduler::Lane;
 use cairn_core::time::Time;
 use cairn_core::types::{KeyValue, Revision};
-use cairn_core::watch::{HistoryReader, LargeRevision, TaskResult, WatchHub, WatchOptions};
+use cairn_core::watch::{HistoryReader, LargeRevision, Positions, TaskResult, WatchHub, WatchOptions};
 use cairn_proptests::{Coverage, check, config, operations};
 use proptest::bool::weighted;
 use proptest::prelude::*;
@@ -205,6 +205,14 @@ impl<'a> Run<'a> {
         for op in ops {
             run.apply(op);
             run.hub.invariants();
+            if let Some(Positions { current, behind }) = run.hub.positions() {
+                for (stream, _) in &run.clients {
+                    assert_eq!(
+                        behind.get(stream).copied().unwrap_or(Some(current)),
+                        run.hub.position(*stream)
+                    );
+                }
+            }
             coverage.add("slow watcher", run.hub.stats().slow_watchers);
         }
         run.settle();

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::types::Event;
+use crate::watch::Positions;
 
 fn watcher(stream: u64, start_revision: i64) -> Input {
     let (key, range_end) = ("k/".into(), "k0".into());
@@ -213,10 +214,14 @@ fn a_stream_that_waits_for_the_disk_has_the_position_of_its_first_missing_event(
     cluster.call(id, Request::Put(write(0))).unwrap();
     let cold = cluster.member(id).node.status().revision;
     cluster.put(id, "z", "w").unwrap();
-    assert_eq!(cluster.member(id).node.watch_position(1), Some(cold));
+    let behind = BTreeMap::from([(1, Some(cold))]);
+    assert_eq!(cluster.member(id).node.watch_positions(), Some(Positions { current: cold + 2, behind }));
 
     finish_jobs(&mut cluster, id);
-    assert_eq!(cluster.member(id).node.watch_position(1), Some(cold + 2));
+    assert_eq!(
+        cluster.member(id).node.watch_positions(),
+        Some(Positions { current: cold + 2, behind: BTreeMap::new() })
+    );
 }
 
 #[test]

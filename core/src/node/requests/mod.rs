@@ -23,6 +23,8 @@ use rules::op_of;
 pub(crate) enum Wait {
     /// This member applies the request's command.
     Apply,
+    /// The throttle lets the write proceed. It has not been proposed.
+    Throttle,
     /// A read index is confirmed and applied.
     Read,
     /// A read index is confirmed and applied, which shows whether NOSPACE still refuses the write.

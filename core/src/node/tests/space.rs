@@ -386,6 +386,46 @@ fn only_the_outcome_of_a_compaction_raises_the_alarm_of_a_quota() {
 }
 
 #[test]
+fn writes_wait_in_order_for_the_space_of_an_unfinished_compaction() {
+    let (mut cluster, id) = compacting_at_the_quota(["a", "a", "a"]);
+    let sent =
+        [put("new", &"v".repeat(10_000)), put("new", "small"), delete("new")].map(|it| cluster.send(id, it));
+    cluster.run(Duration::from_secs(2));
+    assert!(sent.iter().all(|request| cluster.take_reply(*request).is_none()));
+
+    cluster.resume(id);
+    let [large, small, deletion] = sent.map(|request| cluster.take_reply(request).unwrap().unwrap());
+    assert!(matches!((large, small), (ResponseBody::Put(_), ResponseBody::Put(_))));
+    assert!(matches!(deletion, ResponseBody::DeleteRange(response) if response.deleted == 1));
+}
+
+/// Writes up to 100 KB a second during a compaction of a minute. Returns the number of writes, none of which may fail.
+fn writes_during_a_slow_compaction(configure: fn(&mut Config)) -> usize {
+    let (mut cluster, id) = TestCluster::single(configure);
+    cluster.put(id, "a", "").unwrap();
+    cluster.stall(id, Task::Background);
+    cluster.call(id, Request::Compact { revision: 2, physical: false }).unwrap();
+    let (end, mut writes) = (cluster.now + Duration::from_secs(60), 0);
+    while cluster.now < end {
+        cluster.put(id, "a", &"v".repeat(1000)).unwrap();
+        cluster.run(Duration::from_millis(10));
+        writes += 1;
+    }
+    cluster.resume(id);
+    let sent = cluster.send(id, put("a", &"v".repeat(1000)));
+    assert!(matches!(cluster.take_reply(sent), Some(Ok(_))));
+    writes
+}
+
+#[test]
+fn only_writers_that_would_fill_the_quota_during_a_compaction_are_slowed() {
+    assert_eq!(writes_during_a_slow_compaction(|config| config.quota_bytes = Some(100_000_000)), 6000);
+    assert_eq!(writes_during_a_slow_compaction(|config| config.quota_bytes = None), 6000);
+    let slowed = writes_during_a_slow_compaction(|config| config.quota_bytes = Some(1_000_000));
+    assert!((500..900).contains(&slowed), "{slowed} writes");
+}
+
+#[test]
 fn overlapping_compactions_do_not_defer_the_alarm_for_ever() {
     let (mut cluster, id) = compacting_at_the_quota(["a", "b", "c"]);
     let large = "v".repeat(10_000);
@@ -409,7 +449,7 @@ fn a_refusal_under_an_earlier_alarm_does_not_raise_the_alarm_during_a_later_comp
     assert_eq!(cluster.put(id, "a", &large), Err(Error::NoSpace));
     assert_eq!(alarmed_members(&cluster, id), [id]);
 
-    cluster.stall(id, Task::Background);
+    cluster.stall(id, Task::Flush);
     cluster.call(id, Request::Compact { revision: 4, physical: false }).unwrap();
     disarm(&mut cluster, id);
     assert_eq!(cluster.put(id, "a", &large), Err(Error::NoSpace));

@@ -7,6 +7,7 @@ mod flusher;
 mod hash;
 mod reports;
 mod space;
+mod throttle;
 
 pub(crate) use auto_defrag::Turn;
 pub(crate) use flusher::Task;
@@ -24,6 +25,7 @@ pub(crate) struct Upkeep {
     pub(crate) feed: Option<Box<super::Feed>>,
     pub(crate) flusher: flusher::Flusher,
     pub(crate) space: space::Space,
+    pub(crate) throttle: throttle::Throttle,
     pub(crate) compactor: Option<compactor::Compactor>,
     pub(crate) hashing: hash::CompactionHash,
     pub(crate) auto_defrag: auto_defrag::Defragmenter,
@@ -36,6 +38,7 @@ impl Upkeep {
             feed: None,
             flusher: flusher::Flusher::default(),
             space: space::Space::new(size),
+            throttle: throttle::Throttle::default(),
             compactor: replica
                 .config
                 .auto_compaction

@@ -10,8 +10,8 @@
 //! rejects writes on all members. That alarm is [`AlarmMember::FULL_DISKS`], so any later leader knows its cause, and
 //! disarms it once a quorum has space. The alarm of a quota names its member, and stays.
 //!
-//! Until a physical compaction has finished, the size includes rows that are about to go. A write that does not fit is
-//! then refused without an alarm. It must not wait for the space, because later writes would overtake it.
+//! Until a physical compaction has finished, the size includes rows that are about to go. The `throttle` slows the writers
+//! meanwhile, and a write that still does not fit is refused without an alarm.
 //!
 //! Invariant: a leader appends only the commands that the [`Shortage`] of its quorum allows, so no retry of a client
 //! uses up the space that a compaction, an election or a restart needs.
@@ -188,8 +188,16 @@ impl Space {
 
     /// Returns whether `cost` more bytes fit in the quota, counting unflushed changes.
     pub(crate) fn fits(&self, replica: &Replica, cost: u64) -> bool {
-        let used = self.size.in_use + replica.state.store().unflushed_bytes();
-        replica.config.quota_bytes.is_none_or(|quota| used + cost <= quota)
+        replica.config.quota_bytes.is_none_or(|quota| self.used_bytes(replica) + cost <= quota)
+    }
+
+    /// Returns the part of the quota that is free, if there is a quota.
+    pub(super) fn free_bytes(&self, replica: &Replica) -> Option<u64> {
+        Some(replica.config.quota_bytes?.saturating_sub(self.used_bytes(replica)))
+    }
+
+    fn used_bytes(&self, replica: &Replica) -> u64 {
+        self.size.in_use + replica.state.store().unflushed_bytes()
     }
 
     /// Returns whether a tenth of the quota is free, so that writes would not raise the alarm again at once.

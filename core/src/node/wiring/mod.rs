@@ -282,6 +282,7 @@ impl Node {
         self.apply_queue.begin_slice(&self.replica.config);
         // Timers come first, so that their proposals share this drain's append.
         self.advance_time();
+        self.release_writes();
         // Entries from the last slice precede those that Raft commits below.
         self.apply_entries([]);
         // Proposals and read rounds give Raft new work, and both need the current leader.

@@ -23,9 +23,41 @@ use crate::wal::EntryKind;
 /// connecting when the first clients arrive.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// One drain proposes at most this many writes that have waited for a compaction.
+const RELEASED_MAX: usize = 128;
+
 impl Node {
+    /// Proposes a write, now or when the throttle allows it.
+    pub(super) fn write(&mut self, id: u64, pending: Pending) {
+        let cost = space_needed(&pending.request).unwrap_or(0);
+        if self.upkeep.throttle.admit(&self.replica, &self.upkeep.space, id, cost) {
+            self.propose_write(id, pending);
+        } else {
+            self.requests.insert(id, Pending { wait: Wait::Throttle, ..pending });
+        }
+    }
+
+    /// Proposes the waiting writes that the throttle allows.
+    pub(super) fn release_writes(&mut self) {
+        self.upkeep.throttle.observe(&self.replica);
+        for _ in 0..RELEASED_MAX {
+            let Some(id) = self.upkeep.throttle.release(&self.replica, &self.upkeep.space, &self.requests)
+            else {
+                return;
+            };
+            let pending = self.requests.remove(id).expect("the throttle releases only pending writes");
+            // The member may have stopped serving meanwhile.
+            match self.duties().serve.refusal(&pending.caller, &pending.request, self.modes.stop_reason()) {
+                Some(error) => self.reply(id, Err(error)),
+                None => self
+                    .propose_write(id, Pending { wait: Wait::Apply, leader: self.replica.leader, ..pending }),
+            }
+        }
+        self.drain.has_leftover = true;
+    }
+
     /// Proposes a write, unless there is no space or this member is too far behind.
-    pub(super) fn write(&mut self, id: u64, mut pending: Pending) {
+    fn propose_write(&mut self, id: u64, mut pending: Pending) {
         if self.duties().serve.has(Limit::NoWrites) {
             // A write can arrive before the driver has published the referral.
             if let Some(referral) = self.referral().filter(|referral| referral.covers(Need::Write)) {

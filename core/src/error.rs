@@ -184,6 +184,8 @@ errors! {
         MigrationGap = FailedPrecondition, "etcdserver: the target of the migration has not come that far";
         MigrationSuperseded = FailedPrecondition, "etcdserver: another migrate command has replaced or aborted this switch";
         MigrationInvalid = InvalidArgument, "etcdserver: the changes of the migration contradict each other";
+        /// Clients retry on this code.
+        ReadTooSlow = Unavailable, "etcdserver: the response was read too slowly, and the member needs the space of its data";
         /// Clients retry on this code, at another member if they know one.
         Repairing = Unavailable, "etcdserver: the member's database is damaged and not repaired yet";
         /// The write was dropped without an effect, because its client had gone.

@@ -534,6 +534,21 @@ mod tests {
         assert!(error.ends_with("bytes of the response could not be read"), "{error}");
     }
 
+    #[tokio::test]
+    async fn a_sliced_response_that_the_member_ends_releases_its_view_before_the_client_reads() {
+        let view = store(3000).view();
+        let all = RangeRequest { key: "0".into(), range_end: "\0".into(), ..RangeRequest::default() };
+        let Ok(Planned::Measured(measured)) = view.plan_range(&all, 0, row_bytes).unwrap() else { panic!() };
+        let lists = Lists::default();
+        let (mut frames, mut slices) = start_sliced(HEADER, lists.add(&all, &view, measured));
+        let first = slices.read().unwrap();
+        slices.send(first, |_| panic!("the response continues"));
+
+        assert_eq!(view.readers().end_oldest(), 1);
+        assert!(lists.find(&all, &view).unwrap().is_none());
+        assert!(received(&mut frames).await.is_err());
+    }
+
     #[test]
     fn nothing_is_read_for_a_disconnected_client() {
         let view = store(3000).view();

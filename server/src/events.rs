@@ -41,6 +41,9 @@ pub(crate) fn log(event: &NodeEvent, member_id: MemberId, cluster_id: u64) {
             "starting an automatic defragmentation"
         ),
         NodeEvent::SpaceRecovered => tracing::info!("every member is below the quota; disarming NOSPACE"),
+        NodeEvent::ReadersEnded { readers } => {
+            tracing::warn!(readers, "ended slow reads; the member needs the space of their old data")
+        }
         NodeEvent::RelayStarted { peer, via } => tracing::warn!(
             "local-member-id" = local,
             "remote-peer-id" = hex(peer),

@@ -2,7 +2,7 @@
 //!
 //! An export is streamed, so it needs neither memory nor disk in proportion to the store. A first pass over
 //! the rows counts the pages. A second pass, on its own thread, writes them into a short queue that the
-//! reader drains. The thread exits if the reader is dropped.
+//! reader drains. The thread exits if the reader is dropped, or if the member ends that reader between two reads.
 //!
 //! Invariant: a reader gets exactly the announced number of bytes or an error, never a truncated file.
 
@@ -19,7 +19,7 @@ use cairn_core::api::{RangeRequest, RangeResponse};
 use cairn_core::bolt::write::{Plan, WriteError};
 use cairn_core::error::{Error, Fatal};
 use cairn_core::export::Snapshot;
-use cairn_core::mvcc::{Groups, GroupsRequest, KeyChange, RangeOutcome, Selected, StoreView};
+use cairn_core::mvcc::{Groups, GroupsRequest, KeyChange, Parked, RangeOutcome, Selected, StoreView};
 use cairn_core::types::{KeyValue, Revision};
 use cairn_net::services::{Export, Views};
 use tokio::sync::mpsc::{self, Receiver, Sender};
@@ -116,6 +116,7 @@ impl Views for StoreViews {
 
     fn export(&self, view: StoreView) -> io::Result<Export> {
         let started = Instant::now();
+        let (readers, revision) = (view.readers().clone(), view.revision());
         let mut rows = Snapshot::new(view).map_err(|fatal| self.fatal(fatal))?;
         if rows.withhold_protected_v2().map_err(|fatal| self.fatal(fatal))? {
             tracing::warn!(
@@ -135,7 +136,7 @@ impl Views for StoreViews {
             }
         })?;
         let left = plan.size();
-        Ok((left, Box::new(Chunks { chunks, chunk: Bytes::new(), left })))
+        Ok((left, Box::new(Chunks { chunks: readers.park(revision, chunks), chunk: Bytes::new(), left })))
     }
 }
 
@@ -173,7 +174,7 @@ fn write(plan: &Plan, rows: &Snapshot, sender: &Sender<Chunk>) -> Result<(), Wri
 
 /// The reader of an export.
 struct Chunks {
-    chunks: Receiver<Chunk>,
+    chunks: Parked<Receiver<Chunk>>,
     chunk: Bytes,
     left: u64,
 }
@@ -184,7 +185,11 @@ impl Read for Chunks {
             return Ok(0);
         }
         while self.chunk.is_empty() {
-            match self.chunks.blocking_recv() {
+            match self
+                .chunks
+                .with(Receiver::blocking_recv)
+                .ok_or_else(|| io::Error::other(Error::ReadTooSlow))?
+            {
                 Some(chunk) => self.chunk = chunk?,
                 None if self.left == 0 => return Ok(0),
                 None => {

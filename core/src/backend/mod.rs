@@ -185,4 +185,12 @@ pub trait Backend: Send + Sync + Debug {
 
     /// Returns the size on disk.
     fn size(&self) -> Size;
+
+    /// Returns the bytes on disk that only older views have needed, as of the last commit or [`Backend::reclaim`].
+    fn pinned_bytes(&self) -> u64 {
+        0
+    }
+
+    /// Frees the space that no view needs any more, as each commit does. This may wait for a commit.
+    fn reclaim(&self) {}
 }

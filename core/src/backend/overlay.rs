@@ -17,7 +17,7 @@
 use std::fmt;
 use std::iter::Peekable;
 use std::ops::{Bound, ControlFlow};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use imbl::OrdMap;
@@ -35,10 +35,24 @@ const RECENT_BYTES_MAX: usize = 16 << 20;
 const IDLE_RECENT_BYTES_MAX: usize = 1 << 20;
 /// A layer with more rows is freed by another thread.
 const FREED_ROWS_MAX: usize = 100_000;
+/// The approximate memory overhead of a row, in addition to its key and value.
+pub(crate) const ROW_BYTES: usize = 200;
 
 /// One table's changes. `None` hides the row in lower layers.
 type Changes = OrdMap<SmallBytes, Option<SmallBytes>>;
-type Layer = [Changes; Table::ALL.len()];
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Layer {
+    tables: [Changes; Table::ALL.len()],
+    /// All versions of a layer share their rows, and this token.
+    token: Arc<()>,
+}
+
+impl Layer {
+    fn rows(&self) -> usize {
+        self.tables.iter().map(OrdMap::len).sum()
+    }
+}
 
 /// An immutable view of the overlay's layers on top of a backend snapshot.
 #[derive(Clone)]
@@ -52,10 +66,9 @@ pub struct OverlayView {
 
 impl fmt::Debug for OverlayView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let rows = |layer: &Layer| layer.iter().map(OrdMap::len).sum::<usize>();
         f.debug_struct("OverlayView")
-            .field("active", &rows(&self.active))
-            .field("frozen", &self.frozen.as_deref().map(rows))
+            .field("active", &self.active.rows())
+            .field("frozen", &self.frozen.as_deref().map(Layer::rows))
             .field("base", &self.base)
             .finish()
     }
@@ -104,7 +117,7 @@ impl OverlayView {
     /// Returns the newest change to a row in any layer.
     fn change(&self, table: Table, key: &[u8]) -> Option<&Option<SmallBytes>> {
         let layers = [Some(&self.active), self.frozen.as_ref(), self.recent.as_ref()];
-        let mut maps = layers.into_iter().flatten().map(|layer| &layer[table as usize]);
+        let mut maps = layers.into_iter().flatten().map(|layer| &layer.tables[table as usize]);
         // The maps' own key type has the faster comparison.
         match SmallBytes::inline(key) {
             Some(key) => maps.find_map(|map| map.get(&key)),
@@ -208,14 +221,14 @@ impl OverlayView {
     fn recent_from(&self, table: Table, start: Bound<&[u8]>) -> Option<&Changes> {
         let recent = self.recent.as_deref().filter(|_| table.is_append_only())?;
         let (Bound::Included(start) | Bound::Excluded(start)) = start else { return None };
-        let changes = &recent[table as usize];
+        let changes = &recent.tables[table as usize];
         changes.get_min().filter(|(first, _)| **first <= *start).map(|_| changes)
     }
 
     /// Returns the changes of the active and frozen layers. The range must not be empty.
     fn changes<'a>(&'a self, table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>) -> MergedChanges<'a> {
         let changes = |layer: &'a Layer| {
-            let changes = &layer[table as usize];
+            let changes = &layer.tables[table as usize];
             (!changes.is_empty()).then(|| changes.range::<_, [u8]>((start, end)).peekable())
         };
         MergedChanges { active: changes(&self.active), frozen: self.frozen.as_deref().and_then(changes) }
@@ -361,7 +374,7 @@ impl Flush {
             SmallBytes::Inline { .. } => arena.copy(stored),
         };
         for table in Table::ALL {
-            let rows = self.frozen[table as usize].iter();
+            let rows = self.frozen.tables[table as usize].iter();
             changes.extend(rows.map(|(key, value)| (table, bytes(key), value.as_ref().map(&mut bytes))));
         }
         Batch { changes }
@@ -369,7 +382,7 @@ impl Flush {
 
     /// Returns the number of rows.
     pub fn rows(&self) -> usize {
-        self.frozen.iter().map(OrdMap::len).sum()
+        self.frozen.rows()
     }
 }
 
@@ -386,6 +399,8 @@ pub struct Overlay {
     entries: usize,
     bytes: usize,
     frozen_bytes: usize,
+    /// The token and the memory of each flushed layer that may still be alive.
+    flushed: Vec<(Weak<()>, usize)>,
 }
 
 impl Overlay {
@@ -395,7 +410,7 @@ impl Overlay {
     /// The backend could not open a view.
     pub fn new(backend: &dyn Backend) -> Result<Self, Fatal> {
         let view = OverlayView { active: Arc::default(), frozen: None, recent: None, base: backend.view()? };
-        Ok(Self { view, entries: 0, bytes: 0, frozen_bytes: 0 })
+        Ok(Self { view, entries: 0, bytes: 0, frozen_bytes: 0, flushed: Vec::new() })
     }
 
     /// Returns the current state. Clone the view to keep it.
@@ -412,7 +427,7 @@ impl Overlay {
     pub(crate) fn insert(&mut self, table: Table, key: SmallBytes, value: Option<SmallBytes>) {
         let length = |value: &Option<SmallBytes>| value.as_deref().map_or(0, <[u8]>::len);
         let (key_len, value_len) = (key.len(), length(&value));
-        match Arc::make_mut(&mut self.view.active)[table as usize].insert(key, value) {
+        match Arc::make_mut(&mut self.view.active).tables[table as usize].insert(key, value) {
             Some(old) => self.bytes = self.bytes + value_len - length(&old),
             None => {
                 self.entries += 1;
@@ -429,6 +444,21 @@ impl Overlay {
     /// Returns the size of the rows that the backend lacks, including those of a flush in progress.
     pub(crate) fn unflushed_bytes(&self) -> usize {
         self.bytes + if self.view.frozen.is_some() { self.frozen_bytes } else { 0 }
+    }
+
+    /// Returns the memory of the flushed layers that only views keep. A view of a part of a layer counts as the whole.
+    pub(crate) fn pinned_bytes(&self) -> usize {
+        let recent = self.view.recent.as_ref().map(|layer| Arc::as_ptr(&layer.token));
+        let pinned = self
+            .flushed
+            .iter()
+            .filter(|(token, _)| token.strong_count() > 0 && Some(token.as_ptr()) != recent);
+        pinned.map(|(_, bytes)| bytes).sum()
+    }
+
+    /// Keeps counting the flushed layers of the overlay that this one replaces.
+    pub(crate) fn inherit_pinned(&mut self, replaced: &Self) {
+        self.flushed.extend_from_slice(&replaced.flushed);
     }
 
     /// Freezes the active layer for the backend to write. Returns `None` if a flush is in progress or there
@@ -460,11 +490,14 @@ impl Overlay {
         assert!(self.view.frozen.is_some(), "a flush was reported but never started");
         self.view.base = backend.view()?;
         let frozen = self.view.frozen.take();
+        self.flushed.retain(|(token, _)| token.strong_count() > 0);
+        let memory =
+            |layer: &Arc<Layer>| (Arc::downgrade(&layer.token), self.frozen_bytes + layer.rows() * ROW_BYTES);
+        self.flushed.extend(frozen.as_ref().map(memory));
         let bytes_max = if self.entries == 0 { IDLE_RECENT_BYTES_MAX } else { RECENT_BYTES_MAX };
         if self.frozen_bytes > bytes_max {
             self.view.recent = None;
-            let retired =
-                frozen.filter(|layer| layer.iter().map(OrdMap::len).sum::<usize>() > FREED_ROWS_MAX);
+            let retired = frozen.filter(|layer| layer.rows() > FREED_ROWS_MAX);
             return Ok(retired.map(|layer| RetiredRows { _layer: layer }));
         }
         self.view.recent = frozen;

@@ -7,6 +7,7 @@
 //! - `txn`: transactions.
 //! - `large`: detection of commands that visit very many rows.
 //! - `prefetch`: the reads of a command, ahead of applying it.
+//! - `readers`: the readers that hold a view while they wait.
 //! - `select`: row selection and value reads for a range.
 //! - `first_changes`: a shortcut to old versions.
 //! - `key_count`: the number of keys that a page does not return.
@@ -36,6 +37,7 @@ mod logged_puts;
 mod meta;
 mod prefetch;
 mod readable;
+mod readers;
 mod recent_counts;
 mod record;
 mod salvage;
@@ -58,6 +60,7 @@ pub use large::has_ranges;
 pub use logged_puts::LoggedPuts;
 pub use meta::{META_COMPACT_REVISION, META_COMPACTED, META_REVISION};
 pub use readable::{EachChange, Inconsistency, Readable};
+pub use readers::{Parked, Readers};
 pub use salvage::{KeyLoss, SalvagedKeys, Span, compare_history, is_index_leaf, salvage_keys};
 #[cfg(test)]
 pub(crate) use scan::HistoryRow;

@@ -18,6 +18,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::compact::Compaction;
 use super::counts::{ReadCounts, StoreCounts};
 use super::meta::{META_COMPACT_REVISION, META_COMPACTED, META_KEYS, META_REVISION, meta_number, meta_row};
+use super::readers::Readers;
 use super::recent_counts::KeyCounts;
 use super::record::{IndexRow, Meta, Record, corrupt, to_u32};
 use super::view::{Change, StoreView, Version};
@@ -61,6 +62,7 @@ pub struct Store {
     writes: StoreCounts,
     pub(super) reads: ReadCounts,
     key_counts: KeyCounts,
+    readers: Readers,
 }
 
 pub(super) fn lease_key(lease: LeaseId, key: &[u8]) -> Bytes {
@@ -128,6 +130,7 @@ impl Store {
             writes: StoreCounts::default(),
             reads: ReadCounts::default(),
             key_counts: KeyCounts::default(),
+            readers: Readers::default(),
         })
     }
 
@@ -155,7 +158,22 @@ impl Store {
             keys: self.keys,
             counts: self.reads.clone(),
             key_counts: self.key_counts.clone(),
+            readers: self.readers.clone(),
         }
+    }
+
+    /// Returns the register of the waiting readers.
+    pub(crate) fn readers(&self) -> &Readers {
+        &self.readers
+    }
+
+    pub(crate) fn backend(&self) -> &Arc<dyn Backend> {
+        &self.backend
+    }
+
+    /// Returns the memory of the flushed rows that views keep.
+    pub(crate) fn pinned_memory(&self) -> usize {
+        self.overlay.pinned_bytes()
     }
 
     /// Returns a copy of the store for another thread to write to. This store must not be written or flushed
@@ -176,8 +194,10 @@ impl Store {
         StoreCounts { keys: self.keys, ranges, txns, ..self.writes }
     }
 
-    /// Continues from the counters of the store that this one replaces.
-    pub fn inherit_counts(&mut self, replaced: &Store) {
+    /// Continues with the counters and the readers of the store that this one replaces.
+    pub fn inherit_from(&mut self, replaced: &Store) {
+        self.readers = replaced.readers.clone();
+        self.overlay.inherit_pinned(&replaced.overlay);
         (self.writes, self.reads) = (replaced.writes, replaced.reads.clone());
     }
 

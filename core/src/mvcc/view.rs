@@ -1,6 +1,7 @@
 //! Reads from a snapshot of the store: ranges, history, lease attachments and raw rows.
 //!
-//! A [`StoreView`] is immutable and cheap to clone, and any thread may keep it indefinitely. A read at the
+//! A [`StoreView`] is immutable and cheap to clone, and any thread may keep it. A reader that waits for a client parks it
+//! in [`Readers`]. A read at the
 //! current revision uses only the index, and fetches values just for the returned rows. A read at an older
 //! revision starts at the index row and follows the pointers to previous changes.
 //!
@@ -15,6 +16,7 @@ use bytes::Bytes;
 use super::counts::ReadCounts;
 use super::first_changes::{FirstChanges, STEPS_PER_SCAN};
 use super::meta::{META_COMPACT_REVISION, META_KEYS, META_REVISION};
+use super::readers::{Parked, Readers};
 use super::recent_counts::KeyCounts;
 use super::record::{IndexRow, Meta, Record, corrupt, to_u32};
 use crate::api::{RangeRequest, RangeResponse};
@@ -37,6 +39,7 @@ pub struct StoreView {
     pub(super) keys: i64,
     pub(super) counts: ReadCounts,
     pub(super) key_counts: KeyCounts,
+    pub(super) readers: Readers,
 }
 
 /// The result of a range read with a row limit.
@@ -153,6 +156,16 @@ impl StoreView {
     /// Returns the contents of all tables in this snapshot.
     pub fn tables(&self) -> &OverlayView {
         &self.rows
+    }
+
+    /// Returns the register of the store's waiting readers.
+    pub fn readers(&self) -> &Readers {
+        &self.readers
+    }
+
+    /// Parks the view for a wait.
+    pub fn park(self) -> Parked<Self> {
+        self.readers.clone().park(self.revision, self)
     }
 
     /// Returns a view whose reads the metrics leave out.

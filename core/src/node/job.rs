@@ -1,15 +1,16 @@
 //! Expensive work that runs on another thread, to keep the event loop free for heartbeats and votes. Jobs
 //! apply large commands, prefetch rows, read history for watchers, serve large forwarded reads, hash compacted
-//! history and free large structures.
+//! history, end readers and free large structures.
 //!
 //! A job owns all its inputs and never touches the node. Its result returns as
 //! [`Input::JobDone`](super::Input::JobDone).
 //!
-//! Invariant: a job's result depends only on its inputs, never on its timing.
+//! Invariant: a job's result depends only on its inputs, never on its timing, except for the number of ended readers.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::ReadTask;
+use super::pins::Eviction;
 use super::prefetch::Prefetch;
 use crate::api::Response;
 use crate::backend::overlay::RetiredRows;
@@ -39,6 +40,8 @@ pub(crate) enum Work {
     Read { id: u64, task: Box<ReadTask> },
     /// Hashes the history between the compact revision `previous` and the view's compact revision.
     Hash { previous: i64, view: StoreView },
+    /// Ends readers whose views pin too much.
+    Evict { eviction: Eviction },
     /// Frees flushed rows.
     FreeRows { rows: RetiredRows },
     /// Frees history that no watcher needs any more.
@@ -56,6 +59,7 @@ pub(crate) enum Done {
     Prefetched { index: Index },
     History { result: Box<TaskResult> },
     Hash { hash: CompactedHash },
+    Evicted { readers: usize },
     Read { id: u64, result: Box<Result<Response, Error>> },
 }
 
@@ -89,6 +93,7 @@ impl Job {
             Work::Apply { .. }
             | Work::BuildEvents { .. }
             | Work::Hash { .. }
+            | Work::Evict { .. }
             | Work::FreeRows { .. }
             | Work::FreeHistory { .. } => None,
         }
@@ -116,6 +121,7 @@ impl Job {
             Work::History { task, view } => Done::History { result: Box::new(task.run(&view)?) },
             Work::Read { id, task } => Done::Read { id, result: Box::new(task.run()?) },
             Work::Hash { previous, view } => Done::Hash { hash: view.hash_compacted(previous)? },
+            Work::Evict { eviction } => Done::Evicted { readers: eviction.run() },
             Work::FreeRows { rows } => {
                 drop(rows);
                 return Ok(None);

@@ -17,6 +17,7 @@
 //! - `upkeep`: flushes, compactions, defragmentations and disk space.
 //! - `feed`: applied entries on their way to the continuous archive.
 //! - `logins`: which logins in the log still yield a token.
+//! - `pins`: the budget of what the views of waiting readers keep.
 //! - `publish`: this member's name and URLs.
 //! - `transition`, `etcd_message`: a cluster with members of etcd.
 //! - `recovery`: the examination of a member's files before a node starts.
@@ -47,6 +48,7 @@ mod outbox;
 mod output;
 mod peer_message;
 mod peers;
+mod pins;
 mod prefetch;
 mod proposals;
 mod publish;

@@ -175,6 +175,10 @@ pub enum NodeEvent {
     },
     /// Every member has room again, so this leader proposes to disarm the NOSPACE alarms.
     SpaceRecovered,
+    /// The views of these readers pinned too much space.
+    ReadersEnded {
+        readers: usize,
+    },
     /// The peer does not receive this member's messages directly, so they go through `via`.
     RelayStarted {
         peer: MemberId,

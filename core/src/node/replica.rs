@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::consensus::Consensus;
 use super::{Config, NodeEvent, Role};
 use crate::api::{AlarmKind, AlarmMember, Header};
+use crate::backend::overlay::ROW_BYTES;
 use crate::caller::Caller;
 use crate::command::{Command, CommandId, Op};
 use crate::state::Replicated;
@@ -16,8 +17,6 @@ use crate::wal::LogStart;
 
 /// The term of a new cluster's initial state. The first election is for the next term.
 pub const BOOTSTRAP_TERM: Term = Term(1);
-/// The approximate memory overhead of a row, in addition to its key and value.
-const ROW_BYTES: usize = 200;
 
 /// This member's copy of the log and of the state.
 pub(crate) struct Replica {

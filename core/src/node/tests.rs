@@ -42,6 +42,7 @@ mod latency;
 mod lost_entries;
 mod messages;
 mod migration;
+mod pins;
 mod propose;
 mod referral;
 mod relay;

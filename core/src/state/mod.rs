@@ -185,7 +185,7 @@ impl Replicated {
                 next.applied.index
             )));
         }
-        next.store.inherit_counts(&self.store);
+        next.store.inherit_from(&self.store);
         next.lessor.inherit_counts(self.lessor.counts());
         next.renewable = std::mem::take(&mut self.renewable);
         let auth_changed = next.auth != self.auth;

@@ -31,7 +31,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::error::Fatal;
-use crate::mvcc::StoreView;
+use crate::mvcc::{Readers, StoreView};
 use crate::types::{Event, KeyValue, Revision};
 
 pub use hub::{LargeRevision, WatchHub};
@@ -70,6 +70,11 @@ pub trait HistoryReader: std::fmt::Debug {
 
     /// Returns a reader of the present history, which later changes and compactions do not affect.
     fn pin(&self) -> Box<dyn HistoryReader + Send>;
+
+    /// Returns the register in which such a reader waits. By default, nobody ends it.
+    fn readers(&self) -> Readers {
+        Readers::default()
+    }
 }
 
 impl HistoryReader for StoreView {
@@ -91,6 +96,10 @@ impl HistoryReader for StoreView {
 
     fn pin(&self) -> Box<dyn HistoryReader + Send> {
         Box::new(self.clone())
+    }
+
+    fn readers(&self) -> Readers {
+        StoreView::readers(self).clone()
     }
 }
 

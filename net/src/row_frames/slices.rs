@@ -84,7 +84,7 @@ impl RowSlices {
     }
 
     /// Sends the next slice. When the connection takes it, `resume` is called with the remainder; it must not
-    /// block. `resume` is never called if the client disconnects.
+    /// block. `resume` is never called if the client disconnects, or if the member ends the response meanwhile.
     pub fn send(mut self, slice: Slice, resume: impl FnOnce(Self) + Send + 'static) {
         let Slice { rows, bytes, next, .. } = slice;
         (self.number, self.start) = (self.number + 1, next);
@@ -92,7 +92,10 @@ impl RowSlices {
         let ready = self.ready.clone();
         // Sending fails only if the client has disconnected.
         if self.rows_left > 0 {
-            let _ = ready.send(Part { bytes, next: Some(Box::new(move || resume(self))) });
+            let (readers, revision) = (self.shared.view.readers().clone(), self.shared.view.revision());
+            let rest = readers.park(revision, self);
+            let _ =
+                ready.send(Part { bytes, next: Some(Box::new(move || rest.resume().map_or((), resume))) });
         } else {
             let _ = ready.send(Part { bytes, next: None });
             let _ = ready.send(Part { bytes: self.shared.tail.clone(), next: None });

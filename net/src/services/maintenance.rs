@@ -11,6 +11,7 @@ use cairn_client::proto::etcdserverpb::{
     SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 use cairn_core::api::{ALLOW_OUTDATED, AlarmAction, DowngradeAction, Request, ResponseBody};
+use cairn_core::error::Error;
 use cairn_core::types::MemberId;
 use cairn_usage::Returned;
 use futures::StreamExt;
@@ -111,7 +112,12 @@ impl Maintenance for MaintenanceService {
         let views = member.info.views.clone();
         let export: Box<dyn FnOnce() -> std::io::Result<Export> + Send> =
             match (reply.view.take(), reply.large.take()) {
-                (Some(view), _) => Box::new(move || views.export(*view)),
+                (Some(view), _) => {
+                    let view = view.park();
+                    Box::new(move || {
+                        views.export(view.resume().ok_or(std::io::Error::other(Error::ReadTooSlow))?)
+                    })
+                }
                 (None, Some(LargeReply::Export(file))) => Box::new(move || Ok((file.size, file as _))),
                 (None, _) => return Err(mismatch(&reply)),
             };

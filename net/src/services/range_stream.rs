@@ -17,7 +17,7 @@ use bytes::Bytes;
 use cairn_client::proto::etcdserverpb::{self as pb, RangeStreamResponse};
 use cairn_core::api::{Header, RangeRequest, RangeResponse, Request, ResponseBody, SortOrder, SortTarget};
 use cairn_core::error::Error;
-use cairn_core::mvcc::StoreView;
+use cairn_core::mvcc::{Parked, StoreView};
 use cairn_core::types::KeyValue;
 use cairn_usage::Returned;
 use futures::{Stream, StreamExt, TryStreamExt, future};
@@ -123,6 +123,7 @@ pub(super) async fn open(
     if range.revision <= 0 {
         range.revision = header.revision;
     }
+    let view = view.park();
     let claim = member.info.budget.claim(STREAM_BYTES, client_timeout).await.map_err(convert::status)?;
     let (chunks, out) = mpsc::channel(CHUNKS_QUEUED);
     let member = member.clone();
@@ -138,10 +139,11 @@ pub(super) async fn open(
 /// Reads from storage on a thread that may block.
 async fn blocking<T: Send + 'static>(
     member: &Member,
-    view: &StoreView,
+    view: &mut Parked<StoreView>,
     read: impl FnOnce(&dyn Views, &StoreView) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Status> {
-    let (views, view) = (member.info.views.clone(), view.clone());
+    let views = member.info.views.clone();
+    let view = view.with(|view| view.clone()).ok_or_else(|| convert::status(Error::ReadTooSlow))?;
     let result = tokio::task::spawn_blocking(move || read(&*views, &view)).await;
     result.unwrap_or(Err(Error::Stopped)).map_err(convert::status)
 }
@@ -149,14 +151,14 @@ async fn blocking<T: Send + 'static>(
 /// Reads the whole range and sends it. Returns early if the client disconnects.
 async fn read(
     member: &Member,
-    view: StoreView,
+    mut view: Parked<StoreView>,
     range: RangeRequest,
     header: Header,
     chunks: &mpsc::Sender<Chunk>,
     mut metered: Metered,
 ) -> Result<(), Status> {
     let all = RangeRequest { count_only: true, ..range.clone() };
-    let count = blocking(member, &view, move |views, view| views.range(view, &all)).await?.count;
+    let count = blocking(member, &mut view, move |views, view| views.range(view, &all)).await?.count;
     metered.add(Returned { visited: count.unsigned_abs(), ..Returned::default() });
     let wanted = match range.limit {
         _ if range.count_only => 0,
@@ -171,7 +173,7 @@ async fn read(
         let kvs = if left == 0 {
             Vec::new()
         } else {
-            blocking(member, &view, move |views, view| {
+            blocking(member, &mut view, move |views, view| {
                 views.slice(view, &rest, rows_max.min(left), bytes_max)
             })
             .await?

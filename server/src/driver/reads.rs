@@ -4,7 +4,7 @@
 //! A response that is too large, or does not fit into the remaining budget, is read in slices while it is
 //! sent. Each slice is a job. Long reads pause often, to leave the CPU to other work.
 //!
-//! Invariant: a job never waits for a client.
+//! Invariant: a job never waits for a client, and a read parks its view while it waits for memory.
 
 use std::num::NonZero;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use cairn_core::api::{Header, RangeRequest, RangeResponse, Response, ResponseBody, V2Result};
-use cairn_core::error::Fatal;
+use cairn_core::error::{Error, Fatal};
 use cairn_core::mvcc::{Planned, StoreView};
 use cairn_core::node::{Input, Job, JobDone, ReadStep, ReadTask};
 use cairn_core::scheduler::{Budgets, Lane};
@@ -238,40 +238,46 @@ impl ReadPool {
     /// Starts a sliced response as soon as memory for its slices is available.
     fn start_slices(&self, read: Read, rows: Arc<SharedRows>) {
         let (pool, header, source) = (self.clone(), read.task.header(), read.source.clone());
-        let begin = move |claim| {
+        let begin = move |rows, claim| {
             let (mut frames, slices) = rows::start_sliced(header, rows);
             frames.claim(claim);
             pool.slice(slices, source);
             large_reply(header, LargeReply::Frames(Box::new(frames)))
         };
         match self.0.budget.try_claim(read.source.as_ref(), rows::SLICED_BYTES) {
-            Some(claim) => read.requester.respond(Ok(begin(claim))),
-            None => self.defer(&read.requester, header, rows::SLICED_BYTES, move |claim, sender| {
-                let _ = sender.send(Ok(begin(claim)));
+            Some(claim) => read.requester.respond(Ok(begin(rows, claim))),
+            None => self.defer(&read, rows::SLICED_BYTES, rows, move |rows, claim, sender| {
+                let _ = sender.send(Ok(begin(rows, claim)));
             }),
         }
     }
 
     /// Reruns a read when memory for its whole response is available.
     fn wait_for_memory(&self, read: Read, bytes: usize) {
-        let (pool, requester, header) = (self.clone(), read.requester.clone(), read.task.header());
-        self.defer(&requester, header, bytes, move |claim, sender| {
+        let (pool, in_frames, source) = (self.clone(), read.in_frames, read.source.clone());
+        self.defer(&read, bytes, read.task.clone(), move |task, claim, sender| {
             let requester = Requester::new(Recipient::Deferred(sender));
-            pool.submit(Read { requester, ..read }, Some(claim));
+            pool.submit(Read { task, in_frames, source, requester }, Some(claim));
         });
     }
 
     /// Defers the reply, so that the client's task waits for the memory. That task knows the deadline, and is
-    /// dropped if the client goes away.
-    fn defer(
+    /// dropped if the client goes away. Only `state` may hold a view meanwhile.
+    fn defer<T: Send + 'static>(
         &self,
-        requester: &Requester,
-        header: Header,
+        read: &Read,
         bytes: usize,
-        begin: impl FnOnce(Claim, ReplySender) + Send + 'static,
+        state: T,
+        begin: impl FnOnce(T, Claim, ReplySender) + Send + 'static,
     ) {
-        let deferred = DeferredReply::new(self.0.budget.clone(), bytes, begin);
-        requester.respond(Ok(large_reply(header, LargeReply::Deferred(deferred))));
+        let view = read.task.view();
+        let state = view.readers().park(view.revision(), state);
+        let deferred =
+            DeferredReply::new(self.0.budget.clone(), bytes, move |claim, sender| match state.resume() {
+                Some(state) => begin(state, claim, sender),
+                None => drop(sender.send(Err(Error::ReadTooSlow))),
+            });
+        read.requester.respond(Ok(large_reply(read.task.header(), LargeReply::Deferred(deferred))));
     }
 
     /// Sends the next slice immediately if it is cached, and otherwise queues its job. The budget bounds these jobs,

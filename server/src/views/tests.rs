@@ -7,7 +7,7 @@ use cairn_core::bolt::read::{ReadAt, Reader};
 use cairn_core::bolt::rows::{self, BUCKETS, LeaseRow};
 use cairn_core::cluster::{Cluster, VERSION_KEY, encode_member};
 use cairn_core::lease::Lease;
-use cairn_core::mvcc::Store;
+use cairn_core::mvcc::{Readers, Store};
 use cairn_core::node::bootstrap_batch;
 use cairn_core::types::{Index, MemberId};
 
@@ -206,7 +206,7 @@ fn a_lost_writer_is_an_error_and_not_the_end_of_the_file() {
     let (sender, chunks) = mpsc::channel(1);
     sender.try_send(Ok(Bytes::from_static(b"abc"))).unwrap();
     drop(sender);
-    let mut reader = Chunks { chunks, chunk: Bytes::new(), left: 4 };
+    let mut reader = Chunks { chunks: Readers::default().park(1, chunks), chunk: Bytes::new(), left: 4 };
     let error = reader.read_to_end(&mut Vec::new()).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
 }
@@ -268,5 +268,19 @@ fn ranges_return_the_results_and_errors_of_the_store() {
     let response = views.range(&store.view(), &range(0)).unwrap();
     assert_eq!(response.kvs[0].value, "updated");
     assert_eq!(views.range(&store.view(), &range(2)), Err(Error::Compacted));
+    assert!(fatals.lock().unwrap().is_empty());
+}
+
+#[test]
+fn an_export_that_the_member_ends_fails_without_stopping_the_member() {
+    let mut store = Store::open(Arc::new(MemBackend::new())).unwrap();
+    (0..100).for_each(|key| put(&mut store, &key.to_string(), vec![0; 100_000], 0));
+    let (views, fatals) = views();
+    let (_, mut reader) = views.export(store.view()).unwrap();
+    reader.read_exact(&mut [0; 512]).unwrap();
+
+    assert_eq!(store.view().readers().end_oldest(), 1);
+    let error = reader.read_to_end(&mut Vec::new()).unwrap_err();
+    assert_eq!(error.downcast::<Error>().unwrap(), Error::ReadTooSlow);
     assert!(fatals.lock().unwrap().is_empty());
 }

@@ -34,6 +34,14 @@ impl Backend for Cold<dyn Backend> {
     fn size(&self) -> Size {
         self.inner.size()
     }
+
+    fn pinned_bytes(&self) -> u64 {
+        self.inner.pinned_bytes()
+    }
+
+    fn reclaim(&self) {
+        self.inner.reclaim();
+    }
 }
 
 impl Cold<dyn View> {

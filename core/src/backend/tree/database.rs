@@ -51,6 +51,8 @@ pub(super) struct Database {
     writer: Mutex<Writer>,
     blocks: AtomicU64,
     blocks_in_use: AtomicU64,
+    /// The blocks of [`Writer::freed`].
+    blocks_pinned: AtomicU64,
     /// The error of a head that was damaged when the file was opened.
     pub(super) damaged_head: Option<String>,
 }
@@ -112,6 +114,7 @@ impl Database {
             committed: Mutex::new(CommitState { head, needs, views: BTreeMap::new() }),
             blocks: AtomicU64::default(),
             blocks_in_use: AtomicU64::default(),
+            blocks_pinned: AtomicU64::default(),
             writer: Mutex::new(Writer {
                 space,
                 freed: Vec::new(),
@@ -134,6 +137,24 @@ impl Database {
     pub(super) fn size(&self) -> Size {
         let bytes = |blocks: &AtomicU64| blocks.load(Ordering::Relaxed) * BLOCK as u64;
         Size { total: bytes(&self.blocks), in_use: bytes(&self.blocks_in_use) }
+    }
+
+    pub(super) fn pinned_bytes(&self) -> u64 {
+        self.blocks_pinned.load(Ordering::Relaxed) * BLOCK as u64
+    }
+
+    fn count_pinned(&self, writer: &Writer) {
+        let pinned = writer.space.used_blocks() - lock(&self.committed).needs.used_blocks();
+        self.blocks_pinned.store(pinned.into(), Ordering::Relaxed);
+    }
+
+    /// Frees the blocks that no reader needs, ahead of the next commit.
+    pub(super) fn reclaim_now(&self) {
+        let mut writer = lock(&self.writer);
+        if !writer.in_doubt {
+            self.reclaim(&mut writer);
+            self.count_pinned(&writer);
+        }
     }
 
     /// Returns the last commit and protects its blocks until [`Database::release`].
@@ -242,6 +263,7 @@ impl Database {
         (committed.head, committed.needs) = (head, Arc::new(needs));
         drop(committed);
         self.count();
+        self.count_pinned(&writer);
         Ok(())
     }
 

@@ -13,7 +13,7 @@
 
 use std::io;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 
 use self::database::Database;
 use self::view::TreeView;
@@ -84,6 +84,8 @@ impl Default for TreeOptions {
 #[derive(Debug)]
 pub struct TreeBackend {
     database: RwLock<Arc<Database>>,
+    /// The replaced databases that views may still keep, with the sizes of their files.
+    replaced: Mutex<Vec<(Weak<Database>, u64)>>,
 }
 
 impl TreeBackend {
@@ -93,7 +95,7 @@ impl TreeBackend {
     /// The file cannot be read or written, or is not a valid database.
     pub fn open(file: impl DiskFile + 'static, options: TreeOptions) -> Result<Self, Fatal> {
         let database = Database::open(Box::new(file), options).map_err(|error| fatal("opening", &error))?;
-        Ok(Self { database: RwLock::new(Arc::new(database)) })
+        Ok(Self { database: RwLock::new(Arc::new(database)), replaced: Mutex::default() })
     }
 
     /// Creates a database in memory, for tests and benchmarks.
@@ -174,6 +176,8 @@ impl TreeBackend {
 
     /// Switches to `copy`'s database. Views of the old database stay valid.
     pub fn replace(&self, copy: TreeBackend) {
+        let old = self.database();
+        lock(&self.replaced).push((Arc::downgrade(&old), old.size().total));
         *self.database.write().unwrap_or_else(PoisonError::into_inner) = copy.database();
     }
 }
@@ -193,5 +197,15 @@ impl Backend for TreeBackend {
 
     fn size(&self) -> Size {
         self.database().size()
+    }
+
+    fn pinned_bytes(&self) -> u64 {
+        let mut replaced = lock(&self.replaced);
+        replaced.retain(|(database, _)| database.strong_count() > 0);
+        self.database().pinned_bytes() + replaced.iter().map(|(_, bytes)| bytes).sum::<u64>()
+    }
+
+    fn reclaim(&self) {
+        self.database().reclaim_now();
     }
 }

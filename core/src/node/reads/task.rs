@@ -134,6 +134,11 @@ impl ReadTask {
         }
     }
 
+    /// Returns the view that the task reads.
+    pub fn view(&self) -> &StoreView {
+        &self.view
+    }
+
     /// Returns the response header.
     pub fn header(&self) -> Header {
         self.header

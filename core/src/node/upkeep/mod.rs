@@ -15,6 +15,7 @@ pub(crate) use space::Admission;
 
 use super::condition::{Duties, Health};
 use super::peer_message::Report;
+use super::pins::Pins;
 use super::replica::Replica;
 use crate::backend::Size;
 
@@ -26,6 +27,7 @@ pub(crate) struct Upkeep {
     pub(crate) flusher: flusher::Flusher,
     pub(crate) space: space::Space,
     pub(crate) throttle: throttle::Throttle,
+    pub(crate) pins: Pins,
     pub(crate) compactor: Option<compactor::Compactor>,
     pub(crate) hashing: hash::CompactionHash,
     pub(crate) auto_defrag: auto_defrag::Defragmenter,
@@ -39,6 +41,7 @@ impl Upkeep {
             flusher: flusher::Flusher::default(),
             space: space::Space::new(size),
             throttle: throttle::Throttle::default(),
+            pins: Pins::default(),
             compactor: replica
                 .config
                 .auto_compaction

@@ -272,6 +272,7 @@ impl Node {
             Some(Done::Prefetched { index }) => self.apply_queue.finish_prefetch(index),
             Some(Done::History { result }) => self.watch.handle_result(*result),
             Some(Done::Read { id, result }) => self.reply(id, *result),
+            Some(Done::Evicted { readers }) => self.handle_evicted(readers),
             Some(Done::Hash { hash }) => self.handle_compacted_hash(hash),
             None => {}
         }

@@ -283,6 +283,9 @@ impl Node {
         if let Some(windows) = self.watch.take_retired() {
             self.outbox.start_job(Work::FreeHistory { windows });
         }
+        while let Some(stream) = self.watch.take_closed() {
+            self.emit(Output::CloseWatch { stream });
+        }
         while let Some((stream, batch)) = self.watch.poll() {
             self.emit(Output::Watch { stream, batch });
         }

@@ -238,6 +238,17 @@ impl Node {
         {
             self.propose_internal(op);
         }
+        let has_full_disk = self.upkeep.space.has_full_disk(&self.replica, self.replica.id());
+        if let Some(eviction) = self.upkeep.pins.tick(&self.replica, has_full_disk) {
+            self.outbox.start_job(Work::Evict { eviction });
+        }
+    }
+
+    pub(super) fn handle_evicted(&mut self, readers: usize) {
+        self.upkeep.pins.finish_eviction();
+        if readers > 0 {
+            self.event(NodeEvent::ReadersEnded { readers });
+        }
     }
 
     fn report_shortage(&mut self) {

@@ -4,6 +4,9 @@
 //! turns and share one budget of overlapping reads. No stream therefore waits for another stream's backlog, the watchers
 //! cannot fill the disk's queue, and a hung disk does not collect views.
 //!
+//! The views wait among the member's readers. If the member has dropped a view from before a compaction, the streams that need it
+//! are closed, and their clients resume or learn of that compaction.
+//!
 //! Invariant: the values are read from a view with the compact revision that their events had.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -14,6 +17,7 @@ use super::super::previous::ColdValue;
 use super::super::task::PreviousTask;
 use super::WatchHub;
 use crate::backend::no_wait::OVERLAP_MAX;
+use crate::mvcc::Parked;
 
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
@@ -23,7 +27,9 @@ pub(super) struct Backlog {
     /// The value of each group's latest gap.
     latest: BTreeMap<u32, Weak<ColdValue>>,
     /// The latest view for each compact revision of the missing values. It has all rows of the earlier views.
-    views: BTreeMap<i64, Box<dyn HistoryReader + Send>>,
+    views: BTreeMap<i64, Parked<Box<dyn HistoryReader + Send>>>,
+    /// The streams that have lost their view, until the node takes them.
+    closed: Vec<u64>,
 }
 
 impl Backlog {
@@ -36,7 +42,7 @@ impl Backlog {
     pub(super) fn record(&mut self, group: u32, latest: &Arc<ColdValue>, store: &dyn HistoryReader) {
         assert_eq!(latest.compact_revision, store.compact_revision(), "a gap is not older than its view");
         self.latest.insert(group, Arc::downgrade(latest));
-        self.views.insert(store.compact_revision(), store.pin());
+        self.views.insert(store.compact_revision(), store.readers().park(store.revision(), store.pin()));
     }
 
     /// Gives a turn to a stream that has queued a response with gaps.
@@ -70,8 +76,13 @@ impl Backlog {
 }
 
 impl WatchHub {
+    /// Takes a stream that [`WatchHub::work`] has closed. The transport must end it.
+    pub fn take_closed(&mut self) -> Option<u64> {
+        self.backlog.closed.pop()
+    }
+
     /// Returns the next task that may start. A stream that lacks no value leaves the backlog.
-    pub(super) fn start_previous_task(&mut self) -> Option<PreviousTask> {
+    pub(super) fn start_previous_task(&mut self, store: &dyn HistoryReader) -> Option<PreviousTask> {
         while self.backlog.running() < self.options.tasks_max
             && let Some(stream) = self.backlog.turns.pop_front()
         {
@@ -87,7 +98,16 @@ impl WatchHub {
             let missing = missing.take_while(|value| value.compact_revision == compacted);
             let values = missing.take(self.options.catch_up_rows_max).cloned().collect();
             let readers = self.backlog.streams.len().min(self.options.tasks_max);
-            let (view, overlap) = (self.backlog.views[&compacted].pin(), OVERLAP_MAX.div_ceil(readers));
+            let view =
+                self.backlog.views.get_mut(&compacted).expect("a gap has a view").with(|view| view.pin());
+            let Some(view) = view.or_else(|| (compacted == store.compact_revision()).then(|| store.pin()))
+            else {
+                self.backlog.streams.remove(&stream);
+                self.backlog.closed.push(stream);
+                self.close(stream);
+                continue;
+            };
+            let overlap = OVERLAP_MAX.div_ceil(readers);
             return Some(PreviousTask { stream, values, overlap, view });
         }
         self.drop_unused_views();

@@ -83,7 +83,7 @@ impl WatchHub {
 
     /// Starts the queued tasks that fit. A task whose streams are closed, or whose position is compacted, is dropped.
     pub(super) fn start_tasks(&mut self, store: &dyn HistoryReader) {
-        while let Some(task) = self.start_previous_task() {
+        while let Some(task) = self.start_previous_task(store) {
             self.tasks.started.push_back(Task(Read::Previous(task)));
         }
         while self.tasks.running() < self.options.tasks_max

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_e2e::ctl::{ctl, ctl_with_input};
 use cairn_e2e::servers::Side;
-use cairn_e2e::wait::eventually;
+use cairn_e2e::wait::{eventually, wait_until};
 use cairn_harness::{Cluster, Ports, free_port, http, loopback_url};
 
 use crate::http2::{Connection, field};
@@ -100,6 +100,40 @@ fn stalled_clients_that_fill_the_budget_are_disconnected() {
     eventually("the connection has used its share", || metric(port, WAITING).filter(|count| *count > 0.0));
     finish_json_list(begin_json_list(port));
     assert_eq!(metric(port, CLOSED), Some(1.0));
+}
+
+#[test]
+fn stalled_readers_give_up_a_replaced_file_that_exceeds_their_budget() {
+    let ports = Ports::free();
+    let (url, flags) =
+        (ports.client_url(), ["--quota-backend-bytes=16000000", "--response-buffer-bytes=4194304"]);
+    let cluster = Side::Cairn.start_on(&[ports], &flags);
+    for key in 0..10 {
+        ctl_with_input(&url, &format!("put a{key}"), &"v".repeat(1_000_000));
+    }
+    let files = format!("/proc/{}/fd", cluster.members[0].pid().unwrap());
+    let has_replaced_file = || {
+        let mut paths =
+            std::fs::read_dir(&files).unwrap().filter_map(|file| file.ok()?.path().read_link().ok());
+        paths.any(|path| path.ends_with("db (deleted)"))
+    };
+    for method in ["KV/Range", "KV/RangeStream", "Maintenance/Snapshot"] {
+        // Some of these responses have begun, and the others wait for memory.
+        let old = unread_calls(ports.client, method, 12);
+        eventually("the connection has used its share", || {
+            metric(ports.client, WAITING).filter(|it| *it > 0.0)
+        });
+        ctl(&url, "defrag");
+        // The last stalled reader gets half a minute.
+        let new = unread_calls(ports.client, "Maintenance/Snapshot", 1);
+        wait_until("the replaced file is closed", || !has_replaced_file());
+        assert_eq!(metric(ports.client, CLOSED), Some(0.0));
+        drop((old, new));
+        eventually("the memory is released", || {
+            metric(ports.client, "cairn_response_buffer_bytes").filter(|bytes| *bytes == 0.0)
+        });
+    }
+    assert!(cluster.members[0].log().contains("ended slow reads"));
 }
 
 #[test]

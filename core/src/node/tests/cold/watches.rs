@@ -160,6 +160,28 @@ fn a_watcher_that_the_disk_has_put_behind_gets_its_queued_values_before_a_compac
 }
 
 #[test]
+fn a_stream_whose_view_is_ended_is_closed_only_if_its_previous_values_are_compacted() {
+    for is_compacted in [false, true] {
+        let (mut cluster, id, _) = cold_cluster(1);
+        warm_index(&mut cluster, id);
+        watch_ranges(&mut cluster, id, 1, &[(0, 80)]);
+        cluster.stall(id, Task::Background);
+        for number in 0..10 {
+            cluster.call(id, Request::Put(write(number))).unwrap();
+        }
+        if is_compacted {
+            compact(&mut cluster, id);
+        }
+        assert_eq!(cluster.member(id).node.replica.state.store().readers().end_oldest(), 1);
+
+        finish_jobs(&mut cluster, id);
+        let (events, streams) = (events(&cluster), cluster.member(id).node.status().watch_streams);
+        assert_eq!((events.len(), streams), if is_compacted { (0, 0) } else { (10, 1) });
+        assert!(events.iter().all(|event| event.prev_kv.is_some()));
+    }
+}
+
+#[test]
 fn a_put_does_not_read_for_a_watcher_during_a_compaction_near_the_quota() {
     let (mut cluster, id, cache) = cold_cluster_with(1, |config| config.quota_bytes = Some(1 << 20));
     watch_ranges(&mut cluster, id, 1, &[(0, 80)]);

@@ -174,6 +174,8 @@ pub struct Lessor {
     /// Increases whenever this member gains or loses leadership.
     leadership: u64,
     promoted_at: Time,
+    /// For how long this member was paused since its promotion. All times in this struct lag by that much.
+    paused: Duration,
     /// The grace periods that were running at the promotion.
     graces: Vec<Grace>,
     /// The first lease whose clock may not have been started since the promotion.
@@ -196,6 +198,7 @@ impl Lessor {
             primary: false,
             leadership: 0,
             promoted_at: Time(0),
+            paused: Duration::ZERO,
             graces: Vec::new(),
             to_start: None,
             leases: BTreeMap::new(),
@@ -254,7 +257,7 @@ impl Lessor {
         self.leases.insert(id, Entry::new(lease));
         self.counts.grant(&lease);
         if self.primary {
-            self.start_clock(id, lease.seconds_left(), now, false);
+            self.start_clock(id, lease.seconds_left(), now - self.paused, false);
         }
         Ok(lease)
     }
@@ -307,9 +310,14 @@ impl Lessor {
     /// leases that expire at the same moment.
     pub fn promote(&mut self, now: Time, graces: &[Grace]) {
         self.demote();
-        self.graces = graces.to_vec();
+        (self.graces, self.paused) = (graces.to_vec(), Duration::ZERO);
         (self.primary, self.promoted_at, self.to_start) = (true, now, Some(LeaseId::MIN));
         self.start_some();
+    }
+
+    /// Keeps a pause of this member from counting against the leases. A lease that had expired before it stays expired.
+    pub fn skip_pause(&mut self, pause: Duration) {
+        self.paused += pause;
     }
 
     /// Ends this member's responsibility for expiry.
@@ -338,6 +346,7 @@ impl Lessor {
     /// count from an earlier checkpoint.
     pub fn extend(&mut self, id: LeaseId, requested: Time, now: Time) -> Option<Lease> {
         self.start(id);
+        let (requested, now) = (requested - self.paused, now - self.paused);
         let entry = self.leases.get_mut(&id).filter(|_| self.primary)?;
         if entry.deadline <= requested {
             return None;
@@ -359,7 +368,7 @@ impl Lessor {
     pub fn time_to_live(&self, id: LeaseId, now: Time) -> Option<(i64, i64)> {
         let entry = self.leases.get(&id)?;
         let left = if self.primary {
-            whole_seconds(self.expiry(entry).since(now))
+            whole_seconds(self.expiry(entry).since(now - self.paused))
         } else {
             entry.lease.seconds_left()
         };
@@ -397,6 +406,7 @@ impl Lessor {
     /// still exists after `revoke_retry` is returned again.
     pub fn due(&mut self, now: Time) -> Vec<LeaseId> {
         self.start_some();
+        let now = now - self.paused;
         let budget = self.options.due_max.min(self.rate_left(now));
         let mut ids = Vec::new();
         while ids.len() < budget
@@ -417,7 +427,7 @@ impl Lessor {
 
     /// Returns the leases, with their remaining seconds, to propose as a checkpoint in log entry `index`.
     pub fn checkpoints_due(&mut self, now: Time, index: Index) -> Vec<(LeaseId, i64)> {
-        let mut out = Vec::new();
+        let (mut out, now) = (Vec::new(), now - self.paused);
         while out.len() < self.options.checkpoints_max
             && let Some(&(at, id)) = self.checkpoints.first()
             && at <= now
@@ -450,7 +460,7 @@ impl Lessor {
         };
         let due = self.due.first().map(|&(at, _)| at.max(not_before));
         let checkpoint = self.checkpoints.first().map(|&(at, _)| at);
-        due.into_iter().chain(checkpoint).min()
+        due.into_iter().chain(checkpoint).min().map(|at| at + self.paused)
     }
 
     /// Asserts the invariants that hold between calls.

@@ -57,6 +57,11 @@ impl Replicated {
         self.lessor.promote(now, graces);
     }
 
+    /// See [`crate::lease::Lessor::skip_pause`].
+    pub fn skip_pause(&mut self, pause: std::time::Duration) {
+        self.lessor.skip_pause(pause);
+    }
+
     /// Stops all lease clocks, because this member lost its leadership.
     pub fn demote_leases(&mut self) {
         self.lessor.demote();

@@ -94,6 +94,11 @@ impl Leases {
         self.renewals.push_back((now, id));
     }
 
+    /// Moves the waiting renewals past a pause of this member, together with the leases' clocks.
+    pub(crate) fn skip_pause(&mut self, pause: Duration) {
+        self.renewals.iter_mut().for_each(|(arrived, _)| *arrived = *arrived + pause);
+    }
+
     /// Advances the expiry time past the renewals that have finished.
     pub(crate) fn release_expiry(&mut self, requests: &Requests) {
         while self.renewals.pop_front_if(|(_, id)| requests.get(*id).is_none()).is_some() {}

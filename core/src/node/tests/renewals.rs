@@ -206,6 +206,35 @@ fn a_restart_of_the_cluster_adds_a_grace_period_and_a_transfer_does_not() {
     }
 }
 
+#[test]
+fn a_pause_of_all_members_does_not_count_against_a_lease() {
+    for renews in [false, true] {
+        let (mut cluster, leader, follower) = with_lease(|_| {});
+        cluster.run(Duration::from_secs(20));
+        cluster.step(Duration::from_secs(100));
+        cluster.run(Duration::from_secs(9));
+        assert!(cluster.leader() == Some(leader) && lease_exists(&cluster, follower));
+        if renews {
+            assert_eq!(cluster.call(follower, RENEW), Ok(RENEWED));
+            cluster.run(Duration::from_secs(29));
+            assert!(lease_exists(&cluster, follower));
+        }
+        cluster.run(Duration::from_secs(2));
+        assert!(!lease_exists(&cluster, follower));
+    }
+}
+
+#[test]
+fn a_pause_does_not_revive_a_lease_whose_revocation_is_proposed() {
+    let (mut cluster, leader, _) = with_lease(|_| {});
+    cluster.run(Duration::from_millis(29_900));
+    cluster.faults.drop_messages = Some(has_entries);
+    cluster.run(Duration::from_millis(300));
+    let renewal = cluster.submit(leader, RENEW);
+    cluster.step(Duration::from_secs(3));
+    assert_eq!(cluster.take_reply(renewal), Some(Ok(ResponseBody::LeaseKeepAlive { id: 7, ttl: 0 })));
+}
+
 /// Returns a cluster that has just recovered from an outage, at whose start lease 7 had three seconds left.
 fn after_outage() -> TestCluster {
     let (mut cluster, ..) = with_lease(|_| {});

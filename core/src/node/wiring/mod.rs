@@ -163,7 +163,7 @@ impl Node {
 
     /// Handles one input. This never fails: any problem becomes a reply, an event or [`Output::Fatal`].
     pub fn handle(&mut self, now: Time, input: Input) {
-        self.replica.now = self.replica.now.max(now);
+        self.set_time(now);
         if self.outbox.has_failed() {
             return;
         }

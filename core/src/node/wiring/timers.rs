@@ -57,6 +57,17 @@ impl Node {
             .min_by_key(|wakeup| wakeup.at)
     }
 
+    /// Sets the time of an input. A tick that is an election timeout late shows that this member was paused. If it still
+    /// leads, no other member could renew a lease meanwhile, so that time does not count against the leases.
+    pub(super) fn set_time(&mut self, now: Time) {
+        let pause = now.since(self.next_tick.max(self.replica.now));
+        if pause >= self.replica.config.election_timeout() {
+            self.leases.skip_pause(pause);
+            self.replica.state.skip_pause(pause);
+        }
+        self.replica.now = self.replica.now.max(now);
+    }
+
     pub(super) fn advance_time(&mut self) {
         if self.leadership.strangers.end_listening(self.replica.now) && !self.is_repairing() {
             self.first_election();

@@ -8,6 +8,8 @@ use cairn_client::proto::mvccpb::Event;
 pub(crate) struct Watcher {
     pub(crate) client: u64,
     pub(crate) id: i64,
+    /// The start revision of the request.
+    pub(crate) start: i64,
     /// The first revision that has not been sent to the client; 0 until the start revision is known.
     pub(crate) next: i64,
     /// Whether the client has been sent the `created` response.
@@ -33,6 +35,8 @@ pub(crate) struct Feed {
     /// All events up to this revision have been delivered. `None` until the member reports the start
     /// revision.
     pub(crate) done: Option<i64>,
+    /// The start revision in the request of the watcher that created the feed.
+    pub(crate) origin: i64,
     pub(crate) created: bool,
     /// Whether the upstream watcher has caught up, so that the stream's progress notifications apply to this
     /// feed.
@@ -43,17 +47,24 @@ pub(crate) struct Feed {
 impl Feed {
     /// Returns the start revision for the upstream watcher; 0 means the current revision.
     pub(crate) fn start(&self) -> i64 {
-        self.done.map_or(0, |done| done + 1)
+        self.done.map_or(0, |done| start_for(&self.watch_spec, done + 1, self.origin))
     }
 
-    /// Returns whether a watcher that starts at revision `next` can join without missing events.
-    pub(crate) fn can_serve(&self, next: i64) -> bool {
-        self.done.is_some_and(|done| done < next)
+    /// Returns whether a watcher can join without missing events or their previous values.
+    pub(crate) fn can_serve(&self, watcher: &Watcher) -> bool {
+        self.done.is_some_and(|done| done < watcher.next)
+            && self.start() <= start_for(&self.watch_spec, watcher.next, watcher.start)
     }
 
     pub(crate) fn advance(&mut self, revision: i64) {
         self.done = self.done.max(Some(revision));
     }
+}
+
+/// Returns the revision at which to watch for the events from `next` on. A watch that starts at the compact revision lacks
+/// previous values there. Unless the client has asked for that start, the watch starts earlier, and is cancelled instead.
+pub(crate) fn start_for(watch_spec: &WatchCreateRequest, next: i64, requested: i64) -> i64 {
+    next - i64::from(watch_spec.prev_kv && next != requested)
 }
 
 /// Returns the revision of an event.

@@ -33,7 +33,7 @@ use tonic::Status;
 
 use self::client::Client;
 use super::WatchCounts;
-use super::feed::{Feed, Watcher, revision};
+use super::feed::{Feed, Watcher, revision, start_for};
 use super::namespace::Namespace;
 use super::outbox::Outbox;
 
@@ -237,6 +237,7 @@ impl Hub {
         let watcher = Watcher {
             client,
             id,
+            start,
             next: start,
             announced: false,
             progress_notify: request.progress_notify,
@@ -266,14 +267,21 @@ impl Hub {
     fn join(&mut self, watch_spec: WatchCreateRequest, watcher: Watcher) {
         let encoded_request = watch_spec.encode_to_vec();
         let feeds = self.feeds_by_request.get(&encoded_request).into_iter().flatten();
-        let candidates = feeds.filter(|id| watcher.next > 0 && self.feeds[id].can_serve(watcher.next));
+        let candidates = feeds.filter(|id| watcher.next > 0 && self.feeds[id].can_serve(&watcher));
         let id = match candidates.max_by_key(|id| self.feeds[id].done) {
             Some(id) => *id,
             None => {
                 let id = self.next_feed;
                 self.next_feed += 1;
                 let done = (watcher.next > 0).then_some(watcher.next - 1);
-                let feed = Feed { watch_spec, done, created: false, live: false, watchers: Vec::new() };
+                let feed = Feed {
+                    watch_spec,
+                    done,
+                    origin: watcher.start,
+                    created: false,
+                    live: false,
+                    watchers: Vec::new(),
+                };
                 self.feeds_by_request.entry(encoded_request).or_default().push(id);
                 self.feeds.insert(id, feed);
                 self.create_upstream(id);
@@ -502,7 +510,7 @@ impl Hub {
         let (watch_spec, is_behind) = (feed.watch_spec.clone(), feed.start() < response.compact_revision);
         for watcher in self.drop_feed(id) {
             // A watcher may be ahead of its feed, and need none of the compacted events.
-            if is_behind && watcher.next >= response.compact_revision {
+            if is_behind && start_for(&watch_spec, watcher.next, watcher.start) >= response.compact_revision {
                 self.join(watch_spec.clone(), watcher);
                 continue;
             }
@@ -611,8 +619,9 @@ impl Hub {
         let Some(main) = created.copied().max_by_key(|id| (self.feeds[id].done, self.feeds[id].live)) else {
             return;
         };
-        let done = self.feeds[&main].done;
-        let same = |id: &i64| *id != main && self.feeds[id].created && self.feeds[id].done == done;
+        let (done, start) = (self.feeds[&main].done, self.feeds[&main].start());
+        let is_served = |feed: &Feed| feed.created && feed.done == done && feed.start() >= start;
+        let same = |id: &i64| *id != main && is_served(&self.feeds[id]);
         for id in ids.iter().copied().filter(same).collect::<Vec<_>>() {
             for watcher in
                 mem::take(&mut self.feeds.get_mut(&id).expect("the entry was found above").watchers)

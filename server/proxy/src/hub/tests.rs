@@ -169,6 +169,43 @@ fn feeds_resume_from_their_position_after_a_failover() {
 }
 
 #[test]
+fn only_a_watcher_that_starts_at_the_compact_revision_can_lack_previous_values() {
+    let mut fixture = Fixture::new(2, 16);
+    let watch = |fixture: &mut Fixture, client, start_revision| {
+        let request =
+            WatchCreateRequest { key: "k".into(), start_revision, prev_kv: true, ..Default::default() };
+        fixture.hub.handle_command(Command::Create { client, request });
+    };
+    let fail_over = |fixture: &mut Fixture| {
+        fixture.hub.handle_upstream(Upstream::Down(Status::unavailable("gone")));
+        let (to_member, member) = mpsc::unbounded_channel();
+        fixture.member = member;
+        fixture.hub.handle_upstream(Upstream::Up(to_member));
+        fixture.created(1, 14);
+    };
+    watch(&mut fixture, 0, 11);
+    fixture.created(1, 10);
+    fixture.events(1, &[11]);
+    fail_over(&mut fixture);
+    fixture.events(1, &[11, 12]);
+    watch(&mut fixture, 1, 13);
+    assert_eq!(fixture.requests(), "+11");
+
+    // The next member has compacted the previous values of revision 13.
+    fail_over(&mut fixture);
+    fixture.respond(WatchResponse {
+        watch_id: 1,
+        canceled: true,
+        compact_revision: 13,
+        ..Default::default()
+    });
+    assert_eq!(fixture.requests(), "+12+13");
+    fixture.created(2, 14);
+    fixture.events(2, &[13]);
+    assert_eq!([0, 1].map(|client| fixture.received(client)), ["c 11 12 x", "c 13"]);
+}
+
+#[test]
 fn a_cancellation_or_rejection_reaches_the_client() {
     let mut fixture = Fixture::new(1, 16);
     fixture.watch(0, 3);

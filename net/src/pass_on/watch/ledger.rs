@@ -21,8 +21,18 @@ struct Watcher {
     encoded: Box<[u8]>,
     /// The first revision that the watcher may not have received.
     next: i64,
+    /// The start revision of the request, if the watcher wants previous values.
+    start_with_previous: Option<i64>,
     /// The number of earlier creations at the present member, or `u64::MAX` until that member has created the watcher.
     ordinal: u64,
+}
+
+impl Watcher {
+    /// Returns the revision from which the watcher resumes. A watch that starts at the compact revision lacks previous values
+    /// there. Unless the client has asked for that start, the watch starts earlier, and is cancelled instead.
+    fn resumes_at(&self) -> i64 {
+        self.next - i64::from(self.start_with_previous.is_some_and(|start| start != self.next))
+    }
 }
 
 #[derive(Debug)]
@@ -94,7 +104,8 @@ impl Ledger {
             Pending::Resume(id) => {
                 let watcher = &self.watchers[id];
                 let request = wire::decode(&watcher.encoded).expect("the ledger has encoded the request");
-                let request = WatchCreateRequest { watch_id: *id, start_revision: watcher.next, ..request };
+                let request =
+                    WatchCreateRequest { watch_id: *id, start_revision: watcher.resumes_at(), ..request };
                 Some(Control::Create(self.owner.without_expiry(), request))
             }
             Pending::Client(control) => {
@@ -125,15 +136,23 @@ impl Ledger {
         }
     }
 
-    /// Records a response, and appends what the client gets to `ready`. Returns false if the client will never get it.
-    pub(super) fn receive(&mut self, batch: WatchBatch, ready: &mut VecDeque<WatchBatch>) -> bool {
+    /// Records a response, and appends what the client gets to `ready`. Returns the number of responses that it will never get.
+    pub(super) fn receive(&mut self, batch: WatchBatch, ready: &mut VecDeque<WatchBatch>) -> u32 {
         let response = &batch.response;
         if response.created {
-            return self.receive_creation(batch).map(|batch| ready.push_back(batch)).is_some();
+            return self.receive_creation(batch).map(|batch| ready.push_back(batch)).is_none().into();
         }
         if response.fragment {
             self.fragments.push(batch);
-            return true;
+            return 0;
+        }
+        if let Some(first) = self.fragments.first().unwrap_or(&batch).response.events.first()
+            && batch
+                .watch_ids
+                .iter()
+                .any(|id| self.watchers.get(id).is_some_and(|it| first.kv.mod_revision < it.next))
+        {
+            return self.receive_repeated(&batch, ready);
         }
         let next = response.events.last().map_or(response.revision, |event| event.kv.mod_revision) + 1;
         for id in batch.watch_ids.iter() {
@@ -150,7 +169,26 @@ impl Ledger {
         }
         ready.extend(std::mem::take(&mut self.fragments));
         ready.push_back(batch);
-        true
+        0
+    }
+
+    /// Like [`Self::receive`], for events that begin with the revision which a resumed watcher has received before.
+    fn receive_repeated(&mut self, last: &WatchBatch, ready: &mut VecDeque<WatchBatch>) -> u32 {
+        let (fragments, mut dropped) = (std::mem::take(&mut self.fragments), 0);
+        for response in fragments.iter().chain([last]).flat_map(WatchBatch::responses) {
+            let next = self.watchers.get(&response.watch_id).map_or(0, |watcher| watcher.next);
+            let events =
+                Vec::from_iter(response.events.iter().filter(|it| it.kv.mod_revision >= next).cloned());
+            let Some(event) = events.last() else {
+                dropped += 1;
+                continue;
+            };
+            if let Some(watcher) = self.watchers.get_mut(&response.watch_id).filter(|_| !response.fragment) {
+                watcher.next = event.kv.mod_revision + 1;
+            }
+            ready.push_back(WatchResponse { events: events.into(), ..response }.into());
+        }
+        dropped
     }
 
     /// The node responds to each creation once, and in order.
@@ -189,7 +227,8 @@ impl Ledger {
         }
         let next = if request.start_revision == 0 { response.revision + 1 } else { request.start_revision };
         let encoded = wire::encode(request).into();
-        self.watchers.insert(response.watch_id, Watcher { encoded, next, ordinal });
+        let start_with_previous = request.prev_kv.then_some(request.start_revision);
+        self.watchers.insert(response.watch_id, Watcher { encoded, next, start_with_previous, ordinal });
     }
 
     /// Records a position, all of whose responses have been received.
@@ -210,7 +249,7 @@ impl Ledger {
     /// Returns whether a member with this compaction could continue every watcher.
     pub(super) fn survives(&mut self, compact_revision: i64) -> bool {
         self.apply_position();
-        self.watchers.values().all(|watcher| watcher.next >= compact_revision)
+        self.watchers.values().all(|watcher| watcher.resumes_at() >= compact_revision)
     }
 
     /// Prepares the requests that rebuild the stream at another member.

@@ -102,8 +102,8 @@ impl Sending {
     }
 
     fn receive(&mut self, batch: WatchBatch, ready: &mut VecDeque<WatchBatch>) -> Result<(), Error> {
-        if !self.ledger.receive(batch, ready) {
-            self.send(Control::Credit(1), None)?;
+        if let dropped @ 1.. = self.ledger.receive(batch, ready) {
+            self.send(Control::Credit(dropped), None)?;
         }
         self.flush(None)
     }

@@ -94,8 +94,8 @@ impl Member {
 
 #[test]
 fn each_watcher_keeps_its_id_and_gets_each_event_once() {
-    for seed in 0..200 {
-        let mut rng = Rng::new(seed);
+    for seed in 0..400 {
+        let (mut rng, prev_kv) = (Rng::new(seed), seed % 2 == 1);
         let (mut history, mut member, mut ledger) = (History(1), Member::new(), Ledger::default());
         let (mut ready, mut starts, mut cancelled) = (VecDeque::new(), Vec::new(), BTreeSet::new());
         for _ in 0..300 {
@@ -107,6 +107,7 @@ fn each_watcher_keeps_its_id_and_gets_each_event_once() {
                         key,
                         start_revision,
                         fragment: rng.chance(1, 2),
+                        prev_kv,
                         ..Default::default()
                     };
                     ledger.push(Control::Create(Caller::Anonymous, request));
@@ -130,7 +131,7 @@ fn each_watcher_keeps_its_id_and_gets_each_event_once() {
             }
         }
         (0..1000).for_each(|_| member.step(&history, &mut ledger, &mut ready));
-        assert!(ledger.survives(history.0 + 1), "seed {seed}: a quiet watcher is behind");
+        assert!(ledger.survives(history.0 + i64::from(!prev_kv)), "seed {seed}: a quiet watcher is behind");
         assert!(ledger.pending.is_empty() && ledger.progress == Progress::Answered, "seed {seed}");
 
         let responses: Vec<_> = ready.iter().flat_map(WatchBatch::responses).collect();
@@ -155,5 +156,20 @@ fn each_watcher_keeps_its_id_and_gets_each_event_once() {
                 "seed {seed}, watcher {id}: {got:?}"
             );
         }
+    }
+}
+
+#[test]
+fn a_watcher_with_previous_values_resumes_before_its_next_revision_unless_it_starts_there() {
+    for (prev_kv, start_revision, expected) in [(false, 0, 11), (true, 0, 10), (true, 11, 11)] {
+        let (mut ledger, ready) = (Ledger::default(), &mut VecDeque::new());
+        let request = WatchCreateRequest { key: "a".into(), prev_kv, start_revision, ..Default::default() };
+        ledger.push(Control::Create(Caller::Anonymous, request));
+        Member::new().step(&History(10), &mut ledger, ready);
+        assert!(ledger.survives(expected) && !ledger.survives(expected + 1));
+
+        ledger.restart();
+        let Some(Control::Create(_, resumed)) = ledger.next_request() else { panic!("the watcher resumes") };
+        assert_eq!(resumed.start_revision, expected);
     }
 }

@@ -6,22 +6,6 @@ use super::tally::Harm::{self, *};
 #[rustfmt::skip]
 pub(super) const KNOWN: &[Known] = &[
     Known {
-        reason: "Behind a cut or saturated link, these clients' requests and streams wait, as on etcd. Cairn 0.4.0 \
-                 moves them with errors, which harm the same clients in short faults.",
-        cases: &["sick.cut", "sick.snapshot"],
-        cells: &["go-interceptors", "jetcd", "jetcd-pick-first", "json", "python"],
-        harms: &[FailedRequests, LostLease, Silence],
-        than: "Cairn 0.4.0",
-    },
-    Known {
-        reason: "A watch that requires a leader ends when no member has one, as on etcd. Cairn 0.4.0 keeps it from its \
-                 client by referring it again and again.",
-        cases: &["cut.all.12s"],
-        cells: &["go-require-leader"],
-        harms: &[EndedWatch],
-        than: "Cairn 0.4.0",
-    },
-    Known {
         reason: "A leader of etcd that is cut off acknowledges renewals for two more seconds, so Patroni starts to wait \
                  later. Cairn asks a quorum first, because another leader may have ended the lease.",
         cases: &["sick.cut.leader.3"],

@@ -13,7 +13,6 @@ use cairn_guest::{Answer, Call, Route};
 use cairn_machine::world::now;
 use cairn_sim::checks::history::check_scripts;
 use cairn_sim::history::{Reply, convert};
-use cairn_sim::judge::HOSTS;
 use cairn_sim::time::{MS, SECOND};
 use cairn_sim::workload::script::{Completion, ScriptHistory};
 use cairn_sim::workload::{Generator, avoid_differences_of_etcd, draw_script};
@@ -171,9 +170,7 @@ impl Run {
 
     /// Sends a request and records it. Returns its number, and the reply if the outcome is known.
     async fn operate(&self, era: &Era, client: u64, mut request: Request) -> (u64, Option<Reply>) {
-        // 0.3.0 sorts as etcd does.
-        let has_previous = (0..HOSTS).any(|host| self.host(host).release == Release::Previous);
-        if self.is_in_transition.get() || has_previous {
+        if self.is_in_transition.get() {
             avoid_differences_of_etcd(&mut request);
         }
         let ((mut route, host), call) = (self.draw_route(), now());

@@ -500,7 +500,7 @@ impl Serve {
                 executor.run_next_inline(method.is_some() || is_grpc && Direct::renews_leases(&request));
                 // Direct calls are short and frequent, so they do not count as open streams.
                 let is_tracked = tracks_all_calls || method.is_none();
-                let busy = is_tracked.then(|| http1::start_request(slot.clone(), request.uri().path()));
+                let busy = is_tracked.then(|| http1::start_request(slot.clone(), request.method()));
                 let delivery = Delivery::of(request.uri().path(), request.headers());
                 let door = if is_early { serve.closed_door() } else { None };
                 let held = door.map(|door| Box::pin(door.hold_request(&request)));

@@ -1,7 +1,8 @@
 //! Lets hyper serve two kinds of HTTP/1 client that Go's server accepts.
 //!
 //! - A client may close its sending side after the request, as `nc -N` does. hyper would drop the request, or with
-//!   its option `half_close` never notice that the client of a watch has left. Here hyper sees the end a little later.
+//!   its option `half_close` never notice that the client of a watch has left. Here hyper sees the end a little later,
+//!   if the request only reads.
 //! - A header may continue on an indented line, as certificates from nginx do. Its line ends become spaces.
 //!
 //! Invariant: a request's body and the bytes of an upgraded connection pass unchanged.
@@ -13,6 +14,7 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use http::Method;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
@@ -55,10 +57,9 @@ impl<S> LenientStream<S> {
     }
 }
 
-/// Marks the start of a request. A client that has left must not acquire a lock or win an election.
-pub(super) fn start_request(slot: Arc<Slot>, path: &str) -> Busy {
-    slot.is_acquiring
-        .store(path.ends_with("/lock/lock") || path.ends_with("/election/campaign"), Ordering::Relaxed);
+/// Marks the start of a request. A client that has left must not write or acquire a lock.
+pub(super) fn start_request(slot: Arc<Slot>, method: &Method) -> Busy {
+    slot.ends_with_client.store(!method.is_safe(), Ordering::Relaxed);
     slot.busy()
 }
 
@@ -97,7 +98,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for LenientStream<S> {
             if buf.filled().len() == start + this.held.len() {
                 buf.set_filled(start);
                 ready!(read)?;
-                if (this.is_unanswered || slot.is_busy()) && !slot.is_acquiring.load(Ordering::Relaxed) {
+                if (this.is_unanswered || slot.is_busy()) && !slot.ends_with_client.load(Ordering::Relaxed) {
                     ready!(this.linger.get_or_insert_with(|| Box::pin(sleep(LINGER))).as_mut().poll(cx));
                 }
                 break;
@@ -165,11 +166,10 @@ mod tests {
     use crate::fair::Source;
 
     #[tokio::test]
-    async fn only_a_wait_for_a_lock_ends_at_once_when_its_client_leaves() {
-        for (path, ends) in [("/health", false), ("/v3/lock/lock", true), ("/v3beta/election/campaign", true)]
-        {
+    async fn only_a_write_ends_at_once_when_its_client_leaves() {
+        for (method, ends) in [(Method::GET, false), (Method::POST, true), (Method::PUT, true)] {
             let slot = Slots::new(1, WhenFull::Wait).take(Source::new(None)).await;
-            let _busy = start_request(slot.clone(), path);
+            let _busy = start_request(slot.clone(), &method);
             assert_eq!(
                 LenientStream::new(&b""[..], Some(slot)).read(&mut [0; 9]).now_or_never().is_some(),
                 ends

@@ -65,7 +65,7 @@ pub struct Slot {
     /// An upgraded connection carries another protocol, and is never idle.
     is_upgraded: AtomicBool,
     /// Whether the latest request must end as soon as its client leaves.
-    pub(super) is_acquiring: AtomicBool,
+    pub(super) ends_with_client: AtomicBool,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -141,7 +141,7 @@ impl Slots {
             source,
             requests,
             is_upgraded: AtomicBool::new(false),
-            is_acquiring: AtomicBool::new(false),
+            ends_with_client: AtomicBool::new(false),
             _permit,
         });
         let mut taken = lock(&self.taken);

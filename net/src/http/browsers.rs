@@ -7,13 +7,13 @@
 use std::net::IpAddr;
 
 use axum::response::Response;
-use http::{HeaderMap, Request, StatusCode, header};
+use http::{Request, StatusCode, header};
 
 use crate::http_response::error;
 use crate::routes::Encrypted;
 
 /// These paths show no data, and monitors that pose as browsers call them under any name.
-const PROBES: [&str; 5] = ["/health", "/livez", "/readyz", "/metrics", "/version"];
+const PROBES: [&str; 6] = ["/health", "/livez", "/readyz", "/metrics", "/version", "/proxy/"];
 
 /// The web pages that may use a port. The default trusts only the port's own pages, under an IP address or `localhost`.
 #[derive(Clone, Debug, Default)]
@@ -28,6 +28,10 @@ impl Browsers {
     /// Returns the response to a request that an untrusted page may have sent.
     pub(crate) fn refusal<B>(&self, request: &Request<B>) -> Option<Response> {
         if let Some(origin) = request.headers().get(header::ORIGIN) {
+            // Libraries for WebSockets send a URL here, whereas a browser never adds a path.
+            if origin.to_str().is_ok_and(|origin| authority(origin).contains('/')) {
+                return None;
+            }
             if is_listed(&self.origins, origin.to_str().unwrap_or_default()) {
                 return None;
             }
@@ -36,14 +40,14 @@ impl Browsers {
             }
         }
         let host = request_host(request);
-        let may_be_rebound = is_from_browser(request.headers())
+        let may_be_rebound = is_from_browser(request)
             && request.extensions().get::<Encrypted>().is_none()
             && !PROBES.iter().any(|probe| request.uri().path().starts_with(probe))
             && !self.knows(host_name(host));
         may_be_rebound.then(|| {
             let name = host_name(host);
             let text =
-                format!("The host name {name:?} is not accepted from a browser: add it to --host-whitelist.");
+                format!("The host name {name:?} is not accepted from a browser: add its origin to --cors.");
             error(StatusCode::FORBIDDEN, &text)
         })
     }
@@ -81,15 +85,17 @@ pub(super) fn host_name(host: &str) -> &str {
 }
 
 /// A page cannot remove any of these signs: its origin, the browser's languages, and the user agent of a WebSocket.
-fn is_from_browser(headers: &HeaderMap) -> bool {
+/// Only a read can lack the origin.
+fn is_from_browser<B>(request: &Request<B>) -> bool {
+    let headers = request.headers();
     let agent = headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
     // Libraries for WebSockets send an origin too.
     let has_origin = headers.contains_key(header::ORIGIN) && !headers.contains_key(header::UPGRADE);
     // Node sends languages too, with a header that no browser sends without `Sec-Fetch-Site`, and that no page can set.
     let is_node = headers.contains_key("sec-fetch-mode") && !headers.contains_key("sec-fetch-site");
-    has_origin
-        || headers.contains_key(header::ACCEPT_LANGUAGE) && !is_node
-        || agent.is_some_and(|agent| agent.contains("Gecko"))
+    let has_other_sign = headers.contains_key(header::ACCEPT_LANGUAGE) && !is_node
+        || agent.is_some_and(|agent| agent.contains("Gecko"));
+    has_origin || has_other_sign && request.method().is_safe()
 }
 
 fn authority(origin: &str) -> &str {
@@ -127,11 +133,13 @@ mod tests {
         };
         let rebound = ("origin", "http://evil.org:2379");
         // The host, the headers, and whether the default and `listed` serve the request.
-        let cases: &[(&str, &[(&str, &str)], [bool; 2])] = &[
+        type Headers<'a> = &'a [(&'a str, &'a str)];
+        let cases: &[(&str, Headers<'_>, [bool; 2])] = &[
             ("any.name:2379", &[], [true, true]),
             ("any.name:2379", &[LANGUAGE, ("sec-fetch-mode", "cors")], [true, true]),
             ("any.name:2379", &[WEBSOCKET, ("origin", "http://any.name:2379")], [true, true]),
             ("127.0.0.1:2379", &[FIREFOX, ("origin", "http://127.0.0.1:2379")], [true, true]),
+            ("any.name:2379", &[WEBSOCKET, ("origin", "http://localhost/")], [true, true]),
             ("[::1]:2379", &[("origin", "https://[::1]:2379")], [true, true]),
             ("localhost:2379", &[FIREFOX], [true, true]),
             ("m0.example.org", &[("origin", "https://m0.example.org")], [false, true]),
@@ -151,6 +159,15 @@ mod tests {
             let served = [&Browsers::default(), &listed].map(|it| it.refusal(&request).is_none());
             assert_eq!(served, *expected, "{host} {headers:?}");
             assert!(all.refusal(&request).is_none(), "{host} {headers:?}");
+        }
+    }
+
+    #[test]
+    fn a_post_comes_from_a_browser_only_if_it_has_an_origin() {
+        for (header, is_served) in [(LANGUAGE, true), (("origin", "http://evil.org"), false)] {
+            let mut request = request("evil.org", "/v3/kv/put", &[header]);
+            *request.method_mut() = http::Method::POST;
+            assert_eq!(Browsers::default().refusal(&request).is_none(), is_served);
         }
     }
 

@@ -136,7 +136,10 @@ impl Views for StoreViews {
             }
         })?;
         let left = plan.size();
-        Ok((left, Box::new(Chunks { chunks: readers.park(revision, chunks), chunk: Bytes::new(), left })))
+        Ok((
+            left,
+            Box::new(Chunks { chunks: readers.park_snapshot(revision, chunks), chunk: Bytes::new(), left }),
+        ))
     }
 }
 

@@ -12,6 +12,9 @@ use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+/// A backup's destination may pause, and on a slow link the socket's buffers hide its progress for seconds.
+const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(30);
+
 /// The waiting readers of one member. Clones share them.
 #[derive(Clone, Default)]
 pub struct Readers(Arc<Mutex<Register>>);
@@ -29,6 +32,8 @@ struct Waiting {
     /// The revision of the view.
     revision: i64,
     since: Duration,
+    /// A shorter wait does not count.
+    patience: Duration,
     state: Box<dyn Any + Send>,
 }
 
@@ -39,13 +44,30 @@ pub struct Parked<T> {
     state: PhantomData<fn() -> T>,
 }
 
+impl Register {
+    /// Returns the tickets and the waits that count, the longest first.
+    fn waits(&self) -> impl Iterator<Item = (u64, Duration)> {
+        let counting = self.waiting.iter().filter(|(_, it)| self.clock - it.since >= it.patience);
+        counting.map(|(ticket, it)| (*ticket, self.clock - it.since))
+    }
+}
+
 impl Readers {
     /// Registers a reader that starts to wait. `state` must own all its references to a view of `revision`.
     pub fn park<T: Send + 'static>(&self, revision: i64, state: T) -> Parked<T> {
+        self.park_with(Duration::ZERO, revision, state)
+    }
+
+    /// Like [`Self::park`], for the download of a snapshot.
+    pub fn park_snapshot<T: Send + 'static>(&self, revision: i64, state: T) -> Parked<T> {
+        self.park_with(SNAPSHOT_PATIENCE, revision, state)
+    }
+
+    fn park_with<T: Send + 'static>(&self, patience: Duration, revision: i64, state: T) -> Parked<T> {
         let mut register = self.lock();
         register.last_ticket += 1;
         let (ticket, since) = (register.last_ticket, register.clock);
-        register.waiting.insert(ticket, Waiting { revision, since, state: Box::new(state) });
+        register.waiting.insert(ticket, Waiting { revision, since, patience, state: Box::new(state) });
         Parked { readers: self.clone(), ticket, state: PhantomData }
     }
 
@@ -53,18 +75,22 @@ impl Readers {
         self.lock().clock += elapsed;
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lock().waiting.is_empty()
+    }
+
     /// Returns the two longest waits.
     pub(crate) fn longest_waits(&self) -> [Option<Duration>; 2] {
         let register = self.lock();
-        let mut waits = register.waiting.values().map(|waiting| register.clock - waiting.since);
+        let mut waits = register.waits().map(|(_, wait)| wait);
         [waits.next(), waits.next()]
     }
 
     /// Ends the older half of the readers that have waited for `wait_min`, or the only such reader. Returns their number.
     pub(crate) fn end_stalled(&self, wait_min: Duration) -> usize {
         self.end(|register| {
-            let stalled = register.waiting.iter().take_while(|(_, it)| register.clock - it.since >= wait_min);
-            let mut tickets: Vec<u64> = stalled.map(|(ticket, _)| *ticket).collect();
+            let stalled = register.waits().take_while(|(_, wait)| *wait >= wait_min);
+            let mut tickets: Vec<u64> = stalled.map(|(ticket, _)| ticket).collect();
             tickets.truncate((tickets.len() / 2).max(1));
             tickets
         })
@@ -100,20 +126,20 @@ impl Readers {
 impl<T: Send + 'static> Parked<T> {
     /// Ends the wait and returns the state, unless the member has ended the reader.
     pub fn resume(self) -> Option<T> {
-        self.take().map(|(_, state)| state)
+        self.take().map(|(.., state)| state)
     }
 
     /// Uses the state and starts another wait, unless the member has ended the reader.
     pub fn with<R>(&mut self, work: impl FnOnce(&mut T) -> R) -> Option<R> {
-        let (revision, mut state) = self.take()?;
+        let (patience, revision, mut state) = self.take()?;
         let result = work(&mut state);
-        *self = self.readers.park(revision, state);
+        *self = self.readers.park_with(patience, revision, state);
         Some(result)
     }
 
-    fn take(&self) -> Option<(i64, T)> {
-        let Waiting { revision, state, .. } = self.readers.take(self.ticket)?;
-        Some((revision, *state.downcast().expect("a ticket has the type of its state")))
+    fn take(&self) -> Option<(Duration, i64, T)> {
+        let Waiting { patience, revision, state, .. } = self.readers.take(self.ticket)?;
+        Some((patience, revision, *state.downcast().expect("a ticket has the type of its state")))
     }
 }
 

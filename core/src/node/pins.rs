@@ -14,7 +14,7 @@ use crate::mvcc::Readers;
 
 /// A reader that has waited for this long is stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
-/// The only stalled reader gets more time, because it may be a backup whose destination pauses.
+/// The only stalled reader gets more time, because it pins at most one database.
 const ONLY_STALLED_AFTER: Duration = Duration::from_secs(30);
 /// Above this multiple of the budget, readers are ended whether or not they are stalled.
 const LIMIT_FACTOR: u64 = 4;
@@ -54,7 +54,7 @@ impl Pins {
     pub(crate) fn tick(&mut self, replica: &Replica, has_full_disk: bool) -> Option<Eviction> {
         let (config, store) = (&replica.config, replica.state.store());
         store.readers().advance_clock(config.heartbeat);
-        if self.is_evicting || store.readers().longest_waits()[0].is_none() {
+        if self.is_evicting || store.readers().is_empty() {
             return None;
         }
         let eviction = Eviction {

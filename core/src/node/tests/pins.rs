@@ -86,6 +86,23 @@ fn a_reader_that_advances_outlives_the_stalled_ones() {
 }
 
 #[test]
+fn snapshots_may_advance_in_bursts() {
+    let mut member = Member::start();
+    let mut snapshots = [(); 3].map(|()| {
+        let view = member.reader().resume().unwrap();
+        let snapshot = view.readers().clone().park_snapshot(view.revision(), view);
+        member.rewrite();
+        snapshot
+    });
+    for _ in 0..3 {
+        member.cluster.run(20 * SECOND);
+        snapshots.iter_mut().for_each(|snapshot| snapshot.with(|_| ()).unwrap());
+    }
+    member.cluster.run(35 * SECOND);
+    assert_eq!(survivors(snapshots), [false, false, true]);
+}
+
+#[test]
 fn readers_that_advance_slowly_cannot_grow_the_file_without_a_limit() {
     let mut member = Member::start();
     let mut readers = Vec::new();

@@ -177,7 +177,7 @@ async fn save_as(client: &Client, SaveArgs { words, allow_outdated }: &SaveArgs)
     log::client("info", "created temporary db file", &[("path", &unfinished.path().to_string_lossy())]);
     log::client("info", "fetching snapshot", &[("endpoint", endpoint)]);
     // The default timeout would be too short for a large database.
-    let saved = if client.global.environment.has_command_timeout && Compat::V3_4.applies() {
+    let saved = if client.global.environment.has_command_timeout {
         timeout_at(client.deadline(), save(client, endpoint, file, *allow_outdated))
             .await
             .unwrap_or_else(|_| Err(CtlError::deadline()))
@@ -209,13 +209,22 @@ pub(crate) async fn save(
     mut file: File,
     allow_outdated: bool,
 ) -> Outcome<String> {
-    let pool = client.connect_one(endpoint).await?;
-    let mut maintenance = MaintenanceClient::new(pool).max_decoding_message_size(usize::MAX);
+    let begin = async |request| -> Outcome<_> {
+        let pool = client.connect_one(endpoint).await?;
+        Ok(MaintenanceClient::new(pool).max_decoding_message_size(usize::MAX).snapshot(request).await?)
+    };
     let mut request = tonic::Request::new(pb::SnapshotRequest {});
-    if allow_outdated {
+    let response = if allow_outdated {
         request.metadata_mut().insert(ALLOW_OUTDATED, MetadataValue::from_static("true"));
-    }
-    let mut parts = maintenance.snapshot(request).await?.into_inner();
+        let silent = "the member does not respond. If it is down, or has found no quorum since its start, \
+                      run cairnctl snapshot export on its data directory";
+        timeout_at(client.deadline(), begin(request))
+            .await
+            .map_err(|_| CtlError::new(EXIT_INTERRUPTED, silent))?
+    } else {
+        begin(request).await
+    };
+    let mut parts = response?.into_inner();
     let (mut size, mut version, progress) = (0, String::new(), Progress::bytes());
     while let Some(part) = parts.message().await? {
         file.write_all(&part.blob)?;

@@ -24,6 +24,15 @@ fn a_snapshot_without_a_quorum_needs_the_flag() {
     assert!(error.contains("--allow-outdated") && !file.exists(), "{error}");
     ctl(&url, &format!("snapshot save --allow-outdated {}", file.display()));
     assert_eq!(ctl(&url, &format!("snapshot status {}", file.display())).split(", ").nth(1), Some("2"));
+
+    cluster.members[0].kill();
+    cluster.members[0].spawn().unwrap();
+    for (flag, reason) in
+        [("--allow-outdated", "snapshot export"), ("--command-timeout=1s", "deadline exceeded")]
+    {
+        let error = try_ctl(&url, &format!("snapshot save {flag} {}", file.display())).unwrap_err();
+        assert!(error.contains(reason), "{error}");
+    }
 }
 
 #[test]

@@ -278,12 +278,16 @@ async fn add(client: &Client, args: AddArgs) -> Outcome {
 }
 
 pub(crate) fn new_password(name: &str, how: &Interactive) -> Outcome<String> {
-    if !how.interactive {
-        return read_password_line();
-    }
-    let password = read_password(&format!("Password of {name}: "))?;
+    let password = if how.interactive {
+        read_password(&format!("Password of {name}: "))?
+    } else {
+        read_password_line()?
+    };
     if password.is_empty() {
         return Err(CtlError::args("empty password"));
+    }
+    if !how.interactive {
+        return Ok(password);
     }
     let again = read_password(&format!("Type password of {name} again for confirmation: "))?;
     if password == again { Ok(password) } else { Err(CtlError::args("given passwords are different")) }

@@ -31,8 +31,11 @@ fn a_new_user_has_exactly_the_given_password() {
 fn a_missing_password_is_not_an_empty_one() {
     let cluster = Side::Cairn.start(1, &["--bcrypt-cost=4"]);
     let url = cluster.client_url(0);
-    let add = run_with_input(&mut Tool::Cairnctl.command_at(&url, "user add ann --interactive=false"), "");
-    assert!(add.into_result().unwrap_err().contains("empty password"));
+    for input in ["", "\n"] {
+        let add =
+            run_with_input(&mut Tool::Cairnctl.command_at(&url, "user add ann --interactive=false"), input);
+        assert!(add.into_result().unwrap_err().contains("empty password"));
+    }
     assert_eq!(ctl(&url, "user list"), "");
 }
 

@@ -367,8 +367,8 @@ fn load_with(
     };
     let built = match path {
         "" => from_flags_and_variables(&values, env, default_host),
-        path => from_file(path, read_file, default_host).and_then(|(mut config, notices)| {
-            overridden::apply(&values, env, path, &mut config)?;
+        path => from_file(path, read_file, default_host).and_then(|(file, (mut config, notices))| {
+            overridden::apply(&values, env, (path, &file), &mut config)?;
             Ok((config, notices))
         }),
     };
@@ -406,11 +406,11 @@ fn from_flags_and_variables(
     })
 }
 
-fn from_file(
-    path: &str,
+fn from_file<'a>(
+    path: &'a str,
     read_file: &dyn Fn(&str) -> io::Result<String>,
     default_host: &dyn Fn() -> io::Result<IpAddr>,
-) -> Result<Built, ConfigError> {
+) -> Result<(yaml::File<'a>, Built), ConfigError> {
     let text = read_file(path).map_err(|error| ConfigError::new(open_error(path, &error)))?;
     let file = yaml::File::parse(path, &text)?;
     let build = |skipped: &[&str]| {
@@ -426,7 +426,8 @@ fn from_file(
         misread::keep_directories(&file, &mut config, &mut notices, &misread::has_files);
         Ok((config, notices))
     };
-    retired::tolerate(|flag| file.source(flag), build)
+    let built = retired::tolerate(|flag| file.source(flag), build)?;
+    Ok((file, built))
 }
 
 /// Returns the source address of the default route. Connecting a UDP socket sends nothing, but makes the

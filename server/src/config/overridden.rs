@@ -5,39 +5,47 @@
 
 use std::collections::BTreeMap;
 
+use super::table::{FLAGS, Flag};
 use super::values::Values;
-use super::{Comparison, Config, ConfigError, env, table, yaml_keys};
+use super::{Comparison, Config, ConfigError, env, yaml, yaml_keys};
 
-/// The names of the settings that count beside a file.
-const SETTINGS: [&str; 6] =
-    ["dry-run", "dry-run-successor", "archive-url", "backup-dir", "audit-log", "client-cert-allowed-cn"];
+/// Returns whether a setting asks for a backup or a restriction, or changes one.
+fn is_protection(flag: &Flag) -> bool {
+    flag.section == "Backups" || matches!(flag.name, "audit-log" | "client-cert-allowed-cn")
+}
 
 /// Applies the flags and variables of a dry run to the `config` from the file at `path`.
 ///
 /// # Errors
-/// One of the variables is invalid, or the file lacks a service that a flag or a variable requests.
+/// One of the variables is invalid, or the file lacks a protection that a flag or a variable sets.
 pub(super) fn apply(
     flags: &Values,
     variables: &BTreeMap<String, String>,
-    path: &str,
+    (path, file): (&str, &yaml::File<'_>),
     config: &mut Config,
 ) -> Result<(), ConfigError> {
-    let flag = |name| table::find(name).expect("the table has all these settings");
+    let counts = |flag: &Flag| is_protection(flag) || matches!(flag.name, "dry-run" | "dry-run-successor");
     let mut variables = variables.clone();
-    variables.retain(|key, _| SETTINGS.iter().any(|name| !flags.is_set(name) && flag(name).env() == *key));
+    variables.retain(|key, _| {
+        FLAGS.iter().any(|flag| counts(flag) && !flags.is_set(flag.name) && flag.env() == *key)
+    });
     let mut values = flags.clone();
     env::apply(&mut values, &variables, &mut Vec::new())?;
     config.dry_run |= values.bool("dry-run");
     config.dry_run_successor =
         Comparison::parse(values.str("dry-run-successor")).or(config.dry_run_successor);
-    for (name, is_in_file) in [
-        ("archive-url", config.archive.is_some()),
-        ("backup-dir", config.backup.is_some()),
-        ("audit-log", config.audit_log.is_some()),
-        ("client-cert-allowed-cn", !config.client_tls.options.allowed_common_names.is_empty()),
-    ] {
+    for flag in FLAGS.iter().filter(|flag| is_protection(flag)) {
+        let name = flag.name;
+        // An empty value in the file turns a service off.
+        let is_in_file = match name {
+            "archive-url" => config.archive.is_some(),
+            "backup-dir" => config.backup.is_some(),
+            "audit-log" => config.audit_log.is_some(),
+            "client-cert-allowed-cn" => !config.client_tls.options.allowed_common_names.is_empty(),
+            _ => file.source(flag).is_some(),
+        };
         if let Some(source) = values.source(name).filter(|_| !is_in_file && !values.str(name).is_empty()) {
-            let key = yaml_keys::keys(flag(name)).next().unwrap_or(name);
+            let key = yaml_keys::keys(flag).next().unwrap_or(name);
             return Err(ConfigError::new(format!("{source} has no effect beside a configuration file"))
                 .note(format!("remove it, or set the key {key} in {path}")));
         }
@@ -57,7 +65,7 @@ mod tests {
             ("audit-log", "audit-log"),
             ("client-cert-allowed-cn", "client-transport-security.allowed-cn"),
         ] {
-            let (flag, variable) = (format!("--{name}=x"), super::table::find(name).unwrap().env());
+            let (flag, variable) = (format!("--{name}=x"), super::super::table::find(name).unwrap().env());
             let files = [("f", "name: a")];
             for loaded in [
                 run_env(&["--config-file=f", &flag], &[], &files),
@@ -70,6 +78,8 @@ mod tests {
         let env = [("ETCD_BACKUP_DIR", "x"), ("ETCD_ARCHIVE_URL", ""), ("ETCD_SNAPSHOT_COUNT", "many")];
         let (config, _) = config(run_env(&["--config-file=f"], &env, &[("f", "backup-dir: b")]));
         assert_eq!(config.backup.unwrap().directory.to_str(), Some("b"));
+        let loaded = run_env(&["--config-file=f", "--backup-command=true"], &[], &[("f", "backup-dir: b")]);
+        assert!(exit(loaded).2.contains("set the key backup-command in f"));
     }
 
     #[test]

@@ -210,6 +210,11 @@ pub(super) fn backup(values: &Values) -> Result<Option<BackupOptions>, ConfigErr
             None => Ok(None),
         };
     }
+    if values.str("backup-dir").contains("://") {
+        return Err(
+            values.error("backup-dir", "--backup-dir takes a directory; for a bucket, use --archive-url")
+        );
+    }
     let schedule = Schedule::parse(values.str("backup-schedule"))
         .map_err(|error| values.error("backup-schedule", format!("--backup-schedule {error}")))?;
     let keep = usize::try_from(values.uint("backup-keep")).unwrap_or(usize::MAX);

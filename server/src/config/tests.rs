@@ -182,6 +182,7 @@ fn service_flags_are_parsed_and_require_their_companions() {
     assert_eq!(config.proxy.dns_user, Some(("bob".to_owned(), "a:b".to_owned())));
     for (args, want) in [
         (&["--backup-keep=3"][..], "--backup-keep needs --backup-dir"),
+        (&["--backup-dir=s3://b/x"], "--backup-dir takes a directory; for a bucket, use --archive-url"),
         (&["--backup-dir=/b", "--backup-keep=0"], "--backup-keep must be at least 1"),
         (&["--archive-unencrypted"], "--archive-unencrypted needs --archive-url"),
         (

@@ -3,11 +3,11 @@
 //! **Invariant:** an outage of the storage stops no member that has used it before. The storage may itself depend on the cluster.
 //! A wrong host or port looks like an outage, so an empty file beside the database records each URL that has worked.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairn_archive::Shared;
-use cairn_bucket::{CheckError, Store};
+use cairn_bucket::{CheckError, Location, Store};
 use cairn_datadir::data_dir::{DataDir, private_file, sync_parent};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -54,15 +54,19 @@ pub(crate) async fn check(
 ) -> Result<Storage, Unusable> {
     let store = Store::open(&options.store).map_err(Unusable::Refused)?;
     let has_worked = record(options, dir).exists();
+    let known_directory = match &options.store.location {
+        Location::Directory(path) if has_worked => Some(path.clone()),
+        _ => None,
+    };
     let (done, tried) = oneshot::channel();
     // A hung mount blocks its thread for good, and the process's runtime would wait for that thread at the exit.
     spawn("archive-check", async move || {
         let deadline = Instant::now() + TIMEOUT;
-        let mut result = timeout_at(deadline, attempt(&store, access)).await;
+        let mut result = timeout_at(deadline, attempt(&store, known_directory.as_deref(), access)).await;
         for _ in 1..ATTEMPTS {
             if !has_worked && matches!(result, Ok(Err(CheckError::Failed(_)))) {
                 sleep(RETRY_PAUSE).await;
-                result = timeout_at(deadline, attempt(&store, access)).await;
+                result = timeout_at(deadline, attempt(&store, known_directory.as_deref(), access)).await;
             }
         }
         let _ = done.send(result);
@@ -77,8 +81,14 @@ pub(crate) async fn check(
     }
 }
 
-async fn attempt(store: &Store, access: Access) -> Result<(), CheckError> {
+async fn attempt(store: &Store, known_directory: Option<&Path>, access: Access) -> Result<(), CheckError> {
     store.check_reading().await?;
+    // A write would create the directory again, on whichever disk has the mount point.
+    if let Some(path) = known_directory.filter(|path| matches!(path.try_exists(), Ok(false))) {
+        let text =
+            format!("{} is gone; mount its volume, or create it to begin a new archive", path.display());
+        return Err(CheckError::Refused(cairn_archive::Error::Refused(text)));
+    }
     match access {
         Access::Read => Ok(()),
         Access::Write => store.check_writing().await,

@@ -365,9 +365,10 @@ fn an_outage_stops_no_member_that_has_used_the_archive() {
         files(&member.data_dir).into_iter().find(|file| file.to_string_lossy().contains("db.archive-"))
     });
     member.terminate().unwrap();
-    // A cycle of links fails each request, as a lost network mount does.
     let root = archive.path("archive");
     fs::rename(&root, archive.path("away")).unwrap();
+    assert!(refusal(member, &[]).contains("is gone; mount its volume") && !root.exists());
+    // A cycle of links fails each request, as a lost network mount does.
     std::os::unix::fs::symlink(&root, &root).unwrap();
     let report = output(member.command().arg("--dry-run"));
     assert!(report.contains("warning: nothing is archived until"), "{report}");

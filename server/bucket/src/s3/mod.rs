@@ -162,10 +162,9 @@ impl S3 {
         loop {
             let request = || self.plain.list_paginated(prefix.as_deref(), options.clone());
             let page = self.retries.run("list", path, request).await.map_err(|error| match error.kind() {
-                ErrorKind::NotFound => io::Error::new(
-                    ErrorKind::NotADirectory,
-                    format!("{error} (the bucket must exist, and the endpoint must not name it)"),
-                ),
+                ErrorKind::NotFound => io::Error::other(format!(
+                    "{error} (the bucket must exist, and the endpoint must not name it)"
+                )),
                 _ => error,
             })?;
             add(page.result);

@@ -169,7 +169,7 @@ impl Jwt {
     /// An option or a key is missing or invalid. The message is etcd's.
     pub fn open(options: JwtOptions) -> Result<Self, String> {
         let method = Method::named(&options.method).ok_or("auth: invalid auth options")?;
-        let keys = read_keys(method, read_files(&options)?)?;
+        let keys = read_keys(method, &options, read_files(&options)?)?;
         Ok(Self { options, method, keys: RwLock::new(keys) })
     }
 
@@ -179,7 +179,7 @@ impl Jwt {
         if self.keys.read().unwrap_or_else(PoisonError::into_inner).files == files {
             return;
         }
-        match read_keys(self.method, files) {
+        match read_keys(self.method, &self.options, files) {
             Ok(keys) => {
                 let mut current = self.keys.write().unwrap_or_else(PoisonError::into_inner);
                 *current = Keys { generation: current.generation + 1, ..keys };
@@ -280,9 +280,12 @@ fn read_files(options: &JwtOptions) -> Result<Vec<Vec<u8>>, String> {
     Ok(vec![read(&options.private_key)?, read(&options.public_key)?])
 }
 
-fn read_keys(method: Method, files: Vec<Vec<u8>>) -> Result<Keys, String> {
+fn read_keys(method: Method, options: &JwtOptions, files: Vec<Vec<u8>>) -> Result<Keys, String> {
     let (private, public) = (&files[0], &files[1]);
-    let rejected = |what: &str| format!("auth: the {what} key cannot be read");
+    let rejected = |what: &str| {
+        let file = if what == "private" { &options.private_key } else { &options.public_key };
+        format!("auth: the {what} key in {} cannot be read", file.clone().unwrap_or_default().display())
+    };
     let parse = |what, pem| Pem::parse(pem).map_err(|error| format!("{}: {error}", rejected(what)));
     let missing = || "auth: missing key data".to_owned();
     let signer = match method {

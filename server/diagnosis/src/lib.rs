@@ -126,6 +126,7 @@ fn summary(cluster: &Cluster) -> String {
     let is_split = cluster.foreign_endpoints.iter().any(|(relation, _)| *relation == Relation::OtherSide);
     match checks::spare_voters(cluster) {
         _ if is_split => text += " This is only one side of a split.",
+        _ if checks::has_begun_empty(cluster) => text += " The cluster serves nothing.",
         _ if cluster.alarms.iter().any(stops_writes) => text += " The cluster rejects writes.",
         None => {}
         Some(_) if !unknown.is_empty() => {}

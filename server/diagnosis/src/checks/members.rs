@@ -220,6 +220,9 @@ fn member_down(cluster: &Cluster, member: &Member, has_quorum: bool) -> Finding 
     }
     // No observation shows that a member's data is lost, so no command replaces the member.
     let otherwise = match has_quorum {
+        _ if other_history(cluster).is_some() => {
+            "It may have the only copy of another history, so keep its data."
+        }
         true => {
             "Only if its data is lost, start it with --initial-cluster-state=existing, or use cairnctl member replace."
         }

@@ -12,6 +12,7 @@ mod speed;
 mod upkeep;
 
 pub(crate) use self::members::{may_serve_elsewhere, spare_voters};
+pub(crate) use self::modes::has_begun_empty;
 pub use self::refusals::count_failures;
 use crate::finding::Finding;
 use crate::report::Cluster;

@@ -42,7 +42,7 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
     found
 }
 
-pub(super) fn has_begun_empty(cluster: &Cluster) -> bool {
+pub(crate) fn has_begun_empty(cluster: &Cluster) -> bool {
     cluster.reports().any(|(_, report)| condition(report).database == Database::BeganEmpty)
 }
 
@@ -64,6 +64,8 @@ fn of_founding(cluster: &Cluster) -> Option<Finding> {
         return None;
     }
     let others = cluster.members.iter().filter(|member| waiting.iter().all(|it| it.id != member.id));
+    // A running member without a report may be waiting too.
+    let others = others.filter(|member| !member.up || member.report.is_some());
     let others: Vec<&str> = others.map(Member::label).collect();
     let awaited = if others.is_empty() { "each other".to_owned() } else { list(others) };
     let finding = Finding::new(Kind::FoundersAwaited, Critical, format!("The empty members wait for {awaited}"))

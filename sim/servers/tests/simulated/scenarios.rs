@@ -229,14 +229,22 @@ fn flags(index: usize, size: usize, state: &str) -> String {
 
 #[test]
 fn members_that_join_wait_for_the_first_quorum() {
-    simulate(1, async |hosts: [Host; 5]| {
-        for (index, state) in ["new", "new", "existing", "existing", "new"].into_iter().enumerate() {
-            hosts[index].serve(&flags(index, 5, state));
-            sleep(2 * SECOND).await;
-        }
-        hosts[0].put().await;
-        assert_eq!([hosts[2].has_key().await, hosts[3].has_key().await], [Ok(true), Ok(true)]);
-    });
+    // The state `existing` says that the cluster is not new, so the founders count such a member as missing.
+    for allows_missing in [true, false] {
+        simulate(1, async move |hosts: [Host; 5]| {
+            for (index, state) in ["new", "new", "existing", "existing", "new"].into_iter().enumerate() {
+                let flags = flags(index, 5, state);
+                hosts[index].serve(&format!("{flags} --initial-cluster-allow-missing={allows_missing}"));
+                sleep(2 * SECOND).await;
+            }
+            if allows_missing {
+                hosts[0].put().await;
+                assert_eq!([hosts[2].has_key().await, hosts[3].has_key().await], [Ok(true), Ok(true)]);
+            } else {
+                assert!(hosts[0].has_key().await.is_err());
+            }
+        });
+    }
 }
 
 #[test]

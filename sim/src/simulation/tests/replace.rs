@@ -93,6 +93,10 @@ impl Replacement<'_> {
             // After an interruption, the next command starts at once and has not seen the reply.
             let is_interrupted = interrupt_at == Some(steps);
             self.wait(if is_interrupted { MS } else { 3 * SECOND })?;
+            // The learner's snapshot may draw a latency above that wait.
+            if is_add && interrupt_at.is_none() {
+                self.wait(self.sim.world.options.transfer.outlier_max)?;
+            }
             let is_listed = self.status().members.iter().any(|member| member.peer_urls == urls);
             add_was_rejected = !is_interrupted && is_add && old_is_down && !is_listed;
         }

@@ -426,7 +426,7 @@ fn a_lost_root_password_is_reset_on_all_members() {
         try_ctl(&urls[0], "put key value").unwrap();
         assert!(reset("new\n").stderr.contains("has no user root"));
         enable_auth(&urls[0]);
-        assert!(reset("\n").stderr.contains("1 to 72 bytes"));
+        assert!(reset("\n").stderr.contains("empty password"));
 
         reset("new\n").into_result().unwrap();
         let member = &mut cluster.members[0];

@@ -125,7 +125,7 @@ fn stalled_readers_give_up_a_replaced_file_that_exceeds_their_budget() {
         });
         ctl(&url, "defrag");
         // The last stalled reader gets half a minute.
-        let new = unread_calls(ports.client, "Maintenance/Snapshot", 1);
+        let new = unread_calls(ports.client, "KV/RangeStream", 1);
         wait_until("the replaced file is closed", || !has_replaced_file());
         assert_eq!(metric(ports.client, CLOSED), Some(0.0));
         drop((old, new));

@@ -88,7 +88,7 @@ fn the_last_common_name_is_the_user_even_for_streams_opened_before_auth_enable()
         curl(directory, user, &format!(r#"-XPUT -d {{"Level":"INFO"}} {url}/config/local/log {rest}"#))
     };
     assert_eq!([set_level("root", ""), set_level("alice", "")], ["204", "403"]);
-    for relayed in ["-H X-Forwarded-For:127.0.0.1", "-H Origin:http://localhost"] {
+    for relayed in ["-H X-Forwarded-For:127.0.0.1", &format!("-H Origin:{url}")] {
         assert_eq!(set_level("root", relayed), "401", "{relayed}");
     }
 }
@@ -102,7 +102,7 @@ fn a_certificate_names_a_v2_user_only_with_client_cert_auth() {
         assert_eq!(send(r#"users/root -XPUT -d {"user":"root","password":"pw"}"#), "201");
         assert_eq!(send("enable -XPUT"), "200");
         assert_eq!(send("users"), expected, "--client-cert-auth={flag}");
-        for relayed in ["-H X-Forwarded-For:127.0.0.1", "-H Origin:http://localhost"] {
+        for relayed in ["-H X-Forwarded-For:127.0.0.1", &format!("-H Origin:{url}")] {
             assert_eq!(send(&format!("users {relayed}")), "401", "{relayed}");
         }
     }

@@ -9,12 +9,14 @@ use clap::ValueEnum;
 use crate::scenario::parity::site::SICK;
 
 /// The modes in which one member of three or five cannot stay while the others serve.
-pub(super) const NOT_HELD: [(&str, &str); 7] = [
+pub(super) const NOT_HELD: [(&str, &str); 9] = [
     ("database_read_only", "only a member without peers has it"),
     ("listening_for_peers", "only the sole voter has it"),
     ("syncing_log", "only the sole voter has it"),
     ("leaving", "only one of two voters has it"),
     ("migration_target", "all members have it at once"),
+    ("began_empty", "all members have it at once"),
+    ("awaiting_founders", "no member serves yet"),
     ("removed", "the process exits; the fault `learner` passes through it"),
     ("removed_learner", "the process exits; the fault `learner-removed` passes through it"),
 ];

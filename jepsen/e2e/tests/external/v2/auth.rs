@@ -67,7 +67,7 @@ const REQUESTS: &[&str] = &[
 #[test]
 fn users_and_roles() {
     let steps: Vec<Step> = REQUESTS.iter().map(|line| Curl(line)).collect();
-    compare("v2_auth", 1, &["--enable-v2=true"], &steps);
+    compare("v2_auth", 1, super::keys::V2, &steps);
 }
 
 #[test]

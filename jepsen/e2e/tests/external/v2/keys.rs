@@ -3,7 +3,8 @@
 use super::run::Step::{self, Curl, Repeat};
 use super::run::compare;
 
-const V2: &[&str] = &["--enable-v2=true"];
+/// The transcripts include the headers of CORS, which Cairn sends only on request.
+pub(super) const V2: &[&str] = &["--enable-v2=true", "--cors=*"];
 
 fn curls(name: &'static str, lines: &[&'static str]) {
     compare(name, 1, V2, &lines.iter().copied().map(Curl).collect::<Vec<Step>>());

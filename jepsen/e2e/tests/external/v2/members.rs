@@ -23,5 +23,5 @@ fn members_api() {
         format!("/v2/members/123 -XPUT {json} -d '{{\"peerURLs\":[\"http://127.0.0.1:1\"]}}'"),
     ];
     let steps: Vec<Step> = lines.into_iter().map(|line| Curl(line.leak())).collect();
-    compare("v2_members", 1, &["--enable-v2=true"], &steps);
+    compare("v2_members", 1, super::keys::V2, &steps);
 }

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// A backup's destination may pause, and on a slow link the socket's buffers hide its progress for seconds.
-const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(30);
+const SNAPSHOT_GRACE: Duration = Duration::from_secs(30);
 
 /// The waiting readers of one member. Clones share them.
 #[derive(Clone, Default)]
@@ -33,7 +33,7 @@ struct Waiting {
     revision: i64,
     since: Duration,
     /// A shorter wait does not count.
-    patience: Duration,
+    grace: Duration,
     state: Box<dyn Any + Send>,
 }
 
@@ -47,7 +47,7 @@ pub struct Parked<T> {
 impl Register {
     /// Returns the tickets and the waits that count, the longest first.
     fn waits(&self) -> impl Iterator<Item = (u64, Duration)> {
-        let counting = self.waiting.iter().filter(|(_, it)| self.clock - it.since >= it.patience);
+        let counting = self.waiting.iter().filter(|(_, it)| self.clock - it.since >= it.grace);
         counting.map(|(ticket, it)| (*ticket, self.clock - it.since))
     }
 }
@@ -60,14 +60,14 @@ impl Readers {
 
     /// Like [`Self::park`], for the download of a snapshot.
     pub fn park_snapshot<T: Send + 'static>(&self, revision: i64, state: T) -> Parked<T> {
-        self.park_with(SNAPSHOT_PATIENCE, revision, state)
+        self.park_with(SNAPSHOT_GRACE, revision, state)
     }
 
-    fn park_with<T: Send + 'static>(&self, patience: Duration, revision: i64, state: T) -> Parked<T> {
+    fn park_with<T: Send + 'static>(&self, grace: Duration, revision: i64, state: T) -> Parked<T> {
         let mut register = self.lock();
         register.last_ticket += 1;
         let (ticket, since) = (register.last_ticket, register.clock);
-        register.waiting.insert(ticket, Waiting { revision, since, patience, state: Box::new(state) });
+        register.waiting.insert(ticket, Waiting { revision, since, grace, state: Box::new(state) });
         Parked { readers: self.clone(), ticket, state: PhantomData }
     }
 
@@ -131,15 +131,15 @@ impl<T: Send + 'static> Parked<T> {
 
     /// Uses the state and starts another wait, unless the member has ended the reader.
     pub fn with<R>(&mut self, work: impl FnOnce(&mut T) -> R) -> Option<R> {
-        let (patience, revision, mut state) = self.take()?;
+        let (grace, revision, mut state) = self.take()?;
         let result = work(&mut state);
-        *self = self.readers.park_with(patience, revision, state);
+        *self = self.readers.park_with(grace, revision, state);
         Some(result)
     }
 
     fn take(&self) -> Option<(Duration, i64, T)> {
-        let Waiting { patience, revision, state, .. } = self.readers.take(self.ticket)?;
-        Some((patience, revision, *state.downcast().expect("a ticket has the type of its state")))
+        let Waiting { grace, revision, state, .. } = self.readers.take(self.ticket)?;
+        Some((grace, revision, *state.downcast().expect("a ticket has the type of its state")))
     }
 }
 

@@ -129,14 +129,15 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// Reads a window starting at main revision `from`. Returns `None` if that revision has too many changes.
+    /// Reads the rows of `slices` slices, starting at main revision `from`. Returns `None` if that revision has too many changes.
     pub(super) fn read(
         from: i64,
+        slices: usize,
         options: &WatchOptions,
         store: &dyn HistoryReader,
     ) -> Result<Option<Self>, Fatal> {
         let limits = HistoryLimits {
-            rows: options.catch_up_rows_max,
+            rows: slices * options.catch_up_rows_max,
             bytes: options.fragment_bytes_max,
             revision_rows: options.revision_rows_max,
         };
@@ -191,7 +192,7 @@ impl Window {
         self.batches.get_mut(&(group, next))
     }
 
-    /// Returns whether the window contains a revision that is too large to process on the event loop.
+    /// Returns whether the window has too many rows to process on the event loop.
     pub(super) fn is_large(&self, options: &WatchOptions) -> bool {
         self.rows.changes.len() > options.catch_up_rows_max + options.revision_rows_max
     }

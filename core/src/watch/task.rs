@@ -124,9 +124,12 @@ impl WindowTask {
     }
 }
 
-/// Reads an ordinary window, or else the large revision `from` alone.
+/// A task waits for its turn of the disk and blocks no event loop, so it reads more rows than a slice, within the same bytes.
+const TASK_SLICES: usize = 4;
+
+/// Reads the rows of several slices, or else the large revision `from` alone.
 fn read_window(from: i64, options: &WatchOptions, store: &dyn HistoryReader) -> Result<Window, Fatal> {
-    if let Some(window) = Window::read(from, options, store)? {
+    if let Some(window) = Window::read(from, TASK_SLICES, options, store)? {
         return Ok(window);
     }
     let limits = HistoryLimits { rows: 1, bytes: 1, revision_rows: usize::MAX };

@@ -64,7 +64,7 @@ impl WatchHub {
         state.highest_next = !state.highest_next;
         if !self.window.as_ref().is_some_and(|window| window.covers(from, store)) {
             self.discard_window();
-            self.window = no_wait::attempt(|| Window::read(from, &self.options, store))?.flatten();
+            self.window = no_wait::attempt(|| Window::read(from, 1, &self.options, store))?.flatten();
         }
         match self.window.take() {
             Some(window) => self.serve(&[stream], from, window, store),

@@ -62,7 +62,7 @@ fn a_watcher_reads_cold_history_and_previous_values_on_other_threads() {
 
 #[test]
 fn a_watcher_whose_history_and_previous_values_are_cold_waits_for_one_task_per_window() {
-    let (mut cluster, id, cache) = cold_cluster_with(1, |config| config.watch.catch_up_rows_max = 10);
+    let (mut cluster, id, cache) = cold_cluster_with(1, |config| config.watch.catch_up_rows_max = 5);
     let start = cluster.member(id).node.status().revision + 1;
     for number in 0..KEYS {
         cluster.call(id, Request::Put(write(number))).unwrap();
@@ -80,8 +80,8 @@ fn a_watcher_whose_history_and_previous_values_are_cold_waits_for_one_task_per_w
         cluster.run(Duration::from_millis(10));
         received.push(events(&cluster).len());
     }
-    // Only the first window shows that the values are cold.
-    assert_eq!(received, Vec::from_iter((0..=KEYS).step_by(10)));
+    // Only the first window shows that the values are cold. Each has the rows of four slices.
+    assert_eq!(received, Vec::from_iter((0..=KEYS).step_by(20)));
     assert!(events(&cluster).iter().all(|event| event.prev_kv.is_some()));
 }
 

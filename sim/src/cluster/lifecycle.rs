@@ -176,7 +176,7 @@ impl Cluster {
         let mut config = options.config(id, self.founders.id(), boot, &member.name);
         config.seed = world.seed;
         // The wait for all initial members would use up the faults of most short runs.
-        config.allows_missing_founders = world.seed % 8 != 1;
+        config.allows_missing_founders = world.seed % 8 != 1 || self.allows_missing_founders;
         config.features.clone_from(&features);
         member.is_etcd = now < member.etcd_until && world.faults_enabled;
         if features.is_empty() || member.is_etcd {

@@ -48,6 +48,8 @@ pub struct Cluster {
     pub(crate) tripwire: Tripwire,
     /// The initial membership, which also determines the cluster ID.
     pub(crate) founders: Membership,
+    /// Whether the operator has added `--initial-cluster-allow-missing`.
+    pub(crate) allows_missing_founders: bool,
     /// The last boot number. The numbers are unique, but like the server's they have no order.
     boots: u64,
     proposals: etcd::Proposals,
@@ -76,6 +78,7 @@ impl Cluster {
             finishing_until: 0,
             stragglers: stragglers::Stragglers::default(),
             elections: 0,
+            allows_missing_founders: false,
         }
     }
 

@@ -36,6 +36,7 @@ const SCENARIOS_ON_ROUTE_ONE_IN: u64 = 32;
 const SETTLING_TIME: u64 = 25 * SECOND;
 
 pub(super) fn run(sim: &mut Simulation) -> Result<(), Violation> {
+    found_without_damaged_member(sim)?;
     if sim.cluster.members.current().any(|member| member.has_stopped) {
         majorities::run(sim)?;
         revive_stopped_members(sim);
@@ -161,6 +162,24 @@ fn revive_stopped_members(sim: &mut Simulation) {
             sim.cluster.start(&mut sim.world, &sim.checks.model, id);
         }
     }
+}
+
+/// Does what the manual advises if the founders await a member that was damaged before the first election.
+fn found_without_damaged_member(sim: &mut Simulation) -> Result<(), Violation> {
+    let size = sim.world.options.members;
+    let is_new = size > 1 && sim.checks.model.index().0 <= size as u64;
+    let damaged = sim.cluster.members.current().find(|member| is_new && !member.is_healthy());
+    let Some(damaged) = damaged.map(|member| member.id) else { return Ok(()) };
+    let restart = |sim: &mut Simulation, id, is_held_down| {
+        sim.cluster.crash(&mut sim.world, id);
+        sim.cluster.members.get_mut(&id).expect("no member was removed").is_held_down = is_held_down;
+        sim.cluster.start(&mut sim.world, &sim.checks.model, id);
+    };
+    sim.cluster.allows_missing_founders = true;
+    sim.cluster.members.ids().into_iter().for_each(|id| restart(sim, id, id == damaged));
+    wait_for_leader(sim)?;
+    restart(sim, damaged, false);
+    Ok(())
 }
 
 /// Waits until the operator has ended a transition, and all members run and know that.

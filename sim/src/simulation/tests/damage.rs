@@ -195,3 +195,18 @@ fn damage_waits_until_the_peers_know_the_voters() {
         });
     }
 }
+
+#[test]
+fn the_operator_founds_the_cluster_without_a_member_that_was_damaged_first() {
+    // In this seed, the members do not start with the flag.
+    simulate(Options { damage: true, ..Options::steady(1, 5, 50) }, |sim| {
+        let id = sim.cluster.members.ids()[0];
+        sim.cluster.crash(&mut sim.world, id);
+        sim.cluster.members.get_mut(&id).unwrap().is_held_down = true;
+        assert!(damage::inject(&mut sim.world, &mut sim.cluster, Fault::FileMissing, id));
+        sim.run_until(5 * SECOND)?;
+        assert_eq!(sim.cluster.members.leader(), None);
+        nemesis::end_faults(&mut sim.world, &mut sim.cluster, &sim.checks.model);
+        recovery::run(sim)
+    });
+}

@@ -3,6 +3,7 @@
 //! The operator asks the product, as with `cairnctl verify`. No answer can excuse a failure: a recovered member gets all checks
 //! again, a broken one needs a fault that explains it, and the recovery phase bounds the time of all other answers.
 
+use cairn_core::node::condition::Log;
 use cairn_core::node::{Damage, open_log};
 
 use crate::cluster::{Cluster, Member};
@@ -86,6 +87,10 @@ pub(crate) fn diagnose(member: &Member, options: &Options) -> Health {
         // Only a restart repairs the log. Damage that looks like a torn tail now becomes a hole after the
         // next append.
         Some(_) if !has_restarted => Health::Unnoticed,
+        // The member has since reused a file with unreadable sectors.
+        Some(process) if found.promised.is_some() && process.node.status().condition.log == Log::Intact => {
+            Health::Unnoticed
+        }
         Some(_) if found.promised.is_some() => Health::Repairing,
         // The database already contains any damaged entries that the node does not repair.
         Some(process) if found.damaged.is_empty() || !process.node.is_repairing() => Health::Recovered,

@@ -7,6 +7,7 @@ use cairn_core::api::RangeRequest;
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::{HistoryLimits, RangeOutcome, StoreView};
 use cairn_core::node::Status;
+use cairn_core::node::condition::Database;
 use cairn_core::types::{Index, MemberId, Revision};
 
 use crate::model::Model;
@@ -46,7 +47,9 @@ impl AppliedStates {
                 .fail(format!("{id:x} has {found:?} at index {index}, expected {expected:?}"));
         }
         let expected = model.auth.at(index);
-        if auth != (expected.enabled, expected.revision) {
+        // A member that has lost data does not know the users, so it must not report that it needs none.
+        let is_closed = status.condition.database == Database::CatchingUp && auth == (true, 0);
+        if auth != (expected.enabled, expected.revision) && !is_closed {
             return Rule::Permission
                 .fail(format!("{id:x} reports {auth:?} at index {index}, expected {expected:?}"));
         }

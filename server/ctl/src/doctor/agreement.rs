@@ -23,7 +23,7 @@ pub(super) fn reference(views: &[View]) -> Option<usize> {
     (0..views.len()).max_by_key(|at| rank(&views[*at]))
 }
 
-/// Returns, for each view, why it cannot be merged with the [`reference`].
+/// Returns, for each view, why it cannot be merged with the [`reference()`].
 pub(super) fn conflicts(views: &[View]) -> Vec<Option<(Relation, String)>> {
     let Some(reference) = reference(views).map(|at| &views[at]) else { return Vec::new() };
     let conflict = |view: &View| {

@@ -18,7 +18,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(1);
 const ONLY_STALLED_AFTER: Duration = Duration::from_secs(30);
 /// Above this multiple of the budget, readers are ended whether or not they are stalled.
 const LIMIT_FACTOR: u64 = 4;
-/// Stands in for the quota of a member that has none.
+/// Replaces the quota of a member that has none.
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
 /// Starts one eviction at a time.

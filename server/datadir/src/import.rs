@@ -158,7 +158,7 @@ impl<'a> Source<'a> {
         self.rows("alarm")?.map(alarm).collect()
     }
 
-    fn leases(&self) -> Result<Vec<Lease>, Fatal> {
+    pub(crate) fn leases(&self) -> Result<Vec<Lease>, Fatal> {
         let lease = |row: Row| {
             let (key, value) = row?;
             let lease = rows::decode_lease(&value).map_err(|error| self.damaged(error))?;

@@ -17,6 +17,7 @@ use cairn_core::etcd_release::EtcdRelease;
 use cairn_core::mvcc::txn_cost;
 use cairn_core::types::{Index, KeyRange, LeaseId};
 
+use super::ahead;
 use super::plan::{Plan, minor};
 use crate::import::Source;
 
@@ -24,6 +25,8 @@ use crate::import::Source;
 const STRICT_MINOR_VERSION: u32 = 7;
 /// The minor version from which an alarm leaves the permission checks in place.
 const CHECKS_UNDER_ALARM: u32 = 6;
+/// The minor version from which the consistent index covers everything in the database.
+const EXACT_INDEX: u32 = 5;
 
 /// Returns the index of the first ambiguous entry, and the reason.
 pub(super) fn find(plan: &Plan) -> Result<Option<(Index, String)>, String> {
@@ -32,6 +35,13 @@ pub(super) fn find(plan: &Plan) -> Result<Option<(Index, String)>, String> {
     let mut commands = Vec::new();
     for index in plan.start.index.next().through(plan.last()) {
         commands.extend(plan.commands.command(index)?.map(|command| (index, command)));
+    }
+    if minor < EXACT_INDEX {
+        let leases = source.leases()?.iter().map(|lease| lease.id).collect();
+        if let Some(index) = ahead::find(&commands, &plan.alarms, &leases) {
+            let what = "a change of an alarm or a lease that decides earlier requests";
+            return Ok(Some((index, format!("only etcd can apply it exactly: it is {what}"))));
+        }
     }
     let leased = LeaseKeys::read(&source, &commands)?;
     let mut state = State { minor, auth: source.auth()?, alarms: plan.alarms.clone(), leased };
@@ -162,11 +172,7 @@ impl LeaseKeys {
         let (mut leased, mut puts) = (Self::default(), Vec::new());
         for (_, command) in commands {
             let before = puts.len();
-            match &command.op {
-                Op::Put(put) => puts.push(put),
-                Op::Txn(txn) => collect_puts(txn, &mut puts),
-                _ => {}
-            }
+            puts.extend(puts_of(&command.op));
             if matches!(command, Command { caller: Caller::User(_), op: Op::Txn(_), .. }) {
                 let named = puts[before..].iter().filter(|put| put.lease != 0);
                 leased.0.extend(named.map(|put| (put.lease, BTreeSet::new())));
@@ -201,6 +207,17 @@ impl Attached for LeaseKeys {
         let first = self.0.get(&lease).and_then(|keys| keys.range(range.start().clone()..).next());
         Ok(first.is_some_and(|key| range.contains(key)))
     }
+}
+
+/// Returns the puts of an operation, from all branches.
+pub(super) fn puts_of(op: &Op) -> Vec<&PutRequest> {
+    let mut puts = Vec::new();
+    match op {
+        Op::Put(put) => puts.push(put),
+        Op::Txn(txn) => collect_puts(txn, &mut puts),
+        _ => {}
+    }
+    puts
 }
 
 fn collect_puts<'a>(txn: &'a TxnRequest, puts: &mut Vec<&'a PutRequest>) {

@@ -7,6 +7,7 @@
 //! Invariant: the exchange is the commit point. After a crash, the next start either finds etcd's files
 //! unchanged or completes the takeover.
 
+mod ahead;
 mod ambiguous;
 mod build;
 mod check;

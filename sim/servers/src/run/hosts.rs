@@ -176,7 +176,8 @@ impl Run {
         let start = now();
         self.host(host).is_stopping = true;
         process.terminate();
-        while process.is_running() {
+        // A server without a handler yet ends at once. The wait lets its supervisor see who has stopped it.
+        loop {
             sleep(POLL_INTERVAL).await;
             let waited = now() - start;
             let was_frozen = |since| self.faults.had(host, &[Effect::Paused, Effect::StuckDisk], since);

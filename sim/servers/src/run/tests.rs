@@ -54,3 +54,18 @@ fn a_member_on_a_full_volume_that_copies_on_write_serves_its_clients() {
         }
     });
 }
+
+#[test]
+fn a_stop_early_in_a_start_is_no_needless_exit() {
+    simulate(&[], async |run| {
+        run.stop(0).await;
+        run.host(0).is_enabled = true;
+        while run.process(0).is_none() {
+            sleep(cairn_sim::time::MS / 100).await;
+        }
+        run.stop(0).await;
+        // A recovery forgets the state of the host right after the stop.
+        let mut state = run.host(0);
+        (state.is_stopping, state.is_enabled) = (false, true);
+    });
+}

@@ -103,3 +103,18 @@ fn an_entry_on_which_releases_disagree_is_left_to_etcd() {
     start_as(&mut cluster, Side::Cairn);
     assert_eq!(ctl(&url, &["--user", ROOT, "get", "key"]), "key\nv\n");
 }
+
+/// etcd 3.4 stores the end of an alarm without advancing its consistent index.
+#[test]
+fn a_write_that_an_alarm_has_refused_is_not_replayed() {
+    let (mut cluster, mut etcd) = without_snapshots(&[]);
+    let url = cluster.client_url(0);
+    ctl(&url, &["put", "old", "value"]);
+    post(&url, "maintenance/alarm", "", r#"{"action":"ACTIVATE","memberID":"1","alarm":"NOSPACE"}"#);
+    ctl(&url, &["del", "old"]);
+    assert!(ctl(&url, &["put", "refused", "value"]).contains("database space exceeded"));
+    ctl(&url, &["alarm", "disarm"]);
+    etcd.terminate().unwrap();
+    let (succeeded, printed) = run_to_exit(&cluster, &[]);
+    assert!(!succeeded && printed.contains("only etcd can apply it"), "{printed}");
+}

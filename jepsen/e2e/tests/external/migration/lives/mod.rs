@@ -113,9 +113,12 @@ fn run_life(mut rng: Rng, release: &Release, directory: &Path, journal: &Journal
     let state = life.end();
     journal.method("in place", || methods.take_over(&mut life.cluster, life.deposed, &state));
     // A takeover correctly refuses an unapplied entry whose permission check differs between etcd's patch
-    // releases.
+    // releases, or that the database of etcd 3.4 may have overtaken.
     let had_auth = journal.steps.borrow().iter().any(|(kind, _)| kind == "AuthEnable");
-    let is_ambiguous = |error: &mut String| had_auth && error.contains("some releases of etcd apply it");
+    let is_ambiguous = |error: &mut String| {
+        (had_auth && error.contains("some releases of etcd apply it"))
+            || error.contains("a change of an alarm or a lease that decides earlier requests")
+    };
     if journal.failures.borrow_mut().pop_if(is_ambiguous).is_some() {
         let state = life.apply_log();
         journal.method("in place, after the advice", || {

@@ -366,7 +366,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} is in a conversion from etcd, and so repairs no damage and writes no archive."
-          description: "Run cairnctl convert finish once all members run Cairn (docs/conversion.md#finish)."
+          description: "Run cairnctl convert finish once all members run Cairn (docs/from-etcd.md#finish)."
       - alert: CairnArchiveBehind
         expr: cairn_archive_lag_seconds > 60
         for: 1m

@@ -245,10 +245,7 @@ async fn wait(
                     tracing::warn!(%error, "cannot record the repair; the next start verifies the database again");
                 }
             }
-            NodeEvent::Published { .. } => {
-                member.await_finish().await;
-                gate.handle(Trigger::Published, member, listeners)?;
-            }
+            NodeEvent::Published { .. } => gate.handle(Trigger::Published, member, listeners)?,
             NodeEvent::OtherHistory { .. } => gate.handle(Trigger::OtherHistory, member, listeners)?,
             NodeEvent::Identified(identity) => {
                 if let Err(error) = records::store_identity(dir, identity) {

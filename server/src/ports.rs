@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::routing::{get, post};
+use axum::routing::get;
 use cairn_client::tls::Acceptor;
 use cairn_core::node::Status;
 use cairn_net::admission::{Admission, PassedCalls, Policy};
@@ -421,12 +421,6 @@ fn register_transition(table: &mut RouteTable, client_services: &ClientServices)
             move || std::future::ready(respond(StatusCode::OK, JSON, metrics.shadow_report().to_string()));
         let ports = &[Kind::Client, Kind::ClientGrpc, Kind::ClientHttp, Kind::Metrics];
         table.http("/shadow", Policy::Public, ports, get(report));
-        let metrics = client_services.metrics.clone();
-        let request = move || {
-            metrics.shadow().request();
-            std::future::ready(StatusCode::ACCEPTED)
-        };
-        table.http("/shadow/compare", Policy::Root, Kind::CLIENT, post(request));
     }
 }
 

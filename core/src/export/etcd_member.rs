@@ -36,6 +36,16 @@ impl Snapshot {
         Ok(self)
     }
 
+    /// Replaces the index up to which the database has applied the log.
+    #[must_use]
+    pub fn with_index(mut self, index: crate::types::Index) -> Self {
+        self.small
+            .entry("meta")
+            .or_default()
+            .insert(rows::CONSISTENT_INDEX.to_vec(), index.0.to_be_bytes().to_vec());
+        self
+    }
+
     /// Returns the JSON of the v2 store, from which etcd before 3.6 reads the members and the cluster's version.
     ///
     /// # Errors

@@ -82,6 +82,7 @@ pub use input::Input;
 pub use job::{Job, JobDone};
 pub use output::{NodeEvent, Output};
 pub use peer_message::{Shortage, may_overtake, required_capability};
+pub use proposals::Confirmation;
 pub use raft_types::{RaftMessage, SnapshotPosition};
 pub use reads::{ReadStep, ReadTask};
 pub use recovery::{
@@ -111,6 +112,7 @@ pub struct Node {
 
     requests: requests::Requests,
     proposals: proposals::Proposals,
+    confirmation: Confirmation,
     reads: reads::Reads,
     leases: leases::Leases,
     logins: logins::Logins,

@@ -6,7 +6,7 @@
 //!
 //! **Invariant:** no member of etcd receives an entry in Cairn's format. The first such entry is the one that ends the
 //! transition. The leader appends it only if no membership change is pending and every member has just confirmed that it
-//! runs Cairn (`proposals::roll_call`). A member can return to etcd until its log has that entry.
+//! runs Cairn (`proposals::roll_call`). A member can return to etcd until it has confirmed, and again once that finish has failed.
 //!
 //! **Invariant:** a proposal is sent to a member of etcd at most once (`proposals`).
 

@@ -103,13 +103,11 @@ impl Refusal {
     /// Returns what the operator must do.
     pub fn remedy(self) -> &'static str {
         match self {
-            Self::Wiped => concat!(
+            Self::Wiped => {
                 "Is the data directory mounted? If the data is lost, --initial-cluster-state=existing heals this member, with all \
-                 members in --initial-cluster. Beside etcd or a release before 0.5.0, ",
-                replace!(),
-                ". Without a quorum, stop all members and run \"cairnctl recover\" on the directories that have data. To \
-                 give that cluster up and create a new one, empty all data directories"
-            ),
+                 members in --initial-cluster. Without a quorum, stop all members and run \"cairnctl recover\" on the \
+                 directories that have data. To give that cluster up and create a new one, empty all data directories"
+            }
             Self::Removed => {
                 "Add its peer URLs with \"cairnctl member add\", and start it again with the flags that this command prints"
             }
@@ -149,11 +147,12 @@ impl Refusal {
                 "Use another member, or run \"cairnctl salvage\". To start a new cluster without data, empty the data \
                  directory"
             }
-            Self::InTransition => concat!(
-                "To replace the member, ",
-                replace!(),
-                ". Without a quorum, use a member of etcd, or restore a snapshot"
-            ),
+            Self::InTransition => {
+                "No member heals before the finish. Mount the right data directory, or replace this member: stop its service, \
+                 move its files away, run \"cairnctl member replace NAME NAME --peer-urls URLS\", and start it with the flags \
+                 that this command prints. Without a quorum, run \"cairnctl revert\" on an intact member, and start that with \
+                 --force-new-cluster"
+            }
             Self::NoPeer => {
                 "Is the data directory mounted? If this member is new, start the other members, and give it the flags \
                  that \"cairnctl member add\" prints. If they run, their logs may say why they reject this member. Only if no \
@@ -172,7 +171,7 @@ impl Refusal {
 
     /// Adds the evidence in words, which include the [symptom](Refusal::symptom).
     pub fn because(self, detail: impl Into<String>) -> Refused {
-        Refused { refusal: self, detail: detail.into(), lacked: None }
+        Refused { refusal: self, detail: detail.into(), lacked: None, is_in_transition: false }
     }
 }
 
@@ -184,11 +183,14 @@ pub struct Refused {
     pub detail: String,
     /// See [`Record::lacked`].
     pub lacked: Option<Index>,
+    /// The peers are in a transition, which allows only the remedy of [`Refusal::InTransition`].
+    pub is_in_transition: bool,
 }
 
 impl fmt::Display for Refused {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{}. {}", self.detail, self.refusal.remedy())
+        let cause = if self.is_in_transition { Refusal::InTransition } else { self.refusal };
+        write!(out, "{}. {}", self.detail, cause.remedy())
     }
 }
 

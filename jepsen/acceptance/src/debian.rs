@@ -120,7 +120,6 @@ fn check_files(debian: &Debian) {
     for (path, mode) in [
         ("usr/bin/cairn", 0o755),
         ("usr/bin/cairnctl", 0o755),
-        ("usr/bin/cairn-convert-hook", 0o755),
         (UNIT, 0o644),
         (SETTINGS, 0o644),
         ("usr/share/man/man1/cairn.1.gz", 0o644),

@@ -156,12 +156,6 @@ const SCENARIOS: &[Scenario] = &[
         run: kubernetes::swap::run,
     },
     Scenario {
-        name: "kubernetes-conversion",
-        about: "a Kubernetes control plane moves from etcd to Cairn, back and again, one member at a time",
-        short: false,
-        run: kubernetes::convert,
-    },
-    Scenario {
         name: "kubernetes-soak",
         about: "memory, descriptors and disk use level off under a control plane, with the archive and faults",
         short: false,
@@ -174,10 +168,10 @@ const SCENARIOS: &[Scenario] = &[
         run: kubernetes::life_cycle::operate,
     },
     Scenario {
-        name: "kubeadm-conversion",
-        about: "a kubeadm cluster that began on etcd is converted to the image and upgraded",
+        name: "kubeadm-swap",
+        about: "a kubeadm cluster that began on etcd is swapped to the image and upgraded",
         short: false,
-        run: kubernetes::life_cycle::convert,
+        run: kubernetes::life_cycle::swap,
     },
     Scenario {
         name: "statefulset",

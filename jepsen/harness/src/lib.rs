@@ -9,7 +9,6 @@
 //!   reconfigured and restarted.
 //! - [`Process`] is any child process with a log file, such as a proxy. Dropping it kills the process.
 //! - [`Archive`] is a continuous archive in a directory or on an [`S3Server`].
-//! - [`Hosts`] stops and starts members for `cairnctl convert run`.
 //! - [`programs`] finds binaries and runs commands. Under cargo it rebuilds `cairn` and `cairnctl` first, so a test
 //!   never runs a stale binary.
 //! - [`grpc`] and [`http`] are the test clients. [`client::Client`] adds timeouts and tells a rejected request from
@@ -32,7 +31,6 @@ mod error;
 pub mod figures;
 pub mod fuse;
 pub mod grpc;
-mod hosts;
 pub mod http;
 mod member;
 pub mod plot;
@@ -50,7 +48,6 @@ pub use self::binary::Binary;
 pub use self::cluster::{Cluster, Leader};
 pub use self::diff::diff;
 pub use self::error::{Error, Result};
-pub use self::hosts::Hosts;
 pub use self::member::{Member, initial_cluster};
 pub use self::ports::{NESTED_VARIABLE, Ports, free_port, loopback_url};
 pub use self::process::{Process, signal};

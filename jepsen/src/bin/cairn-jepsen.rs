@@ -12,9 +12,9 @@ use cairn_harness::figures::Figures;
 use cairn_harness::{Binary, Error, Result};
 use cairn_jepsen::report;
 use cairn_jepsen::scenario::{
-    Accidents, BitFlips, BlockDamage, CheckFile, ConvertRun, CorruptLog, CountEvents, Environment, ForceNew,
-    GrowShrink, HalfFailures, KillLeader, KillSingle, Leasing, Mixed, OddRequests, Parity, Running,
-    SickMember, Transition, Upgrade, Verdicts, Watchers, WipedDisk,
+    Accidents, BitFlips, BlockDamage, CheckFile, CorruptLog, CountEvents, Environment, ForceNew, GrowShrink,
+    HalfFailures, KillLeader, KillSingle, Leasing, Mixed, OddRequests, Parity, Running, SickMember,
+    Transition, Upgrade, Verdicts, Watchers, WipedDisk,
 };
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -48,7 +48,6 @@ enum Command {
     /// Kill leasing gRPC proxies of Cairn and etcd under load
     Leasing(Leasing),
     /// Corrupt a follower's log and check that the other members repair it (Cairn only)
-    #[command(alias = "rotten-log")]
     CorruptLog(CorruptLog),
     /// Flip bits in one member's database and check that the member repairs it (Cairn only)
     BitFlips(BitFlips),
@@ -74,9 +73,7 @@ enum Command {
     Transition(Transition),
     /// Send generated, odd requests to etcd and to a Cairn voter, and compare their states
     OddRequests(OddRequests),
-    /// Convert three members of etcd with `cairnctl convert run` and back, and kill that command meanwhile
-    ConvertRun(ConvertRun),
-    /// Plant differences in a shadow beside a large etcd, and check that each prevents its promotion
+    /// Plant differences in a shadow beside a large etcd, and check that it reports each
     Verdicts(Verdicts),
     /// Check a recorded history
     Check(CheckFile),
@@ -170,7 +167,6 @@ async fn run(command: Command, report: &Path) -> Result<Figures> {
         Command::Mixed(scenario) => scenario.run(&binary).await,
         Command::Transition(scenario) => scenario.run(&binary).await,
         Command::OddRequests(scenario) => scenario.run(&binary).await,
-        Command::ConvertRun(scenario) => scenario.run(&binary).await,
         Command::Verdicts(scenario) => scenario.run(&binary).await,
         Command::Check(_) | Command::Running(_) | Command::CountEvents(_) => Ok(Figures::default()),
     }

@@ -23,9 +23,9 @@ const BODY_BYTES_MAX: usize = 4 << 20;
 
 /// The header that carries the cluster ID, in hexadecimal.
 pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
-/// In a transition, says in the response to `/raft/probing` whether the member has yet to hear of a running etcd.
-pub const PROVISIONAL: &str = "x-cairn-provisional";
-/// Carries [`cairn_core::node::Status::has_native_state`]. Releases before 0.5.0 send neither of the two headers.
+/// Marks Cairn's response to `/raft/probing`. The value is always `false`, which keeps a peer of 0.5.0 from finishing by itself.
+pub const IN_TRANSITION: &str = "x-cairn-provisional";
+/// Carries [`cairn_core::node::Status::has_native_state`].
 pub const NATIVE_STATE: &str = "x-cairn-native-state";
 
 /// A member as `/members` lists it. The fields are in etcd's order, and empty fields are omitted.
@@ -133,12 +133,10 @@ fn ask_all<'a>(
 /// The kind of server at a peer URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerKind {
-    /// An etcd server, or a release of Cairn before 0.5.0 in a transition.
+    /// An etcd server.
     Etcd,
-    /// Cairn in a transition that the operator ends.
+    /// Cairn in a transition.
     Transition,
-    /// Cairn in a transition that may be the takeover of a stopped cluster.
-    Provisional,
     /// Another HTTP server, such as Cairn outside a transition.
     Other,
     /// There was no HTTP response, for this reason.
@@ -154,9 +152,8 @@ pub fn probe_peers<'a>(
 ) -> BoxFuture<'a, Vec<(&'a String, PeerKind)>> {
     let probe = move |url: &'a String| async move {
         let kind = match dialer.timeout(url, timeout, get(dialer, url, "/raft/probing")).await {
-            Ok(Ok(response)) if response.status() / 100 == 2 => match response.headers().get(PROVISIONAL) {
+            Ok(Ok(response)) if response.status() / 100 == 2 => match response.headers().get(IN_TRANSITION) {
                 None => PeerKind::Etcd,
-                Some(value) if value == "true" => PeerKind::Provisional,
                 Some(_) => PeerKind::Transition,
             },
             Ok(Ok(_)) => PeerKind::Other,
@@ -169,13 +166,13 @@ pub fn probe_peers<'a>(
 }
 
 /// Returns whether a server of the kind [`PeerKind::Other`] is a member of `cluster` whose state has passed through no
-/// transition. A release that does not tell counts as such a member.
+/// transition.
 pub async fn has_native_state(dialer: &Dialer, url: &str, cluster: ClusterId, timeout: Duration) -> bool {
     let Ok(Ok(reply)) = dialer.timeout(url, timeout, get(dialer, url, "/members")).await else {
         return false;
     };
     let is_member = reply.headers().get(CLUSTER_ID).is_some_and(|id| *id == format!("{cluster:x}"));
-    is_member && reply.headers().get(NATIVE_STATE).is_none_or(|value| value == "true")
+    is_member && reply.headers().get(NATIVE_STATE).is_some_and(|value| value == "true")
 }
 
 async fn get(dialer: &Dialer, url: &str, path: &str) -> Result<Reply, String> {
@@ -195,7 +192,6 @@ async fn members_at(dialer: &Dialer, url: &str) -> Result<MemberList, String> {
     let body = body.map_err(|error| error.to_string())?.to_bytes();
     let members: Vec<MemberJson> = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
     if members.is_empty() {
-        // Releases before 0.3.0 respond in this way.
         return Err("the peer has no state yet".to_owned());
     }
     Ok((cluster, members.into_iter().map(Member::from).collect()))

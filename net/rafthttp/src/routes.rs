@@ -8,7 +8,7 @@ use axum::extract::{Path, Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, any, get, post};
-use cairn_client::peers::{CLUSTER_ID, PROVISIONAL};
+use cairn_client::peers::{CLUSTER_ID, IN_TRANSITION};
 use cairn_core::types::MemberId;
 use cairn_net::admission::{Admission, Policy};
 use cairn_net::handle::Handle;
@@ -51,7 +51,7 @@ pub fn routes(
         Mode::Finished => not_found().await,
         _ => {
             let body = serde_json::json!({ "OK": true, "Now": timestamp(SystemTime::now()) });
-            let headers = [(PROVISIONAL, transport.is_provisional().to_string())];
+            let headers = [(IN_TRANSITION, "false")];
             (headers, respond(StatusCode::OK, JSON, body.to_string())).into_response()
         }
     };
@@ -82,7 +82,6 @@ async fn check_sender(State(transport): State<Transport>, request: Request, next
     } else {
         match transport.mode() {
             Mode::Open => {
-                transport.set_provisional(false);
                 if let Some(peer) = sender.filter(|peer| !transport.may_be_etcd(*peer)) {
                     transport.events.runs_etcd(peer);
                 }

@@ -101,7 +101,6 @@ pub struct Transport {
 #[derive(Default)]
 struct State {
     mode: Mode,
-    is_provisional: bool,
     /// The peers that are not known to run Cairn.
     peers: BTreeMap<MemberId, Peer>,
     /// The peers whose last connection was one of Cairn's.
@@ -155,16 +154,6 @@ impl Transport {
 
     pub(crate) fn mode(&self) -> Mode {
         self.state().mode
-    }
-
-    /// Returns whether the transition may be the takeover of a stopped cluster. Any contact with etcd ends that state.
-    pub fn is_provisional(&self) -> bool {
-        self.state().is_provisional
-    }
-
-    /// Sets what [`Self::is_provisional`] returns.
-    pub fn set_provisional(&self, is_provisional: bool) {
-        self.state().is_provisional = is_provisional;
     }
 
     /// Returns whether a peer runs etcd, or has not shown otherwise yet.
@@ -456,12 +445,7 @@ impl Transport {
 
     async fn keep_reading(self, peer: MemberId, link: Arc<Link>) {
         let mut logged = BTreeSet::new();
-        let mut is_shared = false;
-        while let Err(error) = self.read(peer, &link, &mut is_shared).await {
-            // After the takeover of a stopped cluster, a proxy may pass only Cairn's protocol.
-            if self.is_provisional() && !std::mem::replace(&mut is_shared, true) {
-                self.events.runs_cairn(peer, link.urls.clone());
-            }
+        while let Err(error) = self.read(peer, &link).await {
             if self.set_connected(peer, false) {
                 logged.clear();
                 // The peer's streams may be dead too, which etcd notices only through TCP's keepalives. Messages are
@@ -490,9 +474,8 @@ impl Transport {
         has_changed
     }
 
-    /// Opens the streams from a peer, and reads them until one breaks. Succeeds only if the peer runs Cairn. `is_shared` says
-    /// whether Cairn's transport dials the peer too.
-    async fn read(&self, peer: MemberId, link: &Link, is_shared: &mut bool) -> Result<(), String> {
+    /// Opens the streams from a peer, and reads them until one breaks. Succeeds only if the peer runs Cairn.
+    async fn read(&self, peer: MemberId, link: &Link) -> Result<(), String> {
         let path = self.stream_path("message");
         let mut connection = link.connect().await?;
         let reply = limited(link.send(&mut connection, Method::GET, &path, Body::empty())).await?;
@@ -505,10 +488,6 @@ impl Transport {
             }
             _ => return Err(format!("the peer responded with status {}", reply.status())),
         };
-        self.set_provisional(false);
-        if std::mem::take(is_shared) {
-            self.events.runs_etcd(peer);
-        }
         tokio::try_join!(self.follow(reply, Frames::pop_message), self.read_appends(link)).map(drop)
     }
 

@@ -118,10 +118,8 @@ pub trait PeerEvents: Send + Sync + 'static {
     fn has_native_state(&self) -> bool {
         false
     }
-    /// Returns whether this member is in a transition that the peer has not passed through. `is_native` is the peer's
-    /// [`PeerEvents::has_native_state`], which releases before 0.5.0 do not send.
-    fn refuses_state(&self, peer: MemberId, is_native: Option<bool>) -> bool {
-        let _ = (peer, is_native);
+    /// Returns whether this member is in a transition.
+    fn is_in_transition(&self) -> bool {
         false
     }
     /// Starts receiving a snapshot that a peer offers. Unlike the other callbacks, this method may block.

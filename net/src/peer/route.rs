@@ -297,8 +297,8 @@ pub(super) fn check_state(
     metadata: &MetadataMap,
 ) -> Result<(), Status> {
     const REASON: &str = "one member was taken over with a transition, and the other without";
-    const ADVICE: &str = "on the members of the minority, run cairnctl takeover undo, and start them while the others run; or replace them";
-    if !events.refuses_state(from, metadata.get(NATIVE_STATE).map(|value| value == "true")) {
+    const ADVICE: &str = "on the members of the minority, run cairnctl revert if they are in a conversion, or else cairnctl takeover undo. Then start them without --takeover-whole-cluster while the others run; or replace them";
+    if !events.is_in_transition() || metadata.get(NATIVE_STATE).is_none_or(|value| value != "true") {
         return Ok(());
     }
     crate::refusals::connection("peer", &format!("member {from:x}: {REASON}: {ADVICE}"), None);

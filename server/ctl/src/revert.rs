@@ -19,11 +19,18 @@ pub(crate) struct RevertArgs {
     /// Path to the WAL directory (use --data-dir if none given)
     #[arg(long)]
     wal_dir: Option<String>,
+    /// Succeed if the data directory does not exist, as before the first start of a member
+    #[arg(long)]
+    if_present: bool,
 }
 
 /// Runs `revert`.
-pub(crate) fn run(RevertArgs { data_dir, wal_dir }: &RevertArgs) -> Outcome {
+pub(crate) fn run(RevertArgs { data_dir, wal_dir, if_present }: &RevertArgs) -> Outcome {
     let dir = DataDir::new(data_dir, wal_dir.as_deref().filter(|path| !path.is_empty()));
+    if !if_present && let Err(error) = dir.root().metadata() {
+        let advice = "check --data-dir, or add --if-present if the member may never have run";
+        return Err(CtlError::new(EXIT_ERROR, format!("cannot revert {data_dir}: {error}; {advice}")));
+    }
     let summary = match revert::revert(&dir).map_err(|error| CtlError::new(EXIT_ERROR, error))? {
         revert::Outcome::Empty => {
             return print_line(&format!("{data_dir} has no member's data: nothing to do."));
@@ -31,18 +38,11 @@ pub(crate) fn run(RevertArgs { data_dir, wal_dir }: &RevertArgs) -> Outcome {
         revert::Outcome::Etcd => return print_line(&format!("{data_dir} has etcd's files: nothing to do.")),
         revert::Outcome::Reverted(summary) => summary,
     };
-    let RevertSummary { ids, term, last, is_in_transition, retired } = summary;
+    let RevertSummary { ids, term, last, has_peers } = summary;
     print_line(&format!(
         "Reverted member {:x} of cluster {:x}, with term {term} and last index {last}.",
         ids.member_id, ids.cluster_id
     ))?;
-    for path in retired {
-        print_line(&format!(
-            "{} has outdated files. Never start a member on them; they may be removed.",
-            path.display()
-        ))?;
-    }
-    let release =
-        if is_in_transition { "The release of etcd that the cluster ran last" } else { "etcd 3.4 to 3.7" };
+    let release = if has_peers { "The release of etcd that the cluster ran last" } else { "etcd 3.4 to 3.7" };
     print_line(&format!("{release} can start on {data_dir}."))
 }

@@ -107,7 +107,7 @@ async fn check_cluster(client: &Client, loss: &Loss, whole_cluster: bool) -> Out
     let urls: Vec<String> = loss.peers.iter().flat_map(|peer| peer.peer_urls.clone()).collect();
     for (url, kind) in probe_peers(&client.global.tls.dialer()?, &urls, PROBE_TIMEOUT).await {
         match kind {
-            PeerKind::Other | PeerKind::Transition | PeerKind::Provisional => {
+            PeerKind::Other | PeerKind::Transition => {
                 return Err(refusal(&format!("{rule}, but the member at {url} is running")));
             }
             PeerKind::Silent(why) if accepts_connections(url).await => {

@@ -105,7 +105,7 @@ kinds! {
     LocalClientUrl "troubleshooting.md#connections-or-requests-are-refused",
     DatabaseRepaired "troubleshooting.md#damage",
     Fragmented "alarms.md",
-    Conversion "conversion.md",
+    Conversion "from-etcd.md#finish",
     MemberStarting "monitoring.md",
     Learner "members.md",
     EvenVoters "members.md",

@@ -145,26 +145,6 @@ pub enum ClusterState {
     Existing,
 }
 
-/// The comparison with etcd that a new member must pass before its promotion.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Comparison {
-    /// The keys and the whole state.
-    Full,
-    /// The keys of a small database, for which the peer ports suffice.
-    KeysOnly,
-}
-
-impl Comparison {
-    /// Reads the value of `--dry-run-successor`.
-    fn parse(value: &str) -> Option<Self> {
-        match value {
-            "full" => Some(Self::Full),
-            "keys-only" => Some(Self::KeysOnly),
-            _ => None,
-        }
-    }
-}
-
 /// The TLS flags for either client or peer connections.
 #[derive(Debug, Clone)]
 pub struct Tls {
@@ -210,7 +190,8 @@ pub struct Config {
     pub shadow_login_file: Option<PathBuf>,
     /// Whether to only check that a start would succeed.
     pub dry_run: bool,
-    pub dry_run_successor: Option<Comparison>,
+    /// Whether the operator has stopped etcd on all members, so that a takeover needs no transition.
+    pub takeover_whole_cluster: bool,
     pub strict_reconfig_check: bool,
     pub force_new_cluster: bool,
     pub max_learners: i64,
@@ -373,9 +354,8 @@ fn load_with(
         }),
     };
     match built {
-        Ok((mut config, more)) => {
+        Ok((config, more)) => {
             notices.extend(more);
-            config.dry_run |= config.dry_run_successor.is_some();
             Loaded::Run { config: Box::new(config), notices }
         }
         Err(error) => error.into_exit(),

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::table::{FLAGS, Flag};
 use super::values::Values;
-use super::{Comparison, Config, ConfigError, env, yaml, yaml_keys};
+use super::{Config, ConfigError, env, yaml, yaml_keys};
 
 /// Returns whether a setting asks for a backup or a restriction, or changes one.
 fn is_protection(flag: &Flag) -> bool {
@@ -24,7 +24,7 @@ pub(super) fn apply(
     (path, file): (&str, &yaml::File<'_>),
     config: &mut Config,
 ) -> Result<(), ConfigError> {
-    let counts = |flag: &Flag| is_protection(flag) || matches!(flag.name, "dry-run" | "dry-run-successor");
+    let counts = |flag: &Flag| is_protection(flag) || flag.name == "dry-run";
     let mut variables = variables.clone();
     variables.retain(|key, _| {
         FLAGS.iter().any(|flag| counts(flag) && !flags.is_set(flag.name) && flag.env() == *key)
@@ -32,8 +32,6 @@ pub(super) fn apply(
     let mut values = flags.clone();
     env::apply(&mut values, &variables, &mut Vec::new())?;
     config.dry_run |= values.bool("dry-run");
-    config.dry_run_successor =
-        Comparison::parse(values.str("dry-run-successor")).or(config.dry_run_successor);
     for flag in FLAGS.iter().filter(|flag| is_protection(flag)) {
         let name = flag.name;
         // An empty value in the file turns a service off.
@@ -85,9 +83,7 @@ mod tests {
     #[test]
     fn a_file_turns_no_dry_run_into_a_start() {
         let load = |variable, value| run_env(&["--config-file=f"], &[(variable, value)], &[("f", "name: a")]);
-        for (variable, valid) in [("ETCD_DRY_RUN", "true"), ("ETCD_DRY_RUN_SUCCESSOR", "full")] {
-            assert!(config(load(variable, valid)).0.dry_run);
-            assert!(exit(load(variable, "yes")).2.contains(variable));
-        }
+        assert!(config(load("ETCD_DRY_RUN", "true")).0.dry_run);
+        assert!(exit(load("ETCD_DRY_RUN", "yes")).2.contains("ETCD_DRY_RUN"));
     }
 }

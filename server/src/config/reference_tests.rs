@@ -19,7 +19,7 @@ const INTRODUCTION: &str = "\
 `cairn` accepts the flags of etcd 3.4 to 3.7, and the feature gate `NonBlockingDefrag` of 3.8. Each setting comes from one of three sources:
 
 1. **A YAML file**, named by `--config-file` or `ETCD_CONFIG_FILE`. If a file is given, all other flags and variables
-   are ignored, except `--dry-run`, `--dry-run-successor`, their variables and `--version`. The start fails if a flag or a
+   are ignored, except `--dry-run`, its variable and `--version`. The start fails if a flag or a
    variable has a setting of backups, the archive, the audit log or `--client-cert-allowed-cn` that the file lacks. An unknown key causes a warning.
 2. **A flag**, as `--name=value` or `--name value`. A boolean flag takes its value only after `=`, as in
    `--pre-vote=false`. The last of repeated flags counts, but `--feature-gates` accumulates. An empty URL list

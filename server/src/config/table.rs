@@ -231,6 +231,7 @@ pub static FLAGS: &[Flag] = &[
     flag("Clustering", "auto-defrag", "false", Bool, "cairn", Works, "Defragment when half of the database is free, one member at a time, and clear NOSPACE below the quota."),
     flag("Clustering", "auto-promote", "false", Bool, "cairn", Works, "Promote learners as soon as they have caught up."),
     flag("Clustering", "shadow-check-interval", "10s", Duration, "cairn", Works, "Shortest interval between a shadow's comparisons with etcd."),
+    flag("Clustering", "takeover-whole-cluster", "false", Bool, "cairn", Works, "Confirm that etcd is stopped on all members. A start on etcd's data then leaves etcd's formats at once."),
     flag("Clustering", "shadow-login-file", "", Str, "cairn", Works, "File with USER:PASSWORD, with which a shadow reads etcd's data."),
     flag("Clustering", "next-cluster-version-compatible", "false", Bool, "3.4.45", NoOp("a release opens any data whose features it knows"), "Accept data of the next version."),
     // Backups
@@ -317,7 +318,6 @@ pub static FLAGS: &[Flag] = &[
     flag("Unsafe", "unsafe-no-fsync", "false", Bool, "3.4", Works, "Disable fsync. A crash can lose acknowledged writes."),
     // Other
     flag("Other", "dry-run", "false", Bool, "cairn", Works, "Report whether a start would succeed, and exit. Writes nothing."),
-    flag("Other", "dry-run-successor", "off", Enum(&["off", "full", "keys-only"]), "cairn", Works, "Dry run for a conversion, beside the member with the same URLs. With keys-only, access to the client ports is optional."),
     flag("Other", "config-file", "", Str, "3.4", Works, "YAML file; when given, other flags and variables are ignored."),
     flag("Other", "version", "false", Bool, "3.4", Works, "Print versions and exit."),
     // Deprecated

@@ -449,11 +449,8 @@ impl PeerEvents for Receiver {
         self.roster.read().unwrap_or_else(PoisonError::into_inner).has_native_state
     }
 
-    fn refuses_state(&self, peer: MemberId, is_native: Option<bool>) -> bool {
-        let is_in_transition = self.roster.read().unwrap_or_else(PoisonError::into_inner).is_in_transition;
-        let Some(etcd) = self.etcd.get().filter(|_| is_in_transition) else { return false };
-        // An older release shows its own transition by responding to etcd's transport.
-        is_native.unwrap_or_else(|| etcd.is_provisional() && etcd.may_be_etcd(peer))
+    fn is_in_transition(&self) -> bool {
+        self.roster.read().unwrap_or_else(PoisonError::into_inner).is_in_transition
     }
 
     fn begin_snapshot(&self, from: MemberId, header: Bytes) -> Result<Box<dyn SnapshotSink>, String> {

@@ -41,8 +41,6 @@ use crate::version::API_VERSION;
 
 /// How long a stopping member waits for its last flush.
 const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a starting member waits for the end of a provisional transition.
-const FINISH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A running member with its threads and tasks.
 pub(crate) struct Member {
@@ -151,19 +149,6 @@ impl Member {
         let status = self.publisher.subscribe();
         let status = status.borrow();
         status.members.len() + status.removed_members.len() > 1
-    }
-
-    /// Waits briefly if the takeover of a stopped cluster is about to finish. A cluster whose members are all ready then has
-    /// none of a transition's limits.
-    pub(crate) async fn await_finish(&self) {
-        let Some(etcd) = self.peers.etcd().filter(|etcd| etcd.is_provisional()) else { return };
-        let may_be_etcd = |id| id != self.member_id && etcd.may_be_etcd(id);
-        let mut status = self.publisher.subscribe();
-        let members = status.borrow().members.clone();
-        if !members.iter().any(|member| may_be_etcd(member.id)) {
-            let _ = tokio::time::timeout(FINISH_TIMEOUT, status.wait_for(|status| !status.is_in_transition))
-                .await;
-        }
     }
 
     /// Ends all client streams. Unary requests can still complete.

@@ -3,7 +3,6 @@
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use cairn_datadir::miniature;
-use cairn_datadir::shadow::Marker;
 use cairn_datadir::takeover::undo;
 use cairn_net::peer::{PeerConfig, Transport};
 
@@ -78,7 +77,6 @@ impl Network {
             let etcd = receiver
                 .etcd
                 .get_or_init(|| cairn_rafthttp::Transport::new(options, shadow.clone(), runtime));
-            etcd.set_provisional(initial_state.marker == Marker::Provisional);
             (shadow, etcd.clone())
         });
         let etcd = transition.as_ref().map(|(_, transport)| transport.clone());

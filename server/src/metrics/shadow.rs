@@ -1,13 +1,11 @@
 //! How much a shadow has verified, as metrics and as the JSON for the status page and `cairnctl convert status`.
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use cairn_core::node::Status;
 use serde::Serialize;
 use serde_json::{Value, json};
-use tokio::sync::Notify;
 
 use super::text::{Kind, Page};
 
@@ -26,7 +24,7 @@ pub(crate) struct Verified {
 pub(crate) struct Problem {
     pub(crate) text: String,
     /// Whether the next attempt is unlikely to pass without an operator.
-    is_lasting: bool,
+    pub(crate) is_lasting: bool,
 }
 
 impl Problem {
@@ -46,8 +44,6 @@ pub(crate) struct Check {
     incomplete: u64,
     /// The Unix time of the last comparison that passed, or 0.
     time: u64,
-    /// The last round in which a comparison of all keys passed, or 0.
-    pub(crate) round: u64,
     #[serde(flatten)]
     pub(crate) verified: Verified,
     /// What went wrong in the last attempt.
@@ -61,9 +57,9 @@ pub(crate) struct Check {
 }
 
 impl Check {
-    pub(crate) fn pass(&mut self, verified: Verified, round: u64, due: Option<Instant>) {
+    pub(crate) fn pass(&mut self, verified: Verified, due: Option<Instant>) {
         let (passed, incomplete, time) = (self.passed + 1, self.incomplete, unix_seconds());
-        *self = Self { passed, incomplete, time, round, verified, problem: None, is_lasting: false, due };
+        *self = Self { passed, incomplete, time, verified, problem: None, is_lasting: false, due };
     }
 
     pub(crate) fn fail(&mut self, kind: &str, problem: &Problem) {
@@ -94,13 +90,6 @@ pub(crate) struct ShadowStatus {
     pub(crate) waiting: Option<String>,
     /// Whether the shadow waits because no voter runs etcd.
     pub(crate) is_alone: bool,
-    /// A random name for this process, within which `round` only grows.
-    run: String,
-    /// The number of rounds of comparisons that have begun.
-    pub(crate) round: u64,
-    /// Whether the next round must compare the whole state.
-    #[serde(skip)]
-    is_requested: bool,
     /// The leader's release.
     pub(crate) etcd_version: String,
     /// The comparisons of hashes, or of the latest changes in a large database.
@@ -137,7 +126,6 @@ impl ShadowStatus {
 pub(crate) struct ShadowMetrics {
     /// `None` unless the member is in a transition.
     status: Mutex<Option<ShadowStatus>>,
-    requested: Notify,
 }
 
 fn unix_seconds() -> u64 {
@@ -151,8 +139,7 @@ impl ShadowMetrics {
 
     pub(crate) fn enable(&self) {
         self.update(|status| {
-            status.waiting = Some("the shadow has not caught up with the leader".to_owned());
-            status.run = format!("{:016x}", RandomState::new().hash_one(()));
+            status.waiting = Some("the shadow has not caught up with the leader".to_owned())
         });
     }
 
@@ -162,27 +149,6 @@ impl ShadowMetrics {
 
     pub(crate) fn update<T>(&self, change: impl FnOnce(&mut ShadowStatus) -> T) -> T {
         change(self.status().get_or_insert_default())
-    }
-
-    /// Asks for a comparison of the whole state. Requests that arrive during a round share the next one.
-    pub(crate) fn request(&self) {
-        if let Some(status) = &mut *self.status() {
-            status.is_requested = true;
-            self.requested.notify_one();
-        }
-    }
-
-    /// Waits for a request.
-    pub(crate) async fn requested(&self) {
-        self.requested.notified().await;
-    }
-
-    /// Counts a round, and returns whether it was requested.
-    pub(crate) fn begin_round(&self) -> bool {
-        self.update(|status| {
-            status.round += 1;
-            std::mem::take(&mut status.is_requested)
-        })
     }
 
     /// Returns the status with the node's position, and the time for computing ages.
@@ -251,7 +217,7 @@ mod tests {
     #[test]
     fn a_member_fails_unless_both_results_are_recent_and_undisputed() {
         let (mut status, now) = (ShadowStatus::default(), Instant::now());
-        let pass = |check: &mut Check| check.pass(Verified::default(), 1, Some(now));
+        let pass = |check: &mut Check| check.pass(Verified::default(), Some(now));
         let fails = |status: &ShadowStatus, text| status.failure(now).is_some_and(|it| it.contains(text));
         pass(&mut status.keys);
         assert!(fails(&status, "no comparison of the whole state"));

@@ -3,15 +3,14 @@
 //! Invariant: the password goes only to a URL that has reported the IDs of the cluster and of the member, and never
 //! over TLS without a verified certificate.
 
-use std::time::Duration;
-
 use cairn_client::dial::{Dialer, Target};
 use cairn_client::tls::{Connector, TlsOptions};
 use cairn_client::{Pool, advertised};
 use cairn_core::api::Member;
-use cairn_core::cluster::Cluster;
 use cairn_core::types::{ClusterId, MemberId};
 use cairn_rafthttp::client;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 
 use crate::config::{Config, read_login};
 use crate::metrics::Problem;
@@ -25,44 +24,26 @@ const REFUSALS: [&str; 5] = [
     "user not found",
     "authentication failed",
 ];
-/// How often a check is attempted, and the pause between two attempts. An election can interrupt one.
-const ATTEMPTS: u32 = 3;
-const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Checks that a voter of `cluster` would send a snapshot. Returns the first member's problem as the error.
-pub(crate) async fn check_access(config: &Config, cluster: &Cluster) -> Result<(), String> {
+/// Checks that one of the `voters` would send a snapshot. Returns a lasting problem if there is one, or else the first.
+pub(crate) async fn check_access(
+    config: &Config,
+    cluster: ClusterId,
+    voters: &[&Member],
+) -> Result<(), Problem> {
+    let attempt = async |member: &Member| client::check_root(&connect(config, cluster, member).await?).await;
+    let mut attempts: FuturesUnordered<_> = voters
+        .iter()
+        .map(async |member| attempt(member).await.map_err(|why| problem(member.id, &why)))
+        .collect();
     let mut first = None;
-    for member in cluster.voters() {
-        match connect_as_root(config, cluster.id(), member).await {
-            Ok(_) => return Ok(()),
-            Err(why) => first = first.or(Some(problem(member.id, &why).text)),
+    while let Some(result) = attempts.next().await {
+        match result {
+            Err(problem) if !problem.is_lasting => first = first.or(Some(problem)),
+            result => return result,
         }
     }
     first.map_or(Ok(()), Err)
-}
-
-/// Returns the size of the snapshot that `member` would send.
-pub(crate) async fn database_bytes(
-    config: &Config,
-    cluster: ClusterId,
-    member: &Member,
-) -> Result<u64, String> {
-    let attempt =
-        async || client::progress(&connect_as_root(config, cluster, member).await?, member.id).await;
-    let mut result = attempt().await;
-    for _ in 1..ATTEMPTS {
-        if result.is_err() {
-            tokio::time::sleep(RETRY_DELAY).await;
-            result = attempt().await;
-        }
-    }
-    result.map(|progress| progress.database_bytes).map_err(|why| problem(member.id, &why).text)
-}
-
-async fn connect_as_root(config: &Config, cluster: ClusterId, member: &Member) -> Result<Pool, String> {
-    let pool = connect(config, cluster, member).await?;
-    client::check_root(&pool).await?;
-    Ok(pool)
 }
 
 /// Returns a client of one member. The files are read each time, so that an operator can replace them.
@@ -124,7 +105,8 @@ pub(super) fn problem(member: MemberId, why: &str) -> Problem {
         Problem::lasting(why)
     } else if REFUSALS.iter().any(|text| why.contains(text)) {
         Problem::lasting(format!(
-            "member {member:x}: {why}; authentication is enabled, so {LOGIN_FLAG} must name a user with the role root, and its password"
+            "member {member:x}: {why}; authentication is enabled, so {LOGIN_FLAG} must name a user with the role root, and its password. \
+             With --config-file, only the key shadow-login-file in that file counts"
         ))
     } else {
         Problem::transient(format!("member {member:x}: {why}"))
@@ -132,7 +114,7 @@ pub(super) fn problem(member: MemberId, why: &str) -> Problem {
 }
 
 /// Returns the first success, or the last error.
-pub(crate) async fn try_urls<'a, T, F>(urls: &'a [String], query: impl Fn(&'a str) -> F) -> Result<T, String>
+pub(super) async fn try_urls<'a, T, F>(urls: &'a [String], query: impl Fn(&'a str) -> F) -> Result<T, String>
 where
     F: Future<Output = Result<T, String>>,
 {

@@ -9,7 +9,7 @@ mod compare;
 mod download;
 mod findings;
 mod journal;
-mod provisional;
+mod outdated;
 mod reminder;
 mod verify;
 
@@ -29,11 +29,10 @@ use cairn_net::peer::PeerEvents as _;
 use cairn_rafthttp::{Events, Snapshot, USES_V2};
 use tokio::sync::watch;
 
-pub(crate) use self::access::{check_access, database_bytes, try_urls};
+pub(crate) use self::access::check_access;
 pub(crate) use self::compare::Verifier;
 use self::findings::Findings;
 use self::journal::Journal;
-pub(crate) use self::provisional::confirm_swap;
 use crate::driver::Receiver;
 
 /// Receives etcd's messages and snapshots for the node.
@@ -45,8 +44,6 @@ pub(crate) struct Shadow {
     journal: Journal,
     report: watch::Sender<Option<Report>>,
     has_restarted: bool,
-    /// Whether the marker was provisional at this start.
-    was_provisional: bool,
 }
 
 impl Shadow {
@@ -64,7 +61,6 @@ impl Shadow {
             cluster_id,
             journal: Journal::default(),
             report: watch::Sender::new(marker.report().cloned()),
-            was_provisional: *marker == Marker::Provisional,
             has_restarted,
         }
     }
@@ -74,18 +70,11 @@ impl Shadow {
         let transport = &verifier.transport;
         let (mut status, mut reported) = (verifier.status.clone(), self.report.subscribe());
         let finished = async { status.wait_for(|status| !status.is_in_transition).await.is_ok() };
-        let settled = async {
-            if self.was_provisional {
-                provisional::settle(&verifier).await;
-            }
-            std::future::pending().await
-        };
         let watched = async {
             tokio::select! {
                 biased;
                 _ = async { reported.wait_for(Option::is_some).await.map(drop) } => {}
                 report = verifier.run(&self.journal, Findings::new(self.has_restarted)) => self.stop(report),
-                () = settled => {}
                 () = reminder::remind(verifier.status.clone(), |peer| transport.may_be_etcd(peer)) => {}
             }
             if let Some(Report { reason, details }) = self.report.borrow().clone() {
@@ -106,6 +95,7 @@ impl Shadow {
         if self.report.borrow().is_some() {
             return false;
         }
+        outdated::delete(&self.receiver.dir).await;
         if let Err(Fatal { message: error, .. }) = Marker::Absent.write(&self.receiver.dir) {
             tracing::warn!(error, "cannot record the end of the transition; the next start tries again");
         }

@@ -1,7 +1,6 @@
 //! Schedules the comparisons with etcd's members, and decides whether the shadow must stop.
 //!
-//! Each *round* compares the keys. A snapshot reads etcd's whole database, so its interval grows with the size, unless a
-//! command has requested one.
+//! Each *round* compares the keys. A snapshot reads etcd's whole database, so its interval grows with the size.
 //!
 //! Invariant: the shadow stops only if it differs from a majority of etcd's voters, no member agrees with it, and the
 //! difference appears again after a pause.
@@ -15,12 +14,13 @@ use cairn_core::node::Status;
 use cairn_core::state::parse_version;
 use cairn_datadir::shadow::Report;
 use cairn_rafthttp::peer;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::access::try_urls;
 use super::compare::{Kind, Verdict, Verifier};
 use super::findings::Findings;
 use super::journal::Journal;
+use super::outdated;
 use crate::config::read_login;
 use crate::metrics::{Problem, Verified};
 
@@ -58,9 +58,6 @@ impl Verifier {
         // The end of the last attempt at a snapshot, and whether it has passed.
         let (mut last_snapshot, mut has_passed) = (None::<Instant>, false);
         loop {
-            if metrics.begin_round() {
-                last_snapshot = None;
-            }
             // The status is published a little later than the state that it describes.
             let is_listed =
                 |status: &Status| status.members.iter().any(|member| member.id == status.member_id);
@@ -99,8 +96,11 @@ impl Verifier {
                     Err(report) => return report,
                 };
                 last_snapshot = Some(Instant::now());
+                if has_passed {
+                    outdated::delete(&self.dir).await;
+                }
             }
-            let _ = timeout(interval, metrics.requested()).await;
+            sleep(interval).await;
         }
     }
 
@@ -249,15 +249,15 @@ impl Verifier {
         };
         let (keys_due, state_due) = (due(self.config.shadow_check_interval), due(self.snapshot_delay(true)));
         self.metrics.shadow().update(|status| match (kind, result) {
-            (Kind::Hash, Ok(verified)) => status.keys.pass(*verified, status.round, keys_due),
+            (Kind::Hash, Ok(verified)) => status.keys.pass(*verified, keys_due),
             // The latest changes say nothing about older keys, so they only extend the result of a hash or a snapshot.
             (Kind::Changes { .. }, Ok(_)) if status.keys.passed == 0 => status.keys.problem = None,
-            (Kind::Changes { .. }, Ok(verified)) => status.keys.pass(*verified, status.keys.round, keys_due),
+            (Kind::Changes { .. }, Ok(verified)) => status.keys.pass(*verified, keys_due),
             (Kind::Snapshot, Ok(verified)) => {
                 self.snapshots.store(0, Ordering::Relaxed);
-                status.state.pass(*verified, status.round, state_due);
+                status.state.pass(*verified, state_due);
                 if round.is_large || status.keys.problem.is_some() {
-                    status.keys.pass(*verified, status.round, keys_due);
+                    status.keys.pass(*verified, keys_due);
                 }
             }
             (Kind::Snapshot, Err(problem)) => status.state.fail("state", problem),

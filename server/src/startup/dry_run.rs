@@ -14,7 +14,7 @@ use cairn_datadir::shadow::Marker;
 use cairn_datadir::start::Findings;
 use cairn_datadir::takeover::{self as files, TakeoverState};
 
-use super::peers::{self, Answer};
+use super::peers;
 use super::preflight::{Report, Verdict};
 use super::{RISK_WITHOUT_WAL, swap, takeover};
 use crate::archive::Access;
@@ -32,9 +32,7 @@ pub(crate) async fn dry_run(mut config: Config) -> ExitCode {
     if !config.runs_as_proxy(&dir) {
         report.check_backups(&config, &dir, Access::Read).await;
     }
-    if let Some(comparison) = config.dry_run_successor {
-        super::successor::check(&mut report, &config, comparison).await;
-    } else if config.runs_as_proxy(&dir) {
+    if config.runs_as_proxy(&dir) {
         config.listen_peer_urls.clear();
         report.check_host(&config, &dir);
         report.add(Verdict::Unchecked, "the members behind the proxy");
@@ -99,9 +97,6 @@ async fn check_data(
         }
         TakeoverState::Nothing if report.running => {
             report.add(Verdict::Unchecked, "the files of the running Cairn")
-        }
-        TakeoverState::Nothing if takeover::forces_provisional(config, dir) => {
-            report.add(Verdict::Unchecked, "the files of an unfinished takeover, which the forced start repeats")
         }
         TakeoverState::Nothing => {
             check_start(report, config, &Findings::collect(dir, config.force_new_cluster)?, dialer).await?
@@ -179,9 +174,9 @@ async fn check_new_member(
         report.add(Verdict::Unchecked, "the discovery of the other members");
         return Ok(());
     }
-    let Answer { peers, detail, described, .. } = peers::ask(config, findings, dialer).await?;
-    let plan = findings.with_peers(peers, detail).decide()?;
-    let described = described.expect("the peers describe the cluster unless they object");
+    let answer = peers::ask(config, findings, dialer).await?;
+    let plan = answer.decide(findings)?;
+    let described = answer.described.expect("the peers describe the cluster unless they object");
     match plan {
         Plan::Create => {
             if described.cluster.members().len() == 1 {
@@ -200,11 +195,11 @@ async fn check_new_member(
                     Verdict::Unchecked,
                     "whether the cluster has keys of the v2 API, and the space for its snapshots",
                 );
-                match crate::shadow::check_access(config, &described.cluster).await {
+                let voters = Vec::from_iter(described.cluster.voters());
+                match crate::shadow::check_access(config, described.cluster.id(), &voters).await {
                     Ok(()) => report.add(Verdict::Passed, "the shadow may fetch snapshots from etcd"),
-                    Err(why) => {
-                        report.add(Verdict::Warning, format!("the shadow cannot fetch snapshots: {why}"))
-                    }
+                    Err(why) => report
+                        .add(Verdict::Warning, format!("the shadow cannot fetch snapshots: {}", why.text)),
                 }
             }
             Ok(())

@@ -21,7 +21,7 @@ use cairn_datadir::records;
 use cairn_datadir::start::Findings;
 use cairn_datadir::unused;
 
-use super::peers::{self, Answer, Described};
+use super::peers::{self, Described};
 use super::{InitialState, boot_number, create_wal, database, record_unlisted_member, store_refusal};
 use crate::config::Config;
 
@@ -47,7 +47,7 @@ pub(super) async fn start(
     let Described { cluster, ids, marker } = described;
     let has_lost_data = matches!(plan, Plan::CreateAndReturn | Plan::JoinAndReturn);
     if has_lost_data && marker.is_in_transition() {
-        return Err(wiped(ids).into());
+        return Err(Refused { is_in_transition: true, ..wiped(ids) }.into());
     }
     // The peers may have taken seconds to answer.
     if Findings::collect(dir, config.force_new_cluster)?.evidence().files != findings.evidence().files {
@@ -85,18 +85,17 @@ pub(super) async fn start(
 
 /// Decides with the peers' answer, and stores a refusal that they prove.
 async fn decide(config: &Config, findings: &Findings, dialer: &Dialer) -> Result<(Plan, Described), Fatal> {
-    let Answer { peers, detail, described, has_unlisted_member } =
-        peers::ask(config, findings, dialer).await?;
-    let plan = findings.with_peers(peers, detail).decide().inspect_err(|refused| {
+    let answer = peers::ask(config, findings, dialer).await?;
+    let plan = answer.decide(findings).inspect_err(|refused| {
         // This record comes first, because the refusal alone would let the listed members form a cluster.
-        if has_unlisted_member {
+        if answer.has_unlisted_member {
             record_unlisted_member(findings.dir());
         }
-        if let Peers::KnowRun(ids) | Peers::Removed(ids) = peers {
+        if let Peers::KnowRun(ids) | Peers::Removed(ids) = answer.peers {
             store_refusal(findings.dir(), ids, refused);
         }
     })?;
-    Ok((plan, described.expect("the peers describe the cluster unless they object")))
+    Ok((plan, answer.described.expect("the peers describe the cluster unless they object")))
 }
 
 /// Records that the log which is about to be created replaces a lost one.

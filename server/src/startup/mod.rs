@@ -14,7 +14,6 @@ mod peer_path;
 mod peers;
 mod preflight;
 mod shadow;
-mod successor;
 mod swap;
 mod takeover;
 

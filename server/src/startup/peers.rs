@@ -6,11 +6,11 @@
 use std::time::{Duration, Instant};
 
 use cairn_client::dial::Dialer;
-use cairn_client::peers::{fetch_member_lists, fetch_members, serves_cluster};
+use cairn_client::peers::{PeerKind, fetch_member_lists, fetch_members, probe_peers, serves_cluster};
 use cairn_core::api::Member;
 use cairn_core::cluster::Cluster;
 use cairn_core::error::Fatal;
-use cairn_core::start::{Peers, Record};
+use cairn_core::start::{Peers, Plan, Record, Refused};
 use cairn_core::types::MemberId;
 use cairn_core::wal::Metadata;
 use cairn_datadir::peer_urls::{same_urls, same_without_lookup};
@@ -42,11 +42,13 @@ const QUORUM_RETRY: Duration = Duration::from_millis(500);
 pub(super) struct Answer {
     pub(super) peers: Peers,
     /// An objection in words. The first clause is etcd's.
-    pub(super) detail: String,
+    detail: String,
     /// The member's cluster, unless the peers object.
     pub(super) described: Option<Described>,
     /// The objecting peers know a member that the flags lack.
     pub(super) has_unlisted_member: bool,
+    /// The objecting peers run etcd, or are in a transition.
+    is_in_transition: bool,
 }
 
 /// The cluster that a member would create or join.
@@ -57,8 +59,14 @@ pub(super) struct Described {
 }
 
 impl Answer {
+    /// Decides the next step of the start.
+    pub(super) fn decide(&self, findings: &Findings) -> Result<Plan, Refused> {
+        let plan = findings.with_peers(self.peers, self.detail.clone()).decide();
+        plan.map_err(|refused| Refused { is_in_transition: self.is_in_transition, ..refused })
+    }
+
     fn objection(peers: Peers, detail: String) -> Self {
-        Self { peers, detail, described: None, has_unlisted_member: false }
+        Self { peers, detail, described: None, has_unlisted_member: false, is_in_transition: false }
     }
 
     fn consent(peers: fn(Metadata) -> Peers, cluster: Cluster, member_id: MemberId, marker: Marker) -> Self {
@@ -81,14 +89,31 @@ impl Answer {
 /// The flags describe no cluster, or the member cannot follow the cluster's members of etcd.
 pub(super) async fn ask(config: &Config, findings: &Findings, dialer: &Dialer) -> Result<Answer, Fatal> {
     let (cluster, local) = configured_cluster(config)?;
+    let mut answer = ask_cluster(config, findings, dialer, &cluster, &local).await?;
+    if matches!(answer.peers, Peers::KnowRun(_)) {
+        let urls = other_urls(&cluster, &local);
+        let kinds = probe_peers(dialer, &urls, CREATE_TIMEOUT).await;
+        answer.is_in_transition =
+            kinds.iter().any(|(_, kind)| matches!(kind, PeerKind::Etcd | PeerKind::Transition));
+    }
+    Ok(answer)
+}
+
+async fn ask_cluster(
+    config: &Config,
+    findings: &Findings,
+    dialer: &Dialer,
+    cluster: &Cluster,
+    local: &Member,
+) -> Result<Answer, Fatal> {
     let was_waiting = findings.evidence().record.is_some_and(Record::awaits_data);
     if config.initial_cluster_state == ClusterState::New
-        && let Some(answer) = ask_founders(&cluster, &local, dialer, was_waiting).await
+        && let Some(answer) = ask_founders(cluster, local, dialer, was_waiting).await
     {
         return Ok(answer);
     }
     let may_return = config.initial_cluster_state != ClusterState::New;
-    let answer = describe_cluster(&cluster, &local, dialer, may_return).await.map_err(Fatal::other)?;
+    let answer = describe_cluster(cluster, local, dialer, may_return).await.map_err(Fatal::other)?;
     // This process has bound its peer ports, but does not serve them yet.
     if let Peers::Miss(ids) = answer.peers
         && serves_cluster(dialer, &local.peer_urls, ids.cluster_id, OWN_URL_TIMEOUT).await

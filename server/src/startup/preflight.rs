@@ -197,8 +197,7 @@ impl Report {
             }
         }
         if let Some(dns) = Dns::bind(&config.dns).transpose() {
-            // A predecessor runs etcd, which has no DNS port.
-            self.check_bound("the DNS port", dns, self.running && config.dry_run_successor.is_none());
+            self.check_bound("the DNS port", dns, self.running);
         }
     }
 

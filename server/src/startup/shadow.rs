@@ -23,8 +23,6 @@ pub(super) async fn marker_of_joiner(
 ) -> Result<Marker, String> {
     match probe_peers(dialer, &[url.to_owned()], PROBE_TIMEOUT).await.pop() {
         Some((_, PeerKind::Etcd | PeerKind::Transition)) => {}
-        // The member may replace the last one for which the takeover of a stopped cluster waits.
-        Some((_, PeerKind::Provisional)) => return Ok(Marker::Provisional),
         Some((_, PeerKind::Silent(why))) => {
             return Err(format!("cannot fetch cluster info from peer urls: {url}: {why}"));
         }

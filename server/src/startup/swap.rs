@@ -3,13 +3,16 @@
 //! A swapped member serves without waiting for a comparison with its peers. That comparison needs a leader of etcd and
 //! perhaps a login, and the last member has neither.
 //!
-//! Invariant: a silent peer decides nothing. A member with peers enters a transition, unless its own files or flags rule
-//! that out, or a peer shows that the cluster has left etcd without one.
+//! Invariant: a silent peer decides nothing. A member with peers enters a transition or is refused, unless a flag or a peer
+//! shows that the cluster leaves etcd without one.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_client::dial::Dialer;
-use cairn_client::peers::{PeerKind, has_native_state, probe_peers};
+use cairn_client::peers::{PeerKind, has_native_state, probe_peers, serves_cluster};
+use cairn_core::api::Member;
+use cairn_core::cluster::quorum;
 use cairn_core::etcd_release::check_release;
 use cairn_datadir::takeover::Takeover;
 use cairn_rafthttp::peer;
@@ -17,18 +20,19 @@ use futures::future::join_all;
 
 use super::preflight::{Report, Verdict};
 use crate::config::Config;
+use crate::shadow::check_access;
 
 /// How long a peer may take to respond before it counts as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same for a login, which needs a quorum and a password check.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What follows a takeover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
     /// The member uses Cairn's formats at once, and cannot work with etcd.
     Native,
-    /// The member enters a transition, which ends by itself unless etcd appears (`shadow::provisional`).
-    Provisional,
-    /// The member enters the transition of a running cluster, which the operator ends.
+    /// The member enters a transition, which the operator ends.
     Swap,
 }
 
@@ -42,12 +46,16 @@ pub(super) async fn choose_mode(
     dialer: &Dialer,
     found: &Takeover,
 ) -> Result<Mode, String> {
-    if config.force_new_cluster || found.is_alone() {
+    if found.is_alone() {
         report.add(Verdict::Passed, "this member can be swapped, and needs no peer");
         return Ok(Mode::Native);
     }
     let mut members: Vec<Vec<String>> = found.peers().map(|member| member.peer_urls.clone()).collect();
-    let urls = members.concat();
+    let (urls, cluster) = (members.concat(), found.ids().cluster_id);
+    if config.force_new_cluster {
+        check_forced(report, serves_cluster(dialer, &urls, cluster, PROBE_TIMEOUT).await);
+        return Ok(Mode::Native);
+    }
     members.push(found.own_peer_urls());
     let (peers, ()) =
         tokio::join!(probe_peers(dialer, &urls, PROBE_TIMEOUT), report.check_paths(dialer, &members));
@@ -55,59 +63,118 @@ pub(super) async fn choose_mode(
     let urls_of = |wanted: PeerKind| -> Vec<&str> {
         peers.iter().filter(|(_, kind)| *kind == wanted).map(|(url, _)| url.as_str()).collect()
     };
-
-    let is_native = |url| has_native_state(dialer, url, found.ids().cluster_id, PROBE_TIMEOUT);
+    let is_native = |url| has_native_state(dialer, url, cluster, PROBE_TIMEOUT);
     let has_native_peer = join_all(urls_of(PeerKind::Other).into_iter().map(is_native)).await.contains(&true);
-    let has_provisional_peer = !urls_of(PeerKind::Provisional).is_empty();
-    let etcd = urls_of(PeerKind::Etcd);
-    let witness = match (etcd.first(), urls_of(PeerKind::Transition).first()) {
-        (Some(url), _) => Some(format!("the peer at {url} runs etcd")),
-        (None, url) => url.map(|url| format!("the peer at {url} is in a transition from etcd")),
+    let (etcd, swapped) = (urls_of(PeerKind::Etcd), urls_of(PeerKind::Transition));
+
+    if config.takeover_whole_cluster || has_native_peer {
+        let cause = match has_native_peer {
+            true => "another member has been taken over without a transition",
+            false => "--takeover-whole-cluster is set",
+        };
+        let failure = |state| {
+            format!("{cause}, but the peer at {state}. Stop etcd on all members, or swap all of them")
+        };
+        match (etcd.first(), swapped.first()) {
+            (_, Some(url)) => report.add(Verdict::Failed, failure(format!("{url} is in a conversion"))),
+            (Some(url), _) if !report.running => {
+                report.add(Verdict::Failed, failure(format!("{url} runs etcd")))
+            }
+            _ => report.add(
+                Verdict::Passed,
+                format!("{cause}, so this member leaves etcd's formats; etcd must be stopped on all members"),
+            ),
+        }
+        return Ok(Mode::Native);
+    }
+
+    let mut reasons = Vec::from_iter(obstacle(config, found).map(str::to_owned));
+    reasons.extend(check_etcd(dialer, found, &etcd).await?);
+    if !reasons.is_empty() {
+        let advice = "Correct that, or stop etcd on all members and start each with --takeover-whole-cluster";
+        report
+            .add(Verdict::Failed, format!("this member cannot be swapped: {}. {advice}", reasons.join("; ")));
+        return Ok(Mode::Swap);
+    }
+    let voters_at = |urls: &[&str]| -> Vec<&Member> {
+        let is_there = |member: &&Member| member.peer_urls.iter().any(|url| urls.contains(&url.as_str()));
+        found.peers().filter(|member| !member.is_learner).filter(is_there).collect()
     };
-    let obstacle = if has_native_peer {
-        Some("another member has been taken over without a transition")
-    } else if found.has_v2_data() {
+    check_quorum(report, found, &voters_at(&[&etcd[..], &swapped].concat()));
+    // Without authentication the result is at most a warning, for which a stopped member should not wait.
+    if report.running || found.has_auth()? {
+        check_login(report, config, found, &voters_at(&etcd)).await;
+    }
+    // A running etcd changes its database while the hash is computed.
+    if config.gates.enabled("InitialCorruptCheck") && !report.running && !etcd.is_empty() {
+        compare_hashes(report, dialer, found, &etcd).await?;
+    }
+    if report.result().is_ok() {
+        report.add(Verdict::Passed, "this member can be swapped");
+    }
+    Ok(Mode::Swap)
+}
+
+/// After a forced start, etcd's other members would exit. They cannot reach Cairn, and would continue as a second cluster.
+fn check_forced(report: &mut Report, has_running_peer: bool) {
+    const EFFECT: &str = "--force-new-cluster removes the other members";
+    match has_running_peer {
+        true => report
+            .add(Verdict::Failed, format!("{EFFECT}, but one of them runs. Remove that flag, or stop them")),
+        false => report.add(Verdict::Warning, EFFECT),
+    }
+}
+
+/// Returns what rules out a transition, whatever the peers say.
+fn obstacle(config: &Config, found: &Takeover) -> Option<&'static str> {
+    if found.has_v2_data() {
         Some("the cluster has keys or users of the v2 API")
-    } else if has_provisional_peer && witness.is_none() {
-        // The other obstacles end with that peer's transition.
-        None
     } else if config.enable_v2 {
         Some("--enable-v2 is set, which must be off on all members")
     } else if found.has_never_run() {
-        // The members of a restore must choose alike, whether or not they find the earlier cluster running.
         Some("etcd has not yet run on this restored or new directory")
     } else if found.lacks_cluster_version() {
         Some("the cluster's version is undecided or below 3.4")
     } else {
         None
-    };
+    }
+}
 
-    let Some(witness) = witness else {
-        return Ok(match obstacle {
-            Some(_) => Mode::Native,
-            // A revert before each start must not turn a restart of all members into the finish.
-            None if found.was_swapped => Mode::Swap,
-            None => Mode::Provisional,
-        });
-    };
-    let mut reasons = Vec::from_iter(obstacle.map(str::to_owned));
-    reasons.extend(check_etcd(dialer, found, &etcd).await?);
-    if !reasons.is_empty() {
-        // After a dry run, the operator may still stop the whole cluster.
-        let verdict = if report.running { Verdict::Warning } else { Verdict::Failed };
-        let reasons = reasons.join("; ");
+/// Checks that the `responding` voters can serve while this member is down. Once etcd is stopped, a refusal would only
+/// prolong the outage.
+fn check_quorum(report: &mut Report, found: &Takeover, responding: &[&Member]) {
+    let voters = BTreeSet::from_iter(found.voters().map(|member| member.id));
+    let missing = voters.iter().filter(|id| **id != found.ids().member_id).count() - responding.len();
+    let text = format!("{} of the {} voters respond beside this member", responding.len(), voters.len());
+    if responding.len() >= quorum(voters.len()) {
+        report.add(Verdict::Passed, format!("{text}, which is a quorum"));
+    } else if missing > 0 && report.running {
         report.add(
-            verdict,
-            format!("{witness}, and this member cannot be swapped: {reasons}. Correct that, or stop etcd on all members first"),
+            Verdict::Failed,
+            format!("{text}, so the swap would stop the cluster. Start the other members first"),
         );
-        return Ok(Mode::Swap);
+    } else {
+        report.add(Verdict::Warning, format!("{text}, so the cluster does not serve during the import"));
     }
-    report.add(Verdict::Passed, "this member can be swapped while the others run");
-    // A running etcd changes its database while the hash is computed.
-    if config.gates.enabled("InitialCorruptCheck") && !report.running && !etcd.is_empty() {
-        compare_hashes(report, dialer, found, &etcd).await?;
+}
+
+/// Connects to etcd's `voters` as the comparisons do.
+async fn check_login(report: &mut Report, config: &Config, found: &Takeover, voters: &[&Member]) {
+    const EFFECT: &str = "this member cannot compare its whole state with etcd's";
+    if voters.is_empty() {
+        return report
+            .add(Verdict::Unchecked, "the comparison with etcd, because no other voter of etcd responds");
     }
-    Ok(Mode::Swap)
+    match tokio::time::timeout(LOGIN_TIMEOUT, check_access(config, found.ids().cluster_id, voters)).await {
+        Ok(Ok(())) => {
+            report.add(Verdict::Passed, "this member may fetch etcd's snapshots for its comparisons")
+        }
+        Ok(Err(problem)) => {
+            let verdict = if problem.is_lasting { Verdict::Failed } else { Verdict::Warning };
+            report.add(verdict, format!("{EFFECT}: {}", problem.text));
+        }
+        Err(_) => report.add(Verdict::Warning, format!("{EFFECT}: no client port responds in time")),
+    }
 }
 
 fn describe(report: &mut Report, url: &str, kind: &PeerKind) {

@@ -9,8 +9,7 @@ use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::etcd::is_etcd_data;
 use cairn_datadir::etcd::log::{EtcdEntry, EtcdEntryKind};
 use cairn_datadir::shadow::Marker;
-use cairn_datadir::takeover::revert::revert;
-use cairn_datadir::takeover::{Options, TakeoverSummary, Transition, begin};
+use cairn_datadir::takeover::{Options, TakeoverSummary, Transition, begin, confirm_swap};
 use cairn_net::convert::etcd_log::{self, EntryPosition};
 use futures::future::OptionFuture;
 
@@ -34,21 +33,11 @@ pub(super) fn options(config: &Config) -> Options {
     Options { translate, learners_max: usize::try_from(config.max_learners).unwrap_or(1) }
 }
 
-/// Returns whether the start forces a new cluster on a member whose takeover still waits for its peers. A transition rules
-/// that out, so the member is taken over again, without one.
-pub(super) fn forces_provisional(config: &Config, dir: &DataDir) -> bool {
-    config.force_new_cluster && Marker::read(dir) == Ok(Marker::Provisional)
-}
-
 /// Takes over the data directory if etcd wrote it.
 ///
 /// # Errors
 /// A message with the problem in the files, flags or peers, and its remedy.
 pub(crate) async fn take_over(config: &Config, dir: &DataDir) -> Result<(), String> {
-    let is_repeated = forces_provisional(config, dir);
-    if is_repeated {
-        revert(dir)?;
-    }
     let mut report = Report::default();
     // The ports are checked before the probes occupy them, and the probes are served before the files are read.
     let security = is_etcd_data(dir).unwrap_or(false).then(|| report.check_host(config, dir)).flatten();
@@ -57,9 +46,12 @@ pub(crate) async fn take_over(config: &Config, dir: &DataDir) -> Result<(), Stri
     let result = import(config, dir, &dialer, report).await;
     OptionFuture::from(liveness.map(Liveness::stop)).await;
     result?;
-    if is_repeated {
-        // The kept files come from the revert, so an undo would not discard what it claims to.
-        cairn_datadir::takeover::confirm_swap(dir)?;
+    // Each start makes this step, because the previous one may have ended before it.
+    if Marker::read(dir).is_ok_and(|marker| marker.is_in_transition()) && confirm_swap(dir)? {
+        tracing::info!(
+            advice = "run cairnctl convert finish once all members run Cairn",
+            "this member has taken its place beside etcd; cairnctl revert is the way back"
+        );
     }
     Ok(())
 }
@@ -82,9 +74,9 @@ async fn import(config: &Config, dir: &DataDir, dialer: &Dialer, mut report: Rep
     };
     let transition = Transition {
         import_entry: &|entry, release| cairn_rafthttp::import_entry(entry, release, config.bcrypt_cost),
-        quota_bytes: config.quota_backend_bytes.filter(|_| mode == Mode::Swap),
+        quota_bytes: config.quota_backend_bytes,
     };
-    let taken = locked.convert((mode != Mode::Native).then_some(transition), &mut progress)?;
+    let taken = locked.convert((mode == Mode::Swap).then_some(transition), &mut progress)?;
     let TakeoverSummary { version, ids, data, members, v2_nodes, applied, last, torn, kept } = taken;
     if let Some(torn) = torn {
         tracing::warn!(torn, "etcd's log ended with a torn write");
@@ -103,13 +95,11 @@ async fn import(config: &Config, dir: &DataDir, dialer: &Dialer, mut report: Rep
         revision = data.revision,
         "applied-index" = applied.0,
         "last-index" = last.0,
-        "old-files" = %kept.display(),
-        undo = (mode != Mode::Swap).then_some("cairnctl takeover undo needs the old files"),
+        "old-files" = (mode == Mode::Native).then(|| kept.display().to_string()),
+        undo = (mode == Mode::Native)
+            .then_some("cairnctl takeover undo needs the old files, which may otherwise be removed"),
         took = format!("{:.3}s", started.elapsed().as_secs_f64()),
-        "took over the data directory of an etcd; its old files are kept and may be removed"
+        "took over the data directory of an etcd"
     );
-    if mode == Mode::Swap {
-        crate::shadow::confirm_swap(dir)?;
-    }
     Ok(())
 }

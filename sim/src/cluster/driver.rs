@@ -162,7 +162,6 @@ impl Cluster {
                     let ids: Vec<String> = ids.collect();
                     format!("{id:16x} append {seq}: {:?} {ids:?} {:?}", append.log_start, append.hard_state)
                 });
-                self.note_finish(world, &append.entries);
                 self.queue_log_job(world, id, LogJob::Append { seq, append });
             }
             Output::Repair { seq, entries } => self.queue_log_job(world, id, LogJob::Repair { seq, entries }),

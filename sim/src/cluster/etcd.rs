@@ -10,12 +10,14 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use cairn_core::command::{Command, Op};
 use cairn_core::feature::Feature;
-use cairn_core::node::{EtcdMessage, Input};
+use cairn_core::node::{Confirmation, EtcdMessage, Input};
 use cairn_core::types::MemberId;
-use cairn_core::wal::LogEntry;
+use cairn_core::wal::{LogEntry, Wal};
 
-use super::Cluster;
+use super::{Cluster, Member};
 use crate::coverage::Point;
+use crate::disk::WalDir;
+use crate::options::Options;
 use crate::rule::Rule;
 use crate::world::World;
 
@@ -24,34 +26,32 @@ pub(super) type Proposals = BTreeMap<(MemberId, MemberId, Bytes), u32>;
 
 pub(super) const STOP_REASON: &str = "the simulator has stopped this member";
 
-/// A leader accepts confirmations for a finish for fewer election timeouts than this, also on a slow clock.
-const ROLL_CALL_TIMEOUTS: u64 = 4;
+/// Returns whether `cairnctl revert` would accept the log of a stopped member.
+fn may_revert(member: &Member, options: &Options) -> bool {
+    let copy = member.disk.duplicate();
+    let generation = copy.start_process();
+    copy.clear_faults();
+    copy.limit_free_space(None);
+    let is_finish = |entry: &LogEntry| {
+        Command::decode(&entry.data).is_ok_and(|it| it.op == Op::EnableFeature(Feature::Converted))
+    };
+    let opened = crate::planted::without(|| Wal::open(WalDir::new(copy.clone(), generation), options.wal()));
+    member.is_in_transition
+        && opened.is_ok_and(|(_, log)| {
+            !log.entries.iter().any(is_finish)
+                && !Confirmation::of(&log.entries, log.hard_state.commit).is_open()
+        })
+}
 
 impl Cluster {
-    /// Notes whether a finish may be in progress. It begins with an empty entry.
-    pub(super) fn note_finish(&mut self, world: &World, entries: &[LogEntry]) {
-        for entry in entries.iter().filter(|_| world.options.transition) {
-            if entry.data.is_empty() {
-                self.finishing_until = self
-                    .finishing_until
-                    .max(world.now + ROLL_CALL_TIMEOUTS * world.options.election_timeout());
-            } else if Command::decode(&entry.data)
-                .is_ok_and(|it| it.op == Op::EnableFeature(Feature::Converted))
-            {
-                self.finishing_until = u64::MAX;
-            }
-        }
-    }
-
-    /// Kills a member of Cairn, which restarts as etcd until the time `until`. As the manual demands, the operator does
-    /// not do that during a finish.
+    /// Kills a member of Cairn. Unless its revert is refused, it restarts as etcd until the time `until`.
     pub(crate) fn return_to_etcd(&mut self, world: &mut World, id: MemberId, until: u64) {
-        if world.now < self.finishing_until {
+        self.crash(world, id);
+        if !may_revert(&self.members[&id], &world.options) {
             return;
         }
         world.log(|| format!("{id:16x} returns to etcd"));
         world.coverage.hit(Point::ReturnedToEtcd);
-        self.crash(world, id);
         // The messages in flight have Cairn's protocol.
         self.network.drop_held(id);
         for peer in self.members.ids() {

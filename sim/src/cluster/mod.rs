@@ -53,8 +53,6 @@ pub struct Cluster {
     /// The last boot number. The numbers are unique, but like the server's they have no order.
     boots: u64,
     proposals: etcd::Proposals,
-    /// The time until which the end of a transition may be in progress.
-    finishing_until: u64,
     stragglers: stragglers::Stragglers,
     /// The number of times that a member has become the leader.
     elections: u64,
@@ -75,7 +73,6 @@ impl Cluster {
             founders,
             boots: 0,
             proposals: etcd::Proposals::default(),
-            finishing_until: 0,
             stragglers: stragglers::Stragglers::default(),
             elections: 0,
             allows_missing_founders: false,

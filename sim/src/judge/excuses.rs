@@ -70,7 +70,7 @@ excuses! {
     NoRelayInTransition {
         waives: "service in a partial partition during a conversion",
         until: "the audit has healed the links",
-        basis: ("conversion.md", "They do not repair damaged files, relay messages, shorten a failover"),
+        basis: ("from-etcd.md", "They do not repair damaged files, relay messages, shorten a failover"),
     }
     RepairPause {
         waives: "service at a damaged member",

@@ -34,7 +34,8 @@ use crate::error::Error;
 use crate::types::{Index, LeaseId, Term};
 use crate::work;
 use accepted::AcceptedIds;
-pub(crate) use roll_call::RollCall;
+pub use roll_call::Confirmation;
+pub(crate) use roll_call::{CALL, DISMISSAL, RollCall};
 
 /// An encoded command on its way into the log.
 #[derive(Clone, Debug)]

@@ -5,7 +5,7 @@ use crate::api::{AuthOp, AuthRequest, Permission, PermissionKind};
 use crate::command::{Command, CommandId, MemberChange, Op};
 use crate::etcd_release::EtcdRelease;
 use crate::node::peer_message::PeerMessage;
-use crate::node::{EtcdMessage, RaftMessage, transition_rows};
+use crate::node::{Confirmation, EtcdMessage, RaftMessage, transition_rows};
 use crate::types::{KeyRange, Member};
 use crate::wal::EntryKind;
 
@@ -102,6 +102,39 @@ fn the_transition_ends_only_if_all_members_respond_to_the_request() {
     cluster.run(Duration::from_secs(1));
     assert!(cluster.member(leader).node.status().is_in_transition);
     assert_eq!(cluster.call(leader, FINISH), Ok(ResponseBody::Done));
+}
+
+fn is_bound(cluster: &TestCluster, id: MemberId) -> bool {
+    let consensus = &cluster.members[&id].node.replica.consensus;
+    let log = consensus.log();
+    let entries =
+        Vec::from_iter(log.first().through(consensus.last()).filter_map(|index| log.entry(index).cloned()));
+    let is_bound = Confirmation::of(&entries, consensus.committed()).is_open();
+    assert_eq!(cluster.members[&id].node.confirmation.is_open(), is_bound, "the log's release must agree");
+    is_bound
+}
+
+#[test]
+fn a_member_that_has_confirmed_is_bound_until_the_finish_has_failed() {
+    for is_leader_replaced in [false, true] {
+        let (mut cluster, leader, silent) = in_transition(true);
+        let member = *cluster.members.keys().find(|id| ![leader, silent].contains(id)).unwrap();
+        assert!(!is_bound(&cluster, member));
+        cluster.faults.isolated.insert(silent);
+        cluster.enqueue(leader, Caller::Internal, FINISH, None);
+        cluster.run(Duration::from_millis(500));
+        cluster.put(member, "a", "1").unwrap();
+        cluster.run(Duration::from_millis(500));
+        cluster.restart(member);
+        cluster.announce_features();
+        cluster.run(Duration::from_millis(300));
+        assert!(is_bound(&cluster, member));
+        if is_leader_replaced {
+            cluster.faults.isolated = [leader].into();
+        }
+        cluster.run(Duration::from_secs(6));
+        assert!(!is_bound(&cluster, member) && cluster.member(member).node.status().is_in_transition);
+    }
 }
 
 #[test]
@@ -213,7 +246,7 @@ fn check_withheld_reads(is_finished: bool) {
     }
     cluster.run(Duration::from_millis(200));
     if is_finished {
-        // The follower confirms the request. The next entry after that empty one is the finish.
+        // The follower confirms the request. The next entry after that call is the finish.
         let confirmed = cluster.member(leader).node.status().last + 1;
         cluster.enqueue(leader, Caller::Internal, FINISH, None);
         cluster.drain(leader);

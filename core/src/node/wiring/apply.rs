@@ -120,6 +120,7 @@ impl Node {
         assert!(!self.snapshots.is_installing(), "nothing is applied while the backends are swapped");
         let at = LogStart { index: entry.index, term: entry.term };
         self.upkeep.flusher.record_entry(entry.data.len());
+        self.confirmation.record(at, command.as_ref().map(|command| &command.op));
         let Some(command) = command else {
             self.replica.state.apply_empty(at);
             return Ok(());

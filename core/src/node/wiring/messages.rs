@@ -149,6 +149,7 @@ impl Node {
             if message.is_snapshot() && self.duties().source == Source::Entries {
                 self.withhold_snapshot(to);
             } else if message.is_snapshot() {
+                self.proposals.roll_calls.repeat();
                 let header = self.snapshots.send_to_follower(&self.replica, message);
                 self.send_state(to, &header);
             } else if self.is_blank() && self.peer_supports(to, Capability::Blank) {

@@ -42,7 +42,7 @@ use super::logins::Logins;
 use super::outbox::Outbox;
 use super::peer_message::PeerMessage;
 use super::peers::{Identities, Peers};
-use super::proposals::Proposals;
+use super::proposals::{Confirmation, Proposals};
 use super::publish::Publish;
 use super::raft_log::RaftLog;
 use super::reads::Reads;
@@ -100,6 +100,12 @@ impl Node {
         let (recovered, first_append) =
             if lacks_state { (recovered, None) } else { recover_log(recovered, applied)? };
         let logins = Logins::new(&recovered.entries);
+        let applied_entries =
+            &recovered.entries[..recovered.entries.partition_point(|entry| entry.index <= applied.index)];
+        let confirmation = match state.is_in_transition() {
+            true => Confirmation::of(applied_entries, applied.index),
+            false => Confirmation::default(),
+        };
         let identities =
             Identities::new(&config, older_peers::is_blank(recovered.last().term, recovered.promised));
         let is_half_healed = recovered.is_half_healed(config.identity);
@@ -128,6 +134,7 @@ impl Node {
             publish: Publish::default(),
             requests: Requests::default(),
             proposals: Proposals::default(),
+            confirmation,
             reads: Reads::default(),
             leases: Leases::default(),
             logins,

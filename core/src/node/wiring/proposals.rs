@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use crate::api::Request;
 use crate::caller::Caller;
 use crate::command::{Command, CommandId, Op};
@@ -11,7 +9,7 @@ use crate::error::Error;
 use crate::feature::Feature;
 use crate::node::condition::{Limit, Need, Source};
 use crate::node::peer_message::{PeerMessage, ProposalKind, Refusal};
-use crate::node::proposals::{Arrival, Proposal, RollCall};
+use crate::node::proposals::{Arrival, CALL, DISMISSAL, Proposal, RollCall};
 use crate::node::requests::rules::{self, op_of, space_needed};
 use crate::node::requests::{Pending, Wait};
 use crate::node::upkeep::Admission;
@@ -289,7 +287,7 @@ impl Node {
     fn confirm_finish(&mut self, proposal: &Proposal) -> bool {
         match self.proposals.roll_calls.poll(&self.replica, proposal.id) {
             RollCall::Due => {
-                if self.replica.consensus.propose(EntryKind::Normal, &Bytes::new()).is_ok() {
+                if self.append_mark(CALL) {
                     self.proposals.roll_calls.start(&self.replica, proposal.id);
                 }
                 self.proposals.queue_change(proposal.clone());
@@ -299,6 +297,24 @@ impl Node {
             RollCall::Failed(error) => self.refuse_proposal(proposal.id, error),
         }
         false
+    }
+
+    /// Runs once per tick. Frees the members for a revert after a finish has failed.
+    pub(super) fn dismiss_roll_calls(&mut self) {
+        if self.replica.state.is_in_transition()
+            && self.proposals.roll_calls.is_dismissal_due(&self.replica)
+            && self.append_mark(DISMISSAL)
+        {
+            self.proposals.roll_calls.record_dismissal();
+        }
+    }
+
+    /// Appends an entry of a roll call if this member leads, and returns whether it has.
+    fn append_mark(&mut self, op: Op) -> bool {
+        let command = self.replica.command(self.proposals.next_internal(), Caller::Internal, op);
+        self.replica.is_leader()
+            && transition::encode(&self.replica, &command)
+                .is_ok_and(|data| self.replica.consensus.propose(EntryKind::Normal, &data).is_ok())
     }
 
     /// Routes the waiting proposals once there is a leader, and appends the next queued membership change.

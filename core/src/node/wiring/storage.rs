@@ -71,6 +71,8 @@ impl Node {
         let is_kept =
             self.duties().keeps_log() && !self.upkeep.space.has_full_disk(&self.replica, self.replica.id());
         let index = if is_kept { index.min(self.replica.consensus.log().first() - 1) } else { index };
+        let index =
+            if self.replica.state.is_in_transition() { self.confirmation.limit(index) } else { index };
         self.emit(Output::ReleaseLog { index });
     }
 

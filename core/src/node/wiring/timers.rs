@@ -148,6 +148,7 @@ impl Node {
         if self.leadership.silence.tick(&self.replica) {
             self.replica.consensus.step_down();
         }
+        self.dismiss_roll_calls();
         self.drive_space();
         self.leadership.evidence.tick(&self.replica);
         self.announce_graces(None);

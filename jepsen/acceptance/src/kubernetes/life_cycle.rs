@@ -16,22 +16,6 @@ use crate::support::{etcd_version, output};
 const OLD: &str = "registry.test/cairn/etcd:3.7.1-cairn.1";
 const NEW: &str = "registry.test/cairn/etcd:3.7.1-cairn.2";
 
-/// The manual's steps for `cairnctl convert run`. Each node's root is a directory beside the hook.
-const HOOK: &str = r#"set -e
-cd "$CONVERT_NAME"
-case $CONVERT_ACTION in
-check) "$SERVER" --version ;;
-stop)
-  mv etc/kubernetes/manifests/etcd.yaml etc/kubernetes/
-  while [ -e etcd.running ]; do sleep 0.2; done
-  mv var/lib/etcd var/lib/etcd.old ;;
-start)
-  sed -i -e "s|image: .*|image: $IMAGE|" -e '/--initial-cluster-state=/d' \
-    -e "s|\(.*--initial-cluster\)=.*|\1=$CONVERT_INITIAL_CLUSTER\n\1-state=existing|" etc/kubernetes/etcd.yaml
-  mv etc/kubernetes/etcd.yaml etc/kubernetes/manifests/ ;;
-esac
-"#;
-
 /// Runs init, two joins, an upgrade, the renewal of the certificates, a reset and another join.
 pub(crate) fn operate() {
     let [kubernetes] = locate([KUBERNETES]);
@@ -65,34 +49,32 @@ pub(crate) fn operate() {
     });
 }
 
-/// Converts a cluster that kubeadm has built on etcd, and then lets kubeadm upgrade it.
-pub(crate) fn convert() {
+/// Swaps the members of a cluster that kubeadm has built on etcd, and then lets kubeadm upgrade it.
+pub(crate) fn swap() {
     let [kubernetes, etcd] = locate([KUBERNETES, Programs(ETCD.0, ETCD.1, &["etcd", "etcdctl"])]);
     assert!(!is_cairn(&etcd), "{} has Cairn instead of etcd", ETCD.0);
-    isolated("kubeadm-conversion", |directory| {
+    isolated("kubeadm-swap", |directory| {
         let image = Image::under_test(directory);
-        let binaries = image.root.join("usr/local/bin");
+        let cairnctl = image.root.join("usr/local/bin/cairnctl");
         let original = format!("registry.test/upstream/etcd:{}-0", etcd_version(&etcd.join("etcd")));
         let mut images = Images::from([(OLD.into(), image.clone()), (NEW.into(), image)]);
         images.insert(original.clone(), Image::of_programs(&directory.join("etcd"), &etcd));
         let mut cluster = Cluster::grow(directory, &kubernetes, images, &original);
         let members = cluster.check("joined", 3, &original);
 
-        fs::write(directory.join("hook"), HOOK).expect("the directory is writable");
         let nodes = &cluster.testbed.nodes;
-        let mut command = programs::command(binaries.join("cairnctl"));
-        command.current_dir(directory).env("IMAGE", OLD).env("SERVER", binaries.join("etcd"));
+        for node in nodes {
+            let path = node.root.join("etc/kubernetes/manifests/etcd.yaml");
+            let manifest = fs::read_to_string(&path).expect("kubeadm has written the manifest");
+            fs::write(path, manifest.replace(&original, OLD)).expect("the manifest is writable");
+            await_image(node, OLD);
+        }
+        let mut command = programs::command(cairnctl);
         command.args(nodes.iter().map(|node| format!("--endpoints=https://{}:2379", node.address)));
-        output(command.args(Node::client_flags(&nodes[0].root)).args([
-            "convert",
-            "run",
-            "--finish",
-            "--exec=sh hook",
-        ]));
-        let converted = cluster.check("converted", 3, OLD);
-        assert!(converted.is_disjoint(&members));
+        output(command.args(Node::client_flags(&nodes[0].root)).args(["convert", "finish"]));
+        assert_eq!(cluster.check("swapped", 3, OLD), members);
         cluster.upgrade(&original);
-        assert_eq!(cluster.check("upgraded", 3, NEW), converted);
+        assert_eq!(cluster.check("upgraded", 3, NEW), members);
     });
 }
 
@@ -134,10 +116,7 @@ impl Cluster {
     fn check(&mut self, step: &str, size: usize, image: &str) -> BTreeSet<String> {
         let nodes = &self.testbed.nodes[..size];
         for node in nodes {
-            wait_for(&format!("{image} on {}", node.name), || match node.ready_image() {
-                Some(ready) if ready == image => Ok(()),
-                other => Err(format!("the ready image is {other:?}")),
-            });
+            await_image(node, image);
             let name = format!("{step}-{}", node.name);
             let map = json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": name } });
             fs::write(self.directory.join("map"), map.to_string()).expect("the directory is writable");
@@ -162,6 +141,13 @@ impl Cluster {
         println!("{step}: {size} voters have all data");
         list.lines().filter_map(|line| Some(line.split_once(',')?.0.to_owned())).collect()
     }
+}
+
+fn await_image(node: &Node, image: &str) {
+    wait_for(&format!("{image} on {}", node.name), || match node.ready_image() {
+        Some(ready) if ready == image => Ok(()),
+        other => Err(format!("the ready image is {other:?}")),
+    });
 }
 
 fn status(node: &Node) -> Result<Value, String> {

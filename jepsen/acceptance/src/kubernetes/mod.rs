@@ -22,7 +22,7 @@ mod wait;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cairn_harness::{Binary, programs};
 use serde_json::{Value, json};
@@ -32,7 +32,6 @@ use self::api::{Api, WIDGETS};
 use self::control_plane::ControlPlane;
 use self::informer::Informer;
 use self::kubeadm::Kubeadm;
-use self::probes::Probes;
 use self::store::{REVISION_BUMP, Store};
 use self::wait::wait_for;
 use crate::support::etcd_version;
@@ -51,9 +50,6 @@ const ARCHIVE: Programs =
 const ETCD: Programs = Programs("CAIRN_ETCD_DIR", "etcd 3.5 or later", &["etcd", "etcdctl", "etcdutl"]);
 
 const SHORT_INTERVALS: &[&str] = &["--etcd-compaction-interval=10s", "--event-ttl=15s"];
-const CONVERTED_MEGABYTES: usize = 500;
-/// Two of etcd's default election timeouts.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Each half of the rounds outlasts the 20 seconds after which growth or a slow watcher is a finding.
 const DIAGNOSIS_ROUNDS: usize = 30;
 const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(2);
@@ -111,6 +107,7 @@ pub(crate) fn migrate() {
     site.store.dry_run(&archive);
     site.store.stop_all();
     site.store.start_all(&archive);
+    site.store.finish_conversion(&archive);
     assert_eq!(site.store.member_ids(), members);
     assert_eq!(site.api.list(WIDGETS).versions, widgets);
     site.check_works("moved", 5);
@@ -118,46 +115,6 @@ pub(crate) fn migrate() {
 
     site.lose_leaders();
     site.back_up_and_restore(&etcd);
-    site.finish();
-}
-
-/// Converts a cluster of etcd one member at a time, returns it to etcd, converts it again and finishes.
-pub(crate) fn convert() {
-    let [kubernetes, archive, etcd] =
-        locate([KUBERNETES, ARCHIVE, Programs(ETCD.0, ETCD.1, &["etcd", "etcdctl"])]);
-    assert!(is_cairn(&archive), "{} has etcd instead of Cairn", ARCHIVE.0);
-    assert!(!is_cairn(&etcd), "{} has Cairn instead of etcd", ETCD.0);
-    // etcd's own compaction of this much data can stop its writes for seconds, so the interval stays at five minutes.
-    let mut site = Site::start(&kubernetes, &etcd, &[]);
-    probes::fill(&site.store.plain_urls(), CONVERTED_MEGABYTES);
-    let probes = Probes::start(&site.store.plain_urls());
-    site.informer.take_history();
-    let (mut written, mut api_pause) = (Vec::new(), Duration::ZERO);
-    let mut write = |api: &Api| {
-        let (name, started) = (format!("converting-{}", written.len()), Instant::now());
-        api.create_widget(&name);
-        api_pause = api_pause.max(started.elapsed());
-        written.push(format!("ADDED {name}"));
-    };
-    for (release, name) in [(&archive, "Cairn"), (&etcd, "etcd"), (&archive, "Cairn")] {
-        let started = Instant::now();
-        (0..3).for_each(|index| site.store.replace(index, release, &archive, || write(&site.api)));
-        println!("all members run {name} after {:.0?}", started.elapsed());
-    }
-    site.store.finish_conversion(&archive);
-    write(&site.api);
-
-    site.informer.await_state(&site.api, &site.api.list(WIDGETS).versions);
-    assert_eq!(site.informer.take_history(), written);
-    site.control_plane.assert_running();
-    let pause = probes.stop();
-    println!(
-        "the longest write took {pause:.2?}, and {api_pause:.2?} among {} through the API server",
-        written.len()
-    );
-    assert!(pause.max(api_pause) <= PAUSE_MAX);
-    site.check_works("converted", 5);
-    site.lose_leaders();
     site.finish();
 }
 

@@ -133,44 +133,6 @@ impl Store {
         self.start_all(release);
     }
 
-    /// Replaces a member by one of `release` on the same host, as `convert replace` of the `archive` directs. Calls
-    /// `meanwhile` a few times per second.
-    pub(super) fn replace(
-        &mut self,
-        index: usize,
-        release: &Path,
-        archive: &Path,
-        mut meanwhile: impl FnMut(),
-    ) {
-        let host = self.kubeadm.hosts[index].clone();
-        let id = self.member_id(index);
-        let mut command = self.etcdctl_of(archive, &self.kubeadm.endpoints());
-        command.args(["convert", "replace", &format!("{id:x}"), "--name", &host.name]);
-        command.args(["--peer-urls", &host.peer_url(), "--client-url", &host.client_url()]);
-        let mut command = self.kubeadm.spawn(&mut command, "convert");
-        let mut await_output = |text: &str| {
-            wait_for(text, || {
-                meanwhile();
-                let has_exited = command.exit_status().is_some();
-                let log = command.log();
-                assert!(log.contains(text) || !has_exited, "{log}");
-                if log.contains(text) { Ok(()) } else { Err(log) }
-            });
-        };
-        await_output("Start the new member");
-        self.kill(index);
-        fs::remove_dir_all(host.data_dir()).expect("the member has data");
-        let mut server = self.server(release, index);
-        server.args([
-            "--initial-cluster",
-            &initial_cluster(&self.kubeadm.hosts),
-            "--initial-cluster-state=existing",
-        ]);
-        self.processes.insert(index, self.kubeadm.spawn(&mut server, &host.name));
-        await_output("Done:");
-        self.await_probes(index);
-    }
-
     /// Ends a conversion with the client of the `archive`, whose server all members then run.
     pub(super) fn finish_conversion(&mut self, archive: &Path) {
         self.release = archive.into();

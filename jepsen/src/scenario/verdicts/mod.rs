@@ -1,4 +1,4 @@
-//! Plants differences in a shadow beside a large etcd, and checks that each prevents the promotion.
+//! Plants differences in a shadow beside a large etcd, and checks that `cairnctl convert status` reports each.
 //!
 //! etcd is filled once and the shadow joins once. Each difference is written to the stopped shadow's database, and taken
 //! back afterwards. The scenario also measures what the comparisons cost etcd's clients.
@@ -27,6 +27,8 @@ const ETCD_FLAGS: [&str; 4] = [
     "--strict-reconfig-check=false",
     "--bcrypt-cost=4",
 ];
+/// With this interval, the shadow compares almost without a pause.
+const CHECK_INTERVAL: &str = "--shadow-check-interval=20ms";
 /// The limit for a step that handles all data.
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// One of this many trials lasts until the shadow stops, which takes four snapshots. The others end once the command reports
@@ -63,12 +65,13 @@ impl Verdicts {
     /// Runs the scenario.
     ///
     /// # Errors
-    /// A difference goes unnoticed, the intact shadow is not promoted, or the comparisons delay etcd's clients too much.
+    /// A difference goes unnoticed, the intact shadow is not verified, or the comparisons delay etcd's clients too much.
     pub async fn run(&self, binary: &Binary) -> Result<Figures> {
         let etcd = control::start_cluster(&Binary::at(self.etcd.clone())?, 3, &ETCD_FLAGS)?;
         let data = Data::fill(&etcd, self.megabytes, self.seed).await?;
         let mut shadow = etcd.new_member("shadow", Ports::free());
-        (shadow.binary, shadow.flags) = (binary.path.clone(), vec![ETCD_FLAGS[1].to_owned()]);
+        (shadow.binary, shadow.flags) =
+            (binary.path.clone(), vec![ETCD_FLAGS[1].to_owned(), CHECK_INTERVAL.to_owned()]);
         let mut site = Site { shadow, etcd, data };
         let outcome = self.examine(&mut site).await;
         outcome.map_err(|error| error.with(format!("seed: {}\n{}", self.seed, site.shadow.log_tail())))
@@ -81,7 +84,7 @@ impl Verdicts {
             .add("etcd's database", format!("{} ({})", mib(status.db_size.unsigned_abs()), status.version));
         let duration = Duration::from_secs((self.megabytes / 20).max(10));
         let beside_etcd = site.measure_beside_learner(duration).await?;
-        let id = site.join().await?;
+        site.join().await?;
         let (beside_shadow, comparisons) = site.measure_beside_shadow(duration).await?;
         figures.add("p99 beside a learner of etcd", ms(beside_etcd));
         figures
@@ -112,13 +115,13 @@ impl Verdicts {
             let name = format!("difference {}: {kind:?}, {age:?}, {phase} the compaction", trial + 1);
             let (started, must_stop) =
                 (Deadline::after(TIMEOUT), trial % TRIALS_PER_STOP == 0 && kind != Kind::Password);
-            let end =
-                site.try_promotion(id, &difference, must_stop).await.map_err(|error| error.with(&name))?;
+            let end = site.await_report(&difference, must_stop).await.map_err(|error| error.with(&name))?;
             println!("{name}: {end} in {:.1?}", started.elapsed());
             difference.take_back(&site.shadow)?;
         }
-        figures.add("differences that prevented the promotion", self.differences);
-        figures.add("promotion without a difference", ms(site.promote().await?));
+        figures.add("differences that were reported", self.differences);
+        site.shadow.spawn()?;
+        site.await_verified().await?;
         if beside_shadow > beside_etcd * LATENCY_FACTOR_MAX {
             return Err(Error::new("the comparisons have more than doubled the clients' p99").with(figures));
         }
@@ -146,34 +149,24 @@ impl Site {
         Ok(p99)
     }
 
-    async fn join(&mut self) -> Result<u64> {
-        let id = self.etcd.announce(&self.shadow, true).await?;
+    async fn join(&mut self) -> Result<()> {
+        self.etcd.announce(&self.shadow, true).await?;
         self.shadow.spawn()?;
-        self.await_verified().await.map(|()| id)
+        self.await_verified().await
     }
 
-    /// Keeps the shadow comparing all the time. Also returns the number of comparisons of the whole state.
+    /// Also returns the number of comparisons of the whole state.
     async fn measure_beside_shadow(&mut self, duration: Duration) -> Result<(Duration, u64)> {
-        let request = Request::new("POST", &format!("{}/shadow/compare", self.shadow.client_url()));
-        let requests = async {
-            loop {
-                let _ = http::send_async(&request, TIMEOUT).await;
-                tokio::time::sleep(Duration::from_millis(300)).await;
-            }
-        };
         let (before, urls) = (self.passed().await, self.etcd.client_urls());
-        let measure = async {
-            // On a busy host, a comparison may outlast the load.
-            let mut p99 = Duration::ZERO;
-            for _ in 0..4 {
-                p99 = p99.max(latency::p99(&urls, duration).await?);
-                if let comparisons @ 1.. = self.passed().await - before {
-                    return Ok((p99, comparisons));
-                }
+        // On a busy host, a comparison may outlast the load.
+        let mut p99 = Duration::ZERO;
+        for _ in 0..4 {
+            p99 = p99.max(latency::p99(&urls, duration).await?);
+            if let comparisons @ 1.. = self.passed().await - before {
+                return Ok((p99, comparisons));
             }
-            Err(Error::new(format!("no comparison has passed under load: {}", self.status().await)))
-        };
-        tokio::select! { result = measure => result, never = requests => never }
+        }
+        Err(Error::new(format!("no comparison has passed under load: {}", self.status().await)))
     }
 
     /// Returns null while the shadow does not respond.
@@ -203,72 +196,30 @@ impl Site {
         }
     }
 
-    /// Starts the command that replaces a follower by the shadow.
-    async fn replace(&self) -> Result<Process> {
-        let follower = (self.etcd.leader_async().await?.index + 1) % 3;
-        let old = self.etcd.member_id(follower).await?;
-        let line = format!(
-            "--endpoints={} convert replace {old:x} --name=shadow --peer-urls={} --client-url={}",
-            self.etcd.client_urls().join(","),
-            self.shadow.peer_url(),
-            self.shadow.client_url()
-        );
-        Process::start(
-            &programs::cairnctl()?,
-            self.etcd.directory(),
-            "replace",
-            &line.split(' ').collect::<Vec<_>>(),
-        )
-    }
-
-    /// Starts the shadow and the command, and returns how the command has reacted.
-    async fn try_promotion(
-        &mut self,
-        id: u64,
-        difference: &Difference,
-        must_stop: bool,
-    ) -> Result<&'static str> {
+    /// Starts the shadow, and repeats the command until it reports the difference. No run may succeed.
+    async fn await_report(&mut self, difference: &Difference, must_stop: bool) -> Result<&'static str> {
         self.shadow.spawn()?;
-        let (mut command, deadline) = (self.replace().await?, Deadline::after(TIMEOUT));
+        let mut command = programs::command(programs::cairnctl()?);
+        command.args(["--endpoints", &self.shadow.client_url(), "convert", "status"]);
+        let deadline = Deadline::after(TIMEOUT);
         let end = loop {
-            let (exit, output) = (command.exit_status(), command.log());
-            match exit {
-                Some(exit) if exit.code() == Some(1) && output.contains("the shadow differs") => {
-                    break "refused";
-                }
-                Some(exit) => {
-                    return Err(Error::new(format!("the command has ended with {exit}")).with(output));
-                }
-                None if !must_stop && output.contains(difference.problem) => break "held back",
-                None => self.shadow.process().check_running()?,
+            let finished = programs::run(&mut command)?;
+            if finished.success() {
+                return Err(Error::new("the command has succeeded").with(finished.text()));
+            } else if finished.stderr.contains("has stopped: the shadow differs") {
+                break "stopped";
+            } else if !must_stop && finished.stderr.contains(difference.problem) {
+                break "reported";
             }
-            deadline.pause_async(format!("the command to report the difference:\n{output}")).await?;
+            self.shadow.process().check_running()?;
+            deadline
+                .pause_async(format!("the command to report the difference:\n{}", finished.text()))
+                .await?;
         };
-        command.kill();
         // A hash names no key, so the details of a small database come later.
         let is_named = |process: &Process| process.log().contains(&difference.detail).then_some(());
         self.shadow.process().wait_for(&format!("the log to name {}", difference.detail), is_named)?;
         self.shadow.kill();
-        let members = self.etcd.client(0).member_list().await.or_fail("list the members")?.members;
-        if members.len() != 4 || !members.iter().any(|member| member.id == id && member.is_learner) {
-            return Err(Error::new(format!("the members have changed: {members:?}")).with(command.log()));
-        }
         Ok(end)
-    }
-
-    /// Returns how long the command takes with a verified shadow, which it must ask for another comparison.
-    async fn promote(&mut self) -> Result<Duration> {
-        self.shadow.spawn()?;
-        self.await_verified().await?;
-        let (mut command, deadline) = (self.replace().await?, Deadline::after(TIMEOUT));
-        loop {
-            match command.exit_status() {
-                Some(exit) if exit.success() && self.status().await["isPromoted"] == true => {
-                    return Ok(deadline.elapsed());
-                }
-                Some(_) => return Err(Error::new("the intact shadow was not promoted").with(command.log())),
-                None => deadline.pause_async(format!("the promotion:\n{}", command.log())).await?,
-            }
-        }
     }
 }

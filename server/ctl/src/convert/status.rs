@@ -1,21 +1,14 @@
 //! `convert status`: shows how much a Cairn member beside etcd has verified.
 
-use std::error::Error as _;
-
 use cairn_client::http1::{Request, SendError, send_once};
-use cairn_client::proto::etcdserverpb::StatusRequest;
-use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use serde_json::Value;
 
-use super::printable;
 use crate::args::Words;
 use crate::client::{Client, urls};
 use crate::error::{CtlError, EXIT_BAD_CONNECTION, EXIT_ERROR, Outcome};
 use crate::output::{Format, print_line};
 
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
-/// The kinds of comparisons: their fields in the status, and what they cover.
-pub(super) const CHECKS: [(&str, &str); 2] = [("keys", "the keys"), ("state", "the whole state")];
 
 pub(super) async fn run(client: &Client, words: &Words) -> Outcome {
     let urls = urls(client.endpoints().await?, client.global.is_secure());
@@ -24,80 +17,35 @@ pub(super) async fn run(client: &Client, words: &Words) -> Outcome {
             "convert status takes no arguments, and a Cairn member as the only endpoint",
         ));
     };
-    let status = fetch_json(client, url, "/shadow").await?;
-    if !status["keys"].is_object() {
-        return Err(CtlError::new(
+    let status = fetch_report(client, url).await?.ok_or_else(|| {
+        CtlError::new(
             EXIT_ERROR,
             format!("{url} is not the URL of a Cairn member, or the conversion is finished"),
-        ));
-    }
+        )
+    })?;
     match client.format {
         Format::Simple => print_line(&describe(&status))?,
         Format::Json => print_line(&status.to_string())?,
         format => return Err(format.unsupported()),
     }
-    failure(&status).map_or(Ok(()), |why| Err(CtlError::new(EXIT_ERROR, why)))
+    status["failure"].as_str().map_or(Ok(()), |why| Err(CtlError::new(EXIT_ERROR, printable(why))))
 }
 
-/// Returns why an operator cannot rely on the member.
-pub(super) fn failure(status: &Value) -> Option<String> {
-    let text = |value: &Value| value.as_str().map(printable);
-    if let Some(failure) = status.get("failure") {
-        return text(failure);
-    }
-    // Release 0.2.0 does not judge itself, and tells only by its text that no etcd is left.
-    match (text(&status["stopped"]), text(&status["waiting"])) {
-        (Some(reason), _) => Some(format!("the member has stopped: {reason}")),
-        (_, Some(reason)) => Some(reason).filter(|reason| !reason.starts_with("no voter runs etcd")),
-        _ => CHECKS.into_iter().find_map(|(check, what)| match text(&status[check]["problem"]) {
-            Some(problem) => Some(format!("the comparison of {what} fails: {problem}")),
-            None => (status[check]["passed"] == 0).then(|| format!("no comparison of {what} has passed yet")),
-        }),
-    }
-}
-
-/// The protocol in which a client URL responds.
-pub(super) enum Protocol {
-    Http,
-    /// The server is etcd with `--listen-client-http-urls`.
-    OnlyGrpc,
-}
-
-/// Checks that a server responds at `url`, even if only with a refusal. No credentials are sent.
-pub(super) async fn probe(client: &Client, url: &str) -> Outcome<Protocol> {
-    let deadline = client.deadline();
-    let Err(error) = fetch_json(client, url, "/version").await else { return Ok(Protocol::Http) };
+/// Returns the report of the member at `url`, or `None` unless that is a Cairn member in a transition.
+pub(super) async fn fetch_report(client: &Client, url: &str) -> Outcome<Option<Value>> {
     let dialer = client.global.tls.dialer()?;
-    let responds = async {
-        let Ok(channel) = dialer.channel(url, |endpoint| endpoint).await else { return false };
-        let response = MaintenanceClient::new(channel).status(StatusRequest {}).await;
-        // Only a failure of the connection has a source.
-        response.err().is_none_or(|status| status.source().is_none())
-    };
-    match tokio::time::timeout_at(deadline, responds).await {
-        Ok(true) => Ok(Protocol::OnlyGrpc),
-        _ => Err(error),
-    }
-}
-
-/// Returns a page of a member, or null if the page is not JSON.
-pub(super) async fn fetch_json(client: &Client, url: &str, path: &str) -> Outcome<Value> {
-    let request = Request::new("GET", &format!("{}{path}", url.trim_end_matches('/')));
-    send(client, url, &request).await.map(|(_, body)| body)
-}
-
-/// Sends a request to the member at `url`. Returns the status code, and the body if that is JSON.
-pub(super) async fn send(client: &Client, url: &str, request: &Request) -> Outcome<(u16, Value)> {
-    let dialer = client.global.tls.dialer()?;
-    let fetch = async {
-        let mut reply = send_once(&dialer, request).await?;
-        reply.read(RESPONSE_BYTES_MAX).await.map(|body| (reply.status(), body))
-    };
-    let reply = tokio::time::timeout_at(client.deadline(), fetch)
+    let request = Request::new("GET", &format!("{}/shadow", url.trim_end_matches('/')));
+    let fetch = async { send_once(&dialer, &request).await?.read(RESPONSE_BYTES_MAX).await };
+    let body = tokio::time::timeout_at(client.deadline(), fetch)
         .await
-        .unwrap_or_else(|_| Err(SendError::timed_out().into()));
-    let (code, body) = reply.map_err(|why| CtlError::new(EXIT_BAD_CONNECTION, format!("{url}: {why}")))?;
-    Ok((code, serde_json::from_slice(&body).unwrap_or_default()))
+        .unwrap_or_else(|_| Err(SendError::timed_out().into()))
+        .map_err(|why| CtlError::new(EXIT_BAD_CONNECTION, format!("{url}: {why}")))?;
+    Ok(serde_json::from_slice::<Value>(&body).ok().filter(|report| report["keys"].is_object()))
+}
+
+/// Replaces the control characters in a text from a server.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
 }
 
 fn describe(status: &Value) -> String {

@@ -1,5 +1,4 @@
-//! The file `member/snap/db.shadow`, which marks a data directory until its transition ends, and the empty file
-//! `db.provisional` beside it.
+//! The file `member/snap/db.shadow`, which marks a data directory until its transition ends.
 
 use std::fs;
 use std::io::{self, ErrorKind, Write as _};
@@ -16,9 +15,6 @@ pub enum Marker {
     Absent,
     /// The member is in a transition. The file is empty.
     Following,
-    /// Like `Following`, but the member has heard of no running etcd since its takeover, so the whole cluster may have been
-    /// stopped. `db.provisional` exists too.
-    Provisional,
     /// The member has stopped serving for good. The file has the reason in its first line, and a detail in each other line.
     Stopped(Report),
 }
@@ -39,7 +35,6 @@ impl Marker {
     /// The file cannot be read.
     pub fn read(dir: &DataDir) -> Result<Self, Fatal> {
         match fs::read(path(dir)) {
-            Ok(text) if text.is_empty() && provisional_path(dir).exists() => Ok(Self::Provisional),
             Ok(text) => {
                 Ok(Report::decode(&String::from_utf8_lossy(&text)).map_or(Self::Following, Self::Stopped))
             }
@@ -60,28 +55,13 @@ impl Marker {
             file.write_all(text.as_bytes())?;
             file.sync_all()
         };
-        if !matches!(self, Self::Provisional | Self::Stopped(_)) {
-            Self::end_provisional(dir)?;
-        }
         let changed = match self {
             Self::Absent if !path.exists() => return Ok(()),
             Self::Absent => fs::remove_file(&path),
             Self::Following => store(""),
-            Self::Provisional => private_file(&provisional_path(dir)).and_then(|_| store("")),
             Self::Stopped(report) => store(&report.encode()),
         };
         changed.and_then(|()| sync_parent(&path)).map_err(|error| Fatal::io(path.display(), &error))
-    }
-
-    /// Turns `Provisional` into `Following`. Unlike [`Self::write`], it keeps a report that another thread has stored.
-    pub(crate) fn end_provisional(dir: &DataDir) -> Result<(), Fatal> {
-        let path = provisional_path(dir);
-        if !path.exists() {
-            return Ok(());
-        }
-        fs::remove_file(&path)
-            .and_then(|()| sync_parent(&path))
-            .map_err(|error| Fatal::io(path.display(), &error))
     }
 
     /// Returns whether the member starts in a transition, and therefore speaks etcd's peer protocol too.
@@ -92,7 +72,7 @@ impl Marker {
     /// Returns the report of a member that has stopped.
     pub fn report(&self) -> Option<&Report> {
         match self {
-            Self::Absent | Self::Following | Self::Provisional => None,
+            Self::Absent | Self::Following => None,
             Self::Stopped(report) => Some(report),
         }
     }
@@ -121,10 +101,6 @@ fn path(dir: &DataDir) -> PathBuf {
     dir.backend_with_suffix("shadow")
 }
 
-fn provisional_path(dir: &DataDir) -> PathBuf {
-    dir.backend_with_suffix("provisional")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -140,7 +116,6 @@ mod tests {
             (Marker::Absent, None),
             (Marker::Stopped(report), Some("differs\nkey a\nkey b\n")),
             (Marker::Stopped(Report::new(String::new())), Some("\n")),
-            (Marker::Provisional, Some("")),
             (Marker::Following, Some("")),
             (Marker::Absent, None),
         ] {

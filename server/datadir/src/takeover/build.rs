@@ -49,7 +49,7 @@ pub(super) fn build(
     let v2_nodes = add_v2(&mut batch, replay.v2().filter(|_| transition.is_none()));
     if transition.is_some() {
         batch.changes.extend(transition_rows(plan.cluster_version.as_deref()));
-        Marker::Provisional.write(to)?;
+        Marker::Following.write(to)?;
     }
     batch.changes.sort();
     backend.commit(&batch)?;

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use super::layout::{Layout, kept_name, move_files, rename, set_aside, unused_path};
+use super::layout::{Layout, kept_name, move_files, rename, set_aside, unused_path, used_paths};
 use crate::data_dir::{DataDir, create_dir, sync_dir};
 use crate::etcd::{self, log::is_segment};
 
@@ -151,19 +151,36 @@ fn exchange_log(log: &Path, kept: &str) -> io::Result<()> {
     fs::remove_dir(&new)
 }
 
-/// Renames the files that takeovers have kept, so that no undo finds them. Returns their new paths.
-pub(super) fn outdate_kept(dir: &DataDir) -> io::Result<Vec<PathBuf>> {
-    let mut outdated = Vec::new();
+/// Renames the files that takeovers have kept, so that no undo finds them. Returns whether there were any.
+pub(super) fn outdate_kept(dir: &DataDir) -> io::Result<bool> {
+    let mut has_any = false;
     for layout in Layout::both(dir) {
         for kept in layout.kept_directories() {
             // The log comes first, because its name follows from the kept database.
             if let Some(log) = &layout.log {
-                outdated.extend(set_aside(&kept_log(&layout, &kept), &log.join(OUTDATED))?);
+                set_aside(&kept_log(&layout, &kept), &log.join(OUTDATED))?;
             }
-            outdated.extend(set_aside(&kept, &layout.beside(OUTDATED))?);
+            set_aside(&kept, &layout.beside(OUTDATED))?;
+            has_any = true;
         }
     }
-    Ok(outdated)
+    Ok(has_any)
+}
+
+/// Deletes the files on which no member may start again, and returns the number of their directories.
+///
+/// # Errors
+/// A file cannot be deleted.
+pub fn delete_outdated(dir: &DataDir) -> io::Result<usize> {
+    let mut count = 0;
+    for layout in Layout::both(dir) {
+        let logs = layout.log.iter().map(|log| log.join(OUTDATED));
+        for path in logs.chain([layout.beside(OUTDATED)]).flat_map(|first| used_paths(&first)) {
+            fs::remove_dir_all(path)?;
+            count += 1;
+        }
+    }
+    Ok(count)
 }
 
 /// Returns the directory of the WAL that belongs to the kept files.

@@ -112,14 +112,22 @@ pub(super) fn unused_path(path: &Path) -> PathBuf {
     names.find(|path| path.symlink_metadata().is_err()).expect("the sequence is infinite")
 }
 
-/// Renames `from` to an unused form of `to` if it exists, and returns the new path.
-pub(super) fn set_aside(from: &Path, to: &Path) -> io::Result<Option<PathBuf>> {
-    if !from.exists() {
-        return Ok(None);
-    }
-    let to = unused_path(to);
-    rename(from, &to)?;
-    Ok(Some(to))
+/// Returns the directories that [`unused_path`] has named after `path`.
+pub(super) fn used_paths(path: &Path) -> Vec<PathBuf> {
+    let is_numbered = |other: &Path| {
+        other.with_extension("") == path
+            && other.extension().and_then(|it| it.to_str()?.parse::<u32>().ok()).is_some()
+    };
+    let entries = path.parent().and_then(|parent| fs::read_dir(parent).ok()).into_iter().flatten().flatten();
+    entries
+        .map(|entry| entry.path())
+        .filter(|other| (other == path || is_numbered(other)) && other.is_dir())
+        .collect()
+}
+
+/// Renames `from` to an unused form of `to` if it exists.
+pub(super) fn set_aside(from: &Path, to: &Path) -> io::Result<()> {
+    if from.exists() { rename(from, &unused_path(to)) } else { Ok(()) }
 }
 
 /// Durably moves the regular files of a directory that `wanted` selects.

@@ -1,8 +1,9 @@
 //! Converts a data directory that etcd 3.4 to 3.7 wrote into Cairn's format.
 //!
-//! The old files are read and checked first (`plan`, `ambiguous`, `space`). The new files are then built
+//! The old files are read and checked first (`plan`, `ambiguous`, `ahead`, `space`). The new files are then built
 //! beside them (`build`, `check`) and swapped in (`exchange`). The old files are kept unchanged under another name,
-//! until the operator removes or restores them ([`undo`]). [`revert`] writes current files for etcd instead.
+//! until the operator removes or restores them ([`undo`]). After a swap, they are outdated instead ([`confirm_swap`]).
+//! [`revert`] writes current files for etcd instead.
 //!
 //! Invariant: the exchange is the commit point. After a crash, the next start either finds etcd's files
 //! unchanged or completes the takeover.
@@ -32,16 +33,16 @@ use cairn_core::types::Index;
 use cairn_core::wal::{LogEntry, Metadata};
 
 use self::exchange::StagingDir;
+pub use self::exchange::delete_outdated;
 use self::layout::Layout;
 use self::plan::Plan;
 use self::revert::exchange::Staging;
-pub use self::space::{check_download_space, check_shadow_space, check_writable};
+pub use self::space::{check_download_space, check_writable};
 use crate::data_dir::DataDir;
 use crate::etcd::{self, log::EtcdEntry};
 use crate::hash;
 use crate::import::{ImportSummary, Progress, Source};
 use crate::lock::{self, Access};
-use crate::shadow::Marker;
 
 /// The advice for an operator when the files cannot be read.
 const ADVICE: &str = "Nothing was changed. If a file is damaged and other members have the data, remove this member from the \
@@ -115,8 +116,6 @@ pub struct Takeover {
     pub revision: i64,
     /// An estimate of the space that the new files take.
     pub bytes: u64,
-    /// Whether the member has worked beside etcd, and etcd has not run since its revert.
-    pub was_swapped: bool,
 }
 
 impl Takeover {
@@ -184,6 +183,11 @@ impl Takeover {
         self.plan.latest.members().filter(|member| member.id != self.plan.commands.log.metadata.member_id)
     }
 
+    /// Returns the voters, which may include this member.
+    pub fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.plan.latest.voters()
+    }
+
     /// Returns the URLs at which the peers reach this member.
     pub fn own_peer_urls(&self) -> Vec<String> {
         let own = self.plan.latest.member(self.plan.commands.log.metadata.member_id);
@@ -200,7 +204,7 @@ pub struct LockedTakeover {
 }
 
 impl LockedTakeover {
-    /// Builds the new files and swaps them in. A `transition` is [provisional](Marker::Provisional) until [`confirm_swap`].
+    /// Builds the new files and swaps them in. With a `transition`, [`confirm_swap`] must follow.
     ///
     /// # Errors
     /// The files cannot be written. The message says whether anything was changed.
@@ -237,17 +241,16 @@ impl LockedTakeover {
     }
 }
 
-/// Records that the cluster has worked with etcd since this member's takeover. Returns the new names of etcd's old files.
+/// Renames etcd's old files after a swap, and returns whether there were any.
 ///
-/// The members were taken over at different times, so those files do not form a cluster, and no undo may find them.
+/// The members are taken over at different times, so those files do not form a cluster, and no undo may find them.
 ///
 /// # Errors
 /// The directory cannot be written.
-pub fn confirm_swap(dir: &DataDir) -> Result<Vec<PathBuf>, Fatal> {
-    let outdated = exchange::outdate_kept(dir).map_err(|error| Fatal::io(dir.root().display(), &error))?;
-    // The marker changes last, so that the next start repeats an interrupted call.
-    Marker::end_provisional(dir)?;
-    Ok(outdated)
+pub fn confirm_swap(dir: &DataDir) -> Result<bool, Fatal> {
+    // With this file, a member of 0.5.0 would finish the conversion by itself after a downgrade.
+    let _ = std::fs::remove_file(dir.backend_with_suffix("provisional"));
+    exchange::outdate_kept(dir).map_err(|error| Fatal::io(dir.root().display(), &error))
 }
 
 fn incomplete(path: &Path, error: &std::io::Error) -> String {
@@ -290,7 +293,7 @@ pub fn begin(dir: &DataDir, options: Options) -> Result<Option<LockedTakeover>, 
 fn finish_interrupted(dir: &DataDir) -> Result<(), String> {
     let finish = |layout| StagingDir::new(layout).finish().map(drop);
     Layout::both(dir).into_iter().try_for_each(finish).map_err(|error| incomplete(dir.root(), &error))?;
-    let settled = Staging::new(dir).settle().map(drop);
+    let settled = Staging::new(dir).settle();
     settled.map_err(|error| format!("cannot end the interrupted revert of {}: {error}", dir.root().display()))
 }
 
@@ -357,15 +360,7 @@ pub fn inspect(dir: &DataDir, options: Options) -> Result<TakeoverState, String>
     check_writable(&dir.root().join("member"))
         .and_then(|()| space::check(&layout, database_bytes, log_bytes))
         .map_err(|error| format!("{error}. Nothing was changed"))?;
-    let applied = Source::open(&plan.database)?.consistent_index()?;
-    let was_swapped = revert::exchange::has_retired_swap(dir, applied);
-    Ok(TakeoverState::Etcd(Box::new(Takeover {
-        plan,
-        layout,
-        revision,
-        bytes: database_bytes + log_bytes,
-        was_swapped,
-    })))
+    Ok(TakeoverState::Etcd(Box::new(Takeover { plan, layout, revision, bytes: database_bytes + log_bytes })))
 }
 
 /// Refuses the arrangements of volumes in which a takeover would lose writes.

@@ -11,8 +11,6 @@ use crate::data_dir::DataDir;
 
 /// The space that the member needs on each volume for its first writes.
 const RESERVE_BYTES: u64 = 2 << 20;
-/// The space that a shadow needs for its log and its first writes.
-const SHADOW_BYTES: u64 = 40 << 20;
 
 /// Checks that a path can be written, or created together with its parents.
 ///
@@ -25,22 +23,6 @@ pub fn check_writable(path: &Path) -> Result<(), String> {
     }
     access(existing, Access::WRITE_OK)
         .map_err(|error| format!("cannot write to {}: {error}", existing.display()))
-}
-
-/// Checks that a shadow has room for its database, a snapshot from the leader and one to compare, if etcd's database
-/// file has `file_bytes`.
-///
-/// # Errors
-/// The volume is too small, or cannot be examined.
-pub fn check_shadow_space(dir: &DataDir, file_bytes: u64) -> Result<(), String> {
-    let directory = existing(dir.root());
-    let volume = statvfs(directory).map_err(|error| format!("{}: {error}", directory.display()))?;
-    check_free(
-        "the new member",
-        directory,
-        &volume,
-        file_bytes.saturating_mul(3).saturating_add(SHADOW_BYTES),
-    )
 }
 
 /// Checks that a temporary copy of etcd's database leaves room for the member's own writes.
@@ -108,9 +90,6 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let layout = Layout { base: directory.path().to_owned(), by_file: false, log: None };
         check(&layout, 1, 1).unwrap();
-        let missing = DataDir::new(directory.path().join("a/b").to_str().unwrap(), None);
-        check_shadow_space(&missing, 1).unwrap();
-        assert!(check_shadow_space(&missing, 1 << 62).unwrap_err().contains("not enough space"));
         for (database, log) in [(1 << 62, 0), (0, 1 << 62)] {
             let error = check(&layout, database, log).unwrap_err();
             assert!(

@@ -97,7 +97,7 @@ impl Undo {
         let loss = loss(dir, &log, &layout.database(&kept), &old_log)?;
         // A peer that misses the undo would bring the discarded history to etcd, whose protocol it still speaks.
         if loss.participated
-            && Marker::read(dir)? == Marker::Provisional
+            && Marker::read(dir)?.is_in_transition()
             && revert::is_possible_in_transition(dir)
         {
             return Err(format!(

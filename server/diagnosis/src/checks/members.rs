@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_core::node::condition::{Log, Standing, Verdict};
+use cairn_core::node::condition::{Changeover, Log, Standing, Verdict};
 use cairn_core::url::{Url, has_url};
 
 use super::modes::{self, condition};
@@ -196,6 +196,12 @@ fn no_quorum(cluster: &Cluster, missing: &[&Member]) -> Finding {
         .command("cairnctl doctor --endpoints OTHER_URL")
 }
 
+/// No member heals itself during a conversion.
+fn is_in_conversion(cluster: &Cluster) -> bool {
+    let reports = cluster.members.iter().filter_map(|member| member.report.as_ref());
+    reports.map(condition).any(|modes| modes.changeover == Changeover::Transition)
+}
+
 fn member_down(cluster: &Cluster, member: &Member, has_quorum: bool) -> Finding {
     let name = member.label();
     let mut evidence = peers::evidence(cluster, |_, to| to.id == member.id);
@@ -223,6 +229,7 @@ fn member_down(cluster: &Cluster, member: &Member, has_quorum: bool) -> Finding 
         _ if other_history(cluster).is_some() => {
             "It may have the only copy of another history, so keep its data."
         }
+        true if is_in_conversion(cluster) => "Only if its data is lost, use cairnctl member replace.",
         true => {
             "Only if its data is lost, start it with --initial-cluster-state=existing, or use cairnctl member replace."
         }
@@ -345,7 +352,7 @@ fn local_client_urls(cluster: &Cluster) -> Option<Finding> {
 fn membership(cluster: &Cluster) -> Vec<Finding> {
     let mut found = Vec::new();
     for member in cluster.members.iter().filter(|member| member.learner && member.up) {
-        // A conversion promotes its own learners, and a member outside the membership cannot be promoted.
+        // A shadow may stay for any time, and a member outside the membership cannot be promoted.
         let modes = member.report.as_ref().map(condition).unwrap_or_default();
         if modes.changeover.name().is_some() || !matches!(modes.standing, Standing::Voter | Standing::Learner)
         {

@@ -94,7 +94,7 @@ pub(super) fn build(
         archive: services::archive(values)?,
         backup: services::backup(values)?,
         dry_run: values.bool("dry-run"),
-        dry_run_successor: super::Comparison::parse(values.str("dry-run-successor")),
+        takeover_whole_cluster: values.bool("takeover-whole-cluster"),
         auto_promote: values.bool("auto-promote"),
         shadow_check_interval: Some(values.duration("shadow-check-interval"))
             .filter(|interval| !interval.is_zero())

@@ -53,7 +53,7 @@ impl Run {
         let Some(host) = self.etcd_members().pop() else { return };
         let state = self.host(host).clone();
         let is_fit = state.standing == Standing::Voter && state.harm == Harm::None && state.served_at > 0;
-        // In the other two cases, the start would be a takeover without a transition.
+        // In the other two cases, the start would not be a swap.
         if !is_fit || self.plan.has(Setting::V2) || self.situation().voters().len() == 1 {
             return;
         }
@@ -91,6 +91,7 @@ impl Run {
         }
         for &host in members {
             self.upgrade(host);
+            self.host(host).takes_over_whole_cluster = true;
             if self.dice.one_in(2) {
                 self.execute(host, "cairn", &format!("{} --dry-run", self.server_flags(host)), None).await;
             }
@@ -110,7 +111,7 @@ impl Run {
             self.await_takeover(host);
             self.host(host).is_enabled = true;
         }
-        // No member meets etcd, so the transition must end without a command.
+        // No member enters a transition.
         for &host in members {
             let has_finished = async || match self.http(self.peer_url(host), "GET", "/raft/probing").await {
                 Err(answer) if answer.contains("status: 404") => Ok(()),

@@ -38,6 +38,8 @@ pub(super) struct Host {
     pub(super) joins_etcd_as_voter: bool,
     /// Whether the files may still be etcd's, although Cairn is installed.
     pub(super) awaits_takeover: bool,
+    /// Whether the operator has stopped etcd on all members for this member's takeover.
+    pub(super) takes_over_whole_cluster: bool,
     /// Whether the service manager starts the server.
     pub(super) is_enabled: bool,
     pub(super) process: Option<Process>,
@@ -129,7 +131,10 @@ impl Run {
                 flags += &format!(" --shadow-login-file={LOGIN_FILE}");
             }
         }
-        // Release 0.2.0 has no archive, and a clone in the lab must not get the URL of its original.
+        if state.takes_over_whole_cluster && state.release == Release::Current {
+            flags += " --takeover-whole-cluster";
+        }
+        // A clone in the lab must not get the URL of its original.
         if let Some(archive) = &self.archive
             && state.release == Release::Current
             && host < HOSTS

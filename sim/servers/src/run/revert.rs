@@ -25,8 +25,9 @@ impl Run {
         self.end_faults(|fault| fault.machine == host);
         if let Err(error) = self.revert(host).await {
             // These members must first run Cairn again.
-            let is_explained =
-                ["lacks entries", "space", "finish of the conversion"].iter().any(|it| error.contains(it));
+            let is_explained = ["lacks entries", "space", "finish of the conversion", "has confirmed"]
+                .iter()
+                .any(|it| error.contains(it));
             if !is_explained {
                 self.journal.fail("revert", format_args!("m{host}: {error}"));
             }

@@ -30,21 +30,18 @@ impl StaticPods {
         self.pods.lock().expect("no worker has failed")
     }
 
-    /// Starts and stops pods. The file `COMPONENT.running` shows scripts what `crictl` would.
+    /// Starts and stops pods.
     pub(super) fn follow_manifests(&self) {
         let mut pods = self.pods();
         for component in COMPONENTS {
             let file = fs::read(self.root.join(format!("etc/kubernetes/manifests/{component}.yaml")));
             let wanted =
                 file.ok().and_then(|file| serde_yaml_ng::from_slice(&file).ok()).filter(Value::is_object);
-            let marker = self.root.join(format!("{component}.running"));
             if let Some((manifest, pod)) = pods.get(component) {
                 if (wanted.as_ref() != Some(manifest) || pod.is_stopping()) && pod.stop() {
                     pods.remove(component);
-                    fs::remove_file(marker).expect("the marker exists");
                 }
             } else if let Some(manifest) = wanted {
-                fs::write(marker, "").expect("the directory is writable");
                 let pod = self.start(&manifest["spec"]);
                 pods.insert(component, (manifest, pod));
             }

@@ -5,7 +5,7 @@ use cairn_e2e::servers::Side;
 use cairn_harness::{Cluster, Member, Ports, free_port, http, loopback_url};
 
 use super::preflight::run_to_exit;
-use super::site::{ROOT, ctl, first_as, start_as, start_etcd, v2};
+use super::site::{ROOT, ctl, first_as, start_as, start_etcd, take_over_all, v2};
 
 fn post(url: &str, path: &str, token: &str, body: &str) -> serde_json::Value {
     let request =
@@ -57,7 +57,7 @@ fn a_learner_that_etcd_rejected_is_not_a_member() {
     assert!(add().contains("too many learner members"));
     let members = ctl(&url, &["member", "list"]);
     etcd.terminate().unwrap();
-    start_as(&mut cluster, Side::Cairn);
+    take_over_all(&mut cluster);
     assert_eq!(ctl(&url, &["member", "list"]), members);
 }
 
@@ -107,7 +107,7 @@ fn an_entry_on_which_releases_disagree_is_left_to_etcd() {
 /// etcd 3.4 stores the end of an alarm without advancing its consistent index.
 #[test]
 fn a_write_that_an_alarm_has_refused_is_not_replayed() {
-    let (mut cluster, mut etcd) = without_snapshots(&[]);
+    let (cluster, mut etcd) = without_snapshots(&[]);
     let url = cluster.client_url(0);
     ctl(&url, &["put", "old", "value"]);
     post(&url, "maintenance/alarm", "", r#"{"action":"ACTIVATE","memberID":"1","alarm":"NOSPACE"}"#);

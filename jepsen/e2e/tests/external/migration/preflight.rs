@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use cairn_e2e::servers::Side;
 use cairn_harness::Cluster;
 
-use super::site::{ctl, first_as, old_files, start_as, start_etcd};
+use super::site::{WHOLE_CLUSTER, ctl, first_as, old_files, start_as, start_etcd};
 use super::takeover::relative_files;
 
 /// Runs Cairn as the cluster's first member with additional flags until it exits. Returns whether it succeeded,
@@ -45,11 +45,17 @@ fn ports_certificates_and_output_files_are_checked_before_the_conversion() {
 fn a_member_with_the_v2_api_is_not_swapped() {
     let mut cluster = start_etcd(3);
     let (succeeded, printed) = run_to_exit(&cluster, &["--dry-run"]);
+    assert!(!succeeded && printed.contains(WHOLE_CLUSTER), "{printed}");
+    let (succeeded, printed) = run_to_exit(&cluster, &["--dry-run", WHOLE_CLUSTER]);
     assert!(succeeded && printed.contains("once the running server is stopped"), "{printed}");
-    assert!(printed.contains("can be taken over") && printed.contains("warning: the peer at"), "{printed}");
     assert_eq!(ctl(&cluster.client_url(0), &["put", "a", "b"]), "OK\n");
     cluster.members[0].kill();
-    assert_refused(&cluster, &[], "runs etcd, and this member cannot be swapped: --enable-v2");
+    assert_refused(&cluster, &[], "this member cannot be swapped: --enable-v2");
+    assert_refused(&cluster, &[WHOLE_CLUSTER], "runs etcd. Stop etcd on all members");
+    // Silent peers do not show that the cluster is stopped.
+    cluster.kill_all();
+    assert_refused(&cluster, &[], "this member cannot be swapped: --enable-v2");
+    cluster.members[1].spawn().unwrap();
     first_as(&cluster, Side::Etcd).start().unwrap();
 }
 

@@ -131,3 +131,13 @@ fn the_log_of_another_cluster_with_the_same_ids_is_refused() {
     let error = revert(&first, &[&other_log]).unwrap_err();
     assert!(error.contains("belongs to another data directory"), "{error}");
 }
+
+#[test]
+fn a_missing_directory_is_an_error_without_the_flag() {
+    let root = tempfile::tempdir().unwrap();
+    let missing = root.path().join("mistyped");
+    assert!(revert(&missing, &[]).unwrap_err().contains("--if-present"));
+    for (path, flags) in [(missing.as_path(), &["--if-present"][..]), (root.path(), &[])] {
+        assert!(revert(path, flags).unwrap().contains("nothing to do"));
+    }
+}

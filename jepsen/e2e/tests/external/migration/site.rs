@@ -11,6 +11,8 @@ use regex::Regex;
 /// The credentials used for all requests once authentication is enabled.
 pub(crate) const ROOT: &str = "root:secret";
 
+pub(crate) const WHOLE_CLUSTER: &str = "--takeover-whole-cluster";
+
 const ETCD_FLAGS: [&str; 2] = ["--enable-v2=true", "--snapshot-count=10"];
 
 /// Starts an etcd cluster that writes a snapshot file every 10 entries.
@@ -34,6 +36,15 @@ pub(crate) fn start_as(cluster: &mut Cluster, side: Side) {
         member.binary = side.binary();
     }
     cluster.start_all().unwrap();
+}
+
+/// Takes over every member of a stopped cluster without a transition, and waits until all are healthy.
+pub(crate) fn take_over_all(cluster: &mut Cluster) {
+    for member in &mut cluster.members {
+        member.binary = Side::Cairn.binary();
+        member.spawn_with(&[WHOLE_CLUSTER]).unwrap();
+    }
+    cluster.members.iter_mut().for_each(|member| member.wait_healthy().unwrap());
 }
 
 /// Returns a copy of the first member, with the same ports, files and flags. It is not started.

@@ -8,7 +8,7 @@ use cairn_e2e::servers::Side;
 use super::preflight::run_to_exit;
 use super::site::{
     ROOT, assert_same, check_permissions, ctl, enable_auth, fill, first_as, observe, observe_v2, old_files,
-    start_as, start_etcd, start_etcd_with_separate_log,
+    start_as, start_etcd, start_etcd_with_separate_log, take_over_all,
 };
 
 /// Returns all files below a directory, with their contents.
@@ -97,7 +97,7 @@ fn three_members_continue_as_the_same_cluster() {
     let members = ctl(&cluster.client_url(0), &["--user", ROOT, "member", "list"]);
     // The members are killed one after the other, so their databases reflect different parts of the log.
     cluster.kill_all();
-    start_as(&mut cluster, Side::Cairn);
+    take_over_all(&mut cluster);
     for member in 0..3 {
         let url = cluster.client_url(member);
         assert_eq!(ctl(&url, &["--user", ROOT, "put", &format!("member{member}"), "wrote"]), "OK\n");

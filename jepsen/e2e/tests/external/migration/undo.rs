@@ -8,7 +8,10 @@ use cairn_e2e::servers::Side;
 use cairn_harness::{Cluster, free_port, loopback_url};
 
 use super::preflight::run_to_exit;
-use super::site::{ctl, first_as, old_files, start_as, start_etcd, start_etcd_with_separate_log};
+use super::site::{
+    WHOLE_CLUSTER, ctl, first_as, old_files, start_as, start_etcd, start_etcd_with_separate_log,
+    take_over_all,
+};
 
 /// Runs the command and checks that it prints `wanted`. It must succeed exactly if it reports that the
 /// takeover is undone.
@@ -91,12 +94,12 @@ fn after_a_vote_the_undo_requires_the_whole_cluster_to_be_stopped() {
     cluster.kill_all();
     // Without a quorum the member neither votes nor appends.
     let mut alone = first_as(&cluster, Side::Cairn);
-    alone.spawn().unwrap();
+    alone.spawn_with(&[WHOLE_CLUSTER]).unwrap();
     alone.process().wait_for("the takeover", |_| old_files(&cluster)).unwrap();
     drop(alone);
     undo(&cluster, 0, &["--yes"], UNDONE);
 
-    start_as(&mut cluster, Side::Cairn);
+    take_over_all(&mut cluster);
     ctl(&cluster.client_url(0), &["put", "key", "cairn"]);
     cluster.members[0].kill();
     undo(&cluster, 0, &["--yes", "--whole-cluster"], "is running");
@@ -118,13 +121,13 @@ fn the_undo_names_the_members_that_etcd_had() {
     let removed = add(&cluster);
     ctl(&cluster.client_url(0), &["put", "key", "etcd"]);
     cluster.terminate_all().unwrap();
-    start_as(&mut cluster, Side::Cairn);
+    take_over_all(&mut cluster);
     let list = ctl(&cluster.client_url(0), &["member", "list"]);
     let (id, _) = list.lines().find(|line| line.contains(&removed)).unwrap().split_once(',').unwrap();
     ctl(&cluster.client_url(0), &["member", "remove", id]);
     cluster.terminate_all().unwrap();
     undo(&cluster, 0, &["--whole-cluster"], &format!("must also be undone at {removed}."));
-    start_as(&mut cluster, Side::Cairn);
+    take_over_all(&mut cluster);
     let added = add(&cluster);
     cluster.terminate_all().unwrap();
     undo(&cluster, 0, &["--whole-cluster"], &format!("{added} was added after the takeover"));
@@ -135,7 +138,7 @@ fn a_member_that_missed_an_undo_cannot_bring_back_the_discarded_history() {
     let mut cluster = start_etcd(3);
     ctl(&cluster.client_url(0), &["put", "key", "etcd"]);
     cluster.kill_all();
-    start_as(&mut cluster, Side::Cairn);
+    take_over_all(&mut cluster);
     for _ in 0..20 {
         ctl(&cluster.client_url(2), &["put", "key", "discarded"]);
     }
@@ -147,7 +150,7 @@ fn a_member_that_missed_an_undo_cannot_bring_back_the_discarded_history() {
     cluster.kill_all();
 
     stale.spawn().unwrap();
-    start_as(&mut cluster, Side::Cairn);
+    take_over_all(&mut cluster);
     stale.process().wait_for_log("missed the takeover undo").unwrap();
     assert_eq!(value(&cluster), "acknowledged\n");
 }

@@ -92,7 +92,6 @@ fn expected(path: &str, v2: bool) -> Vec<(&'static str, Caller)> {
         "/diagnosis/clients" => vec![("GET", Root)],
         "/ui/api/groups" | "/ui/api/changes" => vec![("POST", Root)],
         "/shadow" => vec![("GET", Anonymous)],
-        "/shadow/compare" => vec![("POST", Root)],
         "/cairn/top" => vec![("GET", Root)],
         "/config/local/log" => vec![("PUT", Root)],
         "/v2/machines" | "/v2/stats/self" | "/v2/stats/leader" | "/v2/stats/store" => vec![("GET", reader)],
@@ -302,10 +301,7 @@ async fn every_route_of_a_member_with_all_options() {
     member.flags.push(format!("--listen-metrics-urls=http://127.0.0.1:{metrics}"));
     member.spawn().unwrap();
     let all = server.routes("ClientHttp");
-    assert!(
-        ["/v2/keys", "/debug/pprof/", "/shadow/compare"].iter().all(|path| all.http.contains(*path)),
-        "{all:?}"
-    );
+    assert!(["/v2/keys", "/debug/pprof/", "/shadow"].iter().all(|path| all.http.contains(*path)), "{all:?}");
     server.routes("Metrics").assert_monitoring_only();
     server.log_in().await;
     server.v2 = true;

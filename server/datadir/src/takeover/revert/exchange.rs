@@ -6,7 +6,7 @@
 //! | 1. The files are built. | Cairn's | Cairn's segments | Cairn starts. |
 //! | 2. The logs change places. | Cairn's | etcd's segment, and some of Cairn's | Cairn moves its files back, and starts. |
 //! | 3. The databases change places. | etcd's | etcd's segment | etcd starts. |
-//! | 4. The subdirectories become `cairn`. | etcd's | etcd's segment | etcd starts. |
+//! | 4. The subdirectories are deleted. | etcd's | etcd's segment | etcd starts. |
 //!
 //! Invariant: the database is the commit point. etcd opens it first, and exits while it has Cairn's format.
 
@@ -15,40 +15,17 @@ use std::io;
 use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
 
-use cairn_core::mvcc::Store;
-use cairn_core::node::applied_position;
-use cairn_core::types::Index;
 use cairn_core::wal::LogStart;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::data_dir::{DataDir, create_dir, new_private_file, sync_dir};
 use crate::etcd::write::FIRST_SEGMENT;
 use crate::etcd::{self, snap};
-use crate::read_only::open_database;
 use crate::snapshot::is_cairn_database;
-use crate::takeover::exchange::outdate_kept;
-use crate::takeover::layout::{move_files, rename, set_aside};
+use crate::takeover::exchange::{delete_outdated, outdate_kept};
+use crate::takeover::layout::{move_files, rename};
 
 const STAGING: &str = "revert";
-/// The name of Cairn's files after a revert.
-const RETIRED: &str = "cairn";
-
-/// Returns whether a revert has left the files of a transition that was not provisional, and etcd's database has not advanced
-/// since. `applied` is that database's position.
-pub(in crate::takeover) fn has_retired_swap(dir: &DataDir, applied: Index) -> bool {
-    let is_current = |database: PathBuf| {
-        let position =
-            open_database(&database).and_then(|backend| applied_position(&Store::open(backend)?.view()));
-        position.is_ok_and(|position| position.index == applied)
-    };
-    let entries = fs::read_dir(dir.snap()).into_iter().flatten().flatten();
-    let retired = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(RETIRED));
-    retired.map(|entry| entry.path()).any(|path| {
-        path.join("db.shadow").exists()
-            && !path.join("db.provisional").exists()
-            && ["db", "db.cairn"].into_iter().any(|name| is_current(path.join(name)))
-    })
-}
 
 /// The directories in which etcd's files are built, and Cairn's are collected.
 pub(in crate::takeover) struct Staging {
@@ -67,15 +44,14 @@ impl Staging {
         self.exists() && is_cairn_database(&self.dir.backend())
     }
 
-    /// Ends a revert at any step: completes it after the commit, and undoes it before. Returns the directories with
-    /// outdated files.
-    pub(in crate::takeover) fn settle(&self) -> io::Result<Vec<PathBuf>> {
+    /// Ends a revert at any step: completes it after the commit, and undoes it before.
+    pub(in crate::takeover) fn settle(&self) -> io::Result<()> {
         if self.needs_rollback() {
             self.roll_back()?;
         } else if self.exists() && etcd::is_database(&self.dir.backend())? {
-            return self.retire();
+            self.retire()?;
         }
-        Ok(Vec::new())
+        Ok(())
     }
 
     /// Refuses the arrangements in which files cannot be exchanged.
@@ -115,11 +91,7 @@ impl Staging {
         let name = snap::file_name(start);
         move_files(&self.snap, &self.dir.snap(), |path| Ok(path.ends_with(&name)))?;
         let (built, live) = (self.snap.join("db"), self.dir.backend());
-        renameat_with(CWD, &built, CWD, &live, RenameFlags::EXCHANGE).or_else(|_| {
-            // The database must never be missing, so only a link can keep Cairn's.
-            let _ = fs::hard_link(&live, self.snap.join("db.cairn"));
-            fs::rename(&built, &live)
-        })
+        renameat_with(CWD, &built, CWD, &live, RenameFlags::EXCHANGE).or_else(|_| fs::rename(&built, &live))
     }
 
     fn exists(&self) -> bool {
@@ -158,11 +130,12 @@ impl Staging {
         Ok(())
     }
 
-    fn retire(&self) -> io::Result<Vec<PathBuf>> {
+    fn retire(&self) -> io::Result<()> {
         // The commit is durable before the steps that depend on it. It may come from a process that crashed.
         sync_dir(&self.dir.snap())?;
         // The next takeover would add its segments to those of an earlier one, and an undo must find only the new ones.
-        let mut retired = outdate_kept(&self.dir)?;
+        outdate_kept(&self.dir)?;
+        delete_outdated(&self.dir)?;
         let is_record =
             |path: &Path| path.file_stem().is_some_and(|stem| stem == "db") && path.extension().is_some();
         move_files(&self.dir.snap(), &self.snap, |path| Ok(is_record(path)))?;
@@ -170,8 +143,12 @@ impl Staging {
         if self.dir.lock_file().exists() {
             fs::remove_file(self.dir.lock_file())?;
         }
-        retired.extend(set_aside(&self.log, &self.dir.wal().join(RETIRED))?);
-        retired.extend(set_aside(&self.snap, &self.dir.snap().join(RETIRED))?);
-        Ok(retired)
+        for (staging, parent) in [(&self.log, self.dir.wal()), (&self.snap, &self.dir.snap())] {
+            if staging.exists() {
+                fs::remove_dir_all(staging)?;
+                sync_dir(parent)?;
+            }
+        }
+        Ok(())
     }
 }

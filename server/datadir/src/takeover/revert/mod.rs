@@ -1,7 +1,7 @@
 //! The way back: turns the directory of a stopped member into a current directory of etcd.
 //!
 //! Cairn's files are read and checked first (`source`). etcd's files are then built beside them and read back (`build`),
-//! and swapped in (`exchange`). Cairn's files are kept under another name.
+//! and swapped in (`exchange`). Cairn's files are then deleted, because no member may start on them again.
 //!
 //! Invariant: etcd gets the member's ID, term and vote, and the effect or the bytes of every entry of its log. For Raft,
 //! a revert is therefore a restart.
@@ -11,8 +11,6 @@ pub(super) mod exchange;
 mod source;
 #[cfg(test)]
 mod tests;
-
-use std::path::PathBuf;
 
 use cairn_core::types::{Index, Term};
 use cairn_core::wal::Metadata;
@@ -45,10 +43,8 @@ pub struct RevertSummary {
     pub term: Term,
     /// The last entry of the log.
     pub last: Index,
-    /// Whether the member is in an unfinished conversion, and therefore needs the release of etcd that its cluster runs.
-    pub is_in_transition: bool,
-    /// The directories with outdated files.
-    pub retired: Vec<PathBuf>,
+    /// Whether the member has peers, and therefore needs the release of etcd that its cluster runs.
+    pub has_peers: bool,
 }
 
 /// Returns whether a revert would return the member to its place in a transition.
@@ -79,20 +75,18 @@ pub fn revert(dir: &DataDir) -> Result<Outcome, String> {
     let staging = Staging::new(dir);
     staging.check_layout().map_err(unchanged)?;
     let source = Source::read(dir).map_err(unchanged)?;
+    // The space of these files may be needed.
+    super::delete_outdated(dir)
+        .map_err(|error| format!("cannot delete the outdated files in {root}: {error}"))?;
     let swapped = build::build(&source, &staging)
         .and_then(|()| staging.commit(source.raft.start).map_err(|error| error.to_string()));
     // After a failure before the commit, this restores Cairn's files.
-    let settled = staging.settle();
-    let retired =
-        settled.map_err(|error| format!("the revert of {root} is not complete: {error}; run it again"))?;
+    staging
+        .settle()
+        .map_err(|error| format!("the revert of {root} is not complete: {error}; run it again"))?;
     swapped.map_err(unchanged)?;
     let Source { raft, is_in_transition, .. } = source;
+    let has_peers = is_in_transition || raft.voters.voters.len() > 1;
     let last = raft.entries.last().map_or(raft.start.index, |entry| entry.index);
-    Ok(Outcome::Reverted(RevertSummary {
-        ids: raft.ids,
-        term: raft.hard_state.term,
-        last,
-        is_in_transition,
-        retired,
-    }))
+    Ok(Outcome::Reverted(RevertSummary { ids: raft.ids, term: raft.hard_state.term, last, has_peers }))
 }

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | in a transition | the state that Cairn's database has | all later entries, which carry etcd's bytes |
 //! | the only one of its cluster | the state after the whole log, which no other member can contradict | empty |
+//! | restored, and never in a quorum | the restored state, at the position that etcd's own restore gives it | empty |
 
 use bytes::Bytes;
 use cairn_core::backend::Table;
@@ -11,11 +12,13 @@ use cairn_core::command::{Command, Op};
 use cairn_core::export::Snapshot;
 use cairn_core::feature::Feature;
 use cairn_core::mvcc::StoreView;
-use cairn_core::node::{OfflineState, Recovered, check_continuity, unapplied_log};
+use cairn_core::node::{
+    Confirmation, OfflineState, Recovered, bootstrap_batch, check_continuity, unapplied_log,
+};
 use cairn_core::start::Plan;
 use cairn_core::state::Voters;
 use cairn_core::v2::import::MemoryRows;
-use cairn_core::wal::{HardState, LogEntry, Metadata};
+use cairn_core::wal::{HardState, LogEntry, LogStart, Metadata};
 
 use crate::data_dir::DataDir;
 use crate::etcd::log::{EtcdEntry, parse_entry};
@@ -27,8 +30,10 @@ use crate::root_password;
 use crate::shadow::Marker;
 use crate::start::Findings;
 
-const REPLACE: &str = "replace this member with cairnctl convert replace";
+const REPLACE: &str = "replace this member with cairnctl member replace";
 const RESTORE: &str = "restore a snapshot with etcd's own etcdutl";
+const UNRESOLVED: &str = "the member has confirmed a \"convert finish\", which may have succeeded. Start Cairn again, and stop it \
+                          once the member is healthy";
 
 /// The contents of etcd's files.
 pub(super) struct Source {
@@ -43,11 +48,19 @@ impl Source {
     pub(super) fn read(dir: &DataDir) -> Result<Self, String> {
         let Rehearsal { ids, log, backend, .. } = read_intact(dir)?;
         let applied = check_continuity(backend.clone(), &log)?;
+        let has_confirmed =
+            Confirmation::of(&log.entries, log.hard_state.commit.max(applied.index)).is_open();
         let log = unapplied_log(log, applied)?;
         let state = OfflineState::open(ids, backend)?;
+        let (_, bootstrap) = bootstrap_batch(state.state().cluster());
         // The finish counts even before its commit, because another member may have committed it.
         if state.state().is_in_transition() && !log.entries.iter().any(is_finish) {
+            if has_confirmed {
+                return Err(UNRESOLVED.to_owned());
+            }
             Self::in_transition(ids, &log, state)
+        } else if state.state().cluster().members().len() > 1 && is_only_restored(&log, bootstrap) {
+            Self::of_restored(ids, &log, state, bootstrap)
         } else {
             Self::of_only_member(dir, ids, &log, state)
         }
@@ -69,6 +82,22 @@ impl Source {
         let rows = Snapshot::new(view)?.for_member_of_etcd(&voters)?;
         let raft = RaftState { ids, hard_state: log.hard_state, start: log.log_start, voters, entries };
         Ok(Self { raft, rows, revision, is_in_transition: true })
+    }
+
+    /// The other members may have been restored by etcd's tool, whose log begins one entry earlier than Cairn's.
+    fn of_restored(
+        ids: Metadata,
+        log: &Recovered,
+        mut state: OfflineState,
+        start: LogStart,
+    ) -> Result<Self, String> {
+        let (voters, view) = (Voters::of(state.state().cluster()), state.pin());
+        refuse_v2_nodes(&view)?;
+        let revision = view.revision();
+        let rows = Snapshot::new(view)?.with_raft_state(&voters)?.with_index(start.index);
+        let hard_state = HardState { commit: start.index, ..log.hard_state };
+        let raft = RaftState { ids, hard_state, start, voters, entries: Vec::new() };
+        Ok(Self { raft, rows, revision, is_in_transition: false })
     }
 
     fn of_only_member(
@@ -103,11 +132,7 @@ impl Source {
             );
         }
         let view = state.pin();
-        if has_v2_nodes(&view)? {
-            return Err(format!(
-                "the member has keys or users of the v2 API, which would be lost; delete them, or {RESTORE}"
-            ));
-        }
+        refuse_v2_nodes(&view)?;
         let (revision, start) = (view.revision(), log.last());
         let rows = Snapshot::new(view)?.with_raft_state(&voters)?;
         let hard_state = HardState { commit: start.index, ..log.hard_state };
@@ -153,12 +178,21 @@ fn carried_entry(entry: &LogEntry) -> Result<EtcdEntry, String> {
     Ok(EtcdEntry { term: entry.term, index: entry.index, ..parse_entry(&entry.data.slice_ref(carried))? })
 }
 
-fn has_v2_nodes(view: &StoreView) -> Result<bool, String> {
+/// Returns whether the log is as a restore has left it. `bootstrap` is the position of a new cluster with the same members.
+fn is_only_restored(log: &Recovered, bootstrap: LogStart) -> bool {
+    log.entries.is_empty()
+        && log.hard_state.term == bootstrap.term
+        && log.log_start == LogStart { index: bootstrap.index.next(), ..bootstrap }
+}
+
+fn refuse_v2_nodes(view: &StoreView) -> Result<(), String> {
     for row in view.rows(Some((Table::V2, Bytes::new()))) {
         let (Table::V2, key, value) = row? else { break };
         if MemoryRows([(key, value)].into()).nodes() > 0 {
-            return Ok(true);
+            return Err(format!(
+                "the member has keys or users of the v2 API, which would be lost; delete them, or {RESTORE}"
+            ));
         }
     }
-    Ok(false)
+    Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use cairn_core::api::PutRequest;
@@ -149,6 +149,21 @@ fn a_member_that_etcd_cannot_replace_is_refused() {
     Marker::Following.write(&member.dir).unwrap();
     fs::write(member.dir.backend(), [7; 8192]).unwrap();
     member.assert_refused("damaged");
+}
+
+#[test]
+fn a_revert_leaves_no_outdated_files() {
+    let member = Stopped::new(3, true, &[Bytes::new()]);
+    for name in ["member.outdated", "member.outdated.2", "member.etcd-3.6", "member.outdated-by-hand"] {
+        fs::create_dir_all(member.root.path().join(name).join("snap")).unwrap();
+    }
+    revert(&member.dir).unwrap();
+    let directories = files(member.root.path()).into_keys().filter(|path| path.is_dir());
+    let names =
+        Vec::from_iter(directories.map(|path| path.strip_prefix(member.root.path()).unwrap().to_owned()));
+    let expected =
+        ["member", "member/snap", "member/wal", "member.outdated-by-hand", "member.outdated-by-hand/snap"];
+    assert_eq!(names, expected.map(PathBuf::from));
 }
 
 #[test]

@@ -106,6 +106,7 @@ impl<'a> Life<'a> {
         std::fs::remove_dir_all(&self.directory).unwrap();
         std::fs::rename(self.directory.with_extension("stopped"), &self.directory).unwrap();
         self.cluster.binary = self.release.server.clone();
+        self.cluster.flags.retain(|flag| flag != crate::migration::site::WHOLE_CLUSTER);
         self.cluster.start_all();
         // A learner's state cannot be read, so there would be no way to know when it has applied the change.
         for learner in self.cluster.select(|node| node.is_learner && node.has_started()) {

@@ -14,7 +14,7 @@ use cairn_harness::programs;
 
 use super::cluster::Cluster;
 use super::{Journal, pick, state};
-use crate::migration::site::ROOT;
+use crate::migration::site::{ROOT, WHOLE_CLUSTER};
 
 pub(super) struct Methods<'a> {
     pub(super) directory: &'a Path,
@@ -47,6 +47,7 @@ impl Methods<'_> {
     /// log is the most irregular.
     pub(super) fn take_over(&mut self, cluster: &mut Cluster, deposed: Option<u64>, expected: &State) {
         cluster.binary = Side::Cairn.binary();
+        cluster.flags.push(WHOLE_CLUSTER.to_owned());
         cluster.start_all();
         let leader = cluster.select(|node| Some(node.id) == deposed).pop();
         self.check(cluster, leader, expected);

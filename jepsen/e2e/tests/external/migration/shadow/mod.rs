@@ -3,13 +3,12 @@
 //! `CAIRN_SHADOW_OPERATIONS` sets the number of random operations for each release in `CAIRN_ETCD_RELEASES`, without
 //! those that the shadow gets as a snapshot.
 
-mod convert;
+mod dry_run;
 mod load;
+mod remedies;
 mod revert;
 mod site;
-mod successor;
 mod swap;
-mod verdict;
 mod voter;
 
 use std::collections::BTreeMap;
@@ -260,6 +259,22 @@ fn an_additional_member_is_reported() {
 }
 
 #[test]
+fn the_status_fails_while_the_login_is_missing() {
+    let mut site = Site::start(&Release::installed(), 1, &[]);
+    site.join();
+    let (url, login) = (site.shadow.client_url(), site.etcd.directory().join("login"));
+    let is_unverified = || http::metric(&url, "cairn_shadow_unverified").unwrap() == 1.0;
+    wait_until("the shadow is verified", || try_ctl(&url, "convert status").is_ok() && !is_unverified());
+    std::fs::remove_file(&login).unwrap();
+    wait_until("the status names the flag", || {
+        try_ctl(&url, "convert status").is_err_and(|error| error.contains("--shadow-login-file"))
+    });
+    assert!(is_unverified());
+    std::fs::write(&login, ROOT).unwrap();
+    wait_until("the shadow is verified again", || try_ctl(&url, "convert status").is_ok());
+}
+
+#[test]
 fn etcd_changes_its_members_beside_a_shadow() {
     for release in Release::all() {
         let mut site = Site::start(&release, 2, &[]);
@@ -275,8 +290,6 @@ fn etcd_changes_its_members_beside_a_shadow() {
         site.shadow.wait_healthy().unwrap();
         let status = || eventually("the status succeeds", || try_ctl(&url, "convert status").ok());
         assert!(status().contains("Whole state: verified"));
-        // With two voters, the learner may belong to an interrupted replacement.
-        assert!(try_ctl(&site.etcd.client_url(0), "convert plan").unwrap_err().contains("is a learner"));
         assert!(try_ctl(&url, "get key --consistency=s --command-timeout=1s").is_err());
         for (method, path) in [("POST", "/v3/kv/range"), ("GET", "/ui/api/groups"), ("GET", "/v2/keys/key")] {
             let response = http::send(&Request::new(method, &format!("{url}{path}"))).unwrap();
@@ -294,8 +307,6 @@ fn etcd_changes_its_members_beside_a_shadow() {
         site.move_leader(2);
         site.shadow.spawn().unwrap();
         assert_eq!(site.await_verified()["state"]["members"], 4);
-        let plan = eventually("there is a plan", || try_ctl(&site.etcd.client_url(0), "convert plan").ok());
-        assert!(plan.contains(&format!("--name shadow --peer-urls {}", site.shadow.peer_url())), "{plan}");
 
         // With four voters, the two surviving members of etcd need the shadow's vote and acknowledgements.
         site.promote(id);

@@ -1,4 +1,4 @@
-//! The rolling swap, and the takeover of a stopped cluster, which begins in the same way.
+//! The rolling swap, and what sets the takeover of a whole cluster apart from it.
 
 use std::net::TcpListener;
 use std::os::unix::net::UnixDatagram;
@@ -10,7 +10,7 @@ use cairn_e2e::ctl::{Tool, restore_command, run, try_ctl};
 use cairn_e2e::servers::Side;
 use cairn_e2e::wait::wait_until;
 use cairn_harness::http::{self, Request};
-use cairn_harness::{Cluster, Member, Ports, Process, TIMEOUT, free_port, loopback_url};
+use cairn_harness::{Cluster, Member, Process, TIMEOUT, free_port, loopback_url};
 
 use super::load;
 use super::site::enable_auth;
@@ -18,14 +18,14 @@ use crate::migration::lives::client::Client;
 use crate::migration::preflight::assert_refused;
 use crate::migration::release::Release;
 use crate::migration::revert::revert;
-use crate::migration::site::{ROOT, first_as, old_files, start_as};
+use crate::migration::site::{ROOT, WHOLE_CLUSTER, first_as, old_files, start_as, take_over_all};
 use crate::migration::takeover::relative_files;
 
 const TAKEN_OVER: &str = "took over the data directory";
 const SWAPPED: &str = "has taken its place beside etcd";
 
 /// Starts three members of etcd, and waits until all have stored the cluster's version and a key.
-fn start(release: &Release) -> Cluster {
+pub(super) fn start(release: &Release) -> Cluster {
     let flags = ["--bcrypt-cost=4", "--snapshot-count=100", "--strict-reconfig-check=false"];
     let cluster = Cluster::start(&release.server, 3, &flags).unwrap();
     wait_until("the cluster has a version", || {
@@ -36,17 +36,17 @@ fn start(release: &Release) -> Cluster {
     cluster
 }
 
-fn client(member: &Member) -> Client {
+pub(super) fn client(member: &Member) -> Client {
     Client::new(member.client_url())
 }
 
-fn spawn_as<'a>(member: &'a mut Member, binary: &Path) -> &'a mut Process {
+pub(super) fn spawn_as<'a>(member: &'a mut Member, binary: &Path) -> &'a mut Process {
     member.binary = binary.into();
     member.spawn().unwrap()
 }
 
 /// Writes a key, and compares the hashes of all members.
-fn assert_agreement(cluster: &Cluster) {
+pub(super) fn assert_agreement(cluster: &Cluster) {
     let put = client(&cluster.members[0]).must(pb::PutRequest { key: "last".into(), ..Default::default() });
     let revision = put.header.unwrap().revision;
     let hash = |member| {
@@ -79,7 +79,10 @@ fn undo(member: &Member) -> Result<String, String> {
 fn members_are_swapped_back_and_forth_between_random_requests() {
     for release in Release::all_and_current() {
         let (mut cluster, mut rng) = (start(&release), Rng::new(5));
-        let cairn = Side::Cairn.binary();
+        let (cairn, login) = (Side::Cairn.binary(), cluster.directory().join("login"));
+        std::fs::write(&login, ROOT).unwrap();
+        let login = format!("--shadow-login-file={}", login.display());
+        let flags = [login.as_str()];
         for binary in [&cairn, &release.server, &cairn] {
             for index in 0..3 {
                 load::run(&cluster.client_urls(), &release, &mut rng, 100, &mut load::Outcomes::default());
@@ -94,12 +97,13 @@ fn members_are_swapped_back_and_forth_between_random_requests() {
                     member.kill();
                     revert(&member.data_dir, &[]).unwrap();
                 }
-                spawn_as(member, binary);
+                member.binary.clone_from(binary);
+                member.spawn_with(if *binary == cairn { &flags } else { &[] }).unwrap();
                 member.wait_healthy().unwrap();
             }
         }
         assert!(!cluster.members.iter().any(has_finished), "only the operator finishes a rolling swap");
-        // The random requests may have added a learner.
+        // The random requests may have added a learner, which would never confirm.
         let first = client(&cluster.members[0]);
         for learner in first.must(pb::MemberListRequest::default()).members.iter().filter(|it| it.is_learner)
         {
@@ -134,48 +138,36 @@ fn a_swapped_member_replaces_both_streams_of_its_predecessor() {
 fn a_member_that_was_swapped_beside_silent_peers_works_with_etcd() {
     let mut cluster = start(&Release::installed());
     cluster.kill_all();
-    spawn_as(&mut cluster.members[0], &Side::Cairn.binary()).wait_for_log(TAKEN_OVER).unwrap();
+    cluster.members[0].flags.push("--shadow-check-interval=100ms".to_owned());
+    spawn_as(&mut cluster.members[0], &Side::Cairn.binary()).wait_for_log(SWAPPED).unwrap();
+    assert!(cluster.data_dir(0).join("member.outdated").exists());
     spawn_as(&mut cluster.members[1], &Side::Cairn.binary());
     cluster.members[1].wait_healthy().unwrap();
     cluster.members[2].start().unwrap();
     assert_agreement(&cluster);
-    cluster.members[0].process().wait_for_log(SWAPPED).unwrap();
-
-    // The last member never meets etcd, and hears of it from a peer that has restarted.
-    cluster.kill_all();
-    spawn_as(&mut cluster.members[2], &Side::Cairn.binary()).wait_for_log(TAKEN_OVER).unwrap();
-    for member in &mut cluster.members[..2] {
-        member.spawn().unwrap();
-    }
-    cluster.members[2].process().wait_for_log(SWAPPED).unwrap();
-    assert_agreement(&cluster);
-    assert!(!cluster.members.iter().any(has_finished));
-
-    // A service that still reverts before each start does not make the cluster finish.
-    cluster.kill_all();
-    revert(&cluster.data_dir(0), &[]).unwrap();
-    cluster.members[0].spawn().unwrap().wait_for_log(SWAPPED).unwrap();
+    // The member is verified, so it deletes etcd's files.
+    wait_until("the outdated files are gone", || !cluster.data_dir(0).join("member.outdated").exists());
 }
 
 #[test]
-fn an_unfinished_takeover_refuses_an_undo_and_accepts_a_forced_start() {
+fn members_that_never_meet_etcd_keep_the_way_back() {
     let mut cluster = start(&Release::installed());
     cluster.kill_all();
-    cluster.members.pop();
     start_as(&mut cluster, Side::Cairn);
-    client(&cluster.members[0]).must(pb::PutRequest { key: "later".into(), ..Default::default() });
-    cluster.kill_all();
-    let survivor = &mut cluster.members[0];
-    assert!(undo(survivor).unwrap_err().contains("use cairnctl revert"));
-    survivor.spawn_with(&["--force-new-cluster"]).unwrap();
-    assert_eq!(
-        client(survivor).must(pb::RangeRequest { key: "later".into(), ..Default::default() }).count,
-        1
-    );
+    assert_agreement(&cluster);
+    for member in &mut cluster.members {
+        member.process().wait_for_log(SWAPPED).unwrap();
+        member.kill();
+        assert!(undo(member).unwrap_err().contains("use cairnctl revert"));
+        revert(&member.data_dir, &[]).unwrap();
+        spawn_as(member, &Side::Etcd.binary());
+        member.wait_healthy().unwrap();
+    }
+    assert_agreement(&cluster);
 }
 
 #[test]
-fn the_takeover_of_a_stopped_cluster_finishes_by_itself_and_can_be_undone() {
+fn the_takeover_of_a_whole_cluster_needs_no_finish_and_can_be_undone() {
     let mut cluster = start(&Release::installed());
     // The remains of an earlier trial make no difference.
     let tried = &mut cluster.members[0];
@@ -187,8 +179,8 @@ fn the_takeover_of_a_stopped_cluster_finishes_by_itself_and_can_be_undone() {
     assert_agreement(&cluster);
     cluster.members[0].terminate().unwrap();
     cluster.kill_all();
-    start_as(&mut cluster, Side::Cairn);
-    wait_until("the takeover has finished", || cluster.members.iter().all(has_finished));
+    take_over_all(&mut cluster);
+    assert!(cluster.members.iter().all(has_finished));
     assert_agreement(&cluster);
     cluster.kill_all();
     cluster.members.iter().for_each(|member| drop(undo(member).unwrap()));
@@ -197,39 +189,19 @@ fn the_takeover_of_a_stopped_cluster_finishes_by_itself_and_can_be_undone() {
 }
 
 #[test]
-fn a_takeover_with_a_dead_member_serves_and_finishes_once_that_member_is_replaced() {
-    let mut cluster = start(&Release::installed());
-    let id = client(&cluster.members[2]).must(pb::StatusRequest {}).header.unwrap().member_id;
-    cluster.kill_all();
-    let dead = cluster.members.pop().unwrap();
-    start_as(&mut cluster, Side::Cairn);
-    assert_agreement(&cluster);
-
-    let (first, ports) = (client(&cluster.members[0]), Ports::free());
-    first.must(pb::MemberAddRequest { peer_ur_ls: vec![ports.peer_url()], is_learner: false });
-    let mut voter = cluster.new_member("new", ports);
-    voter.initial_cluster += &format!(",{}={}", dead.name, dead.peer_url());
-    spawn_as(&mut voter, &Side::Cairn.binary());
-    voter.wait_healthy().unwrap();
-    cluster.members.push(voter);
-    assert!(!cluster.members.iter().any(has_finished));
-    first.must(pb::MemberRemoveRequest { id });
-    wait_until("the takeover has finished", || cluster.members.iter().all(has_finished));
-    assert_agreement(&cluster);
-}
-
-#[test]
-fn a_directory_that_etcd_has_only_restored_needs_no_transition() {
+fn a_directory_that_etcd_has_only_restored_needs_the_flag() {
     for release in Release::all_and_current() {
         let mut cluster = start(&release);
         let snapshot = cluster.directory().join("snapshot.db");
         try_ctl(&cluster.client_url(0), &format!("snapshot save {}", snapshot.display())).unwrap();
         cluster.kill_all();
-        let member = &mut cluster.members[0];
-        std::fs::remove_dir_all(&member.data_dir).unwrap();
-        run(&mut restore_command(&release.restore_tool, &snapshot, member)).into_result().unwrap();
-        spawn_as(member, &Side::Cairn.binary()).wait_for_log("now serving").unwrap();
-        assert!(has_finished(member), "{}", release.version);
+        for member in &mut cluster.members {
+            std::fs::remove_dir_all(&member.data_dir).unwrap();
+            run(&mut restore_command(&release.restore_tool, &snapshot, member)).into_result().unwrap();
+        }
+        assert_refused(&cluster, &[], WHOLE_CLUSTER);
+        take_over_all(&mut cluster);
+        assert_agreement(&cluster);
     }
 }
 
@@ -240,8 +212,7 @@ fn members_with_and_without_a_transition_exchange_no_entry() {
     let mut stray = cluster.members.pop().unwrap();
     spawn_as(&mut stray, &Side::Cairn.binary()).wait_for_log(TAKEN_OVER).unwrap();
     stray.kill();
-    cluster.members.iter_mut().for_each(|member| member.flags.push("--enable-v2".to_owned()));
-    start_as(&mut cluster, Side::Cairn);
+    take_over_all(&mut cluster);
     cluster.members[0].kill();
     stray.spawn().unwrap().wait_for_log("now serving").unwrap();
     // This check dials before the node runs.
@@ -249,7 +220,7 @@ fn members_with_and_without_a_transition_exchange_no_entry() {
     cluster.members[0].process().wait_for_log("taken over with a transition, and the other without").unwrap();
 
     stray.kill();
-    assert!(undo(&stray).unwrap().contains("discards nothing"));
+    revert(&stray.data_dir, &[]).unwrap();
     stray.start().unwrap();
     assert!(has_finished(&stray));
     cluster.members.push(stray);

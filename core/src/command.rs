@@ -23,6 +23,7 @@ use crate::api::{
 use crate::caller::Caller;
 use crate::etcd_release::EtcdOrigin;
 use crate::feature::Feature;
+use crate::identity;
 use crate::types::{LeaseId, MemberId};
 
 /// The format without a caller.
@@ -36,6 +37,7 @@ const FORMAT_ETCD: u8 = 3;
 const ORIGIN_TAG: u8 = 15 << 3 | 5;
 /// The bits of a translated command's sequence number that do not hold its origin.
 const SEQ_KIND: u64 = u32::MAX as u64;
+const DOWNGRADE_PREFIX: &str = "downgrade to ";
 /// The encoded variant number of [`Op::LeaseRevoke`].
 const LEASE_REVOKE: u8 = 5;
 /// The typical encoded size of a command, excluding keys and values.
@@ -133,14 +135,54 @@ pub enum Op {
         name: String,
         client_urls: Vec<String>,
     },
-    /// Sets the cluster version, which the first leader does once. Also carries [`crate::state::downgrade_command`]
-    /// and [`crate::identity::Change`].
-    ClusterVersion(String),
+    Cluster(ClusterChange),
     /// Enables a feature. The first command that belongs to a feature also enables it.
     EnableFeature(Feature),
     Auth(AuthOp),
     V2(V2Op),
     Migrate(MigrationOp),
+}
+
+/// A change of a fact about the whole cluster. All variants are stored as the text of a cluster version, which was the first.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub enum ClusterChange {
+    /// Sets the cluster version, which the first leader does once.
+    Version(String),
+    /// Begins a downgrade to this version.
+    Downgrade(String),
+    /// Ends the downgrade.
+    CancelDowngrade,
+    /// Changes the lineage.
+    Identity(identity::Change),
+}
+
+impl From<String> for ClusterChange {
+    fn from(text: String) -> Self {
+        match (identity::Change::decode(&text), text.strip_prefix(DOWNGRADE_PREFIX)) {
+            (Some(change), _) => Self::Identity(change),
+            (_, Some("")) => Self::CancelDowngrade,
+            (_, Some(target)) => Self::Downgrade(target.to_owned()),
+            (None, None) => Self::Version(text),
+        }
+    }
+}
+
+impl From<ClusterChange> for String {
+    fn from(change: ClusterChange) -> Self {
+        match change {
+            ClusterChange::Version(version) => version,
+            ClusterChange::Downgrade(target) => format!("{DOWNGRADE_PREFIX}{target}"),
+            ClusterChange::CancelDowngrade => DOWNGRADE_PREFIX.to_owned(),
+            ClusterChange::Identity(change) => change.encode(),
+        }
+    }
+}
+
+impl From<identity::Change> for Op {
+    fn from(change: identity::Change) -> Self {
+        Self::Cluster(ClusterChange::Identity(change))
+    }
 }
 
 impl Op {

@@ -2,7 +2,7 @@
 //! members.
 //!
 //! Invariant: a feature's data is neither written nor sent before its first use, which requires the support
-//! of every member, with the exception in [`Feature::needs_only_quorum`].
+//! of every member.
 
 use std::collections::BTreeSet;
 
@@ -56,10 +56,19 @@ impl Feature {
         }
     }
 
-    /// Returns whether a quorum may begin to use the feature while other members are silent. That holds for the features
-    /// that only release 0.1.0 lacks. A silent member that does run 0.1.0 cannot follow until its upgrade.
-    pub fn needs_only_quorum(self) -> bool {
-        matches!(self, Self::Auth | Self::V2 | Self::Migration)
+    /// Returns whether every possible peer supports the feature. That holds for the features of the previous release, except
+    /// for the one that excludes etcd.
+    pub fn is_common(self) -> bool {
+        match self {
+            Self::Converted => false,
+            Self::Auth
+            | Self::V2
+            | Self::Migration
+            | Self::RevisionBump
+            | Self::MigrationSwitch
+            | Self::Transition
+            | Self::UnnamedTypes => true,
+        }
     }
 
     /// Returns the feature with this name, if this version knows it.

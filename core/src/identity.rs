@@ -4,9 +4,6 @@
 //! whose data it lacks. A *history* begins with the first leader after a bootstrap or a restore, and at each forced start.
 //! A *directory* begins with an empty log, and at each return of a member that has lost data.
 //!
-//! The commands are encoded as cluster versions, because releases before 0.4.0 apply only the first cluster version and
-//! ignore the rest. They also keep the row without reading it.
-//!
 //! Invariant: a [`Lineage`] may lack what an older release has applied, but all that it has is true. No command's result
 //! depends on it.
 
@@ -16,7 +13,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
-use crate::command::{Command, CommandId, Op};
+use crate::command::{ClusterChange, Command, CommandId, Op};
 use crate::rng::Rng;
 use crate::types::{ClusterId, Index, MemberId, Term};
 use crate::wal::{EntryKind, LogEntry, LogStart};
@@ -104,9 +101,10 @@ impl Return {
         if entry.kind != EntryKind::Normal || !payload.starts_with(RETURN_PREFIX.as_bytes()) {
             return None;
         }
-        let Op::ClusterVersion(text) = Command::decode(&entry.data).ok()?.op else { return None };
-        let Change::Return(found) = Change::decode(&text)? else { return None };
-        Some(found)
+        match Command::decode(&entry.data).ok()?.op {
+            Op::Cluster(ClusterChange::Identity(Change::Return(found))) => Some(found),
+            _ => None,
+        }
     }
 }
 
@@ -134,8 +132,8 @@ pub enum Change {
 }
 
 impl Change {
-    /// Returns the payload of [`crate::command::Op::ClusterVersion`].
-    pub fn encode(self) -> String {
+    /// Returns the stored text.
+    pub(crate) fn encode(self) -> String {
         match self {
             Self::Name(history) => format!("{PREFIX}name {:x}", history.0),
             Self::Fork(history) => format!("{PREFIX}fork {:x}", history.0),
@@ -147,8 +145,8 @@ impl Change {
         }
     }
 
-    /// Returns the change that a payload describes, if any.
-    pub fn decode(text: &str) -> Option<Self> {
+    /// Returns the change that a stored text describes, if any.
+    pub(crate) fn decode(text: &str) -> Option<Self> {
         let number = |word| u64::from_str_radix(word, 16).ok();
         let words: Vec<&str> = text.strip_prefix(PREFIX)?.split(' ').collect();
         match words[..] {
@@ -404,7 +402,7 @@ mod tests {
             let data = Command { id: CommandId::ETCD, caller: crate::caller::Caller::Internal, op }.encode();
             Return::of_entry(&LogEntry { data: data.into(), ..LogEntry::default() })
         };
-        assert_eq!(find(Op::ClusterVersion(text.clone())), Some(returned));
+        assert_eq!(find(Change::Return(returned).into()), Some(returned));
         assert_eq!(
             find(Op::Publish { member: MemberId(1), name: String::new(), client_urls: vec![text] }),
             None

@@ -24,18 +24,15 @@ const LINES_MAX: usize = 1000;
 const USES: &[(&str, &[&str])] = &[
     ("core", &[]),
     ("core/archive", &["core"]),
-    ("net", &["background", "client", "core", "platform", "usage"]),
-    ("net/background", &["platform"]),
-    ("net/client", &["core", "x509"]),
+    ("net", &["client", "core", "platform", "usage"]),
+    ("net/client", &["core", "platform"]),
     ("net/platform", &[]),
-    ("net/rafthttp", &["background", "client", "core", "net"]),
+    ("net/rafthttp", &["client", "core", "net", "platform"]),
     ("net/usage", &[]),
-    ("net/x509", &[]),
     (
         "server",
         &[
             "archive",
-            "background",
             "bucket",
             "client",
             "core",
@@ -50,11 +47,10 @@ const USES: &[(&str, &[&str])] = &[
     ),
     ("server/allocator", &[]),
     ("server/bucket", &["archive", "client"]),
-    ("server/ctl", &["archive", "bucket", "client", "core", "datadir", "diagnosis", "nss", "platform"]),
-    ("server/datadir", &["background", "core", "platform"]),
+    ("server/ctl", &["archive", "bucket", "client", "core", "datadir", "diagnosis", "platform"]),
+    ("server/datadir", &["core", "platform"]),
     ("server/diagnosis", &["core"]),
-    ("server/nss", &[]),
-    ("server/programs", &["allocator", "ctl", "nss", "server"]),
+    ("server/programs", &["allocator", "ctl", "platform", "server"]),
     ("server/proxy", &["client", "core", "net"]),
     ("sim", &["archive", "checkers", "core"]),
     ("sim/bugs", &[]),
@@ -292,7 +288,7 @@ fn versions_and_lints_are_set_by_the_workspace() {
         let manifest = manifest(&package);
         // The workspace forbids `unsafe`, and a package cannot override that.
         if !manifest.contains("[lints]\nworkspace = true")
-            && !["net/x509", "server/allocator", "server/nss"].contains(&&*package)
+            && !["net/platform", "server/allocator"].contains(&&*package)
         {
             broken.push(format!("{package} does not take the workspace's lints"));
         }
@@ -405,16 +401,18 @@ fn the_core_depends_on_its_inputs_alone() {
 #[test]
 fn unsafe_code_is_only_in_the_allocator_and_the_c_bindings() {
     let mut found = Vec::new();
-    for (file, text) in all_sources().into_iter().filter(|(file, _)| file != "net/x509/src/lib.rs") {
+    for (file, text) in all_sources().into_iter().filter(|(file, _)| file != "net/platform/src/x509.rs") {
         for (number, line) in code(&text).lines().enumerate() {
             if line.contains("unsafe(") || line.contains("unsafe {") || line.contains("allow(unsafe_code") {
                 found.push(format!("{file}:{}", number + 1));
             }
         }
     }
-    assert_eq!(found.len(), 4, "{found:?}");
-    for file in ["server/allocator/src/lib.rs", "server/nss/src/lib.rs"] {
-        assert_eq!(found.iter().filter(|place| place.starts_with(file)).count(), 2, "{found:?}");
+    assert_eq!(found.len(), 5, "{found:?}");
+    for (file, count) in
+        [("server/allocator/src/lib.rs", 2), ("net/platform/src/nss.rs", 2), ("net/platform/src/lib.rs", 1)]
+    {
+        assert_eq!(found.iter().filter(|place| place.starts_with(file)).count(), count, "{found:?}");
     }
 }
 

@@ -4,8 +4,10 @@ mod support;
 mod testbed;
 
 use std::num::NonZeroU16;
+use std::path::PathBuf;
 
-use cairn_harness::Binary;
+use cairn_harness::client::{prefix_range, retry};
+use cairn_harness::{Binary, Cluster};
 use cairn_jepsen::scenario::{Accidents, BlockDamage, Check, Environment, Leasing, OddRequests, Upgrade};
 use tokio::sync::RwLock;
 
@@ -14,16 +16,40 @@ use self::support::{TIMEOUT_MS, binary, check_running_cluster, passes};
 /// A scenario that bounds a recovery time takes this lock exclusively. The other scenarios share the machine.
 static MACHINE: RwLock<()> = RwLock::const_new(());
 
-#[tokio::test(flavor = "multi_thread")]
-async fn released_versions_upgrade_and_downgrade_under_load() {
-    let _exclusive = MACHINE.write().await;
+/// Returns the servers of all releases, newest first.
+fn releases() -> Vec<PathBuf> {
     let paths = std::env::var_os("CAIRN_RELEASED_BINS").filter(|paths| !paths.is_empty());
     let paths = paths.expect("CAIRN_RELEASED_BINS must list released `cairn` binaries, separated by colons");
-    for old in std::env::split_paths(&paths) {
-        println!("from {}", old.display());
-        let scenario =
-            Upgrade { old, writers: 8, watchers: 3, leases: 3, fail_ms: TIMEOUT_MS, between: 200, seed: 6 };
-        passes(scenario.run(&binary()).await);
+    std::env::split_paths(&paths).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_release_upgrades_and_downgrades_under_load() {
+    let _exclusive = MACHINE.write().await;
+    let old = releases().remove(0);
+    let scenario =
+        Upgrade { old, writers: 8, watchers: 3, leases: 3, fail_ms: TIMEOUT_MS, between: 200, seed: 6 };
+    passes(scenario.run(&binary()).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_older_release_is_refused_as_a_peer_and_upgrades_as_a_whole() {
+    let _shared = MACHINE.read().await;
+    for old in &releases()[1..] {
+        let mut cluster = Cluster::start(old, 3, &[]).unwrap();
+        cluster.members[0].terminate().unwrap();
+        cluster.members[0].binary = binary().path;
+        cluster.members[0].spawn().unwrap().wait_for_log("upgrade all members to 0.5.0 first").unwrap();
+        let client = cluster.client(1);
+        retry("write without the upgraded member", || client.put("key", "old")).await.unwrap();
+
+        cluster.kill_all();
+        cluster.members.iter_mut().for_each(|member| member.binary = binary().path);
+        cluster.start_all().unwrap();
+        for client in cluster.clients() {
+            let found = retry("read the key", || client.range(prefix_range("key"))).await.unwrap();
+            assert_eq!(found.kvs[0].value, "old", "{}", old.display());
+        }
     }
 }
 

@@ -271,8 +271,6 @@ pub struct MemberStatus {
     pub is_in_transition: bool,
     /// See [`cairn_core::node::Status::has_native_state`].
     pub has_native_state: bool,
-    /// Whether a peer is known to run etcd or a release before 0.4.0.
-    pub has_older_peers: bool,
     /// The cluster version, e.g. `3.7.0`; empty until it is decided.
     pub cluster_version: String,
     /// The revision of the last compaction.

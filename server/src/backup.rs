@@ -81,7 +81,7 @@ impl Part {
     }
 }
 
-/// Returns whether the member with this status report can stand in. Release 0.2.0 does not, and reports no modes.
+/// Returns whether the member with this status report can stand in.
 fn stands_in(report: &Value) -> bool {
     let modes = report["modes"].as_array().into_iter().flatten();
     let is_serving_voter = modes.map(Value::as_str).any(|mode| mode == Changeover::Transition.name());
@@ -224,7 +224,8 @@ impl Backups {
             }
             let _ = done.send(result);
         };
-        cairn_background::spawn("backup", work).map_err(|error| format!("cannot start a thread: {error}"))?;
+        cairn_platform::background::spawn("backup", work)
+            .map_err(|error| format!("cannot start a thread: {error}"))?;
         written.await.map_err(|_| "the backup thread exited".to_owned())?.map_err(String::from)
     }
 

@@ -81,7 +81,7 @@ impl Scrubber {
     /// Starts the thread, which exits when the returned sender is dropped.
     pub(crate) fn spawn(self, events: Inbox) -> std::io::Result<(Sender<()>, JoinHandle<()>)> {
         let (running, stop) = crossbeam_channel::bounded(0);
-        let thread = cairn_background::spawn("scrub", move || {
+        let thread = cairn_platform::background::spawn("scrub", move || {
             if let Err(End::Failed(fatal)) = self.run(&stop) {
                 // A send error means that the node has stopped.
                 let _ = events.send_without_running(Event::Fatal(fatal));

@@ -136,7 +136,7 @@ pub(crate) fn log(event: &NodeEvent, member_id: MemberId, cluster_id: u64) {
         NodeEvent::ReturnAwaited => tracing::warn!(
             "local-member-id" = local,
             "this member has lost data, and waits for a quorum of the other voters. Is the right volume mounted, and can \
-             those voters connect to this member's peer URL? Beside etcd or a release before 0.5.0, replace this member. Only if \
+             those voters connect to this member's peer URL? During a conversion from etcd, replace this member. Only if \
              that quorum has lost its data too, stop all members and run \"cairnctl recover\" on the directories that have \
              data. To give that cluster up, stop all members and empty their data directories"
         ),

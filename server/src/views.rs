@@ -127,7 +127,7 @@ impl Views for StoreViews {
         let plan = Plan::new(&rows.buckets(), &rows).map_err(|error| self.write_error(error))?;
         let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
         let views = self.clone();
-        cairn_background::spawn("snapshot", move || {
+        cairn_platform::background::spawn("snapshot", move || {
             let _open = views.metrics.view_opened();
             match write(&plan, &rows, &sender) {
                 Ok(()) => views.metrics.snapshot_streamed(started.elapsed()),

@@ -30,7 +30,7 @@ pub(crate) fn counter_index(op: &Op) -> Option<usize> {
         Op::LeaseRevoke { .. } => 5,
         Op::LeaseCheckpoint(_) => 6,
         Op::Alarm { .. } => 7,
-        Op::ClusterVersion(_) => 8,
+        Op::Cluster(_) => 8,
         Op::Publish { .. } => 9,
         Op::Member(_) | Op::EnableFeature(_) | Op::Auth(_) | Op::V2(_) | Op::Migrate(_) => return None,
     })

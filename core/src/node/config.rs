@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::{EtcdEncoder, unsupported_in_transition};
 use crate::api::Member;
-use crate::capability::Capability;
 use crate::feature::Feature;
 use crate::identity::Identity;
 use crate::lease::LessorOptions;
@@ -146,8 +145,12 @@ pub struct Config {
     pub features: BTreeSet<Feature>,
     /// The result of [`diagnose`](super::diagnose), if the start had a reason to call it.
     pub damage: Option<Damage>,
-    /// The capabilities that this member uses. Tests use a subset to imitate an older release.
-    pub capabilities: BTreeSet<Capability>,
+    /// The features that every peer supports, so that their first use needs no announcement.
+    pub common_features: BTreeSet<Feature>,
+    /// Whether the member keeps identities. Tests turn that off to write data as releases before 0.4.0 did, and to imitate etcd.
+    pub has_identities: bool,
+    /// Whether the member relays messages, and uses relays. An experiment turns that off.
+    pub uses_relays: bool,
     /// When this member's data directory was created, in Unix milliseconds.
     pub created_at: u64,
     /// When an undo of a takeover last discarded this member's log, in Unix milliseconds, or 0. Relayed messages of a
@@ -217,7 +220,9 @@ impl Config {
             cluster_version: "3.7.0".to_owned(),
             features: BTreeSet::from(Feature::ALL),
             damage: None,
-            capabilities: Capability::all(),
+            common_features: Feature::ALL.into_iter().filter(|feature| feature.is_common()).collect(),
+            has_identities: true,
+            uses_relays: true,
             created_at: 0,
             undone_at: 0,
             stop_reason: None,
@@ -242,7 +247,7 @@ impl Config {
             lessor: self.lessor.clone(),
             apply_rows_max: self.apply_rows_max,
             leases_checked_max: self.inline_rows_max,
-            keeps_lineage: self.capabilities.contains(&Capability::Identity),
+            keeps_lineage: self.has_identities,
         }
     }
 

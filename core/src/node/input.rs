@@ -9,7 +9,6 @@ use super::JobDone;
 use crate::api::{Request, WatchCreateRequest};
 use crate::backend::Size;
 use crate::caller::Caller;
-use crate::capability::Capability;
 use crate::feature::Feature;
 use crate::identity::HistoryId;
 use crate::types::MemberId;
@@ -93,7 +92,7 @@ pub enum Input {
         /// The peer.
         peer: MemberId,
     },
-    /// A peer connected and announced its features. Release 0.1.0 announces none.
+    /// A peer connected and announced its features.
     PeerAnnounced {
         /// The peer.
         peer: MemberId,
@@ -105,13 +104,11 @@ pub enum Input {
         /// The peer.
         peer: MemberId,
     },
-    /// A connection from or to a peer opened, and the peer announced its capabilities. This precedes the peer's
-    /// messages on that connection.
-    PeerCapabilities {
+    /// A connection from or to a peer opened, and the peer announced a [protocol](crate::protocol) that this member accepts. This
+    /// precedes the peer's messages on that connection.
+    PeerIntroduced {
         /// The peer.
         peer: MemberId,
-        /// The announced capabilities that this version knows. Releases before 0.2.0 announce none.
-        capabilities: BTreeSet<Capability>,
     },
     /// The connection to a peer is down, or a message to it was dropped.
     PeerUnreachable {

@@ -81,7 +81,7 @@ pub use feed::Feed;
 pub use input::Input;
 pub use job::{Job, JobDone};
 pub use output::{NodeEvent, Output};
-pub use peer_message::{Shortage, may_overtake, required_capability};
+pub use peer_message::{Shortage, is_report, may_overtake};
 pub use proposals::Confirmation;
 pub use raft_types::{RaftMessage, SnapshotPosition};
 pub use reads::{ReadStep, ReadTask};

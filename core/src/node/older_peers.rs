@@ -1,7 +1,7 @@
-//! The inferences that protect a member without an identity, or beside peers that know none.
+//! The inferences that protect a member without an identity.
 //!
-//! Releases before 0.4.0 have no [identities](crate::identity), and a member's directory is bound only once it runs beside
-//! no such peer. Until then, three inferences keep a wiped member out of quorums and repairs:
+//! A new directory, and one of a release before 0.4.0, has no recorded [identity](crate::identity) until a leader has committed
+//! its binding. Until then, three inferences keep a wiped member out of quorums and repairs:
 //!
 //! - A member is *blank* until it has an entry from an elected leader. It marks its Raft messages and its requests for a
 //!   state. A peer that knows the member's published attributes ignores those messages, and tells the member so.

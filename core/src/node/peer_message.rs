@@ -15,7 +15,6 @@ use super::raft_types::RaftMessage;
 
 use crate::api::{Request, ResponseBody};
 use crate::caller::Caller;
-use crate::capability::Capability;
 use crate::command::CommandId;
 use crate::error::Error;
 use crate::identity::{Absence, DirectoryId, Identity, Tip};
@@ -23,7 +22,7 @@ use crate::types::{Index, MemberId, Term};
 use crate::wal::{EntryId, LogEntry, LogStart};
 
 const FORMAT: u8 = 1;
-/// The format with a stamp, for peers with [`Capability::Identity`].
+/// The format with a stamp. Only the translation of a message from etcd has none.
 const FORMAT_STAMPED: u8 = 2;
 
 /// Whose data the sender of a message has.
@@ -69,7 +68,7 @@ pub(crate) enum Refusal {
     Invalid(Error),
 }
 
-/// A message between members. New variants go at the end; release 0.1.0 drops unknown variants.
+/// A message between members. New variants go at the end; a member drops unknown variants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum PeerMessage {
     /// A Raft message.
@@ -179,30 +178,23 @@ pub(crate) struct Probe {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Introduction {
     pub(crate) features: String,
-    pub(crate) capabilities: String,
+    pub(crate) protocol: String,
     pub(crate) created_at: u64,
     pub(crate) undone_at: u64,
 }
 
-/// Returns the capability that the receiver of an encoded message must have announced.
-pub fn required_capability(message: &[u8]) -> Option<Capability> {
-    match PeerMessage::decode(message)? {
-        PeerMessage::Probe(_)
-        | PeerMessage::Relay { .. }
-        | PeerMessage::Relayed { .. }
-        | PeerMessage::RelayLost { .. } => Some(Capability::Relay),
-        PeerMessage::Condition(_) | PeerMessage::DefragTurn(_) => Some(Capability::Condition),
-        PeerMessage::Shortage(_) => Some(Capability::Space),
-        PeerMessage::RaftFromBlank(_) | PeerMessage::AlreadyBootstrapped => Some(Capability::Blank),
-        PeerMessage::Graces { .. } => Some(Capability::Grace),
-        PeerMessage::Stopped => Some(Capability::Stop),
-        PeerMessage::Vitals(_) => Some(Capability::Progress),
-        PeerMessage::OtherHistory { .. }
-        | PeerMessage::WrongDirectory { .. }
-        | PeerMessage::Unnamed { .. } => Some(Capability::Identity),
-        PeerMessage::Return { .. } | PeerMessage::ReturnReply { .. } => Some(Capability::Return),
-        _ => None,
-    }
+/// Returns whether an encoded message is one of the periodic probes and reports.
+pub fn is_report(message: &[u8]) -> bool {
+    matches!(
+        PeerMessage::decode(message),
+        Some(
+            PeerMessage::Probe(_)
+                | PeerMessage::Condition(_)
+                | PeerMessage::Shortage(_)
+                | PeerMessage::Graces { .. }
+                | PeerMessage::Vitals(_)
+        )
+    )
 }
 
 /// Returns whether an encoded message may be sent ahead of earlier messages. Any order is safe, but a follower rejects
@@ -271,12 +263,6 @@ impl PeerMessage {
         };
         let (message, used) = crate::decode::from_slice(body).ok()?;
         (used == body.len()).then_some((stamp, message))
-    }
-
-    /// Returns whether this is a relayed probe whose sender lacks a capability.
-    pub(crate) fn introduces_release_without(&self, capability: Capability) -> bool {
-        let Self::Probe(Probe { introduction: Some(sender), .. }) = self else { return false };
-        !Capability::announced(&sender.capabilities).contains(&capability)
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::NodeEvent;
 use super::condition::{Duties, Health, Limit};
 use super::replica::{BOOTSTRAP_TERM, Replica};
-use crate::command::Op;
+use crate::command::{ClusterChange, Op};
 use crate::feature::Feature;
 use crate::time::Time;
 use crate::types::MemberId;
@@ -43,7 +43,7 @@ impl Publish {
         let publish = |client_urls| Op::Publish { member, name: config.name.clone(), client_urls };
         self.due = replica.now + RETRY_INTERVAL;
         if cluster.version().is_none() && !replica.state.is_in_transition() {
-            replica.is_leader().then(|| Op::ClusterVersion(config.cluster_version.clone()))
+            replica.is_leader().then(|| Op::Cluster(ClusterChange::Version(config.cluster_version.clone())))
         } else if duties.serve.has(Limit::Shadow) {
             // Without URLs, no client discovers a shadow.
             cluster.member(member).is_some_and(|own| own.name.is_empty()).then(|| publish(Vec::new()))

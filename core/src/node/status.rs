@@ -102,8 +102,6 @@ pub struct Status {
     pub members: Vec<Member>,
     /// Whether any peer outside `members` belongs to another history, because this member is the only voter.
     pub knows_all_members: bool,
-    /// Whether a peer is known to run etcd or a release before 0.4.0.
-    pub has_older_peers: bool,
     pub identity: Identity,
     /// The names of this history that forced starts have replaced.
     pub ancestors: Vec<HistoryId>,

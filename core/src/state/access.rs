@@ -108,7 +108,7 @@ impl Replicated {
             // Members propose these commands themselves, and clients cannot request them.
             Op::LeaseCheckpoint(_) | Op::Publish { .. } => Privilege::Public,
             // Members set the cluster version themselves. From a client, this command is a downgrade.
-            Op::ClusterVersion(_)
+            Op::Cluster(_)
             | Op::Compact { .. }
             | Op::Alarm { .. }
             | Op::Member(_)

@@ -76,7 +76,7 @@ impl Op {
             | Op::Alarm { .. }
             | Op::Member(_)
             | Op::Publish { .. }
-            | Op::ClusterVersion(_)
+            | Op::Cluster(_)
             | Op::EnableFeature(_)
             | Op::Auth(_) => false,
         }

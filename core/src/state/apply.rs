@@ -228,7 +228,7 @@ impl Replicated {
                 effects.push(Effect::Published { member, name, client_urls });
                 Ok(ResponseBody::Members { members: Vec::new() })
             }
-            Op::ClusterVersion(version) => self.apply_cluster_version(version, effects),
+            Op::Cluster(change) => self.apply_cluster_change(change, effects),
             // `apply` has already enabled the feature.
             Op::EnableFeature(_) => Ok(ResponseBody::Done),
             Op::Auth(op) => self.apply_auth(&op, self.applied.index, None, effects),

@@ -93,7 +93,7 @@ impl Replicated {
             Op::Alarm { .. }
             | Op::Member(_)
             | Op::Publish { .. }
-            | Op::ClusterVersion(_)
+            | Op::Cluster(_)
             | Op::EnableFeature(_)
             | Op::Migrate(_) => false,
         };

@@ -78,7 +78,7 @@ pub use replayer::Replayer;
 pub(crate) use transition::META_ETCD_VERSION;
 pub use transition::transition_rows;
 pub use translated::Replay;
-pub use version::{downgrade_command, parse_version};
+pub use version::parse_version;
 
 use alarms::Alarms;
 use credentials::Renewable;

@@ -11,14 +11,14 @@ use bytes::Bytes;
 
 use super::{Applied, AuthUpdate, Effect, Replicated, StateOptions, Step};
 use crate::api::{
-    AlarmAction, AlarmKind, AlarmMember, AuthOp, DeleteRangeRequest, DowngradeAction, Member, MigrationOp,
-    Permission, PermissionKind, PutRequest, RequestOp, ResponseBody, Secret, TxnRequest, V2Op,
+    AlarmAction, AlarmKind, AlarmMember, AuthOp, DeleteRangeRequest, Member, MigrationOp, Permission,
+    PermissionKind, PutRequest, RequestOp, ResponseBody, Secret, TxnRequest, V2Op,
 };
 use crate::backend::mem::MemBackend;
 use crate::backend::{Backend, Table};
 use crate::caller::Caller;
 use crate::cluster::Cluster;
-use crate::command::{Command, CommandId, MemberChange, Op};
+use crate::command::{ClusterChange, Command, CommandId, MemberChange, Op};
 use crate::error::Error;
 use crate::feature::Feature;
 use crate::lease::LessorOptions;
@@ -103,7 +103,6 @@ fn commands() -> Vec<(Caller, Op)> {
         ..Member::default()
     };
     let alarm = |action| Op::Alarm { action, member_id: MemberId(7), alarm: AlarmKind::NoSpace };
-    let version = |action, to| Op::ClusterVersion(super::downgrade_command(action, to).unwrap());
     let v2 = |path: &[u8], ttl| {
         let path = v2::Path::new(path).unwrap();
         let command = v2::Command::Set { path, dir: false, value: "v".into(), ttl, refresh: false };
@@ -145,14 +144,14 @@ fn commands() -> Vec<(Caller, Op)> {
         Op::Member(MemberChange::Update(MemberId(9), vec!["http://c:2".to_owned()])),
         Op::Member(MemberChange::Remove(MemberId(9))),
         publish("gone"),
-        Op::ClusterVersion("3.7.0".to_owned()),
-        version(DowngradeAction::Enable, "3.6"),
-        version(DowngradeAction::Enable, "3.6"),
-        version(DowngradeAction::Cancel, ""),
+        Op::Cluster(ClusterChange::Version("3.7.0".to_owned())),
+        Op::Cluster(ClusterChange::Downgrade("3.6".to_owned())),
+        Op::Cluster(ClusterChange::Downgrade("3.6".to_owned())),
+        Op::Cluster(ClusterChange::CancelDowngrade),
         Op::EnableFeature(Feature::V2),
         Op::Migrate(MigrationOp::Begin { source: 5 }),
         Op::Migrate(MigrationOp::Clear { rows_max: 5 }),
-        version(DowngradeAction::Enable, "3.6"),
+        Op::Cluster(ClusterChange::Downgrade("3.6".to_owned())),
         v2(b"/x/y", Some(1)),
         v2(b"/x", None),
         Op::V2(V2Op { command: v2::Command::Expire { max: 9 }, now: 9_000_000_000 }),

@@ -14,7 +14,7 @@ use super::{Effect, Replicated, parse_version};
 use crate::api::{AuthOp, ResponseBody};
 use crate::backend::{RowChange, Table};
 use crate::cluster::Cluster;
-use crate::command::Op;
+use crate::command::{ClusterChange, Op};
 use crate::error::Fatal;
 use crate::feature::Feature;
 use crate::mvcc::{Outcome, Store};
@@ -73,7 +73,7 @@ impl Replicated {
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Fatal> {
         let result = match op {
-            Op::ClusterVersion(version) => {
+            Op::Cluster(ClusterChange::Version(version)) => {
                 self.write([version_row(&version)]);
                 self.etcd_version = Some(version);
                 Ok(ResponseBody::Done)

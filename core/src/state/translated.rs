@@ -28,7 +28,7 @@ fn v2_index_increment(cluster: &Cluster, op: &Op) -> u64 {
     match op {
         // etcd deletes the member and records its ID as removed.
         Op::Member(MemberChange::Remove(_)) => 2,
-        Op::Member(_) | Op::ClusterVersion(_) => 1,
+        Op::Member(_) | Op::Cluster(_) => 1,
         Op::Publish { member, .. } => u64::from(cluster.member(*member).is_some()),
         _ => 0,
     }
@@ -60,7 +60,7 @@ impl Replicated {
         let revokes_tokens = matches!(op, Op::Auth(_));
         let done = || Outcome { result: Ok(ResponseBody::Done), changes: Vec::new() };
         let outcome = match op {
-            Op::ClusterVersion(_) => done(),
+            Op::Cluster(_) => done(),
             // Emit no effect: this run of the member must still publish its own name and URLs.
             Op::Publish { member, name, client_urls } => {
                 let rows = self.cluster.publish(member, &name, &client_urls);

@@ -1,9 +1,6 @@
 //! The features in use, the cluster version, and etcd's downgrade job. During a downgrade the cluster enables
 //! no new feature, so that an older release can take over the members' data one by one.
 //!
-//! Release 0.1.0 has no downgrade command. A downgrade command is therefore encoded as a cluster version,
-//! because that release applies only the first cluster version and ignores the rest.
-//!
 //! Invariant: the downgrade row records the applied index of the flush that wrote it. If the stored applied
 //! index differs, an older release has run since, and the downgrade is over.
 
@@ -12,27 +9,15 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::{Effect, Replicated};
-use crate::api::{DowngradeAction, ResponseBody};
+use crate::api::ResponseBody;
 use crate::backend::Table;
+use crate::command::ClusterChange;
 use crate::error::{Error, Fatal};
 use crate::feature::Feature;
-use crate::identity;
 use crate::mvcc::Store;
 use crate::types::Index;
 
 const META_DOWNGRADE: &[u8] = b"downgrade";
-/// The prefix that distinguishes a downgrade command from a cluster version.
-const CHANGE: &str = "downgrade to ";
-
-/// Returns the payload of [`crate::command::Op::ClusterVersion`] for a downgrade action, or `None` if the
-/// action changes nothing.
-pub fn downgrade_command(action: DowngradeAction, version: &str) -> Option<String> {
-    match action {
-        DowngradeAction::Validate => None,
-        DowngradeAction::Enable => Some(format!("{CHANGE}{version}")),
-        DowngradeAction::Cancel => Some(CHANGE.to_owned()),
-    }
-}
 
 /// Parses `major.minor` or `major.minor.patch` into the major and minor version.
 ///
@@ -126,34 +111,33 @@ impl Replicated {
         Ok(())
     }
 
-    /// Applies a cluster version, a downgrade command or a change of the lineage.
-    pub(super) fn apply_cluster_version(
+    pub(super) fn apply_cluster_change(
         &mut self,
-        version: String,
+        change: ClusterChange,
         effects: &mut Vec<Effect>,
     ) -> Result<ResponseBody, Error> {
-        if let Some(change) = identity::Change::decode(&version) {
-            self.change_lineage(change);
-            return Ok(ResponseBody::Done);
-        }
-        if let Some(target) = version.strip_prefix(CHANGE) {
-            return self.apply_downgrade(target, effects);
-        }
-        if self.cluster.version().is_none() {
-            let rows = self.cluster.set_version(&version);
-            self.write(rows);
-            effects.push(Effect::ClusterVersionSet { version });
+        match change {
+            ClusterChange::Identity(change) => self.change_lineage(change),
+            ClusterChange::Downgrade(target) => return self.begin_downgrade(&target, effects),
+            ClusterChange::CancelDowngrade => return self.cancel_downgrade(),
+            ClusterChange::Version(_) if self.cluster.version().is_some() => {}
+            ClusterChange::Version(version) => {
+                let rows = self.cluster.set_version(&version);
+                self.write(rows);
+                effects.push(Effect::ClusterVersionSet { version });
+            }
         }
         Ok(ResponseBody::Done)
     }
 
-    fn apply_downgrade(&mut self, target: &str, effects: &mut Vec<Effect>) -> Result<ResponseBody, Error> {
-        if target.is_empty() {
-            let before = self.downgrade.take().ok_or(Error::NoDowngrade)?;
-            self.write([(Table::Meta, Bytes::from_static(META_DOWNGRADE), None)]);
-            let (major, minor) = parse_version(&before)?;
-            return Ok(ResponseBody::Downgrade { version: format!("{major}.{minor}") });
-        }
+    fn cancel_downgrade(&mut self) -> Result<ResponseBody, Error> {
+        let before = self.downgrade.take().ok_or(Error::NoDowngrade)?;
+        self.write([(Table::Meta, Bytes::from_static(META_DOWNGRADE), None)]);
+        let (major, minor) = parse_version(&before)?;
+        Ok(ResponseBody::Downgrade { version: format!("{major}.{minor}") })
+    }
+
+    fn begin_downgrade(&mut self, target: &str, effects: &mut Vec<Effect>) -> Result<ResponseBody, Error> {
         let reply = self.check_downgrade(target)?;
         let (major, minor) = parse_version(target)?;
         let target = format!("{major}.{minor}.0");

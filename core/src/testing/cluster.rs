@@ -12,7 +12,6 @@ use crate::api::{Request, Response, ResponseBody, WatchResponse};
 use crate::backend::Backend;
 use crate::backend::mem::MemBackend;
 use crate::caller::Caller;
-use crate::capability::Capability;
 use crate::cluster::Cluster;
 use crate::error::{Error, Fatal};
 use crate::node::{AuthUpdate, Config, Input, NodeEvent, Output, Recovered, Role};
@@ -167,7 +166,7 @@ impl<L: Log> TestCluster<L> {
         let mut config = Config::new(id, self.membership.id(), self.boots, self.seed);
         config.name = self.membership.member(id).map_or("joined", |member| &member.name).to_owned();
         config.client_urls = vec![format!("http://client-{id:x}")];
-        // The members learn each other's capabilities only if a test announces them, and cannot ask each other before.
+        // The members know each other as Cairn only if a test introduces them, and cannot ask each other before.
         config.allows_missing_founders = true;
         (self.configure)(&mut config);
         adjust(&mut config);
@@ -176,11 +175,11 @@ impl<L: Log> TestCluster<L> {
         Ok(())
     }
 
-    /// Makes every running member announce all capabilities to the others.
-    pub fn announce_capabilities(&mut self) {
+    /// Introduces every running member to the others.
+    pub fn introduce(&mut self) {
         for id in self.ids() {
             for peer in self.ids().into_iter().filter(|peer| *peer != id) {
-                self.input(id, Input::PeerCapabilities { peer, capabilities: Capability::all() });
+                self.input(id, Input::PeerIntroduced { peer });
             }
         }
     }

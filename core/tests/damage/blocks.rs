@@ -170,7 +170,7 @@ fn damage_every_block(size: usize, is_killed: bool) -> (usize, Vec<String>) {
             damage(&disk, &earlier, &name, kind, offset..offset + blocks * BLOCK);
             match start(&mut cluster, id, &disk) {
                 Ok(()) => {
-                    cluster.announce_capabilities();
+                    cluster.introduce();
                     assert_serves_everything(&mut cluster, id, &case);
                     served += 1;
                 }
@@ -212,7 +212,7 @@ fn a_leader_that_keeps_only_its_last_uncommitted_entries_rejoins_an_idle_cluster
     let segments = disks[&id].list().unwrap().into_iter().filter(|name| name.ends_with(".wal"));
     segments.rev().skip(1).for_each(|name| disks[&id].remove(&name).unwrap());
     start(&mut cluster, id, &disks[&id]).unwrap();
-    cluster.announce_capabilities();
+    cluster.introduce();
     assert_serves_everything(&mut cluster, id, "without the first segments");
 }
 

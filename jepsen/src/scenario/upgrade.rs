@@ -1,18 +1,16 @@
 //! Performs a rolling upgrade of three members, a rolling downgrade, and a second upgrade.
 //!
 //! Meanwhile, writers write, watchers follow every change across member restarts, and clients keep leases
-//! alive. The scenario enables the downgrade with the `Downgrade` call first, as an operator would.
+//! alive.
 
 use std::fs;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cairn_client::proto::etcdserverpb as pb;
 use cairn_harness::client::{Client, Event, prefix_range, prefix_watcher, revision};
 use cairn_harness::figures::{Figures, ms};
 use cairn_harness::{Binary, Cluster, Error, Result, TIMEOUT};
-use pb::downgrade_request::DowngradeAction;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -83,9 +81,6 @@ impl Upgrade {
         }
         let mut figures = Figures::default();
         for (step, binary) in [("upgrade", new), ("downgrade", old), ("second upgrade", new)] {
-            if step == "downgrade" {
-                self.downgrade(cluster).await?;
-            }
             for index in self.leader_last(cluster).await? {
                 load.wait_for_operations(self.between, &format!("a restart in the {step}")).await?;
                 let member = &mut cluster.members[index];
@@ -96,22 +91,12 @@ impl Upgrade {
                 member.wait_healthy_async(TIMEOUT).await?;
                 cluster.wait_caught_up(index, (index + 1) % 3, TIMEOUT).await?;
             }
-            if step != "upgrade" && downgrading(cluster).await? {
-                // The downgrade stays enabled if the older version supports downgrades too, or if it ran too
-                // briefly to write to the database, which is how the newer version detects completion. An
-                // operator cancels the downgrade in that case.
-                let cancelled = cluster.client(0).downgrade(DowngradeAction::Cancel, "").await;
-                cancelled.or_fail("cancel the downgrade")?;
-            }
             figures.add(format!("{step}: longest outage of a writer"), ms(load.longest_failure()));
         }
         let longest = load.longest_failure();
         if longest > Duration::from_millis(self.fail_ms) {
             let what = format!("a writer failed for {}, longer than {} ms", ms(longest), self.fail_ms);
             return Err(Error::new(what).with(figures.to_string()));
-        }
-        if downgrading(cluster).await? {
-            return Err(Error::new("the downgrade is still in progress after the upgrade"));
         }
         let _paused = load.pause().await;
         figures.add("events seen by each watcher, once and in order", check_events(cluster, watchers).await?);
@@ -127,23 +112,6 @@ impl Upgrade {
         let leader = control::leader(cluster).await?.index;
         Ok((1..=3).map(|offset| (leader + offset) % 3).collect())
     }
-
-    /// Enables a downgrade to the previous minor version.
-    async fn downgrade(&self, cluster: &Cluster) -> Result<()> {
-        let status = cluster.client(0).status().await.or_fail("read the version")?;
-        let mut version = status.version.split('.').map(str::parse::<u64>);
-        let (Some(Ok(major)), Some(Ok(minor))) = (version.next(), version.next()) else {
-            return Err(Error::new(format!("the server's version is {:?}", status.version)));
-        };
-        let target = format!("{major}.{}", minor.saturating_sub(1));
-        let outcome = cluster.client(0).downgrade(DowngradeAction::Enable, &target).await;
-        outcome.or_fail("enable the downgrade").map(drop)
-    }
-}
-
-async fn downgrading(cluster: &Cluster) -> Result<bool> {
-    let status = cluster.client(0).status().await.or_fail("read the downgrade status")?;
-    Ok(status.downgrade_info.is_some_and(|info| info.enabled))
 }
 
 /// Compares the events that each watcher received with the complete change log.

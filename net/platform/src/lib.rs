@@ -1,13 +1,18 @@
-//! The system calls that only Linux has, and their fallbacks for other systems, such as macOS.
+//! What Cairn needs of the operating system and of C libraries.
 //!
-//! Both modules have the same items. The fallbacks are compiled on Linux too, so that tests can run them.
+//! The top level has the system calls that only Linux has, or their fallbacks for other systems, such as macOS. Both
+//! have the same items. The fallbacks are compiled on Linux too, so that tests can run them.
 //!
 //! Invariant: durability depends on none of these calls, and every caller survives their failure. Syncs use the standard
 //! library, which flushes the drive's cache on macOS too (`F_FULLFSYNC`). The syncs of `rustix` and `nix` do not.
 
+pub mod background;
 pub mod fallback;
 #[cfg(target_os = "linux")]
 mod linux;
+pub mod nss;
+#[allow(unsafe_code)]
+pub mod x509;
 
 #[cfg(not(target_os = "linux"))]
 pub use self::fallback::*;

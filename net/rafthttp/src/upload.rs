@@ -46,7 +46,7 @@ async fn upload(link: &Link, message: Message, view: StoreView) -> Result<(), St
             let _ = sender.blocking_send(Err(why));
         }
     };
-    cairn_background::spawn("snapshot", export).map_err(|error| error.to_string())?;
+    cairn_platform::background::spawn("snapshot", export).map_err(|error| error.to_string())?;
     let first = chunks.recv().await.ok_or("the export has ended")??;
 
     let progress = Arc::new(Notify::new());

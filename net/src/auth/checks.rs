@@ -55,9 +55,9 @@ impl Check {
         // A client that gives up is counted before its check ends, so the time of the last check is charged in advance.
         let advance = lock(&RECORDS).finished.back().map_or(Duration::ZERO, |last| last.cpu_time);
         self.source.charge(advance);
-        let before = cairn_background::cpu_time();
+        let before = cairn_platform::background::cpu_time();
         let result = work();
-        let cpu_time = cairn_background::cpu_time().saturating_sub(before);
+        let cpu_time = cairn_platform::background::cpu_time().saturating_sub(before);
         self.source.charge(cpu_time.saturating_sub(advance));
 
         let client = self.source.client();

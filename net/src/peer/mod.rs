@@ -29,7 +29,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_client::dial::Dialer;
 use cairn_client::proto::peerpb as proto;
-use cairn_core::capability::Capability;
 use cairn_core::feature::Feature;
 use cairn_core::identity::HistoryId;
 use cairn_core::types::{ClusterId, MemberId};
@@ -65,9 +64,9 @@ pub trait PeerEvents: Send + Sync + 'static {
     fn announced(&self, from: MemberId, features: BTreeSet<Feature>) {
         let _ = (from, features);
     }
-    /// A message stream from or to the peer opened, and the peer announced its capabilities.
-    fn capabilities(&self, peer: MemberId, capabilities: BTreeSet<Capability>) {
-        let _ = (peer, capabilities);
+    /// A message stream from or to the peer opened, and the peer announced a protocol that this member accepts.
+    fn introduced(&self, peer: MemberId) {
+        let _ = peer;
     }
     /// The peer accepted our message streams.
     fn connected(&self, to: MemberId);

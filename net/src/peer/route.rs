@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use cairn_client::observed;
 use cairn_client::peers::NATIVE_STATE;
-use cairn_core::capability::Capability;
 use cairn_core::feature::Feature;
 use cairn_core::identity::HistoryId;
+use cairn_core::protocol;
 use cairn_core::types::{ClusterId, MemberId};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Status};
@@ -25,25 +25,25 @@ const VIA: &str = "x-cairn-via";
 /// The sender's peer URLs. Optional; used by a receiver that does not know the sender yet.
 const PEER_URLS: &str = "x-peerurls";
 const PROTOCOL: &str = "x-cairn-peer-protocol";
-/// Incremented for any change that an older member cannot read.
+/// The format of the route. Every release demands this value.
 const PROTOCOL_VERSION: u64 = 1;
-/// The features that the sender supports. Release 0.1.0 does not send this field.
+/// The features that the sender supports.
 const FEATURES: &str = "x-cairn-features";
-/// The capabilities of a message stream's sender, or of its receiver. Releases before 0.2.0 do not send this field.
-const CAPABILITIES: &str = "x-cairn-capabilities";
-/// [`PeerConfig::created_at`] and [`PeerConfig::undone_at`]. Releases before 0.2.0 do not send these fields.
+/// The [`protocol::ANNOUNCEMENT`] of a message stream's sender, or of its receiver.
+const ANNOUNCEMENT: &str = "x-cairn-capabilities";
+/// [`PeerConfig::created_at`] and [`PeerConfig::undone_at`].
 const CREATED_AT: &str = "x-cairn-created-at";
 const UNDONE_AT: &str = "x-cairn-undone-at";
-/// Present if the sender [is stranded](PeerEvents::is_stranded). Releases before 0.4.0 do not send this field.
+/// Present if the sender [is stranded](PeerEvents::is_stranded).
 const STRANDED: &str = "x-cairn-stranded";
-/// The history of a message stream's sender, or of a member that refuses a stranger. Releases before 0.4.0 do not send it.
+/// The history of a message stream's sender, or of a member that refuses a stranger.
 const HISTORY: &str = "x-cairn-history";
-/// Present in such a refusal if clients have stored data in that history. Releases before 0.5.0 do not send it.
+/// Present in such a refusal if clients have stored data in that history.
 pub(super) const HAS_DATA: &str = "x-cairn-has-data";
-/// The other cluster that the recipient's flags would found after a wipe. Releases before 0.5.0 do not send it.
+/// The other cluster that the recipient's flags would found after a wipe.
 const CLUSTER_OF_FLAGS: &str = "x-cairn-cluster-of-flags";
-/// Present in a message stream's response if its receiver can borrow connections. Releases before 0.5.0 do not send it.
-pub(super) const CAN_BORROW: &str = "x-cairn-can-borrow";
+/// A peer of 0.5.0 lends connections only if a message stream's response has this field.
+const CAN_BORROW: &str = "x-cairn-can-borrow";
 /// Present if a message stream runs on a borrowed connection.
 pub(super) const BORROWED: &str = "x-cairn-borrowed";
 /// The start of the error for a sender from another cluster.
@@ -311,17 +311,19 @@ pub(super) fn features(metadata: &MetadataMap) -> BTreeSet<Feature> {
     announced.map(Feature::announced).unwrap_or_default()
 }
 
-/// Adds this member's capabilities to the request or the response that opens a message stream.
-pub(super) fn add_capabilities(metadata: &mut MetadataMap) {
-    let value = MetadataValue::try_from(Capability::announce(&Capability::all()));
-    metadata.insert(CAPABILITIES, value.expect("names are valid in metadata"));
+/// Adds this member's protocol to the request or the response that opens a message stream.
+pub(super) fn add_protocol(metadata: &mut MetadataMap) {
+    metadata.insert(ANNOUNCEMENT, MetadataValue::from_static(protocol::ANNOUNCEMENT));
     metadata.insert(CAN_BORROW, MetadataValue::from_static("true"));
 }
 
-/// Returns the capabilities of the member at the other end of a message stream.
-pub(super) fn capabilities(metadata: &MetadataMap) -> BTreeSet<Capability> {
-    let announced = metadata.get(CAPABILITIES).and_then(|value| value.to_str().ok());
-    announced.map(Capability::announced).unwrap_or_default()
+/// Checks the protocol of the member at the other end of a message stream.
+pub(super) fn check_protocol(peer: MemberId, metadata: &MetadataMap) -> Result<(), Status> {
+    let announced = metadata.get(ANNOUNCEMENT).and_then(|value| value.to_str().ok());
+    protocol::check(announced.unwrap_or_default()).map_err(|error| {
+        crate::refusals::connection("peer", &format!("member {peer:x}: {error}"), None);
+        Status::failed_precondition(error.to_string())
+    })
 }
 
 /// Returns the error for a removed member.

@@ -159,7 +159,7 @@ impl PeerService {
             let _ = service.receive(from, route::urls(&metadata), batches).await;
         });
         let mut response = MetadataMap::new();
-        route::add_capabilities(&mut response);
+        route::add_protocol(&mut response);
         let upgrade = [(header::CONNECTION, "upgrade"), (header::UPGRADE, wire::PROTOCOL)];
         (StatusCode::SWITCHING_PROTOCOLS, upgrade, response.into_headers()).into_response()
     }
@@ -167,11 +167,12 @@ impl PeerService {
     /// Checks the route of a new message stream, reports the sender's announcements, and returns the sender.
     fn accept(&self, metadata: &MetadataMap) -> Result<MemberId, Status> {
         let from = route::check(&self.config, &*self.events, metadata)?;
+        route::check_protocol(from, metadata)?;
         route::check_state(&*self.events, from, metadata)?;
         let ticket = metadata.get(ticket::FIELD).cloned();
         self.contacts.describe(from, metadata.contains_key(route::BORROWED), ticket);
         self.events.announced(from, route::features(metadata));
-        self.events.capabilities(from, route::capabilities(metadata));
+        self.events.introduced(from);
         Ok(from)
     }
 
@@ -356,7 +357,7 @@ impl Peer for PeerService {
             }
         });
         let mut response = Response::<Self::MessagesStream>::new(Box::pin(ReceiverStream::new(ended)));
-        route::add_capabilities(response.metadata_mut());
+        route::add_protocol(response.metadata_mut());
         Ok(response)
     }
 

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use cairn_core::types::MemberId;
 use tonic::metadata::AsciiMetadataValue;
 
-/// The metadata that carries a ticket, in both directions. Releases before 0.5.0 do not send it.
+/// The metadata that carries a ticket, in both directions.
 pub(super) const FIELD: &str = "x-cairn-ticket";
 
 /// Issues and checks tickets, which last as long as the process.

@@ -45,7 +45,7 @@ pub fn summarize_command(op: Op) -> String {
         Op::LeaseCheckpoint(_) => "lease_checkpoint",
         Op::Alarm { .. } => "alarm",
         Op::Publish { .. } => "cluster_member_attr_set",
-        Op::ClusterVersion(_) => "cluster_version_set",
+        Op::Cluster(_) => "cluster_version_set",
         Op::V2(_) => "v2",
         // etcd has no single name for these.
         Op::Auth(_) => "auth",

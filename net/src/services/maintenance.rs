@@ -137,7 +137,7 @@ impl Maintenance for MaintenanceService {
                 let _ = messages.blocking_send(vec![Err(Status::unknown(format!("snapshot: {error}")))]);
             }
         };
-        cairn_background::spawn("snapshot-send", send)
+        cairn_platform::background::spawn("snapshot-send", send)
             .map_err(|error| Status::unavailable(error.to_string()))?;
         let chunks = ReceiverStream::new(out).flat_map(futures::stream::iter);
         Ok(claim.attach(member.streaming(request.metadata(), chunks)))
@@ -196,7 +196,7 @@ fn send_snapshot(
         if batch.len() == BATCH_CHUNKS && messages.blocking_send(std::mem::take(&mut batch)).is_err() {
             return Ok(());
         }
-        cairn_background::pause();
+        cairn_platform::background::pause();
     }
     batch.push(Ok(message(Bytes::copy_from_slice(&digest.finalize()), 0, version)));
     if messages.blocking_send(batch).is_ok() {

@@ -12,8 +12,8 @@
 //!
 //! - A call that finds the key takes it over by writing it again, and a cleanup spares a key that was written since.
 //! - Only the call that has created the key may delete it at the head of the queue. Any other call may be an
-//!   abandoned one that has arrived after its own repetition. etcd and earlier releases grant the lock to a repeated call
-//!   without writing the key, so beside them no call deletes a key at the head of the queue.
+//!   abandoned one that has arrived after its own repetition. etcd grants the lock to a repeated call
+//!   without writing the key, so beside etcd no call deletes a key at the head of the queue.
 
 use std::time::Duration;
 
@@ -275,7 +275,7 @@ async fn leave(handle: &ClientHandle, granted: Option<LeaseId>, entry: Option<En
     if let Some(id) = granted {
         handle.revoke_own_lease(id).await;
     } else if let Some(entry) = entry {
-        let may_be_held = !entry.created || handle.with_status(|status| status.has_older_peers);
+        let may_be_held = !entry.created || handle.with_status(|status| status.is_in_transition);
         let spared_if = may_be_held.then(|| is_oldest(&entry));
         handle.delete_own_key(entry.key, entry.header.revision, spared_if).await;
     }

@@ -123,25 +123,6 @@ impl Summary {
         self.join_rows();
     }
 
-    /// Derives [`Dimension::Writers`] from the prefixes of a member that does not count writers. A prefix with other
-    /// requests than successful writes has no known writer.
-    pub fn into_writers(mut self) -> Self {
-        self.rows.retain(|row| row.counts.writes > 0);
-        self.total = Counts::default();
-        for Row { counts, partner, port, .. } in &mut self.rows {
-            let is_only_written =
-                counts.writes == counts.requests && counts.failed == 0 && counts.events == 0;
-            let bytes = counts.received_bytes;
-            let bytes_per_load = if is_only_written { bytes as f64 / counts.load.max(1) as f64 } else { 0.0 };
-            for lead in [&mut partner.lead, &mut port.lead] {
-                *lead = (*lead as f64 * bytes_per_load) as u64;
-            }
-            *counts = Counts::written(bytes);
-            self.total.add(counts);
-        }
-        self
-    }
-
     /// Sorts the rows, with the largest first.
     pub fn sort(&mut self, order: Order) {
         self.rows.sort_by_key(|row| rank(row, order));

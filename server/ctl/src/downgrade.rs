@@ -1,16 +1,13 @@
-//! `downgrade validate`, `downgrade enable` and `downgrade cancel`, with the output of etcdctl 3.6 and later, and
-//! Cairn's own `downgrade prepare`.
+//! `downgrade validate`, `downgrade enable` and `downgrade cancel`, with the output of etcdctl 3.6 and later.
 
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use cairn_datadir::data_dir::DataDir;
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use prost::Message as _;
 
 use crate::args::Words;
 use crate::client::Client;
-use crate::compat::BEYOND_ETCDCTL;
 use crate::error::{CtlError, Outcome};
 use crate::output::{self, Format, json::Object};
 
@@ -23,20 +20,6 @@ pub(crate) enum DowngradeCommand {
     Enable(Words),
     /// Cancel the ongoing downgrade action to cluster
     Cancel(Words),
-    /// Prepare a stopped member's data directory for Cairn 0.2.0 or earlier
-    #[command(display_order = BEYOND_ETCDCTL)]
-    Prepare(PrepareArgs),
-}
-
-/// The flags of `downgrade prepare`.
-#[derive(Debug, Args)]
-pub(crate) struct PrepareArgs {
-    /// Path to the data directory
-    #[arg(long)]
-    data_dir: String,
-    /// Path to the WAL directory (use --data-dir if none given)
-    #[arg(long)]
-    wal_dir: Option<String>,
 }
 
 /// Runs a subcommand.
@@ -45,7 +28,6 @@ pub(crate) async fn run(client: &Client, command: DowngradeCommand) -> Outcome {
         DowngradeCommand::Validate(words) => ("validate", DowngradeAction::Validate, target(words)?),
         DowngradeCommand::Enable(words) => ("enable", DowngradeAction::Enable, target(words)?),
         DowngradeCommand::Cancel(_) => ("cancel", DowngradeAction::Cancel, String::new()),
-        DowngradeCommand::Prepare(args) => return prepare(args),
     };
     let mut maintenance = MaintenanceClient::new(client.connect().await?);
     let request = pb::DowngradeRequest { action: action.into(), version };
@@ -61,11 +43,6 @@ pub(crate) async fn run(client: &Client, command: DowngradeCommand) -> Outcome {
         Format::Protobuf => output::print(&response.encode_to_vec()),
         Format::Fields | Format::Table => Err(client.format.unsupported()),
     }
-}
-
-fn prepare(args: &PrepareArgs) -> Outcome {
-    cairn_datadir::downgrade::prepare(&DataDir::new(&args.data_dir, args.wal_dir.as_deref()))?;
-    output::print_line(&format!("{} is ready for an earlier release", args.data_dir))
 }
 
 fn target(words: &Words) -> Outcome<String> {

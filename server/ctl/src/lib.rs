@@ -91,7 +91,7 @@ pub fn etcdutl() {
 }
 
 fn run_or_exit(tool: Tool, default: Compat) {
-    cairn_nss::use_builtin_sources();
+    cairn_platform::nss::use_builtin_sources();
     if let Err(error) = compat::select(tool, default).map_err(CtlError::args).and_then(|()| run()) {
         error.exit();
     }

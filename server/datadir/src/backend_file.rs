@@ -64,7 +64,7 @@ pub fn copy_failed(error: Fatal) -> Fatal {
 
 /// Returns the engine options that a member uses.
 pub fn options(fsync: bool) -> TreeOptions {
-    TreeOptions { fsync, pause: cairn_background::pause, ..TreeOptions::default() }
+    TreeOptions { fsync, pause: cairn_platform::background::pause, ..TreeOptions::default() }
 }
 
 /// An open database file.
@@ -144,7 +144,7 @@ impl DiskFile for BackendFile {
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
-        cairn_background::pause();
+        cairn_platform::background::pause();
         self.cache.read(&self.file, offset, buf)
     }
 
@@ -161,13 +161,13 @@ impl DiskFile for BackendFile {
     }
 
     fn write_all_at(&self, offset: u64, buf: &[u8]) -> io::Result<()> {
-        cairn_background::pause();
+        cairn_platform::background::pause();
         self.change(|file| file.write_all_at(buf, offset))?;
         self.hand_to_disk(buf.len() as u64)
     }
 
     fn discard(&self, offset: u64, len: u64) -> io::Result<()> {
-        cairn_background::pause();
+        cairn_platform::background::pause();
         cairn_platform::punch_hole(&self.file, offset, len)
     }
 
@@ -187,7 +187,7 @@ impl Drop for BackendFile {
         {
             let file = self.file.clone();
             // If the thread cannot start, closing the file frees the space in one step.
-            let _ = cairn_background::spawn("reclaim", move || shrink(&file));
+            let _ = cairn_platform::background::spawn("reclaim", move || shrink(&file));
         }
     }
 }
@@ -200,7 +200,7 @@ fn shrink(file: &File) {
         if file.set_len(len).and_then(|()| file.sync_all()).is_err() {
             return;
         }
-        cairn_background::pause();
+        cairn_platform::background::pause();
     }
 }
 

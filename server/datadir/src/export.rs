@@ -107,7 +107,7 @@ fn write_pages(
             if unsynced >= CHUNK_BYTES {
                 unsynced = 0;
                 out.flush().and_then(|()| file.sync_data()).map_err(sink)?;
-                cairn_background::pause();
+                cairn_platform::background::pause();
             }
             Ok(())
         })?;

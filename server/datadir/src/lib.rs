@@ -16,7 +16,7 @@
 //!   has a log. [`records`] has the files in which a member leaves such evidence. [`unused`] deletes the files of a member without data.
 //! - [`verify`] checks a directory without changing it, and [`copy`] defragments or copies one.
 //! - [`shadow`] imports and compares the snapshots of an etcd cluster that the member follows.
-//! - [`schema`] prepares etcd's directory for another etcd release, and [`downgrade`] Cairn's for an old Cairn release.
+//! - [`schema`] prepares etcd's directory for another etcd release.
 //! - [`root_password`] passes a new password for `root` to the member's next start.
 //!
 //! Most errors are strings for the operator, which name the file and the remedy.
@@ -26,7 +26,6 @@ pub mod backups;
 pub mod copy;
 pub mod copy_on_write;
 pub mod data_dir;
-pub mod downgrade;
 pub mod etcd;
 pub mod export;
 pub mod hash;

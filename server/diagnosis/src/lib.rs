@@ -147,9 +147,6 @@ fn unchecked(cluster: &Cluster) -> Vec<String> {
             Some((Source::Metrics, _)) => {
                 "growth, failed backups, recent elections and round trips, which a few seconds of metrics do not show"
             }
-            Some((Source::OlderMetrics, _)) => {
-                "free disk space, growth, recent elections and round trips, which that release does not report"
-            }
             Some((Source::EtcdMetrics, _)) => {
                 "hung disks, links that drop packets between followers, free disk space, growth, recent elections and \
                  round trips, certificates and backups, which etcd does not report"

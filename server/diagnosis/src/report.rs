@@ -189,8 +189,6 @@ pub enum Source {
     Member,
     /// A few scrapes of the metrics of Cairn.
     Metrics,
-    /// The same for a release before 0.4.0.
-    OlderMetrics,
     /// The same for etcd.
     EtcdMetrics,
     /// Only the response to `Maintenance.Status`.
@@ -205,7 +203,7 @@ pub struct Report {
     #[serde(skip)]
     pub source: Source,
     pub version: String,
-    /// The recent refusals, connection errors and repeated warnings. Releases before 0.5.0 have none.
+    /// The recent refusals, connection errors and repeated warnings.
     pub observations: Vec<Observation>,
     /// Whether the observations lack details that only `root` may read.
     pub withheld: bool,
@@ -228,13 +226,12 @@ pub struct Report {
     /// Not positive if the quota is unknown or off.
     pub quota: i64,
     pub leases: u64,
-    /// Empty before release 0.5.0.
     pub resources: Vec<ResourceUse>,
     /// The mean TTL of the leases that were granted since the start, in seconds.
     pub lease_ttl: u64,
     /// The watchers that were behind in each scrape of the metrics.
     pub slow_watchers: u64,
-    /// The seconds for which the oldest unsent watch event has waited. Releases before 0.4.0 and etcd do not say.
+    /// The seconds for which the oldest unsent watch event has waited. etcd does not say.
     pub watch_lag: Option<u64>,
     /// Each peer that the member reaches only through another member, with that member if it is known.
     pub relays: Vec<(String, String)>,
@@ -274,7 +271,7 @@ impl Report {
     /// Returns the bytes that count towards the quota.
     pub(crate) fn charged_bytes(&self) -> u64 {
         match self.source {
-            Source::Member | Source::Metrics | Source::OlderMetrics => self.db_size_in_use,
+            Source::Member | Source::Metrics => self.db_size_in_use,
             Source::EtcdMetrics | Source::Status => self.db_size,
         }
     }
@@ -312,11 +309,11 @@ pub struct Backup {
     pub newest: String,
     /// The Unix time at which the last backup was due.
     pub due: u64,
-    /// Whether the member lacks a backup that was due [`BACKUP_GRACE`] ago. Releases before 0.4.0 do not say.
+    /// Whether the member lacks a backup that was due [`BACKUP_GRACE`] ago.
     pub overdue: Option<bool>,
     /// Whether the member's last attempt has failed.
     pub failing: bool,
-    /// Whether the last run of `--backup-command` has failed. Releases before 0.4.0 do not say.
+    /// Whether the last run of `--backup-command` has failed.
     pub command_failing: Option<bool>,
     /// The failures of that command since the start.
     pub command_failures: u64,
@@ -342,7 +339,7 @@ pub struct Certificate {
     pub usage: String,
     /// The certificate's subject.
     pub subject: String,
-    /// The remaining share of the validity period. Metrics and releases before 0.5.0 do not say.
+    /// The remaining share of the validity period. Metrics do not say.
     #[serde(rename = "percentLeft")]
     pub percent_left: Option<u8>,
 }

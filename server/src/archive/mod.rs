@@ -116,7 +116,8 @@ impl Archiver {
 
 fn spawn(name: &str, work: impl AsyncFnOnce() + Send + 'static) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let thread = runtime.and_then(|runtime| cairn_background::spawn(name, move || runtime.block_on(work())));
+    let thread =
+        runtime.and_then(|runtime| cairn_platform::background::spawn(name, move || runtime.block_on(work())));
     thread.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
 }
 

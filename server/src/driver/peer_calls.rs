@@ -37,8 +37,8 @@ const TOP: u8 = 4;
 /// The hash method of release 0.1.0, which is implied when a request names none.
 const FIRST_METHOD: u8 = 1;
 
-/// The error for a kind of request that a member does not know. Releases have no other sign for that case.
-pub(crate) const UNKNOWN_REQUEST: &str = "unknown request; this member may run an older version";
+/// The error for a kind of request that a member does not know.
+const UNKNOWN_REQUEST: &str = "unknown request; this member may run an older version";
 
 /// Handles the argument of a peer's [`top_request`].
 pub(crate) type TopHandler =
@@ -172,7 +172,7 @@ pub(crate) async fn peer_hash(
 /// The failure to fetch a peer's report.
 #[derive(Debug)]
 pub(crate) struct ReportError {
-    /// Whether the peer responded. An older release responds, but has no report.
+    /// Whether the peer responded. A member of etcd responds, but has no report.
     pub(crate) responded: bool,
     /// The error message.
     pub(crate) why: String,

@@ -9,7 +9,6 @@ use std::time::Instant;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use cairn_core::backend::tree::{TreeBackend, TreeOptions};
 use cairn_core::backend::{Backend, Batch, Table};
-use cairn_core::capability::Capability;
 use cairn_core::error::{Fatal, FatalKind};
 use cairn_core::feature::Feature;
 use cairn_core::identity::HistoryId;
@@ -383,8 +382,8 @@ impl PeerEvents for Receiver {
         self.input(Input::PeerAnnounced { peer, features });
     }
 
-    fn capabilities(&self, peer: MemberId, capabilities: BTreeSet<Capability>) {
-        self.input(Input::PeerCapabilities { peer, capabilities });
+    fn introduced(&self, peer: MemberId) {
+        self.input(Input::PeerIntroduced { peer });
     }
 
     fn connected(&self, peer: MemberId) {

@@ -112,7 +112,7 @@ impl ReadPool {
         }
         let run = move || {
             let done = if job.is_background() {
-                cairn_background::run(READ_PAUSE_AFTER, || job.run())
+                cairn_platform::background::run(READ_PAUSE_AFTER, || job.run())
             } else {
                 mark_thread_as_fetching();
                 job.run()
@@ -147,7 +147,7 @@ impl ReadPool {
                 Some((range, view)) => self.read_in_frames(&read, range, view, &mut claim),
                 None => self.read_whole(&read, &mut claim),
             };
-            cairn_background::run(READ_PAUSE_AFTER, || turn.read(step))
+            cairn_platform::background::run(READ_PAUSE_AFTER, || turn.read(step))
         };
         match next {
             Ok(Some(Next::Nothing)) => {}
@@ -290,7 +290,7 @@ impl ReadPool {
         let run = move |turn: &Turn| {
             let _open = pool.0.metrics.view_opened();
             // A list has many slices, so they pause from their start.
-            match cairn_background::run(Duration::ZERO, || turn.read(|| rows.read())) {
+            match cairn_platform::background::run(Duration::ZERO, || turn.read(|| rows.read())) {
                 Ok(slice) => pool.send_slice(rows, slice.expect("a slice has no requester"), source),
                 Err(fatal) => pool.fail(None, fatal),
             }

@@ -240,7 +240,7 @@ impl Worker {
             let step_started = Instant::now();
             let rows_max = compact_rows(self.storage.compaction_rows_max, self.storage.backend.size().total);
             // Compaction can run as background work. A flush cannot, because it frees memory.
-            let batch = cairn_background::run(Duration::ZERO, || {
+            let batch = cairn_platform::background::run(Duration::ZERO, || {
                 let batch = pass.step(&*self.storage.backend.view()?, rows_max)?;
                 batch.iter().try_for_each(|batch| self.commit(batch)).map(|()| batch)
             })?;
@@ -308,7 +308,7 @@ impl Worker {
         };
         let mut too_much = false;
         thread::scope(|scope| {
-            let copy = match cairn_background::spawn_scoped(scope, "defragment", copy) {
+            let copy = match cairn_platform::background::spawn_scoped(scope, "defragment", copy) {
                 Ok(copy) => copy,
                 Err(error) => return (Err(error.to_string()), None),
             };

@@ -83,7 +83,6 @@ impl Publisher {
             stop_reason: status.stop_reason.clone(),
             is_in_transition: status.is_in_transition,
             has_native_state: status.has_native_state(),
-            has_older_peers: status.has_older_peers,
             cluster_version: status.cluster_version.clone().unwrap_or_default(),
             compact_revision: status.compact_revision,
             alarms: status.alarms.clone(),

@@ -24,7 +24,7 @@ const STEPS_AHEAD_OF_LISTS: u64 = 128;
 pub(super) fn spawn(database: PathBuf, reads: ReadPool) {
     let report = |error: io::Error| tracing::debug!(%error, "cannot load the database into the page cache");
     let run = move || warm_up(&database, &reads).unwrap_or_else(report);
-    if let Err(error) = cairn_background::spawn("warm-up", run) {
+    if let Err(error) = cairn_platform::background::spawn("warm-up", run) {
         report(error);
     }
 }
@@ -47,7 +47,7 @@ fn warm_up(database: &Path, reads: &ReadPool) -> io::Result<()> {
         }
         // This waits for the step, without copying it.
         file.read_at(&mut [0], step * step_bytes)?;
-        cairn_background::pause();
+        cairn_platform::background::pause();
     }
     Ok(())
 }

@@ -64,7 +64,6 @@ fn status() -> Status {
         v2_changes: Stats { sets_success: 3, sets_fail: 1, expire_count: 5, ..Stats::default() },
         published: true,
         knows_all_members: false,
-        has_older_peers: false,
         identity: Default::default(),
         ancestors: Vec::new(),
         is_absent: false,

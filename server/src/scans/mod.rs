@@ -103,7 +103,7 @@ impl Scans {
             // Sending fails only if the client has disconnected.
             let _ = done.send(space);
         };
-        cairn_background::spawn("space", scan).map_err(|_| Error::TooManyRequests)?;
+        cairn_platform::background::spawn("space", scan).map_err(|_| Error::TooManyRequests)?;
         measured.await.unwrap_or(Err(Error::Stopped))
     }
 }

@@ -54,7 +54,7 @@ pub(crate) fn measure(
         if !visited.is_multiple_of(STEP_ROWS) {
             return ControlFlow::Continue(());
         }
-        cairn_background::pause();
+        cairn_platform::background::pause();
         if is_cancelled() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
     let mut tally = Tally { base, ..Tally::default() };
@@ -76,7 +76,7 @@ pub(crate) fn measure(
         }
         let Some(next) = found.next else { break };
         page.from = next;
-        cairn_background::pause();
+        cairn_platform::background::pause();
     }
 
     let mut v2_bytes = 0;

@@ -189,7 +189,9 @@ impl Verifier {
         };
         let ((window, members), download) = tokio::try_join!(ours, Download::receive(&self.dir, stream))?;
         let compared = tokio::task::spawn_blocking(move || {
-            cairn_background::run(Duration::ZERO, || compare::compare(&window, &download.open()?, &members))
+            cairn_platform::background::run(Duration::ZERO, || {
+                compare::compare(&window, &download.open()?, &members)
+            })
         });
         let Comparison { revision, leases, users, roles, members, differences, doubts, incomplete } =
             compared.await.map_err(|error| error.to_string())?.map_err(unreadable)?;

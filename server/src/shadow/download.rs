@@ -77,10 +77,10 @@ impl Drop for Download {
         let Ok(file) = self.0.try_clone() else { return };
         let mut bytes = file.metadata().map_or(0, |metadata| metadata.len());
         // After any failure, closing the file frees the rest.
-        let _ = cairn_background::spawn("shadow-cleanup", move || {
+        let _ = cairn_platform::background::spawn("shadow-cleanup", move || {
             while bytes > SHRINK_BYTES && file.set_len(bytes - SHRINK_BYTES).is_ok() {
                 bytes -= SHRINK_BYTES;
-                cairn_background::pause();
+                cairn_platform::background::pause();
             }
         });
     }

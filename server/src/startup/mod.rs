@@ -168,19 +168,10 @@ fn restart(config: &Config, findings: &Findings) -> Result<InitialState, Fatal> 
         data_dir = %dir.root().display(),
         "the server is already initialized as member before, starting as etcd member"
     );
-    let Files {
-        plan, ids: metadata, wal, log: recovered, database: (backend, backend_file), mut damage, ..
-    } = open_with_space(dir, || {
-        database::open_existing(config, findings, open_disk(dir)?, wal_options(config))
-    })?;
-    // Peers of release 0.1.0 do not announce their URLs, so the flags replace an unreadable membership.
-    if let Some(Damage::Lost { members, .. }) = &mut damage
-        && members.is_empty()
-        && let Ok((initial, _)) = configured_cluster(config)
-        && initial.id() == metadata.cluster_id
-    {
-        members.extend(initial.members().cloned());
-    }
+    let Files { plan, ids: metadata, wal, log: recovered, database: (backend, backend_file), damage, .. } =
+        open_with_space(dir, || {
+            database::open_existing(config, findings, open_disk(dir)?, wal_options(config))
+        })?;
     let mut state = InitialState {
         metadata,
         wal,
@@ -271,9 +262,9 @@ fn wal_options(config: &Config) -> WalOptions {
     WalOptions { fsync: !config.unsafe_no_fsync, ..cairn_datadir::miniature::wal_options() }
 }
 
-/// Returns a number that identifies this start. Only its uniqueness matters to this release, so the digits below a
+/// Returns a number that identifies this start. Only its uniqueness matters, so the digits below a
 /// millisecond are random, in case the clock repeats itself. The rest is the time, because lease IDs begin with it, as in
-/// etcd, and because a leader of 0.2.0 ignores the reports of a lower number.
+/// etcd.
 fn boot_number() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let random = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), ());

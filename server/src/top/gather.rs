@@ -35,7 +35,7 @@ const CPU_WINDOW: Duration = Duration::from_secs(20);
 /// Members that were started together differ by this many seconds at most.
 const START_SPREAD_MAX: f64 = 5.0;
 
-/// What to collect. A member of release 0.4.0 ignores `writers` and `resources`.
+/// What to collect.
 #[derive(Clone, Copy, Deserialize, Serialize)]
 pub(super) struct Question {
     /// `None` asks for the watchers. [`Dimension::Writers`] is asked for with `writers`.
@@ -101,8 +101,6 @@ enum Message {
 enum Missing {
     #[error("it runs etcd")]
     Etcd,
-    #[error("it runs an older release")]
-    Older,
     #[error("it does not respond")]
     Silent,
     #[error("{0}")]
@@ -169,9 +167,7 @@ impl Gatherer {
             } else {
                 cairn_usage::printable(member.name.as_bytes())
             };
-            let added = answer
-                .unwrap_or(Err(Missing::Silent))
-                .and_then(|counts| gathered.add(&name, question, counts));
+            let added = answer.unwrap_or(Err(Missing::Silent)).map(|counts| gathered.add(&name, counts));
             gathered.members.push(Contributor {
                 id,
                 name,
@@ -232,7 +228,6 @@ impl Gatherer {
             Ok(_) => Ok(()),
             // A peer that declines a request responds with the code `Unknown`.
             Err(status) if status.code() != tonic::Code::Unknown => Err(Missing::Silent),
-            Err(status) if status.message() == peer_calls::UNKNOWN_REQUEST => Err(Missing::Older),
             Err(status) => Err(Missing::Declined(status.message().to_owned())),
         }
     }
@@ -280,17 +275,11 @@ impl Gatherer {
 
 impl Gathered {
     /// Adds the answer of a member, and returns the seconds that it covers.
-    fn add(&mut self, member: &str, question: Question, mut counts: MemberCounts) -> Result<f64, Missing> {
-        if question.resources && counts.resources.is_empty() {
-            return Err(Missing::Older);
-        }
-        if question.writers && !counts.has_writers {
-            counts.summary = counts.summary.into_writers();
-        }
+    fn add(&mut self, member: &str, mut counts: MemberCounts) -> f64 {
         let seconds = counts.summary.seconds;
         self.resources.extend(counts.resources.drain(..).map(|measured| (member.to_owned(), measured)));
         self.counts.add(member, counts);
-        Ok(seconds)
+        seconds
     }
 }
 

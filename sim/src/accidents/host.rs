@@ -38,7 +38,6 @@ pub(super) struct Host {
     pub(super) was_forced: bool,
     /// The flags name all members, with `--initial-cluster-state=existing`.
     pub(super) is_existing: bool,
-    pub(super) runs_older_release: bool,
     /// The time of the last start, or of the next one if no process runs.
     pub(super) start_at: Time,
     /// The longest sequence of keys that the volume's database has had.
@@ -85,7 +84,6 @@ impl Host {
             is_forced: false,
             was_forced: false,
             is_existing: false,
-            runs_older_release: false,
             start_at: Time(0),
             applied: Vec::new(),
             logged: BTreeSet::new(),

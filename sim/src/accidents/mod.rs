@@ -1,7 +1,7 @@
 //! Simulates the accidents that Raft does not tolerate. Any number of members are wiped, rolled back, cloned, restored and
 //! forced, while a supervisor restarts each process that exits. Every start takes the server's own decision.
 //!
-//! A run begins without accidents, often with members that change between this release and an older one. All members must then
+//! A run begins without accidents, often as a release without identities, which is then upgraded as a whole. All members must then
 //! know their identities. `audit` has the checks of the second phase. Every fourth seed has only the tolerated `losses`.
 
 mod audit;
@@ -54,15 +54,13 @@ pub fn run(seed: u64, bug: Option<Bug>, verbose: bool) -> Result<BTreeSet<&'stat
 fn establish(site: &mut Site) -> Result<(), String> {
     site.has_older_releases = site.rng.chance(1, 3);
     site.create()?;
-    for _ in 0..if site.has_older_releases { 6 } else { 1 } {
+    for _ in 0..if site.has_older_releases { 3 } else { 1 } {
         site.run_with_faults()?;
     }
-    site.has_older_releases = false;
-    for host in 0..site.hosts.len() {
-        if site.hosts[host].runs_older_release {
-            site.audit.reached.insert("upgrade");
-            site.crash(host);
-        }
+    if std::mem::take(&mut site.has_older_releases) {
+        site.audit.reached.insert("upgrade");
+        (0..site.hosts.len()).for_each(|host| site.crash(host));
+        site.run_with_faults()?;
     }
     site.heal()?;
     site.check_identities()

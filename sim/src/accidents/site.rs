@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::api::{PutRequest, Request, ResponseBody};
-use cairn_core::capability::Capability;
 use cairn_core::identity::DirectoryId;
 use cairn_core::node::{Config, Damage, Input, NodeEvent, Output, Status, force_new_cluster};
 use cairn_core::rng::Rng;
@@ -32,7 +31,7 @@ pub(super) struct Site {
     pub(super) cluster: TestCluster<SharedLog>,
     pub(super) hosts: Vec<Host>,
     pub(super) audit: Audit,
-    /// Each start may have an older release.
+    /// All members run a release without identities.
     pub(super) has_older_releases: bool,
     /// The copies that run at other addresses. Their messages arrive, but all responses go to the originals.
     clones: BTreeMap<usize, (Volume, Option<Driver<SharedLog>>)>,
@@ -343,7 +342,6 @@ impl Site {
             self.hosts[host].was_forced = true;
             self.audit.reached.insert("forced start");
         }
-        self.hosts[host].runs_older_release = self.has_older_releases && self.rng.chance(1, 2);
         let is_new_loss = has_lost_data && plan != Plan::Return;
         if is_new_loss {
             volume.identity.directory = Some(DirectoryId(self.rng.next_u64()));
@@ -383,7 +381,7 @@ impl Site {
             catchup_entries: self.catchup_entries,
             flush_age_max: Duration::from_millis(400),
             strict_reconfig: false,
-            capabilities: self.capabilities(host),
+            has_identities: !self.has_older_releases,
             identity: volume.identity,
             has_lost_data,
             founder_wait: volume.is_founder.then_some(Duration::from_secs(1)),
@@ -396,19 +394,10 @@ impl Site {
 
     fn announce(&mut self, from: usize, to: usize) {
         let [peer, receiver] = [from, to].map(|host| self.hosts[host].id);
-        if [peer, receiver].iter().all(|id| self.cluster.members.contains_key(id)) {
-            self.cluster
-                .input(receiver, Input::PeerCapabilities { peer, capabilities: self.capabilities(from) });
+        if [peer, receiver].iter().all(|id| self.cluster.members.contains_key(id)) && !self.has_older_releases
+        {
+            self.cluster.input(receiver, Input::PeerIntroduced { peer });
         }
-    }
-
-    fn capabilities(&self, host: usize) -> BTreeSet<Capability> {
-        let mut capabilities = Capability::all();
-        if self.hosts[host].runs_older_release {
-            capabilities.remove(&Capability::Identity);
-            capabilities.remove(&Capability::Return);
-        }
-        capabilities
     }
 
     fn ids(&self, host: usize) -> Metadata {

@@ -139,7 +139,7 @@ impl Site {
             // The election timeout is the default one. Heartbeats would otherwise take most of a run's time.
             heartbeat: Duration::from_millis(250),
             election_ticks: 4,
-            // These members announce no capabilities, so none would ask the others whether they are empty.
+            // These members are not introduced to each other, so none would ask the others whether they are empty.
             allows_missing_founders: true,
             ..Config::new(id, options.cluster, host.random(), host.random())
         };

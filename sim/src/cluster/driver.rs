@@ -26,31 +26,12 @@ pub(crate) enum ToClient {
 impl Cluster {
     /// Adds an input to a process's inbox. A paused process handles it after it resumes.
     pub(crate) fn feed(&mut self, world: &mut World, id: MemberId, boot: u64, input: Input) {
-        if world.options.upgrade && matches!(input, Input::Request { .. }) {
-            self.record_overlooked(id);
-        }
         let delay = self.slowdowns.scheduling_delay(world, id);
         let Some(member) = self.members.get_mut(&id) else { return };
         let Some(process) = member.process.as_mut().filter(|process| process.boot == boot) else { return };
-        if let Input::PeerLost { peer } = input {
-            // The next connection repeats the announcement.
-            process.peers.announced.remove(&peer);
-        }
-        if let Input::PeerAnnounced { peer, .. } = input {
-            process.peers.with_features.insert(peer);
-        }
         process.event_loop.inbox.push_back(input);
         if !process.event_loop.scheduled && !member.paused {
             process.schedule(world, delay);
-        }
-    }
-
-    /// Marks the peers whose release the upgraded member `id` does not know.
-    fn record_overlooked(&mut self, id: MemberId) {
-        let Some(process) = self.members.process(id).filter(|it| !it.features.is_empty()) else { return };
-        let known = process.peers.with_features.clone();
-        for peer in self.members.values_mut() {
-            peer.was_overlooked |= peer.id != id && !known.contains(&peer.id);
         }
     }
 

@@ -92,7 +92,6 @@ impl Cluster {
             etcd_until: if in_transition { world.now + options.etcd_duration(id) } else { 0 },
             is_in_transition: in_transition,
             has_stopped: false,
-            was_overlooked: false,
             is_upgraded_early: false,
             is_leaving: false,
             removed: false,
@@ -179,10 +178,10 @@ impl Cluster {
         config.allows_missing_founders = world.seed % 8 != 1 || self.allows_missing_founders;
         config.features.clone_from(&features);
         member.is_etcd = now < member.etcd_until && world.faults_enabled;
-        if features.is_empty() || member.is_etcd {
-            config.capabilities.clear();
+        config.has_identities = !member.is_etcd;
+        if world.options.upgrade {
+            config.common_features.clear();
         }
-        let capabilities = config.capabilities.clone();
         config.damage = damage;
         config.identity = member.identity;
         config.stop_reason = member.has_stopped.then(|| STOP_REASON.to_owned());
@@ -243,7 +242,6 @@ impl Cluster {
             started: now,
             node,
             features,
-            capabilities,
             clock,
             event_loop: EventLoop::default(),
             storage: Storage::new(wal, store),
@@ -399,10 +397,6 @@ fn open_store(
 fn check_exit(world: &mut World, member: &mut Member, error: &Fatal) {
     let (id, message) = (member.id, &error.message);
     world.log(|| format!("{id:16x} STOPS {message}"));
-    if error.kind == FatalKind::Unsupported && member.was_overlooked && !member.is_upgraded_early {
-        member.is_upgraded_early = true;
-        return;
-    }
     let (injected, is_damaged) = (member.disk.errors(), member.damage.is_some());
     // The error must match its cause: a full disk does not explain an I/O error.
     let is_disk_full = error.kind == FatalKind::Full;

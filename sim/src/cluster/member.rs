@@ -45,9 +45,7 @@ pub(crate) struct Member {
     pub(crate) is_in_transition: bool,
     /// The member has stopped serving, as after a difference from etcd. That lasts across restarts.
     pub(crate) has_stopped: bool,
-    /// An upgraded member has got a request without knowing this member's release, and may have enabled a feature.
-    pub(crate) was_overlooked: bool,
-    /// The operator has upgraded the member ahead of its time, because it has met such a feature or the faults have ended.
+    /// The operator has upgraded the member ahead of its time, because the faults have ended.
     pub(crate) is_upgraded_early: bool,
     /// The operator has requested the member's removal, which may take effect at any later time.
     pub(crate) is_leaving: bool,

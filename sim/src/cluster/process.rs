@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use cairn_core::capability::Capability;
 use cairn_core::feature::Feature;
 use cairn_core::node::{Input, Node, Role};
 use cairn_core::time::Time;
@@ -77,10 +76,8 @@ pub(super) struct Peers {
     pub(super) connected: BTreeSet<MemberId>,
     /// The earliest time at which a lost message can end another connection.
     pub(super) next_reset: u64,
-    /// The boot of each peer whose capabilities the node was last given.
+    /// The boot of each peer that was last introduced to the node.
     pub(super) announced: BTreeMap<MemberId, u64>,
-    /// The peers whose features the node was given.
-    pub(super) with_features: BTreeSet<MemberId>,
     /// The peers to which the transport speaks Cairn's protocol in a transition.
     pub(super) runs_cairn: BTreeSet<MemberId>,
     /// The member through which snapshots go to each peer that has a relay.
@@ -117,7 +114,6 @@ pub(crate) struct Process {
     pub(crate) node: Node,
     /// The features that this process's version supports.
     pub(crate) features: BTreeSet<Feature>,
-    pub(crate) capabilities: BTreeSet<Capability>,
     pub(super) clock: Clock,
     pub(crate) event_loop: EventLoop,
     pub(super) storage: Storage,

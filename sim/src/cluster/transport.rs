@@ -6,12 +6,11 @@
 use bytes::Bytes;
 use cairn_core::backend::Batch;
 use cairn_core::mvcc::StoreView;
-use cairn_core::node::{Input, required_capability};
+use cairn_core::node::{Input, is_report};
 use cairn_core::types::MemberId;
 
 use super::{Cluster, LinkFault};
 use crate::coverage::{Activity, Point};
-use crate::rule::Rule;
 use crate::time::MS;
 use crate::world::{Event, Tag, World};
 
@@ -25,7 +24,7 @@ impl Cluster {
         world.trace.bytes(&message);
         world.stats.messages += 1;
         if let Some(count) = &mut world.stats.basic_messages {
-            *count += u64::from(required_capability(&message).is_none());
+            *count += u64::from(!is_report(&message));
         }
         world.stats.message_bytes += message.len() as u64;
         let has_fault = |kind| self.network.find_fault((from, to), kind).is_some();
@@ -83,7 +82,7 @@ impl Cluster {
     }
 
     /// Opens the connections that the links allow. A transport redials a peer even if it has no message to send, and
-    /// both ends then announce their capabilities.
+    /// both ends then introduce themselves.
     pub(crate) fn redial(&mut self, world: &mut World) {
         let mut running = self.members.running();
         running.retain(|id| !self.members[id].paused);
@@ -92,7 +91,7 @@ impl Cluster {
                 self.members.process(from).is_some_and(|process| process.peers.known.contains(&to));
             if from != to && has_address && self.network.is_open((from, to)) {
                 self.report_connected(world, from, to);
-                self.announce_capabilities(world, to, from);
+                self.introduce(world, to, from);
             }
         }
     }
@@ -116,17 +115,11 @@ impl Cluster {
             // Every message carries the sender's URLs.
             process.peers.known.insert(from);
         }
-        if process.capabilities.is_empty()
-            && let Some(capability) = required_capability(&message)
-        {
-            let problem = format!("{from:x} sent a message of {capability:?} to the older release {to:x}");
-            return world.fail(Rule::Compatibility.violated(problem));
-        }
         let boot = process.boot;
         self.is_mistaken(world, to, from);
-        // Both ends of a connection announce their capabilities.
-        self.announce_capabilities(world, from, to);
-        self.announce_capabilities(world, to, from);
+        // Both ends of a connection introduce themselves.
+        self.introduce(world, from, to);
+        self.introduce(world, to, from);
         self.feed(world, to, boot, Input::Peer { from, message });
     }
 
@@ -164,28 +157,29 @@ impl Cluster {
         }
     }
 
-    /// Announces the capabilities of `from` to `to`, unless that process knows them.
-    fn announce_capabilities(&mut self, world: &mut World, from: MemberId, to: MemberId) {
+    /// Introduces `from` to `to`, unless that process knows it, or one of them runs etcd.
+    fn introduce(&mut self, world: &mut World, from: MemberId, to: MemberId) {
         let (Some(sender), Some(receiver)) = (self.members.process(from), self.members.process(to)) else {
             return;
         };
-        if receiver.peers.announced.get(&from) == Some(&sender.boot) {
+        if receiver.peers.announced.get(&from) == Some(&sender.boot) || self.is_etcd(from) || self.is_etcd(to)
+        {
             return;
         }
-        let (sender_boot, boot, capabilities) = (sender.boot, receiver.boot, sender.capabilities.clone());
+        let (sender_boot, boot) = (sender.boot, receiver.boot);
         if let Some(receiver) = self.members.process_mut(to) {
             receiver.peers.announced.insert(from, sender_boot);
         }
-        self.feed(world, to, boot, Input::PeerCapabilities { peer: from, capabilities });
+        self.feed(world, to, boot, Input::PeerIntroduced { peer: from });
     }
 
-    /// Announces the features and the capabilities of `from` on its new connection to `to`.
+    /// Introduces `from`, and announces its features on its new connection to `to`.
     fn announce(&mut self, world: &mut World, from: MemberId, to: MemberId) {
-        self.announce_capabilities(world, from, to);
+        self.introduce(world, from, to);
         let (Some(sender), Some(receiver)) = (self.members.process(from), self.members.process(to)) else {
             return;
         };
-        // Other runs announce no features, so there only a single-member cluster can enable a feature.
+        // Other runs announce no features, because they use only common ones.
         let needs_features =
             world.options.upgrade || world.options.auth_clients > 0 || world.options.transition;
         if needs_features && !self.is_etcd(from) && !self.is_etcd(to) {

@@ -11,10 +11,9 @@ use cairn_checkers::Violation;
 use cairn_core::api::{PutRequest, RangeRequest, Request};
 use cairn_core::backend::Backend;
 use cairn_core::backend::mem::MemBackend;
-use cairn_core::capability::Capability;
 use cairn_core::identity::Identity;
 use cairn_core::node::condition::Limit;
-use cairn_core::node::{Input, NodeEvent, Role, bootstrap_batch};
+use cairn_core::node::{Input, NodeEvent, Role, bootstrap_batch, is_report};
 use cairn_core::testing::{MemLog, Task, TestCluster, bootstrap};
 use cairn_core::time::Time;
 use cairn_core::types::MemberId;
@@ -217,8 +216,6 @@ impl Members {
                 let leader = self.cluster.member(peer_id).node.status().leader;
                 if ![MemberId::NONE, id, peer_id].contains(&leader) {
                     self.input(peer, Input::PeerLost { peer: leader })?;
-                    // The peer has forgotten them, and the transport repeats them on its next connection.
-                    self.announce_capabilities(leader, peer)?;
                 }
             }
         }
@@ -270,18 +267,17 @@ impl Members {
         }
         self.cluster.stall(id, Task::Append);
         for other in (0..self.hosts.len()).filter(|other| *other != member) {
-            self.announce_capabilities(id, other)?;
-            self.announce_capabilities(self.hosts[other].id, member)?;
+            self.introduce(id, other)?;
+            self.introduce(self.hosts[other].id, member)?;
         }
         Ok(())
     }
 
-    fn announce_capabilities(&mut self, peer: MemberId, to: usize) -> Result<(), Violation> {
+    fn introduce(&mut self, peer: MemberId, to: usize) -> Result<(), Violation> {
         if !self.has_identities {
             return Ok(());
         }
-        let capabilities = [Capability::Blank, Capability::Identity, Capability::Return].into();
-        self.input(to, Input::PeerCapabilities { peer, capabilities })
+        self.input(to, Input::PeerIntroduced { peer })
     }
 
     fn request(&mut self, member: usize, request: Request) -> Result<(), Violation> {
@@ -334,6 +330,8 @@ impl Members {
         while let Some((sender, recipient, message)) = self.cluster.messages.pop_front() {
             if let Some((from, to)) = number(sender).zip(number(recipient))
                 && !self.is_cut(sender, recipient)
+                // These messages decide no vote and no commit, and would multiply the schedules.
+                && !is_report(&message)
             {
                 let input = Input::Peer { from: sender, message };
                 self.queue.push_back(Event { channel: Channel::Link { from, to }, input });

@@ -72,7 +72,7 @@ impl Scenario {
         SCENARIOS.iter().find(|scenario| scenario.name == name)
     }
 
-    /// Returns whether the members announce the capabilities that expose a wiped member.
+    /// Returns whether the members are introduced to each other, so that they expose a wiped member.
     pub(super) fn has_identities(&self) -> bool {
         self.preparation.iter().any(|action| matches!(action, Wipe(_)))
     }

@@ -110,7 +110,7 @@ excuses! {
     NoRelay {
         waives: "a scenario of the core with fewer than three voters, or without faults, pre-vote or short round trips",
         until: "the final checks",
-        basis: (GUARANTEES, "All three members must run release 0.2.0 or later, and the promise needs `--pre-vote`"),
+        basis: (GUARANTEES, "The promise needs `--pre-vote`"),
     }
     OtherVoters {
         waives: "the rest of a scenario of the core, once a membership change of the operator takes effect",

@@ -406,7 +406,7 @@ pub fn requirements_of(op: &Op) -> Vec<Requirement> {
         Op::Compact { .. }
         | Op::Alarm { .. }
         | Op::Member(_)
-        | Op::ClusterVersion(_)
+        | Op::Cluster(_)
         | Op::EnableFeature(_)
         | Op::Migrate(_)
         | Op::Auth(_) => vec![Requirement::Root],

@@ -273,7 +273,7 @@ impl Model {
             Op::LeaseCheckpoint(_)
             | Op::Member(_)
             | Op::Publish { .. }
-            | Op::ClusterVersion(_)
+            | Op::Cluster(_)
             | Op::EnableFeature(_)
             // This cluster is never a migration target. The `migration` module simulates targets.
             | Op::Migrate(_) => {

@@ -11,7 +11,6 @@ mod selection;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::capability::Capability;
 use cairn_core::command::{Command, CommandId};
 use cairn_core::disk::{BLOCK, SECTOR};
 use cairn_core::error::Error;
@@ -523,7 +522,7 @@ impl Options {
         config.learners_max = self.learners_max;
         config.etcd_encoder = encode_for_etcd;
         self.limits.configure(&mut config);
-        config.capabilities.retain(|capability| self.can_relay || *capability != Capability::Relay);
+        config.uses_relays = self.can_relay;
         config
     }
 }

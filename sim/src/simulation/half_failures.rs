@@ -4,7 +4,6 @@
 use cairn_checkers::Violation;
 use cairn_core::api::Request;
 use cairn_core::backend::Batch;
-use cairn_core::capability::Capability;
 use cairn_core::node::bootstrap_batch;
 use cairn_core::types::MemberId;
 use cairn_core::wal::LogStart;
@@ -91,7 +90,7 @@ fn settle(sim: &mut Simulation) -> Result<Option<(MemberId, Vec<MemberId>)>, Vio
     let is_settled = listed.len() >= 3
         && listed.iter().all(|member| {
             let is_current =
-                |id| members.process(id).is_some_and(|run| run.capabilities == Capability::all());
+                |id| members.process(id).is_some() && !members[&id].is_etcd && sim.world.options.can_relay;
             is_current(member.id) && members[&member.id].is_healthy() && !member.is_learner
         });
     let followers = listed.iter().map(|member| member.id).filter(|id| *id != leader);

@@ -7,7 +7,6 @@
 
 use cairn_checkers::Violation;
 use cairn_core::api::{DeleteRangeRequest, Request, V2Request};
-use cairn_core::capability::Capability;
 use cairn_core::rng::Rng;
 use cairn_core::types::{MemberId, Term};
 
@@ -181,7 +180,8 @@ fn stable_voters_beside(
     let status = members.process(members.leader()?)?.node.status();
     let is_ready = |id| {
         members.process(id).is_some_and(|process| {
-            process.capabilities.contains(&Capability::Relay)
+            sim.world.options.can_relay
+                && !members[&id].is_etcd
                 && process.calls.pending.values().all(|op| may_wait(&op.request))
                 && process.calls.unchecked.is_empty()
         }) && members[&id].is_healthy()

@@ -8,7 +8,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::capability::Capability;
 use crate::cluster::quorum;
 use crate::node::condition::{Condition, Contact, Health, Limit, Pace, Refer, Referral};
 use crate::node::peer_message::Vitals;
@@ -174,9 +173,9 @@ impl Comparison {
         })
     }
 
-    /// Returns a voter's report. etcd and older releases send none, and are taken to apply whatever is committed.
+    /// Returns a voter's report. etcd sends none, and is taken to apply whatever is committed.
     fn vitals_of(&self, replica: &Replica, peers: &Peers, voter: MemberId) -> Option<Vitals> {
-        if peers.supports(replica, voter, Capability::Progress) {
+        if peers.runs_cairn(voter) {
             return self.reports.get(&voter).map(|(_, vitals)| *vitals);
         }
         peers.is_connected(replica, voter).then(|| Vitals {

@@ -147,7 +147,7 @@ impl Survey<'_> {
     /// would be a quorum with one more voter; a single voter may always add one. A connected voter may not be
     /// removed if fewer than a quorum of healthy voters would remain. A disconnected voter may always be
     /// removed. A peer behind a relay counts as disconnected, because the change might remove the relay. So does
-    /// a peer under repair. The leader also requires [evidence](super::evidence), unless it runs an older release.
+    /// a peer under repair. The leader also requires [evidence](super::evidence).
     ///
     /// Only the member that receives the request applies these rules, so they may differ between releases.
     fn endangers_quorum(&self, change: &MemberChange) -> bool {

@@ -2,7 +2,7 @@
 //!
 //! The leader that ends an outage starts a [`Grace`]. Each leader tells its peers in every tick how much of it is left.
 //! Each voter tells a candidate, which may have restarted since that tick.
-//! Nothing is stored or logged: a leader of an older release ends the grace.
+//! Nothing is stored or logged.
 //!
 //! Invariant: only an outage starts a grace period; a change of leader does not restart it.
 

@@ -1,16 +1,13 @@
-//! The features and capabilities that peers announce, and the checks before the first use of a [`Feature`]. A
-//! downgrade in progress forbids any first use.
+//! The features that peers announce, and the checks before the first use of a [`Feature`]. A downgrade in progress forbids
+//! any first use.
 //!
-//! A feature's command is proposed only if the feature is already in use, or if every member has announced
-//! support for it. For the oldest features, a quorum suffices if the other members are silent. Applying the first such
-//! command enables the feature permanently. Afterwards, a release without the feature can neither read the log nor
-//! open the database.
+//! A feature's command is proposed only if the feature is in use or common, or if every member has announced support for it.
+//! Applying the first such command enables the feature permanently. Afterwards, a release without the feature can neither
+//! read the log nor open the database.
 
 use std::collections::BTreeSet;
 
 use super::Peers;
-use crate::capability::Capability;
-use crate::cluster::quorum;
 use crate::error::Error;
 use crate::feature::Feature;
 use crate::node::Output;
@@ -41,38 +38,21 @@ impl Peers {
         }
     }
 
-    pub(crate) fn record_capabilities(&mut self, peer: MemberId, capabilities: BTreeSet<Capability>) {
-        self.identities.record_capabilities(peer, &capabilities);
-        self.applies_returns.insert(peer, capabilities.contains(&Capability::Return));
-        self.capabilities.insert(peer, capabilities);
-    }
-
     /// Records the announcements of a relayed probe, and returns whether the peer's features have changed.
     pub(crate) fn record_introduction(&mut self, peer: MemberId, sender: &Introduction) -> bool {
-        self.record_capabilities(peer, Capability::announced(&sender.capabilities));
+        self.identities.introduce(peer);
         let features = Feature::announced(&sender.features);
         self.features.insert(peer, features.clone()) != Some(features)
     }
 
-    /// Returns whether both this member and the peer have a capability. It is false until the peer has announced it,
-    /// and during a transition for all but [`Capability::Stop`] and [`Capability::Progress`].
-    pub(crate) fn supports(&self, replica: &Replica, peer: MemberId, capability: Capability) -> bool {
-        replica.config.capabilities.contains(&capability)
-            && (matches!(capability, Capability::Stop | Capability::Progress)
-                || !replica.state.is_in_transition())
-            && self.capabilities.get(&peer).is_some_and(|announced| announced.contains(&capability))
+    /// Returns whether a peer has introduced itself as Cairn.
+    pub(crate) fn runs_cairn(&self, peer: MemberId) -> bool {
+        self.identities.introduced().contains(&peer)
     }
 
-    /// Returns whether a peer is known to run etcd or a release before 0.4.0.
-    pub(crate) fn has_older(&self, replica: &Replica) -> bool {
-        let is_older =
-            |peer| self.capabilities.get(&peer).is_some_and(|it| !it.contains(&Capability::Progress));
-        replica.state.is_in_transition() || self.ids().any(is_older)
-    }
-
-    /// Returns whether a peer would skip a return, by its last announcement. A peer that is down would skip it at its next start.
-    pub(crate) fn any_skips_returns(&self) -> bool {
-        self.ids().any(|peer| self.applies_returns.get(&peer) == Some(&false))
+    /// Returns whether a peer may get any message. A transition allows only reports of progress and of a stop.
+    pub(crate) fn is_native(&self, replica: &Replica, peer: MemberId) -> bool {
+        self.runs_cairn(peer) && !replica.state.is_in_transition()
     }
 
     /// Checks that a command of this feature may be proposed.
@@ -88,6 +68,9 @@ impl Peers {
                  with \"downgrade cancel\"",
                 feature.name()
             )));
+        }
+        if replica.config.common_features.contains(&feature) {
+            return Ok(());
         }
         // After the finish, no member of etcd could replace such a member.
         if let Some(id) = self.ids().find(|id| feature == Feature::Converted && self.has_stopped(*id)) {
@@ -107,13 +90,8 @@ impl Peers {
                 feature.name()
             )));
         }
-        let voters = replica.voters();
-        let has_quorum = voters.iter().filter(|id| supports(id)).count() >= quorum(voters.len());
-        // A connected peer is about to announce its features.
-        let is_silent = |id| !self.features.contains_key(&id) && !self.is_connected(replica, id);
-        let is_exempt = |id| feature.needs_only_quorum() && has_quorum && is_silent(id);
         let members = replica.state.cluster().members();
-        let missing = members.filter(|member| !supports(&member.id) && !is_exempt(member.id));
+        let missing = members.filter(|member| !supports(&member.id));
         let missing: Vec<String> =
             missing.map(|member| format!("{:x} ({})", member.id, member.name)).collect();
         if missing.is_empty() {

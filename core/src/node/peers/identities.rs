@@ -14,7 +14,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::capability::Capability;
 use crate::identity::{Change, DirectoryId, HistoryId, Identity, volume_counts};
 use crate::node::Config;
 use crate::node::peer_message::{PeerMessage, Stamp};
@@ -34,10 +33,8 @@ pub(crate) struct Identities {
     directory: Option<DirectoryId>,
     /// The identity that the driver has stored or was last given.
     stored: Identity,
-    /// Whether each peer stamps its messages, according to its last announcement.
-    stamping: BTreeMap<MemberId, bool>,
-    /// The peers whose last message had a stamp in spite of their announcement. They would drop a message without one.
-    unannounced: BTreeSet<MemberId>,
+    /// The peers that have introduced themselves as Cairn. They stamp their messages.
+    introduced: BTreeSet<MemberId>,
     foreign: BTreeMap<MemberId, Foreign>,
     /// When each peer's stamp last had the name of this member's history.
     same_name: BTreeMap<MemberId, Time>,
@@ -63,7 +60,7 @@ struct Foreign {
 pub(crate) enum Sender {
     /// Nothing speaks against the sender.
     Trusted,
-    /// The message lacks a stamp, because it was sent before its sender knew this member's release.
+    /// The message of a Cairn member lacks a stamp.
     Unproven,
     /// The sender's history has another name.
     OtherName,
@@ -82,8 +79,7 @@ impl Identities {
         Self {
             directory: config.identity.directory.or(is_blank.then(|| drawn(config))),
             stored: config.identity,
-            stamping: BTreeMap::new(),
-            unannounced: BTreeSet::new(),
+            introduced: BTreeSet::new(),
             foreign: BTreeMap::new(),
             same_name: BTreeMap::new(),
             leader: None,
@@ -125,22 +121,24 @@ impl Identities {
         self.stored
     }
 
-    pub(crate) fn record_capabilities(&mut self, peer: MemberId, capabilities: &BTreeSet<Capability>) {
-        self.unannounced.remove(&peer);
-        self.stamping.insert(peer, capabilities.contains(&Capability::Identity));
+    pub(crate) fn introduce(&mut self, peer: MemberId) {
+        self.introduced.insert(peer);
+    }
+
+    pub(crate) fn introduced(&self) -> &BTreeSet<MemberId> {
+        &self.introduced
     }
 
     pub(crate) fn forget(&mut self, peer: MemberId) {
-        self.stamping.remove(&peer);
-        self.unannounced.remove(&peer);
+        self.introduced.remove(&peer);
         self.foreign.remove(&peer);
         self.unnamed.remove(&peer);
         self.same_name.remove(&peer);
     }
 
-    /// Encodes a message, with a stamp unless its recipient is known to run an older release.
-    pub(crate) fn encode(&self, replica: &Replica, to: MemberId, message: &PeerMessage) -> Bytes {
-        if !is_enabled(replica) || (self.is_older(to) && !self.unannounced.contains(&to)) {
+    /// Encodes a message, with this member's stamp.
+    pub(crate) fn encode(&self, replica: &Replica, message: &PeerMessage) -> Bytes {
+        if !is_enabled(replica) {
             return message.encode();
         }
         let tip = replica.state.lineage().tip(replica.state.applied());
@@ -153,13 +151,9 @@ impl Identities {
         if !is_enabled(replica) {
             return Sender::Trusted;
         }
-        if stamp.is_some() && self.is_older(from) {
-            self.unannounced.insert(from);
-        }
         let Some(stamp) = stamp else {
-            self.unannounced.remove(&from);
             // In a transition, etcd may have taken the place of a peer without an announcement.
-            let is_expected = self.stamping.get(&from) == Some(&true) && !replica.state.is_in_transition();
+            let is_expected = self.introduced.contains(&from) && !replica.state.is_in_transition();
             return if is_expected { Sender::Unproven } else { Sender::Trusted };
         };
         if self.differs(replica, stamp.identity.history) {
@@ -241,7 +235,7 @@ impl Identities {
 
     /// Returns the command that the lineage lacks, if any. The command may be lost, so it is repeated.
     pub(crate) fn take_proposal(&mut self, replica: &Replica, is_published: bool) -> Option<Change> {
-        // An older release would take the command for the first cluster version.
+        // The first cluster version names a new history.
         let has_version = replica.state.cluster().version().is_some();
         if !is_enabled(replica) || !has_version || replica.now < self.next_proposal || !is_current(replica) {
             return None;
@@ -278,22 +272,12 @@ impl Identities {
         is_missed.then_some(Change::Bind(peer, found))
     }
 
-    fn is_older(&self, peer: MemberId) -> bool {
-        self.stamping.get(&peer) == Some(&false)
-    }
-
-    /// Only a peer can use the binding. An older release would miss it, and nothing repeats it.
+    /// Only a peer can use the binding.
     fn missing_binding(&self, replica: &Replica) -> Option<Change> {
         let cluster = replica.state.cluster();
-        // A silent peer may run an older release, and would then take a later binding for the first.
-        let is_known = |member: &Member| {
-            member.id == replica.id() || !may_have_log(member) || self.stamping.contains_key(&member.id)
-        };
         let is_due = replica.state.lineage().directory(replica.id()).is_none()
-            && (self.directory.is_some() || cluster.members().all(is_known))
             && cluster.member(replica.id()).is_some()
-            && cluster.members().any(|member| self.stamping.contains_key(&member.id))
-            && !cluster.members().any(|member| self.is_older(member.id));
+            && cluster.members().any(|member| self.introduced.contains(&member.id));
         is_due.then(|| {
             Change::Bind(replica.id(), self.directory.unwrap_or(DirectoryId::inherited(replica.id())))
         })
@@ -328,7 +312,7 @@ fn drawn(config: &Config) -> DirectoryId {
 }
 
 fn is_enabled(replica: &Replica) -> bool {
-    replica.config.capabilities.contains(&Capability::Identity)
+    replica.config.has_identities
 }
 
 /// Returns whether this member has applied an entry of its leader, and no member of etcd can remain.

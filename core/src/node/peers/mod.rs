@@ -17,7 +17,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Output;
 use super::outbox::Outbox;
 use super::replica::Replica;
-use crate::capability::Capability;
 use crate::feature::Feature;
 use crate::time::Time;
 use crate::types::MemberId;
@@ -36,10 +35,6 @@ pub(crate) struct Peers {
     /// The features that each peer last announced in this run. The entry remains while a peer is down, and ends when
     /// etcd responds in its place.
     features: BTreeMap<MemberId, BTreeSet<Feature>>,
-    /// The capabilities that each peer last announced in this run.
-    capabilities: BTreeMap<MemberId, BTreeSet<Capability>>,
-    /// Whether that announcement had [`Capability::Return`]. The entry remains while a peer is down.
-    applies_returns: BTreeMap<MemberId, bool>,
     /// The links to the known members, and to other members while their probes arrive.
     links: BTreeMap<MemberId, link::Link>,
     /// The peers that have stopped serving, with the age of their last notice in ticks.
@@ -57,8 +52,6 @@ impl Peers {
             urls: BTreeMap::new(),
             connected: BTreeMap::new(),
             features: BTreeMap::new(),
-            capabilities: BTreeMap::new(),
-            applies_returns: BTreeMap::new(),
             links: BTreeMap::new(),
             stopped: BTreeMap::new(),
             probes_sent: 0,
@@ -101,8 +94,6 @@ impl Peers {
     /// Forgets all that a peer has said about itself.
     fn forget_announcements(&mut self, peer: MemberId) {
         self.features.remove(&peer);
-        self.capabilities.remove(&peer);
-        self.applies_returns.remove(&peer);
         self.stopped.remove(&peer);
         self.identities.forget(peer);
     }
@@ -140,7 +131,7 @@ impl Peers {
         }
     }
 
-    /// Returns whether a peer has said that it has stopped serving. Release 0.2.0 does not say so.
+    /// Returns whether a peer has said that it has stopped serving.
     pub(crate) fn has_stopped(&self, peer: MemberId) -> bool {
         self.stopped.contains_key(&peer)
     }

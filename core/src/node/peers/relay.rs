@@ -5,8 +5,7 @@
 //! direction, both ends send a probe on every path in each tick, and `Link` chooses a path from the peer's probes.
 //! A relay keeps no state: its transport queues, bounds and drops relayed messages like its own.
 //!
-//! Invariant: a message passes at most one relay, and only members that announced [`Capability::Relay`] receive the
-//! messages of this module.
+//! Invariant: a message passes at most one relay, and no member of etcd receives the messages of this module.
 
 use std::collections::BTreeMap;
 
@@ -14,12 +13,12 @@ use bytes::Bytes;
 
 use super::Peers;
 use super::link::Timing;
-use crate::capability::Capability;
 use crate::feature::Feature;
 use crate::node::outbox::Outbox;
 use crate::node::peer_message::{Introduction, PeerMessage, Probe};
 use crate::node::replica::Replica;
 use crate::node::{NodeEvent, Output};
+use crate::protocol;
 use crate::types::MemberId;
 
 /// The consequences of a peer's probe.
@@ -78,7 +77,7 @@ impl Peers {
         message: &PeerMessage,
     ) {
         if self.may_send(replica, to, message) {
-            let message = self.identities.encode(replica, to, message);
+            let message = self.identities.encode(replica, message);
             self.send_directly(replica, outbox, via, &PeerMessage::Relay { to, message });
         }
     }
@@ -98,7 +97,7 @@ impl Peers {
         if let Some(link) = self.links.get_mut(&to) {
             link.record_direct_send();
         }
-        outbox.emit(Output::Send { to, message: self.identities.encode(replica, to, message) });
+        outbox.emit(Output::Send { to, message: self.identities.encode(replica, message) });
     }
 
     /// Records the path of a received message, and returns whether the message may be handled.
@@ -119,9 +118,11 @@ impl Peers {
         match message {
             _ if [MemberId::NONE, via, replica.id()].contains(&from) => false,
             PeerMessage::Relay { .. } | PeerMessage::Relayed { .. } | PeerMessage::RelayLost { .. } => false,
-            // The transport rejects a peer that missed the undo of a takeover. The relay may accept both histories.
+            // The transport rejects a peer that is too old, or has missed the undo of a takeover. The relay may accept that peer.
             PeerMessage::Probe(probe) => probe.introduction.as_ref().is_some_and(|sender| {
-                sender.created_at >= replica.config.undone_at && replica.config.created_at >= sender.undone_at
+                protocol::check(&sender.protocol).is_ok()
+                    && sender.created_at >= replica.config.undone_at
+                    && replica.config.created_at >= sender.undone_at
             }),
             _ => link.is_some_and(|link| link.record_relayed_message(via)),
         }
@@ -188,12 +189,7 @@ impl Peers {
         if self.relay_to(peer).is_some() {
             return false;
         }
-        let (timing, link) = (Timing::of(&replica.config), self.links.entry(peer).or_default());
-        link.record_loss(timing);
-        if link.is_silent(timing) {
-            // The peer's next process may be an older release. Its announcement precedes its messages on any path.
-            self.capabilities.remove(&peer);
-        }
+        self.links.entry(peer).or_default().record_loss(Timing::of(&replica.config));
         for other in self.possible_relays(replica, peer) {
             self.send_directly(replica, outbox, other, &PeerMessage::RelayLost { peer });
         }
@@ -202,9 +198,7 @@ impl Peers {
 
     pub(crate) fn send_probe(&mut self, replica: &Replica, outbox: &mut Outbox, to: MemberId) {
         let is_capable = self.can_relay(replica, to);
-        // If the peer's capabilities are unknown, the relay checks them.
-        let is_old = !is_capable && self.capabilities.contains_key(&to);
-        let Some(link) = self.links.get_mut(&to).filter(|_| !is_old) else { return };
+        let Some(link) = self.links.get_mut(&to) else { return };
         self.probes_sent += 1;
         let mut probe = link.probe(replica.config.boot, self.probes_sent, Timing::of(&replica.config));
         if is_capable {
@@ -215,7 +209,7 @@ impl Peers {
         }
         probe.introduction = Some(Introduction {
             features: Feature::announce(&replica.config.features),
-            capabilities: Capability::announce(&replica.config.capabilities),
+            protocol: protocol::ANNOUNCEMENT.to_owned(),
             created_at: replica.config.created_at,
             undone_at: replica.config.undone_at,
         });
@@ -236,10 +230,15 @@ impl Peers {
 
     /// Returns the members that could relay messages to a peer.
     fn possible_relays(&self, replica: &Replica, peer: MemberId) -> Vec<MemberId> {
-        self.capabilities.keys().copied().filter(|id| *id != peer && self.can_relay(replica, *id)).collect()
+        self.identities
+            .introduced()
+            .iter()
+            .copied()
+            .filter(|id| *id != peer && self.can_relay(replica, *id))
+            .collect()
     }
 
     fn can_relay(&self, replica: &Replica, peer: MemberId) -> bool {
-        self.supports(replica, peer, Capability::Relay)
+        replica.config.uses_relays && self.is_native(replica, peer)
     }
 }

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::command::{Command, Op};
+use crate::command::{ClusterChange, Command, Op};
 use crate::identity::{Change, HistoryId};
 use crate::node::replica::{BOOTSTRAP_TERM, Replica};
 use crate::start::{Refusal, Refused};
@@ -127,8 +127,8 @@ fn is_founder(replica: &Replica) -> bool {
 }
 
 fn is_fork(entry: &LogEntry) -> bool {
-    let Ok(Command { op: Op::ClusterVersion(text), .. }) = Command::decode(&entry.data) else { return false };
-    matches!(Change::decode(&text), Some(Change::Fork(_)))
+    let op = Command::decode(&entry.data).map(|command| command.op);
+    matches!(op, Ok(Op::Cluster(ClusterChange::Identity(Change::Fork(_)))))
 }
 
 /// Returns whether it is certain that no client has stored a key, a user or a role.

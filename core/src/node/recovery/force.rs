@@ -17,7 +17,7 @@ use super::{Recovered, reconcile};
 use crate::backend::Backend;
 use crate::caller::Caller;
 use crate::cluster::Cluster;
-use crate::command::{Command, CommandId, MemberChange, Op};
+use crate::command::{ClusterChange, Command, CommandId, MemberChange, Op};
 use crate::error::Fatal;
 use crate::identity::{Change, HistoryId};
 use crate::node::Config;
@@ -62,7 +62,7 @@ pub fn force_new_cluster(
     let mut changes = Vec::new();
     // Without a cluster version, the history has no name yet, and gets one with that version.
     if cluster.version().is_some() {
-        changes.push(Op::ClusterVersion(Change::Fork(HistoryId::draw(own.id, boot)).encode()));
+        changes.push(Change::Fork(HistoryId::draw(own.id, boot)).into());
     }
     if own.is_learner {
         // Promote before removing the voters, because a cluster without a voter cannot commit.
@@ -106,7 +106,7 @@ fn entries_to_keep(log: &Recovered, applied: Index, cluster: &mut Cluster, own: 
         }
         let change = match Command::decode(&entry.data).map(|command| command.op) {
             Ok(Op::Member(change)) => change,
-            Ok(Op::ClusterVersion(version)) if cluster.version().is_none() => {
+            Ok(Op::Cluster(ClusterChange::Version(version))) if cluster.version().is_none() => {
                 cluster.set_version(&version);
                 continue;
             }

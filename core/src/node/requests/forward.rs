@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::Pending;
-use crate::api::{AlarmAction, AlarmKind, AlarmRequest, Request};
+use crate::api::Request;
 use crate::caller::Caller;
 use crate::command::CommandId;
 use crate::node::peer_message::PeerMessage;
@@ -60,16 +60,6 @@ pub(crate) fn message(replica: &Replica, id: u64, pending: &Pending) -> PeerMess
         caller @ Caller::User(_) => PeerMessage::ForwardAs { id, caller: caller.clone(), request },
         Caller::Anonymous | Caller::Internal => PeerMessage::Forward { id, request },
     }
-}
-
-/// Returns the message that reports this member's full disk to a leader of a release before 0.3.0. It has no response.
-pub(crate) fn full_disk_report(replica: &Replica, id: u64) -> PeerMessage {
-    let alarm = AlarmRequest {
-        action: AlarmAction::Activate,
-        member_id: replica.id(),
-        alarm: Some(AlarmKind::NoSpace),
-    };
-    PeerMessage::Forward { id: replica.command_id(id), request: Request::Alarm(alarm) }
 }
 
 /// Returns whether a leader serves this kind of request for a follower.

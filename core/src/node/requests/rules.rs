@@ -5,12 +5,12 @@ use bytes::Bytes;
 use crate::api::{AlarmKind, AuthOp, AuthRequest, DowngradeAction, MigrationRequest, Request, V2Request};
 use crate::bolt;
 use crate::caller::Caller;
-use crate::command::{Command, Op};
+use crate::command::{ClusterChange, Command, Op};
 use crate::error::{Error, Fatal};
 use crate::mvcc;
 use crate::node::Config;
 use crate::node::replica::Replica;
-use crate::state::{downgrade_command, parse_version};
+use crate::state::parse_version;
 
 /// The maximum number of committed but unapplied entries. Above it, this member rejects writes, as etcd does
 /// (`maxGapBetweenApplyAndCommitIndex`).
@@ -146,7 +146,11 @@ pub(crate) fn op_of(request: &Request) -> Option<Op> {
         Request::LeaseRevoke { id } => Op::LeaseRevoke { id },
         Request::EnableFeature(feature) => Op::EnableFeature(feature),
         Request::Auth(AuthRequest::Change(op)) => Op::Auth(op),
-        Request::Downgrade { action, version } => Op::ClusterVersion(downgrade_command(action, &version)?),
+        Request::Downgrade { action, version } => Op::Cluster(match action {
+            DowngradeAction::Validate => return None,
+            DowngradeAction::Enable => ClusterChange::Downgrade(version),
+            DowngradeAction::Cancel => ClusterChange::CancelDowngrade,
+        }),
         Request::V2(V2Request::Change(op)) => Op::V2(op),
         Request::Migrate(MigrationRequest::Change(op)) => Op::Migrate(op),
         Request::Alarm(alarm) => {

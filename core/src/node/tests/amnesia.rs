@@ -1,7 +1,6 @@
 //! Members that start with an empty data directory.
 
 use super::*;
-use crate::capability::Capability;
 use crate::node::BOOTSTRAP_TERM;
 
 /// Starts a member without data, as a founder (`--initial-cluster-state=new`) or as a member that joins.
@@ -10,7 +9,7 @@ pub(super) fn start_empty(cluster: &mut TestCluster, id: MemberId, as_founder: b
     let log = if as_founder { bootstrap(&cluster.membership, &*backend).into() } else { MemLog::default() };
     cluster.messages.clear();
     cluster.start(id, log, backend);
-    cluster.announce_capabilities();
+    cluster.introduce();
     cluster.faults.allow_fatal_errors = true;
 }
 
@@ -65,7 +64,7 @@ fn a_new_member_does_not_publish_before_its_snapshot_arrives() {
     let (mut cluster, leader, _) = TestCluster::settled(3, |_| {});
     cluster.faults.failed_snapshots = usize::MAX;
     let learner = cluster.add_learner(leader);
-    cluster.announce_capabilities();
+    cluster.introduce();
     cluster.run(Duration::from_secs(3));
     cluster.faults.failed_snapshots = 0;
     cluster.run(Duration::from_secs(3));
@@ -156,7 +155,7 @@ fn a_wiped_member_stays_blank_when_its_empty_log_is_rebuilt() {
     let backend = Arc::new(MemBackend::new());
     let promised = Some(LogStart { index: Index(1 << 40), term: BOOTSTRAP_TERM });
     cluster.start(wiped, Recovered { promised, ..bootstrap(&cluster.membership, &*backend) }.into(), backend);
-    cluster.announce_capabilities();
+    cluster.introduce();
     cluster.run(Duration::from_secs(10));
     assert!(is_absent(&cluster, wiped));
 }
@@ -199,10 +198,8 @@ fn the_only_voter_stops_for_a_stranger_of_its_history_unless_an_older_release_ma
         cluster.run(Duration::from_secs(3));
         if runs_older_release {
             let Driver { log, backend, .. } = cluster.members.remove(&leader).unwrap();
-            let config = Config {
-                capabilities: BTreeSet::new(),
-                ..Config::new(leader, cluster.membership.id(), 99, 1)
-            };
+            let config =
+                Config { has_identities: false, ..Config::new(leader, cluster.membership.id(), 99, 1) };
             cluster
                 .members
                 .insert(leader, Driver::start(config, log.recovered(), log, backend, cluster.now).unwrap());
@@ -218,19 +215,6 @@ fn the_only_voter_stops_for_a_stranger_of_its_history_unless_an_older_release_ma
         cluster.input(leader, Input::StrangerRefused { peer: MemberId(7), history, is_stranded: false });
         assert_eq!(is_refused(&cluster, leader), !runs_older_release);
     }
-}
-
-/// An older release would miss the binding. After its snapshot, the member would bind again and pass for wiped.
-#[test]
-fn an_upgraded_directory_is_bound_only_when_the_releases_of_all_peers_are_known() {
-    let (mut cluster, _, upgraded) = TestCluster::settled(3, |_| {});
-    cluster.restart(upgraded);
-    for peer in cluster.others(upgraded) {
-        assert_eq!(cluster.member(upgraded).node.status().identity.directory, None);
-        cluster.input(upgraded, Input::PeerCapabilities { peer, capabilities: Capability::all() });
-        cluster.run(Duration::from_secs(3));
-    }
-    assert!(cluster.member(upgraded).node.status().identity.directory.is_some());
 }
 
 #[test]

@@ -11,7 +11,7 @@ fn cluster() -> (TestCluster, MemberId, MemberId) {
         config.auto_defrag = Some(AutoDefrag::default());
         config.quota_bytes = Some(1000 * MIB);
     });
-    cluster.announce_capabilities();
+    cluster.introduce();
     cluster.run(Duration::from_secs(1));
     (cluster, leader, follower)
 }
@@ -99,7 +99,7 @@ fn the_reports_of_a_member_count_after_a_restart_with_a_lower_boot_number() {
     let (mut cluster, leader, follower) = cluster();
     cluster.restart(follower);
     Arc::make_mut(&mut cluster.member(follower).node.replica.config).boot = 0;
-    cluster.announce_capabilities();
+    cluster.introduce();
     cluster.run(Duration::from_secs(10));
     let node = &cluster.members[&leader].node;
     assert!(node.upkeep.reports.of_peer(&node.replica, follower).is_some_and(|report| report.has_room));

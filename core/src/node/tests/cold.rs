@@ -104,7 +104,7 @@ fn cold_cluster_with(size: usize, configure: fn(&mut Config)) -> (TestCluster, M
         let log = MemLog::from(bootstrap(&cluster.membership, &backend));
         cluster.start(member.id, log, Arc::new(backend));
     }
-    cluster.announce_capabilities();
+    cluster.introduce();
     cluster.run(Duration::from_secs(6));
     let leader = cluster.leader().unwrap();
     cluster.call(leader, Request::LeaseGrant { id: LEASE, ttl: 1000 }).unwrap();

@@ -3,6 +3,11 @@
 use super::*;
 use crate::backend::Table;
 
+/// Treats the features as if the previous release lacked them.
+fn as_new(config: &mut Config) {
+    config.common_features.clear();
+}
+
 fn enable() -> Request {
     Request::EnableFeature(Feature::V2)
 }
@@ -22,7 +27,7 @@ fn format_of_last_entry(cluster: &TestCluster, id: MemberId) -> u8 {
 
 #[test]
 fn a_feature_is_used_only_when_every_connected_member_has_announced_it() {
-    let mut cluster = TestCluster::new(3, |_| {});
+    let mut cluster = TestCluster::new(3, as_new);
     cluster.run(Duration::from_secs(3));
     let leader = cluster.leader().unwrap();
     let others = cluster.others(leader);
@@ -56,26 +61,20 @@ fn a_feature_is_used_only_when_every_connected_member_has_announced_it() {
 }
 
 #[test]
-fn a_quorum_enables_only_an_old_feature_and_not_beside_a_member_that_is_known_to_lack_it() {
-    for (feature, is_known, succeeds) in
-        [(Feature::Auth, false, true), (Feature::Auth, true, false), (Feature::RevisionBump, false, false)]
-    {
-        let (mut cluster, leader, _) = TestCluster::settled(3, |_| {});
+fn only_a_common_feature_is_enabled_beside_a_silent_member() {
+    for (configure, succeeds) in [((|_| {}) as fn(&mut Config), true), (as_new, false)] {
+        let (mut cluster, leader, _) = TestCluster::settled(3, configure);
         let others = cluster.others(leader);
         announce(&mut cluster, leader, others[0], &Feature::ALL);
-        if is_known {
-            announce(&mut cluster, leader, others[1], &[]);
-        }
         cluster.members.remove(&others[1]);
         cluster.input(leader, Input::PeerUnreachable { peer: others[1] });
-        let result = cluster.call(leader, Request::EnableFeature(feature));
-        assert_eq!(result.is_ok(), succeeds, "{feature:?}: {result:?}");
+        assert_eq!(cluster.call(leader, enable()).is_ok(), succeeds);
     }
 }
 
 #[test]
 fn the_first_use_waits_for_members_that_are_about_to_connect() {
-    let mut cluster = TestCluster::new(3, |_| {});
+    let mut cluster = TestCluster::new(3, as_new);
     cluster.run(Duration::from_secs(3));
     let follower = cluster.follower();
     let id = cluster.send(follower, enable());
@@ -146,7 +145,7 @@ fn an_older_version_stops_before_it_applies_an_unsupported_entry() {
 /// feature.
 #[test]
 fn a_member_that_knows_no_peers_yet_cannot_enable_a_feature() {
-    let mut cluster = TestCluster::new(1, |_| {});
+    let mut cluster = TestCluster::new(1, as_new);
     cluster.run(Duration::from_secs(6));
     let first = cluster.leader().unwrap();
     let learner = cluster.add_learner(first);

@@ -14,7 +14,7 @@ fn without_one(configure: fn(&mut Config)) -> (TestCluster, MemberId) {
     let mut cluster = TestCluster::new(3, configure);
     let missing = cluster.ids()[0];
     cluster.members.remove(&missing);
-    cluster.announce_capabilities();
+    cluster.introduce();
     cluster.run(Duration::from_secs(10));
     (cluster, missing)
 }
@@ -40,7 +40,7 @@ fn one_member_with_the_flag_founds_without_the_missing_one() {
     let Driver { log, backend, .. } = cluster.members.remove(&id).unwrap();
     let allow = |config: &mut Config| config.allows_missing_founders = true;
     cluster.try_start_with(id, log.recovered(), log, backend, allow).unwrap();
-    cluster.announce_capabilities();
+    cluster.introduce();
     cluster.run(Duration::from_secs(3));
     cluster.put(id, "a", "1").unwrap();
 }
@@ -48,7 +48,7 @@ fn one_member_with_the_flag_founds_without_the_missing_one() {
 #[test]
 fn a_wiped_quorum_founds_nothing_before_or_after_the_survivor_appears() {
     let mut cluster = TestCluster::new(3, strict);
-    cluster.announce_capabilities();
+    cluster.introduce();
     cluster.run(Duration::from_secs(5));
     let survivor = cluster.leader().unwrap();
     cluster.put(survivor, "a", "1").unwrap();

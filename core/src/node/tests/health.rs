@@ -131,7 +131,7 @@ fn hang_log(cluster: &mut TestCluster, id: MemberId) {
     cluster.stall(id, Task::Append);
 }
 
-/// No capability is announced, so the members send only what every release sends.
+/// The members are not introduced, so they send no reports.
 #[test]
 fn a_connected_member_that_cannot_vote_or_persist_is_not_healthy() {
     for break_member in [start_endless_repair, hang_log] {
@@ -189,7 +189,7 @@ fn a_learner_that_caught_up_and_fell_silent_is_not_promoted() {
 #[test]
 fn a_member_with_a_full_disk_is_not_relied_on_but_can_be_replaced() {
     let (mut cluster, leader, healthy, full) = with_broken_follower(|_, _| {});
-    cluster.announce_capabilities();
+    cluster.introduce();
     cluster.input(full, Input::DatabaseSpace { has_reserve: false });
     cluster.deliver();
     for request in [add(false), Request::MemberRemove { id: healthy }, Request::MoveLeader { target: full }] {

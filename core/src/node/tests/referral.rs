@@ -6,7 +6,7 @@ use crate::node::condition::{Refer, Referral};
 fn cluster(size: usize) -> (TestCluster, MemberId, MemberId) {
     let (mut cluster, leader, follower) =
         TestCluster::settled(size, |config| config.unflushed_bytes_max = 100_000);
-    cluster.announce_capabilities();
+    cluster.introduce();
     cluster.run(Duration::from_secs(2));
     (cluster, leader, follower)
 }
@@ -161,7 +161,7 @@ fn a_member_refers_while_a_read_of_its_database_hangs() {
 }
 
 #[test]
-fn a_member_notices_that_it_is_cut_off_from_peers_without_capabilities() {
+fn a_member_notices_that_it_is_cut_off_from_peers_that_send_no_reports() {
     let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});
     for peer in cluster.others(follower) {
         cluster.input(follower, Input::PeerConnected { peer });
@@ -184,6 +184,6 @@ fn a_member_that_cannot_catch_up_after_an_outage_refers_without_a_gap() {
     // A member without space applies nothing ahead of its log.
     cluster.input(follower, Input::DatabaseSpace { has_reserve: false });
     cluster.faults.isolated.clear();
-    cluster.announce_capabilities();
+    cluster.introduce();
     assert_eq!(observe(&mut cluster, leader, 30, 1)[&follower].len(), 30);
 }

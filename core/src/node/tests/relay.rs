@@ -1,16 +1,14 @@
 //! Partial partitions, and requests that are lost on the way to the leader.
 
 use super::*;
-use crate::capability::Capability;
 use crate::node::peer_message::PeerMessage;
-use crate::node::required_capability;
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns a settled cluster whose members can relay, its leader and its followers.
 fn relaying(size: usize, configure: fn(&mut Config)) -> (TestCluster, MemberId, Vec<MemberId>) {
     let (mut cluster, leader, _) = TestCluster::settled(size, configure);
-    cluster.announce_capabilities();
+    cluster.introduce();
     cluster.run(3 * SECOND);
     cluster.events.clear();
     let followers = cluster.others(leader);
@@ -99,7 +97,7 @@ fn a_member_that_starts_behind_a_broken_link_gets_a_snapshot_and_the_announcemen
     cut(&mut cluster, leader, follower);
     cluster.restart(follower);
     cluster.faults.isolated.clear();
-    cluster.input(follower, Input::PeerCapabilities { peer: third, capabilities: Capability::all() });
+    cluster.input(follower, Input::PeerIntroduced { peer: third });
     cluster.input(follower, Input::PeerAnnounced { peer: third, features: Feature::ALL.into() });
     assert_eq!(cluster.value(follower, "a").as_deref(), Some("9"));
     assert!(cluster.installed_snapshot(follower));
@@ -156,7 +154,9 @@ fn an_idle_cluster_probes_only_between_followers() {
             cluster.input(id, Input::Wakeup);
         }
         while let Some(sent) = cluster.messages.front() {
-            probes.extend((required_capability(&sent.2) == Some(Capability::Relay)).then(|| sent.clone()));
+            probes.extend(
+                matches!(PeerMessage::decode(&sent.2), Some(PeerMessage::Probe(_))).then(|| sent.clone()),
+            );
             cluster.deliver_next();
         }
     }

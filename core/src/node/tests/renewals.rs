@@ -242,7 +242,7 @@ fn after_outage() -> TestCluster {
     for id in cluster.ids() {
         cluster.restart(id);
     }
-    cluster.announce_capabilities();
+    cluster.introduce();
     while cluster.leader().is_none() {
         cluster.run(Duration::from_millis(10));
     }
@@ -254,7 +254,7 @@ fn change_leader(cluster: &mut TestCluster, restarts: bool) {
     let (leader, target) = (cluster.leader().unwrap(), cluster.follower());
     if restarts {
         cluster.restart(target);
-        cluster.announce_capabilities();
+        cluster.introduce();
     }
     cluster.run(Duration::from_millis(300));
     cluster.call(leader, Request::MoveLeader { target }).unwrap();
@@ -281,7 +281,7 @@ fn the_grace_period_reaches_a_member_that_leads_before_the_first_tick_after_its_
     cluster.run(Duration::from_secs(1));
     let (leader, target) = (cluster.leader().unwrap(), cluster.follower());
     cluster.restart(target);
-    cluster.announce_capabilities();
+    cluster.introduce();
     cluster.call(leader, put("a", "")).unwrap();
     cluster.call(leader, Request::MoveLeader { target }).unwrap();
     cluster.run(Duration::from_secs(8));

@@ -2,7 +2,6 @@
 
 use super::amnesia::{is_absent, start_empty};
 use super::*;
-use crate::capability::Capability;
 use crate::identity::Identity;
 use crate::state::AuthUpdate;
 
@@ -16,7 +15,7 @@ struct Volume {
 /// Returns a cluster whose directories are bound, its leader and its followers.
 fn bound(size: usize) -> (TestCluster, MemberId, Vec<MemberId>) {
     let (mut cluster, leader, _) = TestCluster::settled(size, |_| {});
-    cluster.announce_capabilities();
+    cluster.introduce();
     cluster.put(leader, "a", "1").unwrap();
     cluster.run(Duration::from_secs(3));
     let followers = cluster.others(leader);
@@ -30,7 +29,7 @@ fn unmount(cluster: &mut TestCluster, id: MemberId) -> Volume {
 
 fn mount(cluster: &mut TestCluster, id: MemberId, Volume { log, backend, identity }: Volume) {
     cluster.try_start_with(id, log.recovered(), log, backend, |config| config.identity = identity).unwrap();
-    cluster.announce_capabilities();
+    cluster.introduce();
 }
 
 fn count(cluster: &TestCluster, matches: fn(&NodeEvent) -> bool) -> usize {
@@ -198,23 +197,6 @@ fn a_member_that_has_missed_a_return_votes_for_the_returned_member() {
 }
 
 #[test]
-fn no_member_returns_while_an_older_release_is_down() {
-    let (mut cluster, leader, followers) = bound(5);
-    start_empty(&mut cluster, followers[0], false);
-    let mut capabilities = Capability::all();
-    capabilities.remove(&Capability::Return);
-    cluster.input(leader, Input::PeerCapabilities { peer: followers[1], capabilities });
-    cluster.faults.isolated = [followers[1]].into();
-    cluster.input(leader, Input::PeerLost { peer: followers[1] });
-    cluster.run(Duration::from_secs(6));
-    assert!(is_absent(&cluster, followers[0]));
-    assert_eq!(count(&cluster, |event| matches!(event, NodeEvent::ReturnAwaited)), 1);
-    cluster.announce_capabilities();
-    cluster.run(Duration::from_secs(2));
-    assert_eq!(cluster.value(followers[0], "a").as_deref(), Some("1"));
-}
-
-#[test]
 fn a_host_that_gets_no_answers_retires_no_directory() {
     let (mut cluster, leader, followers) = bound(3);
     let volume = unmount(&mut cluster, followers[0]);
@@ -224,7 +206,7 @@ fn a_host_that_gets_no_answers_retires_no_directory() {
     cluster
         .try_start_with(followers[0], log.recovered(), log, backend, |config| config.has_lost_data = true)
         .unwrap();
-    cluster.announce_capabilities();
+    cluster.introduce();
     cluster.input(followers[0], Input::PeerConnected { peer: leader });
     cluster.run(Duration::from_secs(3));
     cluster.faults.cut.clear();

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::api::{AlarmMember, AuthOp, AuthRequest, DeleteRangeRequest};
-use crate::capability::Capability;
 use crate::node::Shortage;
 use crate::types::Index;
 
@@ -10,7 +9,7 @@ const FULL_DISKS: MemberId = AlarmMember::FULL_DISKS.member_id;
 
 fn cluster(configure: fn(&mut Config)) -> (TestCluster, MemberId, MemberId) {
     let (mut cluster, leader, follower) = TestCluster::settled(3, configure);
-    cluster.announce_capabilities();
+    cluster.introduce();
     (cluster, leader, follower)
 }
 
@@ -251,7 +250,7 @@ fn the_alarm_ends_when_the_silent_voter_or_the_space_returns() {
 fn the_alarm_of_full_disks_ends_after_a_restart_of_all_members() {
     let (mut cluster, leader, _) = alarmed_cluster();
     cluster.ids().into_iter().for_each(|id| cluster.restart(id));
-    cluster.announce_capabilities();
+    cluster.introduce();
     cluster.faults.isolated = [leader].into();
     cluster.run(Duration::from_secs(10));
     cluster.put(cluster.others(leader)[0], "a", "1").unwrap();
@@ -261,7 +260,7 @@ fn the_alarm_of_full_disks_ends_after_a_restart_of_all_members() {
 fn the_alarm_stays_through_elections_and_moments_with_space() {
     let (mut cluster, leader, full) = alarmed_cluster();
     cluster.restart(leader);
-    cluster.announce_capabilities();
+    cluster.introduce();
     cluster.run(Duration::from_secs(15));
     assert!(cluster.leader().is_some());
     for _ in 0..5 {
@@ -287,21 +286,6 @@ fn other_alarms_outlast_the_alarm_of_full_disks() {
     cluster.faults.isolated.clear();
     cluster.run(Duration::from_secs(20));
     assert_eq!(alarmed_members(&cluster, leader), kept);
-}
-
-#[test]
-fn a_follower_with_space_disarms_the_alarm_only_under_an_older_leader() {
-    let (mut cluster, leader, full) = cluster(|_| {});
-    for id in [full, leader] {
-        cluster.input(id, Input::DatabaseSpace { has_reserve: false });
-        cluster.run(Duration::from_secs(5));
-    }
-    assert!(!has_cleared_alarm(&cluster));
-    for id in cluster.others(leader) {
-        cluster.input(id, Input::PeerCapabilities { peer: leader, capabilities: [Capability::Space].into() });
-    }
-    cluster.run(Duration::from_secs(4));
-    assert!(has_cleared_alarm(&cluster));
 }
 
 #[test]

@@ -77,7 +77,7 @@ fn a_leader_with_a_hung_log_hands_over_and_reports_the_reason() {
 fn a_leader_that_cannot_apply_hands_over_only_to_a_member_that_can() {
     for healthy in [0, 1] {
         let (mut cluster, leader, _) = TestCluster::settled(3, |config| config.unflushed_bytes_max = 10_000);
-        cluster.announce_capabilities();
+        cluster.introduce();
         cluster.run(Duration::from_secs(1));
         let members = [cluster.others(leader), vec![leader]].concat();
         members[healthy..].iter().for_each(|id| cluster.stall(*id, Task::Flush));

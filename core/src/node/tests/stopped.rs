@@ -14,7 +14,7 @@ fn start() -> (TestCluster, [MemberId; 3]) {
     let (mut cluster, leader, _) = configured(true, |config| {
         (config.etcd_encoder, config.catchup_entries, config.snapshot_count) = (encode, 2, 2);
     });
-    cluster.announce_capabilities();
+    cluster.introduce();
     let others = cluster.others(leader);
     (cluster, [leader, others[0], others[1]])
 }

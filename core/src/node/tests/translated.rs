@@ -4,7 +4,7 @@ use super::*;
 use crate::api::{AuthOp, Member as ClusterMember, Secret, V2Op};
 use crate::auth::Auth;
 use crate::backend::Table;
-use crate::command::{Command, CommandId, MemberChange, Op};
+use crate::command::{ClusterChange, Command, CommandId, MemberChange, Op};
 use crate::types::{Index, Term};
 
 use crate::node::{Replay, cluster_batch};
@@ -43,7 +43,7 @@ fn log() -> Vec<Op> {
     vec![
         member(1, false),
         publish(1, "a"),
-        Op::ClusterVersion("3.4.0".to_owned()),
+        Op::Cluster(ClusterChange::Version("3.4.0".to_owned())),
         user("ann"),
         member(2, true),
         v2(|path| V2Command::Set { path, dir: false, value: "v".into(), ttl: None, refresh: false }),

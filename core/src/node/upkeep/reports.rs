@@ -1,11 +1,10 @@
 //! Each follower reports on its storage to the leader, once per election timeout.
 //!
 //! The leader uses the reports to choose a successor, to schedule defragmentations and to clear the NOSPACE alarm.
-//! Nothing is stored, and a member of an older release simply has no report.
+//! Nothing is stored.
 
 use std::collections::BTreeMap;
 
-use crate::capability::Capability;
 use crate::node::peer_message::{Report, ReportId};
 use crate::node::peers::Peers;
 use crate::node::replica::Replica;
@@ -31,8 +30,7 @@ impl Reports {
             return false;
         }
         self.received.clear();
-        let is_due =
-            replica.now >= self.next_report && peers.supports(replica, replica.leader, Capability::Condition);
+        let is_due = replica.now >= self.next_report && peers.is_native(replica, replica.leader);
         if is_due {
             self.next_report = replica.now + replica.config.election_timeout();
             self.sent += 1;

@@ -21,9 +21,8 @@ use std::time::Duration;
 
 use crate::api::{AlarmAction, AlarmKind, AlarmMember, AuthOp};
 use crate::backend::Size;
-use crate::capability::Capability;
 use crate::cluster::quorum;
-use crate::command::{Command, CommandId, Op};
+use crate::command::{ClusterChange, Command, CommandId, Op};
 use crate::error::Error;
 use crate::identity::Change;
 use crate::node::Shortage;
@@ -269,11 +268,8 @@ impl Space {
         if replica.is_leader() {
             return self.quorum_shortage(replica, silence) == Shortage::None;
         }
-        // etcd and older releases would keep the alarm for ever. Such a leader raises its own alarm if it needs one.
-        let is_left_to_leader = match replica.state.is_in_transition() {
-            true => !peers.may_be_etcd(replica, replica.leader),
-            false => peers.supports(replica, replica.leader, Capability::Disarm),
-        };
+        // etcd would keep the alarm for ever. Such a leader raises its own alarm if it needs one.
+        let is_left_to_leader = !peers.may_be_etcd(replica, replica.leader);
         replica.follows() && !is_left_to_leader && !self.has_full_disk(replica, replica.id())
     }
 
@@ -305,11 +301,9 @@ fn refused_from(command: &Command) -> Option<Shortage> {
         op if op.stores_data() => Shortage::Reserve,
         Op::Publish { .. } => return None,
         // An identity can wait, and its repetitions would fill the log. A return gives the cluster a member with space.
-        Op::ClusterVersion(text) if let Some(change) = Change::decode(text) => match change {
-            Change::Return(_) => Shortage::Log,
-            _ => Shortage::Database,
-        },
-        Op::ClusterVersion(_) | Op::Alarm { action: AlarmAction::Activate, .. } if is_internal => {
+        Op::Cluster(ClusterChange::Identity(Change::Return(_))) => Shortage::Log,
+        Op::Cluster(ClusterChange::Identity(_)) => Shortage::Database,
+        Op::Cluster(_) | Op::Alarm { action: AlarmAction::Activate, .. } if is_internal => {
             return None;
         }
         // Readers need logins and leases, and operators need alarms and membership changes.

@@ -1,7 +1,6 @@
 //! Whose data a member has: the checks of each sender, the refusal of this member, and the commands that record identities.
 
 use crate::api::{AlarmAction, AlarmKind};
-use crate::capability::Capability;
 use crate::command::Op;
 use crate::identity::{DirectoryId, HistoryId};
 use crate::node::condition::{Limit, Log};
@@ -27,8 +26,7 @@ impl Node {
         match self.peers.identities.judge(&self.replica, from, stamp) {
             Sender::Uncounted if message.counts_sender() => return false,
             Sender::Trusted | Sender::Uncounted => {}
-            // Only a relayed probe shows that the peer behind a broken link runs an older release again.
-            Sender::Unproven => return message.introduces_release_without(Capability::Identity),
+            Sender::Unproven => return false,
             Sender::OtherName => {
                 self.record_other_name(from);
                 return false;
@@ -104,8 +102,8 @@ impl Node {
         if own.history.is_none() || !identities.has_shown_own_name(&self.replica, from) {
             return self.refuse(self.refusal_as_new(from, EVIDENCE));
         }
-        // An older release ignores returns, so it may know an outdated directory. It counts no message of this member either way.
-        if self.peer_supports(from, Capability::Return) {
+        // No member returns during a transition.
+        if self.is_native(from) {
             let detail = format!(
                 "member {from:x} knows this member with another data directory: it was replaced, or rolled back to an older copy"
             );
@@ -229,7 +227,7 @@ impl Node {
         let Some(change) = self.peers.identities.take_proposal(&self.replica, is_published) else { return };
         let duties = self.duties();
         if duties.propose && !duties.serve.has(Limit::NoWrites) {
-            self.propose_internal(Op::ClusterVersion(change.encode()));
+            self.propose_internal(change.into());
         }
     }
 

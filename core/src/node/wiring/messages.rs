@@ -1,7 +1,6 @@
 //! The messages and the connections of peers.
 
 use crate::caller::Caller;
-use crate::capability::Capability;
 use crate::node::condition::{Campaign, Health, Source, Vote};
 use crate::node::leadership::failover;
 use crate::node::older_peers::BLANK_MARK;
@@ -152,7 +151,7 @@ impl Node {
                 self.proposals.roll_calls.repeat();
                 let header = self.snapshots.send_to_follower(&self.replica, message);
                 self.send_state(to, &header);
-            } else if self.is_blank() && self.peer_supports(to, Capability::Blank) {
+            } else if self.is_blank() && self.is_native(to) {
                 self.send(to, &PeerMessage::RaftFromBlank(message));
             } else {
                 self.send(to, &PeerMessage::Raft(message));
@@ -167,7 +166,7 @@ impl Node {
     }
 
     fn handle_probe(&mut self, from: MemberId, via: Option<MemberId>, probe: &Probe) {
-        // The capabilities decide which paths the probe can open.
+        // The introduction decides which paths the probe can open.
         if probe.introduction.as_ref().is_some_and(|sender| self.peers.record_introduction(from, sender)) {
             self.resume_feature_requests();
         }

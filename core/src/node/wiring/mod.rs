@@ -202,9 +202,7 @@ impl Node {
                 self.resume_feature_requests();
             }
             Input::PeerRunsEtcd { peer } => self.peers.record_etcd(&self.replica, &mut self.outbox, peer),
-            Input::PeerCapabilities { peer, capabilities } => {
-                self.peers.record_capabilities(peer, capabilities);
-            }
+            Input::PeerIntroduced { peer } => self.peers.identities.introduce(peer),
             Input::PeerUnreachable { peer } => self.handle_link_failed(peer),
             Input::PeerLost { peer } => self.handle_link_lost(peer),
             Input::StrangerRefused { peer, history, is_stranded } => {

@@ -2,7 +2,6 @@
 
 use crate::api::Member;
 use crate::backend::Size;
-use crate::capability::Capability;
 use crate::command::CommandId;
 use crate::error::{Error, Fatal};
 use crate::node::condition::{Database, Limit, Log, Source, Vote};
@@ -18,7 +17,7 @@ impl Node {
     pub(super) fn send_state(&mut self, to: MemberId, header: &PeerMessage) {
         let view = self.outbox.pin(self.replica.state.pin());
         self.event(NodeEvent::SnapshotSending { to, index: self.replica.applied() });
-        let header = self.peers.identities.encode(&self.replica, to, header);
+        let header = self.peers.identities.encode(&self.replica, header);
         self.emit(Output::SendSnapshot { to, view, header });
     }
 
@@ -292,8 +291,7 @@ impl Node {
     /// Runs once per tick. Tells the peers not to choose this member as a leader, and not to finish the transition.
     pub(super) fn announce_stop(&mut self) {
         if self.duties().serve.has(Limit::Stopped) {
-            let peers: Vec<MemberId> =
-                self.peers.ids().filter(|peer| self.peer_supports(*peer, Capability::Stop)).collect();
+            let peers: Vec<MemberId> = self.peers.ids().filter(|peer| self.peers.runs_cairn(*peer)).collect();
             peers.into_iter().for_each(|peer| self.send(peer, &PeerMessage::Stopped));
         }
     }

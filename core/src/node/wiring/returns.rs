@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::capability::Capability;
 use crate::command::Op;
 use crate::identity::{Absence, Change, DirectoryId, Identity, Return};
 use crate::node::founding::Founding;
@@ -83,7 +82,7 @@ impl Node {
             && replica.is_voter()
             && !replica.consensus.is_only_voter()
             && !self.is_repairing()
-            && replica.config.capabilities.contains(&Capability::Return)
+            && replica.config.has_identities
     }
 
     /// Runs once per tick.
@@ -99,7 +98,7 @@ impl Node {
             self.event(NodeEvent::FoundersAwaited { names });
         }
         for peer in peers {
-            if self.peer_supports(peer, Capability::Return) {
+            if self.is_native(peer) {
                 self.send(peer, &Founding::question(&self.replica));
             }
         }
@@ -111,7 +110,7 @@ impl Node {
     }
 
     fn ask_for_return(&mut self, peer: MemberId) {
-        if self.peer_supports(peer, Capability::Return)
+        if self.is_native(peer)
             && let Some(question) = self.returns.question(&self.replica, peer)
         {
             self.send(peer, &question);
@@ -129,7 +128,7 @@ impl Node {
     /// Answers an absent peer. Any member that has applied the return can confirm it.
     pub(super) fn handle_return(&mut self, from: MemberId, absence: Absence, term: Term) {
         // Under repair, Raft does not have the real log.
-        if self.repair.is_some() || !self.peer_supports(from, Capability::Return) {
+        if self.repair.is_some() || !self.is_native(from) {
             return;
         }
         let state = &self.replica.state;
@@ -159,8 +158,6 @@ impl Node {
             && consensus.log().unapplied_return(member).is_none()
             // The first cluster version would otherwise be this command.
             && cluster.version().is_some()
-            // An older release would count the member's earlier volume, and not its new one.
-            && !self.peers.any_skips_returns()
     }
 
     /// Appends a trial entry first. A return that cannot commit would keep this leader from counting a volume that was only
@@ -174,7 +171,7 @@ impl Node {
                 let bound = self.replica.state.lineage().directory(member);
                 let directory = bound.unwrap_or(DirectoryId::inherited(member)).successor();
                 let change = Change::Return(Return { member, directory, absence });
-                if self.append_internal(Op::ClusterVersion(change.encode())) {
+                if self.append_internal(change.into()) {
                     self.replica.consensus.forget_progress(member);
                 }
             }

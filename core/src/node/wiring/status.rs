@@ -1,7 +1,6 @@
 //! What a node tells about itself: its condition, its status, and the invariants that hold after every drain.
 
 use crate::api::{AlarmKind, AlarmMember, StatusResponse};
-use crate::capability::Capability;
 use crate::error::Error;
 use crate::feature::Feature;
 use crate::node::condition::{Condition, Database, Duties, Limit, Log, Referral, Step};
@@ -105,9 +104,8 @@ impl Node {
         self.replica.state.uses(feature)
     }
 
-    /// Returns whether both this member and the peer have a capability.
-    pub fn peer_supports(&self, peer: MemberId, capability: Capability) -> bool {
-        self.peers.supports(&self.replica, peer, capability)
+    pub(super) fn is_native(&self, peer: MemberId) -> bool {
+        self.peers.is_native(&self.replica, peer)
     }
 
     /// Returns whether an automatic defragmentation is in progress on this member.
@@ -180,7 +178,6 @@ impl Node {
             features: self.replica.state.features().collect(),
             members: self.replica.state.members(),
             knows_all_members: self.knows_all_members(),
-            has_older_peers: self.peers.has_older(&self.replica),
             identity: self.peers.identities.own(&self.replica),
             ancestors: self.replica.state.annals().ancestors.clone(),
             is_absent: self.returns.is_absent(),

@@ -2,13 +2,12 @@
 
 use crate::api::{AlarmAction, AlarmKind, AlarmMember, ResponseBody};
 use crate::backend::Size;
-use crate::capability::Capability;
 use crate::command::Op;
 use crate::error::Error;
 use crate::node::condition::Database;
 use crate::node::job::Work;
 use crate::node::peer_message::{DefragState, PeerMessage, Report, ReportId};
-use crate::node::requests::{Wait, forward};
+use crate::node::requests::Wait;
 use crate::node::upkeep::{Task, Turn};
 use crate::node::{Node, NodeEvent, Output, Shortage};
 use crate::types::MemberId;
@@ -277,14 +276,8 @@ impl Node {
     }
 
     fn send_shortage(&mut self, shortage: Shortage) {
-        if self.replica.is_leader() {
-            return;
-        }
-        if self.peers.supports(&self.replica, self.replica.leader, Capability::Space) {
+        if !self.replica.is_leader() && self.is_native(self.replica.leader) {
             self.send(self.replica.leader, &PeerMessage::Shortage(shortage));
-        } else if shortage != Shortage::None {
-            let id = self.proposals.next_internal();
-            self.send(self.replica.leader, &forward::full_disk_report(&self.replica, id));
         }
     }
 

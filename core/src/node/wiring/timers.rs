@@ -2,7 +2,6 @@
 //!
 //! Spurious wakeups are harmless, because every deadline is compared with the time of the input.
 
-use crate::capability::Capability;
 use crate::command::Op;
 use crate::node::condition::{Campaign, Limit};
 use crate::node::peer_message::PeerMessage;
@@ -169,8 +168,7 @@ impl Node {
         if let Some(vitals) =
             self.leadership.comparison.report(&self.replica, self.condition(), is_disk_waiting)
         {
-            let peers: Vec<MemberId> =
-                self.peers.ids().filter(|peer| self.peer_supports(*peer, Capability::Progress)).collect();
+            let peers: Vec<MemberId> = self.peers.ids().filter(|peer| self.peers.runs_cairn(*peer)).collect();
             peers.into_iter().for_each(|peer| self.send(peer, &PeerMessage::Vitals(vitals)));
         }
     }
@@ -267,8 +265,7 @@ impl Node {
     pub(super) fn announce_graces(&mut self, candidate: Option<MemberId>) {
         let Some(message) = self.leases.graces.announcement(&self.replica) else { return };
         let peers = self.peers.ids().filter(|peer| self.replica.is_leader() || Some(*peer) == candidate);
-        let peers: Vec<MemberId> =
-            peers.filter(|peer| self.peer_supports(*peer, Capability::Grace)).collect();
+        let peers: Vec<MemberId> = peers.filter(|peer| self.is_native(*peer)).collect();
         peers.into_iter().for_each(|peer| self.send(peer, &message));
     }
 }

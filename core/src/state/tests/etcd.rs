@@ -16,7 +16,7 @@ impl Site {
         let (state, backend) = bootstrapped();
         let origin = EtcdOrigin { release: EtcdRelease::parse(version), is_proposed_by_etcd: true };
         let mut site = Self { state, backend, origin };
-        site.root(Op::ClusterVersion(version.to_owned()));
+        site.root(Op::Cluster(ClusterChange::Version(version.to_owned())));
         for name in ["root", "ann"].map(String::from) {
             site.root(Op::Auth(AuthOp::UserAdd { name: name.clone(), password: Some(Secret::default()) }));
             site.root(Op::Auth(AuthOp::RoleAdd { name: name.clone() }));

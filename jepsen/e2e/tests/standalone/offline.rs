@@ -450,31 +450,3 @@ fn a_lost_root_password_is_reset_on_all_members() {
         wait_until("the later password works", || try_ctl(&urls[0], "--user=root:later get key").is_ok());
     }
 }
-
-#[test]
-fn a_directory_is_prepared_for_a_downgrade_only_while_it_is_intact_and_unused() {
-    let mut cluster = Side::Cairn.start(1, &[]);
-    let url = cluster.client_url(0);
-    let data = cluster.data_dir(0);
-    let prepare = || run(Tool::Cairnctl.command("downgrade prepare --data-dir").arg(&data));
-    let names = |directory: &str| {
-        let files = std::fs::read_dir(data.join("member").join(directory)).unwrap();
-        let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
-        Vec::from_iter(names.filter(|name| !name.ends_with(".spare")))
-    };
-    try_ctl(&url, "put key in-the-gap").unwrap();
-    assert!(prepare().stderr.contains("in use by another process"));
-    let member = &mut cluster.members[0];
-    member.terminate().unwrap();
-    lose_log_block(member, "in-the-gap");
-    assert!(prepare().stderr.contains("let it finish the repair") && names("wal").len() == 3);
-
-    member.start().unwrap();
-    member.kill();
-    prepare().into_result().unwrap();
-    // Release 0.1.0 knows only these files. A new kind of file needs a rule in "Changing a format".
-    assert_eq!(names("snap"), ["db"]);
-    assert!(matches!(&names("wal")[..], [only] if only.ends_with(".wal")), "{:?}", names("wal"));
-    member.start().unwrap();
-    assert_eq!(try_ctl(&url, "get key").unwrap(), "key\nin-the-gap\n");
-}

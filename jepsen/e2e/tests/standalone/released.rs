@@ -21,7 +21,7 @@ use cairn_harness::{Member, Ports, programs};
 /// Every kind of command that release 0.1.0 writes.
 const KINDS: [&str; 14] = [
     "Alarm",
-    "ClusterVersion",
+    "Cluster",
     "Compact",
     "DeleteRange",
     "LeaseCheckpoint",

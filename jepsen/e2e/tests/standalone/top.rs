@@ -316,7 +316,7 @@ fn bad_requests_get_clear_errors() {
     }
     // Like etcd's client port, the peer port does not have the route.
     let error = try_ctl(&cluster.members[0].peer_url(), "top").unwrap_err();
-    assert!(error.contains("needs a member that runs Cairn 0.4.0"), "{error}");
+    assert!(error.contains("needs a member that runs Cairn"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

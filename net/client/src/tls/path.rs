@@ -7,7 +7,7 @@
 //! Invariants: every certificate in the bundle is a trust anchor. A chain is accepted only if AWS-LC has validated a
 //! whole path, the anchor's dates and constraints included.
 
-use cairn_x509::{Error, Link};
+use cairn_platform::x509::{Error, Link};
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{ParsedExtension, X509Certificate};
 
@@ -61,7 +61,7 @@ impl<'a> Search<'a> {
                     return false;
                 }
                 if path.iter().any(|link| is_same_entity(link, issuer))
-                    || !cairn_x509::is_signed_by(child.as_raw(), issuer.as_raw())
+                    || !cairn_platform::x509::is_signed_by(child.as_raw(), issuer.as_raw())
                 {
                     continue;
                 }
@@ -118,7 +118,7 @@ fn validate(path: &[&X509Certificate<'_>], role: Role, now: i64) -> Result<(), F
         links
             .push(Link { der: certificate.as_raw(), extensions: profile::enforced_extensions(path, index)? });
     }
-    cairn_x509::validate(&links, now).map_err(|error| match error {
+    cairn_platform::x509::validate(&links, now).map_err(|error| match error {
         Error::Malformed => Fault::Malformed,
         Error::Expired(at) => Fault::Expired { now, not_after: path[at].validity().not_after.timestamp() },
         Error::NotYetValid(at) => {

@@ -223,11 +223,11 @@ impl PassedCalls {
                 let mut part = Vec::with_capacity(FRAME_BYTES);
                 file.by_ref().take(FRAME_BYTES as u64).read_to_end(&mut part).ok()?;
                 part_sender.blocking_send(Bytes::from(part)).ok()?;
-                cairn_background::pause();
+                cairn_platform::background::pause();
             }
             Some(())
         };
-        cairn_background::spawn("snapshot-send", move || _ = read()).ok()?;
+        cairn_platform::background::spawn("snapshot-send", move || _ = read()).ok()?;
         let head = Answer::Export { response: Box::new(response), bytes: size.await.ok()? };
         exchange.send_parts(head, ReceiverStream::new(parts)).await
     }

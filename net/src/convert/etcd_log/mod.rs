@@ -18,7 +18,7 @@ use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::{AlarmAction, AlarmKind, AuthOp, Member, Secret, V2Op};
 use cairn_core::bolt::rows::decode_member;
 use cairn_core::caller::Caller;
-use cairn_core::command::{Command, CommandId, MemberChange, Op};
+use cairn_core::command::{ClusterChange, Command, CommandId, MemberChange, Op};
 use cairn_core::etcd_release::{EtcdOrigin, EtcdRelease};
 use cairn_core::types::{Index, MemberId, Term};
 use cairn_core::v2::import::{read_attributes, translate_path};
@@ -213,7 +213,7 @@ fn other_op(purpose: Purpose, number: u64, request: &Message<'_>) -> Option<Op> 
             prefix: Secret(request.text(3)),
             checked: u64::MAX,
         }),
-        (1300, _) => Op::ClusterVersion(request.text(1)),
+        (1300, _) => Op::Cluster(ClusterChange::Version(request.text(1))),
         (1301, _) => {
             // etcd stores the attributes as JSON, which replaces invalid bytes.
             let (attributes, text) =
@@ -235,7 +235,9 @@ fn v2_request(request: pb::V2Request) -> Result<Option<Op>, String> {
                 let (name, client_urls) = read_attributes(&String::from_utf8_lossy(&request.val))?;
                 Some(Op::Publish { member: MemberId(member), name, client_urls })
             }
-            _ => Some(Op::ClusterVersion(String::from_utf8_lossy(&request.val).into_owned())),
+            _ => {
+                Some(Op::Cluster(ClusterChange::Version(String::from_utf8_lossy(&request.val).into_owned())))
+            }
         });
     }
     if request.method == "SYNC" {

@@ -128,7 +128,7 @@ fn v2_requests_are_translated() {
     assert_eq!(v2(attributes), Some(publish));
     assert_eq!(
         v2(pb::V2Request { val: "3.4.0".into(), ..put("/0/version") }),
-        Some(Op::ClusterVersion("3.4.0".into()))
+        Some(Op::Cluster(cairn_core::command::ClusterChange::Version("3.4.0".into())))
     );
     let sync = pb::V2Request { method: "SYNC".to_owned(), time: 6, ..Default::default() };
     assert_eq!(v2(sync), Some(Op::V2(V2Op { command: V2Command::Expire { max: u32::MAX }, now: 6 })));

@@ -212,7 +212,7 @@ impl Link {
         let mut request = route::routed(&self.config, self.id, ());
         route::add_urls(&mut request, &self.own_urls.read().unwrap_or_else(PoisonError::into_inner));
         route::add_state(request.metadata_mut(), self.events.has_native_state());
-        route::add_capabilities(request.metadata_mut());
+        route::add_protocol(request.metadata_mut());
         route::add_history(request.metadata_mut(), self.events.history());
         route::add_cluster_of_flags(request.metadata_mut(), self.events.cluster_of_flags(self.id));
         if self.events.is_stranded(self.id) {
@@ -227,11 +227,13 @@ impl Link {
             route.insert(ticket::FIELD, self.tickets.issue(self.id, &path.url));
         }
         let opened = Session::open(&path.config, &path.url, route, lanes).await;
+        let opened =
+            opened.and_then(|session| route::check_protocol(self.id, &session.response).map(|()| session));
         if !path.is_borrowed {
             self.report_dial(&path.url, opened.as_ref().err());
         }
         let session = opened?;
-        self.events.capabilities(self.id, route::capabilities(&session.response));
+        self.events.introduced(self.id);
         Ok(session)
     }
 
@@ -263,7 +265,7 @@ impl Link {
             "remote-peer-id" = format!("{:x}", self.id),
             "established TCP streaming connection with remote peer"
         );
-        let lends = !path.is_borrowed && session.response.contains_key(route::CAN_BORROW);
+        let lends = !path.is_borrowed;
         let lending =
             lending::lend(&self.config, &self.contacts, &*self.events, self.id, &path.url, &self.lent);
         let mut lending = Box::pin(lending);

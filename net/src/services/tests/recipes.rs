@@ -139,10 +139,10 @@ async fn a_referred_waiter_that_does_not_return_does_not_take_the_lock() {
 }
 
 #[tokio::test]
-async fn a_cleanup_spares_a_lock_that_an_older_peer_may_have_granted() {
-    for (has_older_peers, keys) in [(false, &[][..]), (true, &["l/4e"])] {
+async fn a_cleanup_spares_a_lock_that_etcd_may_have_granted() {
+    for (is_in_transition, keys) in [(false, &[][..]), (true, &["l/4e"])] {
         let served = with_leases().await;
-        served.status.send_modify(|status| status.has_older_peers = has_older_peers);
+        served.status.send_modify(|status| status.is_in_transition = is_in_transition);
         let waiter = start_waiter(&served).await;
         // The call misses the release, as at a paused member.
         served.member.state.lock().unwrap().watchers.clear();

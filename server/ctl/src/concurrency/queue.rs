@@ -1,6 +1,6 @@
 //! Waits in the queue of a lock or an election, whose keys are those of the services and of etcd's client.
 //!
-//! A call of the services cannot be repeated safely at etcd, or at Cairn before 0.4.0: a member deletes the key of an
+//! A call of the services cannot be repeated safely at etcd: a member deletes the key of an
 //! abandoned call, even if the repeated call holds the lock by then.
 //!
 //! Invariant: every request here may be repeated or arrive late. Only the end of the lease deletes the key.

@@ -1,4 +1,4 @@
-//! Derives a member's report from scrapes of its metrics, for etcd, for older releases, and for callers that cannot log in.
+//! Derives a member's report from scrapes of its metrics, for etcd, and for callers that cannot log in.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -105,11 +105,7 @@ impl Scrape {
     }
 
     fn source(&self) -> Source {
-        match (self.value("cairn_network_foreign_peers"), self.value("cairn_leases")) {
-            (Some(_), _) => Source::Metrics,
-            (None, Some(_)) => Source::OlderMetrics,
-            (None, None) => Source::EtcdMetrics,
-        }
+        if self.value("cairn_leases").is_some() { Source::Metrics } else { Source::EtcdMetrics }
     }
 
     fn sample(&self, start: Instant) -> Sample {
@@ -181,7 +177,7 @@ fn resources(scrapes: &[Scrape], last: &Scrape) -> Vec<cairn_diagnosis::Resource
     last.series("cairn_resource_used").map(of).collect()
 }
 
-/// Adds what the scrapes show to the `known` report, which is that of an older release or comes from the status.
+/// Adds what the scrapes show to the `known` report, which comes from the status.
 pub(super) fn complete(known: Option<Report>, scrapes: &[Scrape], now: u64) -> Option<Report> {
     let Some((first, last)) = scrapes.first().zip(scrapes.last()) else { return known };
     let known = known.unwrap_or_default();

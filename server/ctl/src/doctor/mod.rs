@@ -1,6 +1,6 @@
 //! `doctor`, which prints the diagnosis of a cluster.
 //!
-//! `visit` asks one URL, `metrics` derives a report from what etcd and older releases export, and `survey` combines the
+//! `visit` asks one URL, `metrics` derives a report from what etcd exports, and `survey` combines the
 //! answers as far as `agreement` allows. `commands` adds the connection flags to the printed commands. The rules are in `cairn_diagnosis`.
 //!
 //! Invariant: the command needs no quorum, and sends credentials only to the operator's endpoints.

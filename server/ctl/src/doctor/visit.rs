@@ -16,8 +16,6 @@ use super::metrics::{self, Scrape};
 use crate::access::{Access, Failure};
 use crate::login::Credentials;
 
-/// Where releases before 0.4.0 describe their cluster.
-const PAGE_PATH: &str = "/ui/api/status";
 /// The number of scrapes after the first one, and the pause before each.
 const FURTHER_SCRAPES: usize = 3;
 const SCRAPE_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,8 +30,9 @@ impl Access<'_> {
         Scrape::parse(&String::from_utf8_lossy(&page)).ok_or(Failure::Unsupported)
     }
 
-    async fn description(self, url: &str, path: &str) -> Result<Cluster, Failure> {
-        let body: Value = serde_json::from_slice(&self.get(url, path).await?).unwrap_or_default();
+    async fn description(self, url: &str) -> Result<Cluster, Failure> {
+        let body: Value =
+            serde_json::from_slice(&self.get(url, cairn_diagnosis::PATH).await?).unwrap_or_default();
         serde_json::from_value(body["cluster"].clone()).map_err(|_| Failure::Unsupported)
     }
 }
@@ -116,11 +115,7 @@ impl Visit {
     }
 
     async fn ask(&mut self, access: Access<'_>) -> Result<(), Failure> {
-        let mut described = access.description(&self.url, cairn_diagnosis::PATH).await;
-        if matches!(described, Err(Failure::Unsupported)) {
-            let anonymous = Access { credentials: None, ..access };
-            described = anonymous.description(&self.url, PAGE_PATH).await.or(described);
-        }
+        let described = access.description(&self.url).await;
         // A starting member lets the gRPC call wait, and that timeout must not hide a refused handshake.
         if let Err(Failure::Transport(why)) = &described
             && ["tls: ", "x509: "].iter().any(|prefix| why.contains(prefix))

@@ -104,11 +104,6 @@ impl Target {
                 (Code::Unimplemented, _) => {
                     format!("the target is not a Cairn cluster that supports migration: {text}")
                 }
-                // Release 0.1.1 does not know the `Switch` step, and has no error code for that.
-                (_, Error::Other(message)) if message == "the command has no step" => {
-                    "the target runs a version of Cairn that cannot switch safely: upgrade its members"
-                        .to_owned()
-                }
                 (_, Error::UserEmpty) => format!("{text}: the target needs --to-user"),
                 _ => text,
             })

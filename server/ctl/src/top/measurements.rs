@@ -34,8 +34,8 @@ pub(crate) async fn add_measurements(client: &Client, cluster: &mut Cluster) -> 
     if let Ok(report) = endpoints.fetch(query).await {
         cluster.holders = Deserialize::deserialize(&report["rows"]).unwrap_or_default();
     }
-    // Only the alarm is worth a scan, because only its finding prints an irreversible command. A member of release
-    // 0.4.0 does not scan by itself, and a later one does not wait for a long scan.
+    // Only the alarm is worth a scan, because only its finding prints an irreversible command. A member does not
+    // wait for a long scan.
     if cluster.space.is_none() && findings.iter().any(|finding| finding.kind == Kind::NoSpace) {
         let scan = endpoints.fetch(Query { view: SPACE, rows_max: 1, ..query });
         if let Ok(Ok(report)) = tokio::time::timeout(timeout.max(SCAN_TIMEOUT), scan).await {

@@ -24,10 +24,7 @@ pub(super) fn notes(report: &Value) -> Vec<String> {
         }
         Some("space") => {
             notes.push(describe_space(report));
-            // Release 0.4.0 does not say.
-            if report["seconds"].is_number() {
-                notes.push(format!("The clients are the writers of the last {period} at {coverage}."));
-            }
+            notes.push(format!("The clients are the writers of the last {period} at {coverage}."));
         }
         _ => {
             let rate = total("requests") as f64 / seconds(report);

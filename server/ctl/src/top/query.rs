@@ -105,8 +105,7 @@ fn explain(failures: &[(&str, Failure)]) -> CtlError {
     let reason = |(url, failure): &(&str, Failure)| {
         let text = match failure {
             Failure::Unsupported => format!(
-                "{url} does not count requests: it is etcd, a gRPC proxy or an older Cairn; top needs a member that runs \
-                 Cairn 0.4.0 or later"
+                "{url} does not count requests: it is etcd or a gRPC proxy; top needs a member that runs Cairn"
             ),
             Failure::Refused(Error::UserEmpty | Error::UserNotFound | Error::PermissionDenied) => {
                 format!("{url}: {failure}; top needs a user with the role root, such as --user root")

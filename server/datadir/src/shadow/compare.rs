@@ -191,7 +191,7 @@ fn compare_leases(ours: &Window, source: &Source<'_>, result: &mut Comparison) -
     let (mut our_next, mut their_next) = (read_ours()?, read_theirs()?);
     let first = |ids: [Option<LeaseId>; 2]| ids.into_iter().flatten().min_by_key(|id| Lease::key(*id));
     while let Some(id) = first([our_next.map(|lease| lease.id), their_next.map(|lease| lease.id)]) {
-        cairn_background::pause();
+        cairn_platform::background::pause();
         let after = our_next.filter(|lease| lease.id == id).map(|lease| lease.ttl);
         let theirs = their_next.filter(|lease| lease.id == id).map(|lease| lease.ttl);
         if after.is_some() {

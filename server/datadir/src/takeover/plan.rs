@@ -15,7 +15,7 @@ use bytes::Bytes;
 use cairn_core::api::AlarmMember;
 use cairn_core::bolt::rows;
 use cairn_core::cluster::Cluster;
-use cairn_core::command::{Command, MemberChange, Op};
+use cairn_core::command::{ClusterChange, Command, MemberChange, Op};
 use cairn_core::node::Replay;
 use cairn_core::types::Index;
 use cairn_core::v2::import as v2_import;
@@ -91,14 +91,12 @@ impl Plan {
                 // A change that fails here fails in the same way when it is applied.
                 let _ = latest.apply(change);
             }
-            if let Some(Op::ClusterVersion(version)) = &op {
+            if let Some(Op::Cluster(ClusterChange::Version(version))) = &op {
                 latest_version = Some(version.clone());
             }
             // etcd 3.4 does not store its consistent index for these entries.
-            let outside_database = matches!(
-                op,
-                None | Some(Op::Member(_) | Op::Publish { .. } | Op::ClusterVersion(_) | Op::V2(_))
-            );
+            let outside_database =
+                matches!(op, None | Some(Op::Member(_) | Op::Publish { .. } | Op::Cluster(_) | Op::V2(_)));
             if outside_database && index == start.index + 1 && index <= commit {
                 op.map_or(Ok(()), |op| replay.apply(&op))?;
                 start = position(&source, &commands.log, &replay.cluster, index)?;

@@ -81,7 +81,7 @@ fn endpoints(cluster: &Cluster) -> Vec<Finding> {
             .advice(cause.map_or(
                 "Check that the member runs, and check --endpoints, its scheme, --cacert, --cert and --key. A member \
                  whose connections have reached the limit on open files is silent too, and its log names the client \
-                 that holds most of them. etcd and Cairn 0.4.0 answer only at their --listen-metrics-urls until they \
+                 that holds most of them. Members of etcd answer only at their --listen-metrics-urls until they \
                  have found a quorum.",
                 |cause| cause.advice,
             ));

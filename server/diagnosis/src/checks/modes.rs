@@ -158,7 +158,7 @@ fn of_lost_data(name: &str) -> Finding {
         .evidence("The member's data directory was empty, or an older copy. The member does not vote.")
         .advice(
             "If its volume is only not mounted, mount it. Otherwise the member heals itself once a quorum of the other \
-             voters runs and can connect to its peer URL, and no member runs a release before 0.5.0. If that quorum has lost \
+             voters runs and can connect to its peer URL. If that quorum has lost \
              its data too, stop all members, and use cairnctl recover on those that have data.",
         )
         .command(AGAIN)

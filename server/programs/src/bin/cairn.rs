@@ -5,6 +5,6 @@ use std::process::ExitCode;
 use cairn_allocator as _;
 
 fn main() -> ExitCode {
-    cairn_nss::use_builtin_sources();
+    cairn_platform::nss::use_builtin_sources();
     cairn_server::cli::main()
 }

@@ -35,7 +35,7 @@ pub(super) fn compare(view: &StoreView, source: &Source<'_>, result: &mut Compar
     let (ours, compacted) = (Readable::new(view), view.compact_revision());
     let mut rows = source.rows("key")?;
     let mut read = || -> Result<Option<Row>, Fatal> {
-        cairn_background::pause();
+        cairn_platform::background::pause();
         let Some((key, value)) = rows.next().transpose()? else { return Ok(None) };
         let (at, is_deletion) =
             rows::parse_revision_key(&key).ok_or_else(|| source.damaged("a key has an invalid revision"))?;

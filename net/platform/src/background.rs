@@ -68,7 +68,7 @@ pub fn cpu_time() -> Duration {
 
 fn sleep_briefly() {
     if !SLACK_REDUCED.replace(true)
-        && let Err(error) = cairn_platform::reduce_timer_slack()
+        && let Err(error) = crate::reduce_timer_slack()
     {
         tracing::debug!(%error, "cannot reduce the timer slack of a background thread");
     }

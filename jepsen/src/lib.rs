@@ -4,7 +4,7 @@
 //! clients' history. It uses only a server's sockets, signals and files, so most scenarios run against both Cairn
 //! and etcd.
 //!
-//! - [`scenario`] has one type per scenario, such as [`scenario::KillLeader`]. Its fields are the scenario's flags.
+//! - [`scenario`] has one type per scenario, such as [`scenario::Single`]. Its fields are the scenario's flags.
 //! - [`workload`] runs the clients, records every operation through [`endpoint`] and [`wire`], and checks the history.
 //! - [`control`] starts and kills members and records these events.
 //! - [`testbed`] is a cluster with partitions, pauses and disk faults.

@@ -8,70 +8,33 @@ mod support;
 use std::path::Path;
 
 use cairn_harness::{Cluster, TIMEOUT};
-use cairn_jepsen::scenario::{
-    BitFlips, Check, CorruptLog, Environment, ForceNew, GrowShrink, KillLeader, KillSingle, Leasing, Upgrade,
-    Watchers, WipedDisk,
-};
+use cairn_jepsen::scenario::{Check, Environment, Leasing, Single, Upgrade, Watchers};
 use cairn_jepsen::workload::{Plan, WRITER_PREFIX, Workloads};
+use clap::Parser as _;
 
 use self::support::{TIMEOUT_MS, binary, check_running_cluster, passes};
 
-#[tokio::test(flavor = "multi_thread")]
-async fn killing_the_leader_loses_no_writes() {
-    let scenario =
-        KillLeader { kills: 3, writers: 16, resume_ms: TIMEOUT_MS, between: 300, seed: 1, proxy: None };
-    passes(scenario.run(&binary()).await);
+/// Defines a test for each command line of `single`.
+macro_rules! single {
+    ($($name:ident: $arguments:literal,)*) => {$(
+        #[tokio::test(flavor = "multi_thread")]
+        async fn $name() {
+            let line = format!("single {} --limit-ms {TIMEOUT_MS}", $arguments);
+            passes(Single::parse_from(line.split(' ')).run(&binary()).await);
+        }
+    )*};
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn killing_the_leader_behind_a_proxy_loses_no_writes() {
-    for (seed, proxy) in [(7, "grpc-proxy"), (8, "gateway")] {
-        let proxy = Some(proxy.to_owned());
-        let scenario = KillLeader { kills: 3, writers: 8, resume_ms: TIMEOUT_MS, between: 200, seed, proxy };
-        passes(scenario.run(&binary()).await);
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn killing_a_single_member_loses_no_writes() {
-    let scenario = KillSingle {
-        kills: 15,
-        writers: 16,
-        restart_ms: TIMEOUT_MS,
-        between: 400,
-        snapshot_count: 500,
-        seed: 4,
-    };
-    passes(scenario.run(&binary()).await);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_member_with_a_wiped_disk_rejoins() {
-    let scenario = WipedDisk { rounds: 2, writers: 8, between: 1_000, snapshot_count: 200, seed: 2 };
-    passes(scenario.run(&binary()).await);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_forced_new_cluster_keeps_all_writes_and_grows() {
-    let scenario = ForceNew { writers: 8, between: 500, seed: 5 };
-    passes(scenario.run(&binary()).await);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_grows_and_shrinks_under_load() {
-    let scenario = GrowShrink { writers: 8, between: 100, seed: 3 };
-    passes(scenario.run(&binary()).await);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_corrupt_log_is_repaired_from_other_members() {
-    let scenario = CorruptLog { rounds: 3, writers: 8, between: 400, seed: 6 };
-    passes(scenario.run(&binary()).await);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_corrupt_database_is_repaired_from_other_members() {
-    passes(BitFlips { flips: 4, writers: 4, between: 10, seed: 10 }.run(&binary()).await);
+single! {
+    killing_the_leader_loses_no_writes: "kill-leader --rounds 3 --writers 16 --between 300",
+    killing_the_leader_behind_a_proxy_loses_no_writes: "kill-leader --rounds 3 --writers 8 --between 200 --seed 7 --proxy grpc-proxy",
+    killing_the_leader_behind_a_gateway_loses_no_writes: "kill-leader --rounds 3 --writers 8 --between 200 --seed 8 --proxy gateway",
+    killing_a_single_member_loses_no_writes: "kill-single --rounds 15",
+    a_member_with_a_wiped_disk_rejoins: "wiped-disk --rounds 2 --between 1000",
+    a_forced_new_cluster_keeps_all_writes_and_grows: "force-new --between 500",
+    a_cluster_grows_and_shrinks_under_load: "grow-shrink --between 100",
+    a_corrupt_log_is_repaired_from_other_members: "corrupt-log --rounds 3 --between 400",
+    a_corrupt_database_is_repaired_from_other_members: "bit-flips --rounds 4 --between 10",
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -12,9 +12,8 @@ use cairn_harness::figures::Figures;
 use cairn_harness::{Binary, Error, Result};
 use cairn_jepsen::report;
 use cairn_jepsen::scenario::{
-    Accidents, BitFlips, BlockDamage, CheckFile, CorruptLog, CountEvents, Environment, ForceNew, GrowShrink,
-    HalfFailures, KillLeader, KillSingle, Leasing, Mixed, OddRequests, Parity, Running, SickMember,
-    Transition, Upgrade, Verdicts, Watchers, WipedDisk,
+    Accidents, BlockDamage, CheckFile, CountEvents, Environment, HalfFailures, Leasing, Mixed, OddRequests,
+    Parity, Running, SickMember, Single, Transition, Upgrade, Verdicts, Watchers,
 };
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -35,22 +34,10 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Repeatedly kill the leader of three members under load
-    KillLeader(KillLeader),
-    /// Wipe a member's disk and add the member again
-    WipedDisk(WipedDisk),
-    /// Lose two of three members, restart the third with --force-new-cluster and grow the cluster again
-    ForceNew(ForceNew),
-    /// Resize the cluster from 1 to 3, 5 and back to 3 members under load
-    GrowShrink(GrowShrink),
-    /// Repeatedly kill a single-member cluster under load
-    KillSingle(KillSingle),
+    /// Inject one kind of fault under load
+    Single(Single),
     /// Kill leasing gRPC proxies of Cairn and etcd under load
     Leasing(Leasing),
-    /// Corrupt a follower's log and check that the other members repair it (Cairn only)
-    CorruptLog(CorruptLog),
-    /// Flip bits in one member's database and check that the member repairs it (Cairn only)
-    BitFlips(BitFlips),
     /// Damage every block of a small member's files in every way that a device does (Cairn only, needs root)
     BlockDamage(BlockDamage),
     /// Reproduce the manual's table of accidents, for Cairn and optionally for etcd (needs root)
@@ -148,14 +135,8 @@ async fn run(command: Command, report: &Path) -> Result<Figures> {
     let binary = Binary::under_test()?;
     println!("binary: {} ({})", binary.path.display(), binary.label());
     match command {
-        Command::KillLeader(scenario) => scenario.run(&binary).await,
-        Command::WipedDisk(scenario) => scenario.run(&binary).await,
-        Command::ForceNew(scenario) => scenario.run(&binary).await,
-        Command::GrowShrink(scenario) => scenario.run(&binary).await,
-        Command::KillSingle(scenario) => scenario.run(&binary).await,
+        Command::Single(scenario) => scenario.run(&binary).await,
         Command::Leasing(scenario) => scenario.run(&binary).await,
-        Command::CorruptLog(scenario) => scenario.run(&binary).await,
-        Command::BitFlips(scenario) => scenario.run(&binary).await,
         Command::BlockDamage(scenario) => scenario.run(&binary).await,
         Command::Accidents(scenario) => scenario.run(&binary).await,
         Command::Upgrade(scenario) => scenario.run(&binary).await,

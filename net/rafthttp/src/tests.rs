@@ -208,6 +208,7 @@ fn operations() -> Vec<Op> {
         Op::Alarm { action: AlarmAction::Activate, member_id: MemberId(5), alarm: AlarmKind::NoSpace },
         Op::Publish { member: MemberId(5), name: name(), client_urls: vec!["http://c:1".into()] },
     ];
+    let others = others.into_iter().chain(cairn_core::node::Confirmation::MARKS);
     auth.map(Op::Auth).into_iter().chain(members.map(Op::Member)).chain(others).collect()
 }
 

@@ -35,6 +35,9 @@ const ROLL_CALL_TIMEOUTS: u32 = 3;
 pub struct Confirmation(Option<LogStart>);
 
 impl Confirmation {
+    /// The entries of a roll call. They must survive the translation to etcd's format and back.
+    pub const MARKS: [Op; 2] = [CALL, DISMISSAL];
+
     /// Reads a log whose entries are committed up to `commit`.
     pub fn of(entries: &[LogEntry], commit: Index) -> Self {
         let mut confirmation = Self::default();

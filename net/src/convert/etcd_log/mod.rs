@@ -20,6 +20,7 @@ use cairn_core::bolt::rows::decode_member;
 use cairn_core::caller::Caller;
 use cairn_core::command::{ClusterChange, Command, CommandId, MemberChange, Op};
 use cairn_core::etcd_release::{EtcdOrigin, EtcdRelease};
+use cairn_core::node::Confirmation;
 use cairn_core::types::{Index, MemberId, Term};
 use cairn_core::v2::import::{read_attributes, translate_path};
 use cairn_core::v2::{Command as V2Command, Expected};
@@ -196,13 +197,15 @@ fn other_op(purpose: Purpose, number: u64, request: &Message<'_>) -> Option<Op> 
         (10, _) => {
             let has_none = matches!(purpose, Purpose::Transition { release: Some(it), .. } if it.raises_untyped_alarms());
             let action = match (request.int(1), request.int(3)) {
+                (0, _) => AlarmAction::Get,
                 (1, 0) if !has_none => return None,
                 (1, _) => AlarmAction::Activate,
                 (2, _) => AlarmAction::Deactivate,
                 _ => return None,
             };
             let member_id = MemberId(request.int(2).cast_unsigned());
-            Op::Alarm { action, member_id, alarm: AlarmKind::of_number(request.int(3)) }
+            let op = Op::Alarm { action, member_id, alarm: AlarmKind::of_number(request.int(3)) };
+            (action != AlarmAction::Get || Confirmation::MARKS.contains(&op)).then_some(op)?
         }
         (11, _) => {
             Op::LeaseCheckpoint(request.messages(1).map(|lease| (lease.int(1), lease.int(2))).collect())

@@ -12,6 +12,7 @@ use cairn_core::types::{EventKind, LeaseId};
 use cairn_guest::{Answer, Call, Operation, Route};
 use cairn_machine::world::{now, sleep};
 use cairn_sim::history::convert::text;
+use cairn_sim::judge::HOSTS;
 use cairn_sim::time::{MS, SECOND};
 use futures::StreamExt as _;
 
@@ -178,7 +179,10 @@ impl Run {
         let (start, election) = (now(), self.plan.election_timeout);
         let call = application.call(client, REQUEST_TIMEOUT * election, operation.clone());
         let Err(error) = self.call(call).await else { return Some(()) };
-        let is_early = application.fault_at.get().is_some_and(|fault| start <= fault + GRACE * election);
+        // A file operation that is set to fail is a fault only once the server makes it.
+        let failed_at = (0..HOSTS).map(|host| self.host(host).failed_at).max().unwrap_or_default();
+        let is_early =
+            application.fault_at.get().is_some_and(|fault| start <= fault.max(failed_at) + GRACE * election);
         let exceeds_quota = self.plan.has(Setting::SmallQuota) && error.contains("database space exceeded");
         if !self.journal.excuses(is_early, Excuse::EarlyRequest)
             && !self.journal.excuses(exceeds_quota, Excuse::Quota)

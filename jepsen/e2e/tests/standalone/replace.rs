@@ -46,6 +46,17 @@ fn the_peer_url_of_another_member_is_refused() {
 }
 
 #[test]
+fn a_repeated_command_does_not_remove_the_new_member() {
+    let mut cluster = Side::Cairn.start(1, &[]);
+    let (url, new) = (cluster.client_url(0), Ports::free());
+    ctl(&url, &format!("member add m1 --learner --peer-urls={}", new.peer_url()));
+    cluster.add_member(new).spawn().unwrap();
+    eventually("the learner has started", || ctl(&url, "member list").contains(", m1, ").then_some(()));
+    let error = try_ctl(&url, &format!("member replace m1 m1 --peer-urls={}", new.peer_url())).unwrap_err();
+    assert!(error.contains("member promote") && ctl(&url, "member list").contains(", m1, "), "{error}");
+}
+
+#[test]
 fn learners_are_promoted_automatically() {
     let mut cluster = Side::Cairn.start(1, &["--auto-promote"]);
     let url = cluster.client_url(0);

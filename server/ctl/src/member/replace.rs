@@ -59,6 +59,7 @@ pub(crate) async fn run(client: &Client, args: &ReplaceArgs) -> Outcome {
     let mut members = list(client).await?;
     let old = find(&members, &old)?;
     check_urls(&members, old, &name, &urls)?;
+    check_not_new(&members, old, &urls)?;
     check_not_shrinking(&members, old, &urls)?;
     check_same_history(client, &members, old).await?;
     let (mut refused, mut explained) = (false, false);
@@ -90,6 +91,12 @@ pub(crate) async fn run(client: &Client, args: &ReplaceArgs) -> Outcome {
                 if is_late && step == Step::Add && !refused && error.cause() == Some(Error::Unhealthy) {
                     refused = true;
                     continue;
+                }
+                if error.cause() == Some(Error::TooManyLearners) {
+                    let advice = format!(
+                        "promote or remove the other learner, and repeat this command with the ID {old:x}"
+                    );
+                    return Err(CtlError::new(EXIT_ERROR, format!("{}; {advice}", error.text)));
                 }
                 if is_late || !(is_blocked(&error) || is_transient(&error)) {
                     return Err(error);
@@ -210,6 +217,19 @@ fn check_urls(members: &[Member], old: MemberId, name: &str, urls: &[String]) ->
         }
     }
     Ok(())
+}
+
+/// Rejects a repeated command in which the old member's name has come to mean the new member.
+fn check_not_new(members: &[Member], old: MemberId, urls: &[String]) -> Outcome {
+    let has_urls = |member: &Member| member.peer_urls.iter().any(|url| has_url(urls, url));
+    if !members.iter().any(|member| member.id == old && member.is_learner && has_urls(member)) {
+        return Ok(());
+    }
+    let text = format!(
+        "member {old:x} is a learner with these peer URLs; if it is the new member of an interrupted replacement, run \
+         \"member promote {old:x}\", and otherwise remove it and add it again"
+    );
+    Err(CtlError::new(EXIT_ERROR, text))
 }
 
 /// Rejects a replacement whose new member is an established voter.

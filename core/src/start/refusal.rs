@@ -150,7 +150,7 @@ impl Refusal {
             Self::InTransition => {
                 "No member heals before the finish. Mount the right data directory, or replace this member: stop its service, \
                  move its files away, run \"cairnctl member replace NAME NAME --peer-urls URLS\", and start it with the flags \
-                 that this command prints. Without a quorum, run \"cairnctl revert\" on an intact member, and start that with \
+                 that this command prints. Without a quorum, run \"cairnctl revert\" on an intact member, and start etcd on it with \
                  --force-new-cluster"
             }
             Self::NoPeer => {

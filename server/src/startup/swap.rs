@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_client::dial::Dialer;
-use cairn_client::peers::{PeerKind, has_native_state, probe_peers, serves_cluster};
+use cairn_client::peers::{PeerKind, fetch_member_lists, has_native_state, probe_peers, serves_cluster};
 use cairn_core::api::Member;
 use cairn_core::cluster::quorum;
 use cairn_core::etcd_release::check_release;
@@ -72,13 +72,14 @@ pub(super) async fn choose_mode(
             true => "another member has been taken over without a transition",
             false => "--takeover-whole-cluster is set",
         };
-        let failure = |state| {
-            format!("{cause}, but the peer at {state}. Stop etcd on all members, or swap all of them")
-        };
+        let failure = |url, state| format!("{cause}, but the peer at {url} {state}, or swap all members");
         match (etcd.first(), swapped.first()) {
-            (_, Some(url)) => report.add(Verdict::Failed, failure(format!("{url} is in a conversion"))),
+            (_, Some(url)) => report.add(
+                Verdict::Failed,
+                failure(url, "is in a conversion. Stop it and run \"cairnctl revert\" on it"),
+            ),
             (Some(url), _) if !report.running => {
-                report.add(Verdict::Failed, failure(format!("{url} runs etcd")))
+                report.add(Verdict::Failed, failure(url, "runs etcd. Stop etcd on all members"))
             }
             _ => report.add(
                 Verdict::Passed,
@@ -103,7 +104,7 @@ pub(super) async fn choose_mode(
     check_quorum(report, found, &voters_at(&[&etcd[..], &swapped].concat()));
     // Without authentication the result is at most a warning, for which a stopped member should not wait.
     if report.running || found.has_auth()? {
-        check_login(report, config, found, &voters_at(&etcd)).await;
+        check_login(report, config, dialer, found, &voters_at(&etcd)).await;
     }
     // A running etcd changes its database while the hash is computed.
     if config.gates.enabled("InitialCorruptCheck") && !report.running && !etcd.is_empty() {
@@ -159,13 +160,26 @@ fn check_quorum(report: &mut Report, found: &Takeover, responding: &[&Member]) {
 }
 
 /// Connects to etcd's `voters` as the comparisons do.
-async fn check_login(report: &mut Report, config: &Config, found: &Takeover, voters: &[&Member]) {
+async fn check_login(
+    report: &mut Report,
+    config: &Config,
+    dialer: &Dialer,
+    found: &Takeover,
+    voters: &[&Member],
+) {
     const EFFECT: &str = "this member cannot compare its whole state with etcd's";
     if voters.is_empty() {
         return report
             .add(Verdict::Unchecked, "the comparison with etcd, because no other voter of etcd responds");
     }
-    match tokio::time::timeout(LOGIN_TIMEOUT, check_access(config, found.ids().cluster_id, voters)).await {
+    // The database of etcd 3.4 has no client URLs.
+    let (cluster, urls) =
+        (found.ids().cluster_id, Vec::from_iter(voters.iter().flat_map(|it| it.peer_urls.clone())));
+    let lists = fetch_member_lists(dialer, &urls, PROBE_TIMEOUT).await;
+    let listed = || lists.iter().filter(|(id, _)| *id == cluster).flat_map(|(_, members)| members);
+    let voters =
+        Vec::from_iter(voters.iter().map(|voter| listed().find(|it| it.id == voter.id).unwrap_or(voter)));
+    match tokio::time::timeout(LOGIN_TIMEOUT, check_access(config, cluster, &voters)).await {
         Ok(Ok(())) => {
             report.add(Verdict::Passed, "this member may fetch etcd's snapshots for its comparisons")
         }

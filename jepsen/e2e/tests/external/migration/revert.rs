@@ -140,4 +140,7 @@ fn a_missing_directory_is_an_error_without_the_flag() {
     for (path, flags) in [(missing.as_path(), &["--if-present"][..]), (root.path(), &[])] {
         assert!(revert(path, flags).unwrap().contains("nothing to do"));
     }
+    std::fs::create_dir(root.path().join("snap")).unwrap();
+    std::fs::write(root.path().join("snap/db"), "").unwrap();
+    assert!(revert(root.path(), &[]).unwrap_err().contains("its parent"));
 }

@@ -65,6 +65,11 @@ pub fn revert(dir: &DataDir) -> Result<Outcome, String> {
         if etcd::is_etcd_data(dir).map_err(|error| format!("{root}: {error}"))? {
             return Ok(Outcome::Etcd);
         }
+        if dir.root().join("snap/db").exists() {
+            return Err(format!(
+                "cannot revert {root}: the data directory is its parent. Nothing was changed"
+            ));
+        }
         // A first start may have created the file, and ended.
         let has_database = dir.backend().metadata().is_ok_and(|file| file.len() > 0);
         if !has_database && !has_log(dir)? {

@@ -55,6 +55,7 @@ fn the_survivor_of_a_lost_quorum_is_reverted_and_forced() {
     survivor.spawn_with(&["--force-new-cluster"]).unwrap().wait_exit().unwrap();
     assert!(survivor.log().contains("cairnctl revert"), "{}", survivor.log());
     revert(&survivor.data_dir, &[]).unwrap();
+    survivor.binary = Release::installed().server.clone();
     survivor.spawn_with(&["--force-new-cluster"]).unwrap();
     let later = pb::RangeRequest { key: "later".into(), ..Default::default() };
     assert_eq!(client(survivor).must(later).count, 1);

@@ -12,6 +12,8 @@
 //! Invariant: applying a command is a pure function of the command and the replicated state. Nothing here
 //! depends on a member's clock, configuration or identity.
 
+pub(crate) mod lineage;
+
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -23,7 +25,6 @@ use crate::api::{
 use crate::caller::Caller;
 use crate::etcd_release::EtcdOrigin;
 use crate::feature::Feature;
-use crate::identity;
 use crate::types::{LeaseId, MemberId};
 
 /// The format without a caller.
@@ -154,12 +155,12 @@ pub enum ClusterChange {
     /// Ends the downgrade.
     CancelDowngrade,
     /// Changes the lineage.
-    Identity(identity::Change),
+    Identity(lineage::Change),
 }
 
 impl From<String> for ClusterChange {
     fn from(text: String) -> Self {
-        match (identity::Change::decode(&text), text.strip_prefix(DOWNGRADE_PREFIX)) {
+        match (lineage::Change::decode(&text), text.strip_prefix(DOWNGRADE_PREFIX)) {
             (Some(change), _) => Self::Identity(change),
             (_, Some("")) => Self::CancelDowngrade,
             (_, Some(target)) => Self::Downgrade(target.to_owned()),
@@ -179,8 +180,8 @@ impl From<ClusterChange> for String {
     }
 }
 
-impl From<identity::Change> for Op {
-    fn from(change: identity::Change) -> Self {
+impl From<lineage::Change> for Op {
+    fn from(change: lineage::Change) -> Self {
         Self::Cluster(ClusterChange::Identity(change))
     }
 }

@@ -65,7 +65,7 @@ fn released() -> Vec<(Op, &'static str)> {
         (Op::Cluster(ClusterChange::Version("3.7.0".into())), "0a05332e372e30"),
         (Op::Cluster(ClusterChange::Downgrade("3.6".into())), "0a10646f776e677261646520746f20332e36"),
         (Op::Cluster(ClusterChange::CancelDowngrade), "0a0d646f776e677261646520746f20"),
-        (identity::Change::Name(identity::HistoryId(10)).into(), "0a0f6964656e74697479206e616d652061"),
+        (lineage::Change::Name(lineage::HistoryId(10)).into(), "0a0f6964656e74697479206e616d652061"),
     ]
 }
 

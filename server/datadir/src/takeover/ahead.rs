@@ -6,11 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_core::api::{AlarmAction, AlarmMember};
+use cairn_core::api::{AlarmAction, AlarmMember, PutRequest, RequestOp, TxnRequest};
 use cairn_core::command::{Command, Op};
 use cairn_core::types::{Index, LeaseId};
-
-use super::ambiguous::puts_of;
 
 /// Returns the first entry whose effect the database may have, although an earlier command depends on its absence.
 /// `alarms` and `leases` are those of the database.
@@ -54,9 +52,30 @@ pub(super) fn find(
     found.map(|(index, _)| *index)
 }
 
+/// Returns the puts of an operation, from all branches.
+pub(super) fn puts_of(op: &Op) -> Vec<&PutRequest> {
+    let mut puts = Vec::new();
+    match op {
+        Op::Put(put) => puts.push(put),
+        Op::Txn(txn) => collect_puts(txn, &mut puts),
+        _ => {}
+    }
+    puts
+}
+
+fn collect_puts<'a>(txn: &'a TxnRequest, puts: &mut Vec<&'a PutRequest>) {
+    for op in txn.success.iter().chain(&txn.failure) {
+        match op {
+            RequestOp::Put(put) => puts.push(put),
+            RequestOp::Txn(txn) => collect_puts(txn, puts),
+            RequestOp::Range(_) | RequestOp::DeleteRange(_) => {}
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use cairn_core::api::{AlarmKind, PutRequest};
+    use cairn_core::api::AlarmKind;
     use cairn_core::caller::Caller;
     use cairn_core::command::CommandId;
     use cairn_core::types::MemberId;

@@ -17,7 +17,7 @@ use cairn_core::etcd_release::EtcdRelease;
 use cairn_core::mvcc::txn_cost;
 use cairn_core::types::{Index, KeyRange, LeaseId};
 
-use super::ahead;
+use super::ahead::{self, puts_of};
 use super::plan::{Plan, minor};
 use crate::import::Source;
 
@@ -206,27 +206,6 @@ impl Attached for LeaseKeys {
     fn any(&self, lease: LeaseId, range: &KeyRange) -> Result<bool, Fatal> {
         let first = self.0.get(&lease).and_then(|keys| keys.range(range.start().clone()..).next());
         Ok(first.is_some_and(|key| range.contains(key)))
-    }
-}
-
-/// Returns the puts of an operation, from all branches.
-pub(super) fn puts_of(op: &Op) -> Vec<&PutRequest> {
-    let mut puts = Vec::new();
-    match op {
-        Op::Put(put) => puts.push(put),
-        Op::Txn(txn) => collect_puts(txn, &mut puts),
-        _ => {}
-    }
-    puts
-}
-
-fn collect_puts<'a>(txn: &'a TxnRequest, puts: &mut Vec<&'a PutRequest>) {
-    for op in txn.success.iter().chain(&txn.failure) {
-        match op {
-            RequestOp::Put(put) => puts.push(put),
-            RequestOp::Txn(txn) => collect_puts(txn, puts),
-            RequestOp::Range(_) | RequestOp::DeleteRange(_) => {}
-        }
     }
 }
 

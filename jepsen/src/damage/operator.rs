@@ -93,6 +93,17 @@ fn check_loss(
     if losses.any(reports) { Ok(()) } else { Err("the loss is not reported".to_owned()) }
 }
 
+/// Starts the victim with the flags of a member that heals, and checks that it serves.
+pub(crate) async fn heal(cluster: &mut Cluster, data: &mut Data) -> Result<()> {
+    check_advice(&mut cluster.members[VICTIM], &["--initial-cluster-state=existing heals"]).await?;
+    let members = cairn_harness::initial_cluster(&cluster.members);
+    let victim = &mut cluster.members[VICTIM];
+    victim.kill();
+    (victim.initial_cluster, victim.existing) = (members, true);
+    victim.spawn()?;
+    check_serves(victim, data).await
+}
+
 /// Replaces the victim by a new member with `cairnctl member replace`, and checks that the new member serves.
 pub(crate) async fn replace(cluster: &mut Cluster, data: &mut Data) -> Result<()> {
     check_advice(&mut cluster.members[VICTIM], &["replace", "remove this member"]).await?;

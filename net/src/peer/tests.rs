@@ -242,7 +242,10 @@ async fn a_framed_stream_breaks_if_its_pings_are_not_acknowledged() {
             let mut stream = hyper_util::rt::TokioIo::new(hyper::upgrade::on(request).await.unwrap());
             tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
         });
-        (http::StatusCode::SWITCHING_PROTOCOLS, [("connection", "upgrade"), ("upgrade", wire::PROTOCOL)])
+        let mut metadata = tonic::metadata::MetadataMap::new();
+        route::add_protocol(&mut metadata);
+        let upgrade = [("connection", "upgrade"), ("upgrade", wire::PROTOCOL)];
+        (http::StatusCode::SWITCHING_PROTOCOLS, metadata.into_headers(), upgrade)
     };
     let http = axum::Router::new().route(MESSAGES_PATH, axum::routing::get(ignore_input));
     let b = node(B);
@@ -301,7 +304,9 @@ async fn messages_from_a_sender_without_urls_are_delivered() {
     let channel = connect::dial(&config, &url).await.unwrap();
     let batch = proto::MessageBatch { messages: vec![Bytes::from_static(b"x")] };
     let stream = futures::StreamExt::chain(futures::stream::iter([batch]), futures::stream::pending());
-    let _open = connect::client(channel).messages(route::routed(&config, B, stream)).await.unwrap();
+    let mut request = route::routed(&config, B, stream);
+    route::add_protocol(request.metadata_mut());
+    let _open = connect::client(channel).messages(request).await.unwrap();
     b.until(|event| *event == Event::Message(A, Bytes::from_static(b"x"))).await;
 }
 

@@ -48,6 +48,9 @@ fn alarms(cluster: &TestCluster) -> usize {
 #[test]
 fn the_full_disk_of_one_member_does_not_stop_the_others() {
     let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});
+    cluster.introduce();
+    // A successful flush would withdraw the report.
+    cluster.stall(follower, Task::Flush);
     fill_disk(&mut cluster, follower);
     assert_eq!(cluster.leader(), Some(leader));
     cluster.put(leader, "a", "1").unwrap();

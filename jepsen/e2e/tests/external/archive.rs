@@ -75,16 +75,18 @@ fn an_upgraded_cluster_continues_the_archive_of_an_earlier_release() {
         let printed = output(Command::new(server).arg("--version"));
         printed.lines().find(|line| line.starts_with("Cairn Version")).unwrap().to_owned()
     };
-    for old in releases {
+    for old in releases.clone() {
         // A new version number causes a base, but the builds that follow a release may still have its number.
         let is_same = version(&old) == version(&Side::Cairn.binary());
         let interval = is_same.then(|| "--archive-base-interval=2s".to_owned());
         let archive = Archive::new(None).unwrap();
         let flags = archive.server_flags();
+        // Only the last release runs beside this one.
+        let size = if Some(&old) == releases.first() { 3 } else { 1 };
         let mut cluster =
-            Cluster::start(&old, 3, &flags.iter().map(String::as_str).collect::<Vec<_>>()).unwrap();
+            Cluster::start(&old, size, &flags.iter().map(String::as_str).collect::<Vec<_>>()).unwrap();
         archive.wait_for(1).unwrap();
-        for at in 0..3 {
+        for at in 0..size {
             ctl(&cluster.client_url(at), "put a before");
             cluster.members[at].terminate().unwrap();
             cluster.members[at].binary = Side::Cairn.binary();
@@ -92,7 +94,7 @@ fn an_upgraded_cluster_continues_the_archive_of_an_earlier_release() {
             cluster.members[at].start().unwrap();
             ctl(&cluster.client_url(at), "put a after");
         }
-        archive.wait_for(7).unwrap();
+        archive.wait_for(2 * size as i64 + 1).unwrap();
         wait_until("the replay is compared with a base of this release", || {
             if is_same {
                 // Only new entries make a base older.
@@ -101,6 +103,6 @@ fn an_upgraded_cluster_continues_the_archive_of_an_earlier_release() {
             !output(archive.command("verify").arg("--all")).contains("with the replay: 0")
         });
         assert_eq!(output(&mut archive.command("list")).lines().count(), 1);
-        assert_eq!(output(archive.command("history").arg("a")).lines().count(), 6);
+        assert_eq!(output(archive.command("history").arg("a")).lines().count(), 2 * size);
     }
 }

@@ -42,6 +42,10 @@ pub(super) async fn of_cairn(accident: Accident, cluster: &mut Cluster, mut scen
     if start == Start::Serves {
         return Ok(reaction);
     }
+    if matches!(accident, Accident::EmptyVolume | Accident::EmptyFirstVolume) {
+        operator::heal(cluster, data).await?;
+        return Ok(format!("{reaction}; with the flags for healing, all writes are served"));
+    }
     if accident.victim() == Victim::Follower {
         operator::replace(cluster, data).await?;
         return Ok(format!("{reaction}; after `member replace`, all writes are served"));

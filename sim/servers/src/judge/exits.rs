@@ -14,6 +14,7 @@ pub(crate) const REPLACEMENT: &[&str] =
     &["emove this member", "remove member", "eplace this member", "eplace the member"];
 /// The words with which an error advises to move a member's remaining files away, so that the member heals.
 pub(crate) const HEALING: &[&str] = &["heal this one"];
+const HEALING_FLAGS: &[&str] = &["--initial-cluster-state=existing heals this member"];
 const RECOVERY: &[&str] = &["cairnctl salvage", "estore a snapshot"];
 
 /// What had happened to a member when its server exited.
@@ -44,7 +45,7 @@ pub(crate) fn explain(member: &Circumstances, code: i32, error: &str) -> Option<
     // Until the addition is confirmed, a peer may still list the removed member that had these URLs.
     let is_unconfirmed = matches!(member.standing, Standing::Adding { .. });
     let is_damaged = member.harm != Harm::None;
-    let advises_remedy = says(REPLACEMENT) || says(HEALING) || says(RECOVERY);
+    let advises_remedy = says(REPLACEMENT) || says(HEALING) || says(HEALING_FLAGS) || says(RECOVERY);
     let causes = [
         (is_removed, code == 0 || says(REMOVED) || says(BOOTSTRAPPED) || says(JOINING), Excuse::Removed),
         (member.had_failure, says(&["Input/output error"]), Excuse::FailedOperation),

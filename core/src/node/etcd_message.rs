@@ -75,7 +75,6 @@ impl EtcdMessage {
             PeerMessage::Propose { data, .. } => Self::Propose(data),
             PeerMessage::ReadIndex { context } => Self::ReadIndex(bytes(context)),
             PeerMessage::ReadIndexReply { context, index } => Self::ReadIndexReply(bytes(context), index),
-            PeerMessage::Forward { request: Request::Alarm(_), .. } => return None,
             PeerMessage::Forward { id, request } | PeerMessage::ForwardAs { id, request, .. } => {
                 Self::Call(id, request)
             }

@@ -14,7 +14,7 @@ use crate::mvcc;
 use crate::node::condition::Limit;
 use crate::node::peer_message::PeerMessage;
 use crate::node::requests::{Pending, Wait, forward, rules};
-use crate::node::{Node, NodeEvent, Output, Shortage, v2};
+use crate::node::{Node, NodeEvent, Output, v2};
 use crate::time::Time;
 use crate::types::MemberId;
 
@@ -319,13 +319,6 @@ impl Node {
         caller: Caller,
         request: Request,
     ) {
-        if let Request::Alarm(AlarmRequest { action: AlarmAction::Activate, member_id, alarm }) = request {
-            if member_id == from && alarm == Some(AlarmKind::NoSpace) {
-                self.handle_shortage(from, Shortage::Reserve);
-            }
-            return;
-        }
-
         // The follower resends the request until a leader serves again.
         if !forward::is_allowed(&request)
             || !self.replica.is_leader()

@@ -31,6 +31,8 @@ pub(crate) struct Stalls {
     fetches: ReadWait,
     /// How long the current sample of `log_latency` has been pending.
     sample_wait: Wait,
+    /// The ticks of the consecutive slow samples before it, during which commits were fast.
+    queued_ticks: u32,
     log_latency: Latency,
     /// Measured only on a leader.
     commit_latency: Latency,
@@ -66,6 +68,8 @@ impl Stalls {
                 replica.is_leader() && latency >= replica.config.heartbeat && is_outpaced(latency, slowest);
             let (count, since) = self.slow_appends.unwrap_or((0, now));
             self.slow_appends = is_slow.then_some((count.saturating_add(1), since));
+            let ticks = self.queued_ticks.saturating_add(std::mem::take(&mut self.sample_wait.ticks));
+            self.queued_ticks = if is_slow && slowest < replica.config.heartbeat { ticks } else { 0 };
         }
     }
 
@@ -118,9 +122,10 @@ impl Stalls {
         let has_lasted = |(count, since): (u32, Time)| {
             count >= SLOW_APPENDS_MIN && now.since(since) >= 2 * config.election_timeout()
         };
-        // A growing queue of appends keeps advancing, but yields too few samples. Queues of equally slow disks can
-        // differ widely in length, so one sample counts only if the other members are fast.
-        let is_queued = self.sample_wait.ticks as usize >= 2 * config.election_ticks
+        // A long queue of appends keeps advancing, but yields too few samples. Queues of equally slow disks can
+        // differ widely in length, so few samples count only if the other members are fast.
+        let is_queued = self.queued_ticks as usize + self.sample_wait.ticks as usize
+            >= 2 * config.election_ticks
             && self.slowest_commit < config.heartbeat;
         let is_slow = self.slow_appends.is_some_and(has_lasted) || is_queued;
         match self.pace(config) {
@@ -140,7 +145,7 @@ impl Stalls {
     }
 
     pub(crate) fn record_transfer(&mut self, replica: &Replica) {
-        self.slow_appends = None;
+        (self.slow_appends, self.queued_ticks) = (None, 0);
         self.next_transfer = replica.now + 3 * replica.config.election_timeout();
     }
 }

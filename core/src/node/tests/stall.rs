@@ -49,6 +49,19 @@ fn a_leader_with_a_growing_queue_of_appends_hands_over() {
 }
 
 #[test]
+fn a_few_very_slow_appends_are_enough_for_a_handover() {
+    let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});
+    for _ in 0..3 {
+        cluster.stall(leader, Task::Append);
+        cluster.send(follower, put("k", "v"));
+        cluster.run(Duration::from_millis(900));
+        cluster.resume(leader);
+        cluster.deliver();
+    }
+    assert_eq!(stalls(&cluster), [Stall::LogIsSlow]);
+}
+
+#[test]
 fn the_leader_stays_if_every_quorum_has_a_slow_disk() {
     for (count, sync_ms) in [(2, 300), (3, 300), (3, 2500)] {
         let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});

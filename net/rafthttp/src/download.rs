@@ -22,6 +22,8 @@ use crate::upload::{PAUSE_MAX, RETRY_DELAY};
 /// A learner stops and disconnects after this many snapshots in a row that it could not store, to spare the leader. A voter
 /// keeps trying, because the cluster needs it and its state is merely old.
 const FAILURES_MAX: u32 = 5;
+/// A failure with this text does not count, because the space may return.
+const NO_SPACE: &str = "No space left on device";
 
 /// Responds only after the import, because the leader keeps its log from the snapshot on until shortly after the response.
 /// `failures` counts consecutive failures, and its lock admits one snapshot at a time.
@@ -50,7 +52,7 @@ pub(crate) async fn receive(
             Err(Failure::Transfer(why)) => (why, false),
         };
         tracing::warn!(error = why, "failed to save incoming database snapshot");
-        *failures += u32::from(is_local && !is_voter);
+        *failures += u32::from(is_local && !is_voter && !why.contains(NO_SPACE));
         if *failures >= FAILURES_MAX {
             transport.events.cannot_follow("the leader's snapshots cannot be stored", why);
             transport.stop();

@@ -26,9 +26,9 @@ use crate::message::{APPEND, Message, PROPOSE};
 
 const IDS: Metadata = Metadata { cluster_id: 9, member_id: MemberId(2) };
 
-/// Records the callbacks as text.
+/// Records the callbacks as text. The second field is the error of each snapshot.
 #[derive(Default)]
-struct Recorder(Mutex<Vec<String>>);
+struct Recorder(Mutex<Vec<String>>, &'static str);
 
 impl Events for Recorder {
     fn entry(&self, term: Term, index: Index, op: &Op) {
@@ -50,7 +50,7 @@ impl Events for Recorder {
         false
     }
     fn snapshot_file(&self) -> Result<File, String> {
-        Err("no file".to_owned())
+        Err(self.1.to_owned())
     }
     fn snapshot(&self, _: Snapshot) -> Result<(), String> {
         Err("no import".to_owned())
@@ -357,5 +357,22 @@ async fn the_disarming_that_an_older_leader_has_skipped_stops_nobody() {
         raft.entries[0].data = skipped.data;
         transport.examine(&EtcdMessage::Raft(raft).into_input(MemberId(1)).unwrap());
         assert_eq!(events.0.lock().unwrap().len(), usize::from(stops));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_learner_gives_up_on_snapshots_unless_it_only_lacks_space() {
+    for (error, gives_up) in [("No space left on device (os error 28)", false), ("Input/output error", true)]
+    {
+        let events = Arc::new(Recorder(Mutex::default(), error));
+        let options = Options { ids: IDS, urls: Vec::new(), dialer: Dialer::default(), bcrypt_cost: 4 };
+        let state =
+            (Transport::new(options, events.clone(), tokio::runtime::Handle::current()), Arc::default());
+        let message =
+            Message { kind: message::SNAPSHOT, snapshot: Some(Default::default()), ..append(0, put()) };
+        for _ in 0..5 {
+            download::receive(axum::extract::State(state.clone()), frames::encode(&message).into()).await;
+        }
+        assert_eq!(events.0.lock().unwrap().contains(&error.to_owned()), gives_up, "{error}");
     }
 }

@@ -334,9 +334,10 @@ async fn check(client: &Client, endpoint: String) -> Health {
             Err(_) => Err(CtlError::deadline()),
         }
     };
+    // A referral explains a timeout, but an error that the member has sent since then is more current.
     let read = read.await.map_err(|error| match client.referral_reason() {
-        Some(reason) => CtlError::new(EXIT_ERROR, reason),
-        None => error,
+        Some(reason) if Instant::now() >= deadline => CtlError::new(EXIT_ERROR, reason),
+        _ => error,
     });
     let took = match &read {
         Err(error) if error.code == EXIT_BAD_CONNECTION && Compat::V3_4.applies() => String::new(),

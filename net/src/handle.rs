@@ -12,7 +12,7 @@ use std::time::{Duration, Instant, SystemTime};
 use cairn_core::api::{Request, WatchBatch, WatchCreateRequest};
 use cairn_core::caller::Caller;
 use cairn_core::error::Error;
-use cairn_core::node::condition::{Condition, Limit, Need, Refer, Referral, Verdict};
+use cairn_core::node::condition::{Condition, Limit, Need, Referral, Verdict};
 use cairn_core::types::{MemberId, Term};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -321,9 +321,6 @@ pub struct PeerView {
     pub(crate) compact_revision: i64,
     pub(crate) cluster_version: String,
     pub(crate) members: Vec<cairn_core::api::Member>,
-    /// Whether the peer has given no quick answer for an election timeout, as on a link that a snapshot fills.
-    #[serde(skip)]
-    pub(crate) is_slow: bool,
 }
 
 impl MemberStatus {
@@ -337,15 +334,11 @@ impl MemberStatus {
         self.serving_peer != ServingPeer::None
     }
 
-    /// Returns the referral that clients get. Beside a slow serving peer, it moves only those with another endpoint.
-    pub(crate) fn active_referral(&self) -> Option<Referral> {
-        match &self.serving_peer {
-            ServingPeer::None => self.referral,
-            ServingPeer::Found(peer) if peer.is_slow => {
-                Some(Referral { refer: Refer::Movable, stops_etcd: false, ..self.referral? })
-            }
-            ServingPeer::Found(_) | ServingPeer::Sought => None,
-        }
+    /// Returns the referral if the member can neither serve a request with this need, nor pass it on.
+    pub(crate) fn referral_of(&self, need: Need) -> Option<Referral> {
+        // A peer cannot answer for this member's status or health.
+        let is_passed_on = self.passes_on() && !matches!(need, Need::Status | Need::Alarms);
+        self.verdict().referral_of(need).filter(|_| !is_passed_on)
     }
 
     /// Returns whether the member that serves the clients has a leader.
@@ -368,7 +361,6 @@ impl MemberStatus {
             compact_revision: self.compact_revision,
             cluster_version: self.cluster_version.clone(),
             members: self.members.clone(),
-            is_slow: false,
         })
     }
 

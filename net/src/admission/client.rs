@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_core::api::{AlarmAction, AlarmRequest, AuthRequest, Request, Secret, V2Request};
+use cairn_core::api::{AlarmAction, AlarmRequest, AuthRequest, Request, Secret};
 use cairn_core::caller::{Caller, User};
 use cairn_core::error::Error;
 use cairn_core::node::condition::{Limit, Need, Referral, Standing};
@@ -16,7 +16,9 @@ use cairn_usage::{Client, Returned, Ticket};
 use futures::FutureExt;
 use futures::future::Either;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
+use super::referral::{HOLD, READ_HOLD, Referable};
 use super::{Admission, CallNote, NotedResponse, Policy, Reaction};
 use crate::audit::{Entry, Record, is_auth_error};
 use crate::auth::Credentials;
@@ -45,7 +47,7 @@ pub struct ClientHandle {
 }
 
 impl ClientHandle {
-    /// Submits a request immediately. The future waits for the response.
+    /// Submits a request immediately, unless the member holds it. The future waits for the response.
     ///
     /// # Errors
     /// The member's error, or [`Error::Stopped`] if the member stops first.
@@ -109,26 +111,46 @@ impl ClientHandle {
         if let Some(note) = &self.note {
             note.add(&request);
         }
+        let call = Need::of(&request).map(|need| {
+            let is_read = matches!(need, Need::Read | Need::LocalRead | Need::Alarms | Need::Status);
+            (self.referable(need, if is_read { READ_HOLD } else { HOLD }), need.is_repeatable())
+        });
+        match call {
+            Some((call, is_repeatable)) if call.arrive() => {
+                let client = self.clone();
+                let held = async move {
+                    let held = call.hold().await;
+                    client.dispatch(request, submission, held.map(|()| is_repeatable.then_some(call))).await
+                };
+                Either::Right(held.boxed())
+            }
+            // A write may be proposed at any moment after its submission.
+            call => {
+                let call = call.and_then(|(call, is_repeatable)| is_repeatable.then_some(call));
+                Either::Left(self.dispatch(request, submission, Ok(call)))
+            }
+        }
+    }
+
+    /// Hands a request to the member, or records its referral. `call` is present if the request may still be referred.
+    fn dispatch(
+        &self,
+        request: Request,
+        submission: Submission,
+        call: Result<Option<Referable>, Error>,
+    ) -> impl Future<Output = Result<Reply, Error>> + Send + use<> {
         let caller = self.current_caller();
         let audit = self.audit(caller.as_ref().ok(), || Record::of_request(&request));
-        let need = Need::of(&request);
-        let is_waiting = matches!(request, Request::V2(V2Request::Wait(_)));
-        let accepted = need.map(|need| self.accept(need, is_waiting, || request.fingerprint())).transpose();
-        let (error, failure) = match (accepted, caller) {
-            (Ok(accepted), Ok(caller)) => {
-                let reply = self.admission.0.dispatcher.request_as(
-                    caller,
-                    request,
-                    Submission { audit, ..submission },
-                );
-                // From here on, a write may be proposed at any moment.
-                return Either::Left(match accepted.filter(|_| need.is_some_and(Need::is_repeatable)) {
-                    Some(accepted) => Either::Left(accepted.run(reply)),
+        let error = match (call, caller) {
+            (Ok(call), Ok(caller)) => {
+                let submission = Submission { audit, ..submission };
+                let reply = self.admission.0.dispatcher.request_as(caller, request, submission);
+                return Either::Left(match call {
+                    Some(call) => Either::Left(call.run(reply)),
                     None => Either::Right(reply),
                 });
             }
-            (Err(referred), _) => (referred.error.clone(), referred.error().boxed()),
-            (Ok(_), Err(error)) => (error.clone(), std::future::ready(error).boxed()),
+            (Err(error), _) | (_, Err(error)) => error,
         };
         if let Some(entry) = audit {
             entry.end(Some(&error));
@@ -136,7 +158,7 @@ impl ClientHandle {
         if submission.attribution.is_some() {
             drop(self.meter(&request));
         }
-        Either::Right(failure.map(Err))
+        Either::Right(std::future::ready(Err(error)))
     }
 
     fn counted(&self) -> Submission {
@@ -201,10 +223,6 @@ impl ClientHandle {
         {
             return Ok(caller);
         }
-        // A learner may be far behind, and would most likely refuse the call after the wait.
-        if self.with_status(|status| status.is_limited(Limit::Learner)) && self.reaction.may_move(|| 0) {
-            return Err(Referral::LEARNER.error());
-        }
         if let Some(token) = self.credentials.token_text()
             && let Some(caller) = Box::pin(shared.dispatcher.identify(token.clone(), is_current)).await
         {
@@ -221,7 +239,13 @@ impl ClientHandle {
                 caller => caller,
             }
         };
-        Box::pin(self.unless_referred(Need::Read, identified)).await
+        let identified = Box::pin(self.unless_referred(Need::Read, identified));
+        // A learner may be far behind, and would most likely refuse the call after the wait.
+        if self.reaction != Reaction::Unknown && self.with_status(|status| status.is_limited(Limit::Learner))
+        {
+            return timeout(HOLD, identified).await.unwrap_or_else(|_| Err(Referral::LEARNER.error()));
+        }
+        identified.await
     }
 
     /// Returns the caller for the next request. A unary call keeps its caller, so that a wait for a lock outlasts

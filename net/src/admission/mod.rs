@@ -15,12 +15,13 @@ mod own_reads;
 mod passed;
 mod policy;
 mod promotion;
+mod reaction;
 mod referral;
 mod v2_names;
 mod watch_stream;
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
 use cairn_core::caller::Caller;
@@ -31,12 +32,11 @@ pub use self::client::ClientHandle;
 pub(crate) use self::note::{CallNote, NotedResponse};
 pub use self::passed::PassedCalls;
 pub use self::policy::Policy;
-pub(crate) use self::referral::{Delivery, FORWARDED_FOR, Reaction};
+pub(crate) use self::reaction::{Delivery, FORWARDED_FOR, Reaction};
 pub(crate) use self::watch_stream::{WatchControl, WatchStream};
 use crate::audit::Audit;
 use crate::auth::{Authenticator, Credentials};
 use crate::fair::RateLimits;
-use crate::fair::retries::Returns;
 use crate::handle::MemberStatus;
 use crate::pass_on::Dispatcher;
 
@@ -50,7 +50,6 @@ struct Shared {
     limits: Option<RateLimits>,
     audit: Option<Arc<dyn Audit>>,
     promoters: promotion::Promoters,
-    returns: Mutex<Returns>,
 }
 
 impl std::fmt::Debug for Admission {
@@ -67,14 +66,12 @@ impl Admission {
         limits: Option<RateLimits>,
         audit: Option<Arc<dyn Audit>>,
     ) -> Self {
-        let returns = Mutex::new(Returns::new(Instant::now()));
         Self(Arc::new(Shared {
             dispatcher: dispatcher.into(),
             auth,
             limits,
             audit,
             promoters: Default::default(),
-            returns,
         }))
     }
 

@@ -6,7 +6,6 @@
 //! the member.
 
 mod limits;
-pub(crate) mod retries;
 mod source;
 pub mod thresholds;
 

@@ -12,14 +12,13 @@ use std::future::poll_fn;
 use std::net::IpAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use cairn_usage::{Client, Overhead};
 use futures::task::AtomicWaker;
 
-use super::retries::Retries;
 use super::thresholds::HEAVY_MIN;
 use crate::panics;
 
@@ -39,7 +38,7 @@ pub struct Source(Arc<Connection>);
 struct Connection {
     number: u64,
     /// The earliest time at which [`Source::drain_current_soon`] takes effect.
-    drains_from: Mutex<Instant>,
+    drains_from: Instant,
     address: Option<IpAddr>,
     /// The client's port and the name in its certificate, once the handshake is complete.
     client: OnceLock<(u16, Option<String>)>,
@@ -53,7 +52,6 @@ struct Connection {
     waiting: AtomicWaker,
     closed: AtomicBool,
     draining: AtomicBool,
-    retries: Mutex<Retries>,
     /// The task that owns the socket.
     owner: AtomicWaker,
     /// The number of [`Unsent`] chunks, and when they last made progress.
@@ -62,7 +60,7 @@ struct Connection {
 
 impl Source {
     /// The age of a connection at which [`Self::drain_current_soon`] takes effect.
-    pub(crate) const DRAIN_AFTER: Duration = Duration::from_millis(200);
+    const DRAIN_AFTER: Duration = Duration::from_millis(200);
 
     /// Registers a new connection from `address`.
     pub fn new(address: Option<IpAddr>) -> Self {
@@ -70,7 +68,7 @@ impl Source {
         let now = Instant::now();
         Self(Arc::new(Connection {
             number: NEXT.fetch_add(1, Ordering::Relaxed),
-            drains_from: Mutex::new(now + Self::DRAIN_AFTER),
+            drains_from: now + Self::DRAIN_AFTER,
             address,
             client: OnceLock::new(),
             overhead: AtomicU32::new(0),
@@ -80,7 +78,6 @@ impl Source {
             waiting: AtomicWaker::new(),
             closed: AtomicBool::new(false),
             draining: AtomicBool::new(false),
-            retries: Mutex::new(Retries::new(now)),
             owner: AtomicWaker::new(),
             unsent: Mutex::new((0, now)),
         }))
@@ -218,21 +215,13 @@ impl Source {
     /// hold one connection for each call.
     pub(crate) fn drain_current_soon() {
         let Some(source) = Self::current() else { return };
-        let drains_from = *panics::lock(&source.0.drains_from);
-        let Some(left) = drains_from.checked_duration_since(Instant::now()) else {
+        let Some(left) = source.0.drains_from.checked_duration_since(Instant::now()) else {
             return Self::drain_current();
         };
         tokio::spawn(async move {
             tokio::time::sleep(left).await;
-            source.run(Self::drain_current_soon);
+            source.run(Self::drain_current);
         });
-    }
-
-    /// Makes [`Self::drain_current_soon`] treat the current connection as new.
-    pub(crate) fn postpone_drain() {
-        if let Some(source) = Self::current() {
-            *panics::lock(&source.0.drains_from) = Instant::now() + Self::DRAIN_AFTER;
-        }
     }
 
     /// Completes after [`Self::drain_current`]. Only the task in [`Self::serve`] is woken for that.
@@ -242,11 +231,6 @@ impl Source {
 
     pub(crate) fn is_draining(&self) -> bool {
         self.0.draining.load(Ordering::SeqCst)
-    }
-
-    /// Returns the recently referred calls.
-    pub(crate) fn retries(&self) -> MutexGuard<'_, Retries> {
-        panics::lock(&self.0.retries)
     }
 
     pub(crate) fn is_closed(&self) -> bool {

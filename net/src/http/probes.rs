@@ -216,9 +216,8 @@ impl Probes {
 
     /// Returns the error of a member whose database is under repair. `/livez` ignores it, because a failure causes a restart.
     fn repair_error(&self, kind: &str) -> Option<Error> {
-        let referral = self.admission.with_status(|status| status.referral)?;
-        (kind != LIVEZ.name && referral.stops_etcd && referral.covers(Need::LocalRead))
-            .then(|| referral.error())
+        let referral = self.admission.with_status(|status| status.verdict().referral_of(Need::LocalRead))?;
+        (kind != LIVEZ.name && referral.stops_etcd).then(|| referral.error())
     }
 
     fn lacks_data(&self) -> bool {

@@ -3,8 +3,8 @@
 //! The member asks its peers over the same path that the requests take. An answer therefore shows at once that the peer is
 //! reachable, healthy and recent enough to serve.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 
 use cairn_core::node::condition::{Condition, Contact, Log};
 use cairn_core::types::MemberId;
@@ -15,8 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Dispatcher;
 use super::wire::{Answer, Question};
-use crate::handle::{MemberStatus, PeerView, ServingPeer};
-use crate::panics;
+use crate::handle::{MemberStatus, ServingPeer};
 
 /// Returns the serving peer for the status that follows `current`. A new fault and its search are published together, so
 /// that no client is referred in between.
@@ -47,23 +46,19 @@ fn expects_connection(status: &MemberStatus) -> bool {
     !status.is_in_transition && storage.referral().is_some()
 }
 
-/// The time of the last quick answer of a peer, or else of the fault.
-type QuickAt = Mutex<Instant>;
-
 impl Dispatcher {
     /// Keeps the serving peer in `status` current, until the future is dropped.
     pub async fn choose_peers(self, status: watch::Sender<MemberStatus>) {
         let mut changes = status.subscribe();
         while changes.wait_for(needs_peer).await.is_ok() {
-            let quick_at = Mutex::new(Instant::now());
             while needs_peer(&status.borrow()) {
-                self.choose(&status, &quick_at).await;
+                self.choose(&status).await;
                 sleep(self.pause()).await;
             }
         }
     }
 
-    async fn choose(&self, status: &watch::Sender<MemberStatus>, quick_at: &QuickAt) {
+    async fn choose(&self, status: &watch::Sender<MemberStatus>) {
         let has_recovered = || status.borrow().verdict().has_recovered();
         // The member must have every write that its clients have seen at the peer.
         if has_recovered() && self.confirm(Some(self.0.election_timeout)).await.is_ok() && has_recovered() {
@@ -78,29 +73,22 @@ impl Dispatcher {
         }
         let mut peers = self.0.peers.as_ref().map(|peers| peers.ids()).unwrap_or_default();
         let ServingPeer::Found(current) = current else {
-            return publish(status, self.find(&peers, quick_at).await);
+            return publish(status, self.find(&peers).await);
         };
         peers.retain(|peer| *peer != current.member_id);
         // A slow peer is better than none, so it serves until another peer answers or its connection breaks.
         let replacement = async {
             self.await_silence().await;
             loop {
-                match self.find(&peers, quick_at).await {
+                match self.find(&peers).await {
                     ServingPeer::None if !has_recovered() => sleep(self.pause()).await,
                     next => return next,
                 }
             }
         };
-        let overdue = async {
-            // Another peer gets the time for a quick answer first.
-            sleep(self.0.election_timeout + self.pause()).await;
-            publish(status, ServingPeer::Found(Arc::new(PeerView { is_slow: true, ..(*current).clone() })));
-            std::future::pending().await
-        };
         let next = tokio::select! {
-            confirmed = self.probe(current.member_id, quick_at) => confirmed.unwrap_or(ServingPeer::Sought),
+            confirmed = self.probe(current.member_id) => confirmed.unwrap_or(ServingPeer::Sought),
             next = replacement => next,
-            never = overdue => never,
         };
         publish(status, next);
     }
@@ -127,24 +115,17 @@ impl Dispatcher {
     }
 
     /// Asks a peer whether it serves.
-    async fn probe(&self, peer: MemberId, quick_at: &QuickAt) -> Option<ServingPeer> {
-        let start = Instant::now();
+    async fn probe(&self, peer: MemberId) -> Option<ServingPeer> {
         let (_questions, mut answers) = self.ask(peer, &Question::View);
         let Ok(Answer::View(view)) = answers.next().await else { return None };
-        let mut quick_at = panics::lock(quick_at);
-        if start.elapsed() < self.pause() {
-            *quick_at = Instant::now();
-        }
-        // One late answer may be a short pause of the peer, which no client must notice.
-        let is_slow = quick_at.elapsed() >= self.0.election_timeout;
-        Some(ServingPeer::Found(Arc::new(PeerView { is_slow, ..view })))
+        Some(ServingPeer::Found(Arc::new(view)))
     }
 
     /// Returns the first of `peers` that agrees to serve.
-    async fn find(&self, peers: &[MemberId], quick_at: &QuickAt) -> ServingPeer {
+    async fn find(&self, peers: &[MemberId]) -> ServingPeer {
         let mut answers = FuturesUnordered::new();
         for peer in peers {
-            answers.push(timeout(self.0.election_timeout, self.probe(*peer, quick_at)));
+            answers.push(timeout(self.0.election_timeout, self.probe(*peer)));
         }
         while let Some(answer) = answers.next().await {
             if let Ok(Some(found)) = answer {

@@ -74,6 +74,6 @@ pub(super) fn is_exempt(request: &Request) -> bool {
         Request::Range(range) => range.revision == i64::MAX,
         // The leader decides these requests.
         Request::MoveLeader { .. } | Request::Migrate(_) | Request::Alarm(_) => true,
-        _ => matches!(Need::of(request), Some(Need::Write | Need::Membership | Need::Renewal | Need::Status)),
+        _ => matches!(Need::of(request), Some(Need::Write | Need::Renewal | Need::Status)),
     }
 }

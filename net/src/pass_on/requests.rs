@@ -114,9 +114,9 @@ impl Dispatcher {
         let local = self.local();
         let Place::Peer(peer) = place else {
             // The request has waited for a peer in vain, and admission would refer it by now.
-            if let Some(referral) = local.with_status(|status| status.referral)
+            if let Some(need) = Need::of(&passed.request)
+                && let Some(referral) = local.with_status(|status| status.verdict().referral_of(need))
                 && referral.stops_etcd
-                && Need::of(&passed.request).is_some_and(|need| referral.covers(need))
             {
                 return Ok(Err(referral.error()));
             }

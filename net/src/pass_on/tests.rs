@@ -209,19 +209,11 @@ async fn the_peer_rejects_the_token_of_a_deleted_user() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_link_that_stays_slow_causes_referrals() {
+async fn a_slow_link_causes_no_referral() {
     let Pair { sick, link, .. } = pair().await;
+    link.delay_millis.store(400, Ordering::SeqCst);
     let mut status = sick.status.subscribe();
-    let mut refers =
-        async || timeout(QUIET, status.wait_for(|it| it.active_referral().is_some())).await.is_ok();
-    link.delay_millis.store(400, Ordering::SeqCst);
-    let end_pause = async {
-        sleep(Duration::from_millis(400)).await;
-        link.delay_millis.store(0, Ordering::SeqCst);
-    };
-    assert!(!tokio::join!(refers(), end_pause).0);
-    link.delay_millis.store(400, Ordering::SeqCst);
-    assert!(refers().await);
+    assert!(timeout(QUIET, status.wait_for(|it| it.referral_of(Need::Write).is_some())).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]

@@ -144,7 +144,7 @@ impl Direct {
             }
         };
         let mut counted = CallRecorder::start(&self.0, method, client, &parts, &message, started);
-        let refusal = guard::refusal(&self.0.member, PATHS[method.0], &parts.headers, &message);
+        let refusal = guard::refusal(&self.0.member, PATHS[method.0], &parts.headers);
         let (result, timing) = match refusal {
             Some(error) => (Err(convert::status(error)), None),
             None => {

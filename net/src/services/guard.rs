@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use cairn_core::error::Error;
-use cairn_core::node::condition::{Limit, Referral};
+use cairn_core::node::condition::{Limit, Need};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::request::Parts;
@@ -118,7 +118,7 @@ where
     }
 
     fn call(&mut self, mut request: Request<In>) -> Self::Future {
-        if let Some(error) = refusal(&self.member, request.uri().path(), request.headers(), &[]) {
+        if let Some(error) = refusal(&self.member, request.uri().path(), request.headers()) {
             let status = if request.uri().path() == LOGIN {
                 auth::login_status(error)
             } else {
@@ -258,34 +258,25 @@ pub(super) fn address(extensions: &Extensions) -> Option<SocketAddr> {
     extensions.get::<TcpConnectInfo>()?.remote_addr()
 }
 
-/// Counts a request that must be rejected before it reaches a service, and returns its error. etcd's client gives up
-/// after some of these errors, so a call that may find another member is referred instead. `body` is empty unless it has been read.
-pub(super) fn refusal(member: &Member, path: &str, headers: &HeaderMap, body: &[u8]) -> Option<Error> {
+/// Counts a request that must be rejected before it reaches a service, and returns its error.
+pub(super) fn refusal(member: &Member, path: &str, headers: &HeaderMap) -> Option<Error> {
     let refusal = member.handle.with_status(|status| {
         let error = check_member_state(status, path, headers)?;
-        let referred = match (&error, status.active_referral()) {
-            (Error::NoLeader, Some(referral)) => referral.error(),
-            (Error::NotSupportedForLearner, _) if path == WATCH => Referral::LEARNER.error(),
-            _ => return Some(error),
+        let (Error::NoLeader, Some(referral)) = (&error, status.referral_of(Need::Read)) else {
+            return Some(error);
         };
         let reaction = Reaction::of(path, headers);
-        if reaction.may_move(|| crc32fast::hash(path.as_bytes()) ^ crc32fast::hash(body)) {
-            // On a new connection, the count of the call's returns would start again, and the call would never get `error`.
-            Source::postpone_drain();
-            return Some(referred);
+        if reaction.has_alternative() {
+            return Some(referral.error());
         }
         // A referral has ended the client's stream, which could otherwise have waited this long for a leader.
         let grace = member.info.election_timeout * LEADERLESS_TIMEOUTS;
         let is_recent = status.leader_since.and_then(|at| at.elapsed().ok()).is_some_and(|age| age < grace);
-        if error == Error::NoLeader
-            && [WATCH, LOGIN].contains(&path)
-            && matches!(reaction, Reaction::Retries(_))
-            && is_recent
-        {
+        if [WATCH, LOGIN].contains(&path) && reaction != Reaction::Unknown && is_recent {
             return None;
         }
-        if status.active_referral().is_some_and(Referral::is_own_fault) {
-            Source::drain_current();
+        if referral.is_own_fault() {
+            Source::drain_current_soon();
         }
         Some(error)
     });

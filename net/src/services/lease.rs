@@ -19,7 +19,6 @@ use tonic::{Response, Status, Streaming};
 
 use super::{Member, Outgoing, expect_body, guard};
 use crate::convert;
-use crate::fair::Source;
 use crate::reply::Reply;
 use crate::timeout;
 use crate::wake_flag::WakeFlag;
@@ -68,11 +67,7 @@ impl Lease for LeaseService {
         request: tonic::Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let member = self.0.for_request(&request);
-        if let Some(error) = member.handle.referral_for(Need::Renewal) {
-            // The client's only endpoint may be a load balancer, which chooses a member for each connection.
-            Source::drain_current();
-            return Err(convert::read_status(error));
-        }
+        member.handle.begin(Need::Renewal).await.map_err(convert::read_status)?;
         let member = member.with_handle(member.handle.after_headers());
         let (metadata, _, requests) = request.into_parts();
         Ok(member.streaming(&metadata, renewals(member.clone(), requests)))

@@ -24,6 +24,7 @@ use cairn_core::api::{
     TxnResponse, WatchCreateRequest, WatchFilter, WatchResponse,
 };
 use cairn_core::error::Error;
+use cairn_core::node::condition::Need;
 use cairn_core::types::prefix_end;
 use cairn_core::types::{EventKind, KeyValue, LeaseId};
 use tokio::sync::oneshot;
@@ -285,7 +286,7 @@ async fn leave(handle: &ClientHandle, granted: Option<LeaseId>, entry: Option<En
 async fn leave_unless_repeated(handle: &ClientHandle, entry: Entry) {
     tokio::time::sleep(REPETITION_TIME).await;
     let mut status = handle.status();
-    let has_recovered = status.wait_for(|status| status.active_referral().is_none()).await.is_ok();
+    let has_recovered = status.wait_for(|status| status.referral_of(Need::Write).is_none()).await.is_ok();
     if has_recovered {
         leave(handle, None, Some(entry)).await;
     }

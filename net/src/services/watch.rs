@@ -65,7 +65,7 @@ impl Watch for WatchService {
         let member = self.0.for_request(&request);
         let (metadata, _, requests) = request.into_parts();
         let reaction = member.handle.reaction();
-        let points = ResumePoints::new(matches!(reaction, Reaction::Retries(_)));
+        let points = ResumePoints::new(matches!(reaction, Reaction::Retries { .. }));
         let checked_points = points.clone();
         let accepted =
             member.handle.accept_watch(move |status| checked_points.survive(status.compact_revision));

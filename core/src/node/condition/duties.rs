@@ -126,7 +126,7 @@ impl Condition {
         let log = match log {
             Log::Intact                 => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Nothing),
             // Unless another mode limits the requests, the client ports open only after this repair.
-            Log::UnderRepair            => row(&[],                Silent,    Later,     All,     YES,    NO,    NO,     YES,  YES,       NO,   Absent,     Reads),
+            Log::UnderRepair            => row(&[],                Silent,    Later,     All,     YES,    NO,    NO,     YES,  YES,       NO,   Absent,     Quorum),
             Log::Lost                   => row(&[Repair],          Silent,    Later,     All,     YES,    NO,    NO,     YES,  NO,        NO,   Absent,     Everything),
             Log::Incomplete             => row(&[],                ByPromise, Never,     All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy,    Nothing),
         };
@@ -134,34 +134,34 @@ impl Condition {
         let disk = match disk {
             Disk::Free                  => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Nothing),
             Disk::OnReserve             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       NO,   Cramped,    Nothing),
-            Disk::Full                  => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        NO,   Cramped,    Movable),
-            Disk::Exhausted             => row(&[NoWrites],        ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        NO,   Cramped,    Writes),
+            Disk::Full                  => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        NO,   Cramped,    PassOnly),
+            Disk::Exhausted             => row(&[NoWrites],        ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  NO,        NO,   Cramped,    Quorum),
         };
         let pace = match pace {
             Pace::Steady                => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Nothing),
             Pace::Lagging               => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Slow,       Nothing),
-            Pace::LogHangs              => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  log_hung,   Movable),
-            Pace::ApplyHangs            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  apply_hung, Movable),
-            Pace::ReadHangs             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Slow,       Movable),
+            Pace::LogHangs              => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  log_hung,   PassOnly),
+            Pace::ApplyHangs            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  apply_hung, PassOnly),
+            Pace::ReadHangs             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Slow,       PassOnly),
             Pace::FetchHangs            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  fetch_hung, Everything),
             Pace::LoopBlocked           => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  apply_hung, Everything),
         };
         // These modes also cover each other mode in which a member falls behind, such as a long snapshot.
         let contact = match contact {
             Contact::InStep             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Nothing),
-            Contact::Behind             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Movable),
-            Contact::FarBehind          => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Reads),
-            Contact::NoQuorum           => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Movable),
-            Contact::CutOff             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Renewals),
+            Contact::Behind             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    PassOnly),
+            Contact::FarBehind          => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Quorum),
+            Contact::NoQuorum           => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Quorum),
+            Contact::CutOff             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Quorum),
         };
         // The errors of the limits `Learner` and `Stopped` already move a client.
         let standing = match standing {
             Standing::Voter             => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Nothing),
             Standing::Learner           => row(&[Learner],         ByLog,     NotVoter,  All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy,    Nothing),
             Standing::Unlisted          => row(&[],                ByLog,     NotVoter,  All,     YES,    YES,   YES,    YES,  YES,       NO,   Healthy,    Nothing),
-            Standing::Leaving           => row(&[],                ByLog,     NotVoter,  All,     NO,     YES,   YES,    YES,  YES,       NO,   Healthy,    Renewals),
-            Standing::Removed           => row(&[],                ByLog,     NotVoter,  All,     NO,     YES,   YES,    YES,  YES,       NO,   Healthy,    Renewals),
-            Standing::RemovedLearner    => row(&[Learner],         ByLog,     NotVoter,  All,     NO,     YES,   YES,    YES,  YES,       NO,   Healthy,    Renewals),
+            Standing::Leaving           => row(&[],                ByLog,     NotVoter,  All,     NO,     YES,   YES,    YES,  YES,       NO,   Healthy,    Quorum),
+            Standing::Removed           => row(&[],                ByLog,     NotVoter,  All,     NO,     YES,   YES,    YES,  YES,       NO,   Healthy,    Quorum),
+            Standing::RemovedLearner    => row(&[Learner],         ByLog,     NotVoter,  All,     NO,     YES,   YES,    YES,  YES,       NO,   Healthy,    Quorum),
         };
         let changeover = match changeover {
             Changeover::None            => row(&[],                ByLog,     OnTimeout, All,     YES,    YES,   YES,    YES,  YES,       YES,  Healthy,    Nothing),

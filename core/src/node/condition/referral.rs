@@ -1,24 +1,18 @@
 //! The requests that a member refers to the other members, instead of refusing them or keeping them waiting.
 
-use super::Contact;
 use crate::api::{AlarmAction, AuthRequest, Request, V2Request};
 use crate::error::Error;
 use crate::mvcc;
 
-/// Which requests a member cannot serve for the moment, and therefore refers if their client can move.
-/// Each answer includes the earlier ones.
+/// Which requests a member cannot serve for the moment. Each answer includes the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Refer {
-    /// The member refers no request.
+    /// The member is healthy.
     Nothing,
-    /// The member may still serve, so it refers only the clients that have another endpoint.
-    Movable,
-    /// The member refers every write.
-    Writes,
-    /// The member refers every request that needs a current state, such as a linearizable read or a watch.
-    Reads,
-    /// The member also refers the requests that it would only pass to the leader.
-    Renewals,
+    /// The member may still serve. It passes requests on, and refers none.
+    PassOnly,
+    /// The member refers every request that needs a quorum, such as a write, a linearizable read or a watch.
+    Quorum,
     /// The member also refers the reads of its local state.
     Everything,
 }
@@ -38,35 +32,13 @@ pub struct Referral {
 
 impl Referral {
     /// The decision of a member whose peers seem to be down. A firewall that rejects connections looks the same.
-    pub const NO_QUORUM: Self = Self { refer: Refer::Movable, mode: "no_quorum", stops_etcd: false };
-    /// The decision of a learner about the calls that etcd's error for learners does not move in time.
-    pub const LEARNER: Self = Self { refer: Refer::Movable, mode: "learner", stops_etcd: false };
+    pub const NO_QUORUM: Self = Self { refer: Refer::Quorum, mode: "no_quorum", stops_etcd: false };
+    /// The decision of a learner that does not know a client's token yet.
+    pub const LEARNER: Self = Self { refer: Refer::Quorum, mode: "learner", stops_etcd: false };
 
     /// Returns whether the member takes the fault to be its own, rather than the cluster's.
     pub fn is_own_fault(self) -> bool {
         self != Self::NO_QUORUM
-    }
-
-    /// Returns whether the member cannot serve such a request.
-    pub fn covers(self, need: Need) -> bool {
-        match need {
-            // A member that is only behind serves, so the request's own read decides.
-            Need::Alarms => self.is_own_fault() && Some(self.mode) != Contact::Behind.name(),
-            Need::Write => self.refer >= Refer::Writes,
-            Need::Read | Need::Membership => self.refer >= Refer::Reads,
-            Need::Renewal => self.refer >= Refer::Renewals,
-            Need::LocalRead | Need::Status => self.refer >= Refer::Everything,
-        }
-    }
-
-    /// Returns whether the member refers such a request of a client that has another endpoint.
-    pub fn offers(self, need: Need) -> bool {
-        match need {
-            Need::Write | Need::Read | Need::Membership => true,
-            // A client pauses before it renews again, so a member that reaches the leader keeps the renewals.
-            Need::Renewal | Need::Alarms => !self.is_own_fault(),
-            Need::LocalRead | Need::Status => false,
-        }
     }
 
     /// Returns the error of a referred request.
@@ -80,10 +52,8 @@ impl Referral {
 pub enum Need {
     /// The list of alarms, which would call a sick member healthy.
     Alarms,
-    /// A command, for which the member needs disk space.
+    /// A command, or a change of the membership.
     Write,
-    /// A change of the membership.
-    Membership,
     /// A current state.
     Read,
     /// A response of the leader.
@@ -115,11 +85,11 @@ impl Need {
             | Request::EnableFeature(_)
             | Request::Downgrade { .. }
             | Request::Auth(AuthRequest::Change(_))
-            | Request::V2(V2Request::Change(_)) => Self::Write,
-            Request::MemberAdd { .. }
+            | Request::V2(V2Request::Change(_))
+            | Request::MemberAdd { .. }
             | Request::MemberRemove { .. }
             | Request::MemberUpdate { .. }
-            | Request::MemberPromote { .. } => Self::Membership,
+            | Request::MemberPromote { .. } => Self::Write,
             Request::Range(_) | Request::Auth(_) | Request::V2(V2Request::Wait(_)) => Self::Read,
             Request::LeaseKeepAlive { .. } | Request::LeaseTimeToLive { .. } => Self::Renewal,
             Request::LeaseLeases | Request::V2(V2Request::Find(_)) => Self::LocalRead,
@@ -135,14 +105,6 @@ impl Need {
 
     /// Returns whether the request may be passed on or referred even after the node has received it.
     pub fn is_repeatable(self) -> bool {
-        !matches!(self, Self::Write | Self::Membership)
-    }
-}
-
-impl Request {
-    /// Returns a number that is equal for equal requests, so that a member can recognize a retry.
-    pub fn fingerprint(&self) -> u32 {
-        let encoded = bincode::serde::encode_to_vec(self, bincode::config::standard());
-        crc32fast::hash(&encoded.expect("a request always encodes into memory"))
+        self != Self::Write
     }
 }

@@ -66,17 +66,9 @@ const RULES: &[Rule] = &[
         "fetch_hangs loop_blocked database_lost log_lost database_catching_up",
     ),
     (
-        |it| it.refer >= Refer::Renewals,
-        "fetch_hangs loop_blocked cut_off leaving removed removed_learner database_lost log_lost database_catching_up",
-    ),
-    (
-        |it| it.refer >= Refer::Reads,
-        "fetch_hangs loop_blocked cut_off leaving removed removed_learner far_behind database_lost log_lost database_catching_up log_under_repair",
-    ),
-    (
-        |it| it.refer >= Refer::Writes,
+        |it| it.refer >= Refer::Quorum,
         "fetch_hangs loop_blocked cut_off leaving removed removed_learner far_behind database_lost log_lost database_catching_up log_under_repair \
-         disk_exhausted",
+         disk_exhausted no_quorum",
     ),
     (
         |it| it.refer != Refer::Nothing,

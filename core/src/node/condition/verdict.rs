@@ -18,8 +18,21 @@ pub struct Verdict {
 impl Verdict {
     /// Returns the fault that makes this member worse than its peers.
     pub fn fault(self) -> Option<String> {
-        let referral = self.referral.filter(|referral| referral.covers(Need::Alarms))?;
-        Some(referral.error().to_string())
+        Some(self.referral_of(Need::Alarms)?.error().to_string())
+    }
+
+    /// Returns the referral if the member cannot serve a request with this need.
+    pub fn referral_of(self, need: Need) -> Option<Referral> {
+        self.referral.filter(|referral| match need {
+            // A member that is only behind serves, so the request's own read decides.
+            Need::Alarms => referral.is_own_fault() && Some(referral.mode) != Contact::Behind.name(),
+            // A member that is far behind still reaches the leader.
+            Need::Renewal if self.condition.contact == Contact::FarBehind && !referral.stops_etcd => {
+                referral.refer == Refer::Everything
+            }
+            Need::Write | Need::Read | Need::Renewal => referral.refer >= Refer::Quorum,
+            Need::LocalRead | Need::Status => referral.refer == Refer::Everything,
+        })
     }
 
     /// Like [`Self::fault`], but also names a fault that the peers share, if it keeps the member out of Raft.
@@ -73,7 +86,7 @@ impl Verdict {
         self.referral.is_none()
             && self.condition.standing == Standing::Voter
             && duties.serve == Limits::default()
-            && duties.refer <= Refer::Movable
+            && duties.refer <= Refer::PassOnly
             && duties.health <= Health::Slow
     }
 }

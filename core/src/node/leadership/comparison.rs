@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::cluster::quorum;
-use crate::node::condition::{Condition, Contact, Health, Limit, Pace, Refer, Referral};
+use crate::node::condition::{Condition, Contact, Health, Limit, Pace, Refer, Referral, Standing};
 use crate::node::peer_message::Vitals;
 use crate::node::peers::Peers;
 use crate::node::replica::Replica;
@@ -40,8 +40,6 @@ pub(crate) struct Comparison {
     behind_until: usize,
     /// For how long a fetch has counted as hung.
     hung_ticks: usize,
-    /// For how long this member alone has had no space for writes.
-    unwritable_ticks: u32,
     others_serve: bool,
     others_are_fit: bool,
 }
@@ -75,22 +73,24 @@ impl Comparison {
             _ => condition,
         };
         let referral = condition.referral()?;
-        match referral.refer {
+        let limits = condition.duties().serve;
+        let is_removed =
+            matches!(condition.standing, Standing::Leaving | Standing::Removed | Standing::RemovedLearner);
+        match (referral.refer, condition.contact) {
             // The member would refuse every request anyway.
-            _ if condition.duties().serve.has(Limit::Repair) => (!peers.is_alone()).then_some(referral),
+            _ if limits.has(Limit::Repair) => (!peers.is_alone()).then_some(referral),
             // The member hangs alone, or it is cut off or removed, so that no report reaches it.
-            Refer::Renewals | Refer::Everything => Some(referral),
-            _ if condition.contact == Contact::NoQuorum => Some(Referral::NO_QUORUM),
+            (Refer::Everything, _) | (_, Contact::CutOff) => Some(referral),
+            _ if is_removed => Some(referral),
+            (_, Contact::NoQuorum) => Some(Referral::NO_QUORUM),
             // The whole cluster lacks space, and the client must learn that.
-            Refer::Writes if replica.is_no_space_active() => None,
-            // A client that tests its only endpoint with a read must learn that its writes fail.
-            Refer::Writes
-                if replica.config.heartbeat * self.unwritable_ticks > replica.config.request_timeout() =>
+            (_, Contact::InStep | Contact::Behind)
+                if limits.has(Limit::NoWrites) && replica.is_no_space_active() =>
             {
-                self.others_serve.then_some(Referral { refer: Refer::Reads, ..referral })
+                None
             }
-            Refer::Writes | Refer::Reads => self.others_serve.then_some(referral),
-            Refer::Nothing | Refer::Movable => self.others_are_fit.then_some(referral),
+            (Refer::Quorum, _) => self.others_serve.then_some(referral),
+            (Refer::Nothing | Refer::PassOnly, _) => self.others_are_fit.then_some(referral),
         }
     }
 
@@ -114,9 +114,7 @@ impl Comparison {
     /// Runs once per tick. `is_working` says that a worker thread is applying a large command.
     pub(crate) fn tick(&mut self, replica: &Replica, peers: &Peers, condition: Condition, is_working: bool) {
         let pace = condition.pace;
-        let is_unwritable = self.others_serve && condition.duties().serve.has(Limit::NoWrites);
         self.ticks += 1;
-        self.unwritable_ticks = if is_unwritable { self.unwritable_ticks.saturating_add(1) } else { 0 };
         self.hung_ticks = if pace == Pace::FetchHangs { self.hung_ticks + 1 } else { 0 };
         if self.contact == Contact::CutOff {
             // The links heal one by one, and the member must not take its clients back in between.
@@ -167,7 +165,7 @@ impl Comparison {
         let is_due = self.ticks.is_multiple_of(REPORT_TICKS) && replica.is_voter();
         is_due.then(|| Vitals {
             applied: replica.applied(),
-            serves: duties.refer <= Refer::Movable,
+            serves: duties.refer <= Refer::PassOnly,
             is_fit: duties.refer == Refer::Nothing && duties.health == Health::Healthy && !is_disk_waiting,
             reaches_quorum: self.reaches_quorum,
         })

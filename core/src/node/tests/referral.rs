@@ -60,7 +60,7 @@ fn a_member_that_is_cut_off_in_either_direction_refers() {
                 cluster.faults.cut.extend(outgoing.then_some((sick, peer)));
                 cluster.faults.cut.extend(incoming.then_some((peer, sick)));
             }
-            assert_refer(&mut cluster, &[sick], 1, Refer::Renewals, "cut_off");
+            assert_refer(&mut cluster, &[sick], 1, Refer::Quorum, "cut_off");
         }
     }
 }
@@ -71,23 +71,23 @@ fn a_follower_that_is_cut_off_with_its_leader_refers() {
     for peer in cluster.others(leader).into_iter().filter(|id| *id != follower) {
         cluster.faults.cut.extend([(leader, peer), (peer, leader), (follower, peer), (peer, follower)]);
     }
-    assert_refer(&mut cluster, &[leader, follower], 1, Refer::Renewals, "cut_off");
+    assert_refer(&mut cluster, &[leader, follower], 1, Refer::Quorum, "cut_off");
 }
 
 #[test]
 fn a_member_with_a_hung_log_gives_up_reads_only_if_it_cannot_serve() {
     let (mut cluster, leader, follower) = cluster(3);
     cluster.stall(follower, Task::Append);
-    assert_refer(&mut cluster, &[follower], 1, Refer::Movable, "log_hangs");
+    assert_refer(&mut cluster, &[follower], 1, Refer::PassOnly, "log_hangs");
     cluster.stall(leader, Task::Append);
-    assert_refer(&mut cluster, &[leader], 1, Refer::Reads, "log_hangs");
+    assert_refer(&mut cluster, &[leader], 1, Refer::Quorum, "log_hangs");
 }
 
 #[test]
 fn a_leader_that_cannot_apply_refers_and_hands_over() {
     let (mut cluster, leader, _) = cluster(3);
     cluster.stall(leader, Task::Flush);
-    assert_refer(&mut cluster, &[leader], 60_000, Refer::Reads, "far_behind");
+    assert_refer(&mut cluster, &[leader], 60_000, Refer::Quorum, "far_behind");
     assert_ne!(cluster.leader(), Some(leader));
 }
 
@@ -157,7 +157,10 @@ fn a_member_refers_while_a_read_of_its_database_hangs() {
     assert_eq!(observe(&mut cluster, leader, 20, 1), BTreeMap::new());
     cluster.member(follower).node.set_read_generations(1, 2);
     let seen = observe(&mut cluster, leader, 20, 1);
-    assert_eq!(seen[&follower][0], Referral { refer: Refer::Movable, mode: "read_hangs", stops_etcd: false });
+    assert_eq!(
+        seen[&follower][0],
+        Referral { refer: Refer::PassOnly, mode: "read_hangs", stops_etcd: false }
+    );
 }
 
 #[test]

@@ -7,7 +7,7 @@ use crate::caller::Caller;
 use crate::command::{Command, CommandId, Op};
 use crate::error::Error;
 use crate::feature::Feature;
-use crate::node::condition::{Limit, Need, Source};
+use crate::node::condition::{Limit, Source};
 use crate::node::peer_message::{PeerMessage, ProposalKind, Refusal};
 use crate::node::proposals::{Arrival, CALL, DISMISSAL, Proposal, RollCall};
 use crate::node::requests::rules::{self, op_of, space_needed};
@@ -58,7 +58,7 @@ impl Node {
     fn propose_write(&mut self, id: u64, mut pending: Pending) {
         if self.duties().serve.has(Limit::NoWrites) {
             // A write can arrive before the driver has published the referral.
-            if let Some(referral) = self.referral().filter(|referral| referral.covers(Need::Write)) {
+            if let Some(referral) = self.referral().filter(|referral| referral.is_own_fault()) {
                 return self.reply(id, Err(referral.error()));
             }
             let error =

@@ -35,7 +35,7 @@ impl FromRequestParts<Arc<V2Http>> for V2Call {
         let mut client: ClientHandle =
             head.extensions.remove().expect("admission runs before every v2 route");
         // The first request loads the users through the event loop.
-        if let Some(error) = client.referral_for(Need::LocalRead) {
+        if let Err(error) = client.begin(Need::LocalRead).await {
             return Err(keys::internal_error_reply(&error).into());
         }
         let method = admit::audited_method(head);

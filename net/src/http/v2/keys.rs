@@ -13,9 +13,10 @@ use axum::response::Response;
 use bytes::Bytes;
 use cairn_core::api::{V2Op, V2Request, V2Result};
 use cairn_core::error::Error;
+use cairn_core::node::condition::Need;
 use cairn_core::types::{Index, Term};
 use cairn_core::v2::{Action, Code, Command, Event, V2Error, Watch};
-use futures::{FutureExt, stream};
+use futures::stream;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use tokio::sync::OwnedSemaphorePermit;
@@ -234,7 +235,7 @@ impl V2Call {
         };
         // A client whose poll ends without an event polls the same member again, so the referral precedes the headers.
         if first.is_none()
-            && let Some(error) = self.client.referred().now_or_never()
+            && let Err(error) = self.client.begin(Need::Read).await
         {
             return internal_error_reply(&error).into();
         }

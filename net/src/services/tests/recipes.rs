@@ -8,7 +8,7 @@ use el::election_client::ElectionClient;
 use lk::lock_client::LockClient;
 use tonic::Code;
 
-use super::referrals::from_go;
+use super::referrals::{from_go, with_alternative};
 use super::*;
 
 fn lock(lease: i64) -> lk::LockRequest {
@@ -75,7 +75,7 @@ async fn start_waiter(served: &Served) -> Waiter {
     served.member.put("l/4d", "");
     let watchers = served.member.state.lock().unwrap().watchers.len();
     let mut client = LockClient::new(served.channel.clone());
-    let waiter = tokio::spawn(async move { client.lock(from_go(lock(78))).await });
+    let waiter = tokio::spawn(async move { client.lock(with_alternative(lock(78))).await });
     served.member.until(|state| state.watchers.len() > watchers).await;
     waiter
 }
@@ -115,7 +115,7 @@ async fn a_referred_waiter_keeps_its_place_only_if_it_returns() {
     for returns in [true, false] {
         let served = with_leases().await;
         let waiter = start_waiter(&served).await;
-        refer(&served, Some(Refer::Reads));
+        refer(&served, Some(Refer::Quorum));
         assert_referred(waiter.await.unwrap());
         refer(&served, None);
         if returns {
@@ -131,7 +131,7 @@ async fn a_referred_waiter_keeps_its_place_only_if_it_returns() {
 async fn a_referred_waiter_that_does_not_return_does_not_take_the_lock() {
     let served = with_leases().await;
     let waiter = start_waiter(&served).await;
-    refer(&served, Some(Refer::Reads));
+    refer(&served, Some(Refer::Quorum));
     assert_referred(waiter.await.unwrap());
     served.member.delete("l/4d");
     refer(&served, None);
@@ -153,22 +153,27 @@ async fn a_cleanup_spares_a_lock_that_etcd_may_have_granted() {
 }
 
 #[tokio::test]
-async fn the_waiter_of_another_client_outlasts_a_fault() {
-    let served = with_leases().await;
-    served.member.put("l/4d", "");
-    let mut client = LockClient::new(served.channel.clone());
-    let waiter = tokio::spawn(async move { client.lock(lock(78)).await });
-    served.member.until(|state| !state.watchers.is_empty()).await;
-    refer(&served, Some(Refer::Everything));
-    served.member.delete("l/4d");
-    assert_eq!(waiter.await.unwrap().unwrap().get_ref().key, "l/4e");
+async fn a_waiter_without_another_endpoint_outlasts_a_fault() {
+    for request in [tonic::Request::new, from_go] {
+        let served = with_leases().await;
+        served.member.put("l/4d", "");
+        let mut client = LockClient::new(served.channel.clone());
+        let waiter = tokio::spawn(async move { client.lock(request(lock(78))).await });
+        served.member.until(|state| !state.watchers.is_empty()).await;
+        refer(&served, Some(Refer::Everything));
+        // This call takes a whole hold.
+        assert_referred(LockClient::new(served.channel.clone()).lock(from_go(lock(77))).await);
+        refer(&served, None);
+        served.member.delete("l/4d");
+        assert_eq!(waiter.await.unwrap().unwrap().get_ref().key, "l/4e");
+    }
 }
 
 #[tokio::test]
 async fn a_cleanup_is_not_referred() {
     let served = with_leases().await;
     let waiter = start_waiter(&served).await;
-    refer(&served, Some(Refer::Writes));
+    refer(&served, Some(Refer::Quorum));
     abandon(&served, waiter).await;
     assert_eq!(served.member.keys(), ["l/4d"]);
 }
@@ -180,7 +185,7 @@ async fn every_method_is_referred_so_that_a_client_repeats_it() {
     let mut elections = ElectionClient::new(served.channel.clone());
     let name = el::LeaderRequest { name: "e".into() };
     let leader = elections.campaign(campaign(77, "v")).await.unwrap().into_inner().leader;
-    refer(&served, Some(Refer::Reads));
+    refer(&served, Some(Refer::Quorum));
     assert_referred(locks.lock(from_go(lock(77))).await);
     assert_referred(locks.unlock(from_go(lk::UnlockRequest { key: "e/4d".into() })).await);
     assert_referred(elections.campaign(from_go(campaign(78, "v"))).await);

@@ -16,7 +16,6 @@ use cairn_core::referral::{ACCEPT_HEADER, ALTERNATIVE_HEADER, HEADER, NOT_SENT};
 use tonic::{Code, Request, Status, Streaming};
 
 use super::*;
-use crate::fair::Source;
 
 fn refer(served: &Served, refer: Refer) {
     let referral = Referral { refer, mode: "log_hangs", stops_etcd: false };
@@ -37,21 +36,24 @@ pub(super) fn from_go<T>(message: T) -> Request<T> {
     request
 }
 
-/// Opens a stream with these headers, and creates a watcher of the key `k`.
-async fn watch(served: &Served, headers: &[&'static str]) -> Streaming<WatchResponse> {
-    try_watch(served, headers).await.unwrap()
+/// Marks a request as one of the Go client, behind a proxy that has another endpoint.
+pub(super) fn with_alternative<T>(message: T) -> Request<T> {
+    let mut request = from_go(message);
+    request.metadata_mut().insert(ALTERNATIVE_HEADER, "true".parse().unwrap());
+    request
 }
 
-async fn try_watch(served: &Served, headers: &[&'static str]) -> Result<Streaming<WatchResponse>, Status> {
+/// Opens a stream with these headers, and creates a watcher of the key `k`.
+async fn watch(served: &Served, headers: &[&'static str]) -> Streaming<WatchResponse> {
     let create = WatchCreateRequest { key: "k".into(), ..WatchCreateRequest::default() };
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let mut request = Request::new(futures::stream::iter([create]));
     for name in headers {
         request.metadata_mut().insert(*name, "true".parse().unwrap());
     }
-    let mut responses = WatchClient::new(served.channel.clone()).watch(request).await?.into_inner();
-    assert!(responses.message().await?.unwrap().created);
-    Ok(responses)
+    let mut responses = WatchClient::new(served.channel.clone()).watch(request).await.unwrap().into_inner();
+    assert!(responses.message().await.unwrap().unwrap().created);
+    responses
 }
 
 fn is_referral(status: &Status) -> bool {
@@ -67,30 +69,14 @@ fn get(key: &'static str, serializable: bool) -> RangeRequest {
     RangeRequest { key: key.into(), serializable, ..RangeRequest::default() }
 }
 
-/// Repeats a put after each referral, as etcd's Go client does. Returns the number of referrals and the result.
-async fn put_like_go(
-    served: &Served,
-    request: fn(PutRequest) -> Request<PutRequest>,
-) -> (usize, Result<(), Status>) {
-    for referrals in 0..100_000 {
-        let mut request = request(put());
-        request.metadata_mut().insert("client-api-version", "3.7".parse().unwrap());
-        match KvClient::new(served.channel.clone()).put(request).await {
-            Err(status) if status.message() == NOT_SENT => {}
-            // Unlike Go's library, tonic does not repeat a request that crosses a GOAWAY.
-            Err(status) if std::error::Error::source(&status).is_some() => {}
-            result => return (referrals, result.map(drop)),
-        }
-    }
-    panic!("the put is referred for ever");
-}
-
 #[tokio::test]
 async fn a_referred_request_never_reaches_the_node() {
     let served = serve().await;
     let mut kv = KvClient::new(served.channel.clone());
-    refer(&served, Refer::Reads);
+    refer(&served, Refer::Quorum);
+    let start = Instant::now();
     let refused = kv.put(from_go(put())).await.unwrap_err();
+    assert!(start.elapsed() >= Duration::from_millis(250), "the client's attempts would end too early");
     assert!(is_referral(&refused) && refused.message() == NOT_SENT, "{refused:?}");
     assert_eq!(served.member.state.lock().unwrap().requests, []);
 }
@@ -104,7 +90,7 @@ async fn another_client_is_referred_only_where_etcd_would_have_exited() {
     let served = serve().await;
     let mut kv = KvClient::new(served.channel.clone());
     exhaust_disk(&served);
-    kv.range(get("k", false)).await.unwrap();
+    kv.range(get("k", true)).await.unwrap();
     let dropped = kv.put(put()).await.unwrap_err();
     assert!(dropped.code() == Code::Unavailable && dropped.metadata().is_empty(), "{dropped:?}");
 
@@ -138,33 +124,24 @@ async fn a_watch_that_cannot_be_resumed_stays_and_gets_only_its_events() {
 }
 
 #[tokio::test]
-async fn a_returning_watch_stays_at_a_member_that_recovers() {
+async fn a_held_read_is_served_once_the_member_recovers() {
     let served = serve().await;
-    for _ in 0..100_000 {
-        refer(&served, Refer::Renewals);
-        let started = Instant::now();
-        let Ok(mut watch) = try_watch(&served, &["client-api-version"]).await else { continue };
-        served.status.send_modify(|status| status.referral = None);
-        // On a slow host, the member may have referred the stream again before its recovery.
-        if started.elapsed() < Source::DRAIN_AFTER {
-            for value in ["1", "2"] {
-                served.member.put("k", value);
-                assert_eq!(watch.message().await.unwrap().unwrap().events.len(), 1);
-            }
-            return;
-        }
-    }
-    panic!("the stream never opens");
+    refer(&served, Refer::Quorum);
+    let mut kv = KvClient::new(served.channel.clone());
+    let read = tokio::spawn(async move { kv.range(from_go(get("k", false))).await });
+    // A read without a deadline is held for much longer than a write.
+    assert!(is_referral(&KvClient::new(served.channel.clone()).put(from_go(put())).await.unwrap_err()));
+    assert_eq!(served.member.state.lock().unwrap().requests, []);
+    served.status.send_modify(|status| status.referral = None);
+    read.await.unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn a_call_that_returns_on_each_new_connection_stays_or_gets_the_reason() {
+async fn a_new_watch_of_the_go_client_opens_before_it_is_referred() {
     let served = serve().await;
-    refer(&served, Refer::Renewals);
-    assert!(matches!(put_like_go(&served, Request::new).await, (7.., Ok(()))));
-    exhaust_disk(&served);
-    let (_, result) = put_like_go(&served, Request::new).await;
-    assert_eq!(result.unwrap_err().message(), Error::NoSpace.to_string());
+    refer(&served, Refer::Quorum);
+    let mut watch = watch(&served, &["client-api-version"]).await;
+    assert!(is_referral(&watch.message().await.unwrap_err()));
 }
 
 #[tokio::test]
@@ -175,7 +152,9 @@ async fn a_waiting_read_and_a_watch_are_referred_but_a_submitted_write_is_not() 
     let mut kv = KvClient::new(served.channel.clone());
     let write = tokio::spawn(async move { kv.put(from_go(put())).await });
     let mut kv = KvClient::new(served.channel.clone());
-    let read = tokio::spawn(async move { kv.range(from_go(get("k", false))).await });
+    let mut request = from_go(get("k", false));
+    request.set_timeout(Duration::from_secs(20));
+    let read = tokio::spawn(async move { kv.range(request).await });
     served.member.until(|state| state.requests.len() == 2).await;
     refer(&served, Refer::Everything);
     assert!(is_referral(&read.await.unwrap().unwrap_err()));
@@ -186,34 +165,26 @@ async fn a_waiting_read_and_a_watch_are_referred_but_a_submitted_write_is_not() 
 }
 
 #[tokio::test]
-async fn a_waiting_read_of_the_go_client_leaves_a_member_that_falls_behind() {
+async fn a_member_that_may_still_serve_refers_nobody() {
     let served = serve().await;
-    served.member.mute();
-    let request = from_go(get("k", false));
-    let mut kv = KvClient::new(served.channel.clone());
-    let read = tokio::spawn(async move { kv.range(request).await });
-    served.member.until(|state| state.requests.len() == 1).await;
-    refer(&served, Refer::Movable);
-    let result = tokio::time::timeout(Duration::from_secs(60), read).await.expect("the read is referred");
-    assert!(is_referral(&result.unwrap().unwrap_err()));
+    refer(&served, Refer::PassOnly);
+    for request in [from_go, with_alternative] {
+        KvClient::new(served.channel.clone()).put(request(put())).await.unwrap();
+    }
 }
 
 #[tokio::test]
-async fn a_client_without_another_endpoint_is_served_if_the_member_can_serve() {
-    let served = serve().await;
-    refer(&served, Refer::Movable);
-    assert!(matches!(put_like_go(&served, Request::new).await, (7.., Ok(()))));
-    assert!(matches!(put_like_go(&served, Request::new).await, (0, Ok(()))));
-}
-
-#[tokio::test]
-async fn a_call_that_requires_a_leader_and_finds_no_other_member_learns_that_there_is_none() {
+async fn a_call_that_requires_a_leader_learns_that_there_is_none_unless_it_has_an_alternative() {
     let served = serve().await;
     served.status.send_modify(|status| status.leader = MemberId::NONE);
-    refer(&served, Refer::Renewals);
-    let (referrals, result) = put_like_go(&served, requiring_leader).await;
-    assert!(referrals > 0);
-    assert_eq!(result.unwrap_err().message(), Error::NoLeader.to_string());
+    refer(&served, Refer::Quorum);
+    for (request, message) in [(with_alternative(put()), NOT_SENT), (from_go(put()), "etcdserver: no leader")]
+    {
+        let (metadata, _, put) = request.into_parts();
+        let mut request = requiring_leader(put);
+        request.metadata_mut().as_mut().extend(metadata.into_headers());
+        assert_eq!(KvClient::new(served.channel.clone()).put(request).await.unwrap_err().message(), message);
+    }
 }
 
 #[tokio::test]
@@ -229,27 +200,4 @@ async fn the_health_service_fails_only_where_etcd_would_have_exited() {
         assert_eq!(changes.message().await.unwrap().unwrap().status(), expected);
         assert_eq!(health.check(HealthCheckRequest::default()).await.unwrap().get_ref().status(), expected);
     }
-}
-
-#[tokio::test]
-async fn a_member_that_has_long_been_unable_to_write_fails_linearizable_reads_and_keeps_its_watches() {
-    let served = serve().await;
-    let mut open = watch(&served, &[]).await;
-    exhaust_disk(&served);
-    served.status.send_modify(|status| status.referral.as_mut().unwrap().refer = Refer::Reads);
-    let mut kv = KvClient::new(served.channel.clone());
-    kv.range(from_go(get("k", true))).await.unwrap();
-    let mut new = watch(&served, &[]).await;
-    served.member.put("k", "v");
-    for watch in [&mut open, &mut new] {
-        assert_eq!(watch.message().await.unwrap().unwrap().events.len(), 1);
-    }
-    let mut last = Status::ok("");
-    for _ in 0..10_000 {
-        last = kv.range(from_go(get("k", false))).await.unwrap_err();
-        if last.code() == Code::Unknown && last.message().contains("no space left on device") {
-            return;
-        }
-    }
-    panic!("the read is referred for ever: {last}");
 }

@@ -1,7 +1,7 @@
 //! A FUSE mount of a single file, whose reads and syncs are delayed concurrently.
 //!
 //! The disk of the fault tests starts a thread for each delayed call, which would take the servers' CPU time. Here
-//! one thread serves all requests, in batches when it is busy. Writes have no delay, and a sync only waits.
+//! one thread sends all delayed responses, in batches when it is busy. Writes have no delay, and a sync only waits.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -10,27 +10,20 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
-use cairn_harness::fuse::opcode::*;
-use cairn_harness::fuse::{
-    self, CACHE_SECONDS, REQUEST_BYTES_MAX, Request, WRITE_BYTES_MAX, encode, respond,
-};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::io::Errno;
+use cairn_harness::fuse::{self, CACHED, attributes};
+use fuser::*;
 
 use crate::error::BenchError;
 
-/// `FUSE_ASYNC_READ`, `FUSE_BIG_WRITES` and `FUSE_ASYNC_DIO`.
-const FEATURES: u32 = 1 | 1 << 5 | 1 << 15;
 /// The most requests in flight. Further requests wait in the kernel.
-const REQUESTS_MAX: u32 = 1024;
-const NICENESS: i32 = -10;
-/// To save wake-ups, a busy thread responds up to this much early, and accepts requests about as much late.
+const REQUESTS_MAX: u16 = 1024;
+/// To save wake-ups, a busy thread responds up to this much early.
 const BATCH_TIME: Duration = Duration::from_micros(200);
 
-/// A mounted file. Its thread ends when it is unmounted.
+/// A mounted file. Its threads end when it is unmounted.
 pub(crate) struct SlowFile {
     delays: Arc<Delays>,
 }
@@ -40,15 +33,9 @@ impl SlowFile {
     pub(super) fn cover(path: &Path) -> Result<Self, BenchError> {
         let opened = File::options().read(true).write(true).open(path);
         let file = opened.map_err(BenchError::io(format!("opening {}", path.display())))?;
-        let device = fuse::open_device()?;
-        let mounted = device.try_clone().map_err(BenchError::io("sharing /dev/fuse"))?;
-        rustix::io::ioctl_fionbio(&device, true)
-            .map_err(|error| BenchError::io("configuring /dev/fuse")(error.into()))?;
-        let delays = Arc::<Delays>::default();
-        let server =
-            Server { device, file, delays: delays.clone(), delayed: VecDeque::new(), data: Vec::new() };
-        thread::spawn(move || server.run());
-        fuse::mount(mounted, path)?;
+        let (file, delays, (queue, queued)) = (Arc::new(file), Arc::<Delays>::default(), mpsc::channel());
+        fuse::mount(Server { file: file.clone(), delays: delays.clone(), queue }, path)?;
+        fuse::spawn(move || respond_when_due(&file, &queued));
         Ok(Self { delays })
     }
 
@@ -69,94 +56,86 @@ struct Delays {
     sync_us: AtomicU64,
 }
 
-/// A read, or a sync, which has the response of an empty read.
-struct Delayed {
-    due: Instant,
-    id: u64,
-    offset: u64,
-    length: usize,
+/// A call whose response is delayed.
+enum Call {
+    Read { offset: u64, size: usize, reply: ReplyData },
+    Sync(ReplyEmpty),
 }
 
 struct Server {
-    device: File,
-    file: File,
+    file: Arc<File>,
     delays: Arc<Delays>,
-    /// Ordered by due time, and bounded by the kernel's requests in flight.
-    delayed: VecDeque<Delayed>,
-    /// The buffer of all reads.
-    data: Vec<u8>,
+    queue: Sender<(Instant, Call)>,
 }
 
 impl Server {
-    fn run(mut self) {
-        // A disk does not wait for the CPU. The thread also works without the priority.
-        let _ = rustix::process::setpriority_process(None, NICENESS);
-        let mut buffer = vec![0; REQUEST_BYTES_MAX];
-        loop {
-            match rustix::io::read(&self.device, &mut buffer[..]) {
-                Ok(length) => self.accept(&Request::parse(&buffer[..length])),
-                Err(Errno::AGAIN) => self.wait(),
-                // The file is not mounted yet, and the attempt has not failed.
-                Err(Errno::PERM) if Arc::strong_count(&self.delays) > 1 => thread::sleep(BATCH_TIME),
-                Err(Errno::INTR | Errno::NOENT) => {}
-                Err(_) => return,
-            }
-            self.respond_to_due();
-        }
-    }
-
-    fn accept(&mut self, request: &Request<'_>) {
-        let id = request.id;
-        let (delay_us, offset, length) = match request.opcode {
-            FORGET | INTERRUPT => return,
-            READ => (&self.delays.read_us, request.u64(8), request.u32(16)),
-            FSYNC => (&self.delays.sync_us, 0, 0),
-            _ => return respond(&self.device, id, handle(&self.file, request)),
-        };
+    fn delay(&self, delay_us: &AtomicU64, call: Call) {
         let due = Instant::now() + Duration::from_micros(delay_us.load(Ordering::Relaxed));
-        let position = self.delayed.partition_point(|other| other.due <= due);
-        self.delayed.insert(position, Delayed { due, id, offset, length: length as usize });
-    }
-
-    /// Waits for the next due time. Unless that time is near, a request ends the wait too.
-    fn wait(&self) {
-        match self.delayed.front().map(|next| next.due.saturating_duration_since(Instant::now())) {
-            Some(time) if time < 2 * BATCH_TIME => thread::sleep(time),
-            time => {
-                let timeout = time.and_then(|time| Timespec::try_from(time).ok());
-                // The next read reports any error.
-                let _ = poll(&mut [PollFd::new(&self.device, PollFlags::IN)], timeout.as_ref());
-            }
-        }
-    }
-
-    fn respond_to_due(&mut self) {
-        let limit = Instant::now() + BATCH_TIME;
-        let count = self.delayed.partition_point(|request| request.due <= limit);
-        for Delayed { id, offset, length, .. } in self.delayed.drain(..count) {
-            self.data.resize(length.max(self.data.len()), 0);
-            let data = &mut self.data[..length];
-            let read = self.file.read_exact_at(data, offset);
-            respond(&self.device, id, read.map(|()| data));
-        }
+        // A dropped reply fails its call.
+        let _ = self.queue.send((due, call));
     }
 }
 
-fn handle(file: &File, request: &Request<'_>) -> io::Result<Vec<u8>> {
-    match request.opcode {
-        // The fifth field holds both `max_background` and `congestion_threshold`.
-        INIT => Ok(encode(&[], &[7, 31, 0, FEATURES, REQUESTS_MAX << 16 | REQUESTS_MAX, WRITE_BYTES_MAX])),
-        // A `fuse_attr_out` for inode 1, a regular file with one link.
-        GETATTR => Ok(encode(
-            &[CACHE_SECONDS, 0, 1, file.metadata()?.len(), 0, 0, 0, 0],
-            &[0, 0, 0, 0o100_600, 1, 0, 0, 0, 0, 0],
-        )),
-        OPEN => Ok(encode(&[0], &[0, 0])),
-        WRITE => {
-            file.write_all_at(&request.body[40..], request.u64(8))?;
-            Ok(encode(&[], &[request.u32(16), 0]))
+#[rustfmt::skip]
+impl Filesystem for Server {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        let set = config.set_max_background(REQUESTS_MAX).and_then(|_| config.set_congestion_threshold(REQUESTS_MAX));
+        set.map(drop).map_err(|_| io::ErrorKind::InvalidInput.into())
+    }
+
+    fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        match self.file.metadata().and_then(|metadata| attributes(&metadata)) {
+            Ok(attributes) => reply.attr(CACHED, &FileAttr { ino, ..attributes }),
+            Err(error) => reply.error(error.into()),
         }
-        // The kernel then does without this kind of request.
-        _ => Err(Errno::NOSYS.into()),
+    }
+
+    fn read(
+        &self, _: &Request, _: INodeNo, _: FileHandle, offset: u64, size: u32, _: OpenFlags, _: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        self.delay(&self.delays.read_us, Call::Read { offset, size: size as usize, reply });
+    }
+
+    fn write(
+        &self, _: &Request, _: INodeNo, _: FileHandle, offset: u64, bytes: &[u8], _: WriteFlags, _: OpenFlags,
+        _: Option<LockOwner>, reply: ReplyWrite,
+    ) {
+        match self.file.write_all_at(bytes, offset) {
+            Ok(()) => reply.written(bytes.len() as u32),
+            Err(error) => reply.error(error.into()),
+        }
+    }
+
+    fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        self.delay(&self.delays.sync_us, Call::Sync(reply));
+    }
+}
+
+fn respond_when_due(file: &File, queued: &Receiver<(Instant, Call)>) {
+    // Ordered by due time, and bounded by the kernel's requests in flight.
+    let (mut delayed, mut data) = (VecDeque::<(Instant, Call)>::new(), Vec::new());
+    loop {
+        let wait =
+            delayed.front().map_or(Duration::MAX, |(due, _)| due.saturating_duration_since(Instant::now()));
+        match queued.recv_timeout(wait) {
+            Ok(next) => delayed.insert(delayed.partition_point(|(due, _)| *due <= next.0), next),
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return,
+        }
+        let limit = Instant::now() + BATCH_TIME;
+        let count = delayed.partition_point(|(due, _)| *due <= limit);
+        for (_, call) in delayed.drain(..count) {
+            match call {
+                Call::Sync(reply) => reply.ok(),
+                Call::Read { offset, size, reply } => {
+                    data.resize(size.max(data.len()), 0);
+                    match file.read_exact_at(&mut data[..size], offset) {
+                        Ok(()) => reply.data(&data[..size]),
+                        Err(error) => reply.error(error.into()),
+                    }
+                }
+            }
+        }
     }
 }

@@ -205,7 +205,7 @@ impl Platform {
 
 /// Returns the path of the release's file whose name ends with `suffix`.
 fn released(suffix: &str) -> String {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/packages");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/packages");
     let sums = fs::read_to_string(directory.join("SHA256SUMS")).expect("build-release has run");
     let name = sums.split_whitespace().find(|name| name.ends_with(suffix));
     directory.join(name.unwrap_or_else(|| panic!("the release has no *{suffix}"))).display().to_string()

@@ -29,7 +29,7 @@ pub(crate) fn until<T>(what: &str, attempt: impl FnMut() -> Option<T>) -> T {
 pub(crate) fn build(script: &str, target: &Path) -> PathBuf {
     let binary = cairn().canonicalize().expect("the server is built");
     let binaries = binary.parent().expect("a file is in a directory");
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../server/packaging").join(script);
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../server/packaging").join(script);
     let printed = output(Command::new(script).arg(target).env("CAIRN_BINARIES", binaries));
     PathBuf::from(printed.trim())
 }

@@ -11,6 +11,7 @@
 //! - [`side_by_side`] compares `cairnctl` with `etcdctl` against one server.
 //! - [`matrix`] selects the [`clients`] that `cairnctl` is compared with, and [`recording`] keeps their outputs.
 //! - [`comparison`] has the generator, the state comparison and the list of etcd's defects for random tests.
+//! - [`manual`] runs the commands of the manual.
 //! - [`certificates`], [`doctor`], [`metrics`], [`ranges`] and [`websocket`] support the tests of those topics.
 
 mod background;
@@ -19,6 +20,7 @@ pub mod clients;
 pub mod comparison;
 pub mod ctl;
 pub mod doctor;
+pub mod manual;
 pub mod matrix;
 pub mod metrics;
 pub mod normalise;

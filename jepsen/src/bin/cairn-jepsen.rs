@@ -12,8 +12,8 @@ use cairn_harness::figures::Figures;
 use cairn_harness::{Binary, Error, Result};
 use cairn_jepsen::report;
 use cairn_jepsen::scenario::{
-    Accidents, BlockDamage, CheckFile, CountEvents, Environment, HalfFailures, Leasing, Mixed, OddRequests,
-    Parity, Running, SickMember, Single, Transition, Upgrade, Verdicts, Watchers,
+    Accidents, BlockDamage, CheckFile, CountEvents, Environment, Leasing, Mixed, OddRequests, Parity,
+    Running, Single, Transition, Upgrade, Verdicts, Watchers,
 };
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -50,10 +50,6 @@ enum Command {
     Environment(Environment),
     /// Check that no real client fares worse than on the last release or on etcd (needs root; see .ci/parity)
     Parity(Parity),
-    /// Compare Cairn and etcd under pauses, partitions, and slow and hung disks (needs root)
-    HalfFailures(HalfFailures),
-    /// Check that etcd's Go client does not notice one sick member, in each of its modes (needs root and Go)
-    SickMember(SickMember),
     /// Mix partitions, pauses, disk faults, kills and membership changes on five members (needs root)
     Mixed(Mixed),
     /// Mix partitions, kills and replacements on three members of etcd and Cairn (needs root)
@@ -143,8 +139,6 @@ async fn run(command: Command, report: &Path) -> Result<Figures> {
         Command::Watchers(scenario) => scenario.run(&binary, &std::env::current_exe()?).await,
         Command::Environment(scenario) => scenario.run(&binary).await,
         Command::Parity(scenario) => scenario.run(&binary, &report.with_extension("runs")).await,
-        Command::HalfFailures(scenario) => scenario.run(&binary, &report.with_extension("runs")).await,
-        Command::SickMember(scenario) => scenario.run(&binary, &report.with_extension("runs")).await,
         Command::Mixed(scenario) => scenario.run(&binary).await,
         Command::Transition(scenario) => scenario.run(&binary).await,
         Command::OddRequests(scenario) => scenario.run(&binary).await,

@@ -23,8 +23,6 @@ pub use environment::{Check, Environment};
 pub use leasing::Leasing;
 pub use mixed::{Mixed, Transition};
 pub use odd_requests::OddRequests;
-pub use parity::half_failures::{Case, HalfFailures, Sample, Table};
-pub use parity::sick_member::SickMember;
 pub use parity::{Parity, Part};
 pub use running::Running;
 pub use single::Single;

@@ -5,23 +5,17 @@
 //!
 //! **Invariant:** this process never accesses the mount itself, so it cannot wait for its own response.
 
-use std::fs::{self, File};
-use std::io::Read as _;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use cairn_harness::fuse::{self, Request};
-use cairn_harness::{Result, programs};
-use rustix::io::Errno;
+use cairn_harness::{Result, fuse, programs};
 
-use super::fuse::{BadBlocks, Calls, Files};
+use super::fuse::{BadBlocks, Calls, PassThrough};
 
 /// How long a blocked sync takes if the disk is never repaired.
 pub(super) const FOREVER: Duration = Duration::MAX;
-
-/// The scheduling priority of a disk's threads.
-const NICENESS: i32 = -10;
 
 /// A mounted disk. Dropping it unmounts it.
 #[derive(Debug)]
@@ -32,12 +26,29 @@ pub(crate) struct Disk {
 
 /// The slow calls and their duration.
 #[derive(Debug, Default)]
-struct Delay {
+pub(super) struct Delay {
     current: Mutex<(Calls, Duration)>,
     changed: Condvar,
 }
 
 impl Delay {
+    /// Calls `respond`, after the delay if `is_slow` holds for the slow calls. Each waiting call occupies a thread.
+    pub(super) fn respond(
+        self: &Arc<Self>,
+        is_slow: impl FnOnce(Calls) -> bool,
+        respond: impl FnOnce() + Send + 'static,
+    ) {
+        let (calls, duration) = *self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        if duration.is_zero() || !is_slow(calls) {
+            return respond();
+        }
+        let delay = self.clone();
+        std::thread::spawn(move || {
+            delay.wait();
+            respond();
+        });
+    }
+
     /// Blocks for the duration, which may change meanwhile.
     fn wait(&self) {
         let start = Instant::now();
@@ -53,12 +64,8 @@ impl Disk {
     pub(crate) fn mount(path: PathBuf, storage: &Path, bad_blocks: BadBlocks) -> Result<Self> {
         fs::create_dir(&path)?;
         fs::create_dir_all(storage)?;
-        let (files, device, delay) =
-            (Files::new(storage, bad_blocks)?, Arc::new(fuse::open_device()?), Arc::<Delay>::default());
-        let mounted = device.try_clone()?;
-        let served = Arc::downgrade(&delay);
-        std::thread::spawn(move || serve(&device, files, &served));
-        fuse::mount(mounted, &path)?;
+        let delay = Arc::<Delay>::default();
+        fuse::mount(PassThrough::new(storage, bad_blocks, delay.clone())?, &path)?;
         Ok(Self { path, delay })
     }
 
@@ -80,37 +87,5 @@ impl Drop for Disk {
         // After a failure, the mount ends with its namespace.
         let mut unmount = programs::command("umount");
         let _ = programs::run(unmount.args(["--lazy", "--no-mtab", "--no-canonicalize"]).arg(&self.path));
-    }
-}
-
-/// Responds to the kernel's requests until the disk is unmounted.
-fn serve(device: &Arc<File>, mut files: Files, delay: &Weak<Delay>) {
-    // A disk does not wait for the CPU. On a busy host, each write would otherwise wait for this thread's turn.
-    // The disk also works if the priority is denied.
-    let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICENESS);
-    let mut buffer = vec![0; fuse::REQUEST_BYTES_MAX];
-    while let Some(delay) = delay.upgrade() {
-        let request = match (&**device).read(&mut buffer).map_err(|error| Errno::from_io_error(&error)) {
-            Ok(length) => Request::parse(&buffer[..length]),
-            // The disk is not mounted yet.
-            Err(Some(Errno::PERM)) => {
-                std::thread::sleep(Duration::from_millis(1));
-                continue;
-            }
-            Err(Some(Errno::INTR | Errno::NOENT)) => continue,
-            Err(_) => return,
-        };
-        let Some(response) = files.handle(&request) else { continue };
-        let (calls, duration) = *delay.current.lock().unwrap_or_else(PoisonError::into_inner);
-        if !duration.is_zero() && files.is_among(&request, calls) {
-            // Each waiting thread of the server occupies one thread here.
-            let (device, id) = (device.clone(), request.id);
-            std::thread::spawn(move || {
-                delay.wait();
-                fuse::respond(&device, id, response);
-            });
-        } else {
-            fuse::respond(device, request.id, response);
-        }
     }
 }

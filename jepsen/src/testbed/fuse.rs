@@ -4,8 +4,10 @@
 //! A node's ID is its inode number, and each node keeps its file open, so a rename needs no bookkeeping.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, Metadata, Permissions};
+use std::ffi::OsStr;
+use std::fs::{self, File, Permissions};
 use std::io;
+use std::ops::Range;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{
@@ -13,19 +15,16 @@ use std::os::unix::fs::{
     PermissionsExt as _,
 };
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use cairn_harness::fuse::opcode::*;
-use cairn_harness::fuse::{CACHE_SECONDS, Request, WRITE_BYTES_MAX, encode};
-use rustix::fs::FallocateFlags;
-use rustix::io::Errno;
+use cairn_harness::fuse::{CACHED, attributes};
+use fuser::*;
+use rustix::fs::CWD;
+
+use super::disk::Delay;
 
 const BLOCK: u64 = 4096;
-const ROOT: u64 = 1;
-
-const FATTR_MODE: u32 = 1 << 0;
-const FATTR_SIZE: u32 = 1 << 3;
-const FUSE_BIG_WRITES: u32 = 1 << 5;
-const FOPEN_KEEP_CACHE: u32 = 1 << 1;
+const KEEP_CACHE: FopenFlags = FopenFlags::FOPEN_KEEP_CACHE;
 
 /// The calls that a slow disk delays.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,197 +44,243 @@ pub enum Calls {
 /// when it is overwritten completely or freed. A partial write fails, because it has to read the block first.
 pub(crate) type BadBlocks = BTreeSet<(u64, u64)>;
 
+/// Sends the outcome of a call. The replies share no trait.
+macro_rules! answer {
+    ($reply:ident, $outcome:expr, $value:pat => $success:expr) => {
+        match $outcome {
+            Ok($value) => $success,
+            Err(error) => $reply.error(Errno::from(error)),
+        }
+    };
+}
+
+pub(super) struct PassThrough {
+    files: Mutex<Files>,
+    delay: Arc<Delay>,
+}
+
 /// The files that the kernel knows.
-pub(super) struct Files {
+struct Files {
     /// Each file with the number of its references.
-    nodes: BTreeMap<u64, (File, u64)>,
+    nodes: BTreeMap<INodeNo, (File, u64)>,
     bad_blocks: BadBlocks,
 }
 
+impl PassThrough {
+    pub(super) fn new(root: &Path, bad_blocks: BadBlocks, delay: Arc<Delay>) -> io::Result<Self> {
+        let nodes = BTreeMap::from([(INodeNo::ROOT, (File::open(root)?, 1))]);
+        Ok(Self { files: Mutex::new(Files { nodes, bad_blocks }), delay })
+    }
+
+    fn files(&self) -> MutexGuard<'_, Files> {
+        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn named(&self, parent: INodeNo, name: &OsStr) -> io::Result<PathBuf> {
+        Ok(path(self.files().get(parent)?).join(name))
+    }
+
+    /// Lets `create` make an entry, adds a reference to that entry's file, and returns its attributes.
+    fn enter(
+        &self,
+        parent: INodeNo,
+        name: &OsStr,
+        create: impl FnOnce(&Path) -> io::Result<()>,
+    ) -> io::Result<FileAttr> {
+        let path = self.named(parent, name)?;
+        create(&path)?;
+        let metadata = fs::metadata(&path)?;
+        let file = File::options().read(true).write(metadata.is_file()).open(path)?;
+        self.files().nodes.entry(INodeNo(metadata.ino())).or_insert((file, 0)).1 += 1;
+        attributes(&metadata)
+    }
+
+    /// Runs `call`, which reads these bytes or else replaces them, unless it has to read a bad block.
+    fn access<T>(
+        &self,
+        node: INodeNo,
+        bytes: Range<u64>,
+        is_read: bool,
+        call: impl FnOnce(&File) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let mut files = self.files();
+        let blocks = (node.0, bytes.start / BLOCK)..(node.0, bytes.end.div_ceil(BLOCK));
+        for (_, number) in files.bad_blocks.range(blocks).copied().collect::<Vec<_>>() {
+            let block_end = files.get(node)?.metadata()?.len().min((number + 1) * BLOCK);
+            if is_read || bytes.start > number * BLOCK || bytes.end < block_end {
+                return Err(rustix::io::Errno::IO.into());
+            }
+            files.bad_blocks.remove(&(node.0, number));
+        }
+        call(files.get(node)?)
+    }
+
+    /// Returns the path that a file has now.
+    fn current_path(&self, node: INodeNo) -> io::Result<PathBuf> {
+        fs::read_link(path(self.files().get(node)?))
+    }
+}
+
 impl Files {
-    pub(super) fn new(root: &Path, bad_blocks: BadBlocks) -> io::Result<Self> {
-        Ok(Self { nodes: BTreeMap::from([(ROOT, (File::open(root)?, 1))]), bad_blocks })
+    fn get(&self, node: INodeNo) -> io::Result<&File> {
+        self.nodes.get(&node).map(|(file, _)| file).ok_or_else(|| rustix::io::Errno::STALE.into())
     }
+}
 
-    /// Returns whether a request is one of `calls`.
-    pub(super) fn is_among(&self, request: &Request<'_>, calls: Calls) -> bool {
-        let has_suffix = |suffix: &[u8]| {
-            let name = self.file(request.node).and_then(|file| fs::read_link(path(file)));
-            name.is_ok_and(|name| name.as_os_str().as_bytes().ends_with(suffix))
-        };
-        match calls {
-            Calls::Syncs => matches!(request.opcode, FSYNC | FSYNCDIR),
-            Calls::LogSyncs => request.opcode == FSYNC && has_suffix(b".wal"),
-            Calls::DatabaseSyncs => request.opcode == FSYNC && has_suffix(b"/db"),
-            Calls::Reads => request.opcode == READ,
-        }
-    }
-
-    /// Performs a request, and returns its response if it has one.
-    pub(super) fn handle(&mut self, request: &Request<'_>) -> Option<io::Result<Vec<u8>>> {
-        match request.opcode {
-            FORGET => self.forget(request.node, request.u64(0)),
-            BATCH_FORGET => {
-                for offset in (8..).step_by(16).take(request.u32(0) as usize) {
-                    self.forget(request.u64(offset), request.u64(offset + 8));
-                }
-            }
-            // As on a real disk, a signal does not end a sync.
-            INTERRUPT => {}
-            INIT => {
-                return Some(Ok(encode(&[], &[7, 31, request.u32(8), FUSE_BIG_WRITES, 0, WRITE_BYTES_MAX])));
-            }
-            LOOKUP | MKDIR | CREATE | LINK | UNLINK | RMDIR | RENAME => {
-                return Some(self.handle_name(request));
-            }
-            _ => return Some(self.meet_bad_blocks(request).and_then(|()| self.handle_file(request))),
-        }
-        None
-    }
-
-    fn handle_name(&mut self, request: &Request<'_>) -> io::Result<Vec<u8>> {
-        let directory = path(self.file(request.node)?);
-        let named = |offset| directory.join(request.name(offset));
-        match request.opcode {
-            MKDIR => {
-                fs::DirBuilder::new().mode(request.u32(0)).create(named(8))?;
-                self.look_up(&named(8))
-            }
-            CREATE => {
-                File::options().write(true).create_new(true).mode(request.u32(4)).open(named(16))?;
-                Ok([self.look_up(&named(16))?, encode(&[0], &[FOPEN_KEEP_CACHE, 0])].concat())
-            }
-            LINK => {
-                fs::hard_link(fs::read_link(path(self.file(request.u64(0))?))?, named(8))?;
-                self.look_up(&named(8))
-            }
-            UNLINK => fs::remove_file(named(0)).map(|()| Vec::new()),
-            RMDIR => fs::remove_dir(named(0)).map(|()| Vec::new()),
-            RENAME => {
-                let target = path(self.file(request.u64(0))?).join(request.name(9 + request.name(8).len()));
-                fs::rename(named(8), target).map(|()| Vec::new())
-            }
-            _ => self.look_up(&named(0)),
-        }
-    }
-
-    /// Fails a request that has to read a bad block, and forgets the bad blocks that a request replaces.
-    fn meet_bad_blocks(&mut self, request: &Request<'_>) -> io::Result<()> {
-        let (start, end) = match request.opcode {
-            READ | WRITE => (request.u64(8), request.u64(8) + u64::from(request.u32(16))),
-            SETATTR if request.u32(0) & FATTR_SIZE != 0 => (request.u64(16), u64::MAX),
-            FALLOCATE if request.u32(24) & FallocateFlags::PUNCH_HOLE.bits() != 0 => {
-                (request.u64(8), request.u64(8) + request.u64(16))
-            }
-            _ => return Ok(()),
-        };
-        let range = (request.node, start / BLOCK)..(request.node, end.div_ceil(BLOCK));
-        for (node, number) in self.bad_blocks.range(range).copied().collect::<Vec<_>>() {
-            let block_end = self.file(node)?.metadata()?.len().min((number + 1) * BLOCK);
-            if request.opcode == READ || start > number * BLOCK || end < block_end {
-                return Err(Errno::IO.into());
-            }
-            self.bad_blocks.remove(&(node, number));
-        }
+#[rustfmt::skip]
+impl Filesystem for PassThrough {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        // The kernel limits the number of asynchronous requests, so hung reads would block the other calls.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_READ | InitFlags::FUSE_ASYNC_DIO);
         Ok(())
     }
 
-    fn handle_file(&self, request: &Request<'_>) -> io::Result<Vec<u8>> {
-        let file = self.file(request.node)?;
-        match request.opcode {
-            GETATTR | SETATTR => {
-                let changed = if request.opcode == SETATTR { request.u32(0) } else { 0 };
-                if changed & FATTR_SIZE != 0 {
-                    file.set_len(request.u64(16))?;
-                }
-                if changed & FATTR_MODE != 0 {
-                    file.set_permissions(Permissions::from_mode(request.u32(68)))?;
-                }
-                Ok([encode(&[CACHE_SECONDS, 0], &[]), attributes(&file.metadata()?)].concat())
-            }
-            OPEN => Ok(encode(&[0], &[FOPEN_KEEP_CACHE, 0])),
-            OPENDIR => Ok(encode(&[0], &[0, 0])),
-            READ => {
-                let mut bytes = vec![0; request.u32(16) as usize];
-                let length = file.read_at(&mut bytes, request.u64(8))?;
-                bytes.truncate(length);
-                Ok(bytes)
-            }
-            WRITE => {
-                file.write_all_at(&request.body[40..], request.u64(8))?;
-                Ok(encode(&[], &[request.u32(16), 0]))
-            }
-            FALLOCATE => {
-                let (offset, length) = (request.u64(8), request.u64(16));
-                match FallocateFlags::from_bits_retain(request.u32(24)) {
-                    // A sparse file saves the host the space of many preallocated logs.
-                    mode if mode.is_empty() => file.set_len(file.metadata()?.len().max(offset + length))?,
-                    mode => rustix::fs::fallocate(file, mode, offset, length)?,
-                }
-                Ok(Vec::new())
-            }
-            READDIR => list(file, request.u64(8), request.u32(16) as usize),
-            STATFS => {
-                let usage = rustix::fs::fstatvfs(file)?;
-                let counts = [usage.f_blocks, usage.f_bfree, usage.f_bavail, usage.f_files, usage.f_ffree];
-                let sizes = [usage.f_bsize as u32, usage.f_namemax as u32, usage.f_frsize as u32];
-                Ok([encode(&counts, &sizes), vec![0; 28]].concat())
-            }
-            FSYNC | FSYNCDIR | RELEASE | RELEASEDIR => Ok(Vec::new()),
-            // The kernel then does without this kind of request.
-            _ => Err(Errno::NOSYS.into()),
-        }
+    fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        answer!(reply, self.enter(parent, name, |_| Ok(())), entry => reply.entry(CACHED, &entry, Generation(0)));
     }
 
-    fn file(&self, node: u64) -> io::Result<&File> {
-        self.nodes.get(&node).map(|(file, _)| file).ok_or_else(|| Errno::STALE.into())
-    }
-
-    /// Adds a reference to a file, and returns its `fuse_entry_out`.
-    fn look_up(&mut self, path: &Path) -> io::Result<Vec<u8>> {
-        let metadata = fs::metadata(path)?;
-        let file = File::options().read(true).write(metadata.is_file()).open(path)?;
-        self.nodes.entry(metadata.ino()).or_insert((file, 0)).1 += 1;
-        Ok([encode(&[metadata.ino(), 0, CACHE_SECONDS, CACHE_SECONDS, 0], &[]), attributes(&metadata)]
-            .concat())
-    }
-
-    fn forget(&mut self, node: u64, count: u64) {
-        if let Some((_, references)) = self.nodes.get_mut(&node) {
+    fn forget(&self, _: &Request, node: INodeNo, count: u64) {
+        let nodes = &mut self.files().nodes;
+        if let Some((_, references)) = nodes.get_mut(&node) {
             *references = references.saturating_sub(count);
             if *references == 0 {
-                self.nodes.remove(&node);
+                nodes.remove(&node);
             }
         }
     }
+
+    fn mkdir(
+        &self, _: &Request, parent: INodeNo, name: &OsStr, mode: Mode, _: Mode, _: Owner, _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
+        let entry = self.enter(parent, name, |path| fs::DirBuilder::new().mode(mode.bits().into()).create(path));
+        answer!(reply, entry, entry => reply.entry(CACHED, &entry, Generation(0)));
+    }
+
+    fn create(
+        &self, _: &Request, parent: INodeNo, name: &OsStr, mode: Mode, _: Mode, _: OpenFlags, _: bool, _: Owner,
+        _: &[SecurityContext<'_>], reply: ReplyCreate,
+    ) {
+        let create = |path: &Path| File::options().write(true).create_new(true).mode(mode.bits().into()).open(path).map(drop);
+        let entry = self.enter(parent, name, create);
+        answer!(reply, entry, entry => reply.created(CACHED, &entry, Generation(0), FileHandle(0), KEEP_CACHE));
+    }
+
+    fn link(&self, _: &Request, node: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let entry = self.enter(parent, name, |path| fs::hard_link(self.current_path(node)?, path));
+        answer!(reply, entry, entry => reply.entry(CACHED, &entry, Generation(0)));
+    }
+
+    fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        answer!(reply, self.named(parent, name).and_then(fs::remove_file), () => reply.ok());
+    }
+
+    fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        answer!(reply, self.named(parent, name).and_then(fs::remove_dir), () => reply.ok());
+    }
+
+    fn rename(
+        &self, _: &Request, parent: INodeNo, name: &OsStr, new_parent: INodeNo, new_name: &OsStr, flags: RenameFlags,
+        _: Option<Owner>, reply: ReplyEmpty,
+    ) {
+        let flags = rustix::fs::RenameFlags::from_bits_retain(flags.bits());
+        let rename = |old| Ok(rustix::fs::renameat_with(CWD, old, CWD, self.named(new_parent, new_name)?, flags)?);
+        answer!(reply, self.named(parent, name).and_then(rename), () => reply.ok());
+    }
+
+    fn getattr(&self, request: &Request, node: INodeNo, handle: Option<FileHandle>, reply: ReplyAttr) {
+        self.setattr(request, node, SetAttr::default(), handle, false, reply);
+    }
+
+    fn setattr(&self, _: &Request, node: INodeNo, changes: SetAttr, _: Option<FileHandle>, _: bool, reply: ReplyAttr) {
+        let changed = self.access(node, changes.size.map_or(0..0, |size| size..u64::MAX), false, |file| {
+            changes.size.map_or(Ok(()), |size| file.set_len(size))?;
+            changes.mode.map_or(Ok(()), |mode| file.set_permissions(Permissions::from_mode(mode.bits().into())))?;
+            attributes(&file.metadata()?)
+        });
+        answer!(reply, changed, attributes => reply.attr(CACHED, &attributes));
+    }
+
+    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
+        reply.opened(FileHandle(0), KEEP_CACHE);
+    }
+
+    fn read(
+        &self, _: &Request, node: INodeNo, _: FileHandle, offset: u64, size: u32, _: OpenFlags, _: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        let mut bytes = vec![0; size as usize];
+        let read = self.access(node, offset..offset + u64::from(size), true, |file| file.read_at(&mut bytes, offset));
+        self.delay.respond(|calls| calls == Calls::Reads, move || answer!(reply, read, size => reply.data(&bytes[..size])));
+    }
+
+    fn write(
+        &self, _: &Request, node: INodeNo, _: FileHandle, offset: u64, bytes: &[u8], _: WriteFlags, _: OpenFlags,
+        _: Option<LockOwner>, reply: ReplyWrite,
+    ) {
+        let written = self.access(node, offset..offset + bytes.len() as u64, false, |file| file.write_all_at(bytes, offset));
+        answer!(reply, written, () => reply.written(bytes.len() as u32));
+    }
+
+    fn fallocate(
+        &self, _: &Request, node: INodeNo, _: FileHandle, offset: u64, length: u64, mode: FallocateFlags, reply: ReplyEmpty,
+    ) {
+        let mode = rustix::fs::FallocateFlags::from_bits_retain(mode.bits().cast_unsigned());
+        let freed = if mode.contains(rustix::fs::FallocateFlags::PUNCH_HOLE) { offset..offset + length } else { 0..0 };
+        let allocated = self.access(node, freed, false, |file| {
+            // A sparse file saves the host the space of many preallocated logs.
+            if mode.is_empty() {
+                return file.set_len(file.metadata()?.len().max(offset + length));
+            }
+            Ok(rustix::fs::fallocate(file, mode, offset, length)?)
+        });
+        answer!(reply, allocated, () => reply.ok());
+    }
+
+    fn fsync(&self, _: &Request, node: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        let ends_with = |suffix| self.current_path(node).is_ok_and(|path| path.as_os_str().as_bytes().ends_with(suffix));
+        let is_slow = |calls| match calls {
+            Calls::Syncs => true,
+            Calls::LogSyncs => ends_with(&b".wal"[..]),
+            Calls::DatabaseSyncs => ends_with(b"/db"),
+            Calls::Reads => false,
+        };
+        self.delay.respond(is_slow, || reply.ok());
+    }
+
+    fn fsyncdir(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        self.delay.respond(|calls| calls == Calls::Syncs, || reply.ok());
+    }
+
+    fn readdir(&self, _: &Request, node: INodeNo, _: FileHandle, after: u64, mut reply: ReplyDirectory) {
+        answer!(reply, self.files().get(node).and_then(|directory| list(directory, after, &mut reply)), () => reply.ok());
+    }
+
+    fn statfs(&self, _: &Request, node: INodeNo, reply: ReplyStatfs) {
+        answer!(reply, self.files().get(node).and_then(|file| Ok(rustix::fs::fstatvfs(file)?)), it => reply.statfs(
+            it.f_blocks, it.f_bfree, it.f_bavail, it.f_files, it.f_ffree, it.f_bsize as u32, it.f_namemax as u32,
+            it.f_frsize as u32,
+        ));
+    }
 }
 
-/// Returns a `fuse_dirent` for each entry after the position `after`. An entry's position is its inode number,
-/// which stays valid while other entries are deleted.
-fn list(directory: &File, after: u64, bytes_max: usize) -> io::Result<Vec<u8>> {
+/// Adds the entries after the position `after`. An entry's position is its inode number, which stays valid while other
+/// entries are deleted.
+fn list(directory: &File, after: u64, reply: &mut ReplyDirectory) -> io::Result<()> {
     let mut entries = fs::read_dir(path(directory))?.collect::<io::Result<Vec<_>>>()?;
     entries.sort_by_key(fs::DirEntry::ino);
-    let mut listing = Vec::new();
     for entry in entries.iter().filter(|entry| entry.ino() > after) {
-        let (name, kind) = (entry.file_name(), entry.metadata()?.mode() >> 12);
-        let mut record = encode(&[entry.ino(), entry.ino()], &[name.len() as u32, kind]);
-        record.extend(name.as_bytes());
-        record.resize(record.len().next_multiple_of(8), 0);
-        if listing.len() + record.len() > bytes_max {
+        let is_full = reply.add(
+            INodeNo(entry.ino()),
+            entry.ino(),
+            attributes(&entry.metadata()?)?.kind,
+            entry.file_name(),
+        );
+        if is_full {
             break;
         }
-        listing.extend(record);
     }
-    Ok(listing)
-}
-
-/// Returns a `fuse_attr`.
-fn attributes(file: &Metadata) -> Vec<u8> {
-    let [accessed, modified, changed] = [file.atime(), file.mtime(), file.ctime()].map(i64::cast_unsigned);
-    encode(
-        &[file.ino(), file.size(), file.blocks(), accessed, modified, changed],
-        &[0, 0, 0, file.mode(), file.nlink() as u32, file.uid(), file.gid(), 0, file.blksize() as u32, 0],
-    )
+    Ok(())
 }
 
 fn path(file: &File) -> PathBuf {

@@ -66,7 +66,9 @@ impl Testbed {
     /// A privilege or a program is missing.
     pub fn check_requirements() -> Result<()> {
         namespace::check_privileges()?;
-        cairn_harness::fuse::open_device()?;
+        let device = std::fs::File::options().write(true).open("/dev/fuse");
+        device
+            .map_err(|error| Error::new(format!("this scenario needs root and FUSE: /dev/fuse: {error}")))?;
         for (program, package) in PROGRAMS {
             programs::find(program)
                 .map_err(|error| Error::new(format!("{error} (Debian package {package})")))?;

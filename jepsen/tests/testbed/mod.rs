@@ -69,7 +69,7 @@ fn a_signal_leaves_no_process_and_an_interrupt_no_file() {
 fn a_missing_privilege_or_program_is_named() {
     let directory = tempfile::tempdir().unwrap();
     let error = |command: &mut Command| {
-        let command = command.arg("half-failures").env("CAIRN_BIN", binary().path).current_dir(&directory);
+        let command = command.arg("parity").env("CAIRN_BIN", binary().path).current_dir(&directory);
         programs::run(command).unwrap().into_result().unwrap_err()
     };
     let unprivileged = error(programs::command("setpriv").args(["--bounding-set=-sys_admin", TOOL]));

@@ -20,7 +20,7 @@ pub(crate) fn run() {
     let duration = Duration::from_secs(setting("CAIRN_LEASE_SECONDS", 300));
     let directory = tempfile::tempdir().expect("a temporary directory");
     let program = directory.path().join("leases");
-    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/leases");
+    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("acceptance/src/leases");
     let built = command("go").args(["build", "-o"]).arg(&program).current_dir(sources).status();
     assert!(built.expect("Go is installed").success(), "the client does not build");
 

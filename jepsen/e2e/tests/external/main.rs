@@ -11,6 +11,7 @@ mod flags;
 mod gateway;
 mod jwt;
 mod large_ranges;
+mod manual;
 mod metrics;
 mod migration;
 mod pings;

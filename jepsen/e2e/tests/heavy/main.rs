@@ -3,5 +3,6 @@
 #![allow(clippy::unwrap_used, reason = "the whole crate is a test")]
 
 mod check_perf;
+mod lab_page;
 mod networks;
 mod packages;

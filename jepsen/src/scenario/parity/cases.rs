@@ -3,7 +3,7 @@
 use clap::ValueEnum as _;
 
 use super::cell::{Cell, Deployment, Program};
-use super::half_failures;
+use super::half_failures::case as half;
 use super::sick_member::case as sick;
 use super::site::Security::{self, Plain, Tls};
 use super::step::Members;
@@ -17,7 +17,7 @@ const SINGLE: Shape = Shape { members: 1, leader: 0 };
 const LEADER: Shape = Shape { members: 3, leader: 0 };
 const FOLLOWER: Shape = Shape { members: 3, leader: 1 };
 
-/// The faults and procedures during which the clients run. The faults of `sick-member` and `half-failures` follow them.
+/// The faults and procedures during which the clients run. The sicknesses and the half-failures follow them.
 #[rustfmt::skip]
 const FAULTS: &[(&str, Shape, Security, &[Step])] = &[
     ("stall.single.5s",     SINGLE,   Plain, &[Stall(&[0]), Hold(5000), Heal]),
@@ -40,7 +40,7 @@ const FAULTS: &[(&str, Shape, Security, &[Step])] = &[
     ("live.replace-member", FOLLOWER, Plain, &[Stop(&[2]), Remove(2), AddLearner(&[2])]),
 ];
 
-/// The faults of a follower that the table of `sick-member` lacks.
+/// Further sicknesses of a follower.
 const FURTHER_SICKNESSES: [sick::Sickness; 2] = [
     // This member still serves reads, which can hide from its clients that it cannot write.
     sick::Sickness::Exhausted,
@@ -127,11 +127,10 @@ impl Case {
         {
             cases.push(Self::with_clients(format!("sick.{case}"), Plan::Sick(case)));
         }
-        for &case in half_failures::Case::value_variants() {
-            let value = case.to_possible_value().expect("no case is hidden");
+        for &case in half::Case::value_variants() {
             let shape = Shape { members: case.members(), ..FOLLOWER };
             let plan = Plan::Steps(shape, Plain, vec![Half(case), Hold(12_000), Heal]);
-            cases.push(Self::with_clients(format!("half.{}", value.get_name()), plan));
+            cases.push(Self::with_clients(format!("half.{case}"), plan));
         }
         for &(name, steps) in PROCEDURES {
             // A real cluster has run for a while, so its members have recorded each other.

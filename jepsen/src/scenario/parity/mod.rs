@@ -3,21 +3,22 @@
 //! A *case* is a fault or a procedure. A *run* applies it to one server, while many *cells*, each a client in a
 //! deployment, use the cluster. A *round* is one run for each server.
 //!
-//! [`sick_member`] and [`half_failures`] supply cases. Their own commands judge the same faults by absolute limits.
+//! [`sick_member`] and [`half_failures`] supply cases, and [`limits`] judges their faults by absolute limits too.
 
 mod balancer;
 mod cases;
 mod cell;
 mod clients;
 mod comparison;
-pub(super) mod half_failures;
+mod half_failures;
 mod known;
+mod limits;
 mod load;
 mod operator;
 mod run;
 mod selection;
 mod server;
-pub(super) mod sick_member;
+mod sick_member;
 mod site;
 mod step;
 mod table;
@@ -37,17 +38,18 @@ use self::cell::Cell;
 use self::clients::Clients;
 use self::comparison::Comparison;
 use self::known::KNOWN;
+use self::limits::{Limit, Measurement};
 pub use self::selection::Part;
 use self::selection::is_selected;
 use self::server::Server;
 use self::verdict::Verdict;
 use crate::testbed::{Testbed, sandbox};
 
-/// Cases without clients mostly wait, so this many of them count as one job.
+/// Cases without cells mostly wait, so this many of them count as one job.
 const PROCEDURES_PER_JOB: NonZeroU16 = NonZeroU16::new(3).expect("three is not zero");
 
 /// A case's name and its result.
-type Outcome = (String, Result<Verdict>);
+type Outcome<T = Verdict> = (String, Result<T>);
 
 /// The flags of `parity`.
 #[derive(Clone, Debug, clap::Args)]
@@ -88,14 +90,15 @@ impl Parity {
     /// Runs the scenario and prints a Markdown table. The table and the logs of each run stay in `directory`.
     ///
     /// # Errors
-    /// A case has no result, or a cell is repeatably worse without a known reason.
+    /// A case has no result, a limit is missed, or a cell is repeatably worse without a known reason.
     pub async fn run(&self, binary: &Binary, directory: &Path) -> Result<Figures> {
-        let cases = self.cases()?;
+        let (cases, limits) = self.cases()?;
         if self.list {
             for case in &cases {
                 let cells: String = case.cells.iter().map(|cell| format!(" {cell}")).collect();
                 println!("{}:{cells}", case.name);
             }
+            limits.iter().for_each(|limit| println!("{limit}:"));
             return Ok(Figures::default());
         }
         Testbed::check_requirements()?;
@@ -108,19 +111,25 @@ impl Parity {
             rounds: self.rounds,
             logs: directory.to_owned(),
         };
-        let head = table::head(&comparison.servers);
+        if limits.iter().any(|limit| matches!(limit, Limit::Guarantee(_))) {
+            comparison.clients.build_application()?;
+        }
+        let (head, comparison) = (table::head(&comparison.servers), Arc::new(comparison));
         print!("\n{head}");
-        let outcomes = self.judge_all(Arc::new(comparison), cases).await?;
-        let rows: String = outcomes.iter().map(|(name, outcome)| table::rows(name, outcome)).collect();
+        let outcomes = self.judge_all(&comparison, cases).await?;
+        let measured = self.measure_all(&comparison, limits).await?;
+        let mut rows: String = outcomes.iter().map(|(name, outcome)| table::rows(name, outcome)).collect();
+        rows.extend(measured.iter().map(|(name, outcome)| table::limit_row(name, outcome)));
         let reasons = table::reasons(outcomes.iter().flat_map(|(_, outcome)| outcome));
         std::fs::write(directory.join("table.md"), format!("{head}{rows}\n{reasons}"))?;
         println!("\n{reasons}\nthe table and the logs of the runs: {}", directory.display());
-        conclude(&outcomes)
+        conclude(&outcomes, &measured)
     }
 
-    fn cases(&self) -> Result<Vec<Case>> {
-        let mut cases = Case::all();
-        let case_names: Vec<String> = cases.iter().map(|case| case.name.clone()).collect();
+    fn cases(&self) -> Result<(Vec<Case>, Vec<Limit>)> {
+        let (mut cases, mut limits) = (Case::all(), Limit::all());
+        let case_names: Vec<String> =
+            cases.iter().map(|case| case.name.clone()).chain(limits.iter().map(Limit::to_string)).collect();
         let cell_names: Vec<String> = Cell::all().iter().map(Cell::to_string).collect();
         check_patterns("--only", &self.only, &case_names)?;
         check_patterns("--cells", &self.cells, &cell_names)?;
@@ -131,12 +140,18 @@ impl Parity {
             case.cells.retain(|cell| !self.sample || is_selected(&cell.to_string(), &SAMPLE_CELLS));
         }
         cases.retain(|case| self.cells.is_empty() || !case.cells.is_empty());
-        let cases = self.part.of(cases);
-        if cases.is_empty() { Err(Error::new("the flags select no case")) } else { Ok(cases) }
+        limits.retain(|limit| {
+            !self.sample && self.cells.is_empty() && is_selected(&limit.to_string(), &self.only)
+        });
+        let (cases, limits) = (self.part.of(cases), self.part.of(limits));
+        if cases.is_empty() && limits.is_empty() {
+            return Err(Error::new("the flags select no case"));
+        }
+        Ok((cases, limits))
     }
 
     /// Prints the rows of each case as soon as it ends.
-    async fn judge_all(&self, comparison: Arc<Comparison>, cases: Vec<Case>) -> Result<Vec<Outcome>> {
+    async fn judge_all(&self, comparison: &Arc<Comparison>, cases: Vec<Case>) -> Result<Vec<Outcome>> {
         let judge = |case: Case| {
             let comparison = comparison.clone();
             async move {
@@ -153,6 +168,23 @@ impl Parity {
         outcomes.extend(sandbox::in_parallel(jobs, procedures.into_iter().map(judge)).await?);
         Ok(outcomes)
     }
+
+    async fn measure_all(
+        &self,
+        comparison: &Arc<Comparison>,
+        limits: Vec<Limit>,
+    ) -> Result<Vec<Outcome<Measurement>>> {
+        let measure = |limit: Limit| {
+            let comparison = comparison.clone();
+            async move {
+                let (name, outcome) = (limit.to_string(), limit.measure(&comparison).await);
+                print!("{}", table::limit_row(&name, &outcome));
+                (name, outcome)
+            }
+        };
+        sandbox::in_parallel(self.jobs.saturating_mul(PROCEDURES_PER_JOB), limits.into_iter().map(measure))
+            .await
+    }
 }
 
 fn check_patterns(flag: &str, patterns: &[String], names: &[String]) -> Result<()> {
@@ -164,7 +196,7 @@ fn check_patterns(flag: &str, patterns: &[String], names: &[String]) -> Result<(
     }
 }
 
-fn conclude(outcomes: &[Outcome]) -> Result<Figures> {
+fn conclude(outcomes: &[Outcome], measured: &[Outcome<Measurement>]) -> Result<Figures> {
     let mut failures = Vec::new();
     for (name, outcome) in outcomes {
         match outcome {
@@ -178,12 +210,18 @@ fn conclude(outcomes: &[Outcome]) -> Result<Figures> {
             Err(error) => failures.push(format!("{name} has no result: {error}")),
         }
     }
+    for (name, outcome) in measured {
+        match outcome {
+            Ok(measurement) if measurement.misses.is_empty() => {}
+            Ok(measurement) => failures.push(format!("{name}: {}", measurement.misses.join("; "))),
+            Err(error) => failures.push(format!("{name} has no result: {error}")),
+        }
+    }
+    let count = outcomes.len() + measured.len();
     if !failures.is_empty() {
-        return Err(
-            Error::new(format!("{} of {} cases", failures.len(), outcomes.len())).with(failures.join("\n"))
-        );
+        return Err(Error::new(format!("{} of {count} cases", failures.len())).with(failures.join("\n")));
     }
     let mut figures = Figures::default();
-    figures.add("cases", outcomes.len());
+    figures.add("cases", count);
     Ok(figures)
 }

@@ -1,6 +1,6 @@
 //! The steps of which faults and procedures consist.
 
-use super::half_failures;
+use super::half_failures::case as half;
 
 /// The indexes of some members. Member 0 is the one that the clients use first.
 pub(super) type Members = &'static [usize];
@@ -21,8 +21,8 @@ pub(super) enum Step {
     Stall(Members),
     /// Makes each sync of a member take this many milliseconds.
     SlowSyncs(usize, u64),
-    /// Starts a fault of `half-failures`. Member 1 must lead.
-    Half(half_failures::Case),
+    /// Starts a half-failure. Member 1 must lead.
+    Half(half::Case),
 
     /// Sends SIGKILL. The members stay down until they are started.
     Kill(Members),
@@ -75,7 +75,7 @@ impl Step {
         match self {
             Self::Stall(members) => members.contains(&member),
             Self::SlowSyncs(slow, _) => slow == member,
-            Self::Half(half_failures::Case::HungDisk | half_failures::Case::SlowDisk) => member == 1,
+            Self::Half(half::Case::HungDisk | half::Case::SlowDisk) => member == 1,
             _ => false,
         }
     }

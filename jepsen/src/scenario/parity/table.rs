@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use cairn_harness::Result;
+use cairn_harness::{Error, Result};
 
 use super::known::{KNOWN, Known};
+use super::limits::Measurement;
 use super::server::{Role, Server};
 use super::verdict::{Status, Verdict};
 
@@ -19,7 +20,7 @@ pub(super) fn head([candidate, release, etcd]: &[Server; 3]) -> String {
 pub(super) fn rows(case: &str, outcome: &Result<Verdict>) -> String {
     let verdict = match outcome {
         Ok(verdict) => verdict,
-        Err(error) => return format!("| {case} | | | | | **no result**: {} |\n", quote(&error.to_string())),
+        Err(error) => return no_result(case, error),
     };
     let row = |title: &str, cell: &str| {
         let figures =
@@ -42,6 +43,21 @@ pub(super) fn rows(case: &str, outcome: &Result<Verdict>) -> String {
         [cell, ..] => text += &row(&format!("{} cells", unharmed.len()), cell),
     }
     text
+}
+
+/// Returns the row of a case with absolute limits.
+pub(super) fn limit_row(case: &str, outcome: &Result<Measurement>) -> String {
+    let Measurement { candidate, etcd, misses } = match outcome {
+        Ok(measurement) => measurement,
+        Err(error) => return no_result(case, error),
+    };
+    let verdict =
+        if misses.is_empty() { String::new() } else { format!("**missed**: {}", quote(&misses.join("; "))) };
+    format!("| {case} | | {candidate} | not run | {} | {verdict} |\n", etcd.as_deref().unwrap_or("not run"))
+}
+
+fn no_result(case: &str, error: &Error) -> String {
+    format!("| {case} | | | | | **no result**: {} |\n", quote(&error.to_string()))
 }
 
 /// Returns the reasons to which the rows refer.

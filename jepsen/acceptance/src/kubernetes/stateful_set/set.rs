@@ -32,7 +32,7 @@ impl Set {
         let names = [store, "cairn", concat!("cairn:", env!("CARGO_PKG_VERSION"))];
         let mut images = Images::from(names.map(|name| (name.into(), image.clone())));
         images.insert("cairn:old".into(), image.predecessor(directory));
-        let packaging = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../server/packaging");
+        let packaging = Path::new(env!("CARGO_MANIFEST_DIR")).join("../server/packaging");
         output(Command::new("cp").args(["-rL", "chart", "kubernetes"]).arg(directory).current_dir(packaging));
         let testbed = Testbed::init(directory, kubernetes, images, store);
         let pods = testbed.run_workloads();

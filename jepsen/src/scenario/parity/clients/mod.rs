@@ -49,7 +49,7 @@ impl Clients {
 
     fn prepare(&self, program: Program) -> Result<()> {
         let words: &[&str] = match program {
-            Program::Go => return build_go(self.0.path(), "cells").map(drop),
+            Program::Go => return self.build_go("cells"),
             Program::Java => &["javac", "-J-XX:TieredStopAtLevel=1", "-proc:none", "Cells.java"],
             Program::Node => &["node", "--eval", "require('etcd3')"],
             Program::Python => &["python3", "-c", "import etcd3"],
@@ -58,6 +58,23 @@ impl Clients {
             Program::Kubernetes => &["kube-apiserver", "--version"],
         };
         programs::output(programs::command(words[0]).args(&words[1..]).current_dir(self.0.path())).map(drop)
+    }
+
+    fn build_go(&self, name: &str) -> Result<()> {
+        let mut go = programs::command(programs::find("go")?);
+        go.args(["build", "-buildvcs=false", "-ldflags=-s", &format!("{name}.go")])
+            .current_dir(self.0.path());
+        programs::output(&mut go).map(drop)
+    }
+
+    /// Builds the application for which the guarantee for one sick member must hold.
+    pub(super) fn build_application(&self) -> Result<()> {
+        self.build_go("sick")
+    }
+
+    /// Returns the path of that application.
+    pub(super) fn application(&self) -> PathBuf {
+        self.0.path().join("sick")
     }
 
     /// Returns the command of a program, which cannot outlive the calling thread.
@@ -84,15 +101,6 @@ impl Clients {
         }
         command
     }
-}
-
-/// Builds the Go program `name` in `directory`, and returns its path.
-pub(super) fn build_go(directory: &Path, name: &str) -> Result<PathBuf> {
-    write_sources(directory)?;
-    let mut go = programs::command(programs::find("go")?);
-    go.args(["build", "-buildvcs=false", "-ldflags=-s", &format!("{name}.go")]).current_dir(directory);
-    programs::output(&mut go)?;
-    Ok(directory.join(name))
 }
 
 fn write_sources(directory: &Path) -> std::io::Result<()> {

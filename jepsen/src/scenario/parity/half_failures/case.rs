@@ -1,5 +1,6 @@
-//! The faults of the table, and what Cairn must achieve under each of them.
+//! The faults that leave every process running.
 
+use std::fmt;
 use std::time::Duration;
 
 use cairn_harness::Result;
@@ -8,13 +9,12 @@ use clap::ValueEnum;
 use crate::testbed::{Fault, Loss, Testbed};
 
 /// The duration of a slow sync.
-const SLOW_SYNC: Duration = Duration::from_millis(300);
+pub(super) const SLOW_SYNC: Duration = Duration::from_millis(300);
 /// The duration of a case's prelude. It is too short to cause an election.
 const PRELUDE: Duration = Duration::from_millis(500);
 
-/// A row of the table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub enum Case {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Case {
     /// The leader's process is stopped.
     Frozen,
     /// The leader loses all links to its peers.
@@ -35,19 +35,6 @@ pub enum Case {
     Chained,
 }
 
-/// A requirement on the medians of a row. In addition, no run may lose its lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Requirement {
-    /// The gap is no longer than etcd's.
-    GapAsEtcd,
-    /// The gap is shorter than this.
-    Gap(Duration),
-    /// Another member leads after at most this time.
-    NewLeader(Duration),
-    /// The latency stays below this, and another member leads before the fault ends.
-    LatencyAndNewLeader(Duration),
-}
-
 /// The indexes of the members that play a part in a fault.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Roles {
@@ -58,35 +45,15 @@ pub(crate) struct Roles {
     pub(crate) other: usize,
 }
 
-impl Case {
-    pub(super) fn title(self) -> &'static str {
-        match self {
-            Self::Frozen => "leader frozen",
-            Self::Isolated => "leader isolated",
-            Self::CannotReceive => "leader unable to receive",
-            Self::LinkDown => "link from leader to client's member down",
-            Self::HungDisk => "leader's disk hangs",
-            Self::SlowDisk => "leader's syncs take 300 ms",
-            Self::QuorumLoss => "quorum loss (5 members)",
-            Self::ConstrainedElection => "constrained election (5 members)",
-            Self::Chained => "chained",
-        }
+impl fmt::Display for Case {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.to_possible_value().expect("no case is hidden").get_name())
     }
+}
 
+impl Case {
     pub(crate) fn members(self) -> usize {
         if matches!(self, Self::QuorumLoss | Self::ConstrainedElection) { 5 } else { 3 }
-    }
-
-    pub(super) fn requirement(self) -> Requirement {
-        let limit = Duration::from_millis(1_500);
-        match self {
-            Self::Frozen | Self::Isolated | Self::CannotReceive => Requirement::GapAsEtcd,
-            Self::LinkDown | Self::QuorumLoss | Self::ConstrainedElection | Self::Chained => {
-                Requirement::Gap(limit)
-            }
-            Self::HungDisk => Requirement::NewLeader(limit),
-            Self::SlowDisk => Requirement::LatencyAndNewLeader(SLOW_SYNC / 10),
-        }
     }
 
     /// Starts the fault, after its prelude.

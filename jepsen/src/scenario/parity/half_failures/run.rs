@@ -29,15 +29,15 @@ const RENEWER: u64 = 1;
 
 /// What the client noticed of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sample {
+pub(super) struct Sample {
     /// The longest time during the fault in which no write was acknowledged.
-    pub gap: Duration,
+    pub(super) gap: Duration,
     /// The median latency of the writes that started and succeeded during the fault, if there are any.
-    pub latency: Option<Duration>,
+    pub(super) latency: Option<Duration>,
     /// The time until the client's member knew another leader, if that happened during the fault.
-    pub new_leader: Option<Duration>,
+    pub(super) new_leader: Option<Duration>,
     /// Whether the lease expired.
-    pub lease_lost: bool,
+    pub(super) lease_lost: bool,
 }
 
 /// Runs the client for `warm_up`, and then for `duration` under the fault.

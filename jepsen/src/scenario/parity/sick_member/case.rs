@@ -1,6 +1,6 @@
 //! The cases, and the modes that each must produce.
 //!
-//! Invariant: each mode of the server has either a fault or a reason in [`NOT_HELD`]. A test checks that.
+//! Invariant: each mode of the server has either a fault or a reason in the test below.
 
 use std::fmt;
 
@@ -8,88 +8,95 @@ use clap::ValueEnum;
 
 use crate::scenario::parity::site::SICK;
 
-/// The modes in which one member of three or five cannot stay while the others serve.
-pub(super) const NOT_HELD: [(&str, &str); 9] = [
-    ("database_read_only", "only a member without peers has it"),
-    ("listening_for_peers", "only the sole voter has it"),
-    ("syncing_log", "only the sole voter has it"),
-    ("leaving", "only one of two voters has it"),
-    ("migration_target", "all members have it at once"),
-    ("began_empty", "all members have it at once"),
-    ("awaiting_founders", "no member serves yet"),
-    ("removed", "the process exits; the fault `learner` passes through it"),
-    ("removed_learner", "the process exits; the fault `learner-removed` passes through it"),
-];
-
 /// A fault of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Sickness {
+    /// The member is killed.
     Kill,
+    /// The member restarts, and then each other member.
     Rolling,
+    /// The member is cut off from its peers.
     Cut,
+    /// The member has its peer connections refused.
     Refused,
+    /// The member has a link that is too slow for the writes.
     SlowLink,
+    /// The member has only its reserve of space.
     Reserve,
+    /// The member has no space for its database.
     FlushFails,
+    /// The member has space only for the rest of its log.
     Exhausted,
+    /// The member has a full disk.
     DiskFull,
+    /// The member has syncs that hang.
     Sync,
+    /// The member has syncs that hang, and receives 3 MB.
     SyncBacklog,
+    /// The member has a database whose syncs hang.
     FlushHangs,
+    /// The member has disk reads that hang.
     ReadsHang,
+    /// The member has disk reads that hang, and its keys in memory.
     ScrubHangs,
+    /// The member loses its database, and has a slow link.
     Repair,
+    /// The member hangs at the end of a repair.
     RepairHangs,
+    /// The member loses its volume, and has a slow link.
     Wipe,
+    /// The member loses the end of its log, and its peers.
     LogCut,
+    /// The member receives a slow snapshot after a partition.
     Snapshot,
+    /// The member receives a slow snapshot after a restart.
     SnapshotRestart,
+    /// The member hangs before it installs a snapshot.
     InstallHangs,
+    /// The member hangs after it installs a snapshot.
     RecordHangs,
+    /// The member is replaced by a learner.
     Learner,
+    /// The member is replaced by a learner, which is replaced too.
     LearnerRemoved,
+    /// The member is replaced by a shadow among members of etcd.
     Shadow,
+    /// The member is cut off from peers that run etcd.
     Transition,
+    /// The member diverges from peers that run etcd.
     Diverged,
 }
 
 impl Sickness {
-    /// Returns what happens to the member, and the modes that Cairn must report meanwhile.
-    #[rustfmt::skip]
-    pub(super) fn describe(self) -> (&'static str, &'static [&'static str]) {
-        match self {
-            Self::Kill            => ("is killed", &[]),
-            Self::Rolling         => ("restarts, and then each other member", &[]),
-            Self::Cut             => ("is cut off from its peers", &["cut_off"]),
-            Self::Refused         => ("has its peer connections refused", &["no_quorum"]),
-            Self::SlowLink        => ("has a link that is too slow for the writes", &["behind"]),
-            Self::Reserve         => ("has only its reserve of space", &["disk_on_reserve"]),
-            Self::FlushFails      => ("has no space for its database", &["disk_full"]),
-            Self::Exhausted       => ("has space only for the rest of its log", &["disk_exhausted"]),
-            Self::DiskFull        => ("has a full disk", &["disk_exhausted"]),
-            Self::Sync            => ("has syncs that hang", &["log_hangs"]),
-            Self::SyncBacklog     => ("has syncs that hang, and receives 3 MB", &["log_hangs"]),
-            Self::FlushHangs      => ("has a database whose syncs hang", &["apply_lags", "apply_hangs"]),
-            Self::ReadsHang       => ("has disk reads that hang", &["fetch_hangs", "loop_blocked"]),
-            Self::ScrubHangs      => ("has disk reads that hang, and its keys in memory", &["read_hangs"]),
-            Self::Repair          => ("loses its database, and has a slow link", &["database_lost", "log_under_repair", "unlisted"]),
-            Self::RepairHangs     => ("hangs at the end of a repair", &["database_catching_up", "replaying_log"]),
-            Self::Wipe            => ("loses its volume, and has a slow link", &["log_lost"]),
-            Self::LogCut          => ("loses the end of its log, and its peers", &["log_incomplete"]),
-            Self::Snapshot        => ("receives a slow snapshot after a partition", &["far_behind"]),
-            Self::SnapshotRestart => ("receives a slow snapshot after a restart", &[]),
-            Self::InstallHangs    => ("hangs before it installs a snapshot", &["installing_snapshot"]),
-            Self::RecordHangs     => ("hangs after it installs a snapshot", &["recording_snapshot"]),
-            Self::Learner         => ("is replaced by a learner", &["learner"]),
-            Self::LearnerRemoved  => ("is replaced by a learner, which is replaced too", &["learner"]),
-            Self::Shadow          => ("is replaced by a shadow among members of etcd", &["shadow"]),
-            Self::Transition      => ("is cut off from peers that run etcd", &["transition"]),
-            Self::Diverged        => ("diverges from peers that run etcd", &["diverged"]),
-        }
-    }
-
+    /// Returns the modes that Cairn must report meanwhile.
     pub(super) fn modes(self) -> &'static [&'static str] {
-        self.describe().1
+        match self {
+            Self::Cut => &["cut_off"],
+            Self::Refused => &["no_quorum"],
+            Self::SlowLink => &["behind"],
+            Self::Reserve => &["disk_on_reserve"],
+            Self::FlushFails => &["disk_full"],
+            Self::Exhausted => &["disk_exhausted"],
+            Self::DiskFull => &["disk_exhausted"],
+            Self::Sync => &["log_hangs"],
+            Self::SyncBacklog => &["log_hangs"],
+            Self::FlushHangs => &["apply_lags", "apply_hangs"],
+            Self::ReadsHang => &["fetch_hangs", "loop_blocked"],
+            Self::ScrubHangs => &["read_hangs"],
+            Self::Repair => &["database_lost", "log_under_repair", "unlisted"],
+            Self::RepairHangs => &["database_catching_up", "replaying_log"],
+            Self::Wipe => &["log_lost"],
+            Self::LogCut => &["log_incomplete"],
+            Self::Snapshot => &["far_behind"],
+            Self::InstallHangs => &["installing_snapshot"],
+            Self::RecordHangs => &["recording_snapshot"],
+            Self::Learner => &["learner"],
+            Self::LearnerRemoved => &["learner"],
+            Self::Shadow => &["shadow"],
+            Self::Transition => &["transition"],
+            Self::Diverged => &["diverged"],
+            Self::Kill | Self::Rolling | Self::SnapshotRestart => &[],
+        }
     }
 
     pub(crate) fn fills_disk(self) -> bool {
@@ -133,7 +140,7 @@ impl Case {
         cases
     }
 
-    /// Returns whether the table beside etcd has this case.
+    /// Returns whether all cells compare the servers in this case.
     pub(crate) fn is_compared(self) -> bool {
         use Sickness::*;
         let has_role = match self.sickness {
@@ -149,11 +156,6 @@ impl Case {
     /// Returns the index of the member that leads before the fault.
     pub(crate) fn leader(self) -> usize {
         if self.leads { SICK } else { SICK + 1 }
-    }
-
-    pub(super) fn title(self) -> String {
-        let member = if self.leads { "The leader" } else { "A follower" };
-        format!("{member} of {} {}", self.members, self.sickness.describe().0)
     }
 }
 
@@ -172,6 +174,19 @@ mod tests {
     use cairn_core::node::condition::Condition;
 
     use super::*;
+
+    /// The modes in which one member of three or five cannot stay while the others serve.
+    const NOT_HELD: [(&str, &str); 9] = [
+        ("database_read_only", "only a member without peers has it"),
+        ("listening_for_peers", "only the sole voter has it"),
+        ("syncing_log", "only the sole voter has it"),
+        ("leaving", "only one of two voters has it"),
+        ("migration_target", "all members have it at once"),
+        ("began_empty", "all members have it at once"),
+        ("awaiting_founders", "no member serves yet"),
+        ("removed", "the process exits; the fault `learner` passes through it"),
+        ("removed_learner", "the process exits; the fault `learner-removed` passes through it"),
+    ];
 
     #[test]
     fn each_mode_has_a_case_or_a_reason() {

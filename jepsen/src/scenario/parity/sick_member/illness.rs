@@ -37,7 +37,7 @@ pub(crate) struct Illness<'a> {
     /// The start of the fault, and each later time at which a member is stopped.
     pub(super) onsets: Vec<SystemTime>,
     /// The modes that the member has reported since the fault.
-    pub(super) seen: BTreeSet<String>,
+    seen: BTreeSet<String>,
 }
 
 impl<'a> Illness<'a> {

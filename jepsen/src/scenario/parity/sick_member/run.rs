@@ -10,14 +10,16 @@ use super::application::Application;
 use super::case::Case;
 use super::illness::Illness;
 use super::verdict::{ELECTION_TIMEOUT, RETURN_MAX, Verdict};
+use crate::scenario::parity::limits::Measurement;
 use crate::scenario::parity::site::{self, SICK};
 
 /// Runs a case, and copies the logs of the members and of the application to `logs`.
-pub(super) async fn run(case: Case, server: Binary, program: PathBuf, logs: PathBuf) -> Result<Verdict> {
+pub(crate) async fn run(case: Case, server: Binary, program: PathBuf, logs: PathBuf) -> Result<Measurement> {
     let founders = if case.sickness.is_among_etcd() { Binary::etcd()? } else { server.clone() };
     site::isolate(founders, logs, async move |testbed, memory| {
         let illness = Illness::prepare(testbed, case, server, memory).await?;
-        measure(illness, &program).await
+        let verdict = measure(illness, &program).await?;
+        Ok(Measurement { candidate: verdict.to_string(), etcd: None, misses: verdict.misses() })
     })
     .await
 }
@@ -47,5 +49,5 @@ async fn measure(mut illness: Illness<'_>, program: &Path) -> Result<Verdict> {
     let (requests, summary) = application.finish().await?;
 
     let missing = illness.missing_modes();
-    Ok(Verdict { requests, summary, onsets: illness.onsets, back, has_exited, modes: illness.seen, missing })
+    Ok(Verdict { requests, summary, onsets: illness.onsets, back, has_exited, missing })
 }

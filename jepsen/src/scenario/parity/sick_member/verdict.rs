@@ -1,6 +1,5 @@
 //! What an application may demand while one member is sick.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
@@ -24,7 +23,6 @@ pub(super) struct Verdict {
     /// The time from the healing until the member served the application.
     pub(super) back: Option<Duration>,
     pub(super) has_exited: bool,
-    pub(super) modes: BTreeSet<String>,
     /// The modes that the fault should have produced, but did not.
     pub(super) missing: Vec<&'static str>,
 }
@@ -34,9 +32,13 @@ impl Verdict {
     pub(super) fn misses(&self) -> Vec<String> {
         let Summary { silence, leases_lost, watches_wrong, writes_lost, writes_repeated } = self.summary;
         let mut misses = Vec::new();
-        let late = self.late().count();
-        if late > 0 {
-            misses.push(format!("{late} of {} requests fail", self.requests.len()));
+        if let Some(first) = self.late().next() {
+            let (count, kind, error) =
+                (self.late().count(), &first.kind, first.error.as_deref().unwrap_or_default());
+            misses.push(format!(
+                "{count} late failures, first a {kind} at {:.1} s: {error}",
+                self.offset(first)
+            ));
         }
         if silence > SILENCE_MAX {
             misses.push(format!("a watch is silent for {:.1} s", silence.as_secs_f64()));
@@ -59,13 +61,6 @@ impl Verdict {
         misses
     }
 
-    /// Returns the run's cell of the table.
-    pub(super) fn cell(&self) -> String {
-        let misses = self.misses();
-        let text = if misses.is_empty() { "holds".to_owned() } else { format!("**{}**", misses.join("; ")) };
-        if self.has_exited { text + " (the member exits)" } else { text }
-    }
-
     fn failed(&self) -> impl Iterator<Item = &Request> {
         self.requests.iter().filter(|request| request.error.is_some())
     }
@@ -86,7 +81,7 @@ impl Verdict {
 
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}; {} failures in all", self.cell(), self.failed().count())?;
+        write!(f, "{} failed", self.failed().count())?;
         if let Some(last) = self.failed().max_by_key(|request| request.began) {
             write!(f, ", the last at {:.1} s", self.offset(last))?;
         }
@@ -94,13 +89,7 @@ impl fmt::Display for Verdict {
         if let Some(back) = self.back {
             write!(f, ", back after {:.1} s", back.as_secs_f64())?;
         }
-        write!(f, ", modes {:?}", self.modes)?;
-        let mut shown = BTreeSet::new();
-        for request in self.late().filter(|request| shown.insert(request.error.clone())).take(3) {
-            let error = request.error.as_deref().unwrap_or_default();
-            write!(f, "\n    {} at {:.1} s: {error}", request.kind, self.offset(request))?;
-        }
-        Ok(())
+        if self.has_exited { f.write_str(", exits") } else { Ok(()) }
     }
 }
 

@@ -1,13 +1,8 @@
 //! Runs the commands of the lab's page.
 
 #![cfg(all(madsim, target_os = "linux", target_arch = "x86_64"))]
-#![allow(clippy::unwrap_used, reason = "the whole crate is a test")]
 
-mod commands;
-mod pages;
-
-use self::commands::{LAB_PAGE, run};
-use self::pages::manual_pages;
+use cairn_e2e::manual::{LAB_PAGE, manual_pages, run};
 
 #[test]
 fn every_command_of_the_lab_page_works() {

@@ -1,12 +1,6 @@
 //! Runs the commands of the README and of the manual, except for the lab's page.
 
-#![allow(clippy::unwrap_used, reason = "the whole crate is a test")]
-
-mod commands;
-mod pages;
-
-use self::commands::{LAB_PAGE, run};
-use self::pages::{manual_pages, root};
+use cairn_e2e::manual::{LAB_PAGE, manual_pages, root, run};
 
 #[test]
 fn every_command_of_the_manual_works() {

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::pages::{manual_pages, root};
 use crate::{all_sources, assert_none, quoted};
+use cairn_e2e::manual::{manual_pages, root};
 
 #[test]
 fn troubleshooting_has_exactly_the_shipped_alerts() {

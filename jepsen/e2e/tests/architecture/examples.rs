@@ -1,6 +1,6 @@
 //! Checks the code blocks of the README and the manual. The `external` target runs them.
 
-use crate::pages::{manual_pages, root};
+use cairn_e2e::manual::{manual_pages, root};
 
 /// The `external` target would silently skip a shell block whose marker is missing or misspelled.
 #[test]

@@ -8,17 +8,18 @@
 //!
 //! `CHECKOUT` names the repository. The binaries are already built, so `cargo` is a shell function that does nothing.
 
+#![allow(clippy::unwrap_used, reason = "the module is a test")]
+
 use std::fs;
 use std::os::unix::fs::symlink;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cairn_harness::programs;
 
-use crate::pages::root;
-
 /// The timeout of a page, whose loops wait for servers without a limit.
 const SECONDS_MAX: &str = "120";
-pub(crate) const LAB_PAGE: &str = "docs/lab.md";
+/// The page that needs the simulator.
+pub const LAB_PAGE: &str = "docs/lab.md";
 const NETWORK: &str = "ip link set lo up\nip route add local 10.0.0.0/8 dev lo\n";
 const BEFORE: &str = r#"
 export ETCDCTL_API=3
@@ -39,6 +40,20 @@ const BLOCKS: [(&str, &str, &str, &str); 3] = [
 
 /// The start of a block with expected output, from the end of the commands that print it.
 const OUTPUT: &str = "\n```text output\n";
+
+/// Returns the root of the repository.
+pub fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
+
+/// Returns the Markdown files in `docs`, sorted by name.
+pub fn manual_pages() -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(root().join("docs")).expect("docs is a directory");
+    let mut pages: Vec<_> = entries.map(|entry| entry.expect("docs is readable").path()).collect();
+    pages.retain(|page| page.extension().is_some_and(|extension| extension == "md"));
+    pages.sort();
+    pages
+}
 
 /// Returns a page's script, and the number of blocks in it that readers see.
 fn script(page: &str) -> (String, usize) {
@@ -61,7 +76,7 @@ fn script(page: &str) -> (String, usize) {
 }
 
 /// Runs a page, and returns the number of blocks in it that readers see.
-pub(crate) fn run(page: &Path) -> usize {
+pub fn run(page: &Path) -> usize {
     let text = fs::read_to_string(page).unwrap();
     let (script, shown) = script(&text);
     let compared = script.matches("<<'OUTPUT'").count();

@@ -8,13 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
+use cairn_e2e::manual::root;
 use cairn_harness::programs;
-
-use self::pages::root;
 
 mod cycles;
 mod examples;
-mod pages;
 mod references;
 
 /// The maximum length of a source file.

@@ -18,7 +18,7 @@ use futures::future::Either;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::referral::{HOLD, READ_HOLD, Referable};
+use super::referral::{HOLD_MAX, Referable, SHORT_HOLD};
 use super::{Admission, CallNote, NotedResponse, Policy, Reaction};
 use crate::audit::{Entry, Record, is_auth_error};
 use crate::auth::Credentials;
@@ -111,10 +111,8 @@ impl ClientHandle {
         if let Some(note) = &self.note {
             note.add(&request);
         }
-        let call = Need::of(&request).map(|need| {
-            let is_read = matches!(need, Need::Read | Need::LocalRead | Need::Alarms | Need::Status);
-            (self.referable(need, if is_read { READ_HOLD } else { HOLD }), need.is_repeatable())
-        });
+        let hold = if matches!(request, Request::LeaseKeepAlive { .. }) { SHORT_HOLD } else { HOLD_MAX };
+        let call = Need::of(&request).map(|need| (self.referable(need, hold), need.is_repeatable()));
         match call {
             Some((call, is_repeatable)) if call.arrive() => {
                 let client = self.clone();
@@ -243,7 +241,7 @@ impl ClientHandle {
         // A learner may be far behind, and would most likely refuse the call after the wait.
         if self.reaction != Reaction::Unknown && self.with_status(|status| status.is_limited(Limit::Learner))
         {
-            return timeout(HOLD, identified).await.unwrap_or_else(|_| Err(Referral::LEARNER.error()));
+            return timeout(SHORT_HOLD, identified).await.unwrap_or_else(|_| Err(Referral::LEARNER.error()));
         }
         identified.await
     }

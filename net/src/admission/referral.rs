@@ -4,8 +4,8 @@
 //! with other endpoints loses that moment, and a client without them returns until the member serves.
 //!
 //! Invariants:
-//! - A wait never becomes an error. A client that is not known to repeat its call waits as on etcd, and is only asked to
-//!   reconnect. Where a member of etcd would have exited, its call is dropped with a transport error.
+//! - A client that is not known to repeat its call waits as on etcd.
+//!   Where a member of etcd would have exited, its call is dropped with a transport error.
 //! - A request that changes state is referred only before it is submitted.
 
 use std::pin::pin;
@@ -21,11 +21,11 @@ use super::{Admission, ClientHandle, Reaction};
 use crate::fair::Source;
 use crate::handle::{MemberStatus, Phase};
 
-/// The longest hold of a write, a login or a stream. The Go client's 100 attempts then outlast etcd's request timeout.
-pub(super) const HOLD: Duration = Duration::from_millis(250);
-/// The longest hold of the Go client's reads. That client repeats them after each of etcd's request timeouts too.
-pub(super) const READ_HOLD: Duration = cairn_client::referral::TIMEOUT;
-/// A hold takes at most this part of the time that a call has left, so that the attempts last until about the deadline.
+/// The hold of a stream and of the login before it, which must move soon, and of the calls of other clients than Go's.
+pub(super) const SHORT_HOLD: Duration = Duration::from_millis(250);
+/// The longest hold. The Go client makes 100 attempts, and on etcd each of them waits for the request timeout.
+pub(super) const HOLD_MAX: Duration = cairn_client::referral::TIMEOUT;
+/// A hold takes this part of the time that a call has left, so that those attempts last until about the deadline.
 const HOLD_DIVISOR: u32 = 32;
 
 /// A call that the member may have to refer.
@@ -37,21 +37,26 @@ pub(super) struct Referable {
 }
 
 impl Referable {
-    /// Returns whether the call must be held. The client of any unserved call is asked to reconnect, because its only
-    /// endpoint may be a load balancer.
+    /// Returns whether the call must be held. If the fault is the member's own, any client is asked to reconnect, because
+    /// its only endpoint may be a load balancer.
     pub(super) fn arrive(&self) -> bool {
-        let (is_unserved, is_held) = self
-            .admission
-            .with_status(|it| (it.referral_of(self.need).is_some(), self.referral(it).is_some()));
-        if is_unserved && !self.reaction.has_alternative() {
+        let Some(referral) = self.admission.with_status(|status| status.referral_of(self.need)) else {
+            return false;
+        };
+        if referral.is_own_fault() && !self.reaction.has_alternative() {
             Source::drain_current_soon();
         }
-        is_held
+        self.applies(referral)
     }
 
-    /// Returns the referral if the call is unserved, and its client is one that gets referrals.
+    /// Returns whether the call's client gets this referral.
+    fn applies(&self, referral: Referral) -> bool {
+        referral.stops_etcd || self.reaction != Reaction::Unknown
+    }
+
+    /// Returns the referral that the call would get now.
     fn referral(&self, status: &MemberStatus) -> Option<Referral> {
-        status.referral_of(self.need).filter(|it| it.stops_etcd || self.reaction != Reaction::Unknown)
+        status.referral_of(self.need).filter(|referral| self.applies(*referral))
     }
 
     /// Holds a call until the member can serve it.
@@ -64,7 +69,14 @@ impl Referable {
             let ended = status.wait_for(|it| it.phase == Phase::Stopping || self.referral(it).is_none());
             drop(tokio::time::timeout(self.hold, ended).await);
         }
-        self.admission.with_status(|status| self.referral(status)).map_or(Ok(()), |it| Err(it.error()))
+        let Some(referral) = self.admission.with_status(|status| self.referral(status)) else {
+            return Ok(());
+        };
+        // This client does not hide the error, so its next call must not meet this member again.
+        if self.reaction == Reaction::Unknown {
+            Source::drain_current();
+        }
+        Err(referral.error())
     }
 
     /// Awaits the result of `work`, which must be safe to repeat, unless the member refers the call first.
@@ -128,14 +140,14 @@ impl ClientHandle {
             .then_some(AlarmMember { member_id, alarm: AlarmKind::Unnamed(0) })
     }
 
-    /// Describes this client's call. `retry_hold` is the longest hold for the Go client.
-    pub(super) fn referable(&self, need: Need, retry_hold: Duration) -> Referable {
+    /// Describes this client's call. `untimed_hold` is the hold if it is one of the Go client, without a deadline.
+    pub(super) fn referable(&self, need: Need, untimed_hold: Duration) -> Referable {
         let need = if need == Need::Alarms && !self.reaction.has_alternative() { Need::Read } else { need };
         let hold = match self.reaction {
             Reaction::Retries { timeout } => {
-                timeout.map_or(retry_hold, |it| retry_hold.min(it / HOLD_DIVISOR))
+                timeout.map_or(untimed_hold, |it| HOLD_MAX.min(it / HOLD_DIVISOR))
             }
-            Reaction::Unknown | Reaction::Moves | Reaction::Forwards => HOLD,
+            Reaction::Unknown | Reaction::Moves | Reaction::Forwards => SHORT_HOLD,
         };
         Referable { admission: self.admission.clone(), reaction: self.reaction, need, hold }
     }
@@ -145,7 +157,7 @@ impl ClientHandle {
     /// # Errors
     /// The call is referred.
     pub(crate) async fn begin(&self, need: Need) -> Result<(), Error> {
-        let call = self.referable(need, HOLD);
+        let call = self.referable(need, SHORT_HOLD);
         if call.arrive() { Box::pin(call.hold()).await } else { Ok(()) }
     }
 
@@ -156,14 +168,14 @@ impl ClientHandle {
         work: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         self.begin(need).await?;
-        self.referable(need, HOLD).run(work).await
+        self.referable(need, SHORT_HOLD).run(work).await
     }
 
     /// Completes with its error when a call that waits for an event must go to another member. Such a wait of the Go client
     /// stays, as on etcd, because it may outlast all attempts.
     pub(crate) fn referred(&self) -> BoxFuture<'static, Error> {
         let reaction = if self.reaction.has_alternative() { self.reaction } else { Reaction::Unknown };
-        self.with_reaction(reaction).referable(Need::Read, HOLD).referred(|_| true).boxed()
+        self.with_reaction(reaction).referable(Need::Read, SHORT_HOLD).referred(|_| true).boxed()
     }
 
     /// Accepts a watch stream, and returns a future that completes when the stream must go to another member. A client that
@@ -181,6 +193,6 @@ impl ClientHandle {
             Need::Read
         })
         .await?;
-        Ok(self.after_headers().referable(Need::Read, HOLD).referred(can_resume).boxed())
+        Ok(self.after_headers().referable(Need::Read, SHORT_HOLD).referred(can_resume).boxed())
     }
 }

@@ -60,7 +60,7 @@ struct Connection {
 
 impl Source {
     /// The age of a connection at which [`Self::drain_current_soon`] takes effect.
-    const DRAIN_AFTER: Duration = Duration::from_millis(200);
+    const DRAIN_AFTER: Duration = Duration::from_secs(1);
 
     /// Registers a new connection from `address`.
     pub fn new(address: Option<IpAddr>) -> Self {

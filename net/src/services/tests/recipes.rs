@@ -72,10 +72,14 @@ type Waiter = tokio::task::JoinHandle<Result<tonic::Response<lk::LockResponse>, 
 
 /// Starts a call with lease 78 behind a holder, and returns when the call waits.
 async fn start_waiter(served: &Served) -> Waiter {
+    start_waiting(served, with_alternative(lock(78))).await
+}
+
+async fn start_waiting(served: &Served, request: tonic::Request<lk::LockRequest>) -> Waiter {
     served.member.put("l/4d", "");
     let watchers = served.member.state.lock().unwrap().watchers.len();
     let mut client = LockClient::new(served.channel.clone());
-    let waiter = tokio::spawn(async move { client.lock(with_alternative(lock(78))).await });
+    let waiter = tokio::spawn(async move { client.lock(request).await });
     served.member.until(|state| state.watchers.len() > watchers).await;
     waiter
 }
@@ -156,10 +160,7 @@ async fn a_cleanup_spares_a_lock_that_etcd_may_have_granted() {
 async fn a_waiter_without_another_endpoint_outlasts_a_fault() {
     for request in [tonic::Request::new, from_go] {
         let served = with_leases().await;
-        served.member.put("l/4d", "");
-        let mut client = LockClient::new(served.channel.clone());
-        let waiter = tokio::spawn(async move { client.lock(request(lock(78))).await });
-        served.member.until(|state| !state.watchers.is_empty()).await;
+        let waiter = start_waiting(&served, request(lock(78))).await;
         refer(&served, Some(Refer::Everything));
         // This call takes a whole hold.
         assert_referred(LockClient::new(served.channel.clone()).lock(from_go(lock(77))).await);
@@ -172,7 +173,7 @@ async fn a_waiter_without_another_endpoint_outlasts_a_fault() {
 #[tokio::test]
 async fn a_cleanup_is_not_referred() {
     let served = with_leases().await;
-    let waiter = start_waiter(&served).await;
+    let waiter = start_waiting(&served, from_go(lock(78))).await;
     refer(&served, Some(Refer::Quorum));
     abandon(&served, waiter).await;
     assert_eq!(served.member.keys(), ["l/4d"]);

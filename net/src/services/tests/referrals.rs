@@ -29,10 +29,11 @@ fn exhaust_disk(served: &Served) {
     });
 }
 
-/// Marks a request as one of etcd's Go client.
+/// Marks a request as one of etcd's Go client. Its deadline gives a hold of one second.
 pub(super) fn from_go<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("client-api-version", "3.7".parse().unwrap());
+    request.set_timeout(Duration::from_secs(32));
     request
 }
 
@@ -76,7 +77,7 @@ async fn a_referred_request_never_reaches_the_node() {
     refer(&served, Refer::Quorum);
     let start = Instant::now();
     let refused = kv.put(from_go(put())).await.unwrap_err();
-    assert!(start.elapsed() >= Duration::from_millis(250), "the client's attempts would end too early");
+    assert!(start.elapsed() >= Duration::from_millis(900), "the client's attempts would end too early");
     assert!(is_referral(&refused) && refused.message() == NOT_SENT, "{refused:?}");
     assert_eq!(served.member.state.lock().unwrap().requests, []);
 }
@@ -124,16 +125,19 @@ async fn a_watch_that_cannot_be_resumed_stays_and_gets_only_its_events() {
 }
 
 #[tokio::test]
-async fn a_held_read_is_served_once_the_member_recovers() {
+async fn a_held_write_is_served_once_the_member_recovers() {
     let served = serve().await;
-    refer(&served, Refer::Quorum);
-    let mut kv = KvClient::new(served.channel.clone());
-    let read = tokio::spawn(async move { kv.range(from_go(get("k", false))).await });
-    // A read without a deadline is held for much longer than a write.
-    assert!(is_referral(&KvClient::new(served.channel.clone()).put(from_go(put())).await.unwrap_err()));
+    // This fault causes no reconnection.
+    served.status.send_modify(|status| status.referral = Some(Referral::NO_QUORUM));
+    let (mut kv, mut untimed) = (KvClient::new(served.channel.clone()), from_go(put()));
+    untimed.metadata_mut().remove("grpc-timeout");
+    let write = tokio::spawn(async move { kv.put(untimed).await });
+    // A call without a deadline is held for much longer than this one.
+    let referred = KvClient::new(served.channel.clone()).put(from_go(put())).await.unwrap_err();
+    assert_eq!(referred.message(), NOT_SENT);
     assert_eq!(served.member.state.lock().unwrap().requests, []);
     served.status.send_modify(|status| status.referral = None);
-    read.await.unwrap().unwrap();
+    write.await.unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -152,9 +156,7 @@ async fn a_waiting_read_and_a_watch_are_referred_but_a_submitted_write_is_not() 
     let mut kv = KvClient::new(served.channel.clone());
     let write = tokio::spawn(async move { kv.put(from_go(put())).await });
     let mut kv = KvClient::new(served.channel.clone());
-    let mut request = from_go(get("k", false));
-    request.set_timeout(Duration::from_secs(20));
-    let read = tokio::spawn(async move { kv.range(request).await });
+    let read = tokio::spawn(async move { kv.range(from_go(get("k", false))).await });
     served.member.until(|state| state.requests.len() == 2).await;
     refer(&served, Refer::Everything);
     assert!(is_referral(&read.await.unwrap().unwrap_err()));

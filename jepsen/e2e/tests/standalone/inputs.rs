@@ -194,3 +194,12 @@ fn overlapping_saves_have_their_own_files_and_a_later_save_deletes_them() {
     ctl(&cluster.client_url(0), &line);
     assert_eq!(files(), 1);
 }
+
+#[test]
+fn an_unknown_subcommand_fails_unless_etcdctl_would_succeed() {
+    for line in ["convert replace 1 --name x", "convert plan", "downgrade prepare", "backup bogus"] {
+        let error = try_ctl("127.0.0.1:1", line).unwrap_err();
+        assert!(error.contains("unknown command"), "{line}: {error}");
+    }
+    assert!(ctl("127.0.0.1:1", "member bogus").contains("promote"));
+}

@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use cairn_client::advertised;
 use cairn_client::error::{is_forwarding_timeout, is_transport_failure};
 use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::{Pool, advertised};
 use cairn_core::api::Member;
 use cairn_core::cluster::replace::{Step, next_step, only_shrinks};
 use cairn_core::error::Error;
@@ -72,7 +72,7 @@ pub(crate) async fn run(client: &Client, args: &ReplaceArgs) -> Outcome {
                 if !std::mem::replace(&mut explained, true) {
                     explain(&members, id, &name)?;
                 }
-                promote(client, id).await
+                promote(client, &members, id).await
             }
             Step::Remove => remove(client, &members, old).await,
             Step::Done => return output::print_line(&format!("Member {old:x} is replaced by {name}")),
@@ -148,8 +148,11 @@ pub(crate) async fn add(client: &Client, urls: &[String]) -> Outcome<Vec<Member>
 }
 
 /// Promotes the learner, or pauses if it has not caught up yet. Catching up has no time limit.
-async fn promote(client: &Client, id: MemberId) -> Outcome {
-    let mut cluster = ClusterClient::new(client.connect().await?);
+async fn promote(client: &Client, members: &[Member], id: MemberId) -> Outcome {
+    // A leader that runs etcd accepts a forwarded promotion only with a token, which a certificate does not give.
+    let endpoints = client.connect().await?;
+    let mut cluster =
+        ClusterClient::new(connect_to_leader(client, &endpoints, members).await.unwrap_or(endpoints));
     match client.call(cluster.member_promote(pb::MemberPromoteRequest { id: id.0 })).await {
         Ok(_) => output::print_line(&format!("Member {id:x} promoted"))?,
         Err(error) if error.cause() == Some(Error::LearnerNotReady) => sleep(PAUSE).await,
@@ -250,14 +253,28 @@ async fn is_down(client: &Client, member: &Member) -> bool {
 }
 
 async fn status(client: &Client, member: &Member) -> Option<pb::StatusResponse> {
+    status_at(client, connect(client, member).await?).await
+}
+
+async fn status_at(client: &Client, connection: Pool) -> Option<pb::StatusResponse> {
+    client.call(MaintenanceClient::new(connection).status(pb::StatusRequest {})).await.ok()
+}
+
+async fn connect(client: &Client, member: &Member) -> Option<Pool> {
     if member.client_urls.is_empty() {
         return None;
     }
     client.look_up(&member.client_urls).await;
     let deadline = Instant::now() + client.global.dial_timeout;
     let urls = advertised::keep_tls(&member.client_urls, client.global.is_secure());
-    let connection = client.connect_to(&urls, Some(deadline)).await.ok()?;
-    client.call(MaintenanceClient::new(connection).status(pb::StatusRequest {})).await.ok()
+    client.connect_to(&urls, Some(deadline)).await.ok()
+}
+
+/// Returns a connection to the leader, unless its client URLs lead elsewhere from this host.
+async fn connect_to_leader(client: &Client, endpoints: &Pool, members: &[Member]) -> Option<Pool> {
+    let leader = status_at(client, endpoints.clone()).await?.leader;
+    let connection = connect(client, members.iter().find(|member| member.id.0 == leader)?).await?;
+    (status_at(client, connection.clone()).await?.header?.member_id == leader).then_some(connection)
 }
 
 /// Rejects a member that runs with another history, because it may have the only good copy.

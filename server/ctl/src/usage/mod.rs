@@ -17,7 +17,7 @@ use std::ffi::OsString;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
 
-use crate::compat::{Compat, Tool};
+use crate::compat::{BEYOND_ETCDCTL, Compat, SINCE_3_6, Tool};
 use crate::environment::{self, Notes};
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::parse::boolean;
@@ -85,10 +85,18 @@ pub(crate) fn parse(tool: Tool, command: &Command, words: &[OsString]) -> Outcom
     let mut at = &matches;
     while let Some((name, inner)) = at.subcommand() {
         let Some(found) = path[path.len() - 1].find_subcommand(name) else {
-            if path.len() > 1 {
-                break;
-            }
-            return Err(unknown(tool, command, name));
+            return match path[..] {
+                [_] => Err(unknown(tool, command, name)),
+                [_, group, ..] if rejects_unknown(group) => {
+                    let names = Vec::from_iter(path[1..].iter().map(|command| command.get_name())).join(" ");
+                    Err(misuse(
+                        tool,
+                        &path,
+                        format!("unknown command {name:?} for \"{} {names}\"", tool.name()),
+                    ))
+                }
+                _ => Ok(Parsed::Text(render(tool, &path))),
+            };
         };
         path.push(found);
         at = inner;
@@ -108,6 +116,12 @@ pub(crate) fn parse(tool: Tool, command: &Command, words: &[OsString]) -> Outcom
     let matches =
         matches.map_err(|error| CtlError::new(EXIT_ERROR, errors::explain(&error, &path, words)))?;
     Ok(Parsed::Run(Box::new(matches), notes))
+}
+
+/// Returns whether a group fails for an unknown subcommand. etcdctl prints the help and succeeds, which misleads a script.
+fn rejects_unknown(group: &Command) -> bool {
+    let first = if Compat::current() == Compat::Native { SINCE_3_6 } else { BEYOND_ETCDCTL };
+    group.get_display_order() >= first
 }
 
 /// Prints a usage error and the help of the last command in `path`.

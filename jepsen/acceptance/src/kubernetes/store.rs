@@ -174,11 +174,14 @@ impl Store {
         statuses.iter().map(id).collect()
     }
 
-    /// Waits until all members report the same hash. The controllers write their leases every two seconds, so a
-    /// single comparison may see different revisions.
+    /// Waits until all members report the same hash. The controllers keep writing their leases, so the members hash up
+    /// to the newest revision that one of them has reported.
     pub(super) fn await_equal_hashes(&self) {
         wait_for("equal hashes", || {
-            let entries = self.query_all("hashkv")?;
+            let revision = |entry: &Value| entry["Status"]["header"]["revision"].as_u64();
+            let newest =
+                self.query_all("status")?.iter().filter_map(revision).max().expect("a status has a revision");
+            let entries = self.query_all(&format!("hashkv --rev={newest}"))?;
             let hash = |entry: &Value| entry["HashKV"]["hash"].as_u64().expect("the response has a hash");
             let hashes: BTreeSet<u64> = entries.iter().map(hash).collect();
             if hashes.len() == 1 { Ok(()) } else { Err(format!("{entries:?}")) }
@@ -244,7 +247,10 @@ impl Store {
 
     /// Runs a subcommand of `etcdctl endpoint`, and returns one entry for each member.
     fn query_all(&self, subcommand: &str) -> Result<Vec<Value>, String> {
-        let entries = self.query(&self.kubeadm.endpoints(), &["endpoint", subcommand])?;
+        let entries = self.query(
+            &self.kubeadm.endpoints(),
+            &Vec::from_iter(["endpoint"].into_iter().chain(subcommand.split(' '))),
+        )?;
         let entries = entries.as_array().expect("the output is a list").clone();
         assert_eq!(entries.len(), self.kubeadm.hosts.len());
         Ok(entries)

@@ -22,7 +22,9 @@ pub(crate) fn run() {
     assert!(!is_cairn(&etcd), "{} has Cairn instead of etcd", ETCD.0);
     let mut site = Site::start(&kubernetes, &etcd, &[]);
     let members = site.store.member_ids();
-    fill(&site.store.plain_urls(), MEGABYTES);
+    let megabytes = std::env::var("CAIRN_SWAP_MEGABYTES")
+        .map_or(MEGABYTES, |text| text.parse().expect("CAIRN_SWAP_MEGABYTES is a whole number"));
+    fill(&site.store.plain_urls(), megabytes);
 
     let restarts = ["restart-1", "restart-2", "restart-3"].map(|name| roll(&mut site, name, &etcd, None));
     // These clients start after the control, so that a lease which etcd alone loses does not fail the scenario.

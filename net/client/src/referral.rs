@@ -1,7 +1,7 @@
 //! The client's side of a referral, with which a member that cannot serve a request sends it to another member.
 //!
-//! A referred request was not executed. A member that could still serve refers only the clients that declare an
-//! alternative. If the alternatives fail, a client therefore asks that member again without the declaration.
+//! A referred request was not executed. A member refers the clients that declare an alternative at once, and lets the
+//! others wait. If the alternatives fail, a client therefore asks that member again without the declaration.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -90,8 +90,8 @@ impl Search {
         self.untried.iter().any(|endpoint| !endpoint.unreachable.is_recent())
     }
 
-    /// Tells the member whether it may refer the current attempt although it could serve it. A proxy with one endpoint
-    /// leaves that to its client.
+    /// Tells the member whether it may refer the current attempt at once. A proxy with one endpoint leaves that to its
+    /// client.
     pub(super) fn declare(&self, headers: &mut HeaderMap) {
         headers.insert(ACCEPT_HEADER, http::HeaderValue::from_static("true"));
         if self.has_alternative() {

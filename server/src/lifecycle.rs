@@ -127,6 +127,7 @@ async fn start(mut config: Config) -> Result<End, String> {
     tracing::info!("local-member-id" = hex(member.member_id), "now serving peer/client/metrics");
     let mut gate = Gate::start(&member, &mut listeners, dns, lacks_state)?;
     let end = wait(&mut member, &mut listeners, &mut gate, &dir, has_lost_data).await?;
+    signals::limit_stop();
     let awaits_data = unused::awaits_data(&dir);
     let has_stored_nothing = awaits_data || is_first_start && gate.is_closed();
     match &end {

@@ -14,8 +14,8 @@ use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SI
 use signal_hook::iterator::Signals;
 
 const FORWARDED: [i32; 6] = [SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2];
-/// How long the server may take to stop. The StatefulSet's grace period is far longer, so it ends no server that hangs.
-const STOP_TIMEOUT: Duration = Duration::from_secs(120);
+/// The time after which a server that is too frozen to keep its own deadline is killed.
+const STOP_TIMEOUT: Duration = crate::signals::STOP_TIMEOUT.saturating_mul(2);
 
 /// Returns whether this process is PID 1.
 pub(crate) fn is_pid1() -> bool {

@@ -1,9 +1,15 @@
 //! Waits for the signals that stop a member or a proxy.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use signal_hook::consts::{SIGINT, SIGTERM};
 use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// How long a member may take to stop. systemd kills it after 90 s.
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the last line may take to reach the log, which can be on the disk that hangs.
+const LAST_LINE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The signals that stop the process: SIGTERM and SIGINT.
 pub(crate) struct Signals {
@@ -24,6 +30,24 @@ impl Signals {
             _ = self.interrupt.recv() => SIGINT,
         }
     }
+}
+
+/// Ends the process after [`STOP_TIMEOUT`], because a stop waits for threads that a disk can block. The next start
+/// recovers as after a crash.
+pub(crate) fn limit_stop() {
+    let _ = std::thread::Builder::new().name("stop-deadline".into()).spawn(|| {
+        std::thread::sleep(STOP_TIMEOUT);
+        let _ = std::thread::Builder::new().spawn(|| {
+            let seconds = STOP_TIMEOUT.as_secs();
+            tracing::error!(
+                zap_level = "fatal",
+                seconds,
+                "the member has not stopped in time; check its disk"
+            );
+        });
+        std::thread::sleep(LAST_LINE_TIMEOUT);
+        signal_hook::low_level::exit(1)
+    });
 }
 
 /// Returns Go's name for the signal.

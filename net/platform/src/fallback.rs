@@ -38,6 +38,14 @@ pub fn punch_hole(_file: &File, _offset: u64, _len: u64) -> io::Result<()> {
     Err(ErrorKind::Unsupported.into())
 }
 
+/// Does not create a file in memory.
+///
+/// # Errors
+/// Always.
+pub fn inherited_file(_content: &[u8]) -> io::Result<PathBuf> {
+    Err(ErrorKind::Unsupported.into())
+}
+
 /// Does not tell whether a page is cached.
 ///
 /// # Errors

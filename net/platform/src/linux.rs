@@ -1,13 +1,14 @@
 //! The calls on Linux.
 
 use std::fs::{File, TryLockError};
-use std::io::{self, ErrorKind, IoSliceMut};
+use std::io::{self, ErrorKind, IoSliceMut, Write as _};
 use std::num::NonZeroU64;
-use std::os::fd::{BorrowedFd, OwnedFd};
+use std::os::fd::{BorrowedFd, IntoRawFd as _, OwnedFd};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::path::PathBuf;
 
-use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
+use rustix::fs::{Advice, FallocateFlags, MemfdFlags, fadvise, fallocate, memfd_create};
 use rustix::io::{ReadWriteFlags, preadv2};
 use rustix::process::Rlimit;
 use socket2::SockRef;
@@ -29,6 +30,16 @@ pub fn allocate_ahead(file: &File, len: u64) -> io::Result<()> {
 /// The file system cannot do that.
 pub fn punch_hole(file: &File, offset: u64, len: u64) -> io::Result<()> {
     Ok(fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, len)?)
+}
+
+/// Puts bytes into a file that exists only in memory, and returns its path for this process and the programs that it runs.
+///
+/// # Errors
+/// The file cannot be created.
+pub fn inherited_file(content: &[u8]) -> io::Result<PathBuf> {
+    let mut file = File::from(memfd_create("cairn", MemfdFlags::empty())?);
+    file.write_all(content)?;
+    Ok(format!("/proc/self/fd/{}", file.into_raw_fd()).into())
 }
 
 /// Reads from the page cache, without waiting for the device.

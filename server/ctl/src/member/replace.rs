@@ -148,7 +148,7 @@ pub(crate) async fn add(client: &Client, urls: &[String]) -> Outcome<Vec<Member>
 }
 
 /// Promotes the learner, or pauses if it has not caught up yet. Catching up has no time limit.
-async fn promote(client: &Client, members: &[Member], id: MemberId) -> Outcome {
+pub(crate) async fn promote(client: &Client, members: &[Member], id: MemberId) -> Outcome {
     // A leader that runs etcd accepts a forwarded promotion only with a token, which a certificate does not give.
     let endpoints = client.connect().await?;
     let mut cluster =

@@ -20,6 +20,7 @@ const BODY_BYTES_MAX: usize = 8 << 20;
 /// A client for the StatefulSet and its record.
 pub(super) struct Api {
     dialer: Dialer,
+    namespace_url: String,
     set_url: String,
     record_url: String,
     pub(super) record_name: String,
@@ -32,15 +33,15 @@ impl Api {
         let (namespace, record_name) = (account("namespace")?, format!("{}-cluster", pod.set));
         let options =
             TlsOptions { trusted_ca_file: Some(format!("{ACCOUNT}/ca.crt").into()), ..TlsOptions::default() };
+        let namespace_url = format!("https://{host}:{port}/api/v1/namespaces/{namespace}");
         Ok(Self {
             dialer: Connector::open(&options).map_err(failure)?.into(),
             set_url: format!(
                 "https://{host}:{port}/apis/apps/v1/namespaces/{namespace}/statefulsets/{}",
                 pod.set
             ),
-            record_url: format!(
-                "https://{host}:{port}/api/v1/namespaces/{namespace}/configmaps/{record_name}"
-            ),
+            record_url: format!("{namespace_url}/configmaps/{record_name}"),
+            namespace_url,
             record_name,
         })
     }
@@ -51,8 +52,15 @@ impl Api {
             return Err(failure("the StatefulSet's ordinals must start at 0"));
         }
         // A deleted StatefulSet stops its pods as zero replicas do.
-        let replicas = set["spec"]["replicas"].as_u64().unwrap_or(0).try_into().map_err(failure)?;
+        let replicas = set["spec"]["replicas"].as_u64().filter(|_| !is_being_deleted(&set));
+        let replicas = replicas.unwrap_or(0).try_into().map_err(failure)?;
         Ok(Spec { replicas, replaces_wiped: set["metadata"]["annotations"][REPLACE_WIPED] == "true" })
+    }
+
+    /// Returns whether Kubernetes says that the namespace is being deleted. Its StatefulSet then outlasts its pods.
+    pub(super) async fn is_namespace_ending(&self) -> bool {
+        let namespace = self.send(Request::new("GET", &self.namespace_url)).await;
+        namespace.ok().flatten().is_some_and(|namespace| is_being_deleted(&namespace))
     }
 
     pub(super) async fn record(&self) -> Outcome<Record> {
@@ -96,6 +104,10 @@ impl Api {
         };
         tokio::time::timeout(TIMEOUT, exchange).await.map_err(outage)?
     }
+}
+
+fn is_being_deleted(object: &Value) -> bool {
+    object["metadata"]["deletionTimestamp"].is_string()
 }
 
 fn account(file: &str) -> Outcome<String> {

@@ -17,6 +17,7 @@ use super::plan::Record;
 use crate::args::Global;
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
+use crate::login::Credentials;
 
 /// The pause before a failed step is repeated.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -62,6 +63,20 @@ impl Context {
         let dir = DataDir::new(&variable("ETCD_DATA_DIR")?, None);
         client.check().await?;
         Ok(Self { api: Api::new(&pod)?, pod, dir, global: client.global.clone(), connection: None })
+    }
+
+    /// Returns a client of this pod's own server, which no outdated name can lead elsewhere. Its traffic stays in the pod,
+    /// so the certificate need not have that address.
+    pub(super) fn loopback(&self) -> Client {
+        let mut global =
+            Global { endpoints: vec![self.pod.client_url_at("127.0.0.1")], ..self.global.clone() };
+        global.tls.insecure_skip_tls_verify = global.endpoints[0].starts_with("https:");
+        Client::new(global)
+    }
+
+    /// Returns the credentials with which the pod logs in.
+    pub(super) fn credentials(&self) -> Outcome<Option<Credentials>> {
+        self.global.login.credentials()
     }
 
     /// Asks the pods with the given ordinals at once, and returns the first list. If an ID is recorded, other clusters

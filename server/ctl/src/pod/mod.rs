@@ -8,12 +8,15 @@
 //! Invariants:
 //! - A cluster is founded only while there is no record, by the first pod alone, and with a new ID.
 //! - Only the recorded cluster is changed. A cluster without a record therefore never gets a second member.
+//! - No cluster is founded beside another member's files, and none is joined beside those of etcd.
 //! - A server without data starts only as that founder, or under a member ID that the same process has added.
 //! - Data is moved aside only after a quorum has confirmed that its member is removed.
 
 mod api;
 mod context;
+mod conversion;
 mod identity;
+mod neighbours;
 mod plan;
 mod quorum;
 mod secure;
@@ -25,6 +28,7 @@ use clap::Subcommand;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::context::Context;
+use self::start::StartArgs;
 use crate::args::Words;
 use crate::client::Client;
 use crate::error::{CtlError, Outcome};
@@ -33,7 +37,7 @@ use crate::error::{CtlError, Outcome};
 #[derive(Debug, Subcommand)]
 pub(crate) enum PodCommand {
     /// Makes this pod a member unless it is one, and then runs the server
-    Start(Words),
+    Start(StartArgs),
     /// Records the cluster's ID, and keeps removing the members beyond the number of replicas
     Sync(Words),
     /// Waits while the quorum needs this pod, and removes its member if it is beyond the number of replicas
@@ -44,7 +48,7 @@ pub(crate) enum PodCommand {
 
 /// Runs a subcommand.
 pub(crate) async fn run(client: &Client, command: PodCommand) -> Outcome {
-    let (PodCommand::Start(words)
+    let (PodCommand::Start(StartArgs { words, .. })
     | PodCommand::Sync(words)
     | PodCommand::Leave(words)
     | PodCommand::Secure(words)) = &command;
@@ -56,10 +60,10 @@ pub(crate) async fn run(client: &Client, command: PodCommand) -> Outcome {
     let mut context = Context::new(client).await?;
     let work = async {
         match command {
-            PodCommand::Start(_) => start::run(&mut context).await,
+            PodCommand::Start(args) => start::run(&mut context, args.snapshot.as_deref()).await,
             PodCommand::Sync(_) => shrink::sync(&mut context).await,
             PodCommand::Leave(_) => shrink::leave(&mut context).await,
-            PodCommand::Secure(_) => secure::run(client).await,
+            PodCommand::Secure(_) => secure::run(&context.loopback()).await,
         }
     };
     tokio::select! {

@@ -58,7 +58,11 @@ pub(super) fn next_step(
         (Record::Absent | Record::Blank, _) => return Err("no pod has recorded the cluster's ID yet".into()),
         (Record::Cluster(id), Some((running, members))) if id == running => members,
         (Record::Cluster(id), _) => {
-            return Err(format!("this pod has no data, and no quorum of cluster {id:x} responds"));
+            return Err(format!(
+                "this pod has no data, and no quorum of cluster {id:x} responds; if all of its volumes are gone for good, \
+                 delete the ConfigMap {}-cluster to allow a new cluster",
+                pod.set
+            ));
         }
     };
     match members.iter().find(|member| pod.ordinal_of(member) == Some(pod.ordinal)) {

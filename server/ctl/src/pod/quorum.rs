@@ -36,16 +36,21 @@ impl Voters {
     /// Asks each voter whether it serves.
     pub(super) async fn check(&mut self, pod: &Identity, running: &Running) -> Quorum {
         let voters: Vec<&Member> = running.members.iter().filter(|member| !member.is_learner).collect();
-        for urls in voters.iter().map(|voter| &voter.client_urls) {
-            if !self.0.contains_key(urls)
-                && let Ok(pool) = running.client.advertised(running.id, urls).await
+        // A member may also advertise the URL of a service, which leads to any pod.
+        let urls_of = |voter: &Member| match pod.ordinal_of(voter) {
+            Some(ordinal) => vec![pod.client_url_of(ordinal)],
+            None => voter.client_urls.clone(),
+        };
+        for urls in voters.iter().map(|voter| urls_of(voter)) {
+            if !self.0.contains_key(&urls)
+                && let Ok(pool) = running.client.advertised(running.id, &urls).await
             {
-                self.0.insert(urls.clone(), pool);
+                self.0.insert(urls, pool);
             }
         }
         let pools = &self.0;
         let checks = voters.iter().map(|voter| async move {
-            let pool = pools.get(&voter.client_urls)?;
+            let pool = pools.get(&urls_of(voter))?;
             let is_own = pod.ordinal_of(voter) == Some(pod.ordinal);
             serves(&running.client, pool, voter).await.ok()?.then_some(is_own)
         });

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::context::{Context, RETRY_PAUSE};
 use super::plan::{Record, Spec, surplus};
 use super::quorum::{Quorum, Voters};
-use super::volume;
+use super::{conversion, volume};
 use crate::error::{CtlError, EXIT_BAD_CONNECTION, EXIT_ERROR, Outcome};
 use crate::member::replace;
 
@@ -29,7 +29,7 @@ const ELECTION_WAIT: Duration = Duration::from_secs(15);
 /// How long `leave` tries to remove a member that no quorum needs.
 const REMOVAL_WAIT: Duration = Duration::from_secs(120);
 
-/// Returns when the pod may stop. Only a quorum that needs the pod delays that without a limit.
+/// Returns when the pod may stop. If the quorum needs the pod, the grace period limits the wait.
 pub(super) async fn leave(context: &mut Context) -> Outcome {
     let own = context.pod.ordinal;
     let mut known = None;
@@ -75,7 +75,13 @@ pub(super) async fn leave(context: &mut Context) -> Outcome {
 async fn read_or_recall(context: &Context, known: &mut Option<(Spec, Record)>) -> Outcome<(Spec, Record)> {
     let mut failures = 0;
     loop {
-        let read = async { Outcome::Ok((context.api.spec().await?, context.api.record().await?)) };
+        let read = async {
+            let mut spec = context.api.spec().await?;
+            if context.api.is_namespace_ending().await {
+                spec.replicas = 0;
+            }
+            Outcome::Ok((spec, context.api.record().await?))
+        };
         match (read.await, *known) {
             (Ok(current), _) => return Ok(*known.insert(current)),
             (Err(error), Some(last)) if error.code == EXIT_BAD_CONNECTION => return Ok(last),
@@ -114,6 +120,9 @@ pub(super) async fn sync(context: &mut Context) -> Outcome {
             continue;
         }
         if let Err(error) = super::start::refuse_second_cluster(context).await {
+            eprintln!("waiting: {error}");
+        }
+        if let Err(error) = conversion::promote(context).await {
             eprintln!("waiting: {error}");
         }
         if let Err(error) = shrink(context, std::iter::once(context.pod.ordinal)).await {

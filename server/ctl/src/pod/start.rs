@@ -4,6 +4,7 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -13,17 +14,30 @@ use cairn_core::error::Fatal;
 use cairn_core::start::{Files, Peers, Plan, Refusal, Registry};
 use cairn_core::types::ClusterId;
 use cairn_core::url::Url;
-use cairn_datadir::records;
+use cairn_datadir::restore::{RestoreOptions, restore};
 use cairn_datadir::start::Findings;
+use cairn_datadir::{records, takeover};
+use clap::Args;
 
 use super::context::{Context, RETRY_PAUSE};
-use super::plan::{Record, Spec, Step, next_step};
-use super::volume;
+use super::plan::{Record, Step, next_step};
+use super::{conversion, neighbours, volume};
+use crate::args::Words;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::member::replace;
 
 /// The time after which another pod counts as silent.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The flags of `pod start`.
+#[derive(Debug, Args)]
+pub(crate) struct StartArgs {
+    #[command(flatten)]
+    pub(super) words: Words,
+    /// A snapshot with the first data of a new cluster; an existing cluster ignores it
+    #[arg(long)]
+    pub(super) snapshot: Option<PathBuf>,
+}
 
 /// How the server starts.
 enum Start {
@@ -34,9 +48,9 @@ enum Start {
 }
 
 /// Waits until the server may start, and runs it. Returns only if the server cannot be executed.
-pub(super) async fn run(context: &mut Context) -> Outcome {
+pub(super) async fn run(context: &mut Context, snapshot: Option<&Path>) -> Outcome {
     let start = loop {
-        match prepare(context).await {
+        match prepare(context, snapshot).await {
             Ok(Some(start)) => break start,
             Ok(None) => continue,
             Err(error) => eprintln!("waiting: {error}"),
@@ -48,12 +62,14 @@ pub(super) async fn run(context: &mut Context) -> Outcome {
     let mut server = Command::new(std::env::current_exe()?.with_file_name("cairn"));
     // With this state, a server whose log has vanished in the meantime fails instead of founding a cluster.
     server.env("ETCD_INITIAL_CLUSTER_STATE", "existing");
+    if let Some(file) = conversion::login_file(context)? {
+        server.env(conversion::LOGIN_FILE, file);
+    }
     match start {
         Start::Restart => {}
         Start::Found => {
             eprintln!("founding a new cluster");
-            let token = format!("{:x}", RandomState::new().hash_one(()));
-            server.env("ETCD_INITIAL_CLUSTER_STATE", "new").env("ETCD_INITIAL_CLUSTER_TOKEN", token);
+            server.env("ETCD_INITIAL_CLUSTER_STATE", "new").env("ETCD_INITIAL_CLUSTER_TOKEN", new_token());
         }
         Start::Join(members) => {
             // Only the URLs matter, and a member that has not started has no name.
@@ -67,7 +83,10 @@ pub(super) async fn run(context: &mut Context) -> Outcome {
 }
 
 /// Takes one step. Returns `None` if another step follows, and an error if the pod must wait.
-async fn prepare(context: &mut Context) -> Outcome<Option<Start>> {
+async fn prepare(context: &mut Context, snapshot: Option<&Path>) -> Outcome<Option<Start>> {
+    if takeover::is_interrupted(&context.dir)? {
+        return Ok(Some(Start::Restart));
+    }
     let mut findings = Findings::collect(&context.dir, false)?;
     if matches!(findings.evidence().files, Files::Log { .. }) {
         findings = add_membership(context, findings).await;
@@ -81,10 +100,17 @@ async fn prepare(context: &mut Context) -> Outcome<Option<Start>> {
             Ok(Some(Start::Restart))
         }
         Ok(Plan::SetAside) => volume::set_aside(&context.dir).map(|()| None),
-        Ok(Plan::AskPeers) => without_data(context).await,
+        Ok(Plan::AskPeers) => without_data(context, snapshot).await,
         Ok(plan) => unreachable!("{plan:?} needs evidence that only the server collects"),
         // Without its log, the member is treated like one that has lost its whole volume.
-        Err(refused) if refused.refusal == Refusal::MissingLog => without_data(context).await,
+        Err(refused) if refused.refusal == Refusal::MissingLog => without_data(context, snapshot).await,
+        Err(refused)
+            if refused.refusal == Refusal::UnfinishedRestore
+                && snapshot.is_some()
+                && context.api.record().await? == Record::Absent =>
+        {
+            without_data(context, snapshot).await
+        }
         Err(refused) => Err(Fatal::from(refused).into()),
     }
 }
@@ -103,7 +129,7 @@ async fn add_membership(context: &mut Context, findings: Findings) -> Findings {
         return findings.with_registry(Registry::Contradicts, contradiction(context, ids.cluster_id, id));
     }
     let findings = findings.with_registry(Registry::Agrees, String::new());
-    match context.ask(record, others(context.pod.ordinal, spec)).await {
+    match context.ask(record, context.pod.others(spec.replicas)).await {
         Some(running) if running.members.iter().all(|member| member.id != ids.member_id) => {
             findings.with_peers(Peers::Removed(ids), String::new())
         }
@@ -133,18 +159,26 @@ fn contradiction(context: &Context, own: ClusterId, recorded: ClusterId) -> Stri
     )
 }
 
-async fn without_data(context: &mut Context) -> Outcome<Option<Start>> {
-    let (record, spec) = (context.api.record().await?, context.api.spec().await?);
-    let running = context.ask(record, others(context.pod.ordinal, spec)).await;
+async fn without_data(context: &mut Context, snapshot: Option<&Path>) -> Outcome<Option<Start>> {
+    neighbours::before_joining(&context.dir)?;
+    let (record, mut spec) = (context.api.record().await?, context.api.spec().await?);
+    let running = context.ask(record, context.pod.others(spec.replicas)).await;
+    if let Some(running) = &running {
+        spec.replaces_wiped |= conversion::is_unfinished(running).await?;
+    }
     // Silent pods take seconds, in which a pod with data may have written the record.
     let record = context.api.record().await?;
     let step = next_step(&context.pod, spec, record, running.as_ref().map(|it| (it.id, &it.members[..])));
     match (step.map_err(|reason| CtlError::new(EXIT_ERROR, reason))?, running) {
         (Step::Found, _) => {
-            for ordinal in others(context.pod.ordinal, spec) {
+            neighbours::before_founding(&context.dir)?;
+            for ordinal in context.pod.others(spec.replicas) {
                 require_silence(&context.pod.client_url_of(ordinal)).await?;
             }
-            Ok(Some(Start::Found))
+            match snapshot {
+                Some(snapshot) => found_from(context, snapshot).await.map(|()| Some(Start::Restart)),
+                None => Ok(Some(Start::Found)),
+            }
         }
         (Step::Remove(old), Some(running)) => {
             replace::remove(&running.client, &running.members, old).await.map(|()| None)
@@ -163,8 +197,31 @@ async fn without_data(context: &mut Context) -> Outcome<Option<Start>> {
     }
 }
 
-fn others(own: u32, spec: Spec) -> impl Iterator<Item = u32> {
-    (0..spec.replicas).filter(move |ordinal| *ordinal != own)
+/// Restores a snapshot as a new cluster of this pod alone.
+async fn found_from(context: &Context, snapshot: &Path) -> Outcome {
+    let pod = &context.pod;
+    let options = RestoreOptions {
+        snapshot: snapshot.into(),
+        skip_hash_check: false,
+        name: pod.name.clone(),
+        data_dir: context.dir.root().into(),
+        wal_dir: None,
+        initial_cluster: format!("{}={}", pod.name, pod.peer_url),
+        initial_cluster_token: new_token(),
+        initial_advertise_peer_urls: pod.peer_url.clone(),
+        bump_revision: 0,
+        mark_compacted: false,
+    };
+    // Another thread restores, so that a SIGTERM in that time is noticed.
+    let restored = tokio::task::spawn_blocking(move || restore(&options, &mut |_, _| ())).await;
+    restored.map_err(std::io::Error::other)?.map_err(|error| CtlError::new(EXIT_ERROR, error))?;
+    eprintln!("founding a new cluster from {}", snapshot.display());
+    Ok(records::set_founder(&context.dir, true)?)
+}
+
+/// Returns a token that gives a cluster new IDs.
+fn new_token() -> String {
+    format!("{:x}", RandomState::new().hash_one(()))
 }
 
 /// Fails if a pod listens. It then has data, even if it lacks a quorum or refuses this pod's credentials.

@@ -4,17 +4,22 @@ use std::fs;
 
 use cairn_core::wal::{END_FILE, Metadata};
 use cairn_datadir::data_dir::{DataDir, sync_dir};
+use cairn_datadir::etcd::is_etcd_data;
+use cairn_datadir::etcd::log::EtcdLog;
 use cairn_datadir::unused;
 
-use crate::error::Outcome;
+use crate::error::{CtlError, EXIT_ERROR, Outcome};
 
 /// Returns whether the server would restart from a log instead of starting as a new member.
 pub(super) fn has_log(dir: &DataDir) -> Outcome<bool> {
     Ok(cairn_datadir::records::has_log(dir)?)
 }
 
-/// Returns the IDs in the log.
+/// Returns the IDs in the log, which etcd may have written.
 pub(super) fn owner(dir: &DataDir) -> Outcome<Metadata> {
+    if is_etcd_data(dir)? {
+        return Ok(EtcdLog::open(dir.wal()).map_err(|error| CtlError::new(EXIT_ERROR, error))?.metadata);
+    }
     Ok(cairn_datadir::verify::read_owner(dir)?)
 }
 

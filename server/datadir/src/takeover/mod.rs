@@ -307,6 +307,22 @@ fn refuse_interrupted_undo(dir: &DataDir) -> Result<(), String> {
     Ok(())
 }
 
+/// Returns whether a takeover or a revert has left files that the next start puts in place. The directory may look empty.
+///
+/// # Errors
+/// A file cannot be inspected.
+pub fn is_interrupted(dir: &DataDir) -> std::io::Result<bool> {
+    if Staging::new(dir).needs_rollback() {
+        return Ok(true);
+    }
+    for layout in Layout::both(dir) {
+        if StagingDir::new(layout).find_displaced()?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Reads and checks etcd's files, without locking or writing anything.
 ///
 /// # Errors
@@ -314,13 +330,8 @@ fn refuse_interrupted_undo(dir: &DataDir) -> Result<(), String> {
 pub fn inspect(dir: &DataDir, options: Options) -> Result<TakeoverState, String> {
     let failed = |error: std::io::Error| format!("{}: {error}", dir.root().display());
     refuse_interrupted_undo(dir)?;
-    if Staging::new(dir).needs_rollback() {
+    if is_interrupted(dir).map_err(failed)? {
         return Ok(TakeoverState::Interrupted);
-    }
-    for layout in Layout::both(dir) {
-        if StagingDir::new(layout).find_displaced().map_err(failed)?.is_some() {
-            return Ok(TakeoverState::Interrupted);
-        }
     }
     if !etcd::is_etcd_data(dir).map_err(failed)? {
         return Ok(TakeoverState::Nothing);

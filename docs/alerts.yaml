@@ -1,5 +1,6 @@
 # Alert rules for Prometheus. Rules that etcd has too keep etcd's names, so that silences and routes keep working.
 # doctor.md lists the finding of `cairnctl doctor` for each alert, and tests/alerts.yaml fires each alert.
+# Every series has the same selector of the job, so that one replacement limits all rules to your cluster.
 groups:
   - name: cairn
     rules:
@@ -109,21 +110,21 @@ groups:
           summary: "Only {{ $value | humanizePercentage }} of the database file of {{ $labels.instance }} is in use."
           description: "Run cairnctl defrag --cluster, or set --auto-defrag (docs/alarms.md)."
       - alert: CairnNoSpace
-        expr: max without (instance, server_id) (etcd_debugging_server_alarms{alarm_type="NOSPACE"}) > 0
+        expr: max without (instance, server_id) (etcd_debugging_server_alarms{job=~".*(etcd|cairn).*",alarm_type="NOSPACE"}) > 0
         labels:
           severity: critical
         annotations:
           summary: "{{ $labels.job }} has the alarm NOSPACE, and rejects writes."
           description: "cairnctl doctor says whether the quota or the disks are full (docs/troubleshooting.md#disks-and-space)."
       - alert: CairnCorrupt
-        expr: max without (instance, server_id) (etcd_debugging_server_alarms{alarm_type="CORRUPT"}) > 0
+        expr: max without (instance, server_id) (etcd_debugging_server_alarms{job=~".*(etcd|cairn).*",alarm_type="CORRUPT"}) > 0
         labels:
           severity: critical
         annotations:
           summary: "{{ $labels.job }} has the alarm CORRUPT, and rejects writes."
           description: "Run cairnctl doctor, which tells damage from the switch of a live migration (docs/troubleshooting.md#damage)."
       - alert: CairnUnknownAlarm
-        expr: max without (instance, server_id) (etcd_debugging_server_alarms{alarm_type!~"NOSPACE|CORRUPT"}) > 0
+        expr: max without (instance, server_id) (etcd_debugging_server_alarms{job=~".*(etcd|cairn).*",alarm_type!~"NOSPACE|CORRUPT"}) > 0
         for: 5m
         labels:
           severity: warning
@@ -131,14 +132,14 @@ groups:
           summary: "A client has raised the alarm {{ $labels.alarm_type }} in {{ $labels.job }}."
           description: "Run cairnctl alarm disarm (docs/alarms.md)."
       - alert: CairnDiskFull
-        expr: max without (mode) (cairn_server_mode{mode=~"disk_full|disk_exhausted"}) == 1
+        expr: max without (mode) (cairn_server_mode{job=~".*(etcd|cairn).*",mode=~"disk_full|disk_exhausted"}) == 1
         labels:
           severity: critical
         annotations:
           summary: "The disk of {{ $labels.instance }} is full."
           description: "Enlarge the volume, or remove other files from it (docs/troubleshooting.md#a-disk-is-full)."
       - alert: CairnDiskOnReserve
-        expr: cairn_server_mode{mode="disk_on_reserve"} == 1
+        expr: cairn_server_mode{job=~".*(etcd|cairn).*",mode="disk_on_reserve"} == 1
         for: 1m
         labels:
           severity: warning
@@ -146,7 +147,7 @@ groups:
           summary: "The disk of {{ $labels.instance }} has only its reserve left."
           description: "Enlarge the volume, or remove other files from it (docs/troubleshooting.md#a-disk-is-full)."
       - alert: CairnDiskLow
-        expr: cairn_disk_free_bytes < cairn_disk_size_bytes / 10 and cairn_disk_free_bytes < clamp_min(etcd_mvcc_db_total_size_in_bytes, 1073741824)
+        expr: cairn_disk_free_bytes{job=~".*(etcd|cairn).*"} < cairn_disk_size_bytes{job=~".*(etcd|cairn).*"} / 10 and cairn_disk_free_bytes{job=~".*(etcd|cairn).*"} < clamp_min(etcd_mvcc_db_total_size_in_bytes{job=~".*(etcd|cairn).*"}, 1073741824)
         for: 5m
         labels:
           severity: warning
@@ -154,7 +155,7 @@ groups:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B left."
           description: "Enlarge the volume, or remove other files from it (docs/troubleshooting.md#a-disk-is-full)."
       - alert: CairnDiskFilling
-        expr: predict_linear(cairn_disk_free_bytes[30m], 4 * 3600) < 0 and cairn_disk_free_bytes < cairn_disk_size_bytes / 5
+        expr: predict_linear(cairn_disk_free_bytes{job=~".*(etcd|cairn).*"}[30m], 4 * 3600) < 0 and cairn_disk_free_bytes{job=~".*(etcd|cairn).*"} < cairn_disk_size_bytes{job=~".*(etcd|cairn).*"} / 5
         for: 10m
         labels:
           severity: warning
@@ -162,7 +163,7 @@ groups:
           summary: "The disk of {{ $labels.instance }} is full within four hours."
           description: "cairnctl doctor shows whether the database or another file grows (docs/troubleshooting.md#a-disk-is-full)."
       - alert: CairnDiskHangs
-        expr: max without (mode) (cairn_server_mode{mode=~"log_hangs|apply_hangs|read_hangs|fetch_hangs|loop_blocked"}) == 1
+        expr: max without (mode) (cairn_server_mode{job=~".*(etcd|cairn).*",mode=~"log_hangs|apply_hangs|read_hangs|fetch_hangs|loop_blocked"}) == 1
         for: 1m
         labels:
           severity: critical
@@ -178,7 +179,7 @@ groups:
           summary: "The mean sync of the log on {{ $labels.instance }} takes {{ $value | humanizeDuration }}."
           description: "Stop other users of the disk, or give --wal-dir a disk of its own (docs/troubleshooting.md#a-disk-is-slow)."
       - alert: CairnLogDamaged
-        expr: max without (mode) (cairn_server_mode{mode=~"log_under_repair|log_lost|log_incomplete"}) == 1 unless cairn_backend_damaged == 1
+        expr: max without (mode) (cairn_server_mode{job=~".*(etcd|cairn).*",mode=~"log_under_repair|log_lost|log_incomplete"}) == 1 unless cairn_backend_damaged{job=~".*(etcd|cairn).*"} == 1
         for: 5m
         labels:
           severity: critical
@@ -186,7 +187,7 @@ groups:
           summary: "The log of {{ $labels.instance }} is damaged and has not been repaired."
           description: "Start all other members, so that the repair can finish (docs/troubleshooting.md#damage)."
       - alert: CairnMemberCutOff
-        expr: max without (mode) (cairn_server_mode{mode=~"cut_off|no_quorum"}) == 1
+        expr: max without (mode) (cairn_server_mode{job=~".*(etcd|cairn).*",mode=~"cut_off|no_quorum"}) == 1
         for: 1m
         labels:
           severity: warning
@@ -194,7 +195,7 @@ groups:
           summary: "{{ $labels.instance }} reaches no quorum."
           description: "Run cairnctl doctor with all endpoints (docs/troubleshooting.md#a-link-is-broken-or-slow)."
       - alert: CairnMemberBehind
-        expr: max without (mode) (cairn_server_mode{mode=~"behind|far_behind"}) == 1
+        expr: max without (mode) (cairn_server_mode{job=~".*(etcd|cairn).*",mode=~"behind|far_behind"}) == 1
         for: 5m
         labels:
           severity: warning
@@ -202,7 +203,7 @@ groups:
           summary: "{{ $labels.instance }} is behind the other members."
           description: "cairnctl doctor shows whether its disk or its network is slow (docs/troubleshooting.md#symptoms)."
       - alert: CairnMemberRemoved
-        expr: max without (mode) (cairn_server_mode{mode=~"leaving|removed|removed_learner"}) == 1
+        expr: max without (mode) (cairn_server_mode{job=~".*(etcd|cairn).*",mode=~"leaving|removed|removed_learner"}) == 1
         for: 5m
         labels:
           severity: warning
@@ -218,7 +219,7 @@ groups:
           summary: "The data of {{ $labels.instance }} takes {{ $value | humanizePercentage }} of its quota."
           description: "cairnctl top space shows whether keys or their history take the space (docs/troubleshooting.md#the-quota-is-reached)."
       - alert: CairnNoCompaction
-        expr: etcd_debugging_mvcc_compact_revision == etcd_debugging_mvcc_compact_revision offset 1h and delta(etcd_debugging_mvcc_current_revision[1h]) > 2 * abs(delta(etcd_debugging_mvcc_keys_total[1h])) and delta(etcd_mvcc_db_total_size_in_use_in_bytes[1h]) > 0 and (etcd_mvcc_db_total_size_in_use_in_bytes / etcd_server_quota_backend_bytes > 0.25 or etcd_debugging_mvcc_compact_revision == etcd_debugging_mvcc_compact_revision offset 25h and etcd_mvcc_db_total_size_in_use_in_bytes > 67108864)
+        expr: etcd_debugging_mvcc_compact_revision{job=~".*(etcd|cairn).*"} == etcd_debugging_mvcc_compact_revision{job=~".*(etcd|cairn).*"} offset 1h and delta(etcd_debugging_mvcc_current_revision{job=~".*(etcd|cairn).*"}[1h]) > 2 * abs(delta(etcd_debugging_mvcc_keys_total{job=~".*(etcd|cairn).*"}[1h])) and delta(etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*(etcd|cairn).*"}[1h]) > 0 and (etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*(etcd|cairn).*"} / etcd_server_quota_backend_bytes{job=~".*(etcd|cairn).*"} > 0.25 or etcd_debugging_mvcc_compact_revision{job=~".*(etcd|cairn).*"} == etcd_debugging_mvcc_compact_revision{job=~".*(etcd|cairn).*"} offset 25h and etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*(etcd|cairn).*"} > 67108864)
         for: 15m
         labels:
           severity: warning
@@ -226,7 +227,7 @@ groups:
           summary: "The history of {{ $labels.instance }} grows, and no compaction removes it."
           description: "cairnctl doctor prints the commands. Set --auto-compaction-retention (docs/troubleshooting.md#nobody-compacts)."
       - alert: CairnLeaseLeak
-        expr: delta(cairn_leases[1h]) - clamp_min(delta(etcd_debugging_mvcc_keys_total[1h]), 0) > 1000 and delta(cairn_leases[5m]) > 0 or cairn_leases - etcd_debugging_mvcc_keys_total > 1000 and etcd_debugging_lease_ttl_total_sum / etcd_debugging_lease_ttl_total_count >= 300
+        expr: delta(cairn_leases{job=~".*(etcd|cairn).*"}[1h]) - clamp_min(delta(etcd_debugging_mvcc_keys_total{job=~".*(etcd|cairn).*"}[1h]), 0) > 1000 and delta(cairn_leases{job=~".*(etcd|cairn).*"}[5m]) > 0 or cairn_leases{job=~".*(etcd|cairn).*"} - etcd_debugging_mvcc_keys_total{job=~".*(etcd|cairn).*"} > 1000 and etcd_debugging_lease_ttl_total_sum{job=~".*(etcd|cairn).*"} / etcd_debugging_lease_ttl_total_count{job=~".*(etcd|cairn).*"} >= 300
         for: 15m
         labels:
           severity: warning
@@ -234,7 +235,7 @@ groups:
           summary: "Leases without keys accumulate on {{ $labels.instance }}."
           description: "cairnctl top clients names the client that grants them (docs/troubleshooting.md#leases-leak)."
       - alert: CairnResourceLow
-        expr: cairn_resource_used / cairn_resource_limit >= 0.8
+        expr: cairn_resource_used{job=~".*(etcd|cairn).*"} / cairn_resource_limit{job=~".*(etcd|cairn).*"} >= 0.8
         for: 5m
         labels:
           severity: warning
@@ -242,7 +243,7 @@ groups:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its {{ $labels.resource }}."
           description: "cairnctl top resources names the client (docs/troubleshooting.md#a-client-exhausts-a-resource)."
       - alert: CairnResourceLeak
-        expr: cairn_resource_held{resource=~"connections|streams|watchers|long_polls"} >= 1000 and cairn_resource_held > 1.02 * max_over_time(cairn_resource_held[1h] offset 5m) and cairn_resource_held offset 5m > 1.02 * max_over_time(cairn_resource_held[1h] offset 10m)
+        expr: cairn_resource_held{job=~".*(etcd|cairn).*",resource=~"connections|streams|watchers|long_polls"} >= 1000 and cairn_resource_held{job=~".*(etcd|cairn).*"} > 1.02 * max_over_time(cairn_resource_held{job=~".*(etcd|cairn).*"}[1h] offset 5m) and cairn_resource_held{job=~".*(etcd|cairn).*"} offset 5m > 1.02 * max_over_time(cairn_resource_held{job=~".*(etcd|cairn).*"}[1h] offset 10m)
         for: 5m
         labels:
           severity: warning
@@ -250,7 +251,7 @@ groups:
           summary: "One client keeps adding {{ $labels.resource }} on {{ $labels.instance }}."
           description: "cairnctl top resources names the client (docs/troubleshooting.md#a-client-exhausts-a-resource)."
       - alert: CairnFrequentLogins
-        expr: cairn_resource_held{resource="password_cpu"} >= 200
+        expr: cairn_resource_held{job=~".*(etcd|cairn).*",resource="password_cpu"} >= 200
         for: 5m
         labels:
           severity: warning
@@ -258,7 +259,7 @@ groups:
           summary: "The logins of one client load {{ $labels.instance }}."
           description: "cairnctl top resources names the client (docs/troubleshooting.md#a-client-logs-in-too-often)."
       - alert: CairnFailureRepeats
-        expr: cairn_repeated_failures > 0
+        expr: cairn_repeated_failures{job=~".*(etcd|cairn).*"} > 0
         for: 10m
         labels:
           severity: warning
@@ -266,7 +267,7 @@ groups:
           summary: "{{ $labels.instance }} keeps refusing clients or logging a warning ({{ $labels.kind }})."
           description: "cairnctl doctor quotes the reason (docs/troubleshooting.md#connections-or-requests-are-refused)."
       - alert: CairnClockSkew
-        expr: abs(cairn_clock_seconds - timestamp(cairn_clock_seconds)) >= 10
+        expr: abs(cairn_clock_seconds{job=~".*(etcd|cairn).*"} - timestamp(cairn_clock_seconds{job=~".*(etcd|cairn).*"})) >= 10
         for: 10m
         labels:
           severity: warning
@@ -274,7 +275,7 @@ groups:
           summary: "The clock of {{ $labels.instance }} differs from that of Prometheus by {{ $value | humanizeDuration }}."
           description: "Synchronize the hosts' clocks. Certificates, JWTs and the times of backups depend on them."
       - alert: CairnStuckWatcher
-        expr: cairn_watch_lag_seconds >= 15
+        expr: cairn_watch_lag_seconds{job=~".*(etcd|cairn).*"} >= 15
         for: 2m
         labels:
           severity: warning
@@ -282,7 +283,7 @@ groups:
           summary: "A watch event on {{ $labels.instance }} has waited {{ $value | humanizeDuration }} for its client."
           description: "cairnctl top watchers names the client (docs/troubleshooting.md#a-watcher-is-stuck)."
       - alert: CairnSlowRequests
-        expr: rate(cairn_request_stage_seconds_sum{stage=~"queue|read"}[2m]) / rate(cairn_request_stage_seconds_count[2m]) > 0.15
+        expr: rate(cairn_request_stage_seconds_sum{job=~".*(etcd|cairn).*",stage=~"queue|read"}[2m]) / rate(cairn_request_stage_seconds_count{job=~".*(etcd|cairn).*"}[2m]) > 0.15
         for: 5m
         labels:
           severity: warning
@@ -290,7 +291,7 @@ groups:
           summary: "The mean request on {{ $labels.instance }} spends {{ $value | humanizeDuration }} in the stage {{ $labels.stage }}."
           description: "cairnctl top clients names the busiest client (docs/troubleshooting.md#a-client-lists-everything)."
       - alert: CairnRequestsRefused
-        expr: sum without (reason) (rate(cairn_client_requests_rejected_total[2m])) + rate(cairn_responses_refused_total[2m]) > 1
+        expr: sum without (reason) (rate(cairn_client_requests_rejected_total{job=~".*(etcd|cairn).*"}[2m])) + rate(cairn_responses_refused_total{job=~".*(etcd|cairn).*"}[2m]) > 1
         for: 5m
         labels:
           severity: warning
@@ -298,14 +299,14 @@ groups:
           summary: "{{ $labels.instance }} refuses {{ $value | humanize }} requests a second."
           description: "A client exceeds a rate limit or the memory for responses. Run cairnctl top clients (docs/troubleshooting.md#clients)."
       - alert: CairnDiverged
-        expr: cairn_server_mode{mode="diverged"} == 1
+        expr: cairn_server_mode{job=~".*(etcd|cairn).*",mode="diverged"} == 1
         labels:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} has stopped serving beside etcd."
           description: "A restart does not help. cairnctl convert status shows the reason (docs/shadow.md)."
       - alert: CairnMigrationUnfinished
-        expr: cairn_server_mode{mode="migration_target"} == 1
+        expr: cairn_server_mode{job=~".*(etcd|cairn).*",mode="migration_target"} == 1
         for: 1h
         labels:
           severity: warning
@@ -313,7 +314,7 @@ groups:
           summary: "{{ $labels.instance }} is the target of a migration, and serves no clients."
           description: "Continue with cairnctl migrate (docs/migration.md)."
       - alert: CairnLeasesHeld
-        expr: cairn_leases_held > 0 unless ignoring (mode) cairn_server_mode{mode="migration_target"}
+        expr: cairn_leases_held{job=~".*(etcd|cairn).*"} > 0 unless ignoring (mode) cairn_server_mode{job=~".*(etcd|cairn).*",mode="migration_target"}
         for: 15m
         labels:
           severity: warning
@@ -321,7 +322,7 @@ groups:
           summary: "{{ $value }} leases that a migration has copied to {{ $labels.instance }} do not expire."
           description: "Stop the old cluster, then run cairnctl migrate --to URL --source-stopped (docs/migration.md)."
       - alert: CairnDatabaseDamaged
-        expr: cairn_backend_damaged == 1
+        expr: cairn_backend_damaged{job=~".*(etcd|cairn).*"} == 1
         for: 5m
         labels:
           severity: critical
@@ -329,7 +330,7 @@ groups:
           summary: "The database of {{ $labels.instance }} is damaged and has not been repaired."
           description: "Start the other members, or restore a snapshot, or salvage the data (docs/troubleshooting.md#damage)."
       - alert: CairnDatabaseRepaired
-        expr: cairn_backend_repairs_total > 0
+        expr: cairn_backend_repairs_total{job=~".*(etcd|cairn).*"} > 0
         for: 1m
         labels:
           severity: warning
@@ -337,14 +338,14 @@ groups:
           summary: "{{ $labels.instance }} has recovered from damage to its database."
           description: "Check the member's disk. A restart of the member ends this alert (docs/troubleshooting.md#damage)."
       - alert: CairnOtherHistory
-        expr: cairn_network_foreign_peers > 0 or max without (mode) (cairn_server_mode{mode="began_empty"}) == 1
+        expr: cairn_network_foreign_peers{job=~".*(etcd|cairn).*"} > 0 or max without (mode) (cairn_server_mode{job=~".*(etcd|cairn).*",mode="began_empty"}) == 1
         labels:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} has met {{ $value }} members with this cluster's ID and other data."
           description: "One side was wiped, restored, forced or rolled back. Choose the side to keep (docs/refusals.md)."
       - alert: CairnPeerLinkDown
-        expr: cairn_network_peer_relayed == 1 or cairn_network_peer_inbound_only == 1
+        expr: cairn_network_peer_relayed{job=~".*(etcd|cairn).*"} == 1 or cairn_network_peer_inbound_only{job=~".*(etcd|cairn).*"} == 1
         for: 1m
         labels:
           severity: warning
@@ -352,7 +353,7 @@ groups:
           summary: "{{ $labels.instance }} reaches member {{ $labels.To }} only through another member, or on that member's own connections."
           description: "Check the routes, firewalls and peer certificates between the two members (docs/troubleshooting.md#a-link-is-broken-or-slow)."
       - alert: CairnConversionUnverified
-        expr: cairn_shadow_unverified == 1
+        expr: cairn_shadow_unverified{job=~".*(etcd|cairn).*"} == 1
         for: 15m
         labels:
           severity: warning
@@ -360,7 +361,7 @@ groups:
           summary: "{{ $labels.instance }} has no recent, complete comparison with etcd."
           description: "cairnctl convert status shows the reason (docs/shadow.md)."
       - alert: CairnConversionUnfinished
-        expr: cairn_server_mode{mode="transition"} == 1
+        expr: cairn_server_mode{job=~".*(etcd|cairn).*",mode="transition"} == 1
         for: 1d
         labels:
           severity: warning
@@ -368,7 +369,7 @@ groups:
           summary: "{{ $labels.instance }} is in a conversion from etcd, and so repairs no damage and writes no archive."
           description: "Run cairnctl convert finish once all members run Cairn (docs/from-etcd.md#finish)."
       - alert: CairnArchiveBehind
-        expr: cairn_archive_lag_seconds > 60
+        expr: cairn_archive_lag_seconds{job=~".*(etcd|cairn).*"} > 60
         for: 1m
         labels:
           severity: critical
@@ -376,7 +377,7 @@ groups:
           summary: "A write on {{ $labels.instance }} has waited {{ $value | humanizeDuration }} for the archive."
           description: "The logs of this member and of the leader have the reason (docs/troubleshooting.md#a-backup-is-stale)."
       - alert: CairnArchiveFailing
-        expr: increase(cairn_archive_failures_total[2m]) > 0
+        expr: increase(cairn_archive_failures_total{job=~".*(etcd|cairn).*"}[2m]) > 0
         for: 5m
         labels:
           severity: warning
@@ -384,14 +385,14 @@ groups:
           summary: "{{ $labels.instance }} keeps failing to use the archive."
           description: "The status page and the member's log have the reason (docs/troubleshooting.md#a-backup-is-stale)."
       - alert: CairnArchiveGap
-        expr: time() - cairn_archive_gap_timestamp_seconds < 86400
+        expr: time() - cairn_archive_gap_timestamp_seconds{job=~".*(etcd|cairn).*"} < 86400
         labels:
           severity: warning
         annotations:
           summary: "The archive of {{ $labels.instance }} has a new gap, in which no point can be restored."
           description: "cairnctl backup list shows the gap (docs/troubleshooting.md#a-backup-is-stale)."
       - alert: CairnArchiveUnverified
-        expr: time() - cairn_archive_last_verification_timestamp_seconds > 172800
+        expr: time() - cairn_archive_last_verification_timestamp_seconds{job=~".*(etcd|cairn).*"} > 172800
         for: 1h
         labels:
           severity: warning
@@ -399,7 +400,7 @@ groups:
           summary: "No restore from the archive of {{ $labels.instance }} was tested in the last two days."
           description: "Run cairnctl backup verify daily (docs/troubleshooting.md#a-backup-is-stale)."
       - alert: CairnCertificateExpires
-        expr: cairn_tls_certificate_expiry_days < 14
+        expr: cairn_tls_certificate_expiry_days{job=~".*(etcd|cairn).*"} < 14
         for: 1h
         labels:
           severity: warning
@@ -407,21 +408,21 @@ groups:
           summary: "A certificate of {{ $labels.instance }} expires in {{ $value }} days."
           description: "Replace the file; the server reloads it automatically (docs/troubleshooting.md#a-certificate-expires)."
       - alert: CairnCertificateExpired
-        expr: cairn_tls_certificate_expiry_days < 0
+        expr: cairn_tls_certificate_expiry_days{job=~".*(etcd|cairn).*"} < 0
         labels:
           severity: critical
         annotations:
           summary: "A certificate of {{ $labels.instance }} has expired."
           description: "Replace the file; the server reloads it automatically (docs/troubleshooting.md#a-certificate-expires)."
       - alert: CairnBackupFailed
-        expr: increase(cairn_backup_failures_total[5m]) > 0
+        expr: increase(cairn_backup_failures_total{job=~".*(etcd|cairn).*"}[5m]) > 0
         labels:
           severity: warning
         annotations:
           summary: "A scheduled backup has failed on {{ $labels.instance }}."
           description: "The member's log has the reason (docs/troubleshooting.md#a-backup-is-stale)."
       - alert: CairnBackupMissing
-        expr: min by (job) (cairn_backup_overdue) == 1
+        expr: min by (job) (cairn_backup_overdue{job=~".*(etcd|cairn).*"}) == 1
         for: 5m
         labels:
           severity: warning
@@ -429,7 +430,7 @@ groups:
           summary: "A scheduled backup of {{ $labels.job }} is missing."
           description: "The leader's log has the reason (docs/troubleshooting.md#a-backup-is-stale)."
       - alert: CairnBackupCommandFailed
-        expr: increase(cairn_backup_command_failures_total[1h]) > 0
+        expr: increase(cairn_backup_command_failures_total{job=~".*(etcd|cairn).*"}[1h]) > 0
         labels:
           severity: warning
         annotations:

@@ -185,6 +185,18 @@ const SCENARIOS: &[Scenario] = &[
         short: false,
         run: kubernetes::stateful_set::plain,
     },
+    Scenario {
+        name: "statefulset-operations",
+        about: "the last release's chart is upgraded; a drain, a frozen pod, a snapshot, other namespaces and their deletion",
+        short: false,
+        run: kubernetes::stateful_set::operations::run,
+    },
+    Scenario {
+        name: "statefulset-bitnami",
+        about: "real etcd in Bitnami's layout is adopted, reverted, adopted and finished while a client writes",
+        short: false,
+        run: kubernetes::stateful_set::bitnami::run,
+    },
 ];
 
 /// Tests Cairn with client libraries, Kubernetes, Patroni, a browser, dpkg and runc.

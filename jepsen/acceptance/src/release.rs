@@ -26,7 +26,6 @@ pub(crate) fn run() {
     let [etcd, etcdctl, etcdutl] = ["etcd", "etcdctl", "etcdutl"]
         .map(|program| extract_alone(&archive, &name, program, &directory.path().join(program)));
 
-    // In the repository, this file of the chart is a link.
     let alerts = extract_alone(&archive, &name, "chart/alerts.yaml", &directory.path().join("chart"));
     assert!(fs::read_to_string(alerts).expect("the chart has the alerts").contains("- alert: "));
 

@@ -1,8 +1,8 @@
 {{/* The variables of the server and of cairnctl, with one quoted value on each line. */}}
 {{- define "cairn.settings" -}}
-SCHEME: {{ if .Values.auth.client.secureTransport }}"https"{{ else }}"http"{{ end }}
-ETCD_DATA_DIR: "/data/cairn"
-ETCD_LISTEN_METRICS_URLS: "http://0.0.0.0:2381"
+SCHEME: {{ include "cairn.scheme" .Values.auth.client | quote }}
+ETCD_DATA_DIR: {{ quote .Values._layout.dataDir }}
+ETCD_LISTEN_METRICS_URLS: "http://0.0.0.0:{{ int .Values.containerPorts.metrics }}"
 {{- with .Values.autoCompactionMode }}
 ETCD_AUTO_COMPACTION_MODE: {{ quote . }}
 {{- end }}
@@ -15,7 +15,17 @@ ETCD_AUTO_PROMOTE: "true"
 {{- with .Values.logLevel }}
 ETCD_LOG_LEVEL: {{ quote . }}
 {{- end }}
-{{- if .Values.auth.client.secureTransport }}
+{{- $token := .Values.auth.token }}
+{{- if include "cairn.tokenSecret" . }}
+ETCD_AUTH_TOKEN: "jwt,priv-key={{ .Values._layout.tokenDir }}/{{ $token.privateKey.filename }},sign-method={{ $token.signMethod }}{{ with $token.ttl }},ttl={{ . }}{{ end }}"
+{{- else if and .Values._layout.isBitnami $token.enabled (not $token.type) $token.ttl }}
+{{- /* Simple tokens stand in for the JWTs of Bitnami's default. */}}
+{{- $start := toDate "2006" "2000" }}
+ETCD_AUTH_TOKEN_TTL: {{ sub (dateModify $token.ttl $start | unixEpoch) (unixEpoch $start) | max 1 | quote }}
+{{- end }}
+{{- if .Values._layout.isBitnami }}
+{{- include "cairn.settings.bitnamiTls" . }}
+{{- else if .Values.auth.client.secureTransport }}
 {{ include "cairn.settings.tls" . }}
 {{- end }}
 {{- if .Values.disasterRecovery.enabled }}
@@ -58,7 +68,40 @@ ETCDCTL_CACERT: "/tls/member/{{ $client.caFilename }}"
 {{- end }}
 {{- end -}}
 
-{{/* Converts a schedule to the form of --backup-schedule. */}}
+{{/* Each port has its own secret, and cairnctl presents the server's certificate. Without a CA, it cannot check the others. */}}
+{{- define "cairn.settings.bitnamiTls" -}}
+{{- range $port, $prefix := dict "client" "ETCD_" "peer" "ETCD_PEER_" }}
+{{- $tls := get $.Values.auth $port }}
+{{- $files := print "/opt/bitnami/etcd/certs/" $port }}
+{{- $ca := and (not $tls.useAutoTLS) ($tls.caFilename | default (and $tls.enableAuthentication "ca.crt")) }}
+{{- if $tls.secureTransport }}
+{{- if $tls.useAutoTLS }}
+{{ $prefix }}AUTO_TLS: "true"
+{{- else }}
+{{ $prefix }}CERT_FILE: "{{ $files }}/{{ $tls.certFilename }}"
+{{ $prefix }}KEY_FILE: "{{ $files }}/{{ $tls.certKeyFilename }}"
+{{- end }}
+{{- if $ca }}
+{{ $prefix }}TRUSTED_CA_FILE: "{{ $files }}/{{ $ca }}"
+{{ $prefix }}CLIENT_CERT_AUTH: {{ quote $tls.enableAuthentication }}
+{{- end }}
+{{- if eq $port "peer" }}
+{{- with $tls.commonName }}
+ETCD_PEER_CERT_ALLOWED_CN: {{ quote . }}
+{{- end }}
+{{- else if $ca }}
+ETCDCTL_CERT: "{{ $files }}/{{ $tls.certFilename }}"
+ETCDCTL_KEY: "{{ $files }}/{{ $tls.certKeyFilename }}"
+ETCDCTL_CACERT: "{{ $files }}/{{ $ca }}"
+{{- else }}
+ETCDCTL_INSECURE_TRANSPORT: "false"
+ETCDCTL_INSECURE_SKIP_TLS_VERIFY: "true"
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{/* Converts a schedule to the form of --backup-schedule. Prints nothing if it has no such form. */}}
 {{- define "cairn.schedule" -}}
 {{- $fields := splitList " " . -}}
 {{- if regexMatch `^(([1-9][0-9]*[hms])+|([01][0-9]|2[0-3]):[0-5][0-9])$` . -}}
@@ -71,7 +114,5 @@ ETCDCTL_CACERT: "/tls/member/{{ $client.caFilename }}"
   {{- index $fields 1 | trimPrefix "*/" }}h
 {{- else if regexMatch `^[0-5]?[0-9] ([01]?[0-9]|2[0-3]) \* \* \*$` . -}}
   {{- printf "%02d:%02d" (index $fields 1 | atoi) (first $fields | atoi) -}}
-{{- else -}}
-  {{- fail (printf "disasterRecovery.cronjob.schedule %q must be an interval such as 6h or \"*/30 * * * *\", or a time of day such as 02:30 or \"30 2 * * *\"" .) -}}
 {{- end -}}
 {{- end -}}

@@ -1,13 +1,17 @@
+{{- include "cairn.prepare" . -}}
 {{- $claim := .Values.disasterRecovery.pvc -}}
-{{- if and .Values.disasterRecovery.enabled (not $claim.existingClaim) -}}
+{{- $name := print (include "cairn.name" .) .Values._layout.backupClaim -}}
+{{- if and .Values.disasterRecovery.enabled (not $claim.existingClaim) (eq (include "cairn.backupClaim" .) $name) -}}
 # The backups outlive the release, as the members' volumes do.
 apiVersion: v1
 kind: PersistentVolumeClaim
-{{ include "cairn.metadata" (dict "root" . "suffix" "-backups" "annotations" (dict "helm.sh/resource-policy" "keep")) }}
+{{ include "cairn.metadata" (dict "root" . "name" $name "annotations" (dict "helm.sh/resource-policy" "keep")) }}
 spec:
   accessModes: [ReadWriteMany]
   resources: {requests: {storage: {{ quote $claim.size }}}}
-  {{- with include "cairn.storageClass" (dict "root" . "class" $claim.storageClassName) }}
-  {{ . }}
+  {{- if .Values._layout.isBitnami }}
+  storageClassName: {{ quote $claim.storageClassName }}
+  {{- else }}
+  {{ include "cairn.storageClass" (dict "root" . "class" $claim.storageClassName) }}
   {{- end }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- include "cairn.prepare" . -}}
 {{- if .Values.pdb.create -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget

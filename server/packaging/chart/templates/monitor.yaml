@@ -1,10 +1,11 @@
+{{- include "cairn.prepare" . -}}
 {{- $monitor := .Values.metrics.podMonitor -}}
 {{- if $monitor.enabled -}}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 {{ include "cairn.metadata" (dict "root" . "namespace" $monitor.namespace "labels" $monitor.additionalLabels) }}
 spec:
-  namespaceSelector: {matchNames: [{{ quote .Release.Namespace }}]}
+  namespaceSelector: {matchNames: [{{ include "cairn.namespace" . | quote }}]}
   selector: {matchLabels: {{ include "cairn.selector" . }}}
   podMetricsEndpoints:
   - port: metrics
@@ -19,4 +20,7 @@ spec:
     - {action: replace, targetLabel: job, replacement: {{ include "cairn.job" . | quote }}}
     - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
     - {action: labeldrop, regex: pod}
+    {{- range $monitor.relabelings }}
+    - {{ toJson . }}
+    {{- end }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- include "cairn.prepare" . -}}
 apiVersion: v1
 kind: ConfigMap
 {{ include "cairn.metadata" (dict "root" . "suffix" "-settings") }}

@@ -1,192 +1,148 @@
-{{- include "cairn.checks" . -}}
-{{- $name := include "cairn.name" . -}}
-{{- $rbac := .Values.auth.rbac -}}
-{{- $client := .Values.auth.client -}}
-{{- $peer := .Values.auth.peer -}}
+{{- include "cairn.prepare" . -}}
+{{- $layout := .Values._layout -}}
+{{- $ports := .Values.containerPorts -}}
 {{- $backups := .Values.disasterRecovery -}}
+{{- $snapshot := .Values.startFromSnapshot -}}
+{{- $secrets := include "cairn.secrets" . | fromJsonArray -}}
+{{- $resources := include "cairn.resources" (dict "root" . "of" .Values) | fromJson -}}
+{{- /* A quota of the namespace may demand resources of every container. */ -}}
+{{- $syncPreset := and $layout.isBitnami (not (empty $resources)) | ternary "nano" "none" -}}
+{{- $syncResources := include "cairn.resources" (dict "root" . "of" (dict "resources" .Values.syncResources "resourcesPreset" $syncPreset)) | fromJson -}}
+{{- /* Two volumes of one pod cannot have the same claim. */ -}}
+{{- $isSnapshotInBackups := and $backups.enabled (has $snapshot.existingClaim (list "" (include "cairn.backupClaim" .))) -}}
 
 {{- /* The checksum restarts the pods after a change of the settings. */ -}}
 {{- $annotations := dict "checksum/settings" (include "cairn.settings" . | sha256sum) -}}
 {{- $annotations = merge $annotations (.Values.podAnnotations | default dict) -}}
 {{- if .Values.metrics.enabled -}}
-  {{- $annotations = merge $annotations (dict "prometheus.io/scrape" "true" "prometheus.io/port" "2381") -}}
+  {{- $scrape := dict "prometheus.io/scrape" "true" "prometheus.io/port" (int $ports.metrics | toString) -}}
+  {{- $annotations = merge $annotations (.Values.metrics.podAnnotations | default dict) $scrape -}}
 {{- end -}}
-{{- $labels := merge (dict "app" $name) (.Values.podLabels | default dict) (.Values.commonLabels | default dict) -}}
+{{- $labels := merge (include "cairn.selector" . | fromJson) (.Values.podLabels | default dict) (.Values.commonLabels | default dict) -}}
 {{- $pullSecrets := list -}}
-{{- range concat (.Values.global.imagePullSecrets | default list) (.Values.image.pullSecrets | default list) -}}
-  {{- $pullSecrets = append $pullSecrets (kindIs "string" . | ternary (dict "name" .) .) -}}
+{{- range list (.Values.global).imagePullSecrets .Values.image.pullSecrets .Values.volumePermissions.image.pullSecrets -}}
+  {{- range . | default list }}{{ $pullSecrets = append $pullSecrets (kindIs "string" . | ternary (dict "name" .) .) }}{{ end -}}
 {{- end -}}
 
 apiVersion: apps/v1
 kind: StatefulSet
 {{ include "cairn.metadata" (dict "root" .) }}
 spec:
-  serviceName: {{ quote $name }}
+  serviceName: {{ include "cairn.memberService" . | quote }}
   replicas: {{ int .Values.replicaCount }}
   podManagementPolicy: Parallel    # no member is ready without a quorum
+  {{- with .Values.updateStrategy }}
+  updateStrategy: {{ toJson . }}
+  {{- end }}
+  {{- with .Values.persistentVolumeClaimRetentionPolicy }}
+  {{- if .enabled }}
+  persistentVolumeClaimRetentionPolicy: {whenDeleted: {{ quote .whenDeleted }}, whenScaled: Retain}
+  {{- end }}
+  {{- end }}
   selector: {matchLabels: {{ include "cairn.selector" . }}}
   template:
     metadata:
       labels: {{ toJson $labels }}
       annotations: {{ toJson $annotations }}
     spec:
-      serviceAccountName: {{ quote $name }}
+      serviceAccountName: {{ include "cairn.account" . | quote }}
+      automountServiceAccountToken: true
       enableServiceLinks: false    # a service's variables could be mistaken for settings
-      # A year, because the preStop hook holds a pod for as long as the quorum needs it. Any other stop has its own limit.
-      terminationGracePeriodSeconds: 31536000
-      securityContext:
-        runAsNonRoot: true
-        {{- range $key, $id := merge (dict) (.Values.containerSecurityContext | default dict) (.Values.podSecurityContext | default dict) }}
-        {{- if $id }}
-        {{ $key }}: {{ int64 $id }}
-        {{- end }}
-        {{- end }}
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
-      {{- if .Values.affinity }}
-      affinity: {{ toJson .Values.affinity }}
-      {{- else if .Values.podAntiAffinityPreset }}
-      {{- $term := printf "{topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: %s}}" (include "cairn.selector" .) }}
-      affinity:
-        podAntiAffinity:
-          {{- if eq .Values.podAntiAffinityPreset "hard" }}
-          requiredDuringSchedulingIgnoredDuringExecution:
-          - {{ $term }}
-          {{- else }}
-          preferredDuringSchedulingIgnoredDuringExecution:
-          - {weight: 100, podAffinityTerm: {{ $term }}}
-          {{- end }}
+      # For at most this time, the preStop hook holds a pod that the quorum needs.
+      terminationGracePeriodSeconds: {{ include "cairn.text" .Values.terminationGracePeriodSeconds | default 600 }}
+      securityContext: {{ (include "cairn.securityContexts" . | fromJson).pod | toJson }}
+      {{- with include "cairn.affinity" . | fromJson }}
+      affinity: {{ toJson . }}
       {{- end }}
-      {{- range $key, $value := pick .Values "nodeSelector" "tolerations" "topologySpreadConstraints" "priorityClassName" }}
+      {{- range $key, $value := pick .Values "nodeSelector" "tolerations" "topologySpreadConstraints" "priorityClassName" "schedulerName" "runtimeClassName" "hostAliases" "shareProcessNamespace" }}
       {{- with $value }}
       {{ $key }}: {{ toJson . }}
       {{- end }}
       {{- end }}
       {{- with $pullSecrets }}
-      imagePullSecrets: {{ toJson . }}
+      imagePullSecrets: {{ uniq . | toJson }}
+      {{- end }}
+      {{- with include "cairn.initContainers" . | trim }}
+      initContainers:
+      {{- nindent 6 . }}
       {{- end }}
       containers:
-      - name: cairn
-        image: {{ include "cairn.image" . | quote }}
-        {{- with .Values.image.pullPolicy }}
-        imagePullPolicy: {{ . }}
-        {{- end }}
-        command: [cairnctl, pod, start]
+      - name: {{ $layout.container }}
+        {{- if .Values.revertImage }}
+        command: [etcd]
+        readinessProbe: {httpGet: {path: /health, port: {{ int $ports.metrics }}}, timeoutSeconds: 15}
+        {{- else }}
+        command: [cairnctl, pod, start{{ if $snapshot.enabled }}, {{ print "--snapshot=/init-snapshot/" $snapshot.snapshotFilename | quote }}{{ end }}]
         lifecycle: {preStop: {exec: {command: [cairnctl, pod, leave]}}}
-        envFrom: &settings
-        - configMapRef: {name: {{ $name }}-settings}
-        - secretRef: {name: {{ $name }}-login, optional: true}
-        {{- with .Values.extraEnvVarsCM }}
-        - configMapRef: {name: {{ quote . }}}
+        # An hour, because a restart does not help a pod that waits to join, and would end a restore that runs in it.
+        startupProbe: {httpGet: {path: /livez, port: {{ int $ports.metrics }}}, periodSeconds: 2, failureThreshold: 1800, terminationGracePeriodSeconds: 30}
+        {{- range $probe, $path := dict "livenessProbe" "/livez" "readinessProbe" "/readyz" }}
+        {{- $timings := get $.Values $probe }}
+        {{- if $timings.enabled }}
+        {{ $probe }}: {{ set (omit $timings "enabled") "httpGet" (dict "path" $path "port" (int $ports.metrics)) | toJson }}
         {{- end }}
-        {{- with .Values.extraEnvVarsSecret }}
-        - secretRef: {name: {{ quote . }}}
         {{- end }}
-        env: &identity
-        - {name: ETCD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
-        - {name: ETCD_LISTEN_CLIENT_URLS, value: "$(SCHEME)://0.0.0.0:2379"}
-        - {name: ETCD_LISTEN_PEER_URLS, value: "$(SCHEME)://0.0.0.0:2380"}
-        # `cairnctl backup` replays an archive here. An emptyDir would make `kubectl drain` fail.
-        - {name: TMPDIR, value: /data}
-        - {name: ETCD_ADVERTISE_CLIENT_URLS, value: "$(SCHEME)://$(ETCD_NAME).{{ $name }}:2379"}
-        - {name: ETCD_INITIAL_ADVERTISE_PEER_URLS, value: "$(SCHEME)://$(ETCD_NAME).{{ $name }}:2380"}
-        {{- if or $rbac.rootPassword $rbac.existingSecret }}
-        - {name: ETCDCTL_USER, value: root}
-        - name: ETCDCTL_PASSWORD
-          valueFrom:
-            secretKeyRef: {name: {{ $rbac.existingSecret | default $name | quote }}, key: {{ quote $rbac.existingSecretPasswordKey }}}
         {{- end }}
-        {{- range .Values.extraEnvVars }}
-        - {{ toJson . }}
+        {{- include "cairn.container" (dict "root" . "resources" $resources "image" .Values.revertImage) | nindent 8 }}
+        ports:
+        - {name: client, containerPort: {{ int $ports.client }}}
+        - {name: peer, containerPort: {{ int $ports.peer }}}
+        {{- if or .Values.metrics.enabled .Values.metrics.useSeparateEndpoint }}
+        - {name: metrics, containerPort: {{ int $ports.metrics }}}
         {{- end }}
-        securityContext: &restricted
-          readOnlyRootFilesystem: true
-          allowPrivilegeEscalation: false
-          capabilities: {drop: [ALL]}
-        {{- if .Values.metrics.enabled }}
-        ports: [{name: metrics, containerPort: 2381}]
-        {{- end }}
-        {{- with .Values.resources }}
-        resources: {{ toJson . }}
-        {{- end }}
-        # A year too: a restart does not help a pod that waits to join, and would end a restore that runs in it.
-        startupProbe: {httpGet: {path: /livez, port: 2381}, periodSeconds: 2, failureThreshold: 15768000}
-        livenessProbe: {httpGet: {path: /livez, port: 2381}, timeoutSeconds: 15, failureThreshold: 8}
-        readinessProbe: {httpGet: {path: /readyz, port: 2381}, timeoutSeconds: 15}
         volumeMounts:
-        {{- if $client.secureTransport }}
-        - {name: member, mountPath: /tls/member, readOnly: true}
+        - {name: data, mountPath: {{ $layout.volume }}}
+        {{- range $secrets }}
+        - {name: {{ .name }}, mountPath: {{ .path }}, readOnly: true}
         {{- end }}
-        {{- if $peer.existingSecret }}
-        - {name: peer, mountPath: /tls/peer, readOnly: true}
-        {{- end }}
-        {{- if $client.enableAuthentication }}
-        - {name: root, mountPath: /tls/root, readOnly: true}
-        {{- end }}
-        - {name: data, mountPath: /data}
+        {{- $subPath := "" }}
+        {{- with $backups.pvc.subPath }}{{ $subPath = print ", subPath: " (quote .) }}{{ end }}
         {{- if $backups.enabled }}
-        - {name: backups, mountPath: /backups}
+        - {name: backups, mountPath: /backups{{ $subPath }}}
         {{- end }}
-        {{- if .Values.archive.url }}
-        - {name: archive, mountPath: /archive, readOnly: true}
+        {{- if $snapshot.enabled }}
+        - {name: {{ $isSnapshotInBackups | ternary "backups" "init-snapshot" }}, mountPath: /init-snapshot, readOnly: true{{ if $isSnapshotInBackups }}{{ $subPath }}{{ end }}}
         {{- end }}
         {{- range .Values.extraVolumeMounts }}
         - {{ toJson . }}
         {{- end }}
+      {{- if not .Values.revertImage }}
       - name: sync
-        image: {{ include "cairn.image" . | quote }}
-        {{- with .Values.image.pullPolicy }}
-        imagePullPolicy: {{ . }}
-        {{- end }}
         command: [cairnctl, pod, sync]
-        envFrom: *settings
-        env: *identity
-        securityContext: *restricted
-        {{- with .Values.syncResources }}
-        resources: {{ toJson . }}
-        {{- end }}
-        {{- if $rbac.create }}
+        {{- if .Values.auth.rbac.create }}
         # Kubernetes repeats this command until it succeeds, so a ready pod proves that authentication is enabled.
-        startupProbe: {exec: {command: [cairnctl, pod, secure]}, periodSeconds: 2, timeoutSeconds: 30, failureThreshold: 15768000}
+        startupProbe: {exec: {command: [cairnctl, pod, secure]}, periodSeconds: 2, timeoutSeconds: 30, failureThreshold: 1800}
         {{- end }}
+        {{- include "cairn.container" (dict "root" . "resources" $syncResources) | nindent 8 }}
         volumeMounts:
-        {{- if $client.enableAuthentication }}
-        - {name: root, mountPath: /tls/root, readOnly: true}
-        {{- else if $client.secureTransport }}
-        - {name: member, mountPath: /tls/member, readOnly: true}
-        {{- end }}
         # This container stores the refusal of a second cluster.
-        - {name: data, mountPath: /data}
-      {{- if or $client.secureTransport $backups.enabled .Values.archive.url .Values.extraVolumes }}
+        - {name: data, mountPath: {{ $layout.volume }}}
+        {{- range $secrets }}
+        {{- if .sync }}
+        - {name: {{ .name }}, mountPath: {{ .path }}, readOnly: true}
+        {{- end }}
+        {{- end }}
+      {{- end }}
+      {{- range .Values.sidecars }}
+      - {{ toJson . }}
+      {{- end }}
+      {{- if or $secrets $backups.enabled $snapshot.enabled .Values.extraVolumes }}
       volumes:
-      {{- if $client.secureTransport }}
-      - {name: member, secret: {secretName: {{ $client.existingSecret | default (print $name "-member") | quote }}}}
-      {{- end }}
-      {{- with $peer.existingSecret }}
-      - {name: peer, secret: {secretName: {{ quote . }}}}
-      {{- end }}
-      {{- if $client.enableAuthentication }}
-      - {name: root, secret: {secretName: {{ $client.rootSecret | default (print $name "-root") | quote }}}}
+      {{- range $secrets }}
+      - {name: {{ .name }}, secret: {secretName: {{ quote .secret }}}}
       {{- end }}
       {{- if $backups.enabled }}
-      - {name: backups, persistentVolumeClaim: {claimName: {{ $backups.pvc.existingClaim | default (print $name "-backups") | quote }}}}
+      - {name: backups, persistentVolumeClaim: {claimName: {{ include "cairn.backupClaim" . | quote }}}}
       {{- end }}
-      {{- if .Values.archive.url }}
-      - {name: archive, secret: {secretName: {{ quote .Values.archive.existingSecret }}}}
+      {{- if and $snapshot.enabled (not $isSnapshotInBackups) }}
+      - {name: init-snapshot, persistentVolumeClaim: {claimName: {{ quote $snapshot.existingClaim }}}}
       {{- end }}
       {{- range .Values.extraVolumes }}
       - {{ toJson . }}
       {{- end }}
       {{- end }}
   volumeClaimTemplates:
-  - metadata:
-      name: data
-      {{- with .Values.persistence.annotations }}
-      annotations: {{ toJson . }}
-      {{- end }}
-    spec:
-      accessModes: {{ toJson .Values.persistence.accessModes }}
-      resources: {requests: {storage: {{ quote .Values.persistence.size }}}}
-      {{- with include "cairn.storageClass" (dict "root" . "class" .Values.persistence.storageClass) }}
-      {{ . }}
-      {{- end }}
+  - {{ include "cairn.claim" . | indent 4 | trim }}
+  {{- range .Values.extraVolumeClaimTemplates }}
+  - {{ toJson . }}
+  {{- end }}

@@ -6,8 +6,22 @@ metadata:
 spec:
   clusterIP: None
   publishNotReadyAddresses: true   # members must resolve each other before they are ready
-  selector: {app: "cairn"}
-  ports: [{name: client, port: 2379}, {name: peer, port: 2380}]
+  selector: {"app":"cairn"}
+  ports:
+  - {name: "client", port: 2379, targetPort: 2379}
+  - {name: "peer", port: 2380, targetPort: 2380}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: "cairn-client"
+spec:
+  type: "ClusterIP"
+  selector: {"app":"cairn"}
+  ports:
+  - name: "client"
+    port: 2379
+    targetPort: 2379
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -15,7 +29,7 @@ metadata:
   name: "cairn"
 spec:
   maxUnavailable: 1
-  selector: {matchLabels: {app: "cairn"}}
+  selector: {matchLabels: {"app":"cairn"}}
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -28,6 +42,8 @@ metadata:
   name: "cairn"
 rules:
 - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["cairn"], verbs: [get]}
+# In a role, this applies to its own namespace. A pod leaves at once if that is being deleted.
+- {apiGroups: [""], resources: [namespaces], verbs: [get]}
 # The pods create this ConfigMap, so that it outlives the manifest as the volumes do.
 - {apiGroups: [""], resources: [configmaps], resourceNames: [cairn-cluster], verbs: [get, create, patch]}
 ---
@@ -46,64 +62,67 @@ spec:
   serviceName: "cairn"
   replicas: 3
   podManagementPolicy: Parallel    # no member is ready without a quorum
-  selector: {matchLabels: {app: "cairn"}}
+  selector: {matchLabels: {"app":"cairn"}}
   template:
     metadata:
       labels: {"app":"cairn"}
     spec:
       serviceAccountName: "cairn"
+      automountServiceAccountToken: true
       enableServiceLinks: false    # a service's variables could be mistaken for settings
-      # A year, because the preStop hook holds a pod for as long as the quorum needs it. Any other stop has its own limit.
-      terminationGracePeriodSeconds: 31536000
-      securityContext:
-        runAsNonRoot: true
-        fsGroup: 1000
-        runAsGroup: 1000
-        runAsUser: 1000
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-          - {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: "cairn"}}}
+      # For at most this time, the preStop hook holds a pod that the quorum needs.
+      terminationGracePeriodSeconds: 600
+      securityContext: {"fsGroup":1000,"fsGroupChangePolicy":"OnRootMismatch","runAsGroup":1000,"runAsNonRoot":true,"runAsUser":1000,"seccompProfile":{"type":"RuntimeDefault"}}
+      affinity: {"podAntiAffinity":{"requiredDuringSchedulingIgnoredDuringExecution":[{"labelSelector":{"matchLabels":{"app":"cairn"}},"topologyKey":"kubernetes.io/hostname"}]}}
       containers:
       - name: cairn
-        image: cairn
         command: [cairnctl, pod, start]
         lifecycle: {preStop: {exec: {command: [cairnctl, pod, leave]}}}
-        envFrom: &settings
+        # An hour, because a restart does not help a pod that waits to join, and would end a restore that runs in it.
+        startupProbe: {httpGet: {path: /livez, port: 2381}, periodSeconds: 2, failureThreshold: 1800, terminationGracePeriodSeconds: 30}
+        livenessProbe: {"failureThreshold":8,"httpGet":{"path":"/livez","port":2381},"terminationGracePeriodSeconds":30,"timeoutSeconds":15}
+        readinessProbe: {"httpGet":{"path":"/readyz","port":2381},"timeoutSeconds":15}
+        image: cairn
+        envFrom:
         - configMapRef: {name: cairn-settings}
         - secretRef: {name: cairn-login, optional: true}
-        env: &identity
+        env:
         - {name: ETCD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+        - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
         - {name: ETCD_LISTEN_CLIENT_URLS, value: "$(SCHEME)://0.0.0.0:2379"}
         - {name: ETCD_LISTEN_PEER_URLS, value: "$(SCHEME)://0.0.0.0:2380"}
         # `cairnctl backup` replays an archive here. An emptyDir would make `kubectl drain` fail.
         - {name: TMPDIR, value: /data}
-        - {name: ETCD_ADVERTISE_CLIENT_URLS, value: "$(SCHEME)://$(ETCD_NAME).cairn:2379"}
+        - {name: ETCD_ADVERTISE_CLIENT_URLS, value: "$(SCHEME)://$(ETCD_NAME).cairn.$(POD_NAMESPACE).svc.cluster.local:2379"}
         - {name: ETCD_INITIAL_ADVERTISE_PEER_URLS, value: "$(SCHEME)://$(ETCD_NAME).cairn:2380"}
-        securityContext: &restricted
-          readOnlyRootFilesystem: true
-          allowPrivilegeEscalation: false
-          capabilities: {drop: [ALL]}
-        # A year too: a restart does not help a pod that waits to join, and would end a restore that runs in it.
-        startupProbe: {httpGet: {path: /livez, port: 2381}, periodSeconds: 2, failureThreshold: 15768000}
-        livenessProbe: {httpGet: {path: /livez, port: 2381}, timeoutSeconds: 15, failureThreshold: 8}
-        readinessProbe: {httpGet: {path: /readyz, port: 2381}, timeoutSeconds: 15}
+        securityContext: {"allowPrivilegeEscalation":false,"capabilities":{"drop":["ALL"]},"readOnlyRootFilesystem":true}
+        ports:
+        - {name: client, containerPort: 2379}
+        - {name: peer, containerPort: 2380}
         volumeMounts:
+        - {name: data, mountPath: /data}
         - {name: member, mountPath: /tls/member, readOnly: true}
         - {name: root, mountPath: /tls/root, readOnly: true}
-        - {name: data, mountPath: /data}
       - name: sync
-        image: cairn
         command: [cairnctl, pod, sync]
-        envFrom: *settings
-        env: *identity
-        securityContext: *restricted
+        image: cairn
+        envFrom:
+        - configMapRef: {name: cairn-settings}
+        - secretRef: {name: cairn-login, optional: true}
+        env:
+        - {name: ETCD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+        - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+        - {name: ETCD_LISTEN_CLIENT_URLS, value: "$(SCHEME)://0.0.0.0:2379"}
+        - {name: ETCD_LISTEN_PEER_URLS, value: "$(SCHEME)://0.0.0.0:2380"}
+        # `cairnctl backup` replays an archive here. An emptyDir would make `kubectl drain` fail.
+        - {name: TMPDIR, value: /data}
+        - {name: ETCD_ADVERTISE_CLIENT_URLS, value: "$(SCHEME)://$(ETCD_NAME).cairn.$(POD_NAMESPACE).svc.cluster.local:2379"}
+        - {name: ETCD_INITIAL_ADVERTISE_PEER_URLS, value: "$(SCHEME)://$(ETCD_NAME).cairn:2380"}
+        securityContext: {"allowPrivilegeEscalation":false,"capabilities":{"drop":["ALL"]},"readOnlyRootFilesystem":true}
         volumeMounts:
-        - {name: root, mountPath: /tls/root, readOnly: true}
         # This container stores the refusal of a second cluster.
         - {name: data, mountPath: /data}
+        - {name: root, mountPath: /tls/root, readOnly: true}
       volumes:
       - {name: member, secret: {secretName: "cairn-member"}}
       - {name: root, secret: {secretName: "cairn-root"}}

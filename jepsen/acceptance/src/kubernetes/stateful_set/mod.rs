@@ -3,7 +3,10 @@
 //! A client writes to all pods throughout. After each step, every member must have every acknowledged write, so a
 //! second cluster that has accepted one write fails the scenario.
 
+pub(crate) mod bitnami;
+pub(crate) mod operations;
 mod set;
+mod site;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,6 +14,7 @@ use std::fs;
 use serde_json::json;
 
 use self::set::Set;
+use self::site::Site;
 use super::testbed::isolated;
 use super::wait::wait_for;
 use super::{HELM, KUBERNETES, locate};
@@ -28,7 +32,7 @@ const PASSWORD: &str = "a: \"b\" #$(SCHEME)";
 pub(crate) fn with_tls() {
     let [kubernetes, helm] = locate([KUBERNETES, HELM]);
     isolated("statefulset", |directory| {
-        let mut set = Set::new(directory, &kubernetes, &helm);
+        let mut set = Set::new(Site::new(directory, &kubernetes, &helm, None));
         set.create_certificates();
         set.testbed.kubectl(&format!("create secret generic archive --from-literal=key={}", "5a".repeat(32)));
         set.testbed.kubectl("label namespace default pod-security.kubernetes.io/enforce=restricted");
@@ -64,7 +68,7 @@ pub(crate) fn with_tls() {
 pub(crate) fn plain() {
     let [kubernetes, helm] = locate([KUBERNETES, HELM]);
     isolated("statefulset-plain", |directory| {
-        let mut set = Set::new(directory, &kubernetes, &helm);
+        let mut set = Set::new(Site::new(directory, &kubernetes, &helm, None));
         fs::write(directory.join("static.yaml"), include_str!("../../scripts/static_statefulset.yaml"))
             .expect("a new file");
         set.testbed.kubectl("apply -f static.yaml");
@@ -268,5 +272,5 @@ fn start_with_a_password(set: &mut Set) {
         let log = log().split_off(offset);
         if log.contains("Error: etcdserver: authentication failed") { Ok(()) } else { Err(log) }
     });
-    assert_eq!(set.pods.readiness(), [false]);
+    assert_eq!(set.pods.readiness("cairn"), [false]);
 }

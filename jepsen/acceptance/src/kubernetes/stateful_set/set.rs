@@ -2,74 +2,46 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::ops::Range;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::sync::mpsc::{Receiver, channel};
+use std::ops::{Deref, Range};
+use std::path::PathBuf;
+use std::sync::mpsc::Receiver;
 
-use cairn_harness::programs;
 use serde_json::{Value, json};
 
-use crate::kubernetes::testbed::{Image, Images, Testbed, Worker, Workloads, get};
+use super::site::Site;
+use crate::kubernetes::testbed::Worker;
 use crate::kubernetes::wait::wait_for;
 use crate::support::{output, until};
 
 pub(super) struct Set {
     pub(super) writer: Option<Worker>,
-    pub(super) pods: Workloads,
-    pub(super) testbed: Testbed,
-    pub(super) directory: PathBuf,
-    helm: PathBuf,
+    pub(super) site: Site,
     writes: Receiver<String>,
     pub(super) acknowledged: BTreeSet<String>,
     /// The last member ID of each pod.
     pub(super) ids: [String; 5],
 }
 
+impl Deref for Set {
+    type Target = Site;
+
+    fn deref(&self) -> &Site {
+        &self.site
+    }
+}
+
 impl Set {
-    pub(super) fn new(directory: &Path, kubernetes: &Path, helm: &Path) -> Self {
-        let (image, store) = (Image::under_test(directory), "registry.test/cairn/etcd:3.7.1-cairn.1");
-        let names = [store, "cairn", concat!("cairn:", env!("CARGO_PKG_VERSION"))];
-        let mut images = Images::from(names.map(|name| (name.into(), image.clone())));
-        images.insert("cairn:old".into(), image.predecessor(directory));
-        let packaging = Path::new(env!("CARGO_MANIFEST_DIR")).join("../server/packaging");
-        output(Command::new("cp").args(["-rL", "chart", "kubernetes"]).arg(directory).current_dir(packaging));
-        let testbed = Testbed::init(directory, kubernetes, images, store);
-        let pods = testbed.run_workloads();
-        let ((sender, writes), targets, mut number) = (channel(), pods.clone(), 0);
-        let writer = Some(Worker::start(move || {
-            number += 1;
-            let key = format!("key-{number}");
-            if targets
-                .exec(&name(number % 5), &format!("cairnctl --command-timeout=2s put {key} value"))
-                .is_ok()
-            {
-                let _ = sender.send(key);
-            }
-        }));
-        Self {
-            writer,
-            pods,
-            testbed,
-            directory: directory.into(),
-            helm: helm.join("helm"),
-            writes,
-            acknowledged: BTreeSet::new(),
-            ids: Default::default(),
-        }
+    pub(super) fn new(site: Site) -> Self {
+        let (writer, writes) = site.start_writer(|number, key| {
+            (name(number % 5), format!("cairnctl --command-timeout=2s put {key} value"))
+        });
+        Self { writer: Some(writer), site, writes, acknowledged: BTreeSet::new(), ids: Default::default() }
     }
 
     /// Waits until `size` current pods are ready and are the only members. Exactly the pods `renewed` must have new
     /// IDs, and each pod must have all acknowledged writes.
     pub(super) fn check(&mut self, step: &str, size: usize, renewed: &[usize]) {
-        wait_for("the rollout", || {
-            let set = get("/apis/apps/v1/namespaces/default/statefulsets/cairn")?;
-            let status = &set["status"];
-            let is_done = status["observedGeneration"] == set["metadata"]["generation"]
-                && ["replicas", "updatedReplicas", "readyReplicas"].iter().all(|count| status[count] == size);
-            if is_done { Ok(()) } else { Err(status.to_string()) }
-        });
-        self.await_pods(size);
+        self.await_rollout("default", "cairn", size);
         let list = wait_for(&format!("{size} voters"), || {
             let list = self.pods.exec(&name(0), "cairnctl member list")?;
             let is_done = list.lines().count() == size && list.lines().all(|line| line.ends_with("false"));
@@ -109,10 +81,7 @@ impl Set {
     }
 
     pub(super) fn await_pods(&self, count: usize) {
-        wait_for(&format!("{count} ready pods"), || {
-            let readiness = self.pods.readiness();
-            if readiness == vec![true; count] { Ok(()) } else { Err(format!("{readiness:?}")) }
-        });
+        self.await_ready("cairn", count);
     }
 
     pub(super) fn scale(&self, replicas: usize) {
@@ -131,13 +100,6 @@ impl Set {
     pub(super) fn uninstall(&self) {
         output(&mut self.testbed.client_command(&self.helm, "uninstall cairn"));
         self.await_pods(0);
-    }
-
-    /// Runs a command of Helm that takes values.
-    pub(super) fn helm(&self, line: &str, values: &Value) -> Result<String, String> {
-        fs::write(self.directory.join("values.json"), values.to_string()).expect("a new file");
-        let mut command = self.testbed.client_command(&self.helm, line);
-        programs::run(command.arg("--values=values.json")).expect("helm starts").into_result()
     }
 
     /// Applies the manifests `base` or `tls` with one further setting, as the manual does.
@@ -191,25 +153,10 @@ impl Set {
 
     /// Creates the secrets, with the names that the manual requires.
     pub(super) fn create_certificates(&self) {
-        let issue = |file: &str, name: &str, more: &str| {
-            let line = format!(
-                "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} -keyout {file}.key \
-                 -out {file}.crt {more}"
-            );
-            output(Command::new("openssl").args(line.split_whitespace()).current_dir(&self.directory));
-        };
-        issue("ca", "ca", "");
-        let hosts = "-addext subjectAltName=DNS:cairn-0.cairn,DNS:cairn-1.cairn,DNS:cairn-2.cairn,DNS:*.cairn,\
+        let hosts = "DNS:cairn-0.cairn,DNS:cairn-1.cairn,DNS:cairn-2.cairn,DNS:*.cairn,\
                      DNS:*.cairn.default.svc.cluster.local,IP:127.0.0.1";
-        for (secret, name, hosts) in [("cairn-member", "cairn-member", hosts), ("cairn-root", "root", "")] {
-            issue(
-                "tls",
-                name,
-                &format!("-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE {hosts}"),
-            );
-            self.testbed
-                .kubectl(&format!("create secret generic {secret} --from-file=ca.crt,tls.crt,tls.key"));
-        }
+        self.create_certificate("cairn-member", "cairn-member", hosts);
+        self.create_certificate("cairn-root", "root", "");
     }
 }
 

@@ -36,10 +36,12 @@ impl Image {
         archive.map_or_else(|| self.clone(), |path| Self::unpack(&directory.join("old-image"), path.as_ref()))
     }
 
-    /// Creates an image in `root` with a directory of programs, the host's libraries, and `cp`, which kubeadm calls.
+    /// Creates an image in `root` with a directory of programs, the host's libraries, `cp`, which kubeadm calls, and
+    /// `sleep`, which keeps a client's pod running.
     pub(crate) fn of_programs(root: &Path, programs: &Path) -> Self {
         fs::create_dir_all(root.join("tmp")).expect("a new directory");
-        let system = ["/lib", "/lib64", "/bin/cp"].into_iter().map(|path| (PathBuf::from(path), path));
+        let system =
+            ["/lib", "/lib64", "/bin/cp", "/bin/sleep"].into_iter().map(|path| (PathBuf::from(path), path));
         let borrowed =
             system.filter(|(path, _)| path.exists()).chain([(programs.into(), "/programs")]).collect();
         Self { root: root.into(), config: json!({ "Env": ["PATH=/programs:/bin"] }), borrowed }

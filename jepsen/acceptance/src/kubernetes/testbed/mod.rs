@@ -7,6 +7,7 @@
 
 mod api;
 mod container;
+mod dns;
 mod image;
 mod network;
 mod node;
@@ -143,7 +144,7 @@ impl Testbed {
         println!("{} has joined", node.name);
     }
 
-    /// Starts to run the pods of the namespace `default`.
+    /// Starts to run the pods that are not static.
     pub(super) fn run_workloads(&self) -> Workloads {
         Workloads::start(&self.directory, &self.nodes[0], &self.images)
     }

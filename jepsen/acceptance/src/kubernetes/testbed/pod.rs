@@ -1,4 +1,4 @@
-//! Supervises the containers of a pod as the kubelet does: restarts, probes, the `preStop` hook and the grace period.
+//! Supervises the containers of a pod as the kubelet does: init containers, restarts, probes, the `preStop` hook and the grace period.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -30,37 +30,41 @@ pub(super) struct Pod {
 struct State {
     /// The end of the grace period, once the pod must stop.
     deadline: OnceLock<Instant>,
+    /// An init container is ready once it has succeeded.
     is_ready: AtomicBool,
     has_stopped: AtomicBool,
 }
 
 impl Pod {
-    /// Starts `containers`, which correspond to those of `spec`. Their logs are `PREFIX.NAME.log`.
+    /// Starts `containers`, which correspond to the init containers and the other containers of `spec`. Their logs are
+    /// `PREFIX.NAME.log`.
     pub(super) fn start(spec: &Value, containers: Vec<Container>, prefix: &Path) -> Self {
-        assert!(spec["initContainers"].is_null(), "the stand-in has no init containers");
-        let main = containers[0].clone();
-        let start = |(container, spec): (Container, &Value)| {
-            let state = Arc::<State>::default();
+        let init = items(&spec["initContainers"]);
+        let main = containers[init.len()].clone();
+        let grace = Duration::from_secs(spec["terminationGracePeriodSeconds"].as_u64().unwrap_or(30));
+        let mut last_init = None;
+        let start = |(index, (container, spec)): (usize, (Container, &Value))| {
+            let (state, is_init) = (Arc::<State>::default(), index < init.len());
             let mut supervisor = Supervisor {
                 container,
                 spec: spec.clone(),
                 log: prefix.with_extension(format!("{}.log", text(&spec["name"]))),
                 state: state.clone(),
+                is_init,
+                awaited: if is_init { last_init.replace(state.clone()) } else { last_init.clone() },
+                grace,
                 process: None,
                 hook: None,
                 probe_command: None,
                 is_signalled: false,
                 probe: "startupProbe",
                 alive_at: None,
+                restart_deadline: None,
             };
             (state, Worker::start(move || supervisor.step()))
         };
-        let grace = Duration::from_secs(spec["terminationGracePeriodSeconds"].as_u64().unwrap_or(30));
-        Self {
-            main,
-            grace,
-            containers: containers.into_iter().zip(items(&spec["containers"])).map(start).collect(),
-        }
+        let specs = init.iter().chain(items(&spec["containers"]));
+        Self { main, grace, containers: containers.into_iter().zip(specs).enumerate().map(start).collect() }
     }
 
     pub(super) fn is_ready(&self) -> bool {
@@ -92,6 +96,11 @@ struct Supervisor {
     spec: Value,
     log: PathBuf,
     state: Arc<State>,
+    is_init: bool,
+    /// The init container that must succeed first.
+    awaited: Option<Arc<State>>,
+    /// The pod's grace period.
+    grace: Duration,
     process: Option<Running>,
     hook: Option<Running>,
     probe_command: Option<Running>,
@@ -100,17 +109,27 @@ struct Supervisor {
     probe: &'static str,
     /// When the container last started or passed that probe.
     alive_at: Option<Instant>,
+    /// The end of the grace period, after that probe has failed.
+    restart_deadline: Option<Instant>,
 }
 
 impl Supervisor {
     fn step(&mut self) {
-        self.process.take_if(Running::has_exited);
+        let status = self.process.take_if(Running::has_exited).and_then(|mut ended| ended.0.exit_status());
+        let has_succeeded = self.is_init
+            && (self.state.is_ready.load(SeqCst) || status.is_some_and(|status| status.success()));
+        let may_start =
+            !has_succeeded && self.awaited.as_ref().is_none_or(|awaited| awaited.is_ready.load(SeqCst));
         let silence = self.alive_at.map_or(Duration::MAX, |time| time.elapsed());
-        let mut is_ready = false;
-        if let Some(deadline) = self.state.deadline.get() {
-            self.stop(*deadline);
+        let mut is_ready = has_succeeded;
+        if let Some(deadline) = self.state.deadline.get().copied() {
+            self.stop(deadline.min(self.restart_deadline.unwrap_or(deadline)));
+            self.state.has_stopped.store(self.process.is_none(), SeqCst);
+        } else if let Some(deadline) = self.restart_deadline {
+            self.stop(deadline);
+            self.restart_deadline.take_if(|_| self.process.is_none());
         } else if self.process.is_none() {
-            if silence > RESTART_DELAY {
+            if may_start && silence > RESTART_DELAY {
                 let words = items(&self.spec["command"]).iter().chain(items(&self.spec["args"]));
                 let words: Vec<_> = words.map(|word| self.container.expand(text(word))).collect();
                 self.process = Some(self.spawn(words.iter().map(String::as_str)));
@@ -118,24 +137,26 @@ impl Supervisor {
             }
         } else if self.passes(self.probe) {
             (self.probe, self.alive_at) = ("livenessProbe", Some(Instant::now()));
-            is_ready = self.passes("readinessProbe");
+            is_ready = !self.is_init && self.passes("readinessProbe");
         } else {
             let setting = |name, default| self.spec[self.probe][name].as_u64().unwrap_or(default);
             if silence.as_secs() > setting("periodSeconds", 10) * setting("failureThreshold", 3) {
-                println!("{}: killed by the {}", self.log.display(), self.probe);
-                self.process = None;
+                println!("{}: stopped by the {}", self.log.display(), self.probe);
+                let grace = setting("terminationGracePeriodSeconds", self.grace.as_secs());
+                self.restart_deadline = Some(Instant::now() + Duration::from_secs(grace));
             }
         }
         self.state.is_ready.store(is_ready, SeqCst);
     }
 
+    /// Takes the next step of a stop: the hook, SIGTERM, and SIGKILL at the deadline.
     fn stop(&mut self, deadline: Instant) {
         if self.process.take_if(|_| Instant::now() > deadline).is_some() {
             println!("{}: killed after the grace period", self.log.display());
         }
         let Some(process) = &self.process else {
-            self.hook = None;
-            return self.state.has_stopped.store(true, SeqCst);
+            (self.hook, self.probe_command, self.is_signalled) = (None, None, false);
+            return;
         };
         let hook = items(&self.spec["lifecycle"]["preStop"]["exec"]["command"]);
         if self.hook.is_none() && !hook.is_empty() {

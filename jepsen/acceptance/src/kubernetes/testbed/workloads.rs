@@ -1,11 +1,10 @@
-//! Runs the pods of the namespace `default`, and replaces their scheduler, volume provisioner and DNS.
+//! Runs the pods that are not static, and replaces their scheduler and volume provisioner.
 //!
-//! Each start of a pod has a new address. A shared `/etc/hosts` has the names from the real endpoint slices.
+//! Each start of a pod has a new address. Outside the namespace `default`, a pod or a claim is called `NAMESPACE_NAME`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::fs;
-use std::os::unix::fs::{FileExt as _, PermissionsExt as _, chown};
+use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -16,12 +15,10 @@ use serde_json::{Value, json};
 use super::api::{get, items, send, text};
 use super::container::Container;
 use super::image::Images;
-use super::network;
 use super::node::Node;
 use super::pod::Pod;
 use super::worker::Worker;
-
-const NAMESPACE: &str = "/api/v1/namespaces/default";
+use super::{dns, network};
 
 #[derive(Clone)]
 pub(crate) struct Workloads {
@@ -31,7 +28,6 @@ pub(crate) struct Workloads {
 
 struct Kubelet {
     directory: PathBuf,
-    node: String,
     api_address: String,
     images: Arc<Images>,
     pods: BTreeMap<String, Pod>,
@@ -43,7 +39,6 @@ impl Workloads {
     pub(super) fn start(directory: &Path, node: &Node, images: &Arc<Images>) -> Self {
         let kubelet = Arc::new(Mutex::new(Kubelet {
             directory: directory.into(),
-            node: node.name.clone(),
             api_address: node.address.clone(),
             images: images.clone(),
             pods: BTreeMap::new(),
@@ -69,9 +64,15 @@ impl Workloads {
         self.kubelet().failed.remove(pod);
     }
 
-    /// Returns for each running pod whether it is ready.
-    pub(crate) fn readiness(&self) -> Vec<bool> {
-        self.kubelet().pods.values().map(Pod::is_ready).collect()
+    /// Returns for each running pod of a StatefulSet whether it is ready.
+    pub(crate) fn readiness(&self, set: &str) -> Vec<bool> {
+        let is_in_set = |pod: &str| pod.rsplit_once('-').is_some_and(|(prefix, _)| prefix == set);
+        self.kubelet()
+            .pods
+            .iter()
+            .filter(|(name, _)| is_in_set(name))
+            .map(|(_, pod)| pod.is_ready())
+            .collect()
     }
 
     /// Runs a command as `kubectl exec` does.
@@ -88,10 +89,14 @@ impl Workloads {
 
 impl Kubelet {
     fn step(&mut self) -> Result<(), String> {
-        self.write_hosts()?;
-        for object in items(&get(&format!("{NAMESPACE}/pods"))?["items"]) {
-            let (metadata, name) = (&object["metadata"], text(&object["metadata"]["name"]));
-            let path = format!("{NAMESPACE}/pods/{name}");
+        let pods = get("/api/v1/pods?fieldSelector=metadata.namespace!%3Dkube-system")?;
+        let namespaces = items(&pods["items"]).iter().map(|pod| text(&pod["metadata"]["namespace"]));
+        dns::write_hosts(&self.directory, &namespaces.collect())?;
+        for object in items(&pods["items"]) {
+            let metadata = &object["metadata"];
+            let namespace = text(&metadata["namespace"]);
+            let path = format!("/api/v1/namespaces/{namespace}/pods/{}", text(&metadata["name"]));
+            let name = &qualified(namespace, text(&metadata["name"]));
             if !metadata["deletionTimestamp"].is_null() {
                 if self.pods.get(name).is_none_or(Pod::stop) {
                     self.remove(name);
@@ -102,7 +107,9 @@ impl Kubelet {
                     )?;
                 }
             } else if object["spec"]["nodeName"].is_null() {
-                let binding = json!({ "metadata": { "name": name }, "target": { "name": self.node } });
+                let nodes = get("/api/v1/nodes?fieldSelector=spec.unschedulable%3Dfalse")?;
+                let node = &nodes["items"][0]["metadata"]["name"];
+                let binding = json!({ "metadata": { "name": metadata["name"] }, "target": { "name": node } });
                 send("POST", &format!("{path}/binding"), &binding)?;
             } else if let Some(status) = self.pods.get(name).map(Pod::status) {
                 let fields = ["/status/podIP", "/status/conditions/0/status"];
@@ -123,36 +130,23 @@ impl Kubelet {
         }
     }
 
-    fn write_hosts(&self) -> Result<(), String> {
-        let mut hosts = String::from("127.0.0.1 localhost\n");
-        for slice in items(&get("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices")?["items"]) {
-            let service = text(&slice["metadata"]["labels"]["kubernetes.io/service-name"]);
-            for endpoint in items(&slice["endpoints"]).iter().filter(|it| it["conditions"]["ready"] == true) {
-                let Some(host) = endpoint["hostname"].as_str() else { continue };
-                let address = text(&endpoint["addresses"][0]);
-                let _ =
-                    writeln!(hosts, "{address} {host}.{service}.default.svc.cluster.local {host}.{service}");
-            }
-        }
-        // The containers have mounted this file, so it is overwritten in place, and never empty.
-        let file =
-            fs::File::options().write(true).create(true).truncate(false).open(self.directory.join("hosts"));
-        file.and_then(|file| file.write_all_at(format!("{hosts:\n<1000}").as_bytes(), 0))
-            .map_err(|error| error.to_string())
-    }
-
     fn start(&self, name: &str, object: &Value) -> Result<Pod, String> {
         let (spec, mut volumes, mut containers) = (&object["spec"], BTreeMap::new(), Vec::new());
+        let (hostname, namespace) =
+            (text(&object["metadata"]["name"]), text(&object["metadata"]["namespace"]));
+        let data = |kind, name: &str, is_optional| data(namespace, kind, name, is_optional);
         for volume in items(&spec["volumes"]) {
-            volumes.insert(text(&volume["name"]), self.provide(name, spec, volume)?);
+            volumes.insert(text(&volume["name"]), self.provide(object, volume)?);
         }
         let address = network::add_host();
-        for wanted in items(&spec["containers"]) {
-            let mut container = Container::new(&self.images[text(&wanted["image"])], name, &address);
-            container.user = spec["securityContext"]["runAsUser"].as_u64().unwrap_or(container.user);
-            container.group = spec["securityContext"]["runAsGroup"].as_u64().unwrap_or(container.group);
+        for wanted in items(&spec["initContainers"]).iter().chain(items(&spec["containers"])) {
+            let mut container = Container::new(&self.images[text(&wanted["image"])], hostname, &address);
+            let id =
+                |name| wanted["securityContext"][name].as_u64().or(spec["securityContext"][name].as_u64());
+            container.user = id("runAsUser").unwrap_or(container.user);
+            container.group = id("runAsGroup").unwrap_or(container.group);
             container.has_read_only_root = wanted["securityContext"]["readOnlyRootFilesystem"] == true;
-            container.mount(&self.directory.join("hosts"), "/etc/hosts", true);
+            container.mount(&dns::hosts_file(&self.directory, namespace), "/etc/hosts", true);
             for mount in items(&wanted["volumeMounts"]) {
                 container.mount(
                     &volumes[text(&mount["name"])],
@@ -187,13 +181,14 @@ impl Kubelet {
     }
 
     /// Returns the directory of a volume: a claim, a secret, or the files of the service account.
-    fn provide(&self, pod: &str, spec: &Value, volume: &Value) -> Result<PathBuf, String> {
-        let own = format!("{}-{pod}", text(&volume["name"]));
+    fn provide(&self, pod: &Value, volume: &Value) -> Result<PathBuf, String> {
+        let (spec, namespace) = (&pod["spec"], text(&pod["metadata"]["namespace"]));
+        let own = format!("{}-{}", text(&volume["name"]), text(&pod["metadata"]["name"]));
         let claim = volume["persistentVolumeClaim"]["claimName"].as_str();
         if let Some(claim) = claim {
-            get(&format!("{NAMESPACE}/persistentvolumeclaims/{claim}"))?;
+            get(&format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{claim}"))?;
         }
-        let path = self.directory.join("volumes").join(claim.unwrap_or(&own));
+        let path = self.directory.join("volumes").join(qualified(namespace, claim.unwrap_or(&own)));
         fs::create_dir_all(&path).expect("the directory is writable");
         if let Some(group) = spec["securityContext"]["fsGroup"].as_u64() {
             chown(&path, None, group.try_into().ok()).expect("the scenario runs as root");
@@ -201,17 +196,17 @@ impl Kubelet {
         }
         let mut files = Vec::new();
         if let Some(secret) = volume["secret"]["secretName"].as_str() {
-            files = data("secrets", secret, false)?;
+            files = data(namespace, "secrets", secret, false)?;
         } else if volume["projected"].is_object() {
             let account = text(&spec["serviceAccountName"]);
             let token = send(
                 "POST",
-                &format!("{NAMESPACE}/serviceaccounts/{account}/token"),
+                &format!("/api/v1/namespaces/{namespace}/serviceaccounts/{account}/token"),
                 &json!({ "spec": {} }),
             )?;
-            files = data("configmaps", "kube-root-ca.crt", false)?;
+            files = data(namespace, "configmaps", "kube-root-ca.crt", false)?;
             files.push(("token".into(), text(&token["status"]["token"]).into()));
-            files.push(("namespace".into(), "default".into()));
+            files.push(("namespace".into(), namespace.into()));
         }
         for (name, content) in files {
             fs::write(path.join(name), content).expect("the directory is writable");
@@ -220,9 +215,13 @@ impl Kubelet {
     }
 }
 
+fn qualified(namespace: &str, name: &str) -> String {
+    if namespace == "default" { name.into() } else { format!("{namespace}_{name}") }
+}
+
 /// Returns the entries of a ConfigMap or a secret.
-fn data(kind: &str, name: &str, is_optional: bool) -> Result<Vec<(String, String)>, String> {
-    let list = get(&format!("{NAMESPACE}/{kind}?fieldSelector=metadata.name%3D{name}"))?;
+fn data(namespace: &str, kind: &str, name: &str, is_optional: bool) -> Result<Vec<(String, String)>, String> {
+    let list = get(&format!("/api/v1/namespaces/{namespace}/{kind}?fieldSelector=metadata.name%3D{name}"))?;
     let Some(entries) = list["items"][0]["data"].as_object() else {
         return if is_optional { Ok(Vec::new()) } else { Err(format!("{kind}/{name} does not exist")) };
     };

@@ -1,0 +1,5 @@
+{{- include "cairn.prepare" . -}}
+{{- range .Values.extraDeploy }}
+---
+{{ kindIs "string" . | ternary . (toJson .) }}
+{{- end }}

@@ -92,8 +92,6 @@ volumePermissions:
   enabled: false
   image:
     registry: docker.io
-    repository: library/busybox
-    tag: "1.37"
     digest: ""
     pullPolicy: ""
     pullSecrets: []
@@ -122,7 +120,6 @@ metrics:
   podMonitor:
     enabled: false
     additionalLabels: {}
-    interval: 30s
     scrapeTimeout: ""
     relabelings: []
   prometheusRule:
@@ -131,8 +128,6 @@ metrics:
     additionalLabels: {}
     rules: []
 pdb:
-  create: true
-  minAvailable: ""
   maxUnavailable: ""
 terminationGracePeriodSeconds: 600
 updateStrategy: {}

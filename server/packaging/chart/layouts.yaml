@@ -19,7 +19,9 @@ cairn:
     service: {ports: {metrics: 2381}}
     networkPolicy: {enabled: null, allowExternalEgress: null}
     disasterRecovery: {cronjob: {snapshotHistoryLimit: 7}, pvc: {storageClassName: "", size: 16Gi}}
-    metrics: {podMonitor: {namespace: ""}}
+    metrics: {podMonitor: {namespace: "", interval: 30s}}
+    pdb: {create: true, minAvailable: ""}
+    volumePermissions: {image: {repository: library/busybox, tag: "1.37"}}
     podSecurityContext: {fsGroup: 1000}
     containerSecurityContext: {runAsUser: 1000, runAsGroup: 1000}
     resourcesPreset: none
@@ -35,6 +37,7 @@ bitnami:
   volume: /bitnami/etcd
   dataDir: /bitnami/etcd/data
   tokenDir: /opt/bitnami/etcd/certs/token
+  variables: {MY_POD_NAME: metadata.name, MY_POD_IP: status.podIP}   # for references in extraEnvVars
   values:
     replicaCount: 1
     auth:
@@ -46,7 +49,9 @@ bitnami:
     service: {ports: {metrics: 9090}}
     networkPolicy: {enabled: true, allowExternalEgress: true}
     disasterRecovery: {cronjob: {snapshotHistoryLimit: 1}, pvc: {storageClassName: nfs, size: 2Gi}}
-    metrics: {podMonitor: {namespace: monitoring}}
+    metrics: {podMonitor: {namespace: monitoring, interval: 30s}}
+    pdb: {create: true, minAvailable: 51%}
+    volumePermissions: {image: {repository: bitnami/os-shell, tag: 12-debian-12-r50}}
     podSecurityContext: {fsGroup: 1001}
     containerSecurityContext: {runAsUser: 1001, runAsGroup: 1001}
     resourcesPreset: micro

@@ -67,6 +67,10 @@ patterns:
   image.digest: {match: '(sha256:[0-9a-f]{64})?', about: a digest}
   image.pullPolicy: {match: '|Always|IfNotPresent|Never', about: 'Always, IfNotPresent or Never'}
   clusterDomain: {match: '[a-z0-9]([a-z0-9.-]*[a-z0-9])?', about: a domain such as cluster.local}
+  auth.client.certFilename: &file {match: '[\w.-]+', about: the name of a secret's entry}
+  auth.client.certKeyFilename: *file
+  auth.peer.certFilename: *file
+  auth.peer.certKeyFilename: *file
   auth.token.type: {match: '|simple|jwt', about: simple or jwt}
   auth.token.ttl: &duration {match: '(([0-9]+(\.[0-9]+)?(ms|s|m|h))+)?', about: a duration such as 90s or 24h}
   archive.retention: *duration
@@ -75,7 +79,7 @@ patterns:
   autoCompactionMode: {match: '|periodic|revision', about: periodic or revision}
   autoCompactionRetention: {match: '[0-9]*|([0-9]+(\.[0-9]+)?(ms|s|m|h))+', about: a duration such as 24h or a number}
   logLevel: {match: '|debug|info|warn|error|panic|fatal', about: 'debug, info, warn, error, panic or fatal'}
-  persistence.size: &size {match: '[0-9]+(\.[0-9]+)?([KMGTP]i|[kMGTP])', about: a size such as 8Gi}
+  persistence.size: &size {match: '[0-9]+(\.[0-9]+)?([KMGTP]i|[kMGTP])?', about: a size such as 8Gi}
   disasterRecovery.pvc.size: *size
   disasterRecovery.cronjob.snapshotHistoryLimit: {match: '[1-9][0-9]*', about: at least 1}
   archive.url: {match: '(s3://.+|file:///.+)?', about: 's3://BUCKET/PREFIX or file:///PATH'}

@@ -143,8 +143,8 @@ volumePermissions:
   enabled: false
   image:
     registry: docker.io
-    repository: library/busybox
-    tag: "1.37"
+    # repository: library/busybox
+    # tag: "1.37"
     digest: ""
     pullPolicy: ""
     pullSecrets: []
@@ -190,7 +190,7 @@ metrics:
     enabled: false
     # namespace: ""
     additionalLabels: {}
-    interval: 30s
+    # interval: 30s
     scrapeTimeout: ""
     relabelings: []
   # Cairn's alerts for the pods that podMonitor finds, followed by `rules`.
@@ -202,8 +202,8 @@ metrics:
 
 # Set at most one of the limits. Without either, one pod may be unavailable.
 pdb:
-  create: true
-  minAvailable: ""
+  # create: true
+  # minAvailable: ""
   maxUnavailable: ""
 
 # The longest time for which a departing pod keeps serving while the quorum needs it.

@@ -16,7 +16,7 @@ const DEPTH_MAX: usize = 4;
 
 /// Fails if the volume has any member's files. A new cluster would look like the loss of their data.
 pub(super) fn before_founding(dir: &DataDir) -> Outcome {
-    find(dir)?.first().map_or(Ok(()), |member| Err(refusal(dir, member)))
+    find(dir)?.first().map_or(Ok(()), |member| Err(beside(dir, member)))
 }
 
 /// Fails if another directory has the current files of an etcd. Those of Cairn are left from before a recovery.
@@ -25,7 +25,7 @@ pub(super) fn before_joining(dir: &DataDir) -> Outcome {
         if let Some(other) = member.parent().and_then(Path::to_str)
             && is_etcd_data(&DataDir::new(other, None))?
         {
-            return Err(refusal(dir, member));
+            return Err(beside(dir, member));
         }
     }
     Ok(())
@@ -46,9 +46,8 @@ fn find(dir: &DataDir) -> Outcome<Vec<PathBuf>> {
     let walk = WalkDir::new(top).max_depth(DEPTH_MAX).same_file_system(true).sort_by_file_name();
     let mut found = Vec::new();
     for entry in walk.into_iter().filter_entry(is_searched) {
-        let unreadable =
-            |error| CtlError::new(EXIT_ERROR, format!("the volume may have a member's files: {error}"));
-        let path = entry.map_err(unreadable)?.into_path();
+        let path =
+            entry.map_err(|error| refusal(dir, &format!("may have a member's files ({error})")))?.into_path();
         if path.join("snap/db").exists() || path.ends_with("member") && path.join("wal").exists() {
             found.push(path);
         }
@@ -62,12 +61,15 @@ fn top(root: &Path) -> &Path {
     root.parent().filter(|parent| device(root).is_none_or(|own| device(parent) == Some(own))).unwrap_or(root)
 }
 
-fn refusal(dir: &DataDir, member: &Path) -> CtlError {
+fn beside(dir: &DataDir, member: &Path) -> CtlError {
+    refusal(dir, &format!("has a member's files in {}", member.display()))
+}
+
+fn refusal(dir: &DataDir, finding: &str) -> CtlError {
     let text = format!(
-        "{} has no data, but the volume has a member's files in {}. If they are from Bitnami's chart, install this chart with \
-         layout=bitnami. Otherwise, set ETCD_DATA_DIR to their directory, or delete them to start without their data",
-        dir.root().display(),
-        member.display()
+        "{} has no data, but the volume {finding}. If they are from Bitnami's chart, uninstall this release, and install it \
+         with layout=bitnami. Otherwise, set ETCD_DATA_DIR to their directory, or delete them to start without their data",
+        dir.root().display()
     );
     CtlError::new(EXIT_ERROR, text)
 }

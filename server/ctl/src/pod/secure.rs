@@ -16,6 +16,14 @@ const ROOT: &str = "root";
 
 /// Succeeds if authentication is enabled and the pod's own credentials have the role `root`.
 pub(super) async fn run(client: &Client) -> Outcome {
+    let outcome = secure(client).await;
+    if outcome.is_err() && client.global.login.password.ends_with('\n') {
+        eprintln!("the password in the secret ends with a line break, which counts as a part of it");
+    }
+    outcome
+}
+
+async fn secure(client: &Client) -> Outcome {
     let mut auth = AuthClient::new(client.connect().await?);
     if !client.call(auth.auth_status(pb::AuthStatusRequest {})).await?.enabled {
         add_root(client, &mut auth).await?;

@@ -22,7 +22,7 @@
 {{- if and (not .Values.readinessProbe.enabled) (gt (int .Values.replicaCount) 1) }}
   - readinessProbe.enabled must be true with several pods, because a rollout would stop all members at once
 {{- end }}
-{{- if (.Values.diagnosticMode).enabled }}
+{{- if toJson .Values.diagnosticMode | regexMatch `^true$|"enabled":true` }}
   - diagnosticMode.enabled must be false, because the image has no shell; use `kubectl debug`
 {{- end }}
 {{- if and $snapshot.enabled (not (and $snapshot.snapshotFilename (or $snapshot.existingClaim .Values.disasterRecovery.enabled))) }}
@@ -31,6 +31,24 @@
 {{- include (.Values._layout.isBitnami | ternary "cairn.checks.bitnami" "cairn.checks.own") . }}
 {{- include "cairn.checks.users" . }}
 {{- include "cairn.checks.settings" . }}
+{{- include "cairn.checks.mounts" . }}
+{{- end -}}
+
+{{- define "cairn.checks.mounts" -}}
+{{- $volumes := list "data" -}}
+{{- if .Values.disasterRecovery.enabled }}{{ $volumes = append $volumes "backups" }}{{ end -}}
+{{- if .Values.startFromSnapshot.enabled }}{{ $volumes = append $volumes "init-snapshot" }}{{ end -}}
+{{- range include "cairn.secrets" . | fromJsonArray }}{{ $volumes = append $volumes .name }}{{ end -}}
+{{- range .Values.extraVolumes }}{{ $volumes = append $volumes .name }}{{ end -}}
+{{- range .Values.extraVolumeClaimTemplates }}{{ $volumes = append $volumes (.metadata).name }}{{ end -}}
+{{- $containers := list (dict "volumeMounts" .Values.extraVolumeMounts) -}}
+{{- range concat $containers (.Values.sidecars | default list) (.Values.initContainers | default list) }}
+{{- range .volumeMounts }}
+{{- if not (has .name $volumes) }}
+  - extraVolumes must have the volume {{ .name }}, which a container mounts
+{{- end }}
+{{- end }}
+{{- end }}
 {{- end -}}
 
 {{- define "cairn.checks.own" -}}
@@ -69,6 +87,11 @@
   - auth.{{ $port }}.secureTransport needs auth.{{ $port }}.existingSecret
 {{- end }}
 {{- end }}
+{{- with .Values.auth.rbac.existingSecret }}
+{{- if lookup "v1" "Secret" (include "cairn.namespace" $) . | dig "data" (include "cairn.passwordKey" $) "" | b64dec | hasSuffix "\n" }}
+  - the password in the secret {{ . }} ends with a line break; store it without that, which Bitnami's scripts have ignored too
+{{- end }}
+{{- end }}
 {{- if .Values.auth.client.rootSecret }}
   - auth.client.rootSecret must be unset, because the pods use the server's certificate and root's password in this layout
 {{- end }}
@@ -105,6 +128,8 @@
   - each entry of extraEnvVars must have a name, and its value must be text in quotes
 {{- else if regexMatch (printf "^(%s|%s)$" $own $refused) .name }}
   - extraEnvVars must not set {{ .name }}, because the pods manage their membership and their files
+{{- else if and (eq .name "ETCD_LISTEN_METRICS_URLS") .value (not (regexMatch (printf `http://[^,]*:%d(,|$)` (int $.Values.containerPorts.metrics)) .value)) }}
+  - containerPorts.metrics must be a port without TLS in ETCD_LISTEN_METRICS_URLS, because the probes use it
 {{- else if regexMatch "^ETCD_(CFG_.*|ROOT_PASSWORD(_FILE)?)$" .name }}
   - extraEnvVars must not set {{ .name }}, which only Bitnami's scripts read; use the server's own variable, or auth.rbac.existingSecret
 {{- end }}

@@ -95,7 +95,7 @@ metadata:
   {{- end }}
 spec:
   accessModes: {{ toJson $claim.accessModes }}
-  resources: {requests: {storage: {{ quote $claim.size }}}}
+  resources: {requests: {storage: {{ include "cairn.text" $claim.size | quote }}}}
   {{- with $claim.selector }}
   selector: {{ toJson . }}
   {{- end }}

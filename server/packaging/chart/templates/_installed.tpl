@@ -5,6 +5,7 @@ changed other objects. These checks need `lookup`, so `helm template` skips them
 {{- define "cairn.checks.installed" -}}
 {{- $name := include "cairn.name" . -}}
 {{- $namespace := include "cairn.namespace" . -}}
+{{- $replicas := int .Values.replicaCount -}}
 {{- $set := lookup "apps/v1" "StatefulSet" $namespace $name -}}
 {{- /* After an orphaning delete, only the pods are left. */ -}}
 {{- $pod := ($set.spec).template | default (lookup "v1" "Pod" $namespace (print $name "-0")) -}}
@@ -13,6 +14,9 @@ changed other objects. These checks need `lookup`, so `helm template` skips them
   {{ . }}
 {{- else -}}
   {{- include "cairn.checks.urls" (dict "root" . "server" $server) -}}
+  {{- if and .Values.revertImage $set (or (ne (int $set.spec.replicas) $replicas) (gt (int ($set.status).replicas) $replicas)) }}
+    - revertImage must be unset until the release has replicaCount pods, because only Cairn's pods add and remove members
+  {{- end -}}
   {{- $variables := list -}}
   {{- range $server.env }}{{ $variables = append $variables .name }}{{ end -}}
   {{- if and .Values._layout.isBitnami $server (not (has "POD_NAMESPACE" $variables)) -}}
@@ -27,13 +31,15 @@ changed other objects. These checks need `lookup`, so `helm template` skips them
 {{- $isBitnami := $root.Values._layout.isBitnami -}}
 {{- $isInPlace := eq (.server.name | default "") $root.Values._layout.container -}}
 {{- if and $root.Release.IsUpgrade (not $isInPlace) (ne $root.Values.layout "cairn") -}}
-  {{- range (lookup "apps/v1" "StatefulSet" (include "cairn.namespace" $root) "").items -}}
-    {{- $container := (first .spec.template.spec.containers).name -}}
-    {{- if eq (dig "annotations" "meta.helm.sh/release-name" "" .metadata) $root.Release.Name -}}
-      {{- if and $isBitnami (eq $container "cairn") }}
+  {{- /* The headless service also outlasts an orphaning delete. */ -}}
+  {{- range (lookup "v1" "Service" (include "cairn.namespace" $root) "").items -}}
+    {{- $hasPeers := toJson .spec.ports | regexMatch `"(name|targetPort)":"peer"|"port":2380` -}}
+    {{- if and $hasPeers (eq (dig "annotations" "meta.helm.sh/release-name" "" .metadata) $root.Release.Name) -}}
+      {{- $name := trimSuffix "-headless" .metadata.name -}}
+      {{- if and $isBitnami (eq (toJson .spec.selector) (dict "app" .metadata.name | toJson)) }}
         - layout must be cairn, which the StatefulSet {{ .metadata.name }} has
-      {{- else if and (eq $container "etcd") (hasSuffix "-headless" .spec.serviceName) }}
-        - the StatefulSet {{ .metadata.name }} has Bitnami's layout; to keep its data, set {{ $isBitnami | ternary (print "fullnameOverride=" .metadata.name) "layout=bitnami" }}
+      {{- else if and (ne $name .metadata.name) (not (and $isBitnami (eq $name (include "cairn.name" $root)))) }}
+        - the StatefulSet {{ $name }} has Bitnami's layout; to keep its data, set {{ $isBitnami | ternary (print "fullnameOverride=" $name) "layout=bitnami" }}
       {{- end -}}
     {{- end -}}
   {{- end -}}

@@ -9,12 +9,22 @@
 {{- if and .Values._layout.isBitnami .Values.service.enabled -}}
   {{- $clientUrls = printf "%s,$(SCHEME)://%s.%s:%d" $clientUrls (include "cairn.name" .) $domain (int .Values.service.ports.client) -}}
 {{- end -}}
+{{- /* Kubernetes refuses a name that appears twice. */ -}}
+{{- $given := list -}}
+{{- range .Values.extraEnvVars }}{{ $given = append $given .name }}{{ end -}}
 - {name: ETCD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
 - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+{{- range $name, $field := .Values._layout.variables }}
+{{- if not (has $name $given) }}
+- {name: {{ $name }}, valueFrom: {fieldRef: {fieldPath: {{ $field }}}}}
+{{- end }}
+{{- end }}
 - {name: ETCD_LISTEN_CLIENT_URLS, value: "$(SCHEME)://0.0.0.0:{{ int $ports.client }}"}
 - {name: ETCD_LISTEN_PEER_URLS, value: "{{ include "cairn.peerUrl" . | splitList ":" | first }}://0.0.0.0:{{ int $ports.peer }}"}
+{{- if not (has "TMPDIR" $given) }}
 # `cairnctl backup` replays an archive here. An emptyDir would make `kubectl drain` fail.
 - {name: TMPDIR, value: {{ .Values._layout.volume }}}
+{{- end }}
 - {name: ETCD_ADVERTISE_CLIENT_URLS, value: {{ quote $clientUrls }}}
 - {name: ETCD_INITIAL_ADVERTISE_PEER_URLS, value: {{ include "cairn.peerUrl" . | quote }}}
 {{- if .Values.revertImage }}
@@ -22,8 +32,10 @@
 - {name: ETCD_INITIAL_CLUSTER_STATE, value: existing}
 - {name: ETCD_INITIAL_CLUSTER, value: "$(ETCD_NAME)=$(ETCD_INITIAL_ADVERTISE_PEER_URLS)"}
 {{- end }}
-{{- with include "cairn.passwordSecret" . }}
+{{- with and (not (has "ETCDCTL_USER" $given)) (include "cairn.passwordSecret" .) }}
 - {name: ETCDCTL_USER, value: root}
+{{- end }}
+{{- with and (not (or (has "ETCDCTL_USER" $given) (has "ETCDCTL_PASSWORD" $given))) (include "cairn.passwordSecret" .) }}
 - name: ETCDCTL_PASSWORD
   valueFrom:
     secretKeyRef: {name: {{ quote . }}, key: {{ include "cairn.passwordKey" $ | quote }}}

@@ -11,6 +11,8 @@ The defaults are applied here, because `helm upgrade --reuse-values` omits those
   {{- $_ = set $layout "isPresetGiven" (not (empty .Values.resourcesPreset)) -}}
   {{- $_ = set .Values "_layout" $layout -}}
   {{- $rbac := (.Values.auth).rbac | default dict -}}
+  {{- /* A forgotten value must not leave the cluster open. */ -}}
+  {{- range list "create" "enabled" }}{{ if kindIs "invalid" (index $rbac .) }}{{ $_ = unset $rbac . }}{{ end }}{{ end -}}
   {{- if or $rbac.enabled (and (hasKey $rbac "enabled") (not (hasKey $rbac "create"))) -}}
     {{- $_ = set $rbac "create" $rbac.enabled -}}
   {{- end -}}
@@ -26,15 +28,18 @@ The defaults are applied here, because `helm upgrade --reuse-values` omits those
 {{- end -}}
 {{- end -}}
 
-{{/* Takes two maps, and copies from the second what the first lacks. Only an ID can be null. */}}
+{{/* Takes two maps, and copies from the second what the first lacks. Null means no text, false or no ID, and else the default. */}}
 {{- define "cairn.fill" -}}
 {{- $values := first . -}}
+{{- $empty := dict "string" "" "bool" false -}}
 {{- range $key, $default := last . -}}
   {{- $value := index $values $key -}}
-  {{- if and (kindIs "map" $value) (kindIs "map" $default) -}}
-    {{- include "cairn.fill" (list $value $default) -}}
-  {{- else if and (kindIs "invalid" $value) (not (and (hasKey $values $key) (has $key (list "runAsUser" "runAsGroup" "fsGroup")))) -}}
+  {{- if not (hasKey $values $key) -}}
     {{- $_ := set $values $key $default -}}
+  {{- else if and (kindIs "map" $value) (kindIs "map" $default) -}}
+    {{- include "cairn.fill" (list $value $default) -}}
+  {{- else if and (kindIs "invalid" $value) (not (has $key (list "runAsUser" "runAsGroup" "fsGroup"))) -}}
+    {{- $_ := set $values $key (hasKey $empty (kindOf $default) | ternary (get $empty (kindOf $default)) $default) -}}
   {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -58,6 +63,9 @@ The defaults are applied here, because `helm upgrade --reuse-values` omits those
   {{- else if and (kindIs "map" $default) $default (kindIs "map" $value) -}}
     {{- $inner := dict "root" $.root "rules" $.rules "values" $value "defaults" $default "prefix" (print $path ".") -}}
     {{- if not (has (trimSuffix "." $.prefix) $.rules.open) }}{{ include "cairn.walk" $inner }}{{ end -}}
+  {{- else if and $.root.Chart.IsRoot $.root.Values._layout.isBitnami (regexMatch `(include|template) +\\"(common|etcd)\.` (toJson $value)) }}
+    - {{ $path }} calls a helper of Bitnami's chart, which this chart lacks; write its result instead
+    {{- $_ := set $.values $key $default -}}
   {{- else -}}
     {{- if and $.root.Values._layout.isBitnami (not (has $path $.rules.literal)) -}}
       {{- $value = (include "cairn.evaluate" (dict "root" $.root "value" $value "default" $default) | fromJson).value -}}

@@ -8,7 +8,7 @@ kind: PersistentVolumeClaim
 {{ include "cairn.metadata" (dict "root" . "name" $name "annotations" (dict "helm.sh/resource-policy" "keep")) }}
 spec:
   accessModes: [ReadWriteMany]
-  resources: {requests: {storage: {{ quote $claim.size }}}}
+  resources: {requests: {storage: {{ include "cairn.text" $claim.size | quote }}}}
   {{- if .Values._layout.isBitnami }}
   storageClassName: {{ quote $claim.storageClassName }}
   {{- else }}

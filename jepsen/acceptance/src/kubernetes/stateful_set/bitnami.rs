@@ -31,6 +31,9 @@ pub(crate) fn run() {
         release.upgrade(&json!({}));
         release.check("the adoption", 3, "cairn", &[]);
 
+        let smaller = values(&json!({ "revertImage": ETCD_IMAGE, "replicaCount": 1 }));
+        let error = release.site.helm(UPGRADE, &smaller).expect_err("etcd's pods remove no member");
+        assert!(error.contains("revertImage must be unset"), "{error}");
         release.upgrade(&json!({ "revertImage": ETCD_IMAGE }));
         release.check("the revert", 3, "etcd", &[]);
         release.site.helm("upgrade shop etcd-chart", &json!({ "isCurrent": true })).expect("the way back");
@@ -52,10 +55,17 @@ pub(crate) fn run() {
 
 /// The installed StatefulSet has the selector of an old chart. Each refusal must name a step that works.
 fn refuse_unsafe_upgrades(release: &Release) {
+    release.site.create(&json!({
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "metadata": { "name": "typed" },
+        "stringData": { "etcd-root-password": "generated\n" },
+    }));
     let refusal = |changes| release.site.helm(UPGRADE, &values(&changes)).expect_err("an unsafe upgrade");
     for (changes, expected) in [
         (json!({ "layout": "", "auth": { "rbac": { "create": false } } }), "set layout=bitnami"),
         (json!({ "fullnameOverride": "other", "auth": { "rbac": { "create": false } } }), "=shop-etcd"),
+        (json!({ "auth": { "rbac": { "existingSecret": "typed" } } }), "ends with a line break"),
         (json!({ "replicaCount": 1 }), "replicaCount must be 3"),
         (json!({ "clusterDomain": "other.test" }), "the members store their URLs"),
         (json!({ "resourcesPreset": null }), "resourcesPreset must be set"),
@@ -70,9 +80,11 @@ fn refuse_unsafe_upgrades(release: &Release) {
     for command in commands {
         release.site.testbed.kubectl(command);
     }
+    let error = refusal(json!({ "layout": "", "auth": { "rbac": { "create": false } } }));
+    assert!(error.contains("set layout=bitnami"), "{error}");
 }
 
-/// Returns the values that a user of Bitnami's chart would have, with the layout. `changes` replaces whole entries.
+/// Returns the values that a user of Bitnami's chart would have, with the layout. `changes` replaces or removes whole entries.
 fn values(changes: &Value) -> Value {
     let tls = json!({
         "secureTransport": true,
@@ -92,6 +104,7 @@ fn values(changes: &Value) -> Value {
     for (key, value) in changes.as_object().expect("a map") {
         values[key] = value.clone();
     }
+    values.as_object_mut().expect("a map").retain(|_, value| !value.is_null());
     values
 }
 

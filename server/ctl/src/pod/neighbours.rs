@@ -104,4 +104,20 @@ mod tests {
             assert!(before_joining(&dir).is_ok(), "{file} is not etcd's");
         }
     }
+
+    #[test]
+    fn only_the_current_files_of_another_etcd_prevent_joining() {
+        let bolt = [&[0; 16][..], &0xED0C_DAED_u32.to_le_bytes()].concat();
+        for (member, is_refused) in
+            [("data/member", true), ("data/member.outdated", false), ("cairn/removed/member", false)]
+        {
+            let volume = tempfile::tempdir().unwrap();
+            let snap = volume.path().join(member).join("snap");
+            std::fs::create_dir_all(&snap).and_then(|()| std::fs::write(snap.join("db"), &bolt)).unwrap();
+            let dir = DataDir::new(volume.path().join("cairn").to_str().unwrap(), None);
+
+            let error = before_joining(&dir).err();
+            assert_eq!(error.is_some_and(|error| error.text.contains(member)), is_refused, "{member}");
+        }
+    }
 }

@@ -44,3 +44,8 @@ fn curl_accepts_the_certificate_of_the_stateful_set() {
 fn a_pod_does_not_stop_while_the_quorum_needs_it() {
     run_script(include_str!("pod.sh"), &["openssl", "python3"]);
 }
+
+#[test]
+fn a_member_with_a_hung_disk_ends_after_sigterm() {
+    run_script(include_str!("stop.sh"), &["curl", "strace"]);
+}

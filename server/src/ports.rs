@@ -366,11 +366,11 @@ impl Listeners {
             client_services.info.clone(),
             client_services.metrics.calls(),
         ));
-        let ui = client_services.ui.clone().zip(gateway.clone());
+        let ui = client_services.ui.clone().filter(|_| gateway.is_some());
         let page = ui.is_some().then_some(ui::PATH);
         let mut table = client_port::routes(ClientHttp { gateway, page, ..client_services.http.clone() });
-        if let Some((ui, gateway)) = ui {
-            ui.register(&mut table, gateway);
+        if let Some(ui) = ui {
+            ui.register(&mut table);
         }
         client_services.cluster.clone().register(&mut table);
         table.grpc(services::METHODS.iter().copied(), Kind::GRPC, Grpc { routes, direct });

@@ -9,17 +9,22 @@ export class RequestError extends Error {
     super(message);
     this.status = status;
     /** Whether logging in may help. */
-    this.login = status === 401 || /user name is empty|invalid auth token/.test(message);
-    this.denied = status === 403;
+    this.login = status === 401 || /user name is empty|invalid auth token|revision of auth store is old/.test(message);
+    this.denied = status === 403 || /permission denied/.test(message);
   }
+}
+
+/** Returns the error of a request with `token`. If that login is still the current one and has ended, announces that. */
+function rejection(token, status, message) {
+  const error = new RequestError(status, message);
+  if (error.login && token === sessionStorage.getItem(TOKEN)) dispatchEvent(new Event("login-required"));
+  return error;
 }
 
 export const user = () => sessionStorage.getItem(USER);
 
-export function logout() {
-  sessionStorage.removeItem(TOKEN);
-  sessionStorage.removeItem(USER);
-}
+/** Also forgets the view, which names this user's keys. */
+export const logout = () => sessionStorage.clear();
 
 export async function login(name, password) {
   logout();
@@ -28,8 +33,7 @@ export async function login(name, password) {
   sessionStorage.setItem(USER, name);
 }
 
-async function send(path, body, signal) {
-  const headers = {};
+async function send(path, body, signal, headers = {}) {
   const token = sessionStorage.getItem(TOKEN);
   if (token) headers.Authorization = token;
   if (body !== undefined) headers["Content-Type"] = "application/json";
@@ -48,7 +52,7 @@ async function send(path, body, signal) {
   } catch {
     // The body is plain text.
   }
-  throw new RequestError(response.status, message || `The member responded with status ${response.status}.`);
+  throw rejection(token, response.status, message || `The member responded with status ${response.status}.`);
 }
 
 async function json(path, body, seconds, cancel) {
@@ -65,16 +69,36 @@ async function json(path, body, seconds, cancel) {
 export const get = (path, seconds = 5, cancel) => json(path, undefined, seconds, cancel);
 export const post = (path, body) => json(path, body, 30);
 
-/** Yields the JSON documents of a stream, one per line, until `signal` aborts it. */
-export async function* stream(path, body, signal) {
-  const response = await send(path, body, signal);
+/**
+ * Yields the responses of a watch on `range`, for the changes after `revision` or else from now. Ends if a compaction has
+ * passed that revision. Throws as soon as changes could be missed, also if the member has no leader.
+ */
+export async function* watch(range, revision, signal) {
+  const token = sessionStorage.getItem(TOKEN);
+  const request = { create_request: { ...range, ...(revision !== null && { start_revision: String(revision + 1) }) } };
+  const response = await send("/v3/watch", request, signal, { "Grpc-Metadata-Hasleader": "true" });
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-  let rest = "";
-  for (;;) {
-    const { done, value } = await reader.read();
-    if (done) return;
-    const parts = (rest + value).split("\n");
-    rest = parts.pop();
-    for (const part of parts) if (part) yield JSON.parse(part);
+  try {
+    for (let rest = ""; ;) {
+      const { value } = await reader.read().catch(() => ({}));
+      if (value === undefined) throw new RequestError(0, "The connection to this member was lost.");
+      const parts = value.split("\n");
+      parts[0] = rest + parts[0];
+      rest = parts.pop();
+      for (const { result, error } of parts.filter(Boolean).map((part) => JSON.parse(part))) {
+        if (error) throw rejection(token, 0, error.message);
+        if (result.compact_revision) return;
+        // The reason has the prefix of grpc-go's error format.
+        if (result.canceled) throw rejection(token, 0, result.cancel_reason?.replace(/^rpc error: code = \w+ desc = /, "") ?? "The member cancelled the watch.");
+        yield result;
+      }
+    }
+  } finally {
+    reader.cancel().catch(() => {});
   }
 }
+
+/** The time in milliseconds before a failed request is repeated. */
+export const RETRY = 3000;
+
+export const pause = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));

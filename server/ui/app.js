@@ -1,7 +1,7 @@
 // Starts the application, shows the page that the URL selects, and prompts for a login if the member requires one.
 // A hidden page or browser tab sends no requests.
 
-import { get, login, logout, user } from "./api.js";
+import { RETRY, get, login, logout, user } from "./api.js";
 import { el } from "./dom.js";
 import { KeysPage } from "./keys.js";
 import { StatusPage } from "./status.js";
@@ -9,7 +9,6 @@ import { TopPage } from "./top.js";
 
 const main = document.getElementById("main");
 const session = document.getElementById("session");
-const RETRY = 3000;
 const TITLES = { status: "Status", top: "Top", keys: "Keys" };
 
 /** The pages by name; null until the member has accepted our credentials. */
@@ -45,7 +44,7 @@ async function start() {
   try {
     ({ writable, shadow } = await get("/ui/api/status"));
   } catch (error) {
-    if (error.login) return showLogin(user() ? "The login has expired." : "");
+    if (error.login) return;
     main.replaceChildren(el("div", { class: "verdict alarm", role: "alert" }, el("strong", {}, error.message), " Retrying automatically."));
     setTimeout(start, RETRY);
     return;
@@ -54,29 +53,32 @@ async function start() {
   document.querySelector("nav").hidden = Boolean(shadow);
   if (shadow) location.hash = "#status";
   pages = {
-    status: part((root) => new StatusPage(root, restart)),
-    top: part((root) => new TopPage(root, restart)),
-    keys: part((root) => new KeysPage(root, writable, restart)),
+    status: part((root) => new StatusPage(root)),
+    top: part((root) => new TopPage(root)),
+    keys: part((root) => new KeysPage(root, writable)),
   };
   main.replaceChildren(...Object.values(pages).map(({ root }) => root));
   const leave = () => {
-    logout();
-    restart();
+    discard();
+    start();
   };
   session.replaceChildren(...(user() ? [el("span", {}, user()), el("button", { type: "button", on: { click: leave } }, "Log out")] : []));
   show();
 }
 
-/** Discards the displayed data, which may be another user's, and starts over. */
-function restart() {
+/** Ends the login, and discards the displayed data, which the next user may not be allowed to see. */
+function discard() {
   for (const { page } of Object.values(pages ?? {})) page.stop();
   pages = null;
+  logout();
   session.replaceChildren();
-  start();
+  main.replaceChildren();
 }
 
-function showLogin(reason) {
-  logout();
+function showLogin() {
+  if (main.querySelector("form.login")) return;
+  const reason = user() ? "The login has expired." : "";
+  discard();
   const name = el("input", { id: "user", autocomplete: "username", autocapitalize: "off", spellcheck: "false", required: true });
   const password = el("input", { id: "password", type: "password", autocomplete: "current-password" });
   const message = el("p", { role: "alert", class: "error" }, reason);
@@ -103,7 +105,10 @@ document.querySelector(".skip").addEventListener("click", (event) => {
   event.preventDefault();
   main.focus();
 });
+addEventListener("login-required", showLogin);
 addEventListener("hashchange", () => {
+  // A certificate gives access to the status, but not to the keys.
+  if (main.querySelector("form.login")) start();
   show();
   main.focus();
 });

@@ -20,6 +20,23 @@ export function el(name, attributes = {}, ...children) {
   return fill(document.createElement(name), attributes, children);
 }
 
+/** Creates a button that ignores clicks while its `action`, which may be asynchronous, runs. */
+export function button(label, action, kind = null) {
+  let isBusy = false;
+  const click = async () => {
+    if (isBusy) return;
+    isBusy = true;
+    try {
+      await action();
+    } finally {
+      isBusy = false;
+    }
+  };
+  return el("button", { type: "button", class: kind, on: { click } }, label);
+}
+
+export const alert = (text) => el("p", { role: "alert", class: "error" }, text);
+
 /** Creates an SVG element. */
 export function svg(name, attributes = {}, ...children) {
   return fill(document.createElementNS(SVG, name), attributes, children);

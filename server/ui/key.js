@@ -1,159 +1,162 @@
-// The view of one key: its value in several formats, its history and, with --ui-writable, controls to change it. Each
-// change is a transaction that fails if another client has changed the key in the meantime.
+// The view of one key: its value in several formats, and its history. It watches the key from the revision that it shows,
+// so it is either current or marked as old.
 
-import { post } from "./api.js";
-import { count, el, size, table } from "./dom.js";
-import { SHOWN_MAX, decode, encode, plain, text, views, visible } from "./value.js";
+import { RETRY, pause, post, watch } from "./api.js";
+import { alert, button, count, el, size, table } from "./dom.js";
+import { Editor, draft } from "./editor.js";
+import { SHOWN_MAX, decode, encode, lines, views, visible } from "./value.js";
+
+/** The least time in milliseconds between two loads of a key that keeps changing. */
+const RELOAD = 500;
 
 const number = (text) => count(BigInt(text ?? 0));
 
 export class KeyView {
+  element = el("section", { class: "key", tabindex: -1, "aria-label": "Key", hidden: true });
+  key = null;
+  /** The past revision that the user has chosen, or null. */
+  revision = null;
   #writable;
+  #onOpen;
   #onWritten;
-  #key = null;
-  #generation = 0;
-  #editing = false;
+  #drafts = new Map();
+  /** The elements of the opened key, and what they show. */
+  #view = null;
+  #stop = null;
 
-  constructor(writable, onWritten) {
+  constructor(writable, onOpen, onWritten) {
     this.#writable = writable;
+    this.#onOpen = onOpen;
     this.#onWritten = onWritten;
-    this.element = el("section", { class: "key", tabindex: -1, "aria-label": "Key", hidden: true });
   }
 
-  /** Shows a key, at a past revision if one is given. */
-  async open(key, revision = null, focus = true) {
-    const generation = ++this.#generation;
-    this.#key = key;
-    this.#editing = false;
-    const encoded = encode(key);
-    let parts;
-    try {
-      const range = { key: encoded, serializable: true, ...(revision && { revision: String(revision) }) };
-      const [found, history] = await Promise.all([post("/v3/kv/range", range), post("/ui/api/changes", { key: encoded })]);
-      parts = this.#parts(found.kvs?.[0], revision, history);
-    } catch (error) {
-      parts = [el("p", { role: "alert", class: "error" }, error.message)];
-    }
-    if (generation !== this.#generation) return;
+  /** Shows a key, at a past revision if one is given. An unsaved edit of another key is kept. */
+  open(key, revision = null) {
+    Object.assign(this, { key, revision });
+    const attempted = () => {
+      if (this.#stop) this.start();
+      this.#onWritten();
+    };
+    const editor = this.#writable && !revision ? new Editor(key, this.#drafts, attempted) : null;
+    this.#view = { old: el("p", { class: "past old", role: "status", hidden: true }), value: el("div"), editor, history: el("div") };
     this.element.hidden = false;
-    this.element.replaceChildren(el("h2", { class: "name" }, visible(key)), ...parts.flat(Infinity).filter(Boolean));
-    if (focus) this.element.focus();
+    this.element.replaceChildren(el("p", { class: "note" }, "Loading…"));
+    this.element.focus();
+    this.#onOpen();
+    this.start();
   }
 
-  /** Reloads the view if its key is among the changed `keys`, which are in base64. */
-  changed(keys) {
-    if (this.#key && !this.#editing && keys.includes(encode(this.#key))) this.open(this.#key, null, false);
+  /** Shows the form for a new key's value. */
+  create(key) {
+    if (!this.#drafts.has(encode(key))) this.#drafts.set(encode(key), draft());
+    this.open(key);
   }
 
-  #parts(kv, revision, history) {
-    const then = revision && el("p", { class: "past" }, `As it was at revision ${count(revision)}. `,
-      el("button", { type: "button", on: { click: () => this.open(this.#key) } }, "Show the latest"));
-    if (!kv) return [then, el("p", {}, revision ? "The key did not exist then." : "There is no such key."), this.#history(history)];
+  stop() {
+    this.#stop?.abort();
+    this.#stop = null;
+  }
+
+  async start() {
+    this.stop();
+    if (!this.key) return;
+    const { signal } = (this.#stop = new AbortController());
+    const [key, view] = [encode(this.key), this.#view];
+    while (!signal.aborted) {
+      const earliest = pause(RELOAD);
+      try {
+        const revision = await this.#load(key, view, signal);
+        for await (const { events } of watch({ key }, revision, signal)) {
+          if (events) break;
+          view.old.hidden = true;
+        }
+        await earliest;
+      } catch (error) {
+        if (signal.aborted) return;
+        this.#frame(view);
+        view.old.hidden = false;
+        view.old.textContent = view.value.firstChild ? `This view may be outdated: ${error.message}` : error.message;
+        if (error.denied) return;
+        await pause(RETRY);
+      }
+    }
+  }
+
+  /** Redraws the parts that have changed, and returns the revision at which the view is current. */
+  async #load(key, view, signal) {
+    const read = (more) => post("/v3/kv/range", { key, serializable: true, ...more });
+    const revision = this.revision;
+    const latest = await read({ keys_only: Boolean(revision) });
+    const history = await post("/ui/api/changes", { key });
+    // A past revision never changes, so its value stays also after its compaction.
+    const found = !revision ? latest : !view.value.firstChild && (await read({ revision: String(revision) }).catch(unlessCompacted));
+    signal.throwIfAborted();
+    this.#frame(view);
+    const kv = found.kvs?.[0];
+    if (found && (!view.value.firstChild || view.modified !== kv?.mod_revision)) {
+      view.modified = kv?.mod_revision;
+      view.value.replaceChildren(this.#value(kv, found.isCompacted));
+      view.editor?.show(kv);
+    }
+    const extent = `${history.changes[0]?.revision} ${history.compacted}`;
+    if (view.extent !== extent) view.history.replaceChildren(this.#history(key, history));
+    view.extent = extent;
+    return Number(latest.header.revision);
+  }
+
+  #frame(view) {
+    if (view.old.parentNode) return;
+    const others = [...this.#drafts.keys()].filter((key) => key !== encode(this.key) || !view.editor).map(decode);
+    const unsaved = others.length > 0 && el("p", { class: "note unsaved" }, "Unsaved edits: ", others.map((key) => [button(visible(key), () => this.open(key), "link"), " "]));
+    const parts = [el("h2", { class: "name" }, visible(this.key)), unsaved, view.old, view.value, view.editor?.element, view.history];
+    this.element.replaceChildren(...parts.filter(Boolean));
+  }
+
+  #value(kv, isCompacted) {
+    const then = this.revision && el("p", { class: "past" }, `As it was at revision ${count(this.revision)}. `, button("Show the latest", () => this.open(this.key)));
+    const absence = isCompacted ? "That revision was compacted." : then ? "The key did not exist then." : "There is no such key.";
+    if (!kv) return el("div", {}, then, el("p", {}, absence));
     const value = decode(kv.value);
     const fact = (label, value) => [el("dt", {}, label), el("dd", {}, value)];
-    return [
-      then,
+    return el("div", {}, then,
       el("dl", { class: "facts" },
         fact("Changed at revision", number(kv.mod_revision)),
         fact("Created at revision", number(kv.create_revision)),
         fact("Version", number(kv.version)),
         fact("Size", size(value.length)),
         kv.lease && kv.lease !== "0" && fact("Lease", BigInt.asUintN(64, BigInt(kv.lease)).toString(16))),
-      valueView(value),
-      this.#writable && !revision && this.#controls(kv, value),
-      this.#history(history),
-    ];
+      valueView(value));
   }
 
-  #history({ changes, next, compacted }) {
+  #history(key, { changes, next, compacted }) {
     const rows = el("div");
-    const show = (page) => page.map((change) => [
-      el("button", { type: "button", class: "link", on: { click: () => this.open(this.#key, change.revision) } }, count(change.revision)),
+    const show = (change) => [
+      button(count(change.revision), () => this.open(decode(key), change.revision), "link"),
       change.deleted ? "deleted" : change.version === 1 ? "created" : `version ${count(change.version)}`,
       change.deleted ? "–" : size(change.bytes),
-    ]);
-    const all = [...changes];
-    const draw = (next) => rows.replaceChildren(
-      table("History", ["Revision", "Change", "Size"], show(all)),
+    ];
+    const draw = (all, next) => rows.replaceChildren(
+      table("History", ["Revision", "Change", "Size"], all.map(show)),
       next
-        ? el("button", { type: "button", on: { click: () => more(next) } }, "Show older changes")
+        ? button("Show older changes", () => more(all, next))
         : el("p", { class: "note" }, compacted > 0 ? `Changes before revision ${count(compacted)} were compacted.` : "There are no older changes."));
-    const more = async (from) => {
+    const more = async (all, from) => {
       try {
-        const older = await post("/ui/api/changes", { key: encode(this.#key), from });
-        all.push(...older.changes);
-        draw(older.next);
+        const older = await post("/ui/api/changes", { key, from });
+        draw([...all, ...older.changes], older.next);
         rows.querySelector(":scope > button")?.focus();
       } catch (error) {
-        rows.append(el("p", { role: "alert", class: "error" }, error.message));
+        rows.append(alert(error.message));
       }
     };
-    draw(next);
+    draw(changes, next);
     return rows;
   }
+}
 
-  #controls(kv, value) {
-    const box = el("div", { class: "controls" });
-    const message = el("p", { role: "alert", class: "error" });
-    const button = (label, click, kind = "") => el("button", { type: "button", class: kind, on: { click } }, label);
-    const written = text(value);
-    // A <textarea> would normalize carriage returns.
-    const editable = written !== null && !written.includes("\r") && value.length <= SHOWN_MAX;
-    const write = (operation) => this.#write(kv.key, "MOD", kv.mod_revision, operation, message);
-    const idle = () => {
-      this.#editing = false;
-      box.replaceChildren(...[editable && button("Edit", edit), button("Delete", confirmDelete)].filter(Boolean), message);
-    };
-    const edit = () => {
-      this.#editing = true;
-      const field = el("textarea", { rows: 10, spellcheck: "false", "aria-label": "New value" });
-      field.value = written;
-      const save = () => write({ request_put: { key: kv.key, value: encode(new TextEncoder().encode(field.value)), ignore_lease: true } });
-      box.replaceChildren(field, button("Save", save, "primary"), button("Cancel", idle), message);
-      field.focus();
-    };
-    const confirmDelete = () => {
-      this.#editing = true;
-      const keep = button("Keep it", idle);
-      box.replaceChildren(el("p", {}, "Delete this key?"), button("Delete it", () => write({ request_delete_range: { key: kv.key } }), "danger"), keep, message);
-      keep.focus();
-    };
-    idle();
-    return box;
-  }
-
-  /** Performs one operation, if the key still has the given revision. */
-  async #write(key, target, revision, operation, message) {
-    const field = target === "MOD" ? "mod_revision" : "create_revision";
-    try {
-      const compare = [{ key, target, result: "EQUAL", [field]: revision }];
-      const { succeeded } = await post("/v3/kv/txn", { compare, success: [operation] });
-      if (!succeeded) {
-        message.textContent = target === "MOD" ? "Not applied: the key has changed since it was shown." : "Not applied: the key already exists.";
-        return;
-      }
-    } catch (error) {
-      message.textContent = error.message;
-      return;
-    }
-    await this.open(decode(key));
-    this.#onWritten();
-  }
-
-  /** Shows the form for a new key's value. */
-  create(key) {
-    this.#generation++;
-    this.#key = key;
-    this.#editing = true;
-    const message = el("p", { role: "alert", class: "error" });
-    const field = el("textarea", { rows: 10, spellcheck: "false", "aria-label": `Value of ${plain(key)}` });
-    const encoded = encode(key);
-    const save = () => this.#write(encoded, "CREATE", "0", { request_put: { key: encoded, value: encode(new TextEncoder().encode(field.value)) } }, message);
-    this.element.hidden = false;
-    this.element.replaceChildren(el("h2", { class: "name" }, visible(key)), el("p", {}, "A new key"), field,
-      el("button", { type: "button", class: "primary", on: { click: save } }, "Create"), message);
-    field.focus();
-  }
+function unlessCompacted(error) {
+  if (!error.message.includes("has been compacted")) throw error;
+  return { isCompacted: true };
 }
 
 /** Shows a value with a choice of formats. */
@@ -163,10 +166,10 @@ function valueView(bytes) {
   const rest = el("button", { type: "button", hidden: true }, "Show all");
   const show = (form) => {
     const whole = forms[form]();
-    shown.textContent = whole.slice(0, SHOWN_MAX);
+    shown.replaceChildren(lines(whole.slice(0, SHOWN_MAX)));
     rest.hidden = whole.length <= SHOWN_MAX;
     rest.onclick = () => {
-      shown.textContent = whole;
+      shown.replaceChildren(lines(whole));
       rest.hidden = true;
     };
   };

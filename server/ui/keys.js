@@ -1,38 +1,44 @@
-// The key browser: a tree whose levels load when they are expanded. The member computes the count and size of each
-// branch, and returns at most 200 entries per request, however many keys exist.
+// The key browser: the tree of a prefix, the opened key and the live changes. The tree is marked as old once a key may have
+// changed. The browser tab remembers the view, so that it survives a reload.
 
 import { post, user } from "./api.js";
-import { count, el, plural, size } from "./dom.js";
+import { alert, button, el } from "./dom.js";
 import { KeyView } from "./key.js";
-import { Live, rangeEnd } from "./live.js";
-import { decode, encode, parse, plain, visible } from "./value.js";
+import { Live } from "./live.js";
+import { Tree, rangeOf } from "./tree.js";
+import { decode, encode, parse, plain, rangeEnd, visible } from "./value.js";
+
+const VIEW = "cairn-view";
 
 export class KeysPage {
   #prefix = el("input", { id: "prefix", autocomplete: "off", autocapitalize: "off", spellcheck: "false", "aria-describedby": "prefix-help" });
   #delimiter = el("input", { id: "delimiter", value: "/", size: 3, autocomplete: "off" });
   #tree = el("div", { class: "tree", "aria-busy": "false" });
-  #onLoginRequired;
+  #old = el("p", { class: "past old", role: "status", hidden: true }, "This list may be outdated.");
   #key;
   #live;
-  #opened = null;
+  #scope = null;
+  #pages = {};
+  /** The revision that the tree shows. */
+  #revision = null;
+  #isFollowed = false;
+  #isShown = false;
   #generation = 0;
 
-  constructor(root, writable, onLoginRequired) {
-    this.#onLoginRequired = onLoginRequired;
-    this.#key = new KeyView(writable, () => this.#load());
-    this.#live = new Live((keys) => this.#key.changed(keys), (key) => this.#key.open(key));
+  constructor(root, writable) {
+    this.#key = new KeyView(writable, () => this.#update(), () => this.#load());
+    this.#live = new Live(() => this.#markAge(), (key) => this.#key.open(key));
     const submit = (event) => {
       event.preventDefault();
-      this.open(parse(this.#prefix.value));
+      this.#openPrefix(parse(this.#prefix.value));
     };
-    const create = () => this.#prefix.value && this.#key.create(parse(this.#prefix.value));
     root.append(
       el("h1", {}, "Keys"),
       el("form", { class: "where", on: { submit } },
         el("label", { for: "prefix" }, "Prefix"), this.#prefix,
         el("label", { for: "delimiter" }, "Delimiter"), this.#delimiter,
         el("button", { type: "submit", class: "primary" }, "Open"),
-        writable && el("button", { type: "button", on: { click: create } }, "New key"),
+        writable && button("New key", () => this.#prefix.value && this.#key.create(parse(this.#prefix.value))),
         el("p", { id: "prefix-help", class: "note" }, "Write other bytes as \\x00, and a backslash as \\\\."),
         el("p", { class: "note" }, "These sizes leave out old revisions. ", el("a", { href: "#top" }, "Top"), " shows the space with the history.")),
       el("div", { class: "browser" },
@@ -41,122 +47,103 @@ export class KeysPage {
   }
 
   start() {
-    if (this.#opened === null) this.open(new Uint8Array());
-    else this.#live.start();
+    this.#isShown = true;
+    if (this.#scope) {
+      this.#key.start();
+      return this.#live.start();
+    }
+    const { scope, pages, key, revision } = JSON.parse(sessionStorage.getItem(VIEW) ?? "{}");
+    if (scope) this.#open(scope, pages);
+    else this.#openPrefix(new Uint8Array());
+    if (key) this.#key.open(decode(key), revision);
   }
 
   stop() {
+    this.#isShown = false;
+    this.#key.stop();
     this.#live.stop();
   }
 
-  open(prefix) {
-    this.#opened = prefix;
-    this.#prefix.value = plain(prefix);
-    this.#live.follow(prefix);
-    return this.#load();
+  #openPrefix(prefix) {
+    this.#open({ prefix: encode(prefix), delimiter: encode(parse(this.#delimiter.value)) });
+  }
+
+  #open(scope, pages = {}) {
+    [this.#scope, this.#pages, this.#isFollowed] = [scope, pages, false];
+    this.#prefix.value = plain(decode(scope.prefix));
+    if ("delimiter" in scope) this.#delimiter.value = plain(decode(scope.delimiter));
+    this.#live.stop();
+    this.#load();
   }
 
   async #load() {
     const generation = ++this.#generation;
     this.#tree.setAttribute("aria-busy", "true");
-    const list = el("ul");
-    const head = el("p", { class: "note", role: "status" });
-    let parts = [head, list];
-    try {
-      const { groups, next } = await this.#fill(list, this.#opened);
-      const sum = (field) => groups.reduce((total, group) => total + group[field], 0);
-      const all = !next && groups.every((group) => group.complete);
-      head.textContent = groups.length
-        ? `${all ? "" : "More than "}${plural(sum("keys"), "key")}, ${size(sum("bytes"))}`
-        : "There are no keys with this prefix.";
-    } catch (error) {
-      if (error.login) return this.#onLoginRequired(error);
-      parts = [el("p", { role: "alert", class: "error" }, error.message), error.denied && (await this.#readable())];
-    }
+    const tree = new Tree(this.#scope, this.#pages, () => this.#update(), (key) => this.#key.open(key));
+    const { parts = [], revision = null, error } = await tree.load().catch((error) => ({ error }));
+    const readable = error?.denied ? await readableRanges() : null;
     if (generation !== this.#generation) return;
-    const reload = parts[0] === head && el("button", { type: "button", class: "reload", on: { click: () => this.#load() } }, "Refresh");
-    this.#tree.replaceChildren(...[...parts, reload].filter(Boolean));
+    // A user who may not read all keys begins with those that the roles allow.
+    const isStart = this.#scope.prefix === "" && readable?.length > 0;
+    const only = isStart && readable.length === 1 && readable[0].key && readable[0];
+    if (only?.range_end) return this.#openRange(only);
+    if (error && !isStart) parts.push(alert(error.message));
+    if (readable) parts.push(this.#ranges(readable));
+    this.#tree.replaceChildren(this.#old, ...parts, button("Refresh", () => this.#load(), "reload"));
     this.#tree.setAttribute("aria-busy", "false");
+    this.#revision = revision;
+    if (!this.#isFollowed) {
+      this.#isFollowed = !error;
+      this.#live.follow(rangeOf(this.#scope), revision);
+      if (this.#isShown) this.#live.start();
+    }
+    if (only && !this.#key.key) this.#openRange(only);
+    this.#markAge();
+    this.#update();
   }
 
-  /** Appends one page of a level, followed by a button for the next page if there is one. */
-  async #fill(list, prefix, from = "") {
-    const delimiter = encode(parse(this.#delimiter.value));
-    const page = await post("/ui/api/groups", { prefix: encode(prefix), delimiter, from });
-    const rows = page.groups.map((group) => this.#row(prefix, group));
-    list.append(...rows);
-    if (page.next) {
-      const more = el("li", {}, el("button", { type: "button", on: { click: () => this.#more(more, list, prefix, page.next) } }, "Show more"));
-      list.append(more);
-    }
-    // Expand a level's only branch automatically.
-    if (!from && rows.length === 1 && !page.next && page.groups[0].modified === null) rows[0].firstChild.click();
-    return { ...page, rows };
+  #markAge() {
+    this.#old.hidden = this.#revision === null || !this.#live.mayHaveChanged(this.#revision);
   }
 
-  async #more(button, list, prefix, from) {
-    try {
-      const { rows } = await this.#fill(list, prefix, from);
-      button.remove();
-      rows[0]?.firstChild.focus();
-    } catch (error) {
-      button.append(el("p", { role: "alert", class: "error" }, error.message));
-    }
+  /** Marks the opened key in the tree, and remembers the view. */
+  #update() {
+    if (!this.#isShown) return;
+    const key = this.#key.key && encode(this.#key.key);
+    for (const row of this.#tree.querySelectorAll(".leaf")) row.ariaCurrent = row.dataset.key === key ? "true" : null;
+    sessionStorage.setItem(VIEW, JSON.stringify({ scope: this.#scope, pages: this.#pages, key, revision: this.#key.revision }));
   }
 
-  #row(prefix, group) {
-    const name = decode(group.name);
-    const label = el("span", { class: "name" }, visible(name.subarray(prefix.length)));
-    const bytes = el("span", { class: "size" }, (group.complete ? "" : "> ") + size(group.bytes));
-    if (group.modified !== null) {
-      const open = (event) => {
-        this.#tree.querySelector("[aria-current]")?.removeAttribute("aria-current");
-        event.currentTarget.setAttribute("aria-current", "true");
-        this.#key.open(name);
-      };
-      return el("li", {}, el("button", { type: "button", class: "row leaf", on: { click: open } }, label, bytes));
-    }
-    const keys = el("span", { class: "count" }, (group.complete ? "" : "> ") + plural(group.keys, "key"));
-    const toggle = async ({ currentTarget: button }) => {
-      const below = button.nextElementSibling;
-      if (below) {
-        below.hidden = !below.hidden;
-        button.setAttribute("aria-expanded", String(!below.hidden));
-        return;
-      }
-      const list = el("ul");
-      button.after(list);
-      button.setAttribute("aria-expanded", "true");
-      try {
-        await this.#fill(list, name);
-      } catch (error) {
-        list.append(el("li", { role: "alert", class: "error" }, error.message));
-      }
+  #ranges(readable) {
+    if (!readable.length) return el("p", {}, `The roles of ${user()} grant no read access.`);
+    const label = (range) => {
+      const [key, end] = [visible(decode(range.key)), decode(range.range_end)];
+      return !end.length ? key : isPrefix(range) ? [key, "…"] : end.join() === "0" ? [key, " and all later keys"] : [key, " to ", visible(end)];
     };
-    return el("li", {}, el("button", { type: "button", class: "row branch", "aria-expanded": "false", on: { click: toggle } }, label, keys, bytes));
+    return el("div", {}, el("p", {}, `${user()} may read:`),
+      el("ul", { class: "links" }, readable.map((range) => el("li", {}, button(label(range), () => this.#openRange(range), "link")))));
   }
 
-  /** Lists the ranges that the user may read. */
-  async #readable() {
-    const name = user();
-    if (!name) return null;
-    try {
-      const { roles = [] } = await post("/v3/auth/user/get", { name });
-      const responses = await Promise.all(roles.map((role) => post("/v3/auth/role/get", { role })));
-      const readable = responses.flatMap(({ perm = [] }) => perm).filter(({ permType = "READ" }) => permType !== "WRITE");
-      if (!readable.length) return el("p", {}, `The roles of ${name} grant no read access.`);
-      return el("div", {}, el("p", {}, `${name} may read:`), el("ul", { class: "links" }, readable.map((range) => this.#range(range))));
-    } catch {
-      // The caller already shows the original error.
-      return null;
-    }
+  #openRange(range) {
+    if (!range.range_end) this.#key.open(decode(range.key));
+    else if (isPrefix(range)) this.#openPrefix(decode(range.key));
+    else this.#open(range);
   }
+}
 
-  #range(range) {
-    const [key, end] = [decode(range.key), decode(range.range_end)];
-    const whole = encode(rangeEnd(key)) === encode(end);
-    if (end.length && !whole) return el("li", {}, visible(key), " to ", visible(end));
-    const open = () => (whole ? this.open(key) : this.#key.open(key));
-    return el("li", {}, el("button", { type: "button", class: "link", on: { click: open } }, visible(key), whole && "…"));
+const isPrefix = ({ key, range_end }) => encode(rangeEnd(decode(key))) === range_end;
+
+/** The distinct ranges that the user may read; null if they are unknown. */
+async function readableRanges() {
+  const name = user();
+  if (!name) return null;
+  try {
+    const { roles = [] } = await post("/v3/auth/user/get", { name });
+    const responses = await Promise.all(roles.map((role) => post("/v3/auth/role/get", { role })));
+    const readable = responses.flatMap(({ perm = [] }) => perm).filter(({ permType = "READ" }) => permType !== "WRITE");
+    return [...new Map(readable.map(({ key, range_end }) => [`${key} ${range_end}`, { key, range_end }])).values()];
+  } catch {
+    // The caller shows the original error.
+    return null;
   }
 }

@@ -1,33 +1,25 @@
-// The live list of changes: a watch on the opened prefix, which ends when the page is hidden. It pauses if changes
-// arrive too fast to read, so that the page never puts significant load on the member.
+// The live list of changes: a watch on the opened keys, which ends when the page is hidden, and resumes where it ended. It
+// pauses if changes arrive too fast to read, so that the page never puts significant load on the member.
 
-import { stream } from "./api.js";
-import { count, el, size } from "./dom.js";
-import { decode, encode, visible } from "./value.js";
+import { RETRY, pause, watch } from "./api.js";
+import { button, count, el, size } from "./dom.js";
+import { decode, visible } from "./value.js";
 
 const SHOWN_MAX = 50;
 /** The watch pauses above this many changes per second. */
 const CHANGES_MAX = 200;
-/** The delay in milliseconds before a broken stream is reopened. */
-const RETRY = 3000;
-
-/** The `range_end` that covers all keys with a prefix. */
-export function rangeEnd(prefix) {
-  const end = [...prefix];
-  while (end.length) {
-    const last = end.pop();
-    if (last < 255) return Uint8Array.from([...end, last + 1]);
-  }
-  return Uint8Array.from([0]);
-}
 
 const clock = () => new Date().toLocaleTimeString();
 
 export class Live {
   #list = el("ol", { class: "changes", "aria-label": "Latest changes, newest first" });
   #note = el("p", { class: "note", role: "status" });
-  #resume = el("button", { type: "button", hidden: true, on: { click: () => this.start() } }, "Resume");
-  #prefix = null;
+  #resume = button("Resume", () => this.start());
+  #range = null;
+  /** The revision up to which the list is complete; null makes the watch begin at the present. */
+  #revision = null;
+  /** The latest revision at which a key may have changed; infinite while the watch is interrupted. */
+  #changed = 0;
   #stop = null;
   #onChange;
   #onOpen;
@@ -35,58 +27,64 @@ export class Live {
   constructor(onChange, onOpen) {
     this.#onChange = onChange;
     this.#onOpen = onOpen;
+    this.#resume.hidden = true;
     this.element = el("section", { class: "live" }, el("h2", {}, "Live changes"), this.#note, this.#resume, this.#list);
   }
 
-  follow(prefix) {
-    this.#prefix = prefix;
+  /** Lists the changes of `range` after `revision`. */
+  follow(range, revision) {
+    [this.#range, this.#revision] = [range, revision];
     this.#list.replaceChildren();
-    this.start();
+    this.#setChanged(0);
+  }
+
+  /** Returns whether a key may have changed after `revision`. */
+  mayHaveChanged(revision) {
+    return this.#changed > revision;
   }
 
   stop() {
     this.#stop?.abort();
-    this.#stop = null;
   }
 
   async start() {
     this.stop();
-    if (this.#prefix === null) return;
-    const stop = (this.#stop = new AbortController());
+    if (!this.#range) return;
+    const { signal } = (this.#stop = new AbortController());
     this.#resume.hidden = true;
-    this.#setNote("Connecting …");
-    try {
-      const key = this.#prefix.length ? this.#prefix : Uint8Array.from([0]);
-      const watch = { create_request: { key: encode(key), range_end: encode(rangeEnd(this.#prefix)) } };
-      await this.#read(stream("/v3/watch", watch, stop.signal), stop);
-    } catch (error) {
-      if (stop.signal.aborted) return;
-      if (error.login || error.denied) return this.#setNote(error.message);
+    this.#note.textContent = "Connecting …";
+    while (!signal.aborted) {
+      try {
+        await this.#read(signal);
+        // The changes in between are compacted, or too many.
+        this.#revision = null;
+      } catch (error) {
+        if (signal.aborted) return;
+        this.#setChanged(Infinity);
+        this.#note.textContent = error.denied ? error.message : `${error.message} – Reconnecting …`;
+        if (error.denied) return;
+        await pause(RETRY);
+      }
     }
-    if (stop.signal.aborted) return;
-    this.#setNote("Connection lost. Reconnecting …");
-    setTimeout(() => stop === this.#stop && this.start(), RETRY);
   }
 
-  async #read(responses, stop) {
+  async #read(signal) {
     let [second, seen] = [0, 0];
-    for await (const { result, error } of responses) {
-      if (stop.signal.aborted) return;
-      if (error) throw new Error(error.message);
-      if (result.canceled) {
-        stop.abort();
-        // Strip the prefix of grpc-go's error format.
-        const reason = result.cancel_reason?.replace(/^rpc error: code = \w+ desc = /, "");
-        return this.#setNote(reason || "The member cancelled the watch.");
+    for await (const { created, header, events = [] } of watch(this.#range, this.#revision, signal)) {
+      signal.throwIfAborted();
+      if (created) {
+        this.#note.textContent = `Watching since ${clock()}.`;
+        const isResumed = this.#revision !== null;
+        this.#revision ??= Number(header.revision);
+        if (!isResumed || this.#changed === Infinity) this.#setChanged(this.#revision);
       }
-      if (result.created) this.#setNote(`Watching since ${clock()}.`);
-      const events = result.events ?? [];
       const now = Math.floor(Date.now() / 1000);
       [second, seen] = [now, (now === second ? seen : 0) + events.length];
       if (seen > CHANGES_MAX) {
-        stop.abort();
+        this.stop();
         this.#resume.hidden = false;
-        return this.#setNote(`Paused: more than ${count(CHANGES_MAX)} changes per second.`);
+        this.#note.textContent = `Paused: more than ${count(CHANGES_MAX)} changes per second.`;
+        return this.#setChanged(Infinity);
       }
       if (events.length) this.#show(events);
     }
@@ -99,15 +97,17 @@ export class Live {
       const what = type === "DELETE" ? "deleted" : kv.version === "1" ? "created" : "changed";
       return el("li", {},
         el("time", {}, time), " ", el("span", { class: `kind ${what}` }, what), " ",
-        el("button", { type: "button", class: "link", on: { click: () => this.#onOpen(key) } }, visible(key)),
+        button(visible(key), () => this.#onOpen(key), "link"),
         what !== "deleted" && el("span", { class: "note" }, ` ${size(decode(kv.value).length)}`));
     });
     this.#list.prepend(...rows.reverse());
     while (this.#list.childElementCount > SHOWN_MAX) this.#list.lastChild.remove();
-    this.#onChange(events.map(({ kv }) => kv.key));
+    this.#revision = Number(events.at(-1).kv.mod_revision);
+    this.#setChanged(this.#revision);
   }
 
-  #setNote(text) {
-    this.#note.textContent = text;
+  #setChanged(revision) {
+    this.#changed = revision;
+    this.#onChange();
   }
 }

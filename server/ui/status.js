@@ -23,15 +23,13 @@ const STAGES = {
 
 export class StatusPage {
   #root;
-  #onLoginRequired;
   #timer = null;
   #rates = new Rates();
   /** The latest response. */
   cluster = null;
 
-  constructor(root, onLoginRequired) {
+  constructor(root) {
     this.#root = root;
-    this.#onLoginRequired = onLoginRequired;
   }
 
   start() {
@@ -46,7 +44,6 @@ export class StatusPage {
         this.#draw(cluster ? render(cluster, this.#rates) : renderShadow(shadow));
       } catch (error) {
         if (timer !== this.#timer) return;
-        if (error.login) return this.#onLoginRequired(error);
         this.#draw(renderError(error, this.cluster));
       }
       this.#timer = setTimeout(poll, INTERVAL);
@@ -116,20 +113,26 @@ function findings({ findings, unchecked }) {
     unchecked.length > 0 && el("details", { class: "notice" }, el("summary", {}, "Not checked"), unchecked.map((text) => el("p", {}, text))));
 }
 
+/** The modes in which a member still follows the leader. In any other, its counters may stand still. */
+const FOLLOWING = ["learner", "shadow", "transition", "migration_target", "disk_on_reserve"];
+
+const isCurrent = (report) => report.leader !== "0" && report.modes.every((mode) => FOLLOWING.includes(mode));
+
 function figures(cluster, rates) {
   const report = own(cluster)?.report;
   if (!report) return null;
   const figure = (label, value, ...more) => el("div", { class: "figure" }, el("dt", {}, label), el("dd", {}, el("span", { class: "value" }, value), ...more));
   const limit = report.quota > 0 ? report.quota : null;
   const reusable = report.dbSize - report.dbSizeInUse;
-  return el("dl", { class: "figures" },
+  const old = el("p", { class: "past old", hidden: isCurrent(report) }, "These figures are from this member's own data, which may be outdated.");
+  return [old, el("dl", { class: "figures" },
     figure("Writes per second", rate(rates.writes(cluster)), line(rates.points, "writes")),
     figure("Reads per second", rate(rates.total("reads")), line(rates.points, "reads")),
     figure("Database", size(report.dbSize),
       limit && el("meter", { min: 0, max: limit, high: 0.8 * limit, optimum: 0, value: report.dbSize, "aria-label": "Share of the quota" }),
       el("span", { class: "note" }, limit ? `of ${size(limit)}` : "no quota", reusable > 0.1 * report.dbSize && `, ${size(reusable)} reusable`)),
     figure("Keys", count(report.keys), el("span", { class: "note" }, `revision ${count(report.revision)}, `, report.compacted > 0 ? `compacted at ${count(report.compacted)}` : "never compacted")),
-    figure("Leases", count(report.leases), el("span", { class: "note" }, plural(report.watchers, "watcher"))));
+    figure("Leases", count(report.leases), el("span", { class: "note" }, plural(report.watchers, "watcher"))))];
 }
 
 /** A chart of the last few minutes. Screen readers skip it, because the figure next to it has the current value. */
@@ -143,13 +146,14 @@ function line(points, field) {
 
 const ROLES = { leader: "Leader", follower: "Follower", learner: "Learner", candidate: "Candidate" };
 
-/** The release and the commit of a member. Releases before 0.2.0 report no commit. */
-const version = (report) => [report.version, report.commit && [" ", el("span", { class: "note" }, `(${report.commit})`)]];
+/** The release and the commit of a member. */
+const version = (report) => [report.version, " ", el("span", { class: "note" }, `(${report.commit})`)];
 
-/** A member needs a few writes within the last minute to measure its syncs. */
-function syncTime(recent) {
-  if (!recent) return "–";
-  return recent.sync === null ? "idle" : duration(recent.sync);
+/** A member needs a few writes within the last minute to measure its syncs. A sync that hangs is not among them. */
+function syncTime(report) {
+  if (report?.modes.includes("log_hangs")) return "hangs";
+  if (!report?.recent) return "–";
+  return report.recent.sync === null ? "idle" : duration(report.recent.sync);
 }
 
 function members(cluster, rates) {
@@ -166,7 +170,7 @@ function members(cluster, rates) {
     const severity = finding?.severity ?? (report?.leader === "0" ? "critical" : null);
     const state = !member.up
       ? el("span", { class: "state down" }, "Unreachable")
-      : el("span", { class: `state ${severity ? `sick-${severity}` : "up"}`, title: finding?.title }, ROLES[report?.role] ?? "Reachable");
+      : el("span", { class: `state ${severity ? `sick-${severity}` : "up"}`, title: finding?.title }, report?.modes.includes("log_lost") ? "Not voting" : ROLES[report?.role] ?? "Reachable");
     // The other modes of a member without a database only follow from that loss.
     const all = report?.modes?.includes("database_lost") ? ["database_lost"] : report?.modes ?? [];
     const modes = all.filter((mode) => mode !== "learner").join(", ").replaceAll("_", " ");
@@ -175,12 +179,12 @@ function members(cluster, rates) {
     return [
       [label, here && el("span", { class: "note" }, " (this member)")],
       [state, modes && el("span", { class: "note" }, ` (${modes})`)],
-      behind === null ? "–" : behind <= noise ? "none" : plural(behind, "entry", "entries"),
-      syncTime(report?.recent),
+      behind === null ? "–" : behind > noise ? plural(behind, "entry", "entries") : isCurrent(report) ? "none" : "unknown",
+      syncTime(report),
       report ? rate(reads) : "–",
       report ? size(report.dbSize) : "–",
       report?.volume ? size(report.volume.free) : "–",
-      report ? version(report) : member.up ? "older release" : "–",
+      report ? version(report) : "–",
     ];
   });
   return table("Members", ["Member", "State", "Replication lag", "Sync time", "Reads per second", "Database", "Free disk", "Version"], rows);

@@ -16,7 +16,6 @@ const WINDOWS = { 60: "1 minute", 300: "5 minutes", 900: "15 minutes", 3600: "1 
 const ORDERS = ["load", "requests", "writes", "failed", "received", "sent", "time", "events", "leases", "connections"];
 
 export class TopPage {
-  #onLoginRequired;
   #timer = null;
   #view = "prefixes";
   #plots = el("div", { class: "plots" });
@@ -29,8 +28,7 @@ export class TopPage {
   /** Cancels the running measurement of the space. */
   #measuring = null;
 
-  constructor(root, onLoginRequired) {
-    this.#onLoginRequired = onLoginRequired;
+  constructor(root) {
     this.#buttons = Object.entries(VIEWS).map(([view, text]) => el("button", { type: "button", value: view, on: { click: () => this.#select(view) } }, text));
     const change = () => this.start();
     const submit = (event) => {
@@ -108,7 +106,6 @@ export class TopPage {
   }
 
   #fail(error) {
-    if (error.login) return this.#onLoginRequired(error);
     const text = error.denied ? "Only users with the role root may see the load by key and by client." : error.message;
     this.#draw(el("p", { class: "error", role: "alert" }, text));
   }

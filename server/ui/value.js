@@ -9,6 +9,8 @@ const HIDDEN = /[\p{Cc}\p{Cf}\p{Cn}\p{Co}\p{Cs}\p{Zl}\p{Zp}]|(?! )\p{Zs}/u;
 const SHORT = { "\n": "\\n", "\r": "\\r", "\t": "\\t", "\\": "\\\\" };
 /** How much of a value is shown initially. */
 export const SHOWN_MAX = 65536;
+/** Deeper JSON is not indented further, because its text would grow with the square of the depth. */
+const INDENTS_MAX = 32;
 
 export function encode(bytes) {
   let text = "";
@@ -17,7 +19,8 @@ export function encode(bytes) {
 }
 
 export function decode(text = "") {
-  return Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
+  const characters = atob(text);
+  return new Uint8Array(characters.length).map((_, at) => characters.charCodeAt(at));
 }
 
 /** Decodes UTF-8; null if the bytes are not valid UTF-8. */
@@ -31,18 +34,20 @@ export function text(bytes) {
 
 const hex = (byte) => byte.toString(16).padStart(2, "0");
 
-/** Splits bytes into runs of plain text and runs of escapes. */
+/** Splits bytes into runs of plain text and runs of escapes. Spaces at either end are escaped too. */
 function pieces(bytes) {
   const whole = text(bytes);
   const characters = whole === null ? [...bytes].map((byte) => [byte, String.fromCharCode(byte)]) : [...whole].map((character) => [character.codePointAt(0), character]);
   const found = [];
-  for (const [code, character] of characters) {
+  const [first, last] = [characters.findIndex(([code]) => code !== 32), characters.findLastIndex(([code]) => code !== 32)];
+  for (const [at, [code, character]] of characters.entries()) {
     const ascii = code < 0x80;
     const escape = SHORT[character]
+      ?? (at < first || at > last ? "\\x20" : null)
       ?? (whole === null && !ascii ? `\\x${hex(code)}` : null)
       ?? (HIDDEN.test(character) ? (ascii ? `\\x${hex(code)}` : `\\u{${code.toString(16)}}`) : null);
-    const last = found[found.length - 1];
-    if (last && last.escape === (escape !== null)) last.text += escape ?? character;
+    const run = found.at(-1);
+    if (run?.escape === (escape !== null)) run.text += escape ?? character;
     else found.push({ escape: escape !== null, text: escape ?? character });
   }
   return found;
@@ -52,6 +57,16 @@ function pieces(bytes) {
 export function visible(bytes) {
   if (bytes.length === 0) return el("span", { class: "escape" }, "(empty)");
   return pieces(bytes).map((piece) => (piece.escape ? el("span", { class: "escape" }, piece.text) : piece.text));
+}
+
+/** The `range_end` that covers all keys with a prefix. */
+export function rangeEnd(prefix) {
+  const end = [...prefix];
+  while (end.length) {
+    const last = end.pop();
+    if (last < 255) return Uint8Array.from([...end, last + 1]);
+  }
+  return Uint8Array.from([0]);
 }
 
 /** Formats a key as a string, for labels and input fields. */
@@ -82,21 +97,17 @@ export function parse(written) {
 
 /** Indents JSON without parsing it, so that large numbers keep all their digits. */
 function pretty(json) {
-  let out = "";
-  let depth = 0;
-  const line = () => "\n" + "  ".repeat(depth);
-  for (const [token] of json.matchAll(/"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g)) {
-    if (token === "}" || token === "]") {
-      depth--;
-      // An empty object or array stays on one line.
-      out = /[{[]\s*$/.test(out) ? out.trimEnd() + token : out + line() + token;
-    } else {
-      out += token === ":" ? ": " : token;
-      if (token === "{" || token === "[") depth++;
-      if ("{[,".includes(token)) out += line();
-    }
+  const out = [];
+  let [depth, previous] = [0, ""];
+  for (const [token] of json.matchAll(/"[^"\\]*(?:\\.[^"\\]*)*"|[{}[\],:]|[^\s{}[\],:"]+/g)) {
+    const [opens, closes] = [previous === "{" || previous === "[", token === "}" || token === "]"];
+    depth += opens - closes;
+    // An empty object or array stays on one line.
+    if (opens !== closes || previous === ",") out.push("\n", "  ".repeat(Math.min(depth, INDENTS_MAX)));
+    out.push(token === ":" ? ": " : token);
+    previous = token;
   }
-  return out;
+  return out.join("");
 }
 
 function dump(bytes) {
@@ -110,13 +121,16 @@ function dump(bytes) {
   return lines.join("\n");
 }
 
-/** Escapes the hidden characters of multi-line text, except for newlines and tabs. */
-function lines(written) {
-  return written.replace(new RegExp(HIDDEN.source, "gu"), (character) => {
-    if (character === "\n" || character === "\t") return character;
+/** Formats multi-line text as DOM nodes. Hidden characters other than newlines and tabs become marked escapes. */
+export function lines(written) {
+  const escape = (character) => {
     const code = character.codePointAt(0);
     return code < 0x80 ? `\\x${hex(code)}` : `\\u{${code.toString(16)}}`;
-  });
+  };
+  const nodes = new DocumentFragment();
+  written.split(new RegExp(`((?:(?![\\n\\t])(?:${HIDDEN.source}))+)`, "u")).forEach((run, at) =>
+    nodes.append(at % 2 ? el("span", { class: "escape" }, Array.from(run, escape).join("")) : run));
+  return nodes;
 }
 
 /** The available formats of a value, by name, with the best fit first. */
@@ -130,10 +144,10 @@ export function views(bytes) {
     } catch {
       isJson = false;
     }
-    if (isJson) found.JSON = () => lines(pretty(written));
+    if (isJson) found.JSON = () => pretty(written);
     const controls = written.match(/[\x00-\x08\x0e-\x1f\x7f]/g)?.length ?? 0;
     if (controls * 10 > written.length) found.Bytes = () => dump(bytes);
-    found.Text = () => lines(written);
+    found.Text = () => written;
   }
   found.Bytes ??= () => dump(bytes);
   return found;

@@ -47,6 +47,12 @@ const SCENARIOS: &[Scenario] = &[
         run: ui::keys,
     },
     Scenario {
+        name: "ui-present",
+        about: "the key browser shows what is true now, or marks it as old",
+        short: false,
+        run: ui::present,
+    },
+    Scenario {
         name: "ui-users",
         about: "the status page with a login and different permissions",
         short: false,
@@ -61,7 +67,7 @@ const SCENARIOS: &[Scenario] = &[
     Scenario { name: "ui-cost", about: "the CPU time of an open status page", short: false, run: ui::cost },
     Scenario {
         name: "incidents",
-        about: "doctor, top and the status page name the causes of fifteen incidents",
+        about: "doctor, top and the status page name the causes of seventeen incidents",
         short: false,
         run: incidents::run,
     },

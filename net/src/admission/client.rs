@@ -27,6 +27,9 @@ use crate::handle::{MemberStatus, Start, Submission};
 use crate::meter::{self, Attribution, Metered};
 use crate::reply::Reply;
 
+/// How long a request for the status page waits for a node. The page gives the whole request five seconds.
+const LOGIN_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// A client's access to the member. Only [`Admission`] can create this handle.
 #[derive(Clone, Debug)]
 pub struct ClientHandle {
@@ -296,6 +299,21 @@ impl ClientHandle {
             return Err(Error::NotSupportedForLearner);
         }
         self.check_role(root).await.inspect_err(|error| self.record(method, None, Some(error)))
+    }
+
+    /// Like [`Self::require`] for any user, but also answers at a member that hangs or has stopped serving. That member
+    /// then decides by the users that it knows itself. For routes that only describe the member and its peers.
+    ///
+    /// # Errors
+    /// The caller must log in. The audit log records that under `method`.
+    pub async fn require_login(&self, method: &str) -> Result<(), Error> {
+        let lacks_login = || self.caller == Caller::Anonymous && self.admission.0.auth.is_enabled();
+        let refusal = match timeout(LOGIN_CHECK_TIMEOUT, self.check_role(false)).await {
+            Ok(Ok(())) => None,
+            Ok(Err(error)) if is_auth_error(&error) => Some(error),
+            Ok(Err(_)) | Err(_) => lacks_login().then_some(Error::UserEmpty),
+        };
+        refusal.inspect(|error| self.record(method, None, Some(error))).map_or(Ok(()), Err)
     }
 
     /// Asks the member that knows the current users. None of these requests has an effect.

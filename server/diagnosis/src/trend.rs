@@ -174,7 +174,8 @@ impl Trend {
             round_trips: last.round_trips.keys().filter_map(round_trip).collect(),
             entry_rate: rate(|sample| sample.committed),
             db_growth: growth(|sample| Some(sample.db_size_in_use)),
-            disk_growth: growth(|sample| sample.disk_used),
+            // A member that starts allocates its log and its reserve.
+            disk_growth: growth(|sample| sample.disk_used.filter(|_| sample.at >= MINUTE)),
             history_bytes: self.history_bytes,
             compaction_age: self.compacted_at.map(|at| last.at - at),
             surplus_leases: self.samples.iter().map(surplus_leases).max().unwrap_or(0),
@@ -255,6 +256,16 @@ mod tests {
         assert_eq!(advance(trend, 8, |sample| sample.db_size_in_use += 2000).db_growth, 0.0);
         assert_eq!(advance(trend, 12, |sample| sample.db_size_in_use += 2000).db_growth, 1000.0);
         assert_eq!(advance(trend, 6, |sample| sample.db_size_in_use += 1).db_growth, 0.0);
+    }
+
+    #[test]
+    fn the_disk_grows_only_after_the_first_minute() {
+        let trend = &mut Trend::default();
+        let fill = |sample: &mut Sample| sample.disk_used = Some(sample.disk_used.unwrap_or(0) + 2000);
+        for _ in 0..30 {
+            assert_eq!(advance(trend, 2, fill).disk_growth, 0.0);
+        }
+        assert_eq!(advance(trend, 24, fill).disk_growth, 1000.0);
     }
 
     #[test]

@@ -109,11 +109,11 @@ impl Driver {
         self.workers.reads.submit(Read { task, in_frames, source, requester }, None);
     }
 
-    pub(super) fn end_read(&mut self, EndedRead { id, ticket, stages, is_awaited }: EndedRead) {
+    pub(super) fn end_read(&mut self, EndedRead { id, ticket, times, stages, is_awaited }: EndedRead) {
         if self.large_reads.remove(&id).is_none() {
             self.cold_reads -= 1;
         }
-        self.timeline.count_read(stages);
+        self.timeline.count_read(times, stages);
         self.retire(ticket, stages, is_awaited);
     }
 

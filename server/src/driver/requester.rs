@@ -16,7 +16,7 @@ use cairn_net::stages::Stages;
 use cairn_usage::Ticket;
 
 use super::read_threads::Awaited;
-use super::timeline::BatchTimes;
+use super::timeline::{BatchTimes, RequestTimes};
 use super::{Event, Inbox, Waiter};
 
 /// The client of a read. It receives at most one result.
@@ -34,6 +34,7 @@ pub(super) enum Recipient {
 pub(crate) struct EndedRead {
     pub(super) id: u64,
     pub(super) ticket: Option<Ticket>,
+    pub(super) times: RequestTimes,
     pub(super) stages: Stages,
     pub(super) is_awaited: bool,
 }
@@ -64,7 +65,7 @@ impl Requester {
                     (None, _) => {}
                 }
                 let is_awaited = reply.send(Outcome { result, stages });
-                let ended = Event::ReadEnded(Box::new(EndedRead { id, ticket, stages, is_awaited }));
+                let ended = Event::ReadEnded(Box::new(EndedRead { id, ticket, times, stages, is_awaited }));
                 // A send error means that the node has stopped.
                 let _ = events.defer(ended).map(|ended| events.send_without_running(ended));
             }

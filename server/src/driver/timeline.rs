@@ -45,6 +45,8 @@ pub(super) struct RequestTimes {
     arrived: Time,
     accepted: Time,
     writes: bool,
+    /// A hash or a snapshot takes long by design, and members ask each other for hashes.
+    is_maintenance: bool,
     /// When the read was handed to the read pool.
     read_started: Option<Time>,
 }
@@ -52,7 +54,14 @@ pub(super) struct RequestTimes {
 impl RequestTimes {
     pub(super) fn new(started: Instant, arrived: Instant, batch: BatchTimes, request: &Request) -> Self {
         let arrived = Time(nanos(arrived.saturating_duration_since(started)));
-        Self { arrived, accepted: batch.started_at, writes: writes(request), read_started: None }
+        let is_maintenance = matches!(request, Request::Hash | Request::HashKv { .. } | Request::Snapshot);
+        Self {
+            arrived,
+            accepted: batch.started_at,
+            writes: writes(request),
+            is_maintenance,
+            read_started: None,
+        }
     }
 
     /// Records that the read was handed to the read pool.
@@ -118,7 +127,7 @@ impl Timeline {
         let RequestTimes { arrived, accepted, writes, .. } = times;
         if !writes {
             let stages = times.read_stages(batch);
-            self.count_read(stages);
+            self.count_read(times, stages);
             return stages;
         }
         let mut stages = Stages { queue: micros(accepted, arrived), ..Stages::default() };
@@ -143,7 +152,10 @@ impl Timeline {
         stages
     }
 
-    pub(super) fn count_read(&mut self, stages: Stages) {
+    pub(super) fn count_read(&mut self, times: RequestTimes, stages: Stages) {
+        if times.is_maintenance {
+            return;
+        }
         self.counts.count(Stage::Queue, stages.queue);
         self.counts.count(Stage::Raft, stages.quorum);
         self.counts.count(Stage::Read, stages.read);
@@ -251,6 +263,19 @@ mod tests {
         times.start_read(batch(10, 12));
         let elsewhere = timeline.complete(times, batch(90, 90));
         assert_eq!(elsewhere, Stages { queue: 2, quorum: 7, read: 80, ..Stages::default() });
+    }
+
+    #[test]
+    fn a_hash_is_no_read_of_a_client() {
+        let mut timeline = timeline();
+        for (request, count) in
+            [(Request::HashKv { revision: 0 }, 0), (Request::Range(RangeRequest::default()), 1)]
+        {
+            timeline.complete(arrived(1, batch(3, 4), &request), batch(10, 900_000));
+            timeline.publish();
+            let line = format!("cairn_request_stage_seconds_count{{stage=\"read\"}} {count}\n");
+            assert!(timeline.metrics.encode().contains(&line), "{request:?}");
+        }
     }
 
     #[test]

@@ -37,6 +37,7 @@ const FILES: &[File] = files![
     "api.js" SCRIPT,
     "cluster.js" SCRIPT,
     "dom.js" SCRIPT,
+    "editor.js" SCRIPT,
     "key.js" SCRIPT,
     "keys.js" SCRIPT,
     "live.js" SCRIPT,
@@ -45,6 +46,7 @@ const FILES: &[File] = files![
     "shadow.js" SCRIPT,
     "status.js" SCRIPT,
     "top.js" SCRIPT,
+    "tree.js" SCRIPT,
     "value.js" SCRIPT,
 ];
 

@@ -17,22 +17,18 @@ mod tests;
 
 use std::sync::Arc;
 
-use axum::Router;
-use axum::body::Body;
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::response::Response;
 use axum::routing::{get, post};
 use cairn_core::node::Status;
 use cairn_core::node::condition::Limit;
-use cairn_net::admission::Policy;
-use cairn_net::http_response::{JSON, respond};
+use cairn_net::admission::{ClientHandle, Policy};
+use cairn_net::http_response::{JSON, json_error, private_json, respond};
 use cairn_net::routes::{Port, RouteTable};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use http::request::Parts;
-use http::{HeaderValue, Request, StatusCode, Uri, header};
+use http::{StatusCode, Uri};
 use tokio::sync::{Semaphore, watch};
-use tower::ServiceExt as _;
 
 pub(crate) use self::cluster::ClusterView;
 pub(crate) use self::report::report;
@@ -87,7 +83,7 @@ impl Ui {
     }
 
     /// Registers the page's routes. The page needs the JSON gateway.
-    pub(crate) fn register(self, table: &mut RouteTable, gateway: Router) {
+    pub(crate) fn register(self, table: &mut RouteTable) {
         for (path, handler) in
             [("", get(assets::index)), ("/", get(assets::index)), ("/{file}", get(assets::file))]
         {
@@ -95,7 +91,7 @@ impl Ui {
         }
         let ui = Arc::new(self);
         for (path, policy, handler) in [
-            ("/api/status", Policy::Forwarded, get(move |ui, head| status(ui, gateway, head))),
+            ("/api/status", Policy::OptionalUser, get(status)),
             ("/api/groups", Policy::Keys, post(keys::groups)),
             ("/api/changes", Policy::Keys, post(keys::changes)),
         ] {
@@ -104,26 +100,15 @@ impl Ui {
     }
 }
 
-/// Handles `/ui/api/status`. The client must be allowed to call `Maintenance.Status`, which is checked by
-/// making that call through the gateway with the client's token and address.
-async fn status(State(ui): State<Arc<Ui>>, gateway: Router, head: Parts) -> Response {
+/// Handles `/ui/api/status`, for any user and in every mode of the member.
+async fn status(State(ui): State<Arc<Ui>>, Extension(client): Extension<ClientHandle>) -> Response {
     // A shadow serves no logins, and its page names no key and no user.
     if let Some(shadow) = (ui.shadow)() {
         return respond(StatusCode::OK, JSON, serde_json::json!({ "shadow": shadow }).to_string());
     }
-    let mut check =
-        Request::post("/v3/maintenance/status").body(Body::from("{}")).expect("the path is valid");
-    *check.extensions_mut() = head.extensions;
-    if let Some(token) = head.headers.get(header::AUTHORIZATION) {
-        check.headers_mut().insert(header::AUTHORIZATION, token.clone());
-    }
-    let Ok(checked) = gateway.oneshot(check).await;
-    if !checked.status().is_success() {
-        return checked;
+    if let Err(error) = client.require_login("GET /ui/api/status").await {
+        return json_error(error);
     }
     let cluster = (ui.cluster)().await;
-    let body = format!("{{\"writable\":{},\"cluster\":{cluster}}}", ui.writable);
-    let mut response = respond(StatusCode::OK, JSON, body);
-    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    response
+    private_json(format!("{{\"writable\":{},\"cluster\":{cluster}}}", ui.writable))
 }

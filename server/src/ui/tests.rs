@@ -1,33 +1,44 @@
 //! Tests of the page's files, headers and access control. The acceptance tests check its contents in a
 //! browser.
 
-use cairn_core::error::Error;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use cairn_core::api::Secret;
+use cairn_core::node::AuthUpdate;
+use cairn_core::node::condition::{
+    Changeover, Condition, Contact, Database, Disk, Log, Pace, Standing, Step,
+};
 use cairn_net::admission::Admission;
 use cairn_net::auth::{AuthOptions, Authenticator};
-use cairn_net::handle::{Handle, MemberStatus};
+use cairn_net::handle::{Handle, MemberStatus, ServingPeer};
+use http::Request;
 use http_body_util::BodyExt as _;
+use tower::ServiceExt as _;
 
 use super::*;
 use crate::config::FeatureGates;
 
-/// Returns a gateway that accepts requests with a token, and responds with the request path.
-fn gateway() -> Router {
-    Router::new().fallback(|request: Request<Body>| async move {
-        let known = request.headers().contains_key("authorization");
-        let mut response = Response::new(Body::from(request.uri().path().to_owned()));
-        *response.status_mut() = if known { http::StatusCode::OK } else { http::StatusCode::UNAUTHORIZED };
-        response
-    })
-}
+const TOKEN: &str = "known.1";
 
-/// Returns the page's routes on a member that has stopped.
-fn page() -> Router {
-    let handle = Handle::new(Arc::new(|_| Err(Error::Stopped)), watch::channel(MemberStatus::default()).1);
+/// Returns the page's routes on a member whose node never answers.
+fn page(status: MemberStatus, has_users: bool) -> Router {
+    let unanswered = std::sync::Mutex::new(Vec::new());
+    let submit = move |call| {
+        unanswered.lock().unwrap().push(call);
+        Ok(())
+    };
+    let (sender, status) = watch::channel(status);
+    let handle = Handle::new(Arc::new(submit), status);
     let auth = Arc::new(Authenticator::new(AuthOptions::default()));
+    auth.update(AuthUpdate::State { enabled: has_users, revision: 1 });
+    auth.update(AuthUpdate::Token { user: "ann".into(), token: Secret(TOKEN.into()) });
     let mut table = RouteTable::new(Admission::new(handle, auth, None, None));
     let ui = Ui {
         writable: false,
-        shadow: Arc::new(|| None),
+        // The status must keep its sender.
+        shadow: Arc::new(move || sender.is_closed().then(serde_json::Value::default)),
         cluster: Arc::new(|| Box::pin(std::future::ready("{}".into()))),
         views: StoreViews::new(
             Arc::new(|fatal| panic!("{fatal}")),
@@ -35,7 +46,7 @@ fn page() -> Router {
         ),
         scan: Arc::new(Semaphore::new(1)),
     };
-    ui.register(&mut table, gateway());
+    ui.register(&mut table);
     table.for_port(Port::Client).0.into_router()
 }
 
@@ -52,7 +63,7 @@ async fn get(router: &Router, path: &str, headers: &[(&str, &str)]) -> (Response
 
 #[tokio::test]
 async fn the_page_is_complete_and_loads_no_foreign_resources() {
-    let router = page();
+    let router = page(MemberStatus::default(), false);
     let (_, mut unscanned) = get(&router, "/ui", &[]).await;
     let mut files = vec![];
     // Follow the references from each file to other files.
@@ -96,6 +107,7 @@ async fn the_page_is_complete_and_loads_no_foreign_resources() {
         "app.js",
         "cluster.js",
         "dom.js",
+        "editor.js",
         "icon.svg",
         "key.js",
         "keys.js",
@@ -106,17 +118,44 @@ async fn the_page_is_complete_and_loads_no_foreign_resources() {
         "status.js",
         "style.css",
         "top.js",
+        "tree.js",
         "value.js",
     ];
     assert_eq!(files, expected);
     assert_eq!(get(&router, "/ui/other.js", &[]).await.0.status(), 404);
 }
 
-#[tokio::test]
-async fn the_status_requires_the_permission_of_the_status_call() {
-    let router = page();
-    let (rejected, body) = get(&router, "/ui/api/status", &[]).await;
-    assert_eq!((rejected.status().as_u16(), body.as_str()), (401, "/v3/maintenance/status"));
-    let (_, body) = get(&router, "/ui/api/status", &[("authorization", "t")]).await;
-    assert_eq!(body, r#"{"writable":false,"cluster":{}}"#);
+#[tokio::test(start_paused = true)]
+async fn the_status_answers_users_and_only_users_in_every_mode() {
+    fn named<M: Copy + Default>(mode: &str, all: &[M], name: fn(M) -> Option<&'static str>) -> M {
+        all.iter().copied().find(|it| name(*it) == Some(mode)).unwrap_or_default()
+    }
+    for mode in Condition::all_names() {
+        let condition = Condition {
+            database: named(mode, Database::ALL, Database::name),
+            log: named(mode, Log::ALL, Log::name),
+            disk: named(mode, Disk::ALL, Disk::name),
+            pace: named(mode, Pace::ALL, Pace::name),
+            contact: named(mode, Contact::ALL, Contact::name),
+            standing: named(mode, Standing::ALL, Standing::name),
+            changeover: named(mode, Changeover::ALL, Changeover::name),
+            step: named(mode, Step::ALL, Step::name),
+        };
+        for serving_peer in [ServingPeer::None, ServingPeer::Sought] {
+            let referral = condition.referral();
+            let status = MemberStatus { condition, referral, serving_peer, ..MemberStatus::default() };
+            for (has_users, token, expected) in [
+                (false, None, r#"{"writable":false,"cluster":{}}"#),
+                (true, Some(TOKEN), r#"{"writable":false,"cluster":{}}"#),
+                (true, None, "user name is empty"),
+            ] {
+                let router = page(status.clone(), has_users);
+                let headers = Vec::from_iter(token.map(|token| ("authorization", token)));
+                let answer =
+                    tokio::time::timeout(Duration::from_secs(2), get(&router, "/ui/api/status", &headers));
+                let body = answer.await.map(|(_, body)| body).unwrap_or_default();
+                assert!(body.contains(expected), "{mode}, {:?}, {token:?}: {body}", status.serving_peer);
+            }
+        }
+    }
 }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use cairn_client::proto::etcdserverpb::RangeRequest;
 use cairn_harness::programs;
-use cairn_jepsen::testbed::Fault;
+use cairn_jepsen::testbed::{Fault, Loss};
 
-use super::site::{Site, repeat};
+use super::site::{Site, many, repeat};
 use crate::support::output;
 
 pub(super) fn slow_disk(site: &mut Site<'_>) {
@@ -22,6 +22,8 @@ pub(super) fn slow_disk(site: &mut Site<'_>) {
 pub(super) fn hung_disk(site: &mut Site<'_>) {
     site.inject(&Fault::HungDisk(2));
     site.await_cause("disk_hangs", &["m2"]);
+    site.browser.until_text("tr:nth-child(3) [data-label=\"Sync time\"]", "hangs");
+    assert_ne!(site.browser.text("tr:nth-child(3) [data-label=\"Replication lag\"]"), "none");
     // A peer serves this client, and must not count the sick member in its place.
     let (client, address) = site.client(2);
     let _load = repeat(&client, 50, |client, _| async move { client.put("/passed", "on").await });
@@ -32,9 +34,9 @@ pub(super) fn hung_disk(site: &mut Site<'_>) {
     site.heal();
 }
 
-/// Another file takes the free space of one follower's volume.
-pub(super) fn full_disk(site: &mut Site<'_>) {
-    let volume = site.volume(1);
+/// Another file takes the free space of one member's volume.
+pub(super) fn full_disk(site: &mut Site<'_>, index: usize) {
+    let volume = site.volume(index);
     let resize = |size| {
         output(programs::command("mount").args(["-n", "-o", &format!("remount,size={size}")]).arg(&volume))
     };
@@ -48,7 +50,7 @@ pub(super) fn full_disk(site: &mut Site<'_>) {
         std::io::copy(&mut std::io::repeat(0), &mut other).expect_err("the volume fills");
         diagnosis["failuresTolerated"] == 0
     });
-    site.await_cause("disk_full", &["m1"]);
+    site.await_cause("disk_full", &[&format!("m{index}")]);
     drop(load);
     resize("8g");
 }
@@ -93,5 +95,30 @@ pub(super) fn lost_quorum(site: &mut Site<'_>) {
     site.inject(&Fault::Kill(1));
     site.inject(&Fault::Kill(2));
     site.await_cause("no_quorum", &["m1", "m2"]);
+    site.heal();
+}
+
+/// The member that serves the page loses its volume. It first finds no leader, and then gets its data over a slow link.
+pub(super) fn lost_volume(site: &mut Site<'_>) {
+    let (client, _) = site.client(1);
+    many(&client, 200, |client, at| async move {
+        client.put(&format!("/ballast/{at}"), &"v".repeat(100_000)).await
+    });
+    site.inject(&Fault::Kill(0));
+    site.inject(&Fault::Kill(1));
+    site.wipe_and_start(0);
+    site.browser.open(&format!("{}/ui", site.url(0)));
+    site.browser.until_text("main", "with 1 reachable, not counting m0");
+    site.browser.until_text("[data-kind=data_lost]", "m0");
+    site.browser.until_text("tbody", "Not voting");
+    site.browser.until_text(".old", "may be outdated");
+    site.browser.until_count("tbody th a", 2);
+    site.browser.check_accessible();
+
+    site.inject(&Fault::cut_one_way(3, Loss::Bandwidth, |from, to| from == 0 || to == 0));
+    site.start_member(1);
+    site.browser.open(&format!("{}/ui", site.url(0)));
+    site.browser.until_text("tbody", "Leader");
+    site.browser.until_text("tbody", "Not voting");
     site.heal();
 }

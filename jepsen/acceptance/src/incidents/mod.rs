@@ -21,7 +21,7 @@ use self::site::Site;
 type Incident = (&'static str, fn(&mut Site<'_>));
 
 /// `top` remembers earlier load, so the lighter incidents come first. No incident before `no-compaction` may compact.
-const INCIDENTS: [Incident; 15] = [
+const INCIDENTS: [Incident; 17] = [
     ("hot-key", clients::hot_key),
     ("full-list", clients::full_list),
     ("stuck-watcher", clients::stuck_watcher),
@@ -31,12 +31,14 @@ const INCIDENTS: [Incident; 15] = [
     ("full-quota", clients::full_quota),
     ("slow-disk", hosts::slow_disk),
     ("hung-disk", hosts::hung_disk),
-    ("full-disk", hosts::full_disk),
+    ("full-disk", |site| hosts::full_disk(site, 1)),
     ("broken-link", hosts::broken_link),
     ("slow-network", hosts::slow_network),
     ("isolated-member", hosts::isolated_member),
     ("frozen-member", hosts::frozen_member),
     ("lost-quorum", hosts::lost_quorum),
+    ("full-own-disk", |site| hosts::full_disk(site, 0)),
+    ("lost-volume", hosts::lost_volume),
 ];
 
 pub(crate) fn run() {

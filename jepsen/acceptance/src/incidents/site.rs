@@ -86,6 +86,17 @@ impl<'a> Site<'a> {
         self.testbed.inject(fault).expect("the fault starts");
     }
 
+    pub(super) fn start_member(&mut self, index: usize) {
+        self.testbed.start(index).expect("the member starts");
+    }
+
+    pub(super) fn wipe_and_start(&mut self, index: usize) {
+        let member = self.testbed.member(index);
+        std::fs::remove_dir_all(&member.data_dir).expect("the member has data");
+        member.existing = true;
+        self.start_member(index);
+    }
+
     pub(super) fn heal(&mut self) {
         self.testbed.heal().expect("the faults end");
     }

@@ -11,10 +11,13 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use cairn_e2e::certificates::Files;
 use cairn_harness::{Process, programs};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tungstenite::{Message, WebSocket};
+
+use crate::support::output;
 
 /// The timeout for an expected change of the page.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,8 +40,31 @@ impl Browser {
 
     /// Starts a browser that may connect to `address`.
     pub(crate) fn reaching(address: Ipv4Addr) -> Self {
-        let profile = tempfile::Builder::new().prefix("browser").tempdir().expect("a temporary directory");
+        Self::launch(address, TempDir::with_prefix("browser").expect("a temporary directory"))
+    }
+
+    /// Starts a browser that presents a client certificate without asking.
+    pub(crate) fn with_certificate(files: &Files) -> Self {
+        let profile = TempDir::with_prefix("browser").expect("a temporary directory");
+        let script = r#"mkdir -p .pki/nssdb Default; certutil -N -d sql:.pki/nssdb --empty-password
+            openssl pkcs12 -export -in "$0" -inkey "$1" -passout pass: -out client.p12
+            pk12util -d sql:.pki/nssdb -i client.p12 -W ''"#;
+        output(
+            programs::command("sh")
+                .args(["-ec", script])
+                .args([&files.cert, &files.key])
+                .current_dir(&profile),
+        );
+        let any = json!({ "auto_select_certificate": { "*,*": { "setting": { "filters": [{}] } } } });
+        let preferences = json!({ "profile": { "content_settings": { "exceptions": any } } });
+        std::fs::write(profile.path().join("Default/Preferences"), preferences.to_string())
+            .expect("a new file");
+        Self::launch(Ipv4Addr::LOCALHOST, profile)
+    }
+
+    fn launch(address: Ipv4Addr, profile: TempDir) -> Self {
         let mut command = programs::command("chromium");
+        command.env("HOME", profile.path());
         command.args(["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage"]);
         command.args(["--no-first-run", "--disable-background-networking", "--disable-component-update"]);
         command.args(["--disable-sync", "--disable-extensions", "--hide-scrollbars", "--lang=en"]);
@@ -148,13 +174,21 @@ impl Browser {
 
     /// Waits for an element that matches `selector` and contains `text`, and clicks the first such element.
     pub(crate) fn click(&mut self, selector: &str, text: &str) {
-        let found = format!(
-            "[...document.querySelectorAll({})].find(e => e.innerText.includes({}))",
-            json!(selector),
-            json!(text)
-        );
+        let found = find(selector, text);
         self.until(&found);
         self.eval(&format!("{found}.click()"));
+    }
+
+    /// Like [`Self::click`], but clicks twice before the page can do anything else.
+    pub(crate) fn double_click(&mut self, selector: &str, text: &str) {
+        let found = find(selector, text);
+        self.until(&found);
+        self.eval(&format!("(it => {{ it.click(); it.click(); }})({found})"));
+    }
+
+    /// Waits until `count` elements match `selector`.
+    pub(crate) fn until_count(&mut self, selector: &str, count: usize) {
+        self.until(&format!("document.querySelectorAll({}).length === {count}", json!(selector)));
     }
 
     /// Sets the value of an input field.
@@ -192,6 +226,15 @@ impl Browser {
         self.eval("1");
         assert!(self.errors.is_empty(), "the browser reported errors: {:#?}", self.errors);
     }
+}
+
+/// Returns an expression for the first element that matches `selector` and contains `text`.
+fn find(selector: &str, text: &str) -> String {
+    format!(
+        "[...document.querySelectorAll({})].find(e => e.innerText.includes({}))",
+        json!(selector),
+        json!(text)
+    )
 }
 
 /// Connects to a newly started browser, which writes its DevTools port and path into its profile.

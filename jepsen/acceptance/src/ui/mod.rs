@@ -7,6 +7,7 @@ mod browser;
 mod cluster;
 mod cost;
 mod keys;
+mod present;
 mod top;
 mod users;
 
@@ -16,6 +17,7 @@ pub(crate) use self::browser::Browser;
 pub(crate) use self::cluster::run as cluster;
 pub(crate) use self::cost::run as cost;
 pub(crate) use self::keys::run as keys;
+pub(crate) use self::present::run as present;
 pub(crate) use self::top::run as top;
 pub(crate) use self::users::run as users;
 

@@ -129,12 +129,20 @@ fn availability(cluster: &Cluster) -> Vec<Finding> {
     let voters = cluster.voters().count();
     let missing: Vec<&Member> = cluster.voters().filter(|member| member.is_down()).collect();
     let has_quorum = voters - missing.len() >= cluster.quorum();
-    let counts = format!(
-        "The quorum is {} of {}, with {} reachable.",
+    let has_lost_data =
+        |member: &&Member| member.report.as_ref().is_some_and(|it| condition(it).log == Log::Lost);
+    let (lost, voting): (Vec<_>, Vec<_>) =
+        cluster.voters().filter(|member| member.up).partition(has_lost_data);
+    let mut counts = format!(
+        "The quorum is {} of {}, with {} reachable",
         cluster.quorum(),
         plural(voters as u64, "voter"),
-        cluster.voters().filter(|member| member.up).count()
+        voting.len()
     );
+    if !lost.is_empty() {
+        counts += &format!(", not counting {}, whose data is lost", list(lost.iter().map(|it| it.label())));
+    }
+    counts.push('.');
     if !has_quorum && !cluster.has_leader() {
         return vec![no_quorum(cluster, &missing).evidence(counts)];
     }
@@ -142,11 +150,7 @@ fn availability(cluster: &Cluster) -> Vec<Finding> {
     let mut found: Vec<Finding> =
         down.map(|member| member_down(cluster, member, has_quorum).evidence(&counts)).collect();
     if !cluster.has_leader() && cluster.reports().next().is_some() {
-        let has_lost_data =
-            |member: &&Member| member.report.as_ref().is_some_and(|it| condition(it).log == Log::Lost);
-        let advice = match voters - missing.len() - cluster.voters().filter(has_lost_data).count()
-            >= cluster.quorum()
-        {
+        let advice = match voters - missing.len() - lost.len() >= cluster.quorum() {
             true => {
                 "An election takes a few seconds. If this one lasts, check the routes, firewalls and peer \
                  certificates between the members, and their disks."

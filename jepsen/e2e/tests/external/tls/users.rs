@@ -78,7 +78,9 @@ fn the_last_common_name_is_the_user_even_for_streams_opened_before_auth_enable()
     assert!(!ended.log().contains("after"));
     assert!(!run_in(Tool::Etcdctl.binary(), directory, &words(&line("alice", "user list"))).success());
 
-    for path in ["status", "groups -d {}", r#"changes -d {"key":"aw=="}"#] {
+    // A certificate gives access to the status, as it does to the diagnosis, but not to the keys.
+    assert_eq!(curl(directory, "alice", &format!("{url}/ui/api/status")), "200");
+    for path in ["groups -d {}", r#"changes -d {"key":"aw=="}"#] {
         curl(directory, "root", &format!("-H Content-Type:application/json {url}/ui/api/{path}"));
         let body = std::fs::read_to_string(directory.join("body")).unwrap();
         assert!(body.contains("user name is empty") || body.contains("CommonName"), "{path}: {body}");

@@ -33,7 +33,8 @@ export async function login(name, password) {
   sessionStorage.setItem(USER, name);
 }
 
-async function send(path, body, signal, headers = {}) {
+async function send(path, body, signal) {
+  const headers = {};
   const token = sessionStorage.getItem(TOKEN);
   if (token) headers.Authorization = token;
   if (body !== undefined) headers["Content-Type"] = "application/json";
@@ -57,7 +58,7 @@ async function send(path, body, signal, headers = {}) {
 
 async function json(path, body, seconds, cancel) {
   const timeout = AbortSignal.timeout(seconds * 1000);
-  const signal = cancel && AbortSignal.any ? AbortSignal.any([timeout, cancel]) : timeout;
+  const signal = cancel ? AbortSignal.any([timeout, cancel]) : timeout;
   const response = await send(path, body, signal);
   try {
     return await response.json();
@@ -67,21 +68,29 @@ async function json(path, body, seconds, cancel) {
 }
 
 export const get = (path, seconds = 5, cancel) => json(path, undefined, seconds, cancel);
-export const post = (path, body) => json(path, body, 30);
+export const post = (path, body, seconds = 30) => json(path, body, seconds);
+
+/** Reads a key without its value, through a quorum. Fails soon if the member is silent or cannot confirm that it is current. */
+export const confirm = (key) => post("/v3/kv/range", { key, keys_only: true }, 5);
 
 /**
  * Yields the responses of a watch on `range`, for the changes after `revision` or else from now. Ends if a compaction has
- * passed that revision. Throws as soon as changes could be missed, also if the member has no leader.
+ * passed that revision. Throws within seconds if changes could be missed, because a silent watch proves nothing.
  */
 export async function* watch(range, revision, signal) {
   const token = sessionStorage.getItem(TOKEN);
   const request = { create_request: { ...range, ...(revision !== null && { start_revision: String(revision + 1) }) } };
-  const response = await send("/v3/watch", request, signal, { "Grpc-Metadata-Hasleader": "true" });
-  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  const ended = new AbortController();
+  const keepConfirming = async () => {
+    for (await pause(RETRY); !ended.signal.aborted; await pause(RETRY)) await confirm(range.key);
+  };
+  keepConfirming().catch((error) => ended.abort(error));
   try {
+    const response = await send("/v3/watch", request, AbortSignal.any([signal, ended.signal]));
+    const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
     for (let rest = ""; ;) {
       const { value } = await reader.read().catch(() => ({}));
-      if (value === undefined) throw new RequestError(0, "The connection to this member was lost.");
+      if (value === undefined) throw ended.signal.reason ?? new RequestError(0, "The connection to this member was lost.");
       const parts = value.split("\n");
       parts[0] = rest + parts[0];
       rest = parts.pop();
@@ -94,7 +103,7 @@ export async function* watch(range, revision, signal) {
       }
     }
   } finally {
-    reader.cancel().catch(() => {});
+    ended.abort();
   }
 }
 

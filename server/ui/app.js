@@ -44,11 +44,13 @@ async function start() {
   try {
     ({ writable, shadow } = await get("/ui/api/status"));
   } catch (error) {
-    if (error.login) return;
+    if (error.login || pages) return;
     main.replaceChildren(el("div", { class: "verdict alarm", role: "alert" }, el("strong", {}, error.message), " Retrying automatically."));
     setTimeout(start, RETRY);
     return;
   }
+  // Another call may have finished first.
+  if (pages) return;
   // A shadow serves no keys.
   document.querySelector("nav").hidden = Boolean(shadow);
   if (shadow) location.hash = "#status";
@@ -82,12 +84,16 @@ function showLogin() {
   const name = el("input", { id: "user", autocomplete: "username", autocapitalize: "off", spellcheck: "false", required: true });
   const password = el("input", { id: "password", type: "password", autocomplete: "current-password" });
   const message = el("p", { role: "alert", class: "error" }, reason);
+  const enter = el("button", { type: "submit", class: "primary" }, "Log in");
   const submit = async (event) => {
     event.preventDefault();
+    if (enter.disabled) return;
+    enter.disabled = true;
     try {
       await login(name.value, password.value);
     } catch (error) {
       message.textContent = error.message;
+      enter.disabled = false;
       return;
     }
     await start();
@@ -97,7 +103,7 @@ function showLogin() {
     el("h1", {}, "Log in"),
     el("label", { for: "user" }, "User"), name,
     el("label", { for: "password" }, "Password"), password,
-    el("button", { type: "submit", class: "primary" }, "Log in"), message));
+    enter, message));
   name.focus();
 }
 

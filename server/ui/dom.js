@@ -20,11 +20,11 @@ export function el(name, attributes = {}, ...children) {
   return fill(document.createElement(name), attributes, children);
 }
 
-/** Creates a button that ignores clicks while its `action`, which may be asynchronous, runs. */
+/** Creates a button that acts once for a double click, and ignores clicks while its asynchronous `action` runs. */
 export function button(label, action, kind = null) {
   let isBusy = false;
-  const click = async () => {
-    if (isBusy) return;
+  const click = async ({ detail }) => {
+    if (isBusy || detail > 1) return;
     isBusy = true;
     try {
       await action();

@@ -5,15 +5,14 @@ import { post } from "./api.js";
 import { alert, button, el } from "./dom.js";
 import { SHOWN_MAX, decode, encode, text } from "./value.js";
 
-/** The `mod_revision` of a key that does not exist. */
-const ABSENT = "0";
-
-/** Returns an unsaved edit: its field, the revision on which it is based, and the value that it has last sent. */
-export function draft(written = "", base = ABSENT) {
+/** Returns an unsaved edit: its field, the version on which it is based, and the value that it has last sent. */
+export function draft(written = "", base = undefined) {
   const field = el("textarea", { rows: 10, spellcheck: "false", "aria-label": "New value" });
   field.value = written;
   return { field, base, sent: null };
 }
+
+const typed = (edit) => encode(new TextEncoder().encode(edit.field.value));
 
 export class Editor {
   element = el("div", { class: "controls" });
@@ -23,7 +22,7 @@ export class Editor {
   #onAttempt;
   #kv;
 
-  /** `drafts` outlives the editor, and has the unsaved edits by key in base64. `onAttempt` follows each write. */
+  /** `drafts` outlives the editor, and has the unsaved edits by key in base64. `onAttempt` reloads the key after a write. */
   constructor(key, drafts, onAttempt) {
     this.#key = encode(key);
     this.#drafts = drafts;
@@ -34,8 +33,10 @@ export class Editor {
   show(kv) {
     this.#kv = kv;
     const edit = this.#drafts.get(this.#key);
-    // A write can succeed although its response is lost.
-    if (!edit || (kv && kv.mod_revision !== edit.base && (kv.value ?? "") === edit.sent)) this.#idle();
+    // A write can succeed although its response is lost, and the user can type while it runs.
+    const isSaved = edit && kv && kv.mod_revision !== edit.base?.mod_revision && (kv.value ?? "") === edit.sent;
+    if (isSaved) edit.base = kv;
+    if (!edit || (isSaved && typed(edit) === edit.sent)) this.#idle();
     else if (!this.element.contains(edit.field)) this.#edit(edit);
   }
 
@@ -51,27 +52,30 @@ export class Editor {
     const written = text(decode(kv.value));
     // A <textarea> would normalize carriage returns.
     const isEditable = written !== null && !written.includes("\r") && written.length <= SHOWN_MAX;
-    this.#draw(isEditable && button("Edit", () => this.#edit(draft(written, kv.mod_revision))), button("Delete", () => this.#confirm(kv)));
+    this.#draw(isEditable && button("Edit", () => this.#edit(draft(written, kv))), button("Delete", () => this.#confirm(kv)));
   }
 
   #edit(edit) {
     this.#drafts.set(this.#key, edit);
     const save = async () => {
-      edit.sent = encode(new TextEncoder().encode(edit.field.value));
-      const found = await this.#write(edit.base, { request_put: { key: this.#key, value: edit.sent, ignore_lease: edit.base !== ABSENT } });
-      if (!found) return;
-      const cause = edit.base === ABSENT ? "the key already exists" : "the key has changed since it was shown";
-      Object.assign(edit, { base: found, sent: null });
+      const { base } = edit;
+      edit.sent = typed(edit);
+      const succeeded = await this.#write(base, { request_put: { key: this.#key, value: edit.sent, ignore_lease: Boolean(base) } });
+      if (this.#drafts.get(this.#key) !== edit) return;
+      if (succeeded && typed(edit) === edit.sent) this.#idle();
+      if (succeeded !== false) return;
+      Object.assign(edit, { base: this.#kv, sent: null });
       this.#edit(edit);
-      this.#message.textContent = `Not applied: ${cause}. Compare its current value above, and save again to replace it.`;
+      const cause = base ? "the key has changed since it was shown" : "the key already exists";
+      this.#message.textContent = `Not applied: ${cause}. Compare its value above, and save again to replace it.`;
     };
-    this.#draw(edit.field, button(edit.base === ABSENT ? "Create" : "Save", save, "primary"), button("Cancel", () => this.#idle()));
+    this.#draw(edit.field, button(edit.base ? "Save" : "Create", save, "primary"), button("Cancel", () => this.#idle()));
     edit.field.focus();
   }
 
   #confirm(kv) {
     const remove = async () => {
-      if (!(await this.#write(kv.mod_revision, { request_delete_range: { key: this.#key } }))) return;
+      if ((await this.#write(kv, { request_delete_range: { key: this.#key } })) !== false) return;
       this.#idle();
       this.#message.textContent = "Not applied: the key has changed since it was shown.";
     };
@@ -80,19 +84,19 @@ export class Editor {
     keep.focus();
   }
 
-  /** Performs one operation if the key still has `revision`. If it has another revision, returns that. */
-  async #write(revision, operation) {
-    const key = this.#key;
+  /** Performs one operation if the key is still at the version `base`. Returns whether it was, or nothing after an error. */
+  async #write(base, operation) {
+    const equal = (target, fields) => ({ key: this.#key, target, result: "EQUAL", ...fields });
+    const compare = [equal("MOD", { mod_revision: base?.mod_revision ?? "0" })];
+    // Revisions repeat after a restore. A large value could exceed the limit of a request.
+    if (base && !(base.value?.length > 4 * SHOWN_MAX)) compare.push(equal("VALUE", { value: base.value ?? "" }));
     try {
-      const compare = [{ key, target: "MOD", result: "EQUAL", mod_revision: revision }];
-      const { succeeded, responses } = await post("/v3/kv/txn", { compare, success: [operation], failure: [{ request_range: { key, keys_only: true } }] });
-      if (!succeeded) return responses[0].response_range.kvs?.[0].mod_revision ?? ABSENT;
-      this.#idle();
+      return Boolean((await post("/v3/kv/txn", { compare, success: [operation] })).succeeded);
     } catch (error) {
       const isOpen = error.status === 0 || error.status >= 500;
       this.#message.textContent = error.message + (isOpen ? " – The change may still be applied." : "");
     } finally {
-      this.#onAttempt();
+      await this.#onAttempt();
     }
   }
 }

@@ -1,14 +1,16 @@
-// The view of one key: its value in several formats, and its history. It watches the key from the revision that it shows,
-// so it is either current or marked as old.
+// The view of one key: its value in several formats, and its history. It is marked as old unless a quorum has confirmed
+// it within the last seconds. It polls, because a browser has only six connections to a member without TLS.
 
-import { RETRY, pause, post, watch } from "./api.js";
+import { RETRY, confirm, pause, post } from "./api.js";
 import { alert, button, count, el, size, table } from "./dom.js";
 import { Editor, draft } from "./editor.js";
 import { SHOWN_MAX, decode, encode, lines, views, visible } from "./value.js";
 
 /** The least time in milliseconds between two loads of a key that keeps changing. */
 const RELOAD = 500;
+const LOAD_SECONDS = 10;
 
+const versionOf = ({ kvs }) => kvs?.[0].mod_revision ?? "0";
 const number = (text) => count(BigInt(text ?? 0));
 
 export class KeyView {
@@ -34,11 +36,11 @@ export class KeyView {
   open(key, revision = null) {
     Object.assign(this, { key, revision });
     const attempted = () => {
-      if (this.#stop) this.start();
       this.#onWritten();
+      return this.#stop && this.start();
     };
     const editor = this.#writable && !revision ? new Editor(key, this.#drafts, attempted) : null;
-    this.#view = { old: el("p", { class: "past old", role: "status", hidden: true }), value: el("div"), editor, history: el("div") };
+    this.#view = { old: el("p", { class: "old", role: "status", hidden: true }), changed: null, value: el("div"), editor, history: el("div") };
     this.element.hidden = false;
     this.element.replaceChildren(el("p", { class: "note" }, "Loading…"));
     this.element.focus();
@@ -52,56 +54,79 @@ export class KeyView {
     this.open(key);
   }
 
+  /** Looks at the key soon if it is among `keys`, which are in base64. */
+  changed(keys) {
+    if (this.key && keys.includes(encode(this.key))) this.#view.changed?.();
+  }
+
   stop() {
     this.#stop?.abort();
     this.#stop = null;
+    if (this.#view?.value.firstChild) this.#markOld(this.#view, "it is being loaded.");
   }
 
-  async start() {
-    this.stop();
+  /** Keeps the view current. Resolves after the first load. */
+  start() {
+    this.#stop?.abort();
     if (!this.key) return;
     const { signal } = (this.#stop = new AbortController());
-    const [key, view] = [encode(this.key), this.#view];
+    return new Promise((onLoaded) => this.#follow(encode(this.key), this.#view, signal, onLoaded).finally(onLoaded));
+  }
+
+  async #follow(key, view, signal, onLoaded) {
+    // After an interruption, the same revision may have another value, because the cluster may have been restored.
+    let shown = null;
     while (!signal.aborted) {
+      const changed = new Promise((resolve) => (view.changed = resolve));
       const earliest = pause(RELOAD);
       try {
-        const revision = await this.#load(key, view, signal);
-        for await (const { events } of watch({ key }, revision, signal)) {
-          if (events) break;
+        shown ??= await this.#load(key, view, signal).finally(onLoaded);
+        const current = versionOf(await confirm(key));
+        signal.throwIfAborted();
+        if (current === shown) {
+          view.old.hidden = true;
+          await Promise.race([changed, pause(RETRY)]);
+        } else {
+          shown = await this.#load(key, view, signal);
           view.old.hidden = true;
         }
         await earliest;
       } catch (error) {
         if (signal.aborted) return;
-        this.#frame(view);
-        view.old.hidden = false;
-        view.old.textContent = view.value.firstChild ? `This view may be outdated: ${error.message}` : error.message;
+        shown = null;
+        this.#markOld(view, error.message);
         if (error.denied) return;
         await pause(RETRY);
       }
     }
   }
 
-  /** Redraws the parts that have changed, and returns the revision at which the view is current. */
+  #markOld(view, reason) {
+    this.#frame(view);
+    view.old.hidden = false;
+    view.old.textContent = view.value.firstChild ? `This view may be outdated: ${reason}` : reason;
+  }
+
+  /** Redraws the parts that have changed, and returns the key's latest version. */
   async #load(key, view, signal) {
-    const read = (more) => post("/v3/kv/range", { key, serializable: true, ...more });
+    const read = (more) => post("/v3/kv/range", { key, serializable: true, ...more }, LOAD_SECONDS);
     const revision = this.revision;
     const latest = await read({ keys_only: Boolean(revision) });
-    const history = await post("/ui/api/changes", { key });
+    const history = await post("/ui/api/changes", { key }, LOAD_SECONDS);
     // A past revision never changes, so its value stays also after its compaction.
     const found = !revision ? latest : !view.value.firstChild && (await read({ revision: String(revision) }).catch(unlessCompacted));
     signal.throwIfAborted();
     this.#frame(view);
     const kv = found.kvs?.[0];
-    if (found && (!view.value.firstChild || view.modified !== kv?.mod_revision)) {
-      view.modified = kv?.mod_revision;
+    if (found && (!view.value.firstChild || view.kv?.mod_revision !== kv?.mod_revision || view.kv?.value !== kv?.value)) {
+      view.kv = kv;
       view.value.replaceChildren(this.#value(kv, found.isCompacted));
       view.editor?.show(kv);
     }
-    const extent = `${history.changes[0]?.revision} ${history.compacted}`;
+    const extent = JSON.stringify(history);
     if (view.extent !== extent) view.history.replaceChildren(this.#history(key, history));
     view.extent = extent;
-    return Number(latest.header.revision);
+    return versionOf(latest);
   }
 
   #frame(view) {

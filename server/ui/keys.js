@@ -14,7 +14,7 @@ export class KeysPage {
   #prefix = el("input", { id: "prefix", autocomplete: "off", autocapitalize: "off", spellcheck: "false", "aria-describedby": "prefix-help" });
   #delimiter = el("input", { id: "delimiter", value: "/", size: 3, autocomplete: "off" });
   #tree = el("div", { class: "tree", "aria-busy": "false" });
-  #old = el("p", { class: "past old", role: "status", hidden: true }, "This list may be outdated.");
+  #old = el("p", { class: "old", role: "status", hidden: true }, "This list may be outdated.");
   #key;
   #live;
   #scope = null;
@@ -27,7 +27,11 @@ export class KeysPage {
 
   constructor(root, writable) {
     this.#key = new KeyView(writable, () => this.#update(), () => this.#load());
-    this.#live = new Live(() => this.#markAge(), (key) => this.#key.open(key));
+    const changed = (keys) => {
+      this.#markAge();
+      this.#key.changed(keys);
+    };
+    this.#live = new Live(changed, (key) => this.#key.open(key));
     const submit = (event) => {
       event.preventDefault();
       this.#openPrefix(parse(this.#prefix.value));
@@ -69,7 +73,7 @@ export class KeysPage {
   }
 
   #open(scope, pages = {}) {
-    [this.#scope, this.#pages, this.#isFollowed] = [scope, pages, false];
+    [this.#scope, this.#pages, this.#isFollowed, this.#revision] = [scope, pages, false, null];
     this.#prefix.value = plain(decode(scope.prefix));
     if ("delimiter" in scope) this.#delimiter.value = plain(decode(scope.delimiter));
     this.#live.stop();
@@ -92,7 +96,9 @@ export class KeysPage {
     this.#tree.replaceChildren(this.#old, ...parts, button("Refresh", () => this.#load(), "reload"));
     this.#tree.setAttribute("aria-busy", "false");
     this.#revision = revision;
-    if (!this.#isFollowed) {
+    this.#live.refreshed();
+    this.#live.element.hidden = isStart;
+    if (!this.#isFollowed && !isStart) {
       this.#isFollowed = !error;
       this.#live.follow(rangeOf(this.#scope), revision);
       if (this.#isShown) this.#live.start();

@@ -18,8 +18,11 @@ export class Live {
   #range = null;
   /** The revision up to which the list is complete; null makes the watch begin at the present. */
   #revision = null;
-  /** The latest revision at which a key may have changed; infinite while the watch is interrupted. */
+  /** The revision of the latest change. */
   #changed = 0;
+  #isWatching = true;
+  /** Whether the watch has failed since `refreshed`. The cluster may then have been restored. */
+  #hasFailed = false;
   #stop = null;
   #onChange;
   #onOpen;
@@ -35,20 +38,27 @@ export class Live {
   follow(range, revision) {
     [this.#range, this.#revision] = [range, revision];
     this.#list.replaceChildren();
-    this.#setChanged(0);
+    [this.#changed, this.#isWatching] = [0, true];
+  }
+
+  /** Notes that the keys were read anew. */
+  refreshed() {
+    this.#hasFailed = false;
   }
 
   /** Returns whether a key may have changed after `revision`. */
   mayHaveChanged(revision) {
-    return this.#changed > revision;
+    return !this.#isWatching || this.#hasFailed || this.#changed > revision;
   }
 
   stop() {
     this.#stop?.abort();
+    this.#isWatching = false;
+    this.#onChange([]);
   }
 
   async start() {
-    this.stop();
+    this.#stop?.abort();
     if (!this.#range) return;
     const { signal } = (this.#stop = new AbortController());
     this.#resume.hidden = true;
@@ -56,11 +66,12 @@ export class Live {
     while (!signal.aborted) {
       try {
         await this.#read(signal);
-        // The changes in between are compacted, or too many.
+        // The changes in between are compacted, undone by a restore, or too many.
         this.#revision = null;
+        this.#fail();
       } catch (error) {
         if (signal.aborted) return;
-        this.#setChanged(Infinity);
+        this.#fail();
         this.#note.textContent = error.denied ? error.message : `${error.message} – Reconnecting …`;
         if (error.denied) return;
         await pause(RETRY);
@@ -74,9 +85,10 @@ export class Live {
       signal.throwIfAborted();
       if (created) {
         this.#note.textContent = `Watching since ${clock()}.`;
-        const isResumed = this.#revision !== null;
+        if (Number(header.revision) < this.#revision) return;
         this.#revision ??= Number(header.revision);
-        if (!isResumed || this.#changed === Infinity) this.#setChanged(this.#revision);
+        this.#isWatching = true;
+        this.#onChange([]);
       }
       const now = Math.floor(Date.now() / 1000);
       [second, seen] = [now, (now === second ? seen : 0) + events.length];
@@ -84,7 +96,7 @@ export class Live {
         this.stop();
         this.#resume.hidden = false;
         this.#note.textContent = `Paused: more than ${count(CHANGES_MAX)} changes per second.`;
-        return this.#setChanged(Infinity);
+        return;
       }
       if (events.length) this.#show(events);
     }
@@ -102,12 +114,12 @@ export class Live {
     });
     this.#list.prepend(...rows.reverse());
     while (this.#list.childElementCount > SHOWN_MAX) this.#list.lastChild.remove();
-    this.#revision = Number(events.at(-1).kv.mod_revision);
-    this.#setChanged(this.#revision);
+    this.#changed = this.#revision = Number(events.at(-1).kv.mod_revision);
+    this.#onChange(events.map(({ kv }) => kv.key));
   }
 
-  #setChanged(revision) {
-    this.#changed = revision;
-    this.#onChange();
+  #fail() {
+    [this.#changed, this.#isWatching, this.#hasFailed] = [0, false, true];
+    this.#onChange([]);
   }
 }

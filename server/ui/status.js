@@ -37,11 +37,11 @@ export class StatusPage {
     const poll = async () => {
       const timer = this.#timer;
       try {
-        const { cluster, shadow } = await get("/ui/api/status");
+        const { cluster, shadow, outline } = await get("/ui/api/status");
         if (timer !== this.#timer) return;
-        this.cluster = cluster;
+        this.cluster = cluster ?? this.cluster;
         if (cluster) this.#rates.add(cluster);
-        this.#draw(cluster ? render(cluster, this.#rates) : renderShadow(shadow));
+        this.#draw(cluster ? render(cluster, this.#rates) : outline ? renderOutline(outline, this.cluster) : renderShadow(shadow));
       } catch (error) {
         if (timer !== this.#timer) return;
         this.#draw(renderError(error, this.cluster));
@@ -54,6 +54,7 @@ export class StatusPage {
   stop() {
     clearTimeout(this.#timer);
     this.#timer = null;
+    this.#draw([el("h1", {}, "Status"), el("p", { class: "note" }, "Loading…")]);
   }
 
   #draw(page) {
@@ -68,14 +69,29 @@ function page(member) {
   return url && `${url.replace(/\/$/, "")}/ui`;
 }
 
-function renderError(error, cluster) {
+function otherMembers(cluster) {
   const others = (cluster?.members ?? []).filter((member) => member.id !== cluster.member && page(member));
+  return others.length > 0 && el("section", {},
+    el("h2", {}, "Try another member"),
+    el("ul", { class: "links" }, others.map((member) => el("li", {}, el("a", { href: page(member) }, name(member))))));
+}
+
+function renderError(error, cluster) {
   return [
     el("h1", {}, "Status"),
     el("div", { class: "verdict alarm", role: "alert" }, el("strong", {}, error.message), " Retrying automatically."),
-    others.length > 0 && el("section", {},
-      el("h2", {}, "Try another member"),
-      el("ul", { class: "links" }, others.map((member) => el("li", {}, el("a", { href: page(member) }, name(member)))))),
+    otherMembers(cluster),
+  ];
+}
+
+/** The page of a member that cannot check a login. `cluster` is the last that it has described. */
+function renderOutline(outline, cluster) {
+  const modes = outline.modes.join(", ").replaceAll("_", " ") || "no quorum confirms its users";
+  return [
+    el("h1", {}, "Status"),
+    el("div", { class: "verdict alarm", role: "status" }, el("strong", {}, `This member is not ready: ${modes}.`), " It shows more once it knows who may see that."),
+    findings({ findings: outline.findings, unchecked: [] }),
+    otherMembers(outline.members.length ? outline : cluster),
   ];
 }
 
@@ -124,7 +140,7 @@ function figures(cluster, rates) {
   const figure = (label, value, ...more) => el("div", { class: "figure" }, el("dt", {}, label), el("dd", {}, el("span", { class: "value" }, value), ...more));
   const limit = report.quota > 0 ? report.quota : null;
   const reusable = report.dbSize - report.dbSizeInUse;
-  const old = el("p", { class: "past old", hidden: isCurrent(report) }, "These figures are from this member's own data, which may be outdated.");
+  const old = el("p", { class: "old", hidden: isCurrent(report) }, "These figures are from this member's own data, which may be outdated.");
   return [old, el("dl", { class: "figures" },
     figure("Writes per second", rate(rates.writes(cluster)), line(rates.points, "writes")),
     figure("Reads per second", rate(rates.total("reads")), line(rates.points, "reads")),

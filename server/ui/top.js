@@ -2,7 +2,7 @@
 // printable text. The space is measured only on request, because that reads the whole database.
 
 import { get } from "./api.js";
-import { count, duration, el, patch, rate, size, table } from "./dom.js";
+import { alert, count, duration, el, patch, rate, size, table } from "./dom.js";
 import { plot } from "./plot.js";
 
 /** The polling interval in milliseconds. */
@@ -61,8 +61,9 @@ export class TopPage {
         if (!isSpace) this.#draw(render(report));
       } catch (error) {
         if (timer !== this.#timer) return;
-        this.#plots.replaceChildren();
-        this.#fail(error);
+        // A measured space stays.
+        this.#plots.replaceChildren(...(isSpace ? [alert(error.message)] : []));
+        if (!isSpace) this.#fail(error);
         // Each refusal would add a line to the audit log.
         if (error.login || error.denied) return;
       }
@@ -74,6 +75,8 @@ export class TopPage {
   stop() {
     clearTimeout(this.#timer);
     this.#timer = null;
+    this.#plots.replaceChildren();
+    if (this.#view !== "space") this.#draw(el("p", { class: "note" }, "Loading…"));
   }
 
   #select(view) {
@@ -107,7 +110,7 @@ export class TopPage {
 
   #fail(error) {
     const text = error.denied ? "Only users with the role root may see the load by key and by client." : error.message;
-    this.#draw(el("p", { class: "error", role: "alert" }, text));
+    this.#draw(alert(text));
   }
 
   #draw(content) {

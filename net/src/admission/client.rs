@@ -30,6 +30,17 @@ use crate::reply::Reply;
 /// How long a request for the status page waits for a node. The page gives the whole request five seconds.
 const LOGIN_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The result of [`ClientHandle::check_login`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Login {
+    /// The caller is a user, or authentication is off.
+    Accepted,
+    /// The member has lost its data, and no peer answers for it.
+    UsersUnknown,
+    /// Only a quorum could tell whether the credentials are valid.
+    Unconfirmed,
+}
+
 /// A client's access to the member. Only [`Admission`] can create this handle.
 #[derive(Clone, Debug)]
 pub struct ClientHandle {
@@ -301,19 +312,33 @@ impl ClientHandle {
         self.check_role(root).await.inspect_err(|error| self.record(method, None, Some(error)))
     }
 
-    /// Like [`Self::require`] for any user, but also answers at a member that hangs or has stopped serving. That member
-    /// then decides by the users that it knows itself. For routes that only describe the member and its peers.
+    /// Identifies the caller of a route that only describes the member and its peers, and returns whether that caller is
+    /// a user. It answers in every mode: if no node does, the member decides by the users that it knows itself.
     ///
     /// # Errors
     /// The caller must log in. The audit log records that under `method`.
-    pub async fn require_login(&self, method: &str) -> Result<(), Error> {
-        let lacks_login = || self.caller == Caller::Anonymous && self.admission.0.auth.is_enabled();
-        let refusal = match timeout(LOGIN_CHECK_TIMEOUT, self.check_role(false)).await {
-            Ok(Ok(())) => None,
-            Ok(Err(error)) if is_auth_error(&error) => Some(error),
-            Ok(Err(_)) | Err(_) => lacks_login().then_some(Error::UserEmpty),
+    pub async fn check_login(&self, method: &str) -> Result<Login, Error> {
+        let auth = &self.admission.0.auth;
+        let passes_on = self.with_status(MemberStatus::passes_on);
+        // A member that has lost its users keeps its routes closed in this way.
+        let knows_users = !auth.is_enabled() || auth.revision() > 0;
+        let asked = async {
+            let caller =
+                if auth.is_enabled() || passes_on { self.identify().await? } else { Caller::Anonymous };
+            Self { caller, ..self.clone() }.check_role(false).await
         };
-        refusal.inspect(|error| self.record(method, None, Some(error))).map_or(Ok(()), Err)
+        let login = match timeout(LOGIN_CHECK_TIMEOUT, asked).await {
+            Ok(Err(error)) if is_auth_error(&error) && (knows_users || passes_on) => Err(error),
+            Ok(Ok(())) if knows_users || passes_on => Ok(Login::Accepted),
+            _ if !knows_users => Ok(Login::UsersUnknown),
+            _ if !auth.is_enabled() => Ok(Login::Accepted),
+            _ => match auth.identify_now(&self.credentials, false) {
+                Ok(Caller::Anonymous) => Err(Error::UserEmpty),
+                Ok(_) => Ok(Login::Accepted),
+                Err(_) => Ok(Login::Unconfirmed),
+            },
+        };
+        login.inspect_err(|error| self.record(method, None, Some(error)))
     }
 
     /// Asks the member that knows the current users. None of these requests has an effect.

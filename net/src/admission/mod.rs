@@ -28,7 +28,7 @@ use cairn_core::caller::Caller;
 use cairn_core::error::Error;
 use tokio::sync::watch;
 
-pub use self::client::ClientHandle;
+pub use self::client::{ClientHandle, Login};
 pub(crate) use self::note::{CallNote, NotedResponse};
 pub use self::passed::PassedCalls;
 pub use self::policy::Policy;

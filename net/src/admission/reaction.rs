@@ -13,7 +13,7 @@ static API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 static ALTERNATIVE: HeaderName = HeaderName::from_static(ALTERNATIVE_HEADER);
 static ACCEPT: HeaderName = HeaderName::from_static(ACCEPT_HEADER);
 /// The calls for a member's own status, which must get the reason of its fault.
-const STATUS: [&str; 4] = ["Maintenance/Status", "/maintenance/status", "/stats/store", "/ui/api/status"];
+const STATUS: [&str; 3] = ["Maintenance/Status", "/maintenance/status", "/stats/store"];
 /// The header with which an HTTP proxy names its client.
 pub(crate) const FORWARDED_FOR: &str = "x-forwarded-for";
 /// The methods that etcd's Go client neither repeats nor reopens.

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
+use cairn_core::api::Member;
 use cairn_datadir::miniature;
 use cairn_datadir::takeover::undo;
 use cairn_net::peer::{PeerConfig, Transport};
@@ -28,6 +29,8 @@ pub(super) struct Network {
     pub(super) created_at: u64,
     /// See [`PeerConfig::undone_at`].
     pub(super) undone_at: u64,
+    /// See [`InitialState::peers`].
+    pub(super) first_peers: Vec<Member>,
 }
 
 impl Network {
@@ -84,6 +87,15 @@ impl Network {
         for member in &initial_state.peers {
             peers.set_peer(member.id, member.peer_urls.clone());
         }
-        Ok(Self { peers, roster, incoming, transition, top: receiver.top.clone(), created_at, undone_at })
+        Ok(Self {
+            peers,
+            roster,
+            incoming,
+            transition,
+            top: receiver.top.clone(),
+            created_at,
+            undone_at,
+            first_peers: initial_state.peers.clone(),
+        })
     }
 }

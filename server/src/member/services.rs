@@ -90,8 +90,8 @@ impl Services {
             auth,
             reports,
         };
-        let cluster =
-            Arc::new(ClusterView::new(network.peers.clone(), status.clone(), metrics.clone(), scans));
+        let (peers, first_peers) = (network.peers.clone(), network.first_peers.clone());
+        let cluster = Arc::new(ClusterView::new(peers, first_peers, status.clone(), metrics.clone(), scans));
         let client_services = ClientServices {
             http: ports::pages(
                 config,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::routing::get;
-use cairn_core::api::{AlarmKind, AlarmMember};
+use cairn_core::api::{AlarmKind, AlarmMember, Member};
 use cairn_core::node::Status;
 use cairn_core::node::condition::Limit;
 use cairn_core::types::MemberId;
@@ -37,6 +37,8 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Collects and caches the description of the cluster.
 pub(crate) struct ClusterView {
     peers: Arc<Peers>,
+    /// The other members, as they have described themselves to this one when it started without data.
+    first_peers: Vec<Member>,
     status: watch::Receiver<Status>,
     metrics: Arc<Metrics>,
     scans: Arc<Scans>,
@@ -46,11 +48,12 @@ pub(crate) struct ClusterView {
 impl ClusterView {
     pub(crate) fn new(
         peers: Arc<Peers>,
+        first_peers: Vec<Member>,
         status: watch::Receiver<Status>,
         metrics: Arc<Metrics>,
         scans: Arc<Scans>,
     ) -> Self {
-        Self { peers, status, metrics, scans, last: Mutex::default() }
+        Self { peers, first_peers, status, metrics, scans, last: Mutex::default() }
     }
 
     /// Registers the routes of `cairnctl doctor`, which work without the page. A port for gRPC has them too, because
@@ -75,6 +78,21 @@ impl ClusterView {
         let text: Arc<str> = self.collect().await.to_string().into();
         *last = Some((Instant::now(), text.clone()));
         text
+    }
+
+    /// Returns this member's modes, which its metrics show to anybody, and the findings that follow from them alone.
+    pub(super) fn outline(&self, has_links: bool) -> Value {
+        let own = report(&self.metrics);
+        let id = hex(self.status.borrow().member_id);
+        let modes = own["modes"].as_array().cloned().unwrap_or_default();
+        let member = json!({ "id": id, "name": "This member", "learner": true, "up": true, "report": { "modes": modes } });
+        let alone = json!({ "member": id, "members": [member] });
+        let findings =
+            diagnose(&Cluster::deserialize(&alone).expect("all other fields have defaults")).findings;
+        let links = self.first_peers.iter().filter(|_| has_links).map(
+            |member| json!({ "id": hex(member.id), "name": member.name, "clientURLs": member.client_urls }),
+        );
+        json!({ "member": id, "modes": modes, "findings": findings, "members": links.collect::<Vec<_>>() })
     }
 
     async fn fetch_report(&self, id: MemberId) -> Result<Value, ReportError> {

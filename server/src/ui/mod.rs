@@ -22,7 +22,7 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use cairn_core::node::Status;
 use cairn_core::node::condition::Limit;
-use cairn_net::admission::{ClientHandle, Policy};
+use cairn_net::admission::{ClientHandle, Login, Policy};
 use cairn_net::http_response::{JSON, json_error, private_json, respond};
 use cairn_net::routes::{Port, RouteTable};
 use futures::FutureExt as _;
@@ -51,6 +51,8 @@ pub(crate) struct Ui {
     writable: bool,
     /// Describes the cluster as this member sees it, in JSON.
     cluster: Arc<dyn Fn() -> BoxFuture<'static, Arc<str>> + Send + Sync>,
+    /// Describes only this member, for a caller whose login it cannot check. The argument adds links to the others.
+    outline: Arc<dyn Fn(bool) -> serde_json::Value + Send + Sync>,
     /// Returns the status of a shadow, or `None` for any other member.
     shadow: Arc<dyn Fn() -> Option<serde_json::Value> + Send + Sync>,
     views: StoreViews,
@@ -69,6 +71,10 @@ impl Ui {
     ) -> Option<Self> {
         config.enable_ui.then(|| Self {
             writable: config.ui_writable,
+            outline: {
+                let cluster = cluster.clone();
+                Arc::new(move |has_links| cluster.outline(has_links))
+            },
             cluster: Arc::new(move || {
                 let cluster = cluster.clone();
                 async move { cluster.describe().await }.boxed()
@@ -91,7 +97,7 @@ impl Ui {
         }
         let ui = Arc::new(self);
         for (path, policy, handler) in [
-            ("/api/status", Policy::OptionalUser, get(status)),
+            ("/api/status", Policy::Anybody, get(status)),
             ("/api/groups", Policy::Keys, post(keys::groups)),
             ("/api/changes", Policy::Keys, post(keys::changes)),
         ] {
@@ -106,9 +112,11 @@ async fn status(State(ui): State<Arc<Ui>>, Extension(client): Extension<ClientHa
     if let Some(shadow) = (ui.shadow)() {
         return respond(StatusCode::OK, JSON, serde_json::json!({ "shadow": shadow }).to_string());
     }
-    if let Err(error) = client.require_login("GET /ui/api/status").await {
-        return json_error(error);
-    }
-    let cluster = (ui.cluster)().await;
-    private_json(format!("{{\"writable\":{},\"cluster\":{cluster}}}", ui.writable))
+    let (name, description) = match client.check_login("GET /ui/api/status").await {
+        Ok(Login::Accepted) => ("cluster", (ui.cluster)().await),
+        // The names of the members are withheld if the cluster is known to have users.
+        Ok(login) => ("outline", (ui.outline)(login == Login::UsersUnknown).to_string().into()),
+        Err(error) => return json_error(error),
+    };
+    private_json(format!("{{\"writable\":{},\"{name}\":{description}}}", ui.writable))
 }

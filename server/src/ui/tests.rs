@@ -22,8 +22,15 @@ use crate::config::FeatureGates;
 
 const TOKEN: &str = "known.1";
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Users {
+    Off,
+    On,
+    Lost,
+}
+
 /// Returns the page's routes on a member whose node never answers.
-fn page(status: MemberStatus, has_users: bool) -> Router {
+fn page(status: MemberStatus, users: Users) -> Router {
     let unanswered = std::sync::Mutex::new(Vec::new());
     let submit = move |call| {
         unanswered.lock().unwrap().push(call);
@@ -32,11 +39,12 @@ fn page(status: MemberStatus, has_users: bool) -> Router {
     let (sender, status) = watch::channel(status);
     let handle = Handle::new(Arc::new(submit), status);
     let auth = Arc::new(Authenticator::new(AuthOptions::default()));
-    auth.update(AuthUpdate::State { enabled: has_users, revision: 1 });
+    auth.update(AuthUpdate::State { enabled: users != Users::Off, revision: (users != Users::Lost).into() });
     auth.update(AuthUpdate::Token { user: "ann".into(), token: Secret(TOKEN.into()) });
     let mut table = RouteTable::new(Admission::new(handle, auth, None, None));
     let ui = Ui {
         writable: false,
+        outline: Arc::new(serde_json::Value::Bool),
         // The status must keep its sender.
         shadow: Arc::new(move || sender.is_closed().then(serde_json::Value::default)),
         cluster: Arc::new(|| Box::pin(std::future::ready("{}".into()))),
@@ -63,7 +71,7 @@ async fn get(router: &Router, path: &str, headers: &[(&str, &str)]) -> (Response
 
 #[tokio::test]
 async fn the_page_is_complete_and_loads_no_foreign_resources() {
-    let router = page(MemberStatus::default(), false);
+    let router = page(MemberStatus::default(), Users::Off);
     let (_, mut unscanned) = get(&router, "/ui", &[]).await;
     let mut files = vec![];
     // Follow the references from each file to other files.
@@ -126,7 +134,7 @@ async fn the_page_is_complete_and_loads_no_foreign_resources() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_status_answers_users_and_only_users_in_every_mode() {
+async fn the_status_answers_in_every_mode_and_describes_the_cluster_only_to_users() {
     fn named<M: Copy + Default>(mode: &str, all: &[M], name: fn(M) -> Option<&'static str>) -> M {
         all.iter().copied().find(|it| name(*it) == Some(mode)).unwrap_or_default()
     }
@@ -144,17 +152,23 @@ async fn the_status_answers_users_and_only_users_in_every_mode() {
         for serving_peer in [ServingPeer::None, ServingPeer::Sought] {
             let referral = condition.referral();
             let status = MemberStatus { condition, referral, serving_peer, ..MemberStatus::default() };
-            for (has_users, token, expected) in [
-                (false, None, r#"{"writable":false,"cluster":{}}"#),
-                (true, Some(TOKEN), r#"{"writable":false,"cluster":{}}"#),
-                (true, None, "user name is empty"),
+            for (users, token, expected) in [
+                (Users::Off, None, r#""cluster":{}"#),
+                (Users::On, Some(TOKEN), r#""cluster":{}"#),
+                (Users::On, None, "user name is empty"),
+                (Users::On, Some("unknown.2"), r#""outline":false"#),
+                (Users::Lost, None, r#""outline":true"#),
             ] {
-                let router = page(status.clone(), has_users);
+                let router = page(status.clone(), users);
                 let headers = Vec::from_iter(token.map(|token| ("authorization", token)));
                 let answer =
                     tokio::time::timeout(Duration::from_secs(2), get(&router, "/ui/api/status", &headers));
                 let body = answer.await.map(|(_, body)| body).unwrap_or_default();
-                assert!(body.contains(expected), "{mode}, {:?}, {token:?}: {body}", status.serving_peer);
+                assert!(
+                    body.contains(expected),
+                    "{mode}, {:?}, {users:?}, {token:?}: {body}",
+                    status.serving_peer
+                );
             }
         }
     }

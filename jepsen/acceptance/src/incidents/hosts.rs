@@ -108,17 +108,19 @@ pub(super) fn lost_volume(site: &mut Site<'_>) {
     site.inject(&Fault::Kill(1));
     site.wipe_and_start(0);
     site.browser.open(&format!("{}/ui", site.url(0)));
-    site.browser.until_text("main", "with 1 reachable, not counting m0");
-    site.browser.until_text("[data-kind=data_lost]", "m0");
-    site.browser.until_text("tbody", "Not voting");
-    site.browser.until_text(".old", "may be outdated");
-    site.browser.until_count("tbody th a", 2);
+    site.browser.until_text(".verdict", "log lost");
+    site.browser.until_text("[data-kind=data_lost]", "has lost its data");
+    site.browser.until_count(".links a", 2);
+    let mut doctor = programs::command(programs::cairnctl().expect("cairnctl is built"));
+    let report =
+        programs::run(doctor.args(["doctor", "--endpoints", &site.url(2)])).expect("cairnctl starts").text();
+    assert!(report.contains("with 1 reachable, not counting m0"), "{report}");
     site.browser.check_accessible();
 
     site.inject(&Fault::cut_one_way(3, Loss::Bandwidth, |from, to| from == 0 || to == 0));
     site.start_member(1);
-    site.browser.open(&format!("{}/ui", site.url(0)));
     site.browser.until_text("tbody", "Leader");
     site.browser.until_text("tbody", "Not voting");
+    site.browser.until_text(".old", "may be outdated");
     site.heal();
 }

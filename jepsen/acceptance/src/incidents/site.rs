@@ -3,7 +3,7 @@
 //! The members `m0` and `m1` have volumes in memory, which can fill. `m2` has the testbed's disk, which can be slow.
 //! The operator knows only the endpoint of `m0`.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, TcpStream};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
-use crate::support::output;
+use crate::support::{output, until};
 use crate::ui::Browser;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -94,7 +94,9 @@ impl<'a> Site<'a> {
         let member = self.testbed.member(index);
         std::fs::remove_dir_all(&member.data_dir).expect("the member has data");
         member.existing = true;
+        let address = (member.address, member.ports.client);
         self.start_member(index);
+        until("the client port", || TcpStream::connect(address).ok());
     }
 
     pub(super) fn heal(&mut self) {

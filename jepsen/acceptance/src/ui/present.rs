@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cairn_harness::{Cluster, programs};
+use rustix::process::Signal;
 use serde_json::json;
 
 use super::browser::Browser;
@@ -39,6 +40,7 @@ pub(crate) fn run() {
     changes_while_away(&mut page);
     chosen_revision(&mut page);
     edits(&mut page);
+    silent_member(&mut page);
     lost_member(&mut page);
     double_clicks(&mut page);
     invisible_characters(&mut page);
@@ -154,6 +156,22 @@ fn edits(page: &mut Page) {
     page.shows("next");
     page.browser.until_text(".leaf[aria-current]", "one");
     page.browser.check_accessible();
+}
+
+fn silent_member(page: &mut Page) {
+    page.browser.click(".controls button", "Edit");
+    page.cluster.members[0].process().signal(Signal::STOP);
+    page.save("sent");
+    page.browser.fill("textarea", "typed meanwhile");
+    page.is_old(".key", true);
+    page.is_old(".tree", true);
+    page.cluster.members[0].process().signal(Signal::CONT);
+    page.shows("sent");
+    page.browser.click(".controls button", "Save");
+    page.shows("typed meanwhile");
+    page.is_old(".key", false);
+    page.browser.click("button", "Refresh");
+    page.is_old(".tree", false);
 }
 
 fn lost_member(page: &mut Page) {

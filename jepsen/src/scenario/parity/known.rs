@@ -13,7 +13,18 @@ pub(super) const KNOWN: &[Known] = &[
         harms: &[LostLease],
         than: "etcd",
     },
+    Known { than: "etcd", ..SNAPSHOT_WITHOUT_QUORUM },
+    Known { than: "Cairn 0.5.0", ..SNAPSHOT_WITHOUT_QUORUM },
 ];
+
+const SNAPSHOT_WITHOUT_QUORUM: Known = Known {
+    reason: "A member without a quorum cannot know whether its snapshot has every acknowledged write, so that snapshot \
+             needs --allow-outdated. kubespray must be given the file.",
+    cases: &["procedure.kubespray-lost-quorum"],
+    cells: &["cluster"],
+    harms: &[FailedStep, MembersDown],
+    than: "",
+};
 
 /// An entry excuses only these kinds of harm, in these cells of these cases, and only beside this server.
 #[derive(Debug, PartialEq, Eq)]

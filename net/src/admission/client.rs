@@ -323,8 +323,12 @@ impl ClientHandle {
         // A member that has lost its users keeps its routes closed in this way.
         let knows_users = !auth.is_enabled() || auth.revision() > 0;
         let asked = async {
-            let caller =
-                if auth.is_enabled() || passes_on { self.identify().await? } else { Caller::Anonymous };
+            let caller = match auth.is_enabled() || passes_on {
+                // As in the JSON gateway, a password is no token.
+                true if self.credentials.has_password() => return Err(Error::InvalidAuthToken),
+                true => self.identify().await?,
+                false => Caller::Anonymous,
+            };
             Self { caller, ..self.clone() }.check_role(false).await
         };
         let login = match timeout(LOGIN_CHECK_TIMEOUT, asked).await {

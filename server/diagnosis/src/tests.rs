@@ -290,7 +290,7 @@ fn healthy_clusters_have_no_warning() {
 
 #[test]
 fn every_mode_has_a_finding_and_every_harmful_mode_has_an_alert() {
-    let matchers = ALERTS.split("cairn_server_mode{mode=").skip(1).filter_map(|rest| rest.split('"').nth(1));
+    let matchers = ALERTS.split(",mode=").skip(1).filter_map(|rest| rest.split('"').nth(1));
     let alerted: BTreeSet<&str> = matchers.flat_map(|names| names.split('|')).collect();
     for mode in Condition::all_names() {
         let first = diagnose(&cluster(&json!({ "b": { "modes": [mode] } }))).findings.remove(0);

@@ -100,6 +100,7 @@ function render(cluster, rates) {
     el("h1", {}, "Status"),
     verdict(cluster.diagnosis),
     findings(cluster.diagnosis),
+    cluster.others && otherMembers({ members: cluster.others }),
     figures(cluster, rates),
     el("section", { class: "wide" }, members(cluster, rates)),
     el("div", { class: "columns" },

@@ -108,6 +108,9 @@ fn summary(cluster: &Cluster) -> String {
     if cluster.members.is_empty() {
         return "No endpoint has described a member.".to_owned();
     }
+    if cluster.voters().next().is_none() {
+        return "This member does not know the voters yet.".to_owned();
+    }
     let up = cluster.members.iter().filter(|member| member.up).count();
     let mut text = format!("{up} of {} reachable.", plural(cluster.members.len() as u64, "member"));
     let unknown: Vec<&str> = cluster.members.iter().filter(|it| it.is_unknown).map(Member::label).collect();

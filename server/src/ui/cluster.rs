@@ -89,10 +89,14 @@ impl ClusterView {
         let alone = json!({ "member": id, "members": [member] });
         let findings =
             diagnose(&Cluster::deserialize(&alone).expect("all other fields have defaults")).findings;
-        let links = self.first_peers.iter().filter(|_| has_links).map(
-            |member| json!({ "id": hex(member.id), "name": member.name, "clientURLs": member.client_urls }),
-        );
-        json!({ "member": id, "modes": modes, "findings": findings, "members": links.collect::<Vec<_>>() })
+        let links = if has_links { self.first_links() } else { Vec::new() };
+        json!({ "member": id, "modes": modes, "findings": findings, "members": links })
+    }
+
+    /// Describes the other members for the links of a member that has no membership yet.
+    fn first_links(&self) -> Vec<Value> {
+        let link = |it: &Member| json!({ "id": hex(it.id), "name": it.name, "clientURLs": it.client_urls });
+        self.first_peers.iter().map(link).collect()
     }
 
     async fn fetch_report(&self, id: MemberId) -> Result<Value, ReportError> {
@@ -163,6 +167,7 @@ impl ClusterView {
             "id": hex(status.cluster_id), "member": hex(status.member_id), "leader": hex(status.leader),
             "heldLeases": status.held_leases, "space": space, "measuring": is_full && space.is_none(),
             "migrating": status.is_limited(Limit::Migration), "alarms": alarms.collect::<Vec<_>>(), "members": members,
+            "others": asked.is_empty().then(|| self.first_links()),
             "stages": latency::stages(&self.metrics.encode()),
         });
         let cluster = Cluster::deserialize(&description).expect("a peer's unreadable report is skipped");

@@ -119,8 +119,9 @@ pub(super) fn lost_volume(site: &mut Site<'_>) {
 
     site.inject(&Fault::cut_one_way(3, Loss::Bandwidth, |from, to| from == 0 || to == 0));
     site.start_member(1);
-    site.browser.until_text("tbody", "Leader");
-    site.browser.until_text("tbody", "Not voting");
+    site.browser.until_text(".verdict", "does not know the voters yet");
+    site.browser.until_text(".problem", "catches up");
+    site.browser.until_count(".links a", 2);
     site.browser.until_text(".old", "may be outdated");
     site.heal();
 }

@@ -148,6 +148,10 @@ impl<D: Disk> Wal<D> {
                 .map_err(WalError::io(&name, "write"))?;
             self.sync(&self.active.file, &name)?;
         }
+        // A log with an end record never ends with its last batch, even if an earlier release has filled the file.
+        let active = &mut self.active;
+        room::grow(&active.file, &mut active.len, active.offset + SECTOR, self.options)
+            .map_err(WalError::io(&name, "extend"))?;
         // The torn batch may be the only evidence that its predecessor was durable, until the end record is.
         self.seal()?;
         self.with_space(|wal| write_zeros(&wal.active.file, torn.start, torn.end))

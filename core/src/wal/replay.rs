@@ -191,6 +191,8 @@ impl State {
         let mut unproven = None;
         // The length that release 0.1.0 gives a first segment. It extends the file only after a batch has passed its end.
         let mut grown = BATCHES_OFFSET;
+        // Only the releases without an end record and padding have written beyond the end of a file.
+        let mut may_be_filled = record.is_none();
         let (what, torn_end) = loop {
             if synced.is_some_and(|synced| {
                 Place { chain: synced.chain, ..link.into() } == synced && synced.chain != link.chain
@@ -213,6 +215,7 @@ impl State {
                 }
                 BatchProbe::Batch { head, batch } => {
                     self.apply(&opened.name, offset, &head, &batch, &mut segment)?;
+                    may_be_filled &= !head.is_padding();
                     if !head.is_padding() {
                         unproven = (!was_synced(link)).then_some(offset);
                     }
@@ -244,8 +247,9 @@ impl State {
             unproven = None;
         };
         // The end record may be lost or outdated, so the file's length is checked too.
-        let is_filled = opened.len >= options.segment_bytes
-            || record.is_none() && [offset, grown] == [opened.len; 2] && grown > GROW_BYTES;
+        let is_filled = may_be_filled
+            && (opened.len >= options.segment_bytes
+                || [offset, grown] == [opened.len; 2] && grown > GROW_BYTES);
         if !is_filled && opened.ends_within(offset, &link)? {
             return Err(WalError::corrupt(&opened.name, opened.len, "the file is cut short", None));
         }

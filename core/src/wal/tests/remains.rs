@@ -265,6 +265,23 @@ fn a_file_that_is_cut_short_is_damage_whatever_its_end_record_says() {
 }
 
 #[test]
+fn a_cut_beyond_the_size_of_a_segment_is_damage_too() {
+    for block_bytes in [SECTOR, BLOCK] {
+        let (disk, options) = (MemDisk::new(), WalOptions { block_bytes, ..OPTIONS });
+        let mut wal = write(&disk, options, &[]);
+        let outdated = disk.bytes(END_FILE).unwrap();
+        wal.append(&Append { entries: entries(1, 1..=1, 60_000).entries, ..hard_state(1, 7, 0) }).unwrap();
+        // Without padding, only the record shows which release wrote the segment.
+        for record in [Some(outdated), (block_bytes == BLOCK).then(Vec::new)].into_iter().flatten() {
+            let copy = disk.duplicate();
+            copy.damage(&segment_name(1, Index(1)), |bytes| bytes.truncate(12 * BLOCK as usize));
+            copy.damage(END_FILE, |bytes| bytes.clone_from(&record));
+            assert!(matches!(Wal::open(copy, options), Err(WalError::Corrupt { .. })), "{block_bytes}");
+        }
+    }
+}
+
+#[test]
 fn a_first_segment_that_release_0_1_0_has_filled_exactly_is_intact() {
     let (disk, options) = (MemDisk::new(), WalOptions { block_bytes: SECTOR, ..WalOptions::default() });
     let appends: Vec<_> = (1..=2049).map(|index| entries(1, index..=index, 10)).collect();
@@ -273,6 +290,9 @@ fn a_first_segment_that_release_0_1_0_has_filled_exactly_is_intact() {
     for (sectors, is_intact) in [(2050, false), (2051, true)] {
         let copy = disk.duplicate();
         copy.damage(&segment_name(1, Index(1)), |bytes| bytes.truncate(sectors * SECTOR as usize));
-        assert_eq!(Wal::open(copy, options).is_ok(), is_intact);
+        // The first start writes an end record.
+        for _ in 0..2 {
+            assert_eq!(Wal::open(copy.clone(), options).is_ok(), is_intact);
+        }
     }
 }

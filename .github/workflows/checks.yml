@@ -20,7 +20,7 @@ jobs:
     timeout-minutes: 180
     container:
       # The script needs root on Debian 12. Its tests create namespaces, cgroups, loop devices and FUSE mounts.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --cgroupns=host --shm-size=2g
       volumes:
         - /dev:/dev

@@ -15,7 +15,7 @@ jobs:
     timeout-minutes: 300
     container:
       # The static programs contain this system's glibc.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init
     steps:
       - uses: actions/checkout@v5

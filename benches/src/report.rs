@@ -224,7 +224,7 @@ pub fn mebibytes(bytes: u64) -> f64 {
 /// Creates an empty Markdown table.
 pub fn plain_table(header: &[&str]) -> Table {
     let mut table = Table::new();
-    table.load_preset(presets::ASCII_MARKDOWN).set_header(header);
+    table.load_style(presets::ASCII_MARKDOWN).set_header(header);
     table
 }
 

@@ -464,7 +464,7 @@ impl FrameReader {
                 }
             }
             SETTINGS if flags & ACK == 0 => {
-                for setting in payload.chunks_exact(6) {
+                for setting in payload.as_chunks::<6>().0.iter() {
                     let value = u32::from_be_bytes([setting[2], setting[3], setting[4], setting[5]]);
                     match u16::from_be_bytes([setting[0], setting[1]]) {
                         SETTING_WINDOW => {

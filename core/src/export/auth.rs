@@ -64,7 +64,7 @@ pub fn decode_user(bytes: &[u8], since: u64) -> Result<(String, User), String> {
         (4, Field::Bytes(options)) => no_password = matches!(options, [0x08, 1, ..]),
         _ => {}
     })?;
-    let password = Some(password).filter(|_| !no_password).map(Secret);
+    let password = (!no_password).then_some(Secret(password));
     Ok((name, User { password, roles, since }))
 }
 

@@ -116,6 +116,7 @@ impl Direct {
     }
 
     /// Serves a request, or hands it back for the general path.
+    #[expect(clippy::result_large_err, reason = "the response is about as large as the request")]
     pub(crate) async fn respond(
         &self,
         method: Method,

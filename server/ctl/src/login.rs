@@ -1,7 +1,7 @@
 //! `--user`, `--password` and `--auth-jwt-token`, and the password prompt.
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
-use std::os::fd::AsRawFd;
+use std::os::fd::AsFd;
 
 use clap::Args;
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
@@ -88,13 +88,13 @@ pub(crate) fn read_password(prompt: &str) -> Outcome<String> {
 }
 
 /// Runs `read` while the terminal does not echo. Input that was typed ahead is kept, for scripts.
-fn without_echo<T>(terminal: &impl AsRawFd, read: impl FnOnce() -> T) -> io::Result<T> {
-    let original = tcgetattr(terminal.as_raw_fd())?;
+fn without_echo<T>(terminal: &impl AsFd, read: impl FnOnce() -> T) -> io::Result<T> {
+    let original = tcgetattr(terminal)?;
     let mut hidden = original.clone();
     hidden.local_flags.remove(LocalFlags::ECHO);
-    tcsetattr(terminal.as_raw_fd(), SetArg::TCSANOW, &hidden)?;
+    tcsetattr(terminal, SetArg::TCSANOW, &hidden)?;
     let outcome = read();
-    tcsetattr(terminal.as_raw_fd(), SetArg::TCSANOW, &original)?;
+    tcsetattr(terminal, SetArg::TCSANOW, &original)?;
     Ok(outcome)
 }
 
@@ -120,7 +120,7 @@ mod tests {
     #[test]
     fn a_terminal_does_not_echo_while_a_password_is_read() {
         let terminal = std::fs::File::open("/dev/ptmx").unwrap();
-        let echoes = || tcgetattr(terminal.as_raw_fd()).unwrap().local_flags.contains(LocalFlags::ECHO);
+        let echoes = || tcgetattr(&terminal).unwrap().local_flags.contains(LocalFlags::ECHO);
         assert_eq!((echoes(), without_echo(&terminal, echoes).unwrap(), echoes()), (true, false, true));
     }
 }

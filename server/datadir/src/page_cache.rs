@@ -68,7 +68,7 @@ impl PageCache {
     fn record(&self, took: Duration) {
         let next = |missing: u32| if took >= SLOW { Some(FAST_READS_MIN) } else { missing.checked_sub(1) };
         // An error means that no fast read is missing.
-        let _ = self.fast_reads_missing.fetch_update(Relaxed, Relaxed, next);
+        let _ = self.fast_reads_missing.try_update(Relaxed, Relaxed, next);
     }
 }
 

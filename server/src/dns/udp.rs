@@ -4,7 +4,7 @@
 //! response from an address that they did not query.
 
 use std::io::{self, IoSlice, IoSliceMut};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::os::fd::AsRawFd as _;
 
 use nix::libc::{in_pktinfo, in6_pktinfo};
@@ -26,7 +26,7 @@ pub(super) struct Route {
 impl Route {
     pub(super) fn client(&self) -> Option<IpAddr> {
         let client = self.client.as_ref()?;
-        let v4 = client.as_sockaddr_in().map(|address| Ipv4Addr::from(address.ip()).into());
+        let v4 = client.as_sockaddr_in().map(|address| address.ip().into());
         v4.or_else(|| Some(client.as_sockaddr_in6()?.ip().to_canonical()))
     }
 }
@@ -35,10 +35,10 @@ impl Route {
 pub(super) fn bind(address: &std::net::SocketAddr) -> io::Result<std::net::UdpSocket> {
     let socket = cairn_net::listener::bind_udp(*address)?;
     if socket.local_addr()?.is_ipv4() {
-        setsockopt(socket.as_raw_fd(), sockopt::Ipv4PacketInfo, &true)?;
+        setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?;
     } else {
         // This covers IPv4 clients of a dual-stack socket, as mapped addresses.
-        setsockopt(socket.as_raw_fd(), sockopt::Ipv6RecvPacketInfo, &true)?;
+        setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?;
     }
     Ok(socket)
 }
@@ -53,7 +53,7 @@ impl Socket {
         let receive = || {
             let (mut parts, mut control) = ([IoSliceMut::new(buffer)], nix::cmsg_space!(in6_pktinfo));
             let message = recvmsg(self.0.as_raw_fd(), &mut parts, Some(&mut control), MsgFlags::empty())?;
-            let mut local = message.cmsgs().next();
+            let mut local = message.cmsgs()?.next();
             // The routing table chooses the interface.
             match &mut local {
                 Some(ControlMessageOwned::Ipv4PacketInfo(in_pktinfo { ipi_ifindex, .. })) => *ipi_ifindex = 0,

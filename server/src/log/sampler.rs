@@ -25,7 +25,7 @@ impl Sampler {
     /// The counter's upper 32 bits hold the second, and the lower 32 bits the number of lines in that second.
     fn count(&self, second: u64) -> bool {
         let next = |before: u64| if before >> 32 == second { before + 1 } else { second << 32 | 1 };
-        let before = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |before| Some(next(before)));
+        let before = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |before| Some(next(before)));
         let count = next(before.expect("the closure always returns a value")) & u64::from(u32::MAX);
         count <= INITIAL_LINES || (count - INITIAL_LINES).is_multiple_of(SAMPLE_INTERVAL)
     }

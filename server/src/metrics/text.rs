@@ -90,7 +90,7 @@ impl Histogram {
         let bucket = self.bounds.partition_point(|bound| *bound < value);
         self.counts[bucket].fetch_add(count, Relaxed);
         let more = value * count as f64;
-        let _ = self.sum.fetch_update(Relaxed, Relaxed, |bits| Some((f64::from_bits(bits) + more).to_bits()));
+        let _ = self.sum.try_update(Relaxed, Relaxed, |bits| Some((f64::from_bits(bits) + more).to_bits()));
     }
 
     /// Adds observations that were counted elsewhere, with one count per bucket.
@@ -98,7 +98,7 @@ impl Histogram {
         for (bucket, count) in self.counts.iter().zip(counts).filter(|(_, count)| **count > 0) {
             bucket.fetch_add(*count, Relaxed);
         }
-        let _ = self.sum.fetch_update(Relaxed, Relaxed, |bits| Some((f64::from_bits(bits) + sum).to_bits()));
+        let _ = self.sum.try_update(Relaxed, Relaxed, |bits| Some((f64::from_bits(bits) + sum).to_bits()));
     }
 
     /// Replaces the contents with observations that were counted elsewhere, with one count per bucket.

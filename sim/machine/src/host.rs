@@ -133,5 +133,5 @@ impl HostFiles {
 
 /// Returns the number of an error of the host.
 pub(crate) fn errno(error: &std::io::Error) -> Errno {
-    error.raw_os_error().map_or(Errno::EIO, Errno::from_i32)
+    error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)
 }

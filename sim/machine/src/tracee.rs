@@ -281,7 +281,7 @@ impl Call {
         ptrace::syscall(self.thread, None).expect(STOPPED);
         wait(self.thread);
         match ptrace::getregs(self.thread).expect(STOPPED).rax as i64 {
-            error @ -4095..0 => Err(Errno::from_i32(-error as i32)),
+            error @ -4095..0 => Err(Errno::from_raw(-error as i32)),
             value => Ok(value as u64),
         }
     }

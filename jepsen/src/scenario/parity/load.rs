@@ -174,7 +174,7 @@ async fn write_ticks(members: Vec<Client>) {
 async fn send_numbers(mut inputs: Vec<PipeWriter>, sent: watch::Sender<u64>) {
     let mut ticks = interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         ticks.tick().await;
         let line = format!("{number}\n");
         // A pipe holds the numbers of an hour, so no write blocks. A write fails only after a crash.

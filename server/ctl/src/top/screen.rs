@@ -3,7 +3,6 @@
 //! Invariant: the terminal's settings are restored when the view ends, also by a signal.
 
 use std::io::{self, Read as _};
-use std::os::fd::AsRawFd as _;
 
 use nix::sys::termios::{self, LocalFlags, SetArg, SpecialCharacterIndices, Termios};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -40,7 +39,7 @@ impl Screen {
     pub(super) fn enter() -> Outcome<Self> {
         let (sender, keys) = mpsc::channel(1);
         let screen = Self {
-            settings: termios::tcgetattr(io::stdin().as_raw_fd()).ok(),
+            settings: termios::tcgetattr(io::stdin()).ok(),
             keys,
             interrupted: signal(SignalKind::interrupt())?,
             terminated: signal(SignalKind::terminate())?,
@@ -50,7 +49,7 @@ impl Screen {
             // Without `ISIG`, no key can stop or end the process while the terminal has these settings.
             raw.local_flags.remove(LocalFlags::ICANON | LocalFlags::ECHO | LocalFlags::ISIG);
             raw.control_chars[SpecialCharacterIndices::VMIN as usize] = 1;
-            termios::tcsetattr(io::stdin().as_raw_fd(), SetArg::TCSANOW, &raw).map_err(io::Error::from)?;
+            termios::tcsetattr(io::stdin(), SetArg::TCSANOW, &raw).map_err(io::Error::from)?;
             // The runtime would wait for a read of its own at the exit.
             std::thread::spawn(move || {
                 io::stdin().lock().bytes().map_while(Result::ok).try_for_each(|key| sender.blocking_send(key))
@@ -96,7 +95,7 @@ impl Drop for Screen {
         // Both steps fail only if the terminal is gone.
         let _ = output::print_styled(LEAVE.as_bytes());
         if let Some(settings) = &self.settings {
-            let _ = termios::tcsetattr(io::stdin().as_raw_fd(), SetArg::TCSANOW, settings);
+            let _ = termios::tcsetattr(io::stdin(), SetArg::TCSANOW, settings);
         }
     }
 }

@@ -66,7 +66,8 @@ impl Remains {
 /// Returns whether a leaf with several rows takes more than one page of a new bbolt file.
 fn has_needless_overflow(file: &[u8]) -> bool {
     const LEAF: u16 = 2;
-    (0u64..).zip(file.chunks_exact(4096)).any(|(id, mut page)| {
+    (0u64..).zip(file.as_chunks::<4096>().0).any(|(id, page)| {
+        let mut page = page.as_slice();
         (page.get_u64_le(), page.get_u16_le()) == (id, LEAF) && page.get_u16_le() > 1 && page.get_u32_le() > 0
     })
 }

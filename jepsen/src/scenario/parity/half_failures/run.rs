@@ -93,7 +93,7 @@ async fn start_clients(endpoint: &Endpoint) -> Result<(JoinSet<()>, watch::Recei
 async fn write(endpoint: Endpoint, lease: i64) {
     let (mut ticks, mut pending) = (interval(INTERVAL), JoinSet::new());
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         ticks.tick().await;
         let (endpoint, put) = (endpoint.clone(), wire::put("key", format!("{lease:x}.{number}"), 0));
         pending.spawn(async move { endpoint.perform(WRITER, put).await });

@@ -54,7 +54,7 @@ pub(super) fn integers(values: &[(usize, usize)]) -> Vec<u8> {
 /// Damages files after their checksums were computed. An edit is a file, a 16-bit offset and a mask.
 /// Mask 255 truncates the file.
 pub(super) fn damage(files: &mut [Vec<u8>], edits: &[u8]) {
-    for edit in edits.chunks_exact(4).take(8) {
+    for edit in edits.as_chunks::<4>().0.iter().take(8) {
         let Some(file) = usize::from(edit[0]).checked_rem(files.len()).map(|at| &mut files[at]) else {
             return;
         };

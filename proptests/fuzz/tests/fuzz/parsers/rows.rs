@@ -46,7 +46,7 @@ pub(super) fn read_keys(store: &Store, revision: i64) -> Result<(), Fatal> {
 
 fn start(input: &[u8]) -> Result<(), Fatal> {
     let mut rows = BTreeMap::new();
-    for pair in split(input).chunks_exact(2) {
+    for pair in split(input).as_chunks::<2>().0 {
         if let Some((table, key)) = pair[0].split_first() {
             let table = Table::ALL[usize::from(*table) % Table::ALL.len()];
             rows.insert((table, Bytes::copy_from_slice(key)), Bytes::copy_from_slice(pair[1]));

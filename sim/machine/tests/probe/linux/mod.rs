@@ -47,7 +47,7 @@ fn block_sigterm() {
 fn report<T: Debug>(operation: impl std::fmt::Display, result: io::Result<T>) {
     match result {
         Ok(value) => println!("{operation} = {value:?}"),
-        Err(error) => println!("{operation} = {:?}", Errno::from_i32(error.raw_os_error().unwrap_or(0))),
+        Err(error) => println!("{operation} = {:?}", Errno::from_raw(error.raw_os_error().unwrap_or(0))),
     }
 }
 

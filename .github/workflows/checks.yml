@@ -38,6 +38,11 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
+      - name: Install the clients' languages
+        shell: bash
+        run: |
+          micromamba create -q -y -p /opt/languages -c conda-forge python=3.15 pip nodejs=26 openjdk=25 maven=3.10
+          echo /opt/languages/bin >>"$GITHUB_PATH"
       # Debian and conda-forge have only etcd 3.4.
       - name: Download etcd
         shell: bash

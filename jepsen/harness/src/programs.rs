@@ -220,10 +220,11 @@ fn build(names: &[&str]) -> Result<PathBuf> {
     Ok(directory.to_owned())
 }
 
-/// Returns the directory that holds the binaries. Cargo puts test executables into its subdirectory `deps`.
+/// Returns the directory that holds the binaries. Cargo puts a test executable below it, into `build/PACKAGE/HASH/out`.
 fn profile_directory(executable: &Path) -> &Path {
-    let mut directories = executable.ancestors().skip(1);
-    directories.find(|directory| !directory.ends_with("deps")).unwrap_or(executable)
+    let is_test = executable.parent().is_some_and(|directory| directory.ends_with("out"))
+        && executable.ancestors().nth(4).is_some_and(|directory| directory.ends_with("build"));
+    executable.ancestors().nth(if is_test { 5 } else { 1 }).unwrap_or(executable)
 }
 
 /// Returns the command that builds binaries into `directory`. With `--workspace`, the dependencies have the features of a
@@ -247,8 +248,8 @@ mod tests {
     #[test]
     fn binaries_are_built_with_the_profile_and_target_directory_of_the_running_executable() {
         for (executable, profile) in [
-            ("/t/debug/deps/test-1", "test"),
-            ("/t/release/deps/test-1", "release"),
+            ("/t/debug/build/package/1/out/test-1", "test"),
+            ("/t/release/build/package/1/out/test-1", "release"),
             ("/t/release/tool", "release"),
         ] {
             let command = build_command(OsStr::new("cargo"), profile_directory(Path::new(executable)));

@@ -4,3 +4,5 @@
 //! Cargo compiles a crate again, with all crates that use it, for each set of features. This package enables the features
 //! that the workspace's tests add to the product's dependencies, so `cargo build`, `cargo test` and `cargo test --workspace`
 //! share one build. The test `architecture` names a feature that is missing here.
+
+use {fuser as _, log as _, nix as _, tokio as _, tracing_subscriber as _};

@@ -268,13 +268,17 @@ fn a_file_that_is_cut_short_is_damage_whatever_its_end_record_says() {
 fn a_cut_beyond_the_size_of_a_segment_is_damage_too() {
     for block_bytes in [SECTOR, BLOCK] {
         let (disk, options) = (MemDisk::new(), WalOptions { block_bytes, ..OPTIONS });
-        let mut wal = write(&disk, options, &[]);
-        let outdated = disk.bytes(END_FILE).unwrap();
-        wal.append(&Append { entries: entries(1, 1..=1, 60_000).entries, ..hard_state(1, 7, 0) }).unwrap();
+        let mut wal = write(&disk, options, &[hard_state(1, 7, 0)]);
+        wal.append(&entries(1, 1..=1, 60_000)).unwrap();
+        let segment = segment_names(&disk).unwrap().pop().unwrap();
+        // A power loss can leave the record as it was before the last append.
+        let earlier = MemDisk::new();
+        write(&earlier, options, &[hard_state(1, 7, 0)]);
+        let outdated = earlier.bytes(END_FILE).unwrap();
         // Without padding, only the record shows which release wrote the segment.
         for record in [Some(outdated), (block_bytes == BLOCK).then(Vec::new)].into_iter().flatten() {
             let copy = disk.duplicate();
-            copy.damage(&segment_name(1, Index(1)), |bytes| bytes.truncate(12 * BLOCK as usize));
+            copy.damage(&segment, |bytes| bytes.truncate(12 * BLOCK as usize));
             copy.damage(END_FILE, |bytes| bytes.clone_from(&record));
             assert!(matches!(Wal::open(copy, options), Err(WalError::Corrupt { .. })), "{block_bytes}");
         }

@@ -6,6 +6,7 @@
 mod attempt;
 mod auth;
 mod migration;
+mod prefix;
 mod v2;
 mod watch;
 
@@ -18,6 +19,7 @@ use crate::types::{ClusterId, Index, KeyRange, KeyValue, LeaseId, MemberId, Term
 pub use attempt::Attempt;
 pub use auth::{AuthOp, AuthRequest, AuthResponse, Permission, PermissionKind, Role, Secret, User};
 pub use migration::{MigrationOp, MigrationRequest, MigrationStatus, SourceAuth, SourceChange, SwitchOp};
+pub use prefix::{Count, Hold, Limits, LimitsChange, PrefixOp, PrefixRequest, PrefixUse, Prefixes, Tenant};
 pub use v2::{V2Op, V2Request, V2Response, V2Result};
 pub use watch::{WatchBatch, WatchEvents, WatchResponse, WeakEvents};
 
@@ -350,9 +352,21 @@ pub enum Request {
     Auth(AuthRequest),
     V2(V2Request),
     Migrate(MigrationRequest),
+    Prefix(PrefixRequest),
 }
 
 impl Request {
+    /// Returns the first key that the request names.
+    pub fn first_key(&self) -> Option<&Bytes> {
+        match self {
+            Self::Range(RangeRequest { key, .. })
+            | Self::Put(PutRequest { key, .. })
+            | Self::DeleteRange(DeleteRangeRequest { key, .. }) => Some(key),
+            Self::Txn(txn) => txn.first_key(),
+            _ => None,
+        }
+    }
+
     /// Returns the total size of the request's keys and values.
     pub fn bytes(&self) -> usize {
         match self {
@@ -362,12 +376,24 @@ impl Request {
             Self::Txn(txn) => txn.bytes(),
             Self::V2(V2Request::Change(op)) => op.command.bytes(),
             Self::Migrate(MigrationRequest::Change(op)) => op.bytes(),
+            Self::Prefix(PrefixRequest::Change(op)) => op.txn().map_or(0, TxnRequest::bytes),
             _ => 0,
         }
     }
 }
 
 impl TxnRequest {
+    fn first_key(&self) -> Option<&Bytes> {
+        self.compare.first().map(|compare| &compare.key).or_else(|| {
+            match self.success.iter().chain(&self.failure).next()? {
+                RequestOp::Range(RangeRequest { key, .. })
+                | RequestOp::Put(PutRequest { key, .. })
+                | RequestOp::DeleteRange(DeleteRangeRequest { key, .. }) => Some(key),
+                RequestOp::Txn(txn) => txn.first_key(),
+            }
+        })
+    }
+
     /// Returns the total size of the transaction's keys and values.
     pub(crate) fn bytes(&self) -> usize {
         let compare = |compare: &Compare| {
@@ -450,6 +476,7 @@ pub enum ResponseBody {
     /// The request succeeded and returns no data.
     Done,
     Migration(MigrationStatus),
+    Prefixes(Prefixes),
 }
 
 /// A response with its header.

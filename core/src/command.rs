@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::{
     AlarmAction, AlarmKind, AuthOp, DeleteRangeRequest, Member, MigrationOp, Permission, PermissionKind,
-    PutRequest, TxnRequest, V2Op,
+    PrefixOp, PutRequest, TxnRequest, V2Op,
 };
 use crate::caller::Caller;
 use crate::etcd_release::EtcdOrigin;
@@ -142,6 +142,7 @@ pub enum Op {
     Auth(AuthOp),
     V2(V2Op),
     Migrate(MigrationOp),
+    Prefix(PrefixOp),
 }
 
 /// A change of a fact about the whole cluster. All variants are stored as the text of a cluster version, which was the first.
@@ -200,6 +201,24 @@ impl Op {
             }
             Self::Migrate(MigrationOp::Switch(_)) => Some(Feature::MigrationSwitch),
             Self::Migrate(_) => Some(Feature::Migration),
+            Self::Prefix(_) => Some(Feature::Prefixes),
+            _ => None,
+        }
+    }
+
+    /// Returns the transaction of a client or of a revert.
+    pub fn txn(&self) -> Option<&TxnRequest> {
+        match self {
+            Self::Txn(txn) => Some(txn),
+            Self::Prefix(op) => op.txn(),
+            _ => None,
+        }
+    }
+
+    /// Like [`Op::txn`], for a change.
+    pub fn txn_mut(&mut self) -> Option<&mut TxnRequest> {
+        match self {
+            Self::Txn(txn) | Self::Prefix(PrefixOp::Write { txn, .. }) => Some(txn),
             _ => None,
         }
     }
@@ -235,7 +254,7 @@ impl Command {
     pub fn encode(&self) -> Vec<u8> {
         let values = match &self.op {
             Op::Put(put) => put.key.len() + put.value.len(),
-            Op::Txn(txn) => {
+            Op::Txn(txn) | Op::Prefix(PrefixOp::Write { txn, .. }) => {
                 txn.bytes() + STEP_BYTES * (txn.compare.len() + txn.success.len() + txn.failure.len())
             }
             Op::Migrate(op) => op.bytes(),

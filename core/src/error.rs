@@ -192,6 +192,15 @@ errors! {
         Abandoned = Canceled, "etcdserver: request cancelled";
         /// A snapshot could lack acknowledged writes.
         MayBeOutdated = FailedPrecondition, "etcdserver: the member may lack acknowledged writes, and no quorum confirms its data; use another member, or cairnctl snapshot save --allow-outdated";
+        /// The request had no effect. Clients retry a read on this code.
+        PrefixHeld = Unavailable, "etcdserver: the prefix is held until its revert is complete";
+        HoldLost = FailedPrecondition, "etcdserver: another command has taken over or released the hold of the prefix";
+        PrefixNotHeld = NotFound, "etcdserver: the prefix is not held";
+        PrefixNotLimited = NotFound, "etcdserver: the prefix has no limits";
+        PrefixOverlaps = FailedPrecondition, "etcdserver: the prefix contains another one, or lies within it";
+        PrefixInvalid = InvalidArgument, "etcdserver: a prefix may have 1024 bytes, and needs at least one for a limit";
+        TooManyPrefixes = FailedPrecondition, "etcdserver: 10000 prefixes have limits or holds already";
+        OutsideHold = InvalidArgument, "etcdserver: a revert may name only single keys of its prefix";
     }
 }
 

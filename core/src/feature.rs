@@ -27,11 +27,13 @@ pub enum Feature {
     Converted,
     /// etcd has stored a permission or an alarm whose type has no name.
     UnnamedTypes,
+    /// The limits and the holds of prefixes.
+    Prefixes,
 }
 
 impl Feature {
     /// All features that this version supports.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Auth,
         Self::V2,
         Self::Migration,
@@ -40,6 +42,7 @@ impl Feature {
         Self::Transition,
         Self::Converted,
         Self::UnnamedTypes,
+        Self::Prefixes,
     ];
 
     /// Returns the name that members announce and that the database records.
@@ -53,6 +56,7 @@ impl Feature {
             Self::Transition => "transition",
             Self::Converted => "converted",
             Self::UnnamedTypes => "unnamed-types",
+            Self::Prefixes => "prefixes",
         }
     }
 
@@ -60,7 +64,7 @@ impl Feature {
     /// for the one that excludes etcd.
     pub fn is_common(self) -> bool {
         match self {
-            Self::Converted => false,
+            Self::Converted | Self::Prefixes => false,
             Self::Auth
             | Self::V2
             | Self::Migration
@@ -96,7 +100,7 @@ mod tests {
         let all = BTreeSet::from(Feature::ALL);
         assert_eq!(
             Feature::announce(&all),
-            "auth,v2,migration,revision-bump,migration-switch,transition,converted,unnamed-types"
+            "auth,v2,migration,revision-bump,migration-switch,transition,converted,unnamed-types,prefixes"
         );
         assert_eq!(Feature::announced(&Feature::announce(&all)), all);
         assert_eq!(Feature::announced("later, v2"), BTreeSet::from([Feature::V2]));

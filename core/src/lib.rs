@@ -52,6 +52,7 @@ pub mod identity;
 pub mod lease;
 pub mod mvcc;
 pub mod node;
+mod prefix_table;
 pub mod protocol;
 pub mod record;
 pub mod referral;

@@ -105,6 +105,18 @@ impl KeyRange {
     pub fn is_empty(&self) -> bool {
         matches!(self, Self::HalfOpen(start, end) if end <= start)
     }
+
+    /// Returns the range of all keys with a prefix.
+    pub fn of_prefix(prefix: &Bytes) -> Self {
+        // No key is empty, and a permission for all keys starts at the first one.
+        let start = if prefix.is_empty() { Bytes::from_static(&[0]) } else { prefix.clone() };
+        Self::new(start, prefix_end(prefix).into())
+    }
+
+    /// Returns whether the range can contain a key with a prefix.
+    pub fn meets_prefix(&self, prefix: &[u8]) -> bool {
+        self.contains(prefix) || self.start().starts_with(prefix) && !self.is_empty()
+    }
 }
 
 /// Returns the `range_end` that selects every key with `prefix`. If no key sorts after all of those keys, the result

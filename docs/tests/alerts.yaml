@@ -306,6 +306,22 @@ tests:
       - { series: 'cairn_leases_held{job="cairn"}', values: 3+0x90 }
     promql_expr_test:
       - { expr: *firing, eval_time: 90m, exp_samples: [{ labels: '{alertname="CairnLeasesHeld"}', value: 1 }] }
+  - name: CairnPrefixFull
+    interval: 1m
+    input_series:
+      - { series: 'cairn_prefix_used_bytes{job="cairn",number="1"}', values: 900+0x90 }
+      - { series: 'cairn_prefix_limit_bytes{job="cairn",number="1"}', values: 0+0x90 }
+      - { series: 'cairn_prefix_used_keys{job="cairn",number="1"}', values: 9+0x90 }
+      - { series: 'cairn_prefix_limit_keys{job="cairn",number="1"}', values: 100+0x60 10+0x30 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 30m, exp_samples: [] }
+      - { expr: *firing, eval_time: 90m, exp_samples: [{ labels: '{alertname="CairnPrefixFull"}', value: 1 }] }
+  - name: CairnPrefixHeld
+    interval: 1m
+    input_series:
+      - { series: 'cairn_prefixes_held{job="cairn"}', values: 1+0x90 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 90m, exp_samples: [{ labels: '{alertname="CairnPrefixHeld"}', value: 1 }] }
   - name: CairnDatabaseDamaged
     interval: 1m
     input_series:

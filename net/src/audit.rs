@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use cairn_core::api::{
-    AlarmAction, AuthOp, AuthRequest, MigrationRequest, Request, RequestOp, Response, ResponseBody,
-    TxnRequest, V2Request, V2Result, WatchCreateRequest,
+    AlarmAction, AuthOp, AuthRequest, MigrationRequest, PrefixOp, PrefixRequest, Request, RequestOp,
+    Response, ResponseBody, TxnRequest, V2Request, V2Result, WatchCreateRequest,
 };
 use cairn_core::caller::Caller;
 use cairn_core::error::{Code, Error};
@@ -234,6 +234,17 @@ fn describe(request: &Request) -> (&'static str, Option<String>, bool) {
         Request::V2(_) => ("v2/Get", None, false),
         Request::Migrate(MigrationRequest::Status) => ("migrationpb.Migration/Status", None, false),
         Request::Migrate(MigrationRequest::Change(_)) => ("migrationpb.Migration/Apply", None, true),
+        Request::Prefix(PrefixRequest::List) => ("prefixpb.Prefixes/List", None, false),
+        Request::Prefix(PrefixRequest::Change(op)) => {
+            let method = match op {
+                PrefixOp::Limit { .. } | PrefixOp::Count(_) => "prefixpb.Prefixes/Limit",
+                PrefixOp::Unlimit { .. } => "prefixpb.Prefixes/Unlimit",
+                PrefixOp::Hold(_) => "prefixpb.Prefixes/Hold",
+                PrefixOp::Write { .. } => "prefixpb.Prefixes/Write",
+                PrefixOp::Release { .. } => "prefixpb.Prefixes/Release",
+            };
+            (method, None, true)
+        }
     }
 }
 
@@ -284,6 +295,10 @@ fn collect_ranges(request: &Request, ranges: &mut Vec<KeyRange>) {
             ranges.push(KeyRange::Single(op.command.path().as_bytes().to_vec().into()))
         }
         Request::Txn(txn) => collect_txn_ranges(txn, cairn_core::mvcc::is_read_only(txn), ranges),
+        Request::Prefix(PrefixRequest::Change(op)) => match op.txn() {
+            Some(txn) => collect_txn_ranges(txn, false, ranges),
+            None => ranges.push(KeyRange::of_prefix(op.prefix())),
+        },
         Request::Auth(AuthRequest::Change(AuthOp::RoleGrantPermission { permission, .. })) => {
             ranges.push(permission.range.clone());
         }

@@ -261,6 +261,15 @@ pub(crate) fn log(event: &NodeEvent, member_id: MemberId, cluster_id: u64) {
             revision,
             "the migration has ended; the cluster now serves clients"
         ),
+        NodeEvent::PrefixHeld { prefix, is_held: true } => {
+            tracing::info!(
+                prefix = cairn_usage::printable(prefix),
+                "a revert holds the requests and watchers of a prefix"
+            )
+        }
+        NodeEvent::PrefixHeld { prefix, is_held: false } => {
+            tracing::info!(prefix = cairn_usage::printable(prefix), "the hold of a prefix has ended")
+        }
         NodeEvent::PeerPublished | NodeEvent::ProposalFailed | NodeEvent::ReadIndexFailed => {}
         NodeEvent::LeaseExpired { id } => tracing::debug!("lease-id" = format!("{id:x}"), "lease expired"),
     }

@@ -22,6 +22,7 @@ mod grpc_proxy;
 mod health;
 mod observations;
 mod peer;
+mod prefixes;
 mod process;
 mod proxy;
 mod resources;
@@ -444,6 +445,7 @@ impl Metrics {
         let local = status.as_ref().map_or(MemberId::NONE, |status| status.member_id);
         if let Some(status) = &status {
             state::encode(&mut page, status);
+            prefixes::encode(&mut page, &status.prefixes);
             state::encode_lenders(&mut page, status, &self.lenders());
         }
         // A removed member may still call, and a removal that arrives in a snapshot causes no event.

@@ -11,7 +11,7 @@ const INTERVAL = 3000;
 const TIMEOUT = 10;
 const SPACE_TIMEOUT = 600;
 
-const VIEWS = { prefixes: "Prefixes", clients: "Clients", keys: "Keys", watchers: "Watchers", space: "Space", resources: "Resources" };
+const VIEWS = { prefixes: "Prefixes", clients: "Clients", keys: "Keys", watchers: "Watchers", space: "Space", resources: "Resources", limits: "Limits" };
 const WINDOWS = { 60: "1 minute", 300: "5 minutes", 900: "15 minutes", 3600: "1 hour" };
 const ORDERS = ["load", "requests", "writes", "failed", "received", "sent", "time", "events", "leases", "connections"];
 
@@ -102,7 +102,7 @@ export class TopPage {
   #showControls() {
     const isSpace = this.#view === "space";
     for (const button of this.#buttons) button.setAttribute("aria-pressed", button.value === this.#view);
-    this.#window.parentNode.hidden = isSpace || this.#view === "resources";
+    this.#window.parentNode.hidden = isSpace || ["resources", "limits"].includes(this.#view);
     this.#order.parentNode.hidden = this.#window.parentNode.hidden || this.#view === "watchers";
     this.#prefix.parentNode.hidden = !isSpace;
     this.#measure.hidden = !isSpace;
@@ -132,10 +132,12 @@ const name = (text) => (text ? el("span", { class: "name long" }, text) : "–")
 const share = (part, total) => `${Math.round(total && (100 * part) / total)}%`;
 
 function render(report) {
+  // Every member has the same limits.
+  if (report.view === "limits") report.members = [];
   const missing = report.members.filter((member) => member.error);
   const partial = report.members.filter((member) => member.partial);
-  const renderTable = { watchers: renderWatchers, space: renderSpace, resources: renderResources }[report.view] ?? renderRequests;
-  const empty = { watchers: "No client watches keys.", space: "There are no keys." }[report.view] ?? "There were no requests.";
+  const renderTable = { watchers: renderWatchers, space: renderSpace, resources: renderResources, limits: renderLimits }[report.view] ?? renderRequests;
+  const empty = { watchers: "No client watches keys.", space: "There are no keys.", limits: "No prefix has limits." }[report.view] ?? "There were no requests.";
   return [
     missing.map((member) => el("p", { class: "past" }, `The clients of ${member.name} are missing: ${member.error}.`)),
     partial.map((member) => el("p", { class: "past" }, `${member.name} started ${duration(member.seconds)} ago, so its earlier clients are missing.`)),
@@ -205,6 +207,21 @@ function renderResources({ rows, seconds }) {
     ["Held", amount("held")],
     ["Main client", (row) => name(row.client)],
     ["Main prefix", (row) => name(row.prefix)],
+  ], rows);
+}
+
+function renderLimits({ rows }) {
+  const amount = (field, format) => (row) => (row[field] === null ? "–" : format(row[field]));
+  return columnTable("Held and limited prefixes, with the fullest first", [
+    ["Prefix", (row) => name(row.name)],
+    ["Number", amount("number", String)],
+    ["Used", amount("bytes", size)],
+    ["History", amount("historyBytes", size)],
+    ["Limit", amount("bytesMax", size)],
+    ["Keys", amount("keys", count)],
+    ["Key limit", amount("keysMax", count)],
+    ["Writes per second", amount("writeBytesPerSecond", size)],
+    ["Reverting to", amount("revertingTo", String)],
   ], rows);
 }
 

@@ -20,7 +20,7 @@
 //!
 //! [`search`] chooses runs that reach rare states, [`exhaustive`] runs all schedules of short scripts, and
 //! [`papers`] runs the published experiments.
-//! [`accidents`], [`archive`], [`migration`] and [`ctrl`] are separate, smaller simulations. [`cli`] implements the subcommands of `cargo
+//! [`accidents`], [`archive`], [`migration`], [`tenants`] and [`ctrl`] are separate, smaller simulations. [`cli`] implements the subcommands of `cargo
 //! sim`. `README.md` explains how to add a fault, a workload, a check and an injected bug.
 
 pub mod accidents;
@@ -49,6 +49,7 @@ pub mod random;
 pub mod rule;
 pub mod search;
 pub mod simulation;
+pub mod tenants;
 #[cfg(test)]
 mod tests;
 pub mod time;

@@ -16,7 +16,7 @@ use cairn_sim::cli::{arguments, report, speed, stability};
 use cairn_sim::exhaustive::{SCENARIOS, Scenario};
 use cairn_sim::options::{Route, Selection};
 use cairn_sim::planted::{self, Bug};
-use cairn_sim::{Options, accidents, archive, ctrl, migration, papers};
+use cairn_sim::{Options, accidents, archive, ctrl, migration, papers, tenants};
 
 const USAGE: &str = "usage:
   cargo sim SEED [--seconds S] [--quiet] [--report]
@@ -43,6 +43,8 @@ const USAGE: &str = "usage:
       Simulates the continuous archive: its writers, a faulty bucket, restores and clones.
   cargo sim accidents [SEED] [--seeds N] [--start S]
       Wipes, rolls back, clones, restores and forces any number of members, under a supervisor.
+  cargo sim tenants [SEED] [--seeds N] [--start S]
+      Limits and reverts the prefixes of tenants, while members restart and receive snapshots.
   cargo sim ctrl
       Tests recovery from every combination of corruption in four entries on three members.
   cargo sim papers [--jobs J]
@@ -166,6 +168,7 @@ fn main() -> ExitCode {
                 (Some(bug), Some("migration")) => (bug, Runs::Migration),
                 (Some(bug), Some("archive")) => (bug, Runs::Archive),
                 (Some(bug), Some("accidents")) => (bug, Runs::Accidents),
+                (Some(bug), Some("tenants")) => (bug, Runs::Tenants),
                 (Some(bug), Some("explore")) => {
                     (bug, Runs::Explore(Budget::minutes(number("--minutes", 10))))
                 }
@@ -175,10 +178,11 @@ fn main() -> ExitCode {
             let Swarm { start, seeds, .. } = swarm(1000);
             Find { bug, runs, recorded: route(2), seeds: start..start + seeds, seconds }.run()
         }
-        (Some(name @ ("accidents" | "archive" | "migration")), _) => {
+        (Some(name @ ("accidents" | "archive" | "migration" | "tenants")), _) => {
             let run = match name {
                 "accidents" => accidents::run,
                 "archive" => archive::run,
+                "tenants" => tenants::run,
                 _ => migration::run,
             };
             let Swarm { start, seeds, .. } = swarm(10_000);

@@ -48,11 +48,13 @@ pub enum Table {
     Auth = 9,
     /// The v2 store.
     V2 = 10,
+    /// The limits, the use and the holds of prefixes.
+    Prefixes = 11,
 }
 
 impl Table {
     /// All tables, in numeric order.
-    pub const ALL: [Table; 11] = [
+    pub const ALL: [Table; 12] = [
         Table::History,
         Table::Index,
         Table::LeaseKeys,
@@ -64,6 +66,7 @@ impl Table {
         Table::Features,
         Table::Auth,
         Table::V2,
+        Table::Prefixes,
     ];
 
     /// Returns whether release 0.1.0 lacks this table. That release would silently drop the table's rows.

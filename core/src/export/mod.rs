@@ -5,6 +5,7 @@
 
 pub mod auth;
 mod etcd_member;
+pub mod prefixes;
 pub mod v2;
 
 use std::collections::BTreeMap;
@@ -100,6 +101,7 @@ impl Snapshot {
         for alarm in decode_alarms(&alarms)? {
             put("alarm", &rows::alarm_key(alarm.member_id, alarm.alarm), &[]);
         }
+        prefixes::export(&view, |key, value| put(prefixes::BUCKET, key, value))?;
         Ok(Self { view, small, auth_enabled: auth.is_enabled(), v2, etcd_version })
     }
 
@@ -117,6 +119,7 @@ impl Snapshot {
     /// Returns the bucket names in ascending order.
     pub fn buckets(&self) -> Vec<&'static str> {
         let mut names: Vec<_> = BUCKETS.into_iter().chain(self.v2.map(|_| v2::BUCKET)).collect();
+        names.extend(self.small.contains_key(prefixes::BUCKET).then_some(prefixes::BUCKET));
         names.sort_unstable();
         names
     }

@@ -181,7 +181,25 @@ pub fn is_serializable(request: &TxnRequest) -> bool {
 
 /// Returns the bytes that the quota charges for a put.
 pub fn put_cost(request: &PutRequest) -> usize {
-    PUT_OVERHEAD + request.key.len() + request.value.len()
+    version_cost(&request.key, request.value.len()) as usize
+}
+
+/// Returns the bytes that the quota and the limits charge for one version of a key.
+pub(crate) fn version_cost(key: &[u8], value_len: usize) -> u64 {
+    (PUT_OVERHEAD + key.len() + value_len) as u64
+}
+
+/// Returns the puts of both branches of a transaction, including nested puts.
+pub(crate) fn puts_of(request: &TxnRequest) -> Vec<&PutRequest> {
+    let mut puts = Vec::new();
+    for op in request.success.iter().chain(&request.failure) {
+        match op {
+            RequestOp::Put(put) => puts.push(put),
+            RequestOp::Txn(nested) => puts.extend(puts_of(nested)),
+            RequestOp::Range(_) | RequestOp::DeleteRange(_) => {}
+        }
+    }
+    puts
 }
 
 /// Returns the bytes that the quota charges for a transaction: the puts of the more expensive branch,

@@ -5,6 +5,7 @@
 //! - `record`, `meta`: the row encodings.
 //! - `check`: request validation before a proposal.
 //! - `txn`: transactions.
+//! - `account`, `count`: what a limited prefix uses, and what it had before its first limit.
 //! - `large`: detection of commands that visit very many rows.
 //! - `prefetch`: the reads of a command, ahead of applying it.
 //! - `readers`: the readers that hold a view while they wait.
@@ -22,9 +23,11 @@
 //! **Invariant:** the state after a command is a pure function of the command and the previous state. No
 //! response reveals when rows were flushed or physically compacted.
 
+mod account;
 mod browse;
 mod check;
 mod compact;
+mod count;
 mod counts;
 mod external_sort;
 mod first_changes;
@@ -52,6 +55,7 @@ pub use browse::{Group, Groups, GroupsRequest, KeyChange};
 pub use check::{
     check_delete_range, check_put, check_range, check_txn, is_read_only, is_serializable, put_cost, txn_cost,
 };
+pub(crate) use check::{puts_of, version_cost};
 pub use compact::{Compaction, CompactionPass, compact_rows};
 pub use counts::StoreCounts;
 pub use hash::{CompactedHash, HASH_METHOD, HashKv};
@@ -66,7 +70,7 @@ pub use salvage::{KeyLoss, SalvagedKeys, Span, compare_history, is_index_leaf, s
 pub(crate) use scan::HistoryRow;
 pub use select::{Selected, SelectedRow};
 pub use slices::{Bounded, Measured, Planned};
-pub use store::{Outcome, Store};
+pub use store::{Outcome, Store, uncounted_row};
 pub use view::{Change, Changes, HistoryLimits, RangeOutcome, StoreRow, StoreView};
 
 pub use crate::backend::overlay::Pending;

@@ -9,12 +9,14 @@
 //! the successor of [`Store::revision`].
 
 mod copied;
+mod limits;
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::account::Account;
 use super::compact::Compaction;
 use super::counts::{ReadCounts, StoreCounts};
 use super::meta::{META_COMPACT_REVISION, META_COMPACTED, META_KEYS, META_REVISION, meta_number, meta_row};
@@ -27,8 +29,12 @@ use crate::backend::overlay::{Flush, Overlay, OverlayView, Pending, RetiredRows}
 use crate::backend::small_bytes::SmallBytes;
 use crate::backend::{Backend, Table};
 use crate::error::{Error, Fatal};
+use crate::prefix_table::ByPrefix;
 use crate::types::{EventKind, KeyRange, KeyValue, LeaseId, Revision};
 use crate::work;
+
+pub(super) use limits::load_accounts;
+pub use limits::uncounted_row;
 
 /// The result of applying a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +65,7 @@ pub struct Store {
     pub(super) compacted: i64,
     compacting: bool,
     keys: i64,
+    accounts: ByPrefix<Account>,
     writes: StoreCounts,
     pub(super) reads: ReadCounts,
     key_counts: KeyCounts,
@@ -118,6 +125,7 @@ impl Store {
         }
         let keys = read(META_KEYS, 0)?;
         Ok(Self {
+            accounts: load_accounts(overlay.view())?,
             backend,
             overlay,
             revision,
@@ -185,6 +193,7 @@ impl Store {
     /// Atomically takes over the writes made to a branch.
     pub fn adopt(&mut self, branch: Self) {
         self.overlay.adopt(branch.overlay);
+        self.accounts = branch.accounts;
         (self.revision, self.keys, self.writes) = (branch.revision, branch.keys, branch.writes);
     }
 
@@ -210,6 +219,9 @@ impl Store {
         if !writing.changes.is_empty() {
             self.revision = writing.main;
         }
+        if self.has_limits() {
+            self.charge(&writing.changes);
+        }
         Outcome { result: Ok(body), changes: writing.changes }
     }
 
@@ -222,6 +234,9 @@ impl Store {
         request: &PutRequest,
         lease_exists: &dyn Fn(LeaseId) -> bool,
     ) -> Result<Outcome, Fatal> {
+        if self.exceeds_limit(std::iter::once(request))? {
+            return Ok(Outcome::failed(Error::NoSpace));
+        }
         if request.lease != 0 && !lease_exists(request.lease) {
             return Ok(Outcome::failed(Error::LeaseNotFound));
         }
@@ -398,6 +413,7 @@ impl Store {
             return Ok(Err(Error::FutureRevision));
         }
         self.compact_revision = revision;
+        self.compact_accounts(revision);
         Ok(Ok(()))
     }
 

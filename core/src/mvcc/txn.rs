@@ -39,7 +39,19 @@ pub(super) enum Step<'a> {
     Txn(Plan<'a>),
 }
 
-impl Plan<'_> {
+impl<'a> Plan<'a> {
+    fn puts(&self) -> Vec<&'a PutRequest> {
+        let mut puts = Vec::new();
+        for step in &self.steps {
+            match step {
+                Step::Put(put) => puts.push(*put),
+                Step::Txn(plan) => puts.extend(plan.puts()),
+                Step::Range(_) | Step::DeleteRange(_) => {}
+            }
+        }
+        puts
+    }
+
     /// Returns a key's index row from before the transaction, if a compare has read that row.
     pub(super) fn row_of(&self, key: &[u8]) -> Option<IndexRow> {
         self.compared.filter(|(compared, _)| *compared == key).map(|(_, row)| row)
@@ -239,9 +251,41 @@ impl Store {
         request: &TxnRequest,
         lease_exists: &dyn Fn(LeaseId) -> bool,
     ) -> Result<Outcome, Fatal> {
+        self.run_txn(request, lease_exists, self.has_limits())
+    }
+
+    /// Applies a revert's transaction, which no limit refuses.
+    pub(crate) fn unlimited_txn(
+        &mut self,
+        request: &TxnRequest,
+        lease_exists: &dyn Fn(LeaseId) -> bool,
+    ) -> Result<Outcome, Fatal> {
+        self.run_txn(request, lease_exists, false)
+    }
+
+    /// Returns whether a limit refuses a put.
+    pub(crate) fn limit_refuses_put(&self, request: &PutRequest) -> Result<bool, Fatal> {
+        self.exceeds_limit(std::iter::once(request))
+    }
+
+    /// Returns whether a limit refuses a transaction.
+    pub(crate) fn limit_refuses_txn(&self, request: &TxnRequest) -> Result<bool, Fatal> {
+        self.exceeds_limit(self.view().uncounted().plan(request)?.puts().into_iter())
+    }
+
+    fn run_txn(
+        &mut self,
+        request: &TxnRequest,
+        lease_exists: &dyn Fn(LeaseId) -> bool,
+        is_limited: bool,
+    ) -> Result<Outcome, Fatal> {
         let before = self.view();
         let plan = before.plan(request)?;
-        let mut checked = before.check_puts(&plan, &mut Vec::new(), lease_exists)?;
+        let mut checked = if is_limited && self.exceeds_limit(plan.puts().into_iter())? {
+            Err(Error::NoSpace)
+        } else {
+            before.check_puts(&plan, &mut Vec::new(), lease_exists)?
+        };
         if checked.is_ok() {
             checked = before.check_ranges(&plan);
         }

@@ -32,6 +32,8 @@ pub(crate) fn counter_index(op: &Op) -> Option<usize> {
         Op::Alarm { .. } => 7,
         Op::Cluster(_) => 8,
         Op::Publish { .. } => 9,
-        Op::Member(_) | Op::EnableFeature(_) | Op::Auth(_) | Op::V2(_) | Op::Migrate(_) => return None,
+        Op::Member(_) | Op::EnableFeature(_) | Op::Auth(_) | Op::V2(_) | Op::Migrate(_) | Op::Prefix(_) => {
+            return None;
+        }
     })
 }

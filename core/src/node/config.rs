@@ -237,7 +237,7 @@ impl Config {
     }
 
     /// Returns the settings that the replicated state needs.
-    pub(crate) fn state_options(&self) -> StateOptions {
+    pub fn state_options(&self) -> StateOptions {
         // The minimum TTL is 1.5 election timeouts, rounded up to whole seconds.
         let lease_ttl_min = (self.election_timeout().as_millis() * 3).div_ceil(2000);
         StateOptions {

@@ -1,6 +1,6 @@
 //! Expensive work that runs on another thread, to keep the event loop free for heartbeats and votes. Jobs
 //! apply large commands, prefetch rows, read history for watchers, serve large forwarded reads, hash compacted
-//! history, end readers and free large structures.
+//! history, count prefixes, end readers and free large structures.
 //!
 //! A job owns all its inputs and never touches the node. Its result returns as
 //! [`Input::JobDone`](super::Input::JobDone).
@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use super::ReadTask;
 use super::pins::Eviction;
 use super::prefetch::Prefetch;
-use crate::api::Response;
+use crate::api::{Count, Response};
 use crate::backend::overlay::RetiredRows;
 use crate::command::Op;
 use crate::error::{Error, Fatal};
@@ -40,6 +40,8 @@ pub(crate) enum Work {
     Read { id: u64, task: Box<ReadTask> },
     /// Hashes the history between the compact revision `previous` and the view's compact revision.
     Hash { previous: i64, view: StoreView },
+    /// Counts the prefixes that have got their first limits.
+    Count { view: StoreView },
     /// Ends readers whose views pin too much.
     Evict { eviction: Eviction },
     /// Frees flushed rows.
@@ -59,6 +61,7 @@ pub(crate) enum Done {
     Prefetched { index: Index },
     History { result: Box<TaskResult> },
     Hash { hash: CompactedHash },
+    Counted { counts: Vec<Count> },
     Evicted { readers: usize },
     Read { id: u64, result: Box<Result<Response, Error>> },
 }
@@ -80,7 +83,7 @@ impl JobDone {
 impl Job {
     /// Returns whether the job may be paced, because no write or watcher waits for it.
     pub fn is_background(&self) -> bool {
-        matches!(self.0, Work::Hash { .. })
+        matches!(self.0, Work::Hash { .. } | Work::Count { .. })
     }
 
     /// Returns the lane in which the job takes its turn. A job without a lane needs a thread at once.
@@ -93,6 +96,7 @@ impl Job {
             Work::Apply { .. }
             | Work::BuildEvents { .. }
             | Work::Hash { .. }
+            | Work::Count { .. }
             | Work::Evict { .. }
             | Work::FreeRows { .. }
             | Work::FreeHistory { .. } => None,
@@ -121,6 +125,7 @@ impl Job {
             Work::History { task, view } => Done::History { result: Box::new(task.run(&view)?) },
             Work::Read { id, task } => Done::Read { id, result: Box::new(task.run()?) },
             Work::Hash { previous, view } => Done::Hash { hash: view.hash_compacted(previous)? },
+            Work::Count { view } => Done::Counted { counts: view.count_prefixes()? },
             Work::Evict { eviction } => Done::Evicted { readers: eviction.run() },
             Work::FreeRows { rows } => {
                 drop(rows);

@@ -11,6 +11,7 @@
 //! - `older_peers`: how a wiped member is recognized without identities.
 //! - `leadership`: the members' health and progress, and early elections and handovers.
 //! - `requests`, `proposals`, `reads`, `leases`, `v2`: the requests of clients, from their arrival to their reply.
+//! - `rates`: the turns of the writes to prefixes that have a rate.
 //! - `appends`, `apply_queue`, `prefetch`: entries on their way to the disk and to [`crate::state`].
 //! - `snapshots`, `repair`: a member that is far behind or damaged.
 //! - `founding`, `returns`: an empty member of a new cluster, and a member that was wiped or rolled back.
@@ -54,6 +55,7 @@ mod proposals;
 mod publish;
 mod raft_log;
 mod raft_types;
+mod rates;
 mod reads;
 mod recovery;
 mod repair;
@@ -113,6 +115,7 @@ pub struct Node {
     requests: requests::Requests,
     proposals: proposals::Proposals,
     confirmation: Confirmation,
+    rates: rates::Rates,
     reads: reads::Reads,
     leases: leases::Leases,
     logins: logins::Logins,

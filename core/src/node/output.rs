@@ -327,4 +327,9 @@ pub enum NodeEvent {
     MigrationEnded {
         revision: i64,
     },
+    /// A revert has begun to hold a prefix, or the hold has ended.
+    PrefixHeld {
+        prefix: Bytes,
+        is_held: bool,
+    },
 }

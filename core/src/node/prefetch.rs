@@ -1,6 +1,7 @@
 //! Finds the commands whose rows are not in memory. Another thread reads those rows before the command is applied.
 
 use super::replica::Replica;
+use crate::api::PrefixOp;
 use crate::backend::no_wait;
 use crate::command::Op;
 use crate::error::Fatal;
@@ -20,7 +21,7 @@ impl Prefetch {
         if replica.state.is_migrating() {
             return Ok(None);
         }
-        if !matches!(op, Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::LeaseRevoke { .. }) {
+        if op.txn().is_none() && !matches!(op, Op::Put(_) | Op::DeleteRange(_) | Op::LeaseRevoke { .. }) {
             return Ok(None);
         }
         let view = replica.state.store().view().uncounted();
@@ -33,7 +34,9 @@ impl Prefetch {
         match op {
             Op::Put(put) => self.view.prefetch_put(put),
             Op::DeleteRange(delete) => self.view.prefetch_deletion(delete, self.rows_max),
-            Op::Txn(txn) => self.view.prefetch_txn(txn, self.rows_max),
+            Op::Txn(txn) | Op::Prefix(PrefixOp::Write { txn, .. }) => {
+                self.view.prefetch_txn(txn, self.rows_max)
+            }
             Op::LeaseRevoke { id } => self.view.prefetch_revocation(*id, self.rows_max),
             other => unreachable!("{other:?} has no prefetch"),
         }

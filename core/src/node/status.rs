@@ -91,6 +91,8 @@ pub struct Status {
     pub is_in_transition: bool,
     /// The number of leases that a migration has copied and that must not expire yet.
     pub held_leases: usize,
+    /// All limited and held prefixes. Only callers who may read a prefix may learn its name.
+    pub prefixes: std::sync::Arc<crate::api::Prefixes>,
     pub cluster_version: Option<String>,
     /// The version of etcd's cluster in a transition.
     pub etcd_version: Option<String>,

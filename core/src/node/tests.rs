@@ -43,6 +43,7 @@ mod lost_entries;
 mod messages;
 mod migration;
 mod pins;
+mod prefixes;
 mod propose;
 mod referral;
 mod relay;

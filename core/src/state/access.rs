@@ -11,7 +11,7 @@
 use bytes::Bytes;
 
 use super::Replicated;
-use crate::api::{AlarmAction, AuthOp, AuthRequest, Request, Secret};
+use crate::api::{AlarmAction, AuthOp, AuthRequest, PrefixRequest, Request, Secret};
 use crate::auth::access::{self, Need, Privilege};
 use crate::caller::Caller;
 use crate::command::Op;
@@ -114,6 +114,7 @@ impl Replicated {
             | Op::Member(_)
             | Op::EnableFeature(_)
             | Op::Migrate(_)
+            | Op::Prefix(_)
             | Op::Auth(_) => Privilege::Root,
             // The v2 store has its own users.
             Op::V2(_) => Privilege::Public,
@@ -165,7 +166,9 @@ impl Replicated {
                 }
                 Privilege::Authenticated
             }
-            Request::MemberList { .. } | Request::Status => Privilege::Authenticated,
+            Request::MemberList { .. } | Request::Status | Request::Prefix(PrefixRequest::List) => {
+                Privilege::Authenticated
+            }
             Request::Alarm(alarm) if alarm.action == AlarmAction::Get => Privilege::Authenticated,
             Request::Auth(auth) => return Ok(self.permits_auth_request(caller, auth)),
             Request::Put(_)
@@ -186,6 +189,7 @@ impl Replicated {
             | Request::Snapshot
             | Request::EnableFeature(_)
             | Request::Migrate(_)
+            | Request::Prefix(PrefixRequest::Change(_))
             | Request::Downgrade { .. } => Privilege::Root,
         };
         self.authorize(caller, privilege, &needs, false)

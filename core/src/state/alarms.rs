@@ -51,8 +51,8 @@ impl Alarms {
 impl Op {
     /// Returns the error if one of the `active` alarms rejects the command.
     pub(super) fn refusal(&self, stores_data: bool, active: impl Fn(AlarmKind) -> bool) -> Option<Error> {
-        let uses_v3_store =
-            matches!(self, Op::Txn(_) | Op::DeleteRange(_) | Op::Compact { .. } | Op::LeaseRevoke { .. });
+        let uses_v3_store = self.txn().is_some()
+            || matches!(self, Op::DeleteRange(_) | Op::Compact { .. } | Op::LeaseRevoke { .. });
         if (stores_data || uses_v3_store) && active(AlarmKind::Corrupt) {
             Some(Error::Corrupt)
         } else if stores_data && active(AlarmKind::NoSpace) {
@@ -69,6 +69,7 @@ impl Op {
             Op::Txn(txn) => mvcc::txn_cost(txn) > 0,
             Op::V2(op) => op.command.space_needed() > 0,
             Op::Migrate(op) => op.space_needed() > 0,
+            Op::Prefix(op) => op.txn().is_some_and(|txn| mvcc::txn_cost(txn) > 0),
             Op::DeleteRange(_)
             | Op::Compact { .. }
             | Op::LeaseRevoke { .. }

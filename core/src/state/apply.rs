@@ -106,6 +106,13 @@ pub enum Effect {
         /// The revision that both clusters are at.
         revision: i64,
     },
+    /// A hold has begun, has passed to another run, or has ended.
+    Hold {
+        /// The prefix.
+        prefix: bytes::Bytes,
+        /// Whether the prefix is held now.
+        is_held: bool,
+    },
 }
 
 impl Replicated {
@@ -161,11 +168,15 @@ impl Replicated {
 
     /// Returns the error with which [`Replicated::apply`] would refuse a command now, without running it.
     pub(crate) fn refusal(&self, caller: &Caller, op: &Op) -> Result<Option<Error>, Fatal> {
-        Ok(self
+        match self
             .permits_op(caller, op)?
             .err()
             .or_else(|| self.refuses_op(op))
-            .or_else(|| self.alarms.refuse(op)))
+            .or_else(|| self.alarms.refuse(op))
+        {
+            None => Ok(self.limit_refuses(op)?.then_some(Error::NoSpace)),
+            refusal => Ok(refusal),
+        }
     }
 
     /// Advances past an entry without a command.
@@ -234,6 +245,7 @@ impl Replicated {
             Op::Auth(op) => self.apply_auth(&op, self.applied.index, None, effects),
             Op::V2(op) => Ok(self.apply_v2(&op, events)?),
             Op::Migrate(op) => self.apply_migration(op, now, effects)?,
+            Op::Prefix(op) => return self.apply_prefix(op, effects),
         };
         Ok(Outcome { result, changes: Vec::new() })
     }

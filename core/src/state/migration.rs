@@ -77,8 +77,8 @@ impl Replicated {
         refused.then_some(Error::Migrating)
     }
 
-    /// Returns the error if a migration in progress rejects a command, which was proposed before the
-    /// migration started.
+    /// Returns the error if a migration in progress or a hold rejects a command, which was proposed before
+    /// either started.
     pub(super) fn refuses_op(&self, op: &Op) -> Option<Error> {
         let for_data = match op {
             Op::Put(_)
@@ -88,7 +88,8 @@ impl Replicated {
             | Op::LeaseGrant { .. }
             | Op::LeaseRevoke { .. }
             | Op::LeaseCheckpoint(_)
-            | Op::V2(_) => true,
+            | Op::V2(_)
+            | Op::Prefix(_) => true,
             Op::Auth(op) => !matches!(op, AuthOp::IssueToken { .. }),
             Op::Alarm { .. }
             | Op::Member(_)
@@ -97,7 +98,7 @@ impl Replicated {
             | Op::EnableFeature(_)
             | Op::Migrate(_) => false,
         };
-        (for_data && self.is_migrating()).then_some(Error::Migrating)
+        (for_data && self.is_migrating()).then_some(Error::Migrating).or_else(|| self.hold_refuses(op))
     }
 
     /// Returns the error for a migration step that is known to fail before it is proposed. Even a rejected
@@ -114,6 +115,7 @@ impl Replicated {
         }
         let untouched = self.store.revision() == 1
             && self.lessor.count() == 0
+            && !self.has_prefixes()
             && self.store.is_empty()?
             && self.store.scan(Table::V2)?.is_empty();
         Ok((!untouched).then_some(Error::MigrationIntoKeys))
@@ -319,6 +321,7 @@ fn is_for_data(request: &Request) -> bool {
                 | AuthRequest::Credentials { .. }
                 | AuthRequest::Change(AuthOp::IssueToken { .. })
         ),
+        Request::Prefix(request) => matches!(request, crate::api::PrefixRequest::Change(_)),
         Request::Migrate(MigrationRequest::Status | MigrationRequest::Change(_))
         | Request::MemberAdd { .. }
         | Request::MemberRemove { .. }

@@ -10,6 +10,7 @@
 //! - `access`, `credentials`: authorization, and the callers that stay valid in a transition.
 //! - `migration`, `switch`: the target's side of a live migration.
 //! - `alarms`, `version`: alarms, features, the cluster version and downgrades.
+//! - `prefixes`: the commands about the limits of prefixes, and the holds of reverts.
 //! - `lineage`: the identities of the history and of the members' directories.
 //! - `position`: the applied position and Raft's configuration.
 //! - `v2_table`: the v2 store's access to its table.
@@ -37,6 +38,7 @@ mod lineage;
 mod maintenance;
 mod migration;
 mod position;
+mod prefixes;
 mod replayer;
 mod switch;
 #[cfg(test)]
@@ -74,6 +76,7 @@ pub use lineage::lineage_of;
 pub use position::{
     Voters, applied_position, bootstrap_batch, cluster_batch, stored_cluster, stored_position,
 };
+pub use prefixes::{hold_row, stored_holds};
 pub use replayer::Replayer;
 pub(crate) use transition::META_ETCD_VERSION;
 pub use transition::transition_rows;
@@ -115,6 +118,7 @@ pub struct Replicated {
     lessor: Lessor,
     cluster: Cluster,
     alarms: Alarms,
+    holds: prefixes::Holds,
     /// The features that the cluster uses.
     features: BTreeSet<Feature>,
     /// The target version of the downgrade in progress.
@@ -150,6 +154,7 @@ impl Replicated {
         let mut state = Self {
             cluster: load_cluster(&store, options.cluster_id)?,
             alarms: Alarms::load(&store.scan(Table::Alarms)?)?,
+            holds: crate::prefix_table::Kind::Hold.load(store.tables())?,
             features: version::load_features(&store)?,
             downgrade: version::load_downgrade(&store, applied.index)?,
             etcd_version: transition::load_etcd_version(&store)?,

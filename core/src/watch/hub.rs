@@ -10,6 +10,7 @@
 mod backlog;
 mod behind;
 mod deliver;
+mod held;
 mod large;
 mod tasks;
 
@@ -63,6 +64,9 @@ pub struct WatchHub {
     lagging: BTreeSet<(i64, u64)>,
     /// All streams with unsynced watchers.
     unsynced: BTreeSet<u64>,
+    held_prefixes: Vec<bytes::Bytes>,
+    /// All streams with held watchers.
+    held: BTreeSet<u64>,
     /// The next progress tick of each stream.
     timers: BTreeSet<(Time, u64)>,
     /// The streams whose progress request waits for a future watcher to start, by start revision.
@@ -101,6 +105,8 @@ impl WatchHub {
             waiting: VecDeque::new(),
             lagging: BTreeSet::new(),
             unsynced: BTreeSet::new(),
+            held_prefixes: Vec::new(),
+            held: BTreeSet::new(),
             timers: BTreeSet::new(),
             waiting_for: BTreeSet::new(),
             ready: VecDeque::new(),
@@ -127,6 +133,7 @@ impl WatchHub {
         state.release(&mut self.in_flight);
         self.backlog.leave(stream);
         self.unsynced.remove(&stream);
+        self.held.remove(&stream);
         self.slow_watchers -= state.unsynced.len();
         self.watchers -= state.watchers.len();
         for (&id, watcher) in &state.watchers {
@@ -214,6 +221,7 @@ impl WatchHub {
                 self.schedule_progress(stream, now);
             }
         }
+        self.follow_holds(stream, watch_id);
         self.refresh(stream);
         Ok(())
     }
@@ -414,10 +422,14 @@ impl WatchHub {
         for (&stream, state) in &self.streams {
             slow += state.unsynced.len();
             for (&id, watcher) in &state.watchers {
-                assert_eq!(watcher.synced, !state.unsynced.contains(&(watcher.next, id)));
+                let is_held = state.held.contains(&(watcher.next, id));
+                assert_eq!(watcher.synced || is_held, !state.unsynced.contains(&(watcher.next, id)));
                 let listed = self.groups.is_listed(watcher.group, watcher.subgroup(stream), id);
                 assert_eq!(watcher.synced, listed);
-                assert!(watcher.synced || watcher.next <= self.revision, "an unsynced watcher is behind");
+                assert!(
+                    watcher.synced || is_held || watcher.next <= self.revision,
+                    "an unsynced watcher is behind"
+                );
             }
             assert_eq!(state.unsynced.is_empty(), !self.unsynced.contains(&stream));
             assert_eq!(state.waiting, self.waiting.contains(&stream));
@@ -487,6 +499,7 @@ impl WatchHub {
         if state.unsynced.remove(&(watcher.next, watch_id)) {
             self.slow_watchers -= 1;
         }
+        state.held.remove(&(watcher.next, watch_id));
         Self::stop_waiting_for(&mut self.waiting_for, stream, state);
         state.future.retain(|&(_, id)| id != watch_id);
         state.progress.remove(&watch_id);
@@ -514,7 +527,7 @@ impl WatchHub {
     fn has_work(&self, state: &Stream) -> bool {
         !state.unsynced.is_empty()
             || !state.progress_due.is_empty()
-            || state.progress_requested && !self.has_future(state)
+            || state.progress_requested && !self.has_future(state) && state.held.is_empty()
     }
 
     fn has_future(&self, state: &Stream) -> bool {
@@ -531,6 +544,9 @@ impl WatchHub {
         state.held_back = held_back;
         if state.unsynced.is_empty() {
             self.unsynced.remove(&stream);
+        }
+        if state.held.is_empty() {
+            self.held.remove(&stream);
         }
         if can_work && !state.waiting {
             state.waiting = true;
@@ -605,6 +621,7 @@ impl WatchHub {
         // Respond only when every event up to the revision is queued before the response (etcd #15220).
         let respond = state.progress_requested
             && state.unsynced.is_empty()
+            && state.held.is_empty()
             && !self.has_future(state)
             && state.has_room(&self.options, &self.in_flight);
         if let Some(state) = self.streams.get_mut(&stream) {

@@ -31,6 +31,8 @@ pub(super) struct Stream {
     next_id: i64,
     /// The unsynced watchers, as (next revision, watch ID).
     pub(super) unsynced: BTreeSet<(i64, i64)>,
+    /// The watchers of held prefixes, as (next revision, watch ID).
+    pub(super) held: BTreeSet<(i64, i64)>,
     /// The watchers that were created with a future start revision, as (next revision, watch ID).
     pub(super) future: BTreeSet<(i64, i64)>,
     /// Watchers with `progress_notify`.

@@ -1,6 +1,6 @@
 //! The protobuf types and gRPC stubs, generated from `proto/` at build time.
 //!
-//! They cover etcd's v3 API, the standard health service, OpenTelemetry traces, and Cairn's own peer and
+//! They cover etcd's v3 API, the standard health service, OpenTelemetry traces, and Cairn's own peer, prefix and
 //! migration protocols. `cairn-net` and clients use them. The core and the simulator use [`cairn_core::api`]
 //! instead.
 //!
@@ -40,6 +40,11 @@ pub mod health {
 /// Cairn's own protocol for live migration.
 pub mod migrationpb {
     tonic::include_proto!("migrationpb");
+}
+
+/// Cairn's own protocol for the limits and the holds of prefixes.
+pub mod prefixpb {
+    tonic::include_proto!("prefixpb");
 }
 
 /// Cairn's own protocol between members.

@@ -107,6 +107,7 @@ pub fn request(caller: &Caller, op: Op, id: u64, minor: u64) -> Result<Vec<u8>, 
         }
         Op::Auth(op) => set_auth(&mut request, op, minor)?,
         Op::V2(_) => return Err(unsupported("a write to the v2 API")),
+        Op::Prefix(_) => return Err(unsupported("a limit or a hold of a prefix")),
         Op::Cluster(_) => return Err(unsupported("a downgrade")),
         Op::Migrate(_) | Op::EnableFeature(_) | Op::Member(_) => return Err(unsupported("this request")),
     }

@@ -35,6 +35,7 @@ pub fn add_operations(ticket: &mut Ticket, request: &Request) {
         Request::Status | Request::MemberList { .. } | Request::Alarm(_) => label("status"),
         Request::Snapshot => label("snapshots"),
         Request::Migrate(_) => Operation { bytes: request.bytes() as u64, ..label("migration") },
+        Request::Prefix(_) => Operation { bytes: request.bytes() as u64, ..label("limits and reverts") },
         Request::Compact { .. }
         | Request::MemberAdd { .. }
         | Request::MemberRemove { .. }

@@ -73,7 +73,7 @@ pub(super) fn is_exempt(request: &Request) -> bool {
         // No member reaches the last revision, so such a range only checks the caller's permission.
         Request::Range(range) => range.revision == i64::MAX,
         // The leader decides these requests.
-        Request::MoveLeader { .. } | Request::Migrate(_) | Request::Alarm(_) => true,
+        Request::MoveLeader { .. } | Request::Migrate(_) | Request::Prefix(_) | Request::Alarm(_) => true,
         _ => matches!(Need::of(request), Some(Need::Write | Need::Renewal | Need::Status)),
     }
 }

@@ -52,6 +52,7 @@ pub fn summarize_command(op: Op) -> String {
         Op::Member(_) => "member",
         Op::EnableFeature(_) => "enable_feature",
         Op::Migrate(_) => "migrate",
+        Op::Prefix(_) => "prefix",
     };
     format!("{name}:<{}>", excerpt::text(&text, SUMMARY_BYTES_MAX))
 }

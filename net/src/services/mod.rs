@@ -21,6 +21,7 @@ mod lock;
 mod maintenance;
 mod methods;
 mod migration;
+mod prefixes;
 mod range_stream;
 mod recipe;
 mod report;
@@ -34,7 +35,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use cairn_client::proto::{etcdserverpb, health as healthpb, migrationpb, v3electionpb, v3lockpb};
+use cairn_client::proto::{etcdserverpb, health as healthpb, migrationpb, prefixpb, v3electionpb, v3lockpb};
 use cairn_core::api::{Header, Request};
 use cairn_core::error::Error;
 use futures::{Stream, TryFutureExt};
@@ -131,6 +132,7 @@ pub fn router(admission: Admission, info: ServerInfo) -> Routes {
         etcdserverpb::maintenance_server::MaintenanceServer<_> => maintenance::MaintenanceService(member.clone());
         etcdserverpb::auth_server::AuthServer<_> => auth::AuthService(member.clone());
         migrationpb::migration_server::MigrationServer<_> => migration::MigrationService(member.clone());
+        prefixpb::prefixes_server::PrefixesServer<_> => prefixes::PrefixService(member.clone());
         v3lockpb::lock_server::LockServer<_> => lock::LockService(member.clone());
         v3electionpb::election_server::ElectionServer<_> => election::ElectionService(member);
         healthpb::health_server::HealthServer<_> => health::HealthService(serving, status);

@@ -117,8 +117,11 @@ pub(crate) enum Command {
     #[command(subcommand, override_usage = "<subcommand>", display_order = BEYOND_ETCDCTL)]
     Backup(backup::BackupCommand),
     /// Shows which prefixes, clients, keys and watchers load or fill the cluster
-    #[command(override_usage = "[prefixes|clients|keys|watchers|space|resources] [options]", display_order = BEYOND_ETCDCTL)]
+    #[command(override_usage = "[prefixes|clients|keys|watchers|space|resources|limits] [options]", display_order = BEYOND_ETCDCTL)]
     Top(crate::top::TopArgs),
+    /// Sets, lists and removes the limits of prefixes
+    #[command(subcommand, override_usage = "<subcommand>", display_order = BEYOND_ETCDCTL)]
+    Prefix(crate::prefix::PrefixCommand),
     /// Prints the KV history hash of a snapshot file or a data directory
     #[command(override_usage = "<filename or data directory>", display_order = BEYOND_ETCDCTL)]
     Hashkv(utl::HashArgs),

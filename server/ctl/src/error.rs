@@ -113,7 +113,7 @@ fn advice(text: &str) -> Option<&'static str> {
         ),
         (
             "database space exceeded",
-            "Free space: run `compaction`, then `defrag` on each member, then `alarm disarm`; or raise \
+            "If `alarm list` is empty, `prefix list` shows whether a prefix is at its limit. Otherwise free space: run `compaction`, then `defrag` on each member, then `alarm disarm`; or raise \
              --quota-backend-bytes. If `alarm list` shows member 53596, disks are full, and the alarm ends when a \
              majority of the members is up and has space.",
         ),

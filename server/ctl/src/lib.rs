@@ -16,6 +16,7 @@ mod alarm;
 mod archive;
 mod args;
 mod backup;
+mod bulk;
 mod check;
 mod child;
 mod cli;
@@ -40,6 +41,7 @@ mod mirror;
 mod output;
 mod parse;
 mod pod;
+mod prefix;
 mod progress;
 mod revert;
 mod role;
@@ -180,6 +182,7 @@ async fn dispatch(mut cli: Cli, line: &[OsString]) -> Outcome {
         Command::Convert(command) => convert::run(&client, command).await,
         Command::Pod(command) => pod::run(&client, command).await,
         Command::Takeover(command) => takeover::run(&client, command).await,
+        Command::Prefix(command) => prefix::run(&client, command).await,
         Command::Top(args) => top::run(&client, args).await,
         Command::Check(command) => check::run(&client, command).await,
         Command::Lock(args) => concurrency::lock(&client, args).await,

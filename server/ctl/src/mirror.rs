@@ -15,10 +15,10 @@ use cairn_client::proto::mvccpb::event::EventType;
 use cairn_core::error::Error;
 use cairn_core::types::prefix_end;
 use clap::Args;
-use tonic::Code;
 use tonic::codegen::Bytes;
 
 use crate::args::{Global, Tls, Words};
+use crate::bulk;
 use crate::client::Client;
 use crate::compat::{Compat, SINCE_3_5, SINCE_3_6};
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
@@ -158,7 +158,6 @@ impl Mirror<'_> {
 
     /// Copies the current keys, and returns the revision at which they were read.
     async fn copy_state(&self) -> Outcome<i64> {
-        let mut kv = KvClient::new(self.source.clone()).max_decoding_message_size(usize::MAX);
         let (mut key, range_end) = self.range();
         let mut revision = 0;
         loop {
@@ -169,7 +168,10 @@ impl Mirror<'_> {
                 revision,
                 ..Default::default()
             };
-            let page = kv.range(request).await?.into_inner();
+            let range = |pool| async {
+                KvClient::new(pool).max_decoding_message_size(usize::MAX).range(request.clone()).await
+            };
+            let page = self.source.retry_idempotent(RETRY_PAUSE, bulk::is_transient, range).await?;
             if revision == 0 {
                 revision = page.header.unwrap_or_default().revision;
             }
@@ -222,7 +224,7 @@ impl Mirror<'_> {
         let written = success.len() as u64;
         let request = pb::TxnRequest { success, ..Default::default() };
         let txn = |pool| async { KvClient::new(pool).txn(request.clone()).await };
-        self.target.retry_idempotent(RETRY_PAUSE, |status| status.code() == Code::Unavailable, txn).await?;
+        self.target.retry_idempotent(RETRY_PAUSE, bulk::is_transient, txn).await?;
         self.copied.set(self.copied.get() + written);
         Ok(())
     }

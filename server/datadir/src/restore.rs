@@ -18,7 +18,7 @@ use cairn_core::backend::tree::{TreeBackend, TreeOptions};
 use cairn_core::backend::{Backend as _, Batch, Table};
 use cairn_core::cluster::{Cluster, parse_initial_cluster};
 use cairn_core::error::Fatal;
-use cairn_core::export::v2;
+use cairn_core::export::{prefixes, v2};
 use cairn_core::feature::Feature;
 use cairn_core::lease::Lease;
 use cairn_core::node::{apply_offline, bootstrap_batch, cluster_batch};
@@ -123,6 +123,7 @@ pub(crate) fn restore_from(
     let revisions = Revisions { bump, mark_compacted: options.mark_compacted };
     let data = import::fill(&backend, &source, &dir.snap(), revisions, progress)?;
     reset_leases(&backend)?;
+    import_prefixes(&backend, &source, data.revision)?;
     let v2 = v2::Header::read(&snapshot.reader()?).map_err(|error| snapshot.describe(error))?;
     if v2.is_some_and(|header| !header.withheld) {
         import_v2(&backend, &source)?;
@@ -177,6 +178,21 @@ fn reset_leases(backend: &TreeBackend) -> Result<(), Fatal> {
         }
     }
     backend.commit(&batch)
+}
+
+fn import_prefixes(backend: &TreeBackend, source: &Source<'_>, revision: i64) -> Result<(), Fatal> {
+    let mut changes = Vec::new();
+    for row in source.rows(prefixes::BUCKET)? {
+        let (key, value) = row?;
+        let unknown = || source.damaged("the limits of a prefix are damaged, or come from a later release");
+        changes.push(prefixes::import(&key, &value, revision).ok_or_else(unknown)?);
+    }
+    if changes.is_empty() {
+        return Ok(());
+    }
+    changes.push((Table::Features, Feature::Prefixes.name().into(), Some(Bytes::new())));
+    changes.sort();
+    backend.commit(&Batch { changes })
 }
 
 fn import_v2(backend: &TreeBackend, source: &Source<'_>) -> Result<(), Fatal> {

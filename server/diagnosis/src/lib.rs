@@ -12,6 +12,7 @@ mod causes;
 mod checks;
 mod finding;
 mod journal;
+mod prefix;
 mod report;
 mod resource;
 #[cfg(test)]
@@ -33,6 +34,7 @@ pub use crate::resource::{Holder, Resource, ResourceTrend, ResourceUse, Space, U
 pub use crate::text::printable;
 use crate::text::{list, plural};
 pub use crate::trend::{Recent, Sample, Timing, Trend};
+pub use prefix::Prefix;
 
 /// The HTTP path at which a member describes its cluster.
 pub const PATH: &str = "/diagnosis";

@@ -47,6 +47,8 @@ pub struct Cluster {
     pub unchecked: Vec<String>,
     /// The largest holders of the resources, if the collector may read them.
     pub holders: Vec<Holder>,
+    /// The limited and the held prefixes.
+    pub prefixes: Vec<crate::prefix::Prefix>,
     /// The live data and the history, which a member measures under the alarm NOSPACE.
     pub space: Option<Space>,
     /// Whether that measurement is still running.

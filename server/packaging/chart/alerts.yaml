@@ -318,6 +318,22 @@ groups:
         annotations:
           summary: "{{ $value }} leases that a migration has copied to {{ $labels.instance }} do not expire."
           description: "Stop the old cluster, then run cairnctl migrate --to URL --source-stopped (docs/migration.md)."
+      - alert: CairnPrefixFull
+        expr: max without (instance) (cairn_prefix_used_bytes{job=~".*(etcd|cairn).*"} / (cairn_prefix_limit_bytes{job=~".*(etcd|cairn).*"} > 0) >= 0.8 or cairn_prefix_used_keys{job=~".*(etcd|cairn).*"} / (cairn_prefix_limit_keys{job=~".*(etcd|cairn).*"} > 0) >= 0.8)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Prefix number {{ $labels.number }} of {{ $labels.job }} has used {{ $value | humanizePercentage }} of a limit."
+          description: "cairnctl prefix list names the prefix (docs/tenants.md#a-full-prefix)."
+      - alert: CairnPrefixHeld
+        expr: max without (instance) (cairn_prefixes_held{job=~".*(etcd|cairn).*"}) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A revert holds a prefix of {{ $labels.job }}, whose requests wait."
+          description: "If the revert is no longer running, run it again (docs/tenants.md#an-unfinished-revert)."
       - alert: CairnDatabaseDamaged
         expr: cairn_backend_damaged{job=~".*(etcd|cairn).*"} == 1
         for: 5m

@@ -1,12 +1,12 @@
 //! Assigns calls to clients, so that the inbox can serve clients round-robin under load.
 //!
-//! A user counts as one client across all its connections, and so do all anonymous connections from one
-//! address. Each watch stream has its own queue, because its calls carry no client identity and must stay in
+//! A user counts as one client across all its connections, and so do the anonymous requests for one limited prefix, and
+//! all others from one address. Each watch stream has its own queue, because its calls carry no client identity and must stay in
 //! order.
 
 use std::net::IpAddr;
 
-use cairn_core::api::Request;
+use cairn_core::api::{Request, Tenant};
 use cairn_core::caller::Caller;
 use cairn_net::fair::Source;
 use cairn_net::handle::Call;
@@ -18,12 +18,16 @@ use super::inbox::QueueKey;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Client {
     User(String),
+    Tenant(Tenant),
     Address(Option<IpAddr>),
     Watchers,
 }
 
 /// Returns the queue for an event, or `None` for internal events, which never wait.
-pub(super) fn queue_key(event: &Event) -> Option<QueueKey<Client>> {
+pub(super) fn queue_key(
+    event: &Event,
+    tenant_of: impl Fn(&Request) -> Option<Tenant>,
+) -> Option<QueueKey<Client>> {
     let Event::Call(call) = event else { return None };
     let (caller, request, source) = match call {
         Call::Request { caller, request, in_flight, .. } => (caller, request, in_flight.source()),
@@ -41,7 +45,8 @@ pub(super) fn queue_key(event: &Event) -> Option<QueueKey<Client>> {
     let client = match caller {
         Caller::Internal => return None,
         Caller::User(user) => Client::User(user.name.clone()),
-        Caller::Anonymous => Client::Address(source.and_then(Source::address)),
+        Caller::Anonymous => tenant_of(request)
+            .map_or_else(|| Client::Address(source.and_then(Source::address)), Client::Tenant),
     };
     // An expired lease deletes all its keys, so lease requests go ahead of reads and writes.
     let urgent = matches!(
@@ -76,13 +81,24 @@ mod tests {
 
     #[test]
     fn calls_are_queued_by_user_and_renewals_are_urgent() {
-        let key_of = |caller, request| queue_key(&call(caller, request)).map(|key| (key.client, key.urgent));
+        let key_of =
+            |caller, request| queue_key(&call(caller, request), |_| None).map(|key| (key.client, key.urgent));
         let list = Request::LeaseLeases;
         let user = Client::User("user".to_owned());
         assert_eq!(key_of(Caller::user("user", 1), list.clone()), Some((user.clone(), false)));
         assert_eq!(key_of(Caller::user("user", 2), Request::LeaseKeepAlive { id: 1 }), Some((user, true)));
         assert_eq!(key_of(Caller::Anonymous, list.clone()), Some((Client::Address(None), false)));
         assert_eq!(key_of(Caller::Internal, list), None);
-        assert!(queue_key(&Event::Stop).is_none());
+        assert!(queue_key(&Event::Stop, |_| None).is_none());
+    }
+
+    #[test]
+    fn anonymous_calls_for_a_limited_prefix_share_their_turns() {
+        let client_of = |caller| {
+            queue_key(&call(caller, Request::LeaseLeases), |_| Some(Tenant(7))).map(|key| key.client)
+        };
+        assert_eq!(client_of(Caller::Anonymous), Some(Client::Tenant(Tenant(7))));
+        // The permissions are not checked yet, so a user could otherwise take the turns of another tenant.
+        assert_eq!(client_of(Caller::user("user", 1)), Some(Client::User("user".to_owned())));
     }
 }

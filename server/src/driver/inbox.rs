@@ -45,7 +45,7 @@ pub(crate) trait Machine: Send + 'static {
     /// Returns the event that is due at [`Machine::next_wakeup`].
     fn wakeup() -> Self::Event;
     /// Returns the queue for an event, or `None` if the event is accepted immediately under any load.
-    fn queue_key(event: &Self::Event) -> Option<QueueKey<Self::Client>>;
+    fn queue_key(&self, event: &Self::Event) -> Option<QueueKey<Self::Client>>;
     /// Returns whether no client has many events pending.
     fn is_shared_evenly() -> bool {
         false
@@ -391,7 +391,7 @@ impl<M: Machine> Running<M> {
         self.batch_number += 1;
         let (mut done, mut delayed) = (0, 0);
         for event in arrived {
-            match M::queue_key(&event) {
+            match self.machine.queue_key(&event) {
                 None => {
                     self.machine.accept(event);
                     done += 1;

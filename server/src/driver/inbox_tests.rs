@@ -37,7 +37,7 @@ impl Machine for Counting {
     fn wakeup() -> Event {
         Event::Wakeup
     }
-    fn queue_key(event: &Event) -> Option<QueueKey<u64>> {
+    fn queue_key(&self, event: &Event) -> Option<QueueKey<u64>> {
         let Event::Number(source, _) = event else { return None };
         Some(QueueKey { client: source % 2, connection: *source, urgent: *source == 3 })
     }

@@ -80,7 +80,7 @@ impl Machine for Node {
         Event::Wakeup
     }
 
-    fn queue_key(_: &Event) -> Option<QueueKey<usize>> {
+    fn queue_key(&self, _: &Event) -> Option<QueueKey<usize>> {
         None
     }
 

@@ -407,8 +407,8 @@ impl Machine for Driver {
         Event::Input(Input::Wakeup)
     }
 
-    fn queue_key(event: &Event) -> Option<QueueKey<Client>> {
-        fairness::queue_key(event)
+    fn queue_key(&self, event: &Event) -> Option<QueueKey<Client>> {
+        fairness::queue_key(event, |request| self.node.tenant_of(request))
     }
 
     fn note_delayed(&mut self, count: usize) {

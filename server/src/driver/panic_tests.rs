@@ -26,7 +26,7 @@ impl Machine for Runner {
     fn wakeup() -> Self::Event {
         Box::new(|| ())
     }
-    fn queue_key(_: &Self::Event) -> Option<QueueKey<()>> {
+    fn queue_key(&self, _: &Self::Event) -> Option<QueueKey<()>> {
         None
     }
     fn accept(&mut self, event: Self::Event) {

@@ -8,17 +8,19 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
+use cairn_core::api::Tenant;
 use cairn_core::backend::no_wait::{self, Supervisor};
 use cairn_core::error::Fatal;
 use cairn_core::scheduler::{Budgets, Lane, Scheduler, Slot};
 use cairn_datadir::open_reads::{hand_over_misses, mark_thread_as_fetching};
 use cairn_net::fair::Source;
+
+use super::fairness::Client;
 
 /// A surplus thread exits after this time without a job.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(10);
@@ -34,6 +36,8 @@ pub(super) trait Awaited: Send + Sync {
 /// A job, before its turn.
 pub(super) struct Queued {
     pub(super) lane: Lane,
+    /// The limited prefix whose turns the job takes, instead of those of its address.
+    pub(super) tenant: Option<Tenant>,
     /// Whether the job starts with a wait for the disk and computes little, so that it needs no supervisor.
     pub(super) is_cold: bool,
     /// `None` if the job must run in any case.
@@ -59,7 +63,7 @@ pub(super) struct ReadThreads(Arc<Shared>);
 struct Shared(Mutex<State>);
 
 struct State {
-    scheduler: Scheduler<Option<IpAddr>, Queued>,
+    scheduler: Scheduler<Client, Queued>,
     /// The parked threads, with the most recent one last.
     idle: Vec<Thread>,
     /// The number of threads that were woken or created, and have not asked the scheduler yet.
@@ -70,7 +74,7 @@ struct State {
 impl Queued {
     /// Creates a job that must run in any case.
     pub(super) fn new(lane: Lane, run: impl FnOnce(&Turn) + Send + 'static) -> Self {
-        Self { lane, is_cold: false, requester: None, deadline: None, run: Box::new(run) }
+        Self { lane, tenant: None, is_cold: false, requester: None, deadline: None, run: Box::new(run) }
     }
 
     fn is_over(&self, now: Instant) -> bool {
@@ -117,9 +121,11 @@ impl ReadThreads {
 
     /// Queues a job of a connection, or of the member itself.
     pub(super) fn submit(&self, source: Option<&Source>, job: Queued) {
-        let (address, connection) = (source.and_then(Source::address), source.map_or(0, Source::number));
+        let client =
+            job.tenant.map_or_else(|| Client::Address(source.and_then(Source::address)), Client::Tenant);
+        let connection = source.map_or(0, Source::number);
         let mut state = self.0.lock();
-        state.scheduler.submit(job.lane, address, connection, job);
+        state.scheduler.submit(job.lane, client, connection, job);
         wake_next(state);
     }
 

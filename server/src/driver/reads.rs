@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cairn_core::api::{Header, RangeRequest, RangeResponse, Response, ResponseBody, V2Result};
+use cairn_core::api::{Header, RangeRequest, RangeResponse, Response, ResponseBody, Tenant, V2Result};
 use cairn_core::error::{Error, Fatal};
 use cairn_core::mvcc::{Planned, StoreView};
 use cairn_core::node::{Input, Job, JobDone, ReadStep, ReadTask};
@@ -130,6 +130,7 @@ impl ReadPool {
         let (pool, source, is_cold) = (self.clone(), read.source.clone(), read.task.is_cold());
         let job = Queued {
             lane: read.task.lane(),
+            tenant: read.task.tenant(),
             is_cold,
             requester: Some(read.requester.clone()),
             deadline: is_cold.then(|| Instant::now() + self.0.request_timeout),
@@ -238,10 +239,11 @@ impl ReadPool {
     /// Starts a sliced response as soon as memory for its slices is available.
     fn start_slices(&self, read: Read, rows: Arc<SharedRows>) {
         let (pool, header, source) = (self.clone(), read.task.header(), read.source.clone());
+        let tenant = read.task.tenant();
         let begin = move |rows, claim| {
             let (mut frames, slices) = rows::start_sliced(header, rows);
             frames.claim(claim);
-            pool.slice(slices, source);
+            pool.slice(slices, source, tenant);
             large_reply(header, LargeReply::Frames(Box::new(frames)))
         };
         match self.0.budget.try_claim(read.source.as_ref(), rows::SLICED_BYTES) {
@@ -282,25 +284,25 @@ impl ReadPool {
 
     /// Sends the next slice immediately if it is cached, and otherwise queues its job. The budget bounds these jobs,
     /// because a response has one at a time.
-    fn slice(&self, mut rows: RowSlices, source: Option<Source>) {
+    fn slice(&self, mut rows: RowSlices, source: Option<Source>, tenant: Option<Tenant>) {
         if let Some(slice) = rows.take_ready() {
-            return self.send_slice(rows, slice, source);
+            return self.send_slice(rows, slice, source, tenant);
         }
         let (pool, client) = (self.clone(), source.clone());
         let run = move |turn: &Turn| {
             let _open = pool.0.metrics.view_opened();
             // A list has many slices, so they pause from their start.
             match cairn_platform::background::run(Duration::ZERO, || turn.read(|| rows.read())) {
-                Ok(slice) => pool.send_slice(rows, slice.expect("a slice has no requester"), source),
+                Ok(slice) => pool.send_slice(rows, slice.expect("a slice has no requester"), source, tenant),
                 Err(fatal) => pool.fail(None, fatal),
             }
         };
-        self.0.threads.submit(client.as_ref(), Queued::new(Lane::Part, run));
+        self.0.threads.submit(client.as_ref(), Queued { tenant, ..Queued::new(Lane::Part, run) });
     }
 
-    fn send_slice(&self, rows: RowSlices, slice: Slice, source: Option<Source>) {
+    fn send_slice(&self, rows: RowSlices, slice: Slice, source: Option<Source>, tenant: Option<Tenant>) {
         let pool = self.clone();
-        rows.send(slice, move |remaining| pool.slice(remaining, source));
+        rows.send(slice, move |remaining| pool.slice(remaining, source, tenant));
     }
 
     fn fail(&self, requester: Option<Arc<Requester>>, fatal: Fatal) {

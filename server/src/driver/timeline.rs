@@ -187,6 +187,7 @@ fn writes(request: &Request) -> bool {
         | Request::Status
         | Request::Hash
         | Request::HashKv { .. }
+        | Request::Prefix(cairn_core::api::PrefixRequest::List)
         | Request::Snapshot => false,
         _ => true,
     }

@@ -78,7 +78,7 @@ impl Services {
         ));
         network.top.get_or_init(|| gatherer.peer_handler());
         let scans = Arc::new(Scans::new(handle.clone(), views.clone()));
-        let top = Arc::new(Top::new(gatherer, scans.clone()));
+        let top = Arc::new(Top::new(gatherer, scans.clone(), status.clone()));
         let info = ServerInfo {
             api_version: API_VERSION.to_owned(),
             storage_version: CLUSTER_VERSION.to_owned(),

@@ -71,6 +71,7 @@ fn status() -> Status {
         has_data: false,
         foreign_peers: vec![MemberId(0xcd)],
         held_leases: 0,
+        prefixes: Default::default(),
         cluster_version: Some("3.7.0".to_owned()),
         etcd_version: None,
         alarms: vec![AlarmMember { member_id: MemberId(0xcd), alarm: AlarmKind::NoSpace }],

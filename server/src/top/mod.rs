@@ -19,13 +19,16 @@ use axum::response::Response;
 use axum::routing::get;
 use bytes::Bytes;
 use cairn_core::error::Error;
+use cairn_core::node::Status;
+use cairn_diagnosis::Prefix;
 use cairn_net::admission::{ClientHandle, Policy};
 use cairn_net::http_response::{JSON, json_error, private_json, respond};
 use cairn_net::routes::{Port, RouteTable};
-use cairn_usage::{Dimension, Order};
+use cairn_usage::{Dimension, Order, printable};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tokio::sync::watch;
 
 pub(crate) use self::gather::Gatherer;
 use self::gather::{Question, ROWS_MAX};
@@ -38,6 +41,7 @@ const WINDOW_MAX: Duration = Duration::from_secs(3600);
 pub(crate) struct Top {
     pub(crate) gatherer: Arc<Gatherer>,
     scans: Arc<Scans>,
+    status: watch::Receiver<Status>,
 }
 
 #[derive(Clone, Copy, Deserialize, Serialize)]
@@ -49,6 +53,7 @@ enum View {
     Watchers,
     Space,
     Resources,
+    Limits,
 }
 
 #[derive(Deserialize)]
@@ -78,8 +83,8 @@ impl Default for Options {
 }
 
 impl Top {
-    pub(crate) fn new(gatherer: Arc<Gatherer>, scans: Arc<Scans>) -> Self {
-        Self { gatherer, scans }
+    pub(crate) fn new(gatherer: Arc<Gatherer>, scans: Arc<Scans>, status: watch::Receiver<Status>) -> Self {
+        Self { gatherer, scans, status }
     }
 
     /// Registers the route. A port for gRPC has it too, because `cairnctl` knows only that port.
@@ -93,7 +98,7 @@ impl Top {
             View::Prefixes | View::Space | View::Resources => Some(Dimension::Prefixes),
             View::Clients => Some(Dimension::Clients),
             View::Keys => Some(Dimension::Keys),
-            View::Watchers => None,
+            View::Watchers | View::Limits => None,
         };
         let resources = matches!(view, View::Resources);
         let writers = resources || matches!(view, View::Space);
@@ -114,6 +119,10 @@ impl Top {
             (View::Resources, _) => {
                 let written = gathered.counts.summary.main_holder(Dimension::Writers);
                 resources::report(gathered.resources, written, label, limit)
+            }
+            (View::Limits, _) => {
+                let prefixes = self.status.borrow().prefixes.clone();
+                json!({ "rows": Prefix::rows(&prefixes, |prefix| Some(printable(prefix))).iter().take(limit).collect::<Vec<_>>() })
             }
             (_, Some(dimension)) => report::requests(dimension, &gathered.counts.summary, limit),
             (_, None) => json!({ "rows": gathered.counts.watchers.iter().take(limit).collect::<Vec<_>>() }),

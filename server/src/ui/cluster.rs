@@ -12,7 +12,7 @@ use cairn_core::api::{AlarmKind, AlarmMember, Member};
 use cairn_core::node::Status;
 use cairn_core::node::condition::Limit;
 use cairn_core::types::MemberId;
-use cairn_diagnosis::{Cluster, diagnose};
+use cairn_diagnosis::{Cluster, Prefix, diagnose};
 use cairn_net::admission::Policy;
 use cairn_net::http_response::private_json;
 use cairn_net::routes::{Port, RouteTable};
@@ -162,11 +162,14 @@ impl ClusterView {
             .alarms
             .iter()
             .map(|alarm| json!({ "member": hex(alarm.member_id), "alarm": alarm.alarm.name() }));
+        // Any user can get this description.
+        let has_names = self.metrics.is_auth_off();
         let mut description = json!({
             "now": unix_time() as u64,
             "id": hex(status.cluster_id), "member": hex(status.member_id), "leader": hex(status.leader),
             "heldLeases": status.held_leases, "space": space, "measuring": is_full && space.is_none(),
             "migrating": status.is_limited(Limit::Migration), "alarms": alarms.collect::<Vec<_>>(), "members": members,
+            "prefixes": Prefix::rows(&status.prefixes, |prefix| has_names.then(|| cairn_usage::printable(prefix))),
             "others": asked.is_empty().then(|| self.first_links()),
             "stages": latency::stages(&self.metrics.encode()),
         });

@@ -4,7 +4,7 @@ use crate::exhaustive::{Scenario, Schedule};
 use crate::options::Route;
 use crate::planted;
 
-const COMMANDS: [&str; 16] = [
+const COMMANDS: [&str; 17] = [
     "accidents",
     "archive",
     "batch",
@@ -21,6 +21,7 @@ const COMMANDS: [&str; 16] = [
     "speed",
     "stability",
     "swarm",
+    "tenants",
 ];
 const SWITCHES: [&str; 4] = ["--full", "--hashes", "--quiet", "--report"];
 /// The options whose value is a positive number.
@@ -36,7 +37,7 @@ const NUMBER_MAX: u64 = 1 << 40;
 pub fn check(args: &[String]) -> Result<(), String> {
     let mut seeds_left = match args.first().map(String::as_str) {
         Some("check") if !args.iter().any(|arg| arg == "--hashes") => usize::MAX,
-        Some("accidents" | "archive" | "explain" | "find" | "migration" | "shrink") => 1,
+        Some("accidents" | "archive" | "explain" | "find" | "migration" | "shrink" | "tenants") => 1,
         first => usize::from(first.is_some_and(|arg| !COMMANDS.contains(&arg))),
     };
     let mut args = args.iter().map(String::as_str);

@@ -11,7 +11,7 @@ use super::run_catching_panics;
 use crate::options::{Options, Route};
 use crate::planted::Bug;
 use crate::search::Explorer;
-use crate::{accidents, archive, migration};
+use crate::{accidents, archive, migration, tenants};
 
 /// The runs that a search tries.
 #[derive(Clone, Copy, Debug)]
@@ -24,6 +24,8 @@ pub enum Runs {
     Archive,
     /// Consecutive seeds of the simulation of accidents.
     Accidents,
+    /// Consecutive seeds of the simulation of tenants.
+    Tenants,
     /// The routes of the guided search, for a limited time.
     Explore(Budget),
 }
@@ -61,6 +63,7 @@ impl Find {
             Runs::Migration => "migration",
             Runs::Archive => "archive",
             Runs::Accidents => "accidents",
+            Runs::Tenants => "tenants",
             _ if route.detours.is_empty() => "seed",
             _ => "route",
         };
@@ -93,6 +96,7 @@ impl Find {
         let options = match self.runs {
             Runs::Archive => return archive::run(route.seed, bug, false).err(),
             Runs::Accidents => return accidents::run(route.seed, bug, false).err(),
+            Runs::Tenants => return tenants::run(route.seed, bug, false).err(),
             Runs::Migration => return migration::run(route.seed, bug, false).err(),
             _ if route.detours.is_empty() => Options::draw(route.seed, self.seconds),
             _ => Options::of_route(route),

@@ -409,6 +409,7 @@ pub fn requirements_of(op: &Op) -> Vec<Requirement> {
         | Op::Cluster(_)
         | Op::EnableFeature(_)
         | Op::Migrate(_)
+        | Op::Prefix(_)
         | Op::Auth(_) => vec![Requirement::Root],
     }
 }

@@ -8,6 +8,7 @@
 //! member that first committed it are performed.
 
 pub mod auth;
+pub mod prefixes;
 pub mod requests;
 mod txn;
 
@@ -84,6 +85,8 @@ pub struct Model {
     pub v2: v2::model::Model,
     /// Users, roles and permissions.
     pub auth: auth::Auth,
+    /// The limits and the holds.
+    pub prefixes: prefixes::Prefixes,
 }
 
 impl Model {
@@ -105,6 +108,7 @@ impl Model {
             sub: 0,
             v2: v2::model::Model::default(),
             auth: auth::Auth::default(),
+            prefixes: prefixes::Prefixes::default(),
         };
         model.digests.push(model.digest());
         model
@@ -228,10 +232,13 @@ impl Model {
         };
         let uses_keys =
             matches!(op, Op::Txn(_) | Op::DeleteRange(_) | Op::Compact { .. } | Op::LeaseRevoke { .. });
+        if self.prefixes.holds_back(op) {
+            return Some(Err(Error::PrefixHeld));
+        }
         if (grows || uses_keys) && self.has_corrupt_alarm() {
             return Some(Err(Error::Corrupt));
         }
-        if grows && self.no_space_since.is_some() {
+        if grows && (self.no_space_since.is_some() || self.prefixes.is_next_refused) {
             return Some(Err(Error::NoSpace));
         }
         self.sub = 0;
@@ -279,6 +286,7 @@ impl Model {
             | Op::Migrate(_) => {
                 return None;
             }
+            Op::Prefix(op) => self.prefix_command(op),
             Op::Auth(op) => self.auth.apply(index, op).map(ResponseBody::Auth),
             Op::V2(op) => {
                 let result = match self.v2.apply(&op.command, op.now) {

@@ -54,7 +54,7 @@ impl Model {
     }
 
     /// Returns the operations that run, in order, with those of nested transactions in their place.
-    fn chosen_ops<'a>(&self, txn: &'a TxnRequest) -> Vec<&'a RequestOp> {
+    pub(super) fn chosen_ops<'a>(&self, txn: &'a TxnRequest) -> Vec<&'a RequestOp> {
         let (_, ops) = self.choose(txn, self.revision);
         let expand = |op: &'a RequestOp| match op {
             RequestOp::Txn(nested) => self.chosen_ops(nested),

@@ -128,6 +128,7 @@ fn needs_intact_database(request: &Request) -> bool {
         | Request::Status
         | Request::Snapshot
         | Request::Auth(_)
+        | Request::Prefix(crate::api::PrefixRequest::List)
         | Request::Migrate(MigrationRequest::Status) => false,
         Request::Txn(txn) => !mvcc::is_read_only(txn),
         Request::Alarm(alarm) => alarm.action != AlarmAction::Get && alarm.alarm.is_some(),

@@ -99,7 +99,8 @@ impl Need {
             | Request::Snapshot
             | Request::Defragment
             | Request::MoveLeader { .. }
-            | Request::Migrate(_) => return None,
+            | Request::Migrate(_)
+            | Request::Prefix(_) => return None,
         })
     }
 

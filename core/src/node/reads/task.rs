@@ -30,6 +30,7 @@ pub struct ReadTask {
     compacted: Option<CompactedHash>,
     inline_rows_max: usize,
     size: Size,
+    tenant: Option<crate::api::Tenant>,
 }
 
 /// What is known about the size of a read.
@@ -69,6 +70,7 @@ impl ReadTask {
         Self {
             header: replica.header(),
             committed: replica.consensus.committed(),
+            tenant: replica.state.store().tenant_of(&request),
             request,
             view: replica.state.store().view(),
             ttl: ttl.unwrap_or_default(),
@@ -83,6 +85,11 @@ impl ReadTask {
         let task = Self::new(replica, request, None);
         let size = if task.size == Size::Small { Size::Inline } else { task.size };
         Self { view: task.view.uncounted(), size, ..task }
+    }
+
+    /// Returns the limited prefix in which the read begins.
+    pub fn tenant(&self) -> Option<crate::api::Tenant> {
+        self.tenant
     }
 
     /// Returns the task with the next larger bound on rows.

@@ -25,9 +25,13 @@ pub(crate) enum Wait {
     Apply,
     /// The throttle lets the write proceed. It has not been proposed.
     Throttle,
+    /// The rate of a prefix lets the write proceed. It has not been proposed.
+    Rate,
+    /// A hold ends. The request has had no effect.
+    Hold,
     /// A read index is confirmed and applied.
     Read,
-    /// A read index is confirmed and applied, which shows whether NOSPACE still refuses the write.
+    /// A read index is confirmed and applied, which shows whether NOSPACE or a limit still refuses the write.
     Refusal,
     /// A read index is confirmed and applied, which shows whether a membership change still conflicts with the members.
     Members,
@@ -77,6 +81,11 @@ impl Requests {
     pub(crate) fn has_room(&self, config: &Config, request: &Request) -> bool {
         self.len() < config.requests_max
             && (self.bytes == 0 || self.bytes + request.bytes() <= config.requests_bytes_max)
+    }
+
+    /// Returns whether a request may wait for its prefix. Half of the table is kept for other requests.
+    pub(crate) fn has_room_to_wait(&self, config: &Config, request: &Request) -> bool {
+        self.len() < config.requests_max / 2 && self.bytes + request.bytes() <= config.requests_bytes_max / 2
     }
 
     pub(crate) fn insert(&mut self, id: u64, pending: Pending) {

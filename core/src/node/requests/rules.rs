@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::api::{AlarmKind, AuthOp, AuthRequest, DowngradeAction, MigrationRequest, Request, V2Request};
+use crate::api::{
+    AlarmKind, AuthOp, AuthRequest, DowngradeAction, MigrationRequest, PrefixRequest, Request, V2Request,
+};
 use crate::bolt;
 use crate::caller::Caller;
 use crate::command::{ClusterChange, Command, Op};
@@ -51,6 +53,7 @@ fn validate(replica: &Replica, request: &Request) -> Result<(), Error> {
         Request::Put(put) => mvcc::check_put(put),
         Request::DeleteRange(delete) => mvcc::check_delete_range(delete),
         Request::Txn(txn) => mvcc::check_txn(txn, ops_max),
+        Request::Prefix(PrefixRequest::Change(op)) => op.check(ops_max),
         Request::LeaseGrant { ttl, .. } if *ttl > crate::lease::TTL_MAX => Err(Error::LeaseTtlTooLarge),
         // The name is a key in a snapshot file, so a longer one would prevent every backup.
         Request::Auth(AuthRequest::Change(AuthOp::UserAdd { name, .. } | AuthOp::RoleAdd { name }))
@@ -70,6 +73,8 @@ fn is_authorized_on_arrival(request: &Request) -> bool {
     match request {
         Request::MemberList { linearizable } => !linearizable,
         Request::Alarm(alarm) => !matches!(alarm.alarm, Some(AlarmKind::NoSpace | AlarmKind::Corrupt)),
+        // A command enables its feature even if it is rejected when applied.
+        Request::Prefix(request) => matches!(request, PrefixRequest::Change(_)),
         Request::LeaseLeases
         | Request::Status
         | Request::Snapshot
@@ -115,8 +120,8 @@ pub(crate) fn is_too_far_behind(replica: &Replica) -> bool {
 
 /// Returns whether the encoded command of a request exceeds the size limit.
 pub(crate) fn is_too_large(config: &Config, request: &Request, data: &Bytes) -> bool {
-    // A change that was within the source's request limit is slightly larger as a migration command.
-    let more = if matches!(request, Request::Migrate(_)) { MIGRATION_BYTES } else { 0 };
+    // A change that was within the source's request limit is slightly larger in a migration or a revert.
+    let more = if matches!(request, Request::Migrate(_) | Request::Prefix(_)) { MIGRATION_BYTES } else { 0 };
     Command::etcd_entry(data).unwrap_or(data).len() > config.request_bytes_max + more
 }
 
@@ -128,6 +133,9 @@ pub(crate) fn space_needed(request: &Request) -> Option<u64> {
             0 => None,
             cost => Some(cost as u64),
         },
+        Request::Prefix(PrefixRequest::Change(op)) => {
+            Some(mvcc::txn_cost(op.txn()?) as u64).filter(|cost| *cost > 0)
+        }
         Request::LeaseGrant { .. } => Some(64),
         Request::V2(V2Request::Change(op)) => Some(op.command.space_needed()).filter(|cost| *cost > 0),
         Request::Migrate(MigrationRequest::Change(op)) => Some(op.space_needed()).filter(|cost| *cost > 0),
@@ -153,6 +161,7 @@ pub(crate) fn op_of(request: &Request) -> Option<Op> {
         }),
         Request::V2(V2Request::Change(op)) => Op::V2(op),
         Request::Migrate(MigrationRequest::Change(op)) => Op::Migrate(op),
+        Request::Prefix(PrefixRequest::Change(op)) => Op::Prefix(op),
         Request::Alarm(alarm) => {
             Op::Alarm { action: alarm.action, member_id: alarm.member_id, alarm: alarm.alarm? }
         }

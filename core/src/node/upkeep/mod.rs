@@ -3,6 +3,7 @@
 
 mod auto_defrag;
 mod compactor;
+mod counting;
 mod flusher;
 mod hash;
 mod reports;
@@ -30,6 +31,7 @@ pub(crate) struct Upkeep {
     pub(crate) pins: Pins,
     pub(crate) compactor: Option<compactor::Compactor>,
     pub(crate) hashing: hash::CompactionHash,
+    pub(crate) counting: counting::Counting,
     pub(crate) auto_defrag: auto_defrag::Defragmenter,
     pub(crate) reports: reports::Reports,
 }
@@ -47,6 +49,7 @@ impl Upkeep {
                 .auto_compaction
                 .map(|mode| compactor::Compactor::new(mode, replica.now)),
             hashing: hash::CompactionHash::default(),
+            counting: counting::Counting::default(),
             auto_defrag: auto_defrag::Defragmenter::default(),
             reports: reports::Reports::default(),
         }

@@ -193,6 +193,14 @@ impl Node {
         self.apply_queue.count(origin, result.is_ok());
         if !changes.is_empty() {
             self.watch.notify(&changes, &self.replica.state.store().view())?;
+            let state = &self.replica.state;
+            // Only a revert writes to a held prefix, and the rate does not apply to it.
+            if state.store().has_limits()
+                && !self.replica.is_own(origin.id)
+                && !state.is_held(&changes[0].kv.key)
+            {
+                self.rates.record_foreign(&self.replica, &changes);
+            }
         }
         for effect in effects {
             let is_old_login = matches!(effect, Effect::Auth(AuthUpdate::Token { .. }))
@@ -277,6 +285,10 @@ impl Node {
                 self.watch.handle_restore(&self.replica.state.store().view());
                 self.leases.restart_clocks();
                 self.event(NodeEvent::MigrationEnded { revision });
+            }
+            Effect::Hold { prefix, is_held } => {
+                self.follow_holds();
+                self.event(NodeEvent::PrefixHeld { prefix, is_held });
             }
         }
         Ok(())

@@ -18,6 +18,7 @@ mod apply;
 mod identity;
 mod membership;
 mod messages;
+mod prefixes;
 mod proposals;
 mod reads;
 mod ready;
@@ -73,6 +74,8 @@ pub(super) struct Drain {
     /// A slice ended with work left over. That work waits for the next drain, so that inputs and messages are
     /// processed in between.
     has_leftover: bool,
+    /// The next drain must look at the requests that wait for a hold.
+    are_holds_changed: bool,
 }
 
 impl Node {
@@ -127,7 +130,7 @@ impl Node {
         let mut node = Node {
             modes,
             outbox: Outbox::default(),
-            drain: Drain { is_due: true, has_leftover: false },
+            drain: Drain { is_due: true, has_leftover: false, are_holds_changed: false },
             next_tick: now + replica.config.heartbeat,
             peers: Peers::new(identities),
             leadership: Leadership::new(&replica),
@@ -135,6 +138,7 @@ impl Node {
             requests: Requests::default(),
             proposals: Proposals::default(),
             confirmation,
+            rates: super::rates::Rates::default(),
             reads: Reads::default(),
             leases: Leases::default(),
             logins,
@@ -153,6 +157,7 @@ impl Node {
             node.publish_auth(node.replica.state.auth_state());
         }
         node.peers.update(&node.replica, &mut node.outbox);
+        node.watch.set_held(node.replica.state.held_prefixes());
         if let Some(append) = first_append {
             node.appends.write(&mut node.outbox, append);
         }
@@ -279,6 +284,7 @@ impl Node {
             Some(Done::Read { id, result }) => self.reply(id, *result),
             Some(Done::Evicted { readers }) => self.handle_evicted(readers),
             Some(Done::Hash { hash }) => self.handle_compacted_hash(hash),
+            Some(Done::Counted { counts }) => self.handle_counted(counts),
             None => {}
         }
     }
@@ -288,6 +294,8 @@ impl Node {
         self.apply_queue.begin_slice(&self.replica.config);
         // Timers come first, so that their proposals share this drain's append.
         self.advance_time();
+        self.resume_held_requests();
+        self.release_paced_writes();
         self.release_writes();
         // Entries from the last slice precede those that Raft commits below.
         self.apply_entries([]);

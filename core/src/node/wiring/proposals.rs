@@ -26,7 +26,7 @@ const RELEASED_MAX: usize = 128;
 
 impl Node {
     /// Proposes a write, now or when the throttle allows it.
-    pub(super) fn write(&mut self, id: u64, pending: Pending) {
+    pub(super) fn throttle_write(&mut self, id: u64, pending: Pending) {
         let cost = space_needed(&pending.request).unwrap_or(0);
         if self.upkeep.throttle.admit(&self.replica, &self.upkeep.space, id, cost) {
             self.propose_write(id, pending);
@@ -43,15 +43,23 @@ impl Node {
             else {
                 return;
             };
-            let pending = self.requests.remove(id).expect("the throttle releases only pending writes");
-            // The member may have stopped serving meanwhile.
-            match self.duties().serve.refusal(&pending.caller, &pending.request, self.modes.stop_reason()) {
-                Some(error) => self.reply(id, Err(error)),
-                None => self
-                    .propose_write(id, Pending { wait: Wait::Apply, leader: self.replica.leader, ..pending }),
+            if let Some(pending) = self.resume_write(id) {
+                self.propose_write(id, pending);
             }
         }
         self.drain.has_leftover = true;
+    }
+
+    /// Takes a write that has waited before its proposal. Refuses it if the member has stopped serving meanwhile.
+    pub(super) fn resume_write(&mut self, id: u64) -> Option<Pending> {
+        let pending = self.requests.remove(id)?;
+        if let Some(error) =
+            self.duties().serve.refusal(&pending.caller, &pending.request, self.modes.stop_reason())
+        {
+            self.reply(id, Err(error));
+            return None;
+        }
+        Some(Pending { wait: Wait::Apply, leader: self.replica.leader, ..pending })
     }
 
     /// Proposes a write, unless there is no space or this member is too far behind.
@@ -123,8 +131,8 @@ impl Node {
         self.route_or_wait(Proposal { id: command.id, kind, data });
     }
 
-    /// Refuses a write under NOSPACE with the error that its command would get, but without a log entry. The write has
-    /// waited like a read, because the alarm may have been disarmed through another member.
+    /// Refuses a write under NOSPACE or a limit with the error that its command would get, but without a log entry. The
+    /// write has waited like a read, because room may have been made through another member.
     pub(super) fn confirm_refusal(&mut self, id: u64, pending: Pending) {
         match op_of(&pending.request).map(|op| self.replica.state.refusal(&pending.caller, &op)) {
             Some(Err(fatal)) => self.fail(fatal),

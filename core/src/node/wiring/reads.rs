@@ -1,6 +1,8 @@
 //! The paths of reads, lease renewals, v2 requests and watchers.
 
-use crate::api::{AuthRequest, Request, ResponseBody, V2Request, V2Result, WatchCreateRequest};
+use crate::api::{
+    AuthRequest, PrefixRequest, Request, ResponseBody, V2Request, V2Result, WatchCreateRequest,
+};
 use crate::caller::Caller;
 use crate::command::Op;
 use crate::error::Error;
@@ -86,13 +88,28 @@ impl Node {
             // longer true.
             return self.handle_request(id, caller.clone(), request, None);
         }
+        if matches!(request, Request::Prefix(PrefixRequest::Change(_)))
+            && self.replica.state.uses(Feature::Prefixes)
+        {
+            return self.handle_request(id, caller.clone(), request, None);
+        }
         match self.replica.state.permits_request(caller, &request) {
             Ok(Ok(())) => {}
             Ok(Err(refusal)) => return self.reply(id, Err(refusal)),
             Err(fatal) => return self.fail_read(id, fatal),
         }
-        if let Request::LeaseKeepAlive { id: lease } = request {
-            return self.renew_lease(id, lease);
+        match request {
+            Request::LeaseKeepAlive { id: lease } => return self.renew_lease(id, lease),
+            Request::Prefix(request) => return self.read_prefixes(id, caller, &request),
+            _ if self.is_read_held(caller, &request) => {
+                let (deadline, leader) =
+                    (self.replica.now + self.replica.config.request_timeout(), self.replica.leader);
+                return self.await_release(
+                    id,
+                    Pending { caller: caller.clone(), request, wait: Wait::Hold, deadline, leader },
+                );
+            }
+            _ => {}
         }
         match try_read(&self.replica, &request) {
             Ok(Attempt::Done(Ok(body))) => self.respond(id, body),

@@ -126,6 +126,7 @@ impl Node {
         self.peers.update(&self.replica, &mut self.outbox);
         let done = self.v2.recheck(&self.replica)?;
         self.finish_v2(done);
+        self.follow_holds();
         self.watch.handle_restore(&self.replica.state.store().view());
         if self.replica.state.is_migrating() {
             self.watch.revoke(&|_, _| Err(Error::Migrating));

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::api::{
-    AlarmAction, AlarmKind, AlarmRequest, AuthOp, AuthRequest, DowngradeAction, MigrationRequest, Request,
-    Response, ResponseBody, V2Result,
+    AlarmAction, AlarmKind, AlarmRequest, AuthOp, AuthRequest, DowngradeAction, MigrationRequest, PrefixOp,
+    PrefixRequest, Request, Response, ResponseBody, V2Result,
 };
 use crate::caller::Caller;
 use crate::command::CommandId;
@@ -30,10 +30,11 @@ impl Node {
             | Request::LeaseKeepAlive { .. } => true,
             _ => false,
         };
-        // In a transition and beyond the quota, permissions are checked on arrival, and they may depend on stored keys.
+        // In a transition, at a limit and beyond the quota, permissions are checked on arrival, and they may depend on stored keys.
         awaits_quorum
             && !self.replica.consensus.has_one_voter()
             && !self.replica.state.is_in_transition()
+            && !self.is_restricted(request)
             && rules::space_needed(request).is_none_or(|cost| self.upkeep.space.fits(&self.replica, cost))
     }
 
@@ -71,6 +72,14 @@ impl Node {
             |wait| Pending { caller: caller.clone(), request: request.clone(), wait, deadline, leader };
         match &request {
             Request::Range(range) if range.serializable => self.run_read(id, &caller, request),
+            Request::Prefix(PrefixRequest::List) => self.read(id, pending(Wait::Read)),
+            // A cluster that has never used prefixes has nothing to remove, and an entry would prevent downgrades.
+            Request::Prefix(PrefixRequest::Change(PrefixOp::Unlimit { .. } | PrefixOp::Release { .. }))
+                if !self.replica.state.uses(Feature::Prefixes) =>
+            {
+                self.read(id, pending(Wait::Read));
+            }
+            Request::Prefix(PrefixRequest::Change(_)) => self.write(id, pending(Wait::Apply)),
             Request::Txn(txn) if mvcc::is_read_only(txn) && mvcc::is_serializable(txn) => {
                 self.run_read(id, &caller, request);
             }
@@ -207,7 +216,14 @@ impl Node {
     /// Drops a write that no log can have. Any other write keeps waiting for its result, which the audit log records.
     pub(super) fn handle_abandoned(&mut self, id: u64) {
         let result = match self.requests.get(id).map(|pending| &pending.wait) {
-            Some(Wait::Refusal | Wait::Members | Wait::Feature { .. }) => Error::Abandoned,
+            Some(
+                Wait::Refusal
+                | Wait::Rate
+                | Wait::Hold
+                | Wait::Throttle
+                | Wait::Members
+                | Wait::Feature { .. },
+            ) => Error::Abandoned,
             Some(Wait::Apply) if self.proposals.abandon(&self.replica, id) => Error::Abandoned,
             // The leader may have the request already.
             Some(Wait::Forwarded) => Error::Timeout,
@@ -230,6 +246,7 @@ impl Node {
             self.extend_timed_out_renewal(&pending);
             let error = match pending.wait {
                 Wait::Transfer(_) => Error::TimeoutLeaderTransfer,
+                Wait::Hold => Error::PrefixHeld,
                 Wait::Forwarded if self.replica.leader.is_none() => Error::NoLeader,
                 Wait::Feature { feature, .. } => {
                     self.peers.check_feature(&self.replica, feature).err().unwrap_or(Error::Timeout)

@@ -170,6 +170,7 @@ impl Node {
             referral: self.referral(),
             stop_reason: self.modes.stop_reason().map(str::to_owned),
             is_in_transition: self.replica.state.is_in_transition(),
+            prefixes: std::sync::Arc::new(self.replica.state.prefixes(&crate::caller::Caller::Internal)),
             held_leases: self.replica.state.held_leases(),
             etcd_version: self.replica.state.etcd_version().map(str::to_owned),
             cluster_version: self.replica.state.cluster_version().map(str::to_owned),

@@ -42,6 +42,7 @@ impl Node {
             ),
             (WakeupReason::Repair, self.repair.as_ref().and_then(|repair| repair.next_deadline())),
             (WakeupReason::Deadline, self.requests.next_deadline()),
+            (WakeupReason::Deadline, self.rates.next_deadline()),
             (WakeupReason::ReadRetry, self.reads.next_deadline()),
             (WakeupReason::Lease, self.leases.next_deadline(replica).filter(|_| duties.expire)),
             (WakeupReason::Watch, self.watch.next_deadline()),
@@ -149,6 +150,7 @@ impl Node {
         }
         self.dismiss_roll_calls();
         self.drive_space();
+        self.drive_prefixes();
         self.leadership.evidence.tick(&self.replica);
         self.announce_graces(None);
         // The report carries the wish to defragment, so it comes second.

@@ -34,13 +34,14 @@ impl WatchHub {
             return None;
         }
         let first_events = state.queued_responses().filter_map(|response| response.events.first());
-        let unsynced = state.unsynced.first().map_or(self.revision + 1, |&(next, _)| next);
+        let behind = state.unsynced.first().into_iter().chain(state.held.first());
+        let unsynced = behind.map(|&(next, _)| next).fold(self.revision + 1, i64::min);
         Some(first_events.map(|event| event.kv.mod_revision).fold(unsynced, i64::min))
     }
 
     /// Returns the [`WatchHub::position`] of every stream, without visiting those that have all events.
     pub fn positions(&self) -> Option<Positions> {
-        let behind = self.unsynced.iter().chain(&self.ready).chain(self.backlog.streams());
+        let behind = self.unsynced.iter().chain(&self.held).chain(&self.ready).chain(self.backlog.streams());
         let behind = behind.map(|&stream| (stream, self.position(stream))).collect();
         self.pending.by_group.is_empty().then_some(Positions { current: self.revision + 1, behind })
     }

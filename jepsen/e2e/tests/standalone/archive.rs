@@ -13,7 +13,7 @@ use cairn_e2e::wait::{eventually, wait_until};
 use cairn_harness::http::{self, Request};
 use cairn_harness::{Archive, Cluster, Member, Ports, free_port};
 
-fn start(size: usize, flags: &[&str]) -> (Cluster, Archive) {
+pub(crate) fn start(size: usize, flags: &[&str]) -> (Cluster, Archive) {
     let archive = Archive::new(None).unwrap();
     let own = archive.server_flags();
     let cluster = Side::Cairn
@@ -122,11 +122,14 @@ fn a_revert_names_a_value_at_the_request_limit_and_continues() {
     ctl(&url, "del k --prefix");
     archive.wait_for(4).unwrap();
     let flags = ["k", "--prefix", "--revision=3", "--yes", "--endpoints", &url];
-    let result = archive.command("revert").args(flags).output().unwrap();
+    let result = archive.command("revert").args(flags).arg("--no-hold").output().unwrap();
     assert!(!result.status.success());
     assert!(String::from_utf8_lossy(&result.stdout).contains(&format!("skip \"{key}\"")));
     assert!(String::from_utf8_lossy(&result.stderr).contains("only 1 of 2 keys are reverted"));
     assert_eq!(ctl(&url, "get k --prefix"), "kz\nsmall\n");
+    // Under a hold, a write needs no comparison.
+    output(archive.command("revert").args(flags));
+    assert_eq!(ctl(&url, &format!("get {key} --print-value-only")).trim(), value);
 }
 
 #[test]
@@ -148,7 +151,16 @@ fn a_revert_names_the_keys_that_it_cannot_write_and_reverts_the_others() {
     output(Command::new("mkfifo").arg(archive.path("key")));
     let revert_during = |script: &str| {
         let mut command = archive.command("revert");
-        command.args(["k", "--prefix", "--revision=8", "--yes", "--user=ann:a", "--endpoints", &url]);
+        command.args([
+            "k",
+            "--prefix",
+            "--revision=8",
+            "--yes",
+            "--no-hold",
+            "--user=ann:a",
+            "--endpoints",
+            &url,
+        ]);
         let revert = std::thread::spawn(move || run(&mut command));
         let mut pipe = fs::File::create(archive.path("key")).unwrap();
         root(script);

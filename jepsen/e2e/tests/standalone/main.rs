@@ -40,6 +40,7 @@ mod roles;
 mod sockets;
 mod stalled;
 mod status_page;
+mod tenants;
 mod threads;
 mod tls_handshakes;
 mod tls_migration;

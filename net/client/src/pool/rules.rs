@@ -5,7 +5,7 @@ use std::error::Error as _;
 use tonic::{Code, transport};
 
 /// Methods that change nothing, or that have the same effect however often they are called.
-const IDEMPOTENT: [&str; 19] = [
+const IDEMPOTENT: [&str; 21] = [
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.KV/RangeStream",
     "/etcdserverpb.Lease/LeaseKeepAlive",
@@ -25,6 +25,8 @@ const IDEMPOTENT: [&str; 19] = [
     "/v3electionpb.Election/Leader",
     "/v3electionpb.Election/Observe",
     "/grpc.health.v1.Health/Check",
+    "/prefixpb.Prefixes/List",
+    "/prefixpb.Prefixes/Limit",
 ];
 
 /// Whether a server may have received a failed request.

@@ -6,13 +6,12 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use cairn_client::Pool;
-use cairn_client::error::{self, is_endpoint_failure};
-use cairn_core::error::Error;
-use cairn_core::switch::{Failure, RETRY_PAUSE, RETRY_TIMEOUT};
+use cairn_core::switch::{Failure, RETRY_TIMEOUT};
 use cairn_core::time::Time;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
+use crate::bulk;
 use crate::error::{CtlError, EXIT_ERROR, Outcome, status_text};
 
 const CHECK_PERIOD: Duration = Duration::from_secs(5);
@@ -38,22 +37,9 @@ pub(super) async fn retry<T>(call: impl AsyncFnMut() -> AttemptResult<T>) -> Out
 }
 
 /// Like [`retry`], with another limit.
-pub(super) async fn retry_for<T>(
-    limit: Duration,
-    mut call: impl AsyncFnMut() -> AttemptResult<T>,
-) -> Outcome<T> {
-    let mut since = None;
-    loop {
-        match call().await {
-            Ok(value) => return Ok(value),
-            Err(Failure::Transient(_)) if since.get_or_insert_with(Instant::now).elapsed() < limit => {
-                sleep(RETRY_PAUSE).await;
-            }
-            Err(Failure::Transient(text) | Failure::Permanent(text)) => {
-                return Err(CtlError::new(EXIT_ERROR, text));
-            }
-        }
-    }
+pub(super) async fn retry_for<T>(limit: Duration, call: impl AsyncFnMut() -> AttemptResult<T>) -> Outcome<T> {
+    let result = bulk::retry_while(limit, |failure| matches!(failure, Failure::Transient(_)), call).await;
+    result.map_err(|(Failure::Transient(text) | Failure::Permanent(text))| CtlError::new(EXIT_ERROR, text))
 }
 
 /// Makes a call with a timeout.
@@ -83,14 +69,7 @@ pub(super) async fn while_responding<T, U>(
 
 /// Classifies an error. After a transient error, the pool moves to the next endpoint.
 pub(super) fn failure(pool: &Pool, status: &Status) -> Failure {
-    let is_transient = match error::of(status) {
-        Error::TooManyRequests | Error::FutureRevision => true,
-        // etcd 3.4 sends some authentication errors with the code Unknown.
-        Error::UserEmpty => false,
-        cause if error::is_untranslated_auth(&cause) => false,
-        _ => is_endpoint_failure(status) || status.code() == Code::DeadlineExceeded,
-    };
-    if !is_transient {
+    if !bulk::is_transient(status) {
         return Failure::Permanent(status_text(status));
     }
     pool.fail_over();

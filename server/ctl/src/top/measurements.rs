@@ -1,11 +1,11 @@
-//! Fetches what `doctor` needs from `top`: the holders of the resources, and the size of the history.
+//! Fetches what `doctor` needs from `top`: the holders of the resources, the names of prefixes, and the size of the history.
 
 use std::time::Duration;
 
 use cairn_diagnosis::{Cluster, Kind, diagnose};
 use serde::Deserialize;
 
-use super::query::{Endpoints, ORDERS, Query, RESOURCES, SPACE};
+use super::query::{Endpoints, LIMITS, ORDERS, Query, RESOURCES, SPACE};
 use super::{ROWS_MAX, WINDOW_MAX};
 use crate::access::Access;
 use crate::client::{Client, urls};
@@ -17,7 +17,9 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Adds the measurements that the findings about `cluster` can use. A refused or failed measurement stays unknown.
 pub(crate) async fn add_measurements(client: &Client, cluster: &mut Cluster) -> Outcome {
     let findings = diagnose(cluster).findings;
-    if !cluster.has_top() || findings.iter().all(|finding| finding.resource.is_none()) {
+    let lacks_names = cluster.prefixes.iter().any(|prefix| prefix.name.is_none())
+        && findings.iter().any(|finding| matches!(finding.kind, Kind::PrefixHeld | Kind::PrefixFull));
+    if !cluster.has_top() || !lacks_names && findings.iter().all(|finding| finding.resource.is_none()) {
         return Ok(());
     }
     let mut urls = urls(client.endpoints().await?, client.global.is_secure());
@@ -33,6 +35,12 @@ pub(crate) async fn add_measurements(client: &Client, cluster: &mut Cluster) -> 
         Query { view: RESOURCES, order: ORDERS[0], window: WINDOW_MAX, rows_max: ROWS_MAX, prefix: "" };
     if let Ok(report) = endpoints.fetch(query).await {
         cluster.holders = Deserialize::deserialize(&report["rows"]).unwrap_or_default();
+    }
+    if lacks_names
+        && let Ok(report) = endpoints.fetch(Query { view: LIMITS, ..query }).await
+        && let Ok(named) = Deserialize::deserialize(&report["rows"])
+    {
+        cluster.prefixes = named;
     }
     // Only the alarm is worth a scan, because only its finding prints an irreversible command. A member does not
     // wait for a long scan.

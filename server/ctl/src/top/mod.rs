@@ -16,7 +16,8 @@ use serde_json::Value;
 
 pub(crate) use self::measurements::add_measurements;
 use self::notes::notes;
-use self::query::{Endpoints, ORDERS, Query, RESOURCES, SPACE, VIEWS};
+use self::query::{Endpoints, LIMITS, ORDERS, Query, RESOURCES, SPACE, VIEWS};
+pub(crate) use self::render::table;
 use self::screen::{Input, Screen};
 use crate::access::Access;
 use crate::client::{Client, urls};
@@ -101,8 +102,8 @@ impl TopArgs {
         if order != ORDERS[0] && !is_sortable(view) {
             return Err(CtlError::args("--sort applies only to prefixes, clients and keys"));
         }
-        if self.since.is_some() && view == RESOURCES {
-            return Err(CtlError::args("--since does not apply to resources, which shows the present"));
+        if self.since.is_some() && [RESOURCES, LIMITS].contains(&view) {
+            return Err(CtlError::args(format!("--since does not apply to {view}, which shows the present")));
         }
         if !self.within.is_empty() && view != SPACE {
             return Err(CtlError::args("--within applies only to space"));
@@ -117,7 +118,7 @@ fn one_of(what: &str, names: &[&'static str], given: &str) -> Outcome<&'static s
 }
 
 fn is_sortable(view: &str) -> bool {
-    ![SPACE, RESOURCES, "watchers"].contains(&view)
+    ![SPACE, RESOURCES, LIMITS, "watchers"].contains(&view)
 }
 
 /// Shows the live view until the user ends it. A failed refresh is shown, and tried again.
@@ -159,7 +160,7 @@ fn after_key(query: Query<'_>, key: u8) -> Option<Query<'_>> {
             order: ORDERS.into_iter().cycle().skip_while(|order| *order != query.order).nth(1)?,
             ..query
         },
-        b't' if ![SPACE, RESOURCES].contains(&query.view) => Query {
+        b't' if ![SPACE, RESOURCES, LIMITS].contains(&query.view) => Query {
             window: WINDOWS.into_iter().find(|window| *window > query.window).unwrap_or(WINDOWS[0]),
             ..query
         },
@@ -169,12 +170,12 @@ fn after_key(query: Query<'_>, key: u8) -> Option<Query<'_>> {
 
 fn frame(query: Query<'_>, report: Option<&Outcome<Value>>) -> Vec<String> {
     let settings = match query.view {
-        SPACE | RESOURCES => String::new(),
+        SPACE | RESOURCES | LIMITS => String::new(),
         view if is_sortable(view) => format!("o:{} t:{}m ", query.order, query.window.as_secs().div_ceil(60)),
         _ => format!("t:{}m ", query.window.as_secs().div_ceil(60)),
     };
     let mut lines =
-        vec![format!("p:prefixes c:clients k:keys w:watchers s:space r:resources {settings}q:quit")];
+        vec![format!("p:prefixes c:clients k:keys w:watchers s:space r:resources l:limits {settings}q:quit")];
     match report {
         None => lines.push("Loading...".to_owned()),
         Some(Err(error)) => lines.extend(error.text.lines().map(cairn_diagnosis::printable)),

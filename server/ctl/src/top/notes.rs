@@ -18,6 +18,7 @@ pub(super) fn notes(report: &Value) -> Vec<String> {
     let period = span(report);
     let mut notes = Vec::new();
     match report["view"].as_str() {
+        Some("limits") => return vec!["Held and limited prefixes, with the fullest first.".to_owned()],
         Some("watchers") => notes.push(format!("Watch streams at {coverage}.")),
         Some("resources") => {
             notes.push(format!("Present use at {coverage}. The quota has the writer of the last {period}."))

@@ -11,7 +11,8 @@ use serde_json::Value;
 use crate::access::{Access, Failure};
 use crate::error::{CtlError, EXIT_BAD_CONNECTION, EXIT_ERROR, Outcome};
 
-pub(super) const VIEWS: [&str; 6] = ["prefixes", "clients", "keys", "watchers", SPACE, RESOURCES];
+pub(super) const VIEWS: [&str; 7] = ["prefixes", "clients", "keys", "watchers", SPACE, RESOURCES, LIMITS];
+pub(super) const LIMITS: &str = "limits";
 pub(super) const RESOURCES: &str = "resources";
 pub(super) const SPACE: &str = "space";
 pub(super) const ORDERS: [&str; 10] =

@@ -75,6 +75,17 @@ const RESOURCES: &[Layout] = &[
     MAIN_PREFIX,
 ];
 
+const LIMITS: &[Layout] = &[
+    ("NUMBER", "number", Unit::Count),
+    ("USED", "bytes", Unit::Bytes),
+    ("HISTORY", "historyBytes", Unit::Bytes),
+    ("LIMIT", "bytesMax", Unit::Bytes),
+    ("KEYS", "keys", Unit::Count),
+    ("KEY LIMIT", "keysMax", Unit::Count),
+    ("WRITES/S", "writeBytesPerSecond", Unit::Bytes),
+    ("REVERTING TO", "revertingTo", Unit::Count),
+];
+
 struct Column {
     /// The title, and then one cell for each row.
     cells: Vec<String>,
@@ -84,13 +95,14 @@ struct Column {
 }
 
 /// Returns the titles and the rows, in at most `width_max` columns of a terminal if possible. The column of `order` stays.
-pub(super) fn table(report: &Value, order: &str, width_max: usize) -> Vec<String> {
+pub(crate) fn table(report: &Value, order: &str, width_max: usize) -> Vec<String> {
     let (title, rest) = match report["view"].as_str() {
         // This column appears only on request, so that scripts find the others in their places.
         Some("clients") if order == "connections" => {
             ("CLIENT", [REQUESTS, &[EVENTS, LEASES, CONNECTIONS, MAIN_PREFIX]].concat())
         }
         Some("resources") => ("RESOURCE", RESOURCES.to_vec()),
+        Some("limits") => ("PREFIX", LIMITS.to_vec()),
         Some("clients") => ("CLIENT", [REQUESTS, &[EVENTS, LEASES, MAIN_PREFIX]].concat()),
         Some("keys") => ("KEY", [REQUESTS, &[MAIN_CLIENT]].concat()),
         Some("watchers") => ("WATCHER", WATCHERS.to_vec()),
@@ -136,6 +148,7 @@ impl Column {
         let cell = |(row, value): (&Value, &Value)| match unit {
             Unit::Text => text(value),
             Unit::Amount if value.is_null() => text(value),
+            _ if value.is_null() && report["view"] == "limits" => text(value),
             Unit::Amount if row["unit"] == "bytes" => size(number(value)),
             Unit::Amount if row["unit"] == "millicores" => format!("{:.2}", number(value) as f64 / 1e3),
             Unit::Amount => number(value).to_string(),

@@ -134,7 +134,7 @@ impl Replay {
         let has_leases = !self.leases.doubts_others && self.leases.doubts.is_empty();
         let is_exact = self.keys.are_exact() && has_leases && self.checks == Checks::Complete;
         let plan = if is_exact { Plan::default() } else { self.plan(&mut command.op)? };
-        if let Op::Txn(txn) = &mut command.op {
+        if let Some(txn) = command.op.txn_mut() {
             let store = self.offline.state().store();
             avoid_history(txn, &(store.compact_revision()..=store.revision()));
         }

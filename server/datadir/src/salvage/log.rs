@@ -183,7 +183,7 @@ impl Log {
             match Command::decode(&entry.data).map(|command| command.op) {
                 Ok(Op::Put(put)) => puts.put(&put),
                 Ok(Op::DeleteRange(delete)) => puts.delete(&delete),
-                Ok(Op::Txn(txn)) => puts.txn(&txn),
+                Ok(Op::Txn(txn) | Op::Prefix(cairn_core::api::PrefixOp::Write { txn, .. })) => puts.txn(&txn),
                 _ => {}
             }
         }

@@ -232,6 +232,12 @@ impl Salvage {
             (rows, true) => changes.extend(puts(Table::V2, rows).chain([feature_row(Feature::V2)])),
             (_, false) => self.note("lost: the v2 store, with its keys, its users and its authentication"),
         }
+        match self.rows(Table::Prefixes)? {
+            (rows, true) => changes.extend(puts(Table::Prefixes, rows)),
+            (_, false) => self.note(
+                "lost: the limits and the holds of prefixes, so writes that they refused may take effect",
+            ),
+        }
         let (rows, has_leases) = self.rows(Table::Leases)?;
         let mut leases = BTreeMap::new();
         for (key, row) in &rows {

@@ -47,7 +47,7 @@ pub(super) fn plan(op: &mut Op, evidence: Evidence<'_>, leases: &Leases) -> Resu
     match op {
         Op::Put(put) => planner.put(put)?,
         Op::DeleteRange(delete) => planner.delete(&delete.range())?,
-        Op::Txn(txn) => planner.txn(txn)?,
+        Op::Txn(txn) | Op::Prefix(cairn_core::api::PrefixOp::Write { txn, .. }) => planner.txn(txn)?,
         Op::LeaseRevoke { id } => planner.revoke(*id)?,
         _ => {}
     }

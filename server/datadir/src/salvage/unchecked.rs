@@ -48,6 +48,7 @@ pub(super) fn review(entries: &mut [LogEntry]) -> BTreeSet<String> {
             Op::Migrate(MigrationOp::Begin { .. }) => {
                 vec!["start of a live migration (which refuses later writes)".to_owned()]
             }
+            Op::Prefix(_) => vec!["change of a limit or step of a revert".to_owned()],
             Op::Migrate(_) => vec!["step of a live migration".to_owned()],
             _ => continue,
         };

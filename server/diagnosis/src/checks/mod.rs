@@ -5,6 +5,7 @@ mod clients;
 mod members;
 mod modes;
 mod peers;
+mod prefixes;
 mod refusals;
 mod resources;
 mod space;
@@ -25,6 +26,7 @@ pub(crate) fn run(cluster: &Cluster) -> Vec<Finding> {
         members::check,
         modes::check,
         peers::check,
+        prefixes::check,
         refusals::check,
         space::check,
         resources::check,

@@ -41,7 +41,8 @@ impl Finder {
         let words: Vec<String> = text.split_whitespace().map(str::to_owned).collect();
         match (words.first()?.as_str(), &words[1..]) {
             (
-                method @ ("swarm" | "migration" | "archive" | "accidents" | "explore" | "exhaust"),
+                method
+                @ ("swarm" | "migration" | "archive" | "accidents" | "tenants" | "explore" | "exhaust"),
                 recorded @ ([] | [_]),
             ) => Some(Self::Simulator { method: method.to_owned(), recorded: recorded.first().cloned() }),
             ("servers", []) => Some(Self::Servers),

@@ -19,7 +19,7 @@ const USAGE: &str = "usage:
   cargo planted [--all | BUG...] [--seeds N] [--start S] [--seconds S] [--minutes M] [--jobs J]
       Searches for each bug, and fails if one is missed. The default is the bugs that random seeds or the exhaustive search find.
       A bug gets up to 1000 seeds, or 10 minutes of the guided search. --start ignores the recorded runs.
-  cargo planted [shrink|explain|migration|archive|accidents] SEED --bug BUG
+  cargo planted [shrink|explain|migration|archive|accidents|tenants] SEED --bug BUG
       Runs, shrinks or explains one seed or route with one bug.
   cargo planted explore --bug BUG [--minutes M] [--runs N] [--start S] [--jobs J]
       Searches until the bug is found, and fails if it is not.

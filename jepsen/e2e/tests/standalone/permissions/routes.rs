@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_client::proto::migrationpb;
+use cairn_client::proto::{migrationpb, prefixpb};
 use cairn_e2e::ctl::ctl;
 use cairn_e2e::servers::Side;
 use cairn_e2e::wait::eventually;
@@ -147,6 +147,8 @@ impl Server {
         (revoke.request, revoke.need) =
             (pb::LeaseRevokeRequest { id: 2 }.encode_to_vec().into(), Need::AnyUser);
         let begin = migrationpb::command::Step::Begin(Default::default());
+        // All these requests begin with the prefix.
+        let prefix = prefixpb::UnlimitRequest { prefix: "unused/".into() }.encode_to_vec();
         for (method, request, need) in [
             (
                 "migrationpb.Migration/Apply",
@@ -155,6 +157,12 @@ impl Server {
             ),
             ("migrationpb.Migration/Status", Vec::new(), Need::Root),
             ("migrationpb.Migration/FinishConversion", Vec::new(), Need::Root),
+            ("prefixpb.Prefixes/List", Vec::new(), Need::AnyUser),
+            ("prefixpb.Prefixes/Limit", prefix.clone(), Need::Root),
+            ("prefixpb.Prefixes/Unlimit", prefix.clone(), Need::Root),
+            ("prefixpb.Prefixes/Hold", prefix.clone(), Need::Root),
+            ("prefixpb.Prefixes/Write", prefix.clone(), Need::Root),
+            ("prefixpb.Prefixes/Release", prefix, Need::Root),
             ("grpc.health.v1.Health/List", Vec::new(), Need::Nothing),
             ("grpc.health.v1.Health/Check", Vec::new(), Need::Nothing),
             ("grpc.health.v1.Health/Watch", Vec::new(), Need::Nothing),

@@ -220,7 +220,7 @@ function renderLimits({ rows }) {
     ["Limit", amount("bytesMax", size)],
     ["Keys", amount("keys", count)],
     ["Key limit", amount("keysMax", count)],
-    ["Writes per second", amount("writeBytesPerSecond", size)],
+    ["Rate limit per second", amount("writeBytesPerSecond", size)],
     ["Reverting to", amount("revertingTo", String)],
   ], rows);
 }

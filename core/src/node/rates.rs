@@ -1,6 +1,6 @@
 //! Spaces the writes of the prefixes that have a rate.
 //!
-//! Each prefix has a time from which it may write again. A write of this member moves that time when it arrives, and a write of
+//! Each prefix has a time until which it has used its rate, and a write waits until the rate has paid for it. A write of this member moves that time when it arrives, and a write of
 //! another member when it is applied. The members therefore share one rate without messages of their own.
 //!
 //! Invariant: the writes of a prefix leave in the order of their arrival, whatever their connections, and each waits for at most
@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 use super::replica::Replica;
 use crate::api::PutRequest;
+use crate::error::Fatal;
 use crate::mvcc::{Change, version_cost};
 use crate::time::Time;
 use crate::types::EventKind;
@@ -43,8 +44,10 @@ pub(crate) enum Turn {
 }
 
 /// Returns the charges of puts.
-pub(crate) fn charges_of_puts(replica: &Replica, puts: &[&PutRequest]) -> Charges {
-    charges(replica, puts.iter().map(|put| (&put.key, put.value.len())))
+pub(crate) fn charges_of_puts(replica: &Replica, puts: &[&PutRequest]) -> Result<Charges, Fatal> {
+    let version = |put: &&'_ PutRequest| Ok((put.key.clone(), replica.state.store().written_len(put)?));
+    let versions = puts.iter().map(version).collect::<Result<Vec<_>, Fatal>>()?;
+    Ok(charges(replica, versions.iter().map(|(key, len)| (key, *len))))
 }
 
 fn charges<'a>(replica: &Replica, versions: impl Iterator<Item = (&'a Bytes, usize)>) -> Charges {
@@ -69,7 +72,10 @@ impl Rates {
 
     /// Gives a new write its turn. Unless `may_wait`, that turn is now or never.
     pub(crate) fn admit(&mut self, replica: &Replica, id: u64, charges: Charges, may_wait: bool) -> Turn {
-        let used = charges.iter().map(|(prefix, (rate, _))| self.used_until(replica, prefix, *rate)).max();
+        let used = charges
+            .iter()
+            .map(|(prefix, (rate, time))| self.used_until(replica, prefix, *rate) + *time)
+            .max();
         let wait = used.map_or(Duration::ZERO, |until| until.since(replica.now + BURST));
         if wait > if may_wait { replica.config.request_timeout() / 2 } else { Duration::ZERO } {
             return Turn::Never;
@@ -94,10 +100,10 @@ impl Rates {
         }
         let puts = changes.iter().filter(|change| change.kind == EventKind::Put);
         for (prefix, (rate, time)) in charges(replica, puts.map(|put| (&put.kv.key, put.kv.value.len()))) {
-            // Every member may have admitted a write at the same time. Any further debt is that of a member that lags.
+            // Every member may have admitted its longest queue at the same time. Any further debt is that of a member that lags.
             let members = u32::try_from(replica.state.cluster().members().count()).unwrap_or(u32::MAX);
             let (used, bound) =
-                (self.used_until(replica, &prefix, rate), replica.now + timeout + time * members);
+                (self.used_until(replica, &prefix, rate), replica.now + (BURST + timeout / 2) * members);
             self.used.insert(prefix, (rate, (used + time).min(bound).max(used)));
         }
     }

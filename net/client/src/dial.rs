@@ -7,7 +7,7 @@
 //! differences from grpc-go 1.82 and Go 1.26 remain:
 //!
 //! - Unread small DATA frames may cost 1 GiB, which is the full windows of about 90 streams of 40-byte events.
-//! - A connection ends after 100 empty DATA frames. h2 has no setting for that, but a gRPC message has at least five
+//! - A connection ends after about 100 empty DATA frames. h2 has no setting for that, but a gRPC message has at least five
 //!   bytes.
 //! - An HTTP/1.1 response may have 100 header fields. Members send far fewer.
 //!

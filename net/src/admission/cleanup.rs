@@ -5,16 +5,22 @@
 //!
 //! Invariant: these are the only writes that the member performs for a client without that client's permission.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use cairn_core::api::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, Request, RequestOp, TxnRequest,
 };
 use cairn_core::caller::Caller;
+use cairn_core::error::Error;
 use cairn_core::types::LeaseId;
 
 use super::ClientHandle;
 use crate::audit::{Record, is_auth_error};
 use crate::handle::Submission;
+
+/// A member without room for waiting requests refuses them at once.
+const HELD_PAUSE: Duration = Duration::from_millis(100);
 
 impl ClientHandle {
     /// Revokes a lease that was granted for this call and never returned to the client.
@@ -43,13 +49,24 @@ impl ClientHandle {
         self.clean_up(Request::Txn(txn)).await;
     }
 
-    /// A cleanup is never referred, because no client would repeat it. Other failures are ignored, because the lease
-    /// expires eventually.
+    /// A cleanup is never referred, because no client would repeat it. It outlasts the hold of a revert. Other failures are
+    /// ignored, because the lease expires eventually.
     async fn clean_up(&self, request: Request) {
         for caller in self.current_caller().into_iter().chain([Caller::Internal]) {
-            let audit = self.audit(Some(&caller), || Record::of_request(&request));
-            let submission = Submission { audit, ..Submission::default() };
-            let result = self.admission.0.dispatcher.request_as(caller, request.clone(), submission).await;
+            let result = loop {
+                let audit = self.audit(Some(&caller), || Record::of_request(&request));
+                let submission = Submission { audit, ..Submission::default() };
+                match self
+                    .admission
+                    .0
+                    .dispatcher
+                    .request_as(caller.clone(), request.clone(), submission)
+                    .await
+                {
+                    Err(Error::PrefixHeld) => tokio::time::sleep(HELD_PAUSE).await,
+                    result => break result,
+                }
+            };
             if !result.is_err_and(|error| is_auth_error(&error)) {
                 return;
             }

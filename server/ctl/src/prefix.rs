@@ -15,7 +15,7 @@ use tonic::Code;
 use crate::args::Words;
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
-use crate::output::{self, Format, quote};
+use crate::output::{self, Format};
 
 /// The subcommands of `prefix`.
 #[derive(Debug, Subcommand)]
@@ -89,7 +89,7 @@ pub(crate) async fn run(client: &Client, command: PrefixCommand) -> Outcome {
         PrefixCommand::List(_) => unreachable!("the list has returned above"),
     };
     result.map_err(explain)?;
-    output::print_line(&format!("Prefix {} {done}", quote(&prefix)))
+    output::print_line(&format!("Prefix \"{}\" {done}", cairn_usage::printable(&prefix)))
 }
 
 fn only_prefix(words: &Words) -> Outcome<Bytes> {

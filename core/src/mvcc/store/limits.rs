@@ -97,6 +97,12 @@ impl Store {
         }
     }
 
+    /// Returns the length of the value that a put would write now.
+    pub(crate) fn written_len(&self, put: &PutRequest) -> Result<usize, Fatal> {
+        let kept = if put.ignore_value { self.index(&put.key)? } else { None };
+        Ok(kept.map_or(put.value.len(), |row| row.value_len as usize))
+    }
+
     /// Returns whether the puts together exceed a limit. A deletion in the same transaction makes no room.
     pub(in crate::mvcc) fn exceeds_limit<'a>(
         &self,

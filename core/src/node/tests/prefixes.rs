@@ -116,14 +116,38 @@ fn a_rate_delays_before_it_refuses() {
         ids.iter().filter(|id| cluster.replies.get(id).is_some_and(|it| it.is_ok() == is_ok)).count()
     };
     // One second's worth passes at once, and those of the next 3.5 s wait.
-    assert_eq!((outcomes(&cluster, true), outcomes(&cluster, false)), (11, 14));
+    assert_eq!((outcomes(&cluster, true), outcomes(&cluster, false)), (10, 15));
     assert_eq!(cluster.take_reply(ids[59]), Some(Err(Error::TooManyRequests)));
     let other = cluster.send(follower, put("u", ""));
     assert!(matches!(cluster.take_reply(other), Some(Ok(_))), "another prefix does not wait");
     cluster.run(Duration::from_secs(2));
-    assert_eq!(outcomes(&cluster, true), 31);
+    assert_eq!(outcomes(&cluster, true), 30);
     cluster.run(Duration::from_secs(2));
-    assert!(ids[..46].iter().map(|id| cluster.replies[id].as_ref().unwrap().header.revision).is_sorted());
+    assert!(ids[..45].iter().map(|id| cluster.replies[id].as_ref().unwrap().header.revision).is_sorted());
+}
+
+#[test]
+fn a_put_that_the_rate_cannot_pay_for_is_refused_and_blocks_nothing() {
+    let (mut cluster, leader, _) = start(|_| {});
+    let value = "v".repeat(5000);
+    cluster.put(leader, "t/00", &value).unwrap();
+    cluster.call(leader, limit("t/", rate(1000))).unwrap();
+    let touch = Request::Put(PutRequest { key: "t/00".into(), ignore_value: true, ..PutRequest::default() });
+    for request in [put("t/01", &value), touch] {
+        assert_eq!(cluster.call(leader, request), Err(Error::TooManyRequests));
+    }
+    let before = cluster.now;
+    cluster.put(leader, "t/01", "").unwrap();
+    assert_eq!(cluster.now, before);
+}
+
+#[test]
+fn of_a_members_own_reads_only_the_health_check_passes_a_hold() {
+    let (mut cluster, leader, _) = start(|_| {});
+    cluster.call(leader, hold(1)).unwrap();
+    let list = RangeRequest { key: "t/".into(), range_end: "t0".into(), ..RangeRequest::default() };
+    assert_eq!(cluster.call_as(leader, &Caller::Internal, Request::Range(list)), Err(Error::PrefixHeld));
+    cluster.call_as(leader, &Caller::Internal, get("t/health")).unwrap();
 }
 
 #[test]

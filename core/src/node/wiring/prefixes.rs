@@ -75,7 +75,7 @@ impl Node {
         if state.store().may_exceed_limit(puts.iter().copied()) && state.limit_refuses(&op)? {
             return Ok(Verdict::Wait(Wait::Refusal));
         }
-        let charges = charges_of_puts(&self.replica, &puts);
+        let charges = charges_of_puts(&self.replica, &puts)?;
         if charges.is_empty() {
             return Ok(Verdict::Pass);
         }
@@ -126,9 +126,11 @@ impl Node {
         }
     }
 
-    /// Returns whether a read waits for a hold. Members' own reads, such as the health check, go ahead.
+    /// Returns whether a read waits for a hold. The health check, which reads one key, goes ahead.
     pub(super) fn is_read_held(&self, caller: &Caller, request: &Request) -> bool {
-        *caller != Caller::Internal && self.replica.state.holds_request(request)
+        let is_check = *caller == Caller::Internal
+            && matches!(request, Request::Range(range) if range.range_end.is_empty());
+        !is_check && self.replica.state.holds_request(request)
     }
 
     /// Serves a list, or a removal in a cluster that has never used prefixes.

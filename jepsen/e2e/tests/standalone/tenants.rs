@@ -105,7 +105,8 @@ fn a_revert_in_a_full_store_deletes_first_and_a_second_run_completes_it() {
     [&format!("compaction --physical {revision}"), "defrag", "alarm disarm"]
         .iter()
         .for_each(|line| drop(ctl(&url, line)));
-    let second = revert(&archive, &url, &["--revision=2"]);
+    // An age means a later state by now.
+    let second = revert(&archive, &url, &["--time=1ms"]);
     assert!(second.success(), "{}", second.text());
     assert_eq!((ctl(&url, "get t/ --prefix"), rows(&url, "")), ("t/a\nold\n".to_owned(), json!([])));
 }
@@ -125,15 +126,17 @@ fn a_revert_outlasts_a_rate_limit_and_ignores_the_limits_of_its_prefix() {
 }
 
 #[test]
-fn a_user_cannot_hold_a_prefix_and_is_told_the_alternative() {
+fn a_user_may_revert_what_one_transaction_can_and_is_told_the_alternative_to_a_hold() {
     let (cluster, archive) = start(1, &["--bcrypt-cost=4"]);
     let url = cluster.client_url(0);
-    "put t/a old;put t/a new;user add ann:a;role add app;user grant-role ann app;role grant-permission app readwrite t/ --prefix"
+    "put t/a old;put t/a new;put t/b new;user add ann:a;role add app;user grant-role ann app;role grant-permission app readwrite t/ --prefix"
         .split(';')
         .for_each(|line| drop(ctl(&url, line)));
     enable_auth(&url);
-    archive.wait_for(3).unwrap();
-    let refused = revert(&archive, &url, &["--revision=2", "--user=ann:a"]);
+    archive.wait_for(4).unwrap();
+    let refused = revert(&archive, &url, &["--revision=2", "--user=ann:a", "--max-txn-ops=1"]);
     assert!(!refused.success() && refused.stderr.contains("add --no-hold"), "{}", refused.text());
     assert_eq!(ctl(&url, "--user=ann:a get t/a"), "t/a\nnew\n");
+    assert!(revert(&archive, &url, &["--revision=2", "--user=ann:a"]).success());
+    assert_eq!(ctl(&url, "--user=ann:a get t/ --prefix"), "t/a\nold\n");
 }

@@ -100,7 +100,7 @@ async fn a_window_of_the_smallest_messages_can_stay_unread() {
 #[tokio::test]
 async fn a_limit_of_the_library_is_a_failure_of_the_endpoint() {
     let mut client = client(|stream| {
-        vec![frame(HEADERS, END_HEADERS, stream, &NOT_FOUND[..1]), frame(DATA, 0, stream, &[]).repeat(101)]
+        vec![frame(HEADERS, END_HEADERS, stream, &NOT_FOUND[..1]), frame(DATA, 0, stream, &[]).repeat(102)]
     })
     .await;
     let status = client.check(HealthCheckRequest::default()).await.unwrap_err();

@@ -1,7 +1,8 @@
 //! `backup revert`, which copies keys from a point of an archive into the running cluster.
 //!
-//! A revert of a prefix holds it, compares it with the archive, deletes, writes, compares again, and releases it. A revert of one
-//! key, or with `--no-hold`, takes the same steps with ordinary transactions.
+//! No client may see half of a revert. If one transaction cannot make all changes of a prefix, the revert holds the prefix,
+//! compares it with the archive, deletes, writes, compares again, and releases it. With `--no-hold`, or for a single key, it takes
+//! the same steps with ordinary transactions.
 //!
 //! **Invariants:**
 //! - A hold ends only if the prefix equals the archive, or if nothing was written under it.
@@ -66,7 +67,7 @@ pub(crate) struct RevertArgs {
 
 /// Runs `backup revert`.
 pub(crate) async fn revert(client: &Client, args: &RevertArgs) -> Outcome {
-    let target = args.at.target()?;
+    let mut target = args.at.target()?;
     if args.words.args.len() != 2 || target == Target::Latest {
         return Err(CtlError::args(
             "backup revert requires the archive's URL, a key, and --time or --revision",
@@ -83,7 +84,11 @@ pub(crate) async fn revert(client: &Client, args: &RevertArgs) -> Outcome {
         range: pb::RangeRequest { key, range_end, ..Default::default() },
     };
     // The start comes first, because reading the archive can take minutes, in which other clients write.
-    let start = cluster.header().await?;
+    let (start, unfinished) = cluster.position().await?;
+    if let Some(revision) = unfinished.filter(|_| args.at.is_age()) {
+        eprintln!("note: this run completes the unfinished revert to revision {revision}");
+        target = Target::Revision(revision);
+    }
 
     let (store, catalog) = args.source.open(&args.words.text(0)).await?;
     let point = catalog.locate(&store, target).await?;
@@ -95,16 +100,20 @@ pub(crate) async fn revert(client: &Client, args: &RevertArgs) -> Outcome {
         return output::print_line(&format!(
             "Keys to revert to {state}: {count}. Nothing is changed without --yes."
         ));
-    } else if args.holds() {
-        revert.run_held().await?
-    } else {
+    } else if !args.may_hold() {
         revert.run(start.revision, None, &mut Tally::default()).await?
+    } else if unfinished.is_none()
+        && let Some(count) = revert.run_at_once(start.revision).await?
+    {
+        count
+    } else {
+        revert.run_held().await?
     };
     output::print_line(&format!("Keys reverted to {state}: {count}."))
 }
 
 impl RevertArgs {
-    fn holds(&self) -> bool {
+    fn may_hold(&self) -> bool {
         self.prefix && !self.no_hold
     }
 }
@@ -137,16 +146,19 @@ struct Cluster<'a> {
 }
 
 impl Cluster<'_> {
-    /// Returns the cluster's ID and its current revision.
-    async fn header(&self) -> Outcome<pb::ResponseHeader> {
-        // A read of the prefix would wait for the hold of an earlier run.
-        if self.args.holds() {
-            return Ok(self.prefixes().await?.header.unwrap_or_default());
+    /// Returns the cluster's ID and its current revision, and the target of an unfinished revert of the prefix.
+    async fn position(&self) -> Outcome<(pb::ResponseHeader, Option<i64>)> {
+        // A read of the prefix would wait for that revert.
+        if self.args.may_hold()
+            && let Some(found) = self.prefixes().await?
+        {
+            let hold = found.held.iter().find(|hold| hold.prefix == self.args.words.bytes(1));
+            return Ok((found.header.unwrap_or_default(), hold.map(|hold| hold.target)));
         }
         let probe =
             pb::RangeRequest { range_end: Default::default(), count_only: true, ..self.range.clone() };
         let call = async || self.client.call(KvClient::new(self.pool.clone()).range(probe.clone())).await;
-        Ok(bulk::once(call).await?.header.unwrap_or_default())
+        Ok((bulk::once(call).await?.header.unwrap_or_default(), None))
     }
 }
 
@@ -157,6 +169,17 @@ struct Revert<'a> {
 }
 
 impl Revert<'_> {
+    /// Reverts the prefix in one transaction, and returns the number of changed keys. Returns `None` if that is not possible.
+    async fn run_at_once(&self, start: i64) -> Outcome<Option<usize>> {
+        let mut plan = Vec::new();
+        let changes = self.changes(start, |line| plan.push(line)).await?;
+        if !self.write_at_once(&changes).await? {
+            return Ok(None);
+        }
+        plan.iter().try_for_each(|line| output::print_line(line))?;
+        Ok(Some(changes.len()))
+    }
+
     /// Reverts the prefix under a hold, and returns the number of changed keys.
     async fn run_held(&self) -> Outcome<usize> {
         let (hold, mut tally) = (Hold::take(&self.cluster, self.view.revision()).await?, Tally::default());
@@ -190,7 +213,7 @@ impl Revert<'_> {
         let mut left = if count == 0 {
             Changes::new()
         } else {
-            self.changes(self.cluster.header().await?.revision, |_| Ok(())).await?
+            self.changes(self.cluster.position().await?.0.revision, drop).await?
         };
         left.retain(|key, _| hold.is_some() || changes.contains_key(key));
         let Some(first) = left.keys().next() else { return Ok(tally.done) };
@@ -201,7 +224,15 @@ impl Revert<'_> {
 
     /// Prints what happens to each key, and returns the keys to change.
     async fn plan(&self, start: i64) -> Outcome<Changes> {
-        let changes = self.changes(start, output::print_line).await?;
+        let mut printed = Ok(());
+        let changes = self
+            .changes(start, |line| {
+                if printed.is_ok() {
+                    printed = output::print_line(&line)
+                }
+            })
+            .await?;
+        printed?;
         if changes.is_empty() {
             source::hint_prefix(self.cluster.args.prefix);
         }

@@ -98,8 +98,8 @@ fn warn(catalog: &Catalog) {
 #[derive(Debug, Args)]
 pub(super) struct At {
     /// Time of the state, such as 2026-12-30T14:05:00Z, or its age, such as 10m
-    #[arg(long, value_parser = time)]
-    time: Option<UnixMicros>,
+    #[arg(long, value_parser = |text: &str| time(text).map(|time| (time, parse::duration(text).is_ok())))]
+    time: Option<(UnixMicros, bool)>,
     /// Revision of the state
     #[arg(long, value_parser = parse::int64)]
     revision: Option<i64>,
@@ -109,6 +109,11 @@ pub(super) struct At {
 }
 
 impl At {
+    /// Returns whether the state is given by its age, so that each run means another one.
+    pub(super) fn is_age(&self) -> bool {
+        matches!(self.time, Some((_, true)))
+    }
+
     pub(super) fn target(&self) -> Outcome<Target> {
         if let Some(index) = self.index {
             let is_alone = self.time.is_none() && self.revision.is_none();
@@ -117,7 +122,7 @@ impl At {
         }
         match (self.time, self.revision) {
             (None, None) => Ok(Target::Latest),
-            (Some(time), None) => Ok(Target::Time(time)),
+            (Some((time, _)), None) => Ok(Target::Time(time)),
             (None, Some(revision)) => Ok(Target::Revision(revision)),
             (Some(_), Some(_)) => Err(CtlError::args("--time and --revision cannot be set at the same time")),
         }

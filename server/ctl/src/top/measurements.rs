@@ -17,9 +17,10 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Adds the measurements that the findings about `cluster` can use. A refused or failed measurement stays unknown.
 pub(crate) async fn add_measurements(client: &Client, cluster: &mut Cluster) -> Outcome {
     let findings = diagnose(cluster).findings;
-    let lacks_names = cluster.prefixes.iter().any(|prefix| prefix.name.is_none())
-        && findings.iter().any(|finding| matches!(finding.kind, Kind::PrefixHeld | Kind::PrefixFull));
-    if !cluster.has_top() || !lacks_names && findings.iter().all(|finding| finding.resource.is_none()) {
+    // A member's description may be a second old, and lacks the names if authentication is on.
+    let has_prefixes =
+        findings.iter().any(|finding| matches!(finding.kind, Kind::PrefixHeld | Kind::PrefixFull));
+    if !cluster.has_top() || !has_prefixes && findings.iter().all(|finding| finding.resource.is_none()) {
         return Ok(());
     }
     let mut urls = urls(client.endpoints().await?, client.global.is_secure());
@@ -36,7 +37,7 @@ pub(crate) async fn add_measurements(client: &Client, cluster: &mut Cluster) -> 
     if let Ok(report) = endpoints.fetch(query).await {
         cluster.holders = Deserialize::deserialize(&report["rows"]).unwrap_or_default();
     }
-    if lacks_names
+    if has_prefixes
         && let Ok(report) = endpoints.fetch(Query { view: LIMITS, ..query }).await
         && let Ok(named) = Deserialize::deserialize(&report["rows"])
     {

@@ -82,7 +82,7 @@ const LIMITS: &[Layout] = &[
     ("LIMIT", "bytesMax", Unit::Bytes),
     ("KEYS", "keys", Unit::Count),
     ("KEY LIMIT", "keysMax", Unit::Count),
-    ("WRITES/S", "writeBytesPerSecond", Unit::Bytes),
+    ("RATE LIMIT", "writeBytesPerSecond", Unit::Bytes),
     ("REVERTING TO", "revertingTo", Unit::Count),
 ];
 
@@ -152,7 +152,7 @@ impl Column {
             Unit::Amount if row["unit"] == "bytes" => size(number(value)),
             Unit::Amount if row["unit"] == "millicores" => format!("{:.2}", number(value) as f64 / 1e3),
             Unit::Amount => number(value).to_string(),
-            Unit::Count => value.as_i64().unwrap_or_default().to_string(),
+            Unit::Count => value.as_number().map_or_else(|| "0".to_owned(), ToString::to_string),
             Unit::Bytes => size(number(value)),
             Unit::Micros if number(value) < 1_000_000 => format!("{:.1}ms", number(value) as f64 / 1e3),
             Unit::Micros => format!("{:.1}s", number(value) as f64 / 1e6),

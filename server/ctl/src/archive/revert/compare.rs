@@ -26,7 +26,7 @@ pub(super) type Changes = BTreeMap<Bytes, i64>;
 
 impl Revert<'_> {
     /// Returns the keys to change since the revision `start`, and gives `report` a line about each key that differs.
-    pub(super) async fn changes(&self, start: i64, report: impl Fn(&str) -> Outcome) -> Outcome<Changes> {
+    pub(super) async fn changes(&self, start: i64, mut report: impl FnMut(String)) -> Outcome<Changes> {
         let (mut changes, mut has_ended) = (Changes::new(), BTreeMap::from([(0, false)]));
         for (key, revision) in self.differences(start).await? {
             let lease = self.archived(&key)?.map(|old| old.lease);
@@ -36,7 +36,7 @@ impl Revert<'_> {
             let verb = match lease {
                 // Without its lease, a lock or a registration would never expire.
                 Some(id) if has_ended[&id] => {
-                    report(&format!("skip {}: its lease {id:016x} has ended", quote(&key)))?;
+                    report(format!("skip {}: its lease {id:016x} has ended", quote(&key)));
                     continue;
                 }
                 Some(_) if matches!(revision, 0 | UNKNOWN) => "create",
@@ -44,7 +44,7 @@ impl Revert<'_> {
                 None if self.cluster.args.keep_new => continue,
                 None => "delete",
             };
-            report(&format!("{verb} {}", quote(&key)))?;
+            report(format!("{verb} {}", quote(&key)));
             changes.insert(key, revision);
         }
         Ok(changes)
@@ -65,7 +65,7 @@ impl Revert<'_> {
             let response = match bulk::idempotent(async || client.call(kv.range(page.clone())).await).await {
                 // The current keys also show whether they have changed since the start, but a deletion leaves no trace.
                 Err(error) if error.cause() == Some(Error::Compacted) => {
-                    page.revision = self.cluster.header().await?.revision;
+                    page.revision = self.cluster.position().await?.0.revision;
                     differences.range_mut(page.key.clone()..).for_each(|(_, revision)| *revision = UNKNOWN);
                     continue;
                 }

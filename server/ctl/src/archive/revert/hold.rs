@@ -41,14 +41,18 @@ fn explain(error: CtlError) -> CtlError {
     CtlError::new(
         EXIT_ERROR,
         format!(
-            "the prefix cannot be held for the revert: {reason}; stop the prefix's clients, and add --no-hold"
+            "one transaction cannot revert the prefix, and it cannot be held: {reason}; stop the prefix's clients, and add --no-hold"
         ),
     )
 }
 
 impl Cluster<'_> {
-    pub(super) async fn prefixes(&self) -> Outcome<pb::ListResponse> {
-        bulk::once(async || prefix::fetch(self.client, &self.pool).await).await.map_err(explain)
+    /// Returns the limited and the held prefixes, unless the endpoints know no such thing.
+    pub(super) async fn prefixes(&self) -> Outcome<Option<pb::ListResponse>> {
+        match bulk::once(async || prefix::fetch(self.client, &self.pool).await).await {
+            Err(error) if prefix::is_unimplemented(&error) => Ok(None),
+            found => found.map(Some),
+        }
     }
 }
 
@@ -56,7 +60,7 @@ impl<'a> Hold<'a> {
     /// Holds the prefix for a revert to the archive's revision `target`.
     pub(super) async fn take(cluster: &'a Cluster<'a>, target: i64) -> Outcome<Self> {
         let prefix = Bytes::from(cluster.args.words.bytes(1));
-        let is_inherited = cluster.prefixes().await?.held.iter().any(|held| held.prefix == prefix);
+        let is_inherited = cluster.position().await?.1.is_some();
         let id = getrandom::u64().map_err(|error| CtlError::new(EXIT_ERROR, error.to_string()))?;
         let mut hold = Self { cluster, prefix: prefix.clone(), id, revision: 0, is_inherited };
         let request = pb::HoldRequest { prefix, id, target };

@@ -43,7 +43,28 @@ struct Step {
     operation: pb::RequestOp,
 }
 
+impl Step {
+    fn deletes(&self) -> bool {
+        matches!(self.operation.request, Some(Request::RequestDeleteRange(_)))
+    }
+
+    fn bytes(&self) -> usize {
+        self.operation.encoded_len() + self.key.len()
+    }
+}
+
 impl Revert<'_> {
+    /// Makes all changes in one transaction. Returns false if they do not fit, or if that has perhaps not worked.
+    pub(super) async fn write_at_once(&self, changes: &Changes) -> Outcome<bool> {
+        if changes.len() > self.cluster.args.max_txn_ops as usize {
+            return Ok(false);
+        }
+        let steps: Vec<Step> =
+            changes.iter().map(|(key, revision)| self.step(key, *revision)).collect::<Outcome<_>>()?;
+        let fits = steps.len() == 1 || steps.iter().map(Step::bytes).sum::<usize>() <= TXN_BYTES_MAX;
+        Ok(steps.is_empty() || fits && matches!(self.send(&steps, None).await, Ok(None)))
+    }
+
     pub(super) async fn write(
         &self,
         changes: &Changes,
@@ -53,16 +74,10 @@ impl Revert<'_> {
         for deletes in [true, false] {
             let (mut steps, mut bytes) = (Vec::new(), 0);
             for (key, &revision) in changes {
-                let request = match self.archived(key)? {
-                    None if deletes => Request::RequestDeleteRange(pb::DeleteRangeRequest {
-                        key: key.clone(),
-                        ..Default::default()
-                    }),
-                    Some(KeyValue { key, value, lease, .. }) if !deletes => {
-                        Request::RequestPut(pb::PutRequest { key, value, lease, ..Default::default() })
-                    }
-                    _ => continue,
-                };
+                let step = self.step(key, revision)?;
+                if step.deletes() != deletes {
+                    continue;
+                }
                 if revision == UNKNOWN && hold.is_none() {
                     output::print_line(&format!(
                         "skip {}: a compaction hides when it was deleted",
@@ -71,18 +86,30 @@ impl Revert<'_> {
                     tally.remedies.insert("repeat the command");
                     continue;
                 }
-                let operation = pb::RequestOp { request: Some(request) };
-                let size = operation.encoded_len() + key.len();
-                if steps.len() == self.cluster.args.max_txn_ops as usize || bytes + size > TXN_BYTES_MAX {
+                if steps.len() == self.cluster.args.max_txn_ops as usize
+                    || bytes + step.bytes() > TXN_BYTES_MAX
+                {
                     self.commit(&std::mem::take(&mut steps), hold, tally).await?;
                     bytes = 0;
                 }
-                steps.push(Step { key: key.clone(), revision, operation });
-                bytes += size;
+                bytes += step.bytes();
+                steps.push(step);
             }
             self.commit(&steps, hold, tally).await?;
         }
         Ok(())
+    }
+
+    fn step(&self, key: &Bytes, revision: i64) -> Outcome<Step> {
+        let request = match self.archived(key)? {
+            Some(KeyValue { key, value, lease, .. }) => {
+                Request::RequestPut(pb::PutRequest { key, value, lease, ..Default::default() })
+            }
+            None => {
+                Request::RequestDeleteRange(pb::DeleteRangeRequest { key: key.clone(), ..Default::default() })
+            }
+        };
+        Ok(Step { key: key.clone(), revision, operation: pb::RequestOp { request: Some(request) } })
     }
 
     /// Halves a rejected transaction until the keys that cause the rejection are alone, and names those keys.

@@ -190,5 +190,10 @@ async fn redirect_or_not_found(uri: Uri) -> Response {
     }
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     // A browser would take a backslash after the first slash for the start of a host name.
-    Redirect::temporary(&(clean.replace('\\', "%5C") + &query)).into_response()
+    let target = clean.replace('\\', "%5C") + &query;
+    // A header has only ASCII.
+    Redirect::temporary(
+        &percent_encoding::utf8_percent_encode(&target, percent_encoding::CONTROLS).to_string(),
+    )
+    .into_response()
 }

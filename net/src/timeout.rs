@@ -51,7 +51,9 @@ mod tests {
 
     #[test]
     fn timeouts_follow_the_grpc_grammar() {
-        let parse = |text: &str| parse(&HeaderMap::from_iter([(TIMEOUT.clone(), text.parse().unwrap())]));
+        let parse = |text: &str| {
+            parse(&HeaderMap::from_iter([(TIMEOUT.clone(), text.as_bytes().try_into().unwrap())]))
+        };
         assert_eq!(parse("5S"), Ok(Some(Duration::from_secs(5))));
         assert_eq!(parse("250m"), Ok(Some(Duration::from_millis(250))));
         assert_eq!(parse("1H"), Ok(Some(Duration::from_secs(3600))));

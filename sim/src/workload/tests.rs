@@ -20,6 +20,8 @@ const NOT_DRAWN: &[&str] = &[
     "/EnableFeature",
     // `src/migration` has a simulation for these requests.
     "/Migrate",
+    // The simulation of tenants draws these requests.
+    "/Prefix",
     // Only a leader proposes this command.
     "/V2/Change/command/Expire",
     // Only etcd creates such a permission.

@@ -45,7 +45,7 @@ const USES: &[(&str, &[&str])] = &[
     ),
     ("server/allocator", &[]),
     ("server/bucket", &["archive", "client"]),
-    ("server/ctl", &["archive", "bucket", "client", "core", "datadir", "diagnosis", "platform"]),
+    ("server/ctl", &["archive", "bucket", "client", "core", "datadir", "diagnosis", "platform", "usage"]),
     ("server/datadir", &["core", "platform"]),
     ("server/diagnosis", &["core"]),
     ("server/programs", &["allocator", "ctl", "platform", "server"]),
@@ -471,8 +471,10 @@ fn replicated_state_has_one_owner() {
     others.retain(|file, _| !file.starts_with("core/") && !file.starts_with("benches/"));
     // Model tests check each part of the state on its own.
     others.retain(|file, _| !file.starts_with("proptests/tests/models/"));
-    // This file replaces a node, and changes the state only through commands.
-    others.remove("sim/src/migration/site.rs").expect("the file exists");
+    // These files replace a node, and change the state only through commands.
+    for file in ["sim/src/migration/site.rs", "sim/src/tenants/ledger.rs"] {
+        others.remove(file).expect("the file exists");
+    }
     let opened = ["Store::open", "Lessor::new", "V2Store::load", "Auth::load", "Cluster::load"];
     let mut found = places(&node, &opened);
     found.extend(places(&node, &["Table"]));

@@ -73,6 +73,7 @@ static EXPORTED: LazyLock<BTreeMap<String, Family>> = LazyLock::new(|| {
         Side::Cairn.start(3, &["--enable-v2", "--metrics=extensive", &archive_url, "--archive-unencrypted"]);
     let url = cluster.client_url(0);
     ctl(&url, "put a b");
+    ctl(&url, "prefix limit a --keys 9");
     http::get(&format!("{url}/v2/keys/")).unwrap();
     http::get(&format!("{url}/v2/keys/none")).unwrap_err();
     send_json(

@@ -40,7 +40,7 @@ impl Alarms {
         if self.0.is_empty() {
             return None;
         }
-        op.refusal(op.stores_data(), |kind| self.is_active(kind))
+        op.refusal(op.is_bound_by_quota(), |kind| self.is_active(kind))
     }
 
     pub(super) fn is_active(&self, kind: AlarmKind) -> bool {
@@ -62,7 +62,13 @@ impl Op {
         }
     }
 
-    /// Returns whether the command may add data, so that NOSPACE refuses it.
+    /// Returns whether NOSPACE refuses the command. A revert must be able to complete in the store that a tenant has filled, so only
+    /// a full disk stops it.
+    pub(crate) fn is_bound_by_quota(&self) -> bool {
+        self.stores_data() && !matches!(self, Op::Prefix(_))
+    }
+
+    /// Returns whether the command may add data.
     pub(crate) fn stores_data(&self) -> bool {
         match self {
             Op::Put(_) | Op::LeaseGrant { .. } => true,

@@ -77,6 +77,7 @@ impl Node {
             return self.reply(id, Err(Error::TooManyRequests));
         }
         if let Some(cost) = space_needed(&pending.request)
+            && !matches!(pending.request, Request::Prefix(_))
             && !self.upkeep.space.fits(&self.replica, cost)
         {
             // The alarm stops all writes, so only a caller who may write raises it.
@@ -122,7 +123,7 @@ impl Node {
         }
         // In a transition, etcd's rules decide which writes the alarm refuses.
         if self.replica.is_no_space_active()
-            && command.op.stores_data()
+            && command.op.is_bound_by_quota()
             && !self.replica.state.is_in_transition()
         {
             return self.read(id, Pending { wait: Wait::Refusal, ..pending });

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use cairn_client::proto::prefixpb::HoldRequest;
+use cairn_client::proto::prefixpb::prefixes_client::PrefixesClient;
 use cairn_e2e::ctl::{Tool, ctl, enable_auth, output, restore_command, run, try_ctl};
 use cairn_e2e::wait::{eventually, wait_until};
 use cairn_harness::programs::Finished;
@@ -83,7 +85,7 @@ fn only_callers_who_may_read_a_prefix_learn_its_name() {
 }
 
 #[test]
-fn a_revert_in_a_full_store_deletes_first_and_a_second_run_completes_it() {
+fn a_revert_completes_in_the_store_that_its_tenant_has_filled() {
     let (cluster, archive) = start(1, &["--quota-backend-bytes=1000000"]);
     let url = cluster.client_url(0);
     ctl(&url, "put t/a old");
@@ -93,18 +95,26 @@ fn a_revert_in_a_full_store_deletes_first_and_a_second_run_completes_it() {
     wait_until("the alarm is raised", || ctl(&url, "alarm list").contains("NOSPACE"));
     archive.wait_for(3).unwrap();
 
-    let first = revert(&archive, &url, &["--revision=2"]);
-    assert!(!first.success() && first.stderr.contains("stays held"), "{}", first.text());
-    assert_eq!(rows(&url, "")[0]["revertingTo"], 2);
+    let unheld = revert(&archive, &url, &["--revision=2", "--no-hold"]);
+    assert!(!unheld.success() && unheld.stderr.contains("the deletions are done"), "{}", unheld.text());
+    assert_eq!(ctl(&url, "get t/ --prefix"), "t/a\nnew\n");
+    let held = revert(&archive, &url, &["--revision=2"]);
+    assert!(held.success(), "{}", held.text());
+    assert_eq!(ctl(&url, "get t/ --prefix"), "t/a\nold\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_run_completes_a_revert_that_has_died() {
+    let (cluster, archive) = start(1, &[]);
+    let url = cluster.client_url(0);
+    ctl(&url, "put t/a old");
+    ctl(&url, "put t/a new");
+    archive.wait_for(3).unwrap();
+    let mut service = PrefixesClient::connect(url.clone()).await.unwrap();
+    service.hold(HoldRequest { prefix: "t/".into(), id: 1, target: 2 }).await.unwrap();
+
     wait_until("the doctor knows of the hold", || doctor(&url, "").contains("--prefix --revision 2 --yes"));
     assert!(try_ctl(&url, "get t/a --command-timeout=200ms").is_err());
-    let status = ctl(&url, "get u -w fields");
-    let revision = status.lines().find_map(|line| line.strip_prefix("\"Revision\" : ")).unwrap();
-    assert_eq!(ctl(&url, &format!("get t/ --prefix --rev={revision}")), "t/a\nnew\n");
-
-    [&format!("compaction --physical {revision}"), "defrag", "alarm disarm"]
-        .iter()
-        .for_each(|line| drop(ctl(&url, line)));
     // An age means a later state by now.
     let second = revert(&archive, &url, &["--time=1ms"]);
     assert!(second.success(), "{}", second.text());

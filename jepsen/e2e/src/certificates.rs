@@ -30,6 +30,8 @@ pub struct Spec {
     pub algorithm: &'static SignatureAlgorithm,
     /// Whether the certificate may sign others.
     pub is_ca: bool,
+    /// Whether the certificate identifies its issuer's key, as Python demands of a server.
+    pub has_authority_key_id: bool,
 }
 
 impl Spec {
@@ -44,6 +46,7 @@ impl Spec {
             serial: 7,
             algorithm: &rcgen::PKCS_ECDSA_P256_SHA256,
             is_ca: false,
+            has_authority_key_id: false,
         }
     }
 
@@ -53,6 +56,7 @@ impl Spec {
         params.distinguished_name.push(DnType::OrganizationName, "cairn tests");
         params.distinguished_name.push(DnType::CommonName, self.common_name.as_str());
         params.extended_key_usages = self.usages.clone();
+        params.use_authority_key_identifier_extension = self.has_authority_key_id;
         params.serial_number = Some(SerialNumber::from(self.serial));
         let day = |days: i32| match u32::try_from(days) {
             Ok(days) => SystemTime::now() + DAY * days,

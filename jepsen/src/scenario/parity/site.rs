@@ -68,7 +68,7 @@ impl<'a> Site<'a> {
         let (directory, members) = (testbed.cluster().directory(), &testbed.cluster().members);
         let ca = Ca::new("ca");
         let trusted = ca.write_own(directory, "ca").cert;
-        let mut spec = Spec::new("root");
+        let mut spec = Spec { has_authority_key_id: true, ..Spec::new("root") };
         spec.hosts.extend(members.iter().map(|member| member.address.to_string()));
         let root = ca.issue(directory, "root", &spec, "");
         // The JSON gateway refuses a certificate with a common name.

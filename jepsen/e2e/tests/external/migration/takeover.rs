@@ -102,8 +102,8 @@ fn three_members_continue_as_the_same_cluster() {
         let url = cluster.client_url(member);
         assert_eq!(ctl(&url, &["--user", ROOT, "put", &format!("member{member}"), "wrote"]), "OK\n");
     }
-    for member in 0..3 {
-        assert!(cluster.members[member].full_log().contains("took over the data directory of an etcd"));
+    for member in &cluster.members {
+        assert!(member.full_log().contains("took over the data directory of an etcd"));
     }
     let last = observe(&cluster.client_url(0), &leases);
     for member in 0..3 {

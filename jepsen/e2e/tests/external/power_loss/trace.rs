@@ -52,7 +52,8 @@ pub(super) fn record(program: &Command, root: &Path, scratch: &Path) -> Recordin
 
 /// Decodes the first run of `\xNN` escapes in an argument.
 fn decode(argument: &str) -> Vec<u8> {
-    let escapes = argument.as_bytes()[argument.find('\\').unwrap_or(argument.len())..].chunks_exact(4);
+    let escapes =
+        argument.as_bytes()[argument.find('\\').unwrap_or(argument.len())..].as_chunks::<4>().0.iter();
     let digit = |byte: u8| if byte > b'9' { byte - b'a' + 10 } else { byte - b'0' };
     escapes
         .take_while(|escape| escape[0] == b'\\')

@@ -154,7 +154,7 @@ fn every_certificate_on_every_port() {
             let reason = match case.outcome {
                 Accepted => None,
                 Rejected(reason) => Some(reason),
-                RejectedByAddress(reason) => Some(reason).filter(|_| by_address),
+                RejectedByAddress(reason) => by_address.then_some(reason),
             };
             let what = format!("{} on the {port} port", case.name);
             check(&mut server, directory, url, case, reason, &what);

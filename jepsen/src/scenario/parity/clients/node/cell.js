@@ -2,12 +2,17 @@
 // The program handles every documented error. Any other exception ends the process, as it would end an application.
 const fs = require('fs');
 const readline = require('readline');
+const tls = require('tls');
 const { Etcd3 } = require('etcd3');
 const { ConnectionPool } = require('etcd3/lib/connection-pool');
 
 const TTL_SECONDS = 10;
 const REQUEST_TIMEOUT_MS = 10000;
 const [name, endpoints] = process.argv[2].split('=');
+
+// gRPC gives an endpoint's IP address as the TLS server name, which Node.js refuses. The certificate is checked against `host`.
+const connectTls = tls.connect;
+tls.connect = ({ servername, ...options }, listener) => connectTls({ ...options, host: servername }, listener);
 
 function report(kind, number, error) {
   const message = error ? JSON.stringify(String(error)) : '';

@@ -15,7 +15,6 @@ use cairn_client::dial::Dialer;
 use cairn_client::srv::{self, Record};
 use cairn_client::tls::{Connector, TlsOptions};
 use cairn_net::listener::RawListener;
-use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -23,6 +22,7 @@ use tokio::time::{sleep, timeout};
 use super::flags::GatewayOptions;
 use super::learned::{AdvertisedUrl, is_own, list_members};
 use super::probe::Probe;
+use super::relay::relay;
 use crate::guards::{Guards, Role};
 use crate::log::{self, LogConfig, LogFormat, LogLevel, LogOutput};
 use crate::sd_notify;
@@ -259,7 +259,7 @@ fn dialer(options: &GatewayOptions) -> Result<Dialer, String> {
 async fn connect(
     balancer: Arc<Mutex<Balancer>>,
     prober: Dialer,
-    mut client: TcpStream,
+    client: TcpStream,
     retry_delay: Duration,
     outdated: Arc<Notify>,
 ) {
@@ -289,10 +289,10 @@ async fn connect(
             Dialer::default().tcp(&address, DIAL_TIMEOUT).await
         };
         let why = match dial.await {
-            Ok(mut member) => {
+            Ok(member) => {
                 let _ = member.set_nodelay(true);
                 // Either side may close or reset the connection.
-                let _ = copy_bidirectional(&mut client, &mut member).await;
+                let _ = relay(&client, &member).await;
                 return;
             }
             Err(error) => error.to_string(),

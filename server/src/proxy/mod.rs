@@ -12,6 +12,7 @@ mod http;
 mod learned;
 mod peers_file;
 mod probe;
+mod relay;
 
 use std::process::ExitCode;
 

@@ -274,7 +274,7 @@ impl StoreView {
             return Ok(Ok(None));
         }
         let mut selected = Selected { view: self, rows, bytes, more: false, count };
-        selected.sort(request)?;
+        selected.sort(request, limit.saturating_add(1))?;
         selected.more = selected.rows.len() > limit;
         selected.rows.truncate(limit);
         if !request.keys_only && are_large(&selected.rows, rows_max) {
@@ -400,7 +400,8 @@ impl Selected<'_> {
         Ok(RangeResponse { kvs, more: self.more, count: self.count })
     }
 
-    fn sort(&mut self, request: &RangeRequest) -> Result<(), Fatal> {
+    /// Sorts the rows, and may drop those after the first `rows_max`.
+    fn sort(&mut self, request: &RangeRequest, rows_max: usize) -> Result<(), Fatal> {
         let descending = request.sort_order == SortOrder::Descend;
         let number = |row: &Row| match request.sort_target {
             SortTarget::Version => row.version,
@@ -412,13 +413,43 @@ impl Selected<'_> {
         match request.sort_target {
             SortTarget::Key if descending => self.rows.reverse(),
             SortTarget::Key => {}
-            SortTarget::Value => {
-                self.fetch_values()?;
-                let bytes = &self.bytes;
-                self.rows.sort_by(|left, right| directed(bytes.value(left).cmp(&bytes.value(right))));
-            }
+            SortTarget::Value => self.sort_by_value(rows_max, directed)?,
             _ => self.rows.sort_by(|left, right| directed(number(left).cmp(&number(right)))),
         }
+        Ok(())
+    }
+
+    /// Keeps the first `rows_max` rows by value and then by key. It copies only values that may be among them.
+    fn sort_by_value(
+        &mut self,
+        rows_max: usize,
+        directed: impl Fn(Ordering) -> Ordering,
+    ) -> Result<(), Fatal> {
+        let order = |value: &[u8], position: usize, other: &(Bytes, usize)| {
+            directed(value.cmp(&other.0[..])).then(position.cmp(&other.1))
+        };
+        let keep_first = |best: &mut Vec<(Bytes, usize)>| {
+            best.sort_by(|left, right| order(&left.0, left.1, right));
+            best.truncate(rows_max);
+        };
+        let (mut arena, mut best, mut last) = (CopyArena::default(), Vec::new(), None);
+        self.values(|position, value| {
+            if last.as_ref().is_none_or(|last| order(value, position, last).is_lt()) {
+                best.push((arena.copy(value), position));
+                if best.len() / 2 >= rows_max {
+                    keep_first(&mut best);
+                    last = best.last().cloned();
+                }
+            }
+            ControlFlow::Continue(())
+        })?;
+        keep_first(&mut best);
+        self.bytes.values.clear();
+        let row = |(value, position): (Bytes, usize)| Row {
+            value: Some(self.bytes.add_value(value)),
+            ..self.rows[position]
+        };
+        self.rows = best.into_iter().map(row).collect();
         Ok(())
     }
 

@@ -36,6 +36,7 @@ struct State {
     changes_left: Option<u64>,
     syncs_to_fail: u64,
     syncs: u64,
+    written: u64,
     crashes: u64,
     /// Whether the disk is full, so that writes cannot extend a file.
     full: bool,
@@ -204,6 +205,11 @@ impl MemDisk {
         self.state().full = full;
     }
 
+    /// Returns the number of bytes that were written to all files.
+    pub fn written(&self) -> u64 {
+        self.state().written
+    }
+
     /// Returns the number of successful file syncs.
     pub fn syncs(&self) -> u64 {
         self.state().syncs
@@ -245,6 +251,7 @@ impl MemDisk {
             changes_left: state.changes_left,
             syncs_to_fail: state.syncs_to_fail,
             syncs: state.syncs,
+            written: state.written,
             crashes: state.crashes,
             full: state.full,
         })))
@@ -326,6 +333,7 @@ impl DiskFile for MemFile {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let allowed = state.change();
+        state.written += buf.len() as u64;
         // The write during which the power fails still reaches the cache, so the crash can tear it.
         state.data(self.id).write(offset, buf);
         allowed

@@ -5,26 +5,25 @@
 //! All changes *at* the compact revision stay, including tombstones, because a watcher may start there (etcd
 //! #18089, #19179). The next compaction starts at that revision and collects them.
 //!
-//! The superseded rows are scattered over the history. The pass therefore collects many of them, and deletes them in
-//! revision order. Each leaf is then rewritten once, and is packed together with its neighbours.
+//! The obsolete rows are scattered over both tables. The pass therefore collects them, and deletes them in each table's
+//! order. Each leaf is then rewritten once per [`COLLECTED_BYTES`], and is packed together with its neighbours.
 //!
 //! **Invariant:** removed rows are invisible at and above the compact revision, and the newest version of a
-//! live key is never removed. A change outlives the change that it points to, so a restart simply repeats the pass.
-//! Compaction does not need the overlay and never reads it.
+//! live key is never removed. A change outlives the change that it points to, and a tombstone outlives its index row, so a
+//! restart simply repeats the pass. Compaction does not need the overlay and never reads it.
 
-use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 
 use super::meta::{META_COMPACT_REVISION, META_COMPACTED, meta_number, meta_row};
-use super::record::{IndexRow, Record, RecordRef, corrupt};
+use super::record::{IndexRow, RecordRef, corrupt};
 use crate::backend::{Backend, Batch, Table, View};
 use crate::error::Fatal;
 use crate::types::Revision;
 
-/// A pass collects the rows of this many batches before it deletes them.
-const COLLECTED_BATCHES: usize = 64;
+/// The memory in which a pass collects obsolete rows before it deletes them. It holds four million superseded changes.
+const COLLECTED_BYTES: usize = 64 << 20;
 
 /// A physical compaction that is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,17 +40,34 @@ pub struct CompactionPass {
     to: i64,
     /// The next change to read; `None` after the last.
     cursor: Option<Revision>,
-    /// The rows to delete, and whether each is a tombstone.
-    obsolete: BTreeMap<Revision, bool>,
-    /// Whether `obsolete` is being emptied instead of filled.
+    /// The history rows to delete. While they are being deleted, the lowest is last.
+    obsolete: Vec<Revision>,
+    /// The keys and revisions of the tombstones among them, in the same order by key.
+    tombstones: Vec<(Bytes, Revision)>,
+    /// The memory that the two lists may still take.
+    room: usize,
+    collected_bytes: usize,
+    /// Whether the lists are being emptied instead of filled.
     is_deleting: bool,
 }
 
 impl Compaction {
     /// Starts the compaction.
     pub fn start(&self) -> CompactionPass {
-        let cursor = Some(Revision::new(self.from, 0));
-        CompactionPass { to: self.to, cursor, obsolete: BTreeMap::new(), is_deleting: false }
+        self.start_within(COLLECTED_BYTES)
+    }
+
+    /// Starts a compaction that deletes the obsolete rows whenever it has collected `collected_bytes` of them.
+    pub fn start_within(&self, collected_bytes: usize) -> CompactionPass {
+        CompactionPass {
+            to: self.to,
+            cursor: Some(Revision::new(self.from, 0)),
+            obsolete: Vec::new(),
+            tombstones: Vec::new(),
+            room: collected_bytes,
+            collected_bytes,
+            is_deleting: false,
+        }
     }
 
     /// Runs the whole compaction without pauses, in batches of `rows_max` rows.
@@ -88,7 +104,7 @@ impl CompactionPass {
         self.cursor.is_none() && self.obsolete.is_empty()
     }
 
-    /// Reads up to `rows_max` changes, and returns a batch that deletes up to `rows_max` changes, unless the pass is
+    /// Reads up to `rows_max` changes, and returns a batch that deletes up to `rows_max` rows, unless the pass is
     /// still collecting. `view` must be the backend's last commit, and the batch must be the next commit.
     ///
     /// # Errors
@@ -102,9 +118,13 @@ impl CompactionPass {
         assert!(to <= flushed, "compaction to {to} started while the durable compact revision is {flushed}");
         if !self.is_deleting {
             self.collect(view, rows_max)?;
-            if self.cursor.is_some() && self.obsolete.len() / COLLECTED_BATCHES < rows_max {
+            if self.cursor.is_some() && self.room > 0 {
                 return Ok(None);
             }
+            self.obsolete.sort_unstable_by(|a, b| b.cmp(a));
+            self.obsolete.dedup();
+            self.tombstones.sort_unstable_by(|a, b| b.cmp(a));
+            self.room = self.collected_bytes;
         }
         let batch = self.delete(view, rows_max)?;
         self.is_deleting = !self.obsolete.is_empty();
@@ -123,36 +143,40 @@ impl CompactionPass {
                 return Ok(ControlFlow::Break(()));
             }
             seen += 1;
-            let meta = RecordRef::decode(key, row)?.meta;
+            let RecordRef { key, meta, .. } = RecordRef::decode(key, row)?;
             if let Some(prev) = meta.prev.filter(|prev| prev.main < self.to) {
-                self.obsolete.entry(prev).or_insert(false);
+                self.obsolete.push(prev);
+                self.room = self.room.saturating_sub(size_of::<Revision>());
             }
             if meta.tombstone && revision.main < self.to {
-                self.obsolete.insert(revision, true);
+                self.obsolete.push(revision);
+                self.tombstones.push((Bytes::copy_from_slice(key), revision));
+                self.room = self.room.saturating_sub(size_of::<(Revision, Bytes, Revision)>() + key.len());
             }
             Ok(ControlFlow::Continue(()))
         })
     }
 
     fn delete(&mut self, view: &dyn View, rows_max: usize) -> Result<Batch, Fatal> {
-        let mut gone = BTreeMap::new();
-        for (revision, is_tombstone) in std::iter::from_fn(|| self.obsolete.pop_first()).take(rows_max) {
-            let at = Bytes::copy_from_slice(&revision.to_bytes());
-            if is_tombstone && let Some(row) = view.get(Table::History, &at)? {
-                let key = Record::decode(&at, &row)?.key;
-                // A flush between two batches may have recreated the key.
-                if let Some(row) = view.get(Table::Index, &key)?
-                    && IndexRow::decode(&key, &row)?.latest == revision
-                {
-                    gone.insert((Table::Index, key), None);
-                }
+        let mut changes = Vec::new();
+        let mut rows_left = rows_max;
+        for (key, revision) in std::iter::from_fn(|| self.tombstones.pop()).take(rows_max) {
+            rows_left -= 1;
+            // The key may have been recreated, also by a flush between two batches.
+            if let Some(row) = view.get(Table::Index, &key)?
+                && IndexRow::decode(&key, &row)?.latest == revision
+            {
+                changes.push((Table::Index, key, None));
             }
-            gone.insert((Table::History, at), None);
+        }
+        for revision in std::iter::from_fn(|| self.obsolete.pop()).take(rows_left) {
+            changes.push((Table::History, Bytes::copy_from_slice(&revision.to_bytes()), None));
         }
         if self.is_finished() {
             let (key, value) = meta_row(META_COMPACTED, self.to);
-            gone.insert((Table::Meta, key), value);
+            changes.push((Table::Meta, key, value));
         }
-        Ok(Batch { changes: gone.into_iter().map(|((table, key), value)| (table, key, value)).collect() })
+        changes.sort_by_key(|change| change.0);
+        Ok(Batch { changes })
     }
 }

@@ -39,6 +39,7 @@ mod large;
 mod logged_puts;
 mod meta;
 mod prefetch;
+mod range_changes;
 mod readable;
 mod readers;
 mod recent_counts;
@@ -75,5 +76,7 @@ pub use view::{Change, Changes, HistoryLimits, RangeOutcome, StoreRow, StoreView
 
 pub use crate::backend::overlay::Pending;
 
+#[cfg(test)]
+mod growth;
 #[cfg(test)]
 mod tests;

@@ -18,7 +18,7 @@ use super::first_changes::{FirstChanges, STEPS_PER_SCAN};
 use super::meta::{META_COMPACT_REVISION, META_KEYS, META_REVISION};
 use super::readers::{Parked, Readers};
 use super::recent_counts::KeyCounts;
-use super::record::{IndexRow, Meta, Record, corrupt, to_u32};
+use super::record::{IndexRow, Meta, Record, RecordRef, corrupt, to_u32};
 use crate::api::{RangeRequest, RangeResponse};
 use crate::auth::access::Attached;
 use crate::backend::Table;
@@ -64,6 +64,18 @@ pub struct Change {
     pub prev: Option<Revision>,
     /// The length of the value before this main revision. It is set with `prev`, except in changes from the history.
     pub prev_len: Option<u32>,
+}
+
+impl Change {
+    pub(super) fn of(revision: Revision, record: Record) -> Self {
+        Self {
+            revision,
+            kind: if record.meta.tombstone { EventKind::Delete } else { EventKind::Put },
+            prev: record.meta.prev_live(),
+            prev_len: None,
+            kv: record.into_key_value(revision.main),
+        }
+    }
 }
 
 /// A page of changes, and the start of the next page if there is one.
@@ -197,6 +209,25 @@ impl StoreView {
         row.map(|row| Record::decode(&key, &row)).transpose()
     }
 
+    /// Reads the change at `at`, and its value only if asked to.
+    fn version(&self, at: Revision, with_value: bool) -> Result<Option<Version>, Fatal> {
+        if with_value {
+            let version = |Record { meta, value, .. }| Version {
+                at,
+                meta,
+                value_len: to_u32(value.len()),
+                value: Some(value),
+            };
+            return Ok(self.record(at)?.map(version));
+        }
+        let key = at.to_bytes();
+        self.rows.decode(Table::History, &key, |row| {
+            work::row(row.len());
+            let RecordRef { meta, value, .. } = RecordRef::decode(&key, row)?;
+            Ok(Version { at, meta, value: None, value_len: to_u32(value.len()) })
+        })
+    }
+
     /// Returns the value of a version that the index or a live record points to.
     pub(super) fn value(&self, revision: Revision) -> Result<Bytes, Fatal> {
         match self.record(revision)? {
@@ -272,18 +303,17 @@ impl StoreView {
                     "the link to the previous change does not point to an older revision",
                 ));
             }
-            if !budget.charge_row(version.value.as_ref().map_or(0, Bytes::len)) {
+            if !budget.charge_row(if steps > 1 { version.value_len as usize } else { 0 }) {
                 return Ok(None);
             }
-            let Some(record) = self.record(prev)? else {
+            let Some(earlier) = self.version(prev, prev.main <= revision)? else {
                 let creation = !version.meta.tombstone && version.meta.version == 1;
                 if creation && prev.main < self.compact_revision {
                     return Ok(None);
                 }
                 return Err(corrupt(Table::History, &prev.to_bytes(), "a retained change is missing"));
             };
-            let value_len = to_u32(record.value.len());
-            version = Version { at: prev, meta: record.meta, value: Some(record.value), value_len };
+            version = earlier;
         }
         Ok(Some(version))
     }
@@ -416,13 +446,7 @@ impl StoreView {
             let record = Record::decode(&key, &row)?;
             bytes += row.len();
             work::row(row.len());
-            changes.push(Change {
-                revision,
-                kind: if record.meta.tombstone { EventKind::Delete } else { EventKind::Put },
-                prev: record.meta.prev_live(),
-                prev_len: None,
-                kv: record.into_key_value(revision.main),
-            });
+            changes.push(Change::of(revision, record));
         }
         Ok(Some((changes, None)))
     }

@@ -54,6 +54,8 @@ pub struct WatchHub {
     in_flight: InFlightBytes,
     /// The last window read, kept while an unsynced watcher may still use it.
     window: Option<Window>,
+    /// The new watchers that start in the past, until the index has been asked for their changes.
+    resumed: VecDeque<(u64, i64)>,
     tasks: tasks::Tasks,
     backlog: backlog::Backlog,
     /// With these lengths, a watcher becomes synced even if each new event needs a value from the disk.
@@ -99,6 +101,7 @@ impl WatchHub {
             pending: deliver::PendingEvents::default(),
             in_flight: InFlightBytes::default(),
             window: None,
+            resumed: VecDeque::new(),
             tasks: tasks::Tasks::default(),
             backlog: backlog::Backlog::default(),
             lengths: RecentLengths::default(),
@@ -210,6 +213,7 @@ impl WatchHub {
             state.unsynced.insert((next, watch_id));
             self.unsynced.insert(stream);
             self.slow_watchers += 1;
+            self.resumed.push_back((stream, watch_id));
         }
         if next > revision + 1 {
             Self::stop_waiting_for(&mut self.waiting_for, stream, state);
@@ -336,6 +340,7 @@ impl WatchHub {
         {
             self.progress_tick(stream, now);
         }
+        self.serve_resumed(store)?;
         let served = self.serve_parked(store)?;
         let mut streams_left = if served { 0 } else { self.options.catch_up_watchers_max };
         while streams_left > 0
@@ -357,7 +362,7 @@ impl WatchHub {
             self.window = None;
         }
         self.start_tasks(store);
-        Ok(!self.waiting.is_empty() || self.tasks.has_results())
+        Ok(!self.waiting.is_empty() || !self.resumed.is_empty() || self.tasks.has_results())
     }
 
     /// Returns the time at which `work` must be called even if nothing else happens.

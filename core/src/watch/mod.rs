@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use crate::error::Fatal;
 use crate::mvcc::{Readers, StoreView};
-use crate::types::{Event, KeyValue, Revision};
+use crate::types::{Event, KeyRange, KeyValue, Revision};
 
 pub use hub::{LargeRevision, WatchHub};
 
@@ -62,6 +62,19 @@ pub trait HistoryReader: std::fmt::Debug {
     /// The backend could not be read; the process must stop.
     fn changes(&self, from: Revision, limits: HistoryLimits) -> Result<Option<Changes>, Fatal>;
 
+    /// Returns the changes of a few keys, like [`StoreView::range_changes`]. By default, no range is small enough.
+    ///
+    /// # Errors
+    /// As [`HistoryReader::changes`].
+    fn range_changes(
+        &self,
+        _: &KeyRange,
+        _from: i64,
+        _rows_max: usize,
+    ) -> Result<Option<Vec<Change>>, Fatal> {
+        Ok(None)
+    }
+
     /// Returns the key before `change`, or `None` if it did not exist or that version is compacted.
     ///
     /// # Errors
@@ -88,6 +101,15 @@ impl HistoryReader for StoreView {
 
     fn changes(&self, from: Revision, limits: HistoryLimits) -> Result<Option<Changes>, Fatal> {
         StoreView::changes(self, from, limits)
+    }
+
+    fn range_changes(
+        &self,
+        range: &KeyRange,
+        from: i64,
+        rows_max: usize,
+    ) -> Result<Option<Vec<Change>>, Fatal> {
+        StoreView::range_changes(self, range, from, rows_max)
     }
 
     fn prev_kv(&self, change: &Change) -> Result<Option<KeyValue>, Fatal> {

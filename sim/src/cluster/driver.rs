@@ -156,11 +156,9 @@ impl Cluster {
             Output::Compact { from, to } => {
                 world.log(|| format!("{id:16x} compaction from {from} to {to}"));
                 self.note_activity(world, id, Activity::Compacting);
-                self.queue_storage_job(
-                    world,
-                    id,
-                    StorageJob::Compact { pass: Compaction { from, to }.start() },
-                );
+                // With little memory, a pass needs several rounds.
+                let pass = Compaction { from, to }.start_within(256 * world.options.compact_rows);
+                self.queue_storage_job(world, id, StorageJob::Compact { pass });
             }
             Output::Defragment => {
                 self.note_activity(world, id, Activity::Defragmenting);

@@ -5,19 +5,28 @@
 //! that is not in memory. The streams that need it are parked meanwhile. A stream that has just needed previous values
 //! from the disk gets them from the same task as its next window, so that it waits for one turn of the disk instead of two.
 //!
+//! A new watcher of a few keys first gets a window of just those keys, which the index finds. It pays for its own events only.
+//!
 //! A compaction cancels the watchers that it passes. It also removes the previous values of its own revision, so it cancels
 //! the watchers that need those, unless they start there.
 //!
 //! Invariant: a watcher whose events are in memory waits for no task of another stream.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
 use super::super::HistoryReader;
 use super::super::catch_up::Window;
 use super::super::previous::Gaps;
 use super::super::task::{TaskKey, WindowResult};
+use super::super::watcher::Watcher;
 use super::WatchHub;
 use crate::api::WatchResponse;
 use crate::backend::no_wait;
 use crate::error::Fatal;
+
+/// One slice reads the changes of this many new ranges, each within a quarter of a window's rows.
+const RESUMED_RANGES_MAX: usize = 32;
 
 /// The result of advancing one watcher.
 enum Advance {
@@ -30,6 +39,40 @@ enum Advance {
 }
 
 impl WatchHub {
+    /// Serves one slice of the new watchers from the changes of their own keys. The others stay for the shared windows.
+    pub(super) fn serve_resumed(&mut self, store: &dyn HistoryReader) -> Result<(), Fatal> {
+        let rows_max = self.options.catch_up_rows_max.div_ceil(4);
+        let mut windows = BTreeMap::new();
+        for _ in 0..self.options.catch_up_watchers_max {
+            let Some((stream, watch_id)) = self.resumed.pop_front_if(|_| windows.len() < RESUMED_RANGES_MAX)
+            else {
+                break;
+            };
+            let Some(state) = self.streams.get(&stream) else { continue };
+            let Some(&Watcher { group, next, .. }) = state.watchers.get(&watch_id) else { continue };
+            if state.parked
+                || !state.unsynced.contains(&(next, watch_id))
+                || !state.has_room(&self.options, &self.in_flight)
+                || !(store.compact_revision()..=store.revision()).contains(&next)
+            {
+                continue;
+            }
+            let window = match windows.entry((self.groups.serial(group), next)) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(unknown) => {
+                    let range = &self.groups.interest(group).range;
+                    let changes = no_wait::attempt(|| store.range_changes(range, next, rows_max))?.flatten();
+                    unknown.insert(changes.map(|changes| Window::new(changes, next, store.revision(), store)))
+                }
+            };
+            if let Some(window) = window {
+                self.advance(stream, watch_id, next, window, store)?;
+                self.refresh(stream);
+            }
+        }
+        Ok(())
+    }
+
     /// Serves the parked streams from one task's result. Returns false if no result has arrived.
     pub(super) fn serve_parked(&mut self, store: &dyn HistoryReader) -> Result<bool, Fatal> {
         let Some((WindowResult { key, mut window }, parked)) = self.take_result() else { return Ok(false) };

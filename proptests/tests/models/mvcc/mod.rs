@@ -242,7 +242,7 @@ impl Run {
         {
             self.store.compaction_started();
             assert_eq!(self.store.compaction_due(), None);
-            self.compaction = Some(due.start());
+            self.compaction = Some(due.start_within(rows_max.saturating_mul(128)));
         }
         let Some(mut pass) = self.compaction.take() else { return };
         if let Some(batch) = pass.step(&*self.backend.view().unwrap(), rows_max).unwrap() {

@@ -18,7 +18,7 @@ use cairn_core::error::Fatal;
 use cairn_core::mvcc::{Change, Changes, HistoryLimits, Store, StoreView};
 use cairn_core::scheduler::Lane;
 use cairn_core::time::Time;
-use cairn_core::types::{KeyValue, Revision};
+use cairn_core::types::{KeyRange, KeyValue, Revision};
 use cairn_core::watch::{HistoryReader, LargeRevision, Positions, TaskResult, WatchHub, WatchOptions};
 use cairn_proptests::{Coverage, check, config, operations};
 use proptest::bool::weighted;
@@ -171,6 +171,15 @@ impl HistoryReader for PartlyCold {
 
     fn changes(&self, from: Revision, limits: HistoryLimits) -> Result<Option<Changes>, Fatal> {
         self.0.changes(from, limits)
+    }
+
+    fn range_changes(
+        &self,
+        range: &KeyRange,
+        from: i64,
+        rows_max: usize,
+    ) -> Result<Option<Vec<Change>>, Fatal> {
+        self.0.range_changes(range, from, rows_max)
     }
 
     fn prev_kv(&self, change: &Change) -> Result<Option<KeyValue>, Fatal> {

@@ -1,0 +1,140 @@
+//! Cost follows the result. Each kind of work runs on a store of one size and of ten times that size, and the tests
+//! compare its counted work and written bytes, which are the same on every machine.
+
+use std::sync::Arc;
+
+use super::Store;
+use crate::api::*;
+use crate::backend::Backend;
+use crate::backend::tree::{TreeBackend, TreeOptions};
+use crate::disk::{Disk, MemDisk};
+use crate::rng::Rng;
+use crate::time::Time;
+use crate::watch::{WatchHub, WatchOptions};
+use crate::work;
+
+const SIZES: [u64; 2] = [2000, 20_000];
+const BATCH_ROWS: usize = 200;
+
+struct Fixture {
+    disk: MemDisk,
+    backend: Arc<TreeBackend>,
+    store: Store,
+    /// The numbers of the keys below `k/`, in random order.
+    keys: Vec<u64>,
+    /// The revision at which each key had its first version.
+    filled: i64,
+}
+
+fn put(key: u64) -> RequestOp {
+    let (key, value) = (format!("k/{key:05}").into(), format!("{:050}", key * 7919 % 1009).into());
+    RequestOp::Put(PutRequest { key, value, ..PutRequest::default() })
+}
+
+fn delete(key: u64) -> RequestOp {
+    RequestOp::DeleteRange(DeleteRangeRequest { key: format!("k/{key:05}").into(), ..Default::default() })
+}
+
+fn list(range_end: &'static str) -> RangeRequest {
+    RangeRequest { key: "k/".into(), range_end: range_end.into(), ..RangeRequest::default() }
+}
+
+impl Fixture {
+    fn new(size: u64) -> Self {
+        let disk = MemDisk::new();
+        let backend =
+            Arc::new(TreeBackend::open(disk.create("db").unwrap(), TreeOptions::default()).unwrap());
+        let store = Store::open(backend.clone()).unwrap();
+        let mut fixture = Self { disk, backend, store, keys: (0..size).collect(), filled: 0 };
+        fixture.change(put, 1);
+        fixture.filled = fixture.store.revision();
+        let mut rng = Rng::new(1);
+        fixture.keys.sort_by_cached_key(|_| rng.below(u64::MAX));
+        fixture
+    }
+
+    /// Changes every `step`-th key.
+    fn change(&mut self, op: fn(u64) -> RequestOp, step: usize) {
+        let ops: Vec<RequestOp> = self.keys.iter().step_by(step).map(|&key| op(key)).collect();
+        for success in ops.chunks(100) {
+            let txn = TxnRequest { success: success.to_vec(), ..TxnRequest::default() };
+            self.store.txn(&txn, &|_| true).unwrap().result.unwrap();
+        }
+        self.flush();
+    }
+
+    fn flush(&mut self) {
+        self.backend.commit(&self.store.take_flush().unwrap().into_batch()).unwrap();
+        self.store.finish_flush().unwrap();
+    }
+
+    fn read(&self, request: &RangeRequest) {
+        self.store.view().range(request, None).unwrap().unwrap();
+    }
+
+    /// Watches a range from the revision after `filled`, and returns the number of events until the watcher is synced.
+    fn resume(&self, key: &'static str, range_end: &'static str) -> usize {
+        let (mut hub, view) = (WatchHub::new(WatchOptions::default(), 1), self.store.view());
+        let (key, range_end, start_revision) = (key.into(), range_end.into(), self.filled + 1);
+        let request =
+            WatchCreateRequest { key, range_end, start_revision, prev_kv: true, ..Default::default() };
+        hub.open(1);
+        hub.create(1, &request, Time(0), &view).unwrap();
+        while hub.work(Time(0), &view).unwrap() {}
+        assert_eq!(hub.stats().slow_watchers, 0);
+        let responses =
+            std::iter::from_fn(|| hub.poll()).flat_map(|(_, batch)| batch.responses().collect::<Vec<_>>());
+        responses.map(|response| response.events.len()).sum()
+    }
+}
+
+fn cost(run: impl FnOnce()) -> u64 {
+    let before = work::done();
+    run();
+    work::done() - before
+}
+
+#[test]
+fn work_grows_only_with_its_result() {
+    type Load = (&'static str, u64, fn(&Fixture));
+    // Each row has the factor by which its result grows.
+    let loads: [Load; 9] = [
+        ("a short list", 1, |it| it.read(&list("k/00100"))),
+        ("a whole list", 10, |it| it.read(&list("k0"))),
+        ("an old short list", 1, |it| it.read(&RangeRequest { revision: it.filled, ..list("k/00100") })),
+        ("an old whole list", 10, |it| it.read(&RangeRequest { revision: it.filled, ..list("k0") })),
+        ("a sorted list", 10, |it| it.read(&RangeRequest { sort_target: SortTarget::Value, ..list("k0") })),
+        ("a resumed watcher of a missing key", 1, |it| assert_eq!(it.resume("quiet", ""), 0)),
+        ("a resumed watcher of one key", 1, |it| assert_eq!(it.resume("k/00007", ""), 2)),
+        ("a resumed watcher of a few keys", 1, |it| assert_eq!(it.resume("k/", "k/00050"), 100)),
+        ("a resumed watcher of all keys", 10, |it| assert_eq!(it.resume("k/", "k0"), 2 * it.keys.len())),
+    ];
+    let fixtures = SIZES.map(|size| {
+        let mut fixture = Fixture::new(size);
+        (0..2).for_each(|_| fixture.change(put, 1));
+        fixture
+    });
+    for (name, factor, load) in loads {
+        let [small, large] = fixtures.each_ref().map(|fixture| cost(|| load(fixture)));
+        assert!(
+            4 * large <= 5 * factor * small,
+            "{name} costs {small} units, and {large} at ten times the size"
+        );
+    }
+}
+
+#[test]
+fn a_compaction_writes_in_proportion_to_the_database() {
+    for (name, op) in [("updates", put as fn(u64) -> RequestOp), ("deletions", delete)] {
+        for size in SIZES {
+            let mut fixture = Fixture::new(size);
+            fixture.change(op, 2);
+            fixture.store.compact(fixture.store.revision()).unwrap().unwrap();
+            fixture.flush();
+            let (before, held) = (fixture.disk.written(), fixture.backend.size().in_use);
+            fixture.store.compaction_due().unwrap().run(&*fixture.backend, BATCH_ROWS).unwrap();
+            let written = fixture.disk.written() - before;
+            assert!(written < 2 * held, "{name} of {size} keys: {written} bytes written, {held} held");
+        }
+    }
+}

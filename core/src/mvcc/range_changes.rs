@@ -1,0 +1,56 @@
+//! The history of a few keys, found through their index rows and pointers instead of a scan of all changes.
+//!
+//! **Invariant:** the result equals the changes of the same keys in [`StoreView::changes`].
+
+use std::ops::ControlFlow;
+
+use super::record::{IndexRow, corrupt};
+use super::view::{Change, RowBudget, StoreView, bounds};
+use crate::backend::Table;
+use crate::error::Fatal;
+use crate::types::KeyRange;
+use crate::work;
+
+impl StoreView {
+    /// Returns all changes in `range` from main revision `from`, in ascending order, or `None` if that takes more than
+    /// `rows_max` rows. A large row counts as several. `from` must not be below the compact revision.
+    ///
+    /// # Errors
+    /// The backend failed or a row is corrupt.
+    pub fn range_changes(
+        &self,
+        range: &KeyRange,
+        from: i64,
+        rows_max: usize,
+    ) -> Result<Option<Vec<Change>>, Fatal> {
+        let mut budget = RowBudget::new(Some(rows_max));
+        // The index alone rules out most ranges that are too large or too busy.
+        let mut next = Vec::new();
+        let (start, end) = bounds(range);
+        self.rows.scan(Table::Index, start, end, |key, row| {
+            work::add(1);
+            let row = IndexRow::decode(key, row)?;
+            let has_changed = row.latest.main >= from;
+            next.extend(has_changed.then_some(row.latest));
+            let fits = budget.charge_row(if has_changed { row.value_len as usize } else { 0 });
+            Ok(if fits { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        })?;
+        let (mut changes, mut is_latest) = (Vec::new(), true);
+        while !budget.is_exceeded()
+            && let Some(at) = next.pop()
+        {
+            let record = self.record(at)?;
+            let record = record
+                .ok_or_else(|| corrupt(Table::History, &at.to_bytes(), "a retained change is missing"))?;
+            if !is_latest {
+                budget.charge_row(record.value.len());
+            }
+            let prev = record.meta.prev.filter(|prev| prev.main >= from);
+            is_latest = prev.is_none();
+            next.extend(prev);
+            changes.push(Change::of(at, record));
+        }
+        changes.sort_unstable_by_key(|change| change.revision);
+        Ok((!budget.is_exceeded()).then_some(changes))
+    }
+}

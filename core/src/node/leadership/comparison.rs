@@ -27,6 +27,9 @@ pub(crate) struct Comparison {
     ticks: usize,
     /// Each voter's last report, with the tick of its arrival.
     reports: BTreeMap<MemberId, (usize, Vitals)>,
+    /// The first tick at which each voter has reported since this member was last isolated, with its applied index. An
+    /// older report says nothing about the writes that the member has missed.
+    reconnections: BTreeMap<MemberId, (usize, Index)>,
     /// The peers that have connected, and have not refused a connection since.
     running: BTreeSet<MemberId>,
     reaches_quorum: bool,
@@ -96,6 +99,10 @@ impl Comparison {
 
     pub(crate) fn record_report(&mut self, from: MemberId, vitals: Vitals) {
         self.reports.insert(from, (self.ticks, vitals));
+        // A connection that survived an outage delivers its old reports first.
+        if self.reconnections.get(&from).is_none_or(|(at, _)| *at == self.ticks) {
+            self.reconnections.insert(from, (self.ticks, vitals.applied));
+        }
     }
 
     /// Records that a peer's process has most likely exited.
@@ -185,10 +192,20 @@ impl Comparison {
     }
 
     fn has_caught_up(&self, replica: &Replica, peers: &Peers) -> bool {
-        // Under load, a member is always a little behind the latest report, so progress counts too.
+        if replica.is_leader() {
+            return true;
+        }
+        // Under load, a member is always a little behind the latest report, so the first one counts.
+        if peers.runs_cairn(replica.leader) {
+            return self
+                .reconnections
+                .get(&replica.leader)
+                .is_some_and(|(_, missed)| *missed <= replica.applied());
+        }
+        // etcd sends no reports, so progress counts.
         let is_applying = self.advanced.1 == self.ticks;
         let leader = self.vitals_of(replica, peers, replica.leader);
-        replica.is_leader() || leader.is_some_and(|leader| is_applying || leader.applied <= replica.applied())
+        leader.is_some_and(|leader| is_applying || leader.applied <= replica.applied())
     }
 
     fn measure_lag(&mut self, replica: &Replica, mut reports: Vec<Vitals>, quorum: usize) -> Contact {
@@ -230,6 +247,7 @@ impl Comparison {
         if self.isolated_ticks < replica.config.election_ticks {
             return None;
         }
+        self.reconnections.clear();
         let silent = unreached.iter().filter(|id| self.running.contains(id)).count();
         Some(match self.contact {
             // The first verdict stands, because connections come and go during an outage.

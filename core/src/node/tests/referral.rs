@@ -65,6 +65,30 @@ fn a_member_that_is_cut_off_in_either_direction_refers() {
     }
 }
 
+/// A write that the member proposed before its snapshot could be in that snapshot, and would then get no response.
+#[test]
+fn a_member_that_was_cut_off_refers_until_it_has_the_writes_that_it_missed() {
+    for cut_ms in (4000..4400).step_by(50) {
+        let (mut cluster, leader, follower) =
+            TestCluster::settled(3, |config| (config.snapshot_count, config.catchup_entries) = (5, 1));
+        cluster.introduce();
+        cluster.run(Duration::from_secs(2));
+        cluster.faults.isolated = [follower].into();
+        observe(&mut cluster, leader, 30, 1);
+        cluster.run(Duration::from_millis(cut_ms));
+        cluster.faults.isolated.clear();
+        cluster.faults.failed_snapshots = usize::MAX;
+        for step in 0..200 {
+            cluster.run(Duration::from_millis(10));
+            let refer = cluster.member(follower).node.referral().map(|referral| referral.refer);
+            assert_eq!(refer, Some(Refer::Quorum), "at step {step} after a cut of {cut_ms} ms");
+        }
+        cluster.faults.failed_snapshots = 0;
+        cluster.run(Duration::from_secs(5));
+        assert_eq!(cluster.member(follower).node.referral(), None);
+    }
+}
+
 #[test]
 fn a_follower_that_is_cut_off_with_its_leader_refers() {
     let (mut cluster, leader, follower) = cluster(5);

@@ -97,7 +97,7 @@ fn cost(run: impl FnOnce()) -> u64 {
 #[test]
 fn work_grows_only_with_its_result() {
     type Load = (&'static str, u64, fn(&Fixture));
-    // Each row has the factor by which its result grows.
+    // Each row has the factor by which its result grows. The bound allows half as much again, for a deeper tree.
     let loads: [Load; 9] = [
         ("a short list", 1, |it| it.read(&list("k/00100"))),
         ("a whole list", 10, |it| it.read(&list("k0"))),
@@ -106,7 +106,7 @@ fn work_grows_only_with_its_result() {
         ("a sorted list", 10, |it| it.read(&RangeRequest { sort_target: SortTarget::Value, ..list("k0") })),
         ("a resumed watcher of a missing key", 1, |it| assert_eq!(it.resume("quiet", ""), 0)),
         ("a resumed watcher of one key", 1, |it| assert_eq!(it.resume("k/00007", ""), 2)),
-        ("a resumed watcher of a few keys", 1, |it| assert_eq!(it.resume("k/", "k/00050"), 100)),
+        ("a resumed watcher of a few keys", 1, |it| assert_eq!(it.resume("k/", "k/00040"), 80)),
         ("a resumed watcher of all keys", 10, |it| assert_eq!(it.resume("k/", "k0"), 2 * it.keys.len())),
     ];
     let fixtures = SIZES.map(|size| {
@@ -117,7 +117,7 @@ fn work_grows_only_with_its_result() {
     for (name, factor, load) in loads {
         let [small, large] = fixtures.each_ref().map(|fixture| cost(|| load(fixture)));
         assert!(
-            4 * large <= 5 * factor * small,
+            2 * large <= 3 * factor * small,
             "{name} costs {small} units, and {large} at ten times the size"
         );
     }

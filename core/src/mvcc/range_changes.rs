@@ -11,9 +11,12 @@ use crate::error::Fatal;
 use crate::types::KeyRange;
 use crate::work;
 
+/// With this charge, the look-up of a change counts as eight rows of the index.
+const LOOK_UP_BYTES: usize = 7 * RowBudget::ROW_BYTES;
+
 impl StoreView {
     /// Returns all changes in `range` from main revision `from`, in ascending order, or `None` if that takes more than
-    /// `rows_max` rows. A large row counts as several. `from` must not be below the compact revision.
+    /// `rows_max` rows. A change counts as several. `from` must not be below the compact revision.
     ///
     /// # Errors
     /// The backend failed or a row is corrupt.
@@ -24,30 +27,30 @@ impl StoreView {
         rows_max: usize,
     ) -> Result<Option<Vec<Change>>, Fatal> {
         let mut budget = RowBudget::new(Some(rows_max));
-        // The index alone rules out most ranges that are too large or too busy.
+        // Each change is charged before it is read, so the index alone rules out most ranges that are too busy.
         let mut next = Vec::new();
         let (start, end) = bounds(range);
         self.rows.scan(Table::Index, start, end, |key, row| {
             work::add(1);
             let row = IndexRow::decode(key, row)?;
-            let has_changed = row.latest.main >= from;
-            next.extend(has_changed.then_some(row.latest));
-            let fits = budget.charge_row(if has_changed { row.value_len as usize } else { 0 });
-            Ok(if fits { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+            if row.latest.main >= from {
+                next.push(row.latest);
+                budget.charge_row(LOOK_UP_BYTES + row.value_len as usize);
+            }
+            Ok(if budget.charge_row(0) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         })?;
-        let (mut changes, mut is_latest) = (Vec::new(), true);
+        let mut changes = Vec::new();
         while !budget.is_exceeded()
             && let Some(at) = next.pop()
         {
             let record = self.record(at)?;
             let record = record
                 .ok_or_else(|| corrupt(Table::History, &at.to_bytes(), "a retained change is missing"))?;
-            if !is_latest {
-                budget.charge_row(record.value.len());
+            if let Some(prev) = record.meta.prev.filter(|prev| prev.main >= from) {
+                next.push(prev);
+                // The earlier value probably has a similar size.
+                budget.charge_row(LOOK_UP_BYTES + record.value.len());
             }
-            let prev = record.meta.prev.filter(|prev| prev.main >= from);
-            is_latest = prev.is_none();
-            next.extend(prev);
             changes.push(Change::of(at, record));
         }
         changes.sort_unstable_by_key(|change| change.revision);

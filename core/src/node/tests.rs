@@ -277,6 +277,11 @@ fn a_watcher_sees_writes_in_order() {
 #[test]
 fn a_watcher_catches_up_without_time_passing() {
     let (mut cluster, id) = TestCluster::single(|_| {});
+    // The watcher's keys are too many for the index to serve it.
+    for i in 0..2_000 {
+        cluster.put(id, &format!("a{i}"), "").unwrap();
+    }
+    let start_revision = cluster.member(id).node.status().revision + 1;
     // Several history windows contain no event for the watcher. Its only event comes last.
     for i in 0..5_000 {
         cluster.put(id, &format!("other{i}"), "").unwrap();
@@ -284,7 +289,8 @@ fn a_watcher_catches_up_without_time_passing() {
     cluster.put(id, "a", "1").unwrap();
     cluster.run(Duration::from_millis(200));
     cluster.input(id, Input::WatchOpen { stream: 1 });
-    let request = WatchCreateRequest { key: "a".into(), start_revision: 2, ..WatchCreateRequest::default() };
+    let request =
+        WatchCreateRequest { key: "a".into(), range_end: "b".into(), start_revision, ..Default::default() };
     cluster.input(id, Input::WatchCreate { stream: 1, caller: Caller::Anonymous, request });
     let now = cluster.now;
     let mut slices = 0;

@@ -25,8 +25,8 @@ use crate::api::WatchResponse;
 use crate::backend::no_wait;
 use crate::error::Fatal;
 
-/// One slice reads the changes of this many new ranges, each within a quarter of a window's rows.
-const RESUMED_RANGES_MAX: usize = 32;
+/// One slice reads the changes of this many new ranges, each within a window's rows.
+const RESUMED_RANGES_MAX: usize = 16;
 
 /// The result of advancing one watcher.
 enum Advance {
@@ -41,7 +41,7 @@ enum Advance {
 impl WatchHub {
     /// Serves one slice of the new watchers from the changes of their own keys. The others stay for the shared windows.
     pub(super) fn serve_resumed(&mut self, store: &dyn HistoryReader) -> Result<(), Fatal> {
-        let rows_max = self.options.catch_up_rows_max.div_ceil(4);
+        let rows_max = self.options.catch_up_rows_max;
         let mut windows = BTreeMap::new();
         for _ in 0..self.options.catch_up_watchers_max {
             let Some((stream, watch_id)) = self.resumed.pop_front_if(|_| windows.len() < RESUMED_RANGES_MAX)

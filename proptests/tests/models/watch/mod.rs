@@ -179,7 +179,8 @@ impl HistoryReader for PartlyCold {
         from: i64,
         rows_max: usize,
     ) -> Result<Option<Vec<Change>>, Fatal> {
-        self.0.range_changes(range, from, rows_max)
+        // The windows of this model are so small that the index would serve no watcher with several changes.
+        self.0.range_changes(range, from, 8 * rows_max)
     }
 
     fn prev_kv(&self, change: &Change) -> Result<Option<KeyValue>, Fatal> {

@@ -27,6 +27,11 @@ use crate::takeover::layout::{move_files, rename};
 
 const STAGING: &str = "revert";
 
+/// Returns false also for a missing file.
+fn is_etcd_database(path: &Path) -> io::Result<bool> {
+    Ok(path.try_exists()? && etcd::is_database(path)?)
+}
+
 /// The directories in which etcd's files are built, and Cairn's are collected.
 pub(in crate::takeover) struct Staging {
     dir: DataDir,
@@ -41,14 +46,22 @@ impl Staging {
 
     /// Returns whether a revert was interrupted before its commit.
     pub(in crate::takeover) fn needs_rollback(&self) -> bool {
-        self.exists() && is_cairn_database(&self.dir.backend())
+        self.exists() && (is_cairn_database(&self.dir.backend()) || self.is_uncommitted_without_database())
+    }
+
+    /// Without a readable database, the other files tell: etcd's database is still staged, or step 2 has not begun.
+    fn is_uncommitted_without_database(&self) -> bool {
+        let has_segment = self.dir.wal().join(FIRST_SEGMENT).exists();
+        is_etcd_database(&self.dir.backend()).is_ok_and(|is_etcd| !is_etcd)
+            && (is_etcd_database(&self.snap.join("db")).is_ok_and(|is_etcd| is_etcd)
+                || !has_segment && etcd::is_etcd_data(&self.dir).is_ok_and(|is_etcd| !is_etcd))
     }
 
     /// Ends a revert at any step: completes it after the commit, and undoes it before.
     pub(in crate::takeover) fn settle(&self) -> io::Result<()> {
         if self.needs_rollback() {
             self.roll_back()?;
-        } else if self.exists() && etcd::is_database(&self.dir.backend())? {
+        } else if self.exists() && is_etcd_database(&self.dir.backend())? {
             self.retire()?;
         }
         Ok(())

@@ -184,3 +184,29 @@ fn a_failed_exchange_leaves_the_files_of_cairn() {
     member.assert_refused("Nothing was changed");
     assert!(!member.dir.wal().join(FIRST_SEGMENT).exists());
 }
+
+#[test]
+fn an_interrupted_revert_is_undone_without_the_database_unless_it_has_committed() {
+    for step in 1..=3 {
+        let member = Stopped::new(1, false, &[Bytes::new()]);
+        let (staging, wal) = (exchange::Staging::new(&member.dir), member.dir.wal());
+        let log = files(wal);
+        staging.prepare().unwrap();
+        if step >= 2 {
+            fs::write(staging.snap.join("db"), [&[0; 16][..], &0xED0C_DAED_u32.to_le_bytes()].concat())
+                .unwrap();
+            crate::takeover::layout::move_files(wal, &staging.log, |_| Ok(true)).unwrap();
+            fs::write(wal.join(FIRST_SEGMENT), b"etcd").unwrap();
+        }
+        if step == 3 {
+            fs::rename(member.dir.backend(), staging.snap.join("db")).unwrap();
+        } else {
+            fs::remove_file(member.dir.backend()).unwrap();
+        }
+        // After the commit, etcd may have voted, so Cairn's log must not return.
+        let expected = if step == 3 { files(wal) } else { log };
+        staging.settle().unwrap();
+        assert!(files(wal) == expected, "after step {step}");
+        assert_eq!(staging.snap.exists(), step == 3);
+    }
+}

@@ -9,8 +9,6 @@ use crate::backend::Backend;
 use crate::backend::tree::{TreeBackend, TreeOptions};
 use crate::disk::{Disk, MemDisk};
 use crate::rng::Rng;
-use crate::time::Time;
-use crate::watch::{WatchHub, WatchOptions};
 use crate::work;
 
 const SIZES: [u64; 2] = [2000, 20_000];
@@ -71,21 +69,6 @@ impl Fixture {
     fn read(&self, request: &RangeRequest) {
         self.store.view().range(request, None).unwrap().unwrap();
     }
-
-    /// Watches a range from the revision after `filled`, and returns the number of events until the watcher is synced.
-    fn resume(&self, key: &'static str, range_end: &'static str) -> usize {
-        let (mut hub, view) = (WatchHub::new(WatchOptions::default(), 1), self.store.view());
-        let (key, range_end, start_revision) = (key.into(), range_end.into(), self.filled + 1);
-        let request =
-            WatchCreateRequest { key, range_end, start_revision, prev_kv: true, ..Default::default() };
-        hub.open(1);
-        hub.create(1, &request, Time(0), &view).unwrap();
-        while hub.work(Time(0), &view).unwrap() {}
-        assert_eq!(hub.stats().slow_watchers, 0);
-        let responses =
-            std::iter::from_fn(|| hub.poll()).flat_map(|(_, batch)| batch.responses().collect::<Vec<_>>());
-        responses.map(|response| response.events.len()).sum()
-    }
 }
 
 fn cost(run: impl FnOnce()) -> u64 {
@@ -98,16 +81,12 @@ fn cost(run: impl FnOnce()) -> u64 {
 fn work_grows_only_with_its_result() {
     type Load = (&'static str, u64, fn(&Fixture));
     // Each row has the factor by which its result grows. The bound allows half as much again, for a deeper tree.
-    let loads: [Load; 9] = [
+    let loads: [Load; 5] = [
         ("a short list", 1, |it| it.read(&list("k/00100"))),
         ("a whole list", 10, |it| it.read(&list("k0"))),
         ("an old short list", 1, |it| it.read(&RangeRequest { revision: it.filled, ..list("k/00100") })),
         ("an old whole list", 10, |it| it.read(&RangeRequest { revision: it.filled, ..list("k0") })),
         ("a sorted list", 10, |it| it.read(&RangeRequest { sort_target: SortTarget::Value, ..list("k0") })),
-        ("a resumed watcher of a missing key", 1, |it| assert_eq!(it.resume("quiet", ""), 0)),
-        ("a resumed watcher of one key", 1, |it| assert_eq!(it.resume("k/00007", ""), 2)),
-        ("a resumed watcher of a few keys", 1, |it| assert_eq!(it.resume("k/", "k/00040"), 80)),
-        ("a resumed watcher of all keys", 10, |it| assert_eq!(it.resume("k/", "k0"), 2 * it.keys.len())),
     ];
     let fixtures = SIZES.map(|size| {
         let mut fixture = Fixture::new(size);

@@ -1,6 +1,7 @@
 //! The watch hub's rules, one per test. The model test in `proptests` checks the guarantees together under
 //! random schedules.
 
+mod growth;
 mod history;
 
 use std::cell::Cell;

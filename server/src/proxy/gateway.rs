@@ -259,7 +259,7 @@ fn dialer(options: &GatewayOptions) -> Result<Dialer, String> {
 async fn connect(
     balancer: Arc<Mutex<Balancer>>,
     prober: Dialer,
-    client: TcpStream,
+    mut client: TcpStream,
     retry_delay: Duration,
     outdated: Arc<Notify>,
 ) {
@@ -289,10 +289,10 @@ async fn connect(
             Dialer::default().tcp(&address, DIAL_TIMEOUT).await
         };
         let why = match dial.await {
-            Ok(member) => {
+            Ok(mut member) => {
                 let _ = member.set_nodelay(true);
                 // Either side may close or reset the connection.
-                let _ = relay(&client, &member).await;
+                let _ = relay(&mut client, &mut member).await;
                 return;
             }
             Err(error) => error.to_string(),

@@ -1,33 +1,46 @@
 //! Passes the bytes of two connections to each other inside the kernel, without a copy in the process.
 //!
 //! **Invariant:** a direction holds a pipe only while bytes are in it, so a quiet connection costs no further file.
-//! A pipe that is not empty is closed and never used again.
+//! A pipe that is not empty is closed and never used again. A lack of files ends no connection.
 
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use rustix::net::{Shutdown, shutdown};
 use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice};
-use tokio::io::Interest;
+use tokio::io::{AsyncWriteExt as _, Interest, copy};
 use tokio::net::TcpStream;
+use tokio::net::tcp::{ReadHalf, WriteHalf};
 
 const PIPE_BYTES: usize = 1 << 20;
 const SPARE_PIPES_MAX: usize = 16;
 
-/// Empty pipes, as their ends for reading and for writing.
-static SPARE_PIPES: Mutex<Vec<(OwnedFd, OwnedFd)>> = Mutex::new(Vec::new());
+/// The ends for reading and for writing.
+type Pipe = (OwnedFd, OwnedFd);
+
+/// Empty pipes.
+static SPARE_PIPES: Mutex<Vec<Pipe>> = Mutex::new(Vec::new());
 
 /// Returns once both sides have ended their output, or one has failed.
-pub(super) async fn relay(one: &TcpStream, other: &TcpStream) -> io::Result<()> {
-    futures::future::try_join(pass(one, other), pass(other, one)).await.map(drop)
+pub(super) async fn relay(one: &mut TcpStream, other: &mut TcpStream) -> io::Result<()> {
+    let (one, other) = (one.split(), other.split());
+    futures::future::try_join(pass(one.0, other.1, take_pipe), pass(other.0, one.1, take_pipe))
+        .await
+        .map(drop)
 }
 
-async fn pass(from: &TcpStream, to: &TcpStream) -> io::Result<()> {
+async fn pass(
+    mut input: ReadHalf<'_>,
+    mut output: WriteHalf<'_>,
+    take: fn() -> io::Result<Pipe>,
+) -> io::Result<()> {
     loop {
-        from.readable().await?;
-        let spare = spare_pipes().pop();
-        let pipe = spare.map_or_else(new_pipe, Ok)?;
+        input.readable().await?;
+        let Ok(pipe) = take() else {
+            copy(&mut input, &mut output).await?;
+            return output.shutdown().await;
+        };
+        let (from, to): (&TcpStream, &TcpStream) = (input.as_ref(), output.as_ref());
         let fill = || Ok(splice(from, None, &pipe.1, None, PIPE_BYTES, SpliceFlags::NONBLOCK)?);
         let filled = from.try_io(Interest::READABLE, fill);
         let mut left = filled.as_ref().map_or(0, |bytes| *bytes);
@@ -37,25 +50,28 @@ async fn pass(from: &TcpStream, to: &TcpStream) -> io::Result<()> {
         }
         keep(pipe);
         match filled {
-            Ok(0) => return Ok(shutdown(to, Shutdown::Write)?),
+            Ok(0) => return output.shutdown().await,
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
             _ => {}
         }
     }
 }
 
-fn keep(empty: (OwnedFd, OwnedFd)) {
+fn keep(empty: Pipe) {
     let mut spare = spare_pipes();
     if spare.len() < SPARE_PIPES_MAX {
         spare.push(empty);
     }
 }
 
-fn spare_pipes() -> MutexGuard<'static, Vec<(OwnedFd, OwnedFd)>> {
+fn spare_pipes() -> MutexGuard<'static, Vec<Pipe>> {
     SPARE_PIPES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn new_pipe() -> io::Result<(OwnedFd, OwnedFd)> {
+fn take_pipe() -> io::Result<Pipe> {
+    if let Some(spare) = spare_pipes().pop() {
+        return Ok(spare);
+    }
     let pipe = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)?;
     // The kernel limits the pipes' memory per user. A smaller pipe only takes more calls.
     let _ = fcntl_setpipe_size(&pipe.1, PIPE_BYTES);
@@ -64,7 +80,7 @@ fn new_pipe() -> io::Result<(OwnedFd, OwnedFd)> {
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::io::AsyncReadExt;
     use tokio::net::TcpListener;
 
     use super::*;
@@ -76,8 +92,8 @@ mod tests {
     }
 
     async fn relayed() -> (TcpStream, TcpStream, tokio::task::JoinHandle<io::Result<()>>) {
-        let ((client, front), (back, member)) = (connected().await, connected().await);
-        (client, member, tokio::spawn(async move { relay(&front, &back).await }))
+        let ((client, mut front), (mut back, member)) = (connected().await, connected().await);
+        (client, member, tokio::spawn(async move { relay(&mut front, &mut back).await }))
     }
 
     #[tokio::test]
@@ -95,6 +111,17 @@ mod tests {
         futures::future::try_join(send, client.read_to_end(&mut received)).await.unwrap();
         assert!(received == answer);
         relay.await.unwrap().unwrap();
+    }
+
+    #[tokio::test]
+    async fn bytes_arrive_when_no_file_is_left_for_a_pipe() {
+        let ((mut client, mut front), (mut back, mut member)) = (connected().await, connected().await);
+        client.write_all(b"request").await.unwrap();
+        client.shutdown().await.unwrap();
+        pass(front.split().0, back.split().1, || Err(rustix::io::Errno::MFILE.into())).await.unwrap();
+        let mut request = Vec::new();
+        member.read_to_end(&mut request).await.unwrap();
+        assert_eq!(request, b"request");
     }
 
     #[tokio::test]

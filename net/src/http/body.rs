@@ -6,11 +6,14 @@
 use std::error::Error as _;
 
 use axum::body::Body;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http_body_util::BodyExt as _;
 
 /// How much of an oversized body is discarded before the connection is closed.
 const DISCARDED_BYTES_MAX: usize = 64 << 20;
+/// A body of several frames is collected in blocks of this size. A buffer that grows would leave its earlier copies with the
+/// allocator, and so take twice the memory of the body.
+const BLOCK_BYTES: usize = 64 << 10;
 
 /// Why a body cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,13 +25,13 @@ pub(super) enum BodyError {
 
 /// Reads a body of at most `bytes_max` bytes.
 pub(super) async fn read(mut body: Body, bytes_max: usize) -> Result<Bytes, BodyError> {
-    let (mut first, mut all, mut length) = (Bytes::new(), BytesMut::new(), 0_usize);
+    let (mut first, mut blocks, mut length) = (Bytes::new(), Vec::new(), 0_usize);
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| BodyError::Broken(cause(&error)))?;
         let Ok(data) = frame.into_data() else { continue };
         length += data.len();
         if length > bytes_max {
-            (first, all) = Default::default();
+            (first, blocks) = Default::default();
             if length - bytes_max > DISCARDED_BYTES_MAX {
                 break;
             }
@@ -36,16 +39,27 @@ pub(super) async fn read(mut body: Body, bytes_max: usize) -> Result<Bytes, Body
             // Most bodies arrive in one frame, which needs no copy.
             first = data;
         } else {
-            if all.is_empty() {
-                all.extend_from_slice(&first);
-            }
-            all.extend_from_slice(&data);
+            append(&mut blocks, &std::mem::take(&mut first));
+            append(&mut blocks, &data);
         }
     }
     match length {
         _ if length > bytes_max => Err(BodyError::TooLarge),
-        _ if all.is_empty() => Ok(first),
-        _ => Ok(all.freeze()),
+        _ if blocks.is_empty() => Ok(first),
+        _ => Ok(blocks.concat().into()),
+    }
+}
+
+fn append(blocks: &mut Vec<Vec<u8>>, mut data: &[u8]) {
+    while !data.is_empty() {
+        match blocks.last_mut().filter(|last| last.len() < BLOCK_BYTES) {
+            Some(last) => {
+                let (fitting, rest) = data.split_at(data.len().min(BLOCK_BYTES - last.len()));
+                last.extend_from_slice(fitting);
+                data = rest;
+            }
+            None => blocks.push(Vec::with_capacity(BLOCK_BYTES)),
+        }
     }
 }
 
@@ -80,6 +94,17 @@ mod tests {
         assert_eq!(read_parts(&[], 0).await, Ok(Bytes::new()));
         let broken = stream::iter([Ok(Bytes::from_static(b"a")), Err(std::io::Error::other("gone"))]);
         assert_eq!(read(Body::from_stream(broken), 4).await, Err(BodyError::Broken("gone".to_owned())));
+    }
+
+    #[test]
+    fn a_long_body_takes_no_more_memory_than_its_bytes() {
+        let body: Vec<u8> = (0..1 << 20).map(|at| (at % 251) as u8).collect();
+        for frame_bytes in [1, 1000, BLOCK_BYTES, 3 * BLOCK_BYTES + 1] {
+            let mut blocks = Vec::new();
+            body.chunks(frame_bytes).for_each(|frame| append(&mut blocks, frame));
+            assert_eq!(blocks.concat(), body);
+            assert_eq!(blocks.iter().map(Vec::capacity).sum::<usize>(), body.len());
+        }
     }
 
     #[tokio::test]

@@ -27,6 +27,10 @@ pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 pub const IN_TRANSITION: &str = "x-cairn-provisional";
 /// Carries [`cairn_core::node::Status::has_native_state`].
 pub const NATIVE_STATE: &str = "x-cairn-native-state";
+/// Names a member in a request for `/members`, in hexadecimal.
+pub const ASKING_MEMBER: HeaderName = HeaderName::from_static("x-cairn-member");
+/// Marks the response if that member was removed.
+pub const REMOVED: HeaderName = HeaderName::from_static("x-cairn-removed");
 
 /// A member as `/members` lists it. The fields are in etcd's order, and empty fields are omitted.
 #[derive(Serialize, Deserialize)]
@@ -175,8 +179,19 @@ pub async fn has_native_state(dialer: &Dialer, url: &str, cluster: ClusterId, ti
     is_member && reply.headers().get(NATIVE_STATE).is_some_and(|value| value == "true")
 }
 
+/// Returns whether the peer at `url` knows that a member was removed. etcd and 0.5.0 do not say that.
+pub async fn has_removed(dialer: &Dialer, url: &str, member: MemberId, timeout: Duration) -> bool {
+    let request = request(url, "/members").header(ASKING_MEMBER, &format!("{member:x}"));
+    let reply = dialer.timeout(url, timeout, send_once(dialer, &request)).await;
+    matches!(reply, Ok(Ok(reply)) if reply.headers().contains_key(REMOVED))
+}
+
+fn request(url: &str, path: &str) -> Request {
+    Request::new("GET", &format!("{}{path}", url.trim_end_matches('/')))
+}
+
 async fn get(dialer: &Dialer, url: &str, path: &str) -> Result<Reply, String> {
-    Ok(send_once(dialer, &Request::new("GET", &format!("{}{path}", url.trim_end_matches('/')))).await?)
+    Ok(send_once(dialer, &request(url, path)).await?)
 }
 
 async fn members_at(dialer: &Dialer, url: &str) -> Result<MemberList, String> {

@@ -8,10 +8,10 @@ use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
-use cairn_client::peers::{CLUSTER_ID, MemberJson, NATIVE_STATE};
+use cairn_client::peers::{ASKING_MEMBER, CLUSTER_ID, MemberJson, NATIVE_STATE, REMOVED};
 use cairn_core::node::condition::{Limit, Source};
 use cairn_core::types::MemberId;
-use http::{HeaderValue, Method, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use tokio::sync::watch;
 
 use super::{NO_STATE, version};
@@ -66,7 +66,11 @@ async fn report_etcd(State(strays): State<Strays>, request: Request, next: Next)
     next.run(request).await
 }
 
-async fn members(State(status): State<watch::Receiver<MemberStatus>>, method: Method) -> Response {
+async fn members(
+    State(status): State<watch::Receiver<MemberStatus>>,
+    method: Method,
+    headers: HeaderMap,
+) -> Response {
     if let Some(refusal) = reject_method(&method, "GET") {
         return refusal;
     }
@@ -83,6 +87,12 @@ async fn members(State(status): State<watch::Receiver<MemberStatus>>, method: Me
     let id =
         HeaderValue::try_from(format!("{:x}", status.cluster_id)).expect("digits form a valid header value");
     response.headers_mut().insert(CLUSTER_ID, id);
+    if headers
+        .get(ASKING_MEMBER)
+        .is_some_and(|asking| status.removed_members.iter().any(|id| *asking == format!("{id:x}")))
+    {
+        response.headers_mut().insert(REMOVED, HeaderValue::from_static("true"));
+    }
     ([(NATIVE_STATE, status.has_native_state.to_string())], response).into_response()
 }
 

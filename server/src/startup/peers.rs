@@ -6,7 +6,9 @@
 use std::time::{Duration, Instant};
 
 use cairn_client::dial::Dialer;
-use cairn_client::peers::{PeerKind, fetch_member_lists, fetch_members, probe_peers, serves_cluster};
+use cairn_client::peers::{
+    PeerKind, fetch_member_lists, fetch_members, has_removed, probe_peers, serves_cluster,
+};
 use cairn_core::api::Member;
 use cairn_core::cluster::Cluster;
 use cairn_core::error::Fatal;
@@ -17,6 +19,7 @@ use cairn_datadir::peer_urls::{same_urls, same_without_lookup};
 use cairn_datadir::shadow::Marker;
 use cairn_datadir::start::Findings;
 use futures::StreamExt as _;
+use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 
 use super::{configured_cluster, shadow};
@@ -143,6 +146,7 @@ async fn describe_cluster(
     loop {
         let may_await_quorum = start.elapsed() < QUORUM_TIMEOUT;
         let (mut refused, mut has_run_as, mut has_empty_peer) = (None, None, false);
+        let mut disagreeing = Vec::new();
         let mut last_error = "--initial-cluster names no other member".to_owned();
         let fetch = async |url| (url, fetch_members(dialer, std::slice::from_ref(url), FETCH_TIMEOUT).await);
         let mut fetches: FuturesUnordered<_> = urls.iter().map(fetch).collect();
@@ -182,8 +186,17 @@ async fn describe_cluster(
                     Err(error) => {
                         let listed: Vec<String> = members.iter().map(describe).collect();
                         refused = Some((id, listed, error));
+                        disagreeing.push((id, url));
                     }
                 },
+            }
+        }
+        // Of two peers that disagree, either may be outdated. But a removal is final.
+        if let Some(Answer { peers: Peers::Miss(ids) | Peers::KnowRun(ids), .. }) = has_run_as {
+            let own_cluster = disagreeing.iter().filter(|(id, _)| *id == ids.cluster_id);
+            let asked = own_cluster.map(|(_, url)| has_removed(dialer, url, ids.member_id, CREATE_TIMEOUT));
+            if join_all(asked).await.contains(&true) {
+                has_run_as = None;
             }
         }
         let answer = match (has_run_as, refused) {

@@ -277,6 +277,30 @@ fn a_new_member_joins_the_intact_peer_and_not_the_wiped_one() {
 }
 
 #[test]
+fn a_removed_member_does_not_take_its_old_id_from_an_outdated_peer() {
+    simulate(1, async |hosts: [Host; 5]| {
+        let servers = [0, 1, 2, 3, 4].map(|index| hosts[index].serve(&flags(index, 5, "new")));
+        sleep(10 * SECOND).await;
+        servers[4].kill();
+        sleep(10 * SECOND).await;
+        let list = hosts[0].control("member list").await.unwrap();
+        let (id, _) = list.lines().find(|line| line.contains(" m1,")).unwrap().split_once(',').unwrap();
+        hosts[0].control(&format!("member remove {id}")).await.unwrap();
+        hosts[3].put().await;
+        // Without a quorum, m3 cannot tell m4 of the removal.
+        servers[..3].iter().for_each(Process::kill);
+        sleep(10 * SECOND).await;
+        hosts[4].serve(&flags(4, 5, "existing"));
+        sleep(5 * SECOND).await;
+
+        hosts[1].machine.volume(|volume| volume.remove("/data"));
+        let (_, log) = hosts[1].machine.spawn(hosts[1].server(&flags(1, 5, "existing")));
+        let log = timeout(Duration::from_secs(30), Finished::collect(log)).await.expect("m1 exits").text;
+        assert!(log.contains("error validating peerURLs") && !log.contains("has lost data"), "{log}");
+    });
+}
+
+#[test]
 fn a_member_whose_restore_was_forgotten_gets_the_data() {
     let flags = |index: usize| {
         let member = |index: usize| format!("m{index}=http://192.0.2.{}:2380", index + 1);
